@@ -3,7 +3,8 @@
 //!
 //! The ledger is a list of spans. A span records that a generation, with its placement, did a range of steps.
 //! Together with the recipe and the size of the data set, it determines which device computed which positions
-//! of an epoch. The audit replays all spans step by step and counts every position.
+//! of an epoch. Steps cut an epoch into batches and ranks cut a batch into slices, so every position counts once
+//! exactly if the spans cover every step once and each placement hosts every rank once.
 //!
 //! The ledger stores spans, not steps, because only the step changes between two checkpoints. A run of a week
 //! needs a few thousand lines. If a generation starts from an earlier step than its predecessor reached, the
@@ -19,7 +20,7 @@ use crate::counted;
 use crate::ids::{Generation, Rank, Step};
 use crate::placement::Placement;
 use crate::report::ReplacedFile;
-use crate::sampler::{DistributedSampler, Permutation, Sample};
+use crate::sampler::DistributedSampler;
 pub use samples::{SAMPLES_FILE, SampleAuditReport, SampleCheck, SampleLedgerError, SampleLine};
 
 /// Steps that one generation committed. They took the state from step `from` to step `upto`.
@@ -135,10 +136,12 @@ pub enum LedgerError {
         world: u32,
         hosts: usize,
     },
-    #[error("position {position} of epoch {epoch} counted {times} times instead of once")]
-    Position { epoch: u64, position: u64, times: u8 },
-    #[error("sample {} occurs twice in epoch {epoch}", .sample.0)]
-    Sample { epoch: u64, sample: Sample },
+    #[error("generation {generation} hosts rank {rank}, but the run has {world} ranks")]
+    UnknownRank {
+        generation: Generation,
+        rank: Rank,
+        world: u32,
+    },
 }
 
 impl fmt::Display for AuditReport {
@@ -167,37 +170,15 @@ impl fmt::Display for AuditReport {
 pub fn audit(ledger: &Ledger, sampler: &DistributedSampler) -> Result<AuditReport, LedgerError> {
     let mut at = ledger.imported();
     let mut newest = Generation(0);
-    let mut epoch = Epoch::new(sampler, sampler.epoch(at));
-    for position in 0..sampler.step_in_epoch(at) * sampler.global_batch() {
-        epoch.count(position)?;
-    }
-    let mut whole_epochs = 0;
-    for span in ledger.spans.iter().filter(|span| span.generation > Generation(0)) {
+    for span in ledger.spans.iter().skip(usize::from(at > Step(0))) {
         check_span(span, at, newest, sampler.world)?;
         (at, newest) = (span.upto, span.generation);
-        for step in (span.from.0..span.upto.0).map(Step) {
-            if sampler.epoch(step) > epoch.number {
-                epoch.check(sampler.steps_per_epoch() * sampler.global_batch())?;
-                whole_epochs += 1;
-                epoch = Epoch::new(sampler, sampler.epoch(step));
-            }
-            let first = sampler.step_in_epoch(step) * sampler.global_batch();
-            for &rank in span.placement.devices.iter().flat_map(|placed| &placed.ranks) {
-                for position in sampler.positions_in_batch(rank) {
-                    epoch.count(first + position)?;
-                }
-            }
-        }
     }
-    let positions_per_epoch = sampler.steps_per_epoch() * sampler.global_batch();
-    let done_in_epoch = (at.0 - epoch.number * sampler.steps_per_epoch()) * sampler.global_batch();
-    epoch.check(done_in_epoch)?;
-    let is_whole = done_in_epoch == positions_per_epoch;
     Ok(AuditReport {
         steps: at.0,
-        whole_epochs: whole_epochs + u64::from(is_whole),
-        positions_of_last_epoch: if is_whole { 0 } else { done_in_epoch },
-        positions_per_epoch,
+        whole_epochs: sampler.epoch(at) - sampler.epoch(ledger.imported()),
+        positions_of_last_epoch: sampler.step_in_epoch(at) * sampler.global_batch(),
+        positions_per_epoch: sampler.steps_per_epoch() * sampler.global_batch(),
         generations: ledger.spans.len() as u64,
     })
 }
@@ -229,9 +210,16 @@ fn check_span(span: &LedgerSpan, at: Step, newest: Generation, world: u32) -> Re
     if generation <= newest {
         return Err(LedgerError::OutOfOrder { generation });
     }
+    let ranks = || span.placement.devices.iter().flat_map(|placed| &placed.ranks);
+    if let Some(&rank) = ranks().find(|rank| rank.0 >= world) {
+        return Err(LedgerError::UnknownRank {
+            generation,
+            rank,
+            world,
+        });
+    }
     for rank in (0..world).map(Rank) {
-        let ranks = span.placement.devices.iter().flat_map(|placed| &placed.ranks);
-        let hosts = ranks.filter(|&&hosted| hosted == rank).count();
+        let hosts = ranks().filter(|&&hosted| hosted == rank).count();
         if hosts != 1 {
             return Err(LedgerError::Hosts {
                 generation,
@@ -242,61 +230,6 @@ fn check_span(span: &LedgerSpan, at: Step, newest: Generation, world: u32) -> Re
         }
     }
     Ok(())
-}
-
-/// Counts how often each position of an epoch was done, and which samples occurred.
-struct Epoch {
-    number: u64,
-    permutation: Permutation,
-    times: Vec<u8>,
-    seen: Vec<bool>,
-}
-
-impl Epoch {
-    fn new(sampler: &DistributedSampler, number: u64) -> Self {
-        let n = usize::try_from(sampler.n_samples).expect("a data set fits in memory");
-        Self {
-            number,
-            permutation: Permutation::new(sampler.n_samples, sampler.seed, number),
-            times: vec![0; n],
-            seen: vec![false; n],
-        }
-    }
-
-    fn count(&mut self, position: u64) -> Result<(), LedgerError> {
-        let sample = self.permutation.at(position);
-        self.times[position as usize] += 1;
-        let times = self.times[position as usize];
-        if times > 1 {
-            let epoch = self.number;
-            return Err(LedgerError::Position {
-                epoch,
-                position,
-                times,
-            });
-        }
-        if std::mem::replace(&mut self.seen[sample as usize], true) {
-            let (epoch, sample) = (self.number, Sample(sample));
-            return Err(LedgerError::Sample { epoch, sample });
-        }
-        Ok(())
-    }
-
-    /// Checks that the first `done` positions counted once, and the others not at all.
-    fn check(&self, done: u64) -> Result<(), LedgerError> {
-        for (position, &times) in (0..).zip(&self.times) {
-            let expected = u8::from(position < done);
-            if times != expected {
-                let epoch = self.number;
-                return Err(LedgerError::Position {
-                    epoch,
-                    position,
-                    times,
-                });
-            }
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]

@@ -73,19 +73,6 @@ impl Hello {
         has_cpus.then_some(if dtype == Dtype::Bfloat16 { set } else { in_float32 })
     }
 
-    /// the instruction set of its processor.
-    pub fn arithmetic(&self, dtype: Dtype) -> BTreeSet<String> {
-        let of_cpu = match self.instruction_set.split_once(" with ") {
-            Some((without, _)) if dtype != Dtype::Bfloat16 => without,
-            _ => &self.instruction_set,
-        };
-        let device = |device: &DeviceInfo| match device.kind.as_str() {
-            "cpu" => of_cpu.to_owned(),
-            gpu => gpu.to_owned(),
-        };
-        self.devices.iter().map(device).collect()
-    }
-
     pub fn as_peer(&self) -> Peer {
         Peer {
             machine: self.machine.clone(),

@@ -27,6 +27,9 @@ pub struct Manifest {
     pub state_digest: String,
     /// All other files of the folder.
     pub files: Vec<FileEntry>,
+    /// Head of the hash chain over the metrics up to `step`. The coordinator adds it once they are on disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chain: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

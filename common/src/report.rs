@@ -173,7 +173,6 @@ pub enum DeviceEvent {
         /// Names a file and the error. `None` once the data can be read.
         reason: Option<String>,
     },
-    /// Sent repeatedly during an evaluation, because no step is committed meanwhile.
     /// The step was dropped, because its loss, gradient or statistics are not finite.
     NotFinite {
         step: Step,
@@ -182,6 +181,7 @@ pub enum DeviceEvent {
         /// Whether training continues with the next step.
         is_skipped: bool,
     },
+    /// Sent repeatedly during an evaluation, because no step is committed meanwhile.
     Evaluating {
         step: Step,
         /// Rounds done, out of `of`.

@@ -11,10 +11,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use m2t_common::Step;
 use m2t_common::coordinator_file::CoordinatorFile;
 use m2t_common::ledger::RunLedger;
 use m2t_common::machine_protocol::RunOutcome;
-use m2t_common::manifest::CheckpointName;
+use m2t_common::manifest::{CheckpointName, Manifest};
 use m2t_coordinator_core::{Backlog, Effect, Input, JournalRecord};
 use tokio::sync::mpsc;
 
@@ -27,6 +28,9 @@ use crate::run_history::logged_event;
 /// Pause after the first failed attempt. Each further one doubles it, up to the limit.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// While the journal takes longer than this, digests wait: their writes would delay the record of a regroup.
+const SLOW_WRITE: Duration = Duration::from_secs(1);
 
 /// Passes work to the thread.
 pub(crate) struct DiskWriter(Sender<DiskTask>);
@@ -55,6 +59,8 @@ impl DiskWriter {
             driver,
             records: Vec::new(),
             n_durable: 0,
+            unchained: None,
+            is_slow: false,
             outcome: None,
             failure: None,
         };
@@ -98,6 +104,9 @@ struct Writing {
     /// Records that are not durable yet.
     records: Vec<JournalRecord>,
     n_durable: u64,
+    /// Step of the newest verified checkpoint, until its manifest has the head of the hash chain.
+    unchained: Option<Step>,
+    is_slow: bool,
     /// Set by the last task.
     outcome: Option<RunOutcome>,
     failure: Option<Failure>,
@@ -142,7 +151,12 @@ impl Writing {
             DiskTask::Finish(outcome) => return self.outcome = Some(outcome),
         };
         match effect {
-            Effect::Persist(record) => self.records.push(record),
+            Effect::Persist(record) => {
+                if let JournalRecord::Checkpoint(report) = &record {
+                    self.unchained = Some(report.step);
+                }
+                self.records.push(record);
+            }
             Effect::WriteMetrics(step) => self.output.add_step(&step),
             Effect::WriteSamples(line) => self.output.add_samples(&line),
             Effect::WriteEvaluation(line) => self.output.add_evaluation(&line),
@@ -174,7 +188,7 @@ impl Writing {
     fn write(&mut self) {
         let journal = self.write_records();
         let output = self.output.write().map_err(anyhow::Error::from);
-        match journal.and(output) {
+        match journal.and(output).and_then(|()| self.write_digests()) {
             Ok(()) => {
                 if self.failure.take().is_some() {
                     self.report(Input::Backlog(None));
@@ -201,12 +215,67 @@ impl Writing {
 
     fn write_records(&mut self) -> anyhow::Result<()> {
         if !self.records.is_empty() {
+            let began = Instant::now();
             self.journal.append(&self.records)?;
+            self.is_slow = began.elapsed() > SLOW_WRITE;
             self.n_durable += self.records.len() as u64;
             self.records.clear();
             let n_records = self.n_durable;
             self.report(Input::Persisted { n_records });
         }
+        Ok(())
+    }
+
+    /// Records what audits compare the written files with.
+    fn write_digests(&mut self) -> anyhow::Result<()> {
+        // A checkpoint can be verified before the metrics of its step arrive. The end of a run does not wait for them.
+        if self.outcome.is_some() {
+            self.write_heads(Step(u64::MAX))?;
+        } else if let Some(step) = self.unchained
+            && !self.is_slow
+            && self.output.last_written()? >= Some(step)
+        {
+            self.write_heads(step)?;
+        }
+        if self.outcome == Some(RunOutcome::Finished) {
+            let digest = self.output.seal()?;
+            self.journal.append(&[JournalRecord::Sealed {
+                digest: digest.clone(),
+            }])?;
+            tracing::info!("sealed the run's files as {digest}");
+        }
+        Ok(())
+    }
+
+    /// Copies the heads of the hash chain to the journal and to the manifests of the checkpoints up to `upto`.
+    fn write_heads(&mut self, upto: Step) -> anyhow::Result<()> {
+        let (mut records, mut manifests) = (Vec::new(), Vec::new());
+        for manifest in self.checkpoints.unchained() {
+            let step = manifest.step;
+            if step <= upto
+                && let Some(head) = self.output.head_at(step)?
+            {
+                manifests.push(Manifest {
+                    chain: Some(head.clone()),
+                    ..manifest
+                });
+                records.push(JournalRecord::Chained { step, head });
+            }
+        }
+        if !records.is_empty() {
+            self.output.sync_steps()?;
+            self.journal.append(&records)?;
+        }
+        for manifest in manifests {
+            // The journal has the head, so no run waits for a checkpoint that another user owns.
+            if let Err(error) = self
+                .checkpoints
+                .replace_manifest(&CheckpointName::new(manifest.step), &manifest)
+            {
+                tracing::warn!("{error}");
+            }
+        }
+        self.unchained = None;
         Ok(())
     }
 

@@ -7,22 +7,18 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use m2t_coordinator_core::JournalRecord;
+use m2t_run_files::journal::{JOURNAL, RECORDS, records};
 use redb::backends::FileBackend;
-use redb::{
-    Database, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, StorageError, TableDefinition,
-};
+use redb::{Database, DatabaseError, StorageBackend, StorageError};
 
 use crate::output::DiskError;
 use crate::security::make_private_folder;
 
 pub(crate) trait Journal: Send {
-    /// Appends records in one transaction. They are durable when this returns. After a failure, a later call must
-    /// repeat the same records first.
+    /// Appends records in one transaction. They are durable when this returns. After a failure, the next call
+    /// overwrites whatever the disk took of them.
     fn append(&mut self, records: &[JournalRecord]) -> anyhow::Result<()>;
 }
-
-/// Records by number, as JSON, so that other versions and people with a redb browser can read them.
-const RECORDS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("records");
 
 pub(crate) struct RedbJournal {
     path: PathBuf,
@@ -36,7 +32,7 @@ impl RedbJournal {
     pub(crate) fn open(folder: &Path) -> anyhow::Result<(Self, Vec<JournalRecord>)> {
         make_private_folder(folder)
             .with_context(|| format!("could not create the state folder {}", folder.display()))?;
-        let path = folder.join("journal.redb");
+        let path = folder.join(JOURNAL);
         let failed = || format!("could not open the journal {}", path.display());
         let database = open_database(&path).with_context(failed)?;
         // Opening a table in a write transaction creates it; the first read of a new journal needs it.
@@ -44,7 +40,7 @@ impl RedbJournal {
         write.open_table(RECORDS).with_context(failed)?;
         write.commit().with_context(failed)?;
         let records =
-            read(&database).with_context(|| format!("could not read the journal {}", path.display()))?;
+            records(&database).with_context(|| format!("could not read the journal {}", path.display()))?;
         let next = records.last().map_or(0, |(number, _)| number + 1);
         let records = records.into_iter().map(|(_, record)| record).collect();
         let database = Some(database);
@@ -121,20 +117,6 @@ impl StorageBackend for UnlockedFile {
     }
 }
 
-fn read(database: &Database) -> anyhow::Result<Vec<(u64, JournalRecord)>> {
-    let read = database.begin_read()?;
-    let table = read.open_table(RECORDS)?;
-    let mut records = Vec::new();
-    for entry in table.iter()? {
-        let (number, json) = entry?;
-        let number = number.value();
-        let record = serde_json::from_slice(json.value())
-            .with_context(|| format!("this version cannot read record {number}"))?;
-        records.push((number, record));
-    }
-    Ok(records)
-}
-
 impl Journal for RedbJournal {
     fn append(&mut self, records: &[JournalRecord]) -> anyhow::Result<()> {
         let records: Result<Vec<_>, _> = records.iter().map(serde_json::to_vec).collect();
@@ -148,6 +130,9 @@ impl Journal for RedbJournal {
 #[cfg(test)]
 mod tests {
     use m2t_common::Step;
+    use m2t_common::machine_protocol::StateSource;
+    use m2t_common::manifest::CheckpointName;
+    use m2t_run_files::journal::JournalDigests;
 
     use super::*;
 
@@ -179,7 +164,7 @@ mod tests {
         journal.append(&[finished(1)]).unwrap();
         drop(journal);
         let database = open_unlocked(&folder.path().join("journal.redb")).unwrap();
-        assert_eq!(read(&database).unwrap(), [(0, finished(1))]);
+        assert_eq!(super::records(&database).unwrap(), [(0, finished(1))]);
     }
 
     #[test]
@@ -194,6 +179,28 @@ mod tests {
         journal.append(&records[1..]).unwrap();
         drop(journal);
         assert_eq!(RedbJournal::open(folder.path()).unwrap().1, records);
+    }
+
+    #[test]
+    fn an_audit_reads_the_digests_of_an_open_journal_without_those_of_undone_steps() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut journal, _) = RedbJournal::open(folder.path()).unwrap();
+        let chained = |step| JournalRecord::Chained {
+            step: Step(step),
+            head: "h".into(),
+        };
+        let back = JournalRecord::Generation {
+            generation: m2t_common::Generation(2),
+            placement: m2t_common::Placement::default(),
+            start_from: StateSource::Checkpoint(CheckpointName::new(Step(5))),
+        };
+        let sealed = JournalRecord::Sealed { digest: "s".into() };
+        journal
+            .append(&[chained(5), chained(8), back, chained(9), finished(9), sealed])
+            .unwrap();
+        let digests = JournalDigests::read(&folder.path().join(JOURNAL)).unwrap();
+        assert_eq!(digests.heads.into_keys().collect::<Vec<_>>(), [Step(5), Step(9)]);
+        assert_eq!(digests.seal.as_deref(), Some("s"));
     }
 
     #[test]

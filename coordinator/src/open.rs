@@ -13,6 +13,7 @@ use m2t_common::recipe::load;
 use m2t_common::timeouts::RunTimeouts;
 use m2t_common::{Recipe, Step, UsageError};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord, extend};
+use m2t_run_files::journal::{JOURNAL, STATE};
 use m2t_system::address_of_route;
 
 use crate::args::Args;
@@ -105,28 +106,18 @@ fn resume_or_begin(
     settings: CoreSettings,
     mut output: OutputFolder,
 ) -> anyhow::Result<OpenedRun> {
-    let default = output.folder().join("state");
+    let default = output.folder().join(STATE);
     let state = args.state.clone().unwrap_or_else(|| default.clone());
     let security = if args.insecure {
         None
     } else {
         Some(Arc::new(Security::open(&state, args, names_of(args))?))
     };
-    if security.is_none() || std::fs::canonicalize(&default).ok() != std::fs::canonicalize(&state).ok() {
+    let is_elsewhere = || std::fs::canonicalize(&default).ok() != std::fs::canonicalize(&state).ok();
+    if security.is_none() || is_elsewhere() {
         security::remove_tokens(&default);
     }
-    let (mut journal, mut records) = RedbJournal::open(&state)
-        .map_err(|e| UsageError::new(format!("{e:#}; choose another folder with --state")))?;
-    let missing = missing_records(&records, output.folder());
-    if !missing.is_empty() {
-        tracing::warn!(
-            "the journal in {} lacks a part of the run, so it is completed from {}",
-            state.display(),
-            output.folder().display()
-        );
-        journal.append(&missing)?;
-        records.extend(missing);
-    }
+    let (mut journal, mut records) = open_journal(&state, output.folder())?;
     let checkpoints = Checkpoints::of(output.folder());
     if args.extend {
         let extension = extend(&records, &settings.recipe).map_err(|e| UsageError::new(e.to_string()))?;
@@ -157,9 +148,17 @@ fn resume_or_begin(
         journal.append(&[JournalRecord::Ended])?;
     }
     disk.metrics = last_step;
-    disk.samples = output.keep_samples(settings.recipe.run.ledger, disk.metrics)?;
     disk.evaluations = output.evaluations()?;
-    output.write_recipe(&settings.recipe)?;
+    // The files of a finished run stay as they were sealed.
+    if core.finished().is_none() {
+        output.remove_seal()?;
+        if is_elsewhere() {
+            // Audits must not trust a journal that the run has left behind. Usually there is none.
+            let _ = std::fs::rename(default.join(JOURNAL), default.join("outdated.redb"));
+        }
+        disk.samples = output.keep_samples(settings.recipe.run.ledger, disk.metrics)?;
+        output.write_recipe(&settings.recipe)?;
+    }
     if args.extend && core.finished().is_none() {
         output.set_ledger(core.run_ledger());
         output.write()?;
@@ -174,6 +173,23 @@ fn resume_or_begin(
         checkpoints,
         security,
     })
+}
+
+/// Opens the journal, and completes it from the output folder if it lacks a part of the run.
+fn open_journal(state: &Path, output: &Path) -> anyhow::Result<(RedbJournal, Vec<JournalRecord>)> {
+    let (mut journal, mut records) = RedbJournal::open(state)
+        .map_err(|e| UsageError::new(format!("{e:#}; choose another folder with --state")))?;
+    let missing = missing_records(&records, output);
+    if !missing.is_empty() {
+        tracing::warn!(
+            "the journal in {} lacks a part of the run, so it is completed from {}",
+            state.display(),
+            output.display()
+        );
+        journal.append(&missing)?;
+        records.extend(missing);
+    }
+    Ok((journal, records))
 }
 
 /// Whether `recipe` differs from that of a run that has no state beyond its first one.

@@ -16,6 +16,7 @@ use m2t_common::ledger::{LEDGER_FILE, RunLedger, SampleLine};
 use m2t_common::recipe::LedgerDetail;
 use m2t_common::{Recipe, Step, UsageError};
 use m2t_coordinator_core::CommittedStep;
+use m2t_run_files::seal::{SEAL, Seal};
 use m2t_run_files::{EVALUATIONS, EVENTS, LogLine, LoggedEvent, METRICS, RECIPE, TRAIN_LOG};
 use m2t_system::{LockOutcome, disk_advice};
 
@@ -67,7 +68,7 @@ impl OutputFolder {
         let lines = |name: &str, step_of| AppendFile::open(&folder.join(name), step_of).map_err(unusable);
         Ok(Self {
             probe: write_probe(folder).map_err(unusable)?,
-            metrics: lines(METRICS, metrics::step_of)?,
+            metrics: lines(METRICS, metrics::step_of)?.chained(),
             train_log: lines(TRAIN_LOG, |line| LogLine::parse(line).map(|line| line.step))?,
             events: lines(EVENTS, |_| None)?,
             evaluations: lines(EVALUATIONS, metrics::step_of)?,
@@ -102,10 +103,7 @@ impl OutputFolder {
         let path = self.folder.join(COORDINATOR_FILE);
         let written = match content {
             Some(content) => replace(&path, &serde_json::to_vec(content).expect("it is plain data")),
-            None => match fs::remove_file(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DiskError::write(&path, error)),
-                _ => Ok(()),
-            },
+            None => remove(&path),
         };
         if let Err(error) = written {
             tracing::warn!("{error}; name the coordinator's address with --coordinator on other machines");
@@ -188,6 +186,34 @@ impl OutputFolder {
         Ok(())
     }
 
+    /// Returns the last step in the metrics file.
+    pub(crate) fn last_written(&self) -> Result<Option<Step>, DiskError> {
+        self.metrics.last_step()
+    }
+
+    /// Returns the head of the hash chain at `step`; `None` unless the metrics of that step are written.
+    pub(crate) fn head_at(&self, step: Step) -> Result<Option<String>, DiskError> {
+        self.metrics.head_at(step)
+    }
+
+    /// Makes the written steps survive a power failure.
+    pub(crate) fn sync_steps(&self) -> Result<(), DiskError> {
+        self.metrics.sync().and_then(|()| self.train_log.sync())
+    }
+
+    /// Writes the seal of a finished run, and returns its digest.
+    pub(crate) fn seal(&mut self) -> Result<String, DiskError> {
+        self.files_mut().try_for_each(|file| file.sync())?;
+        let seal = Seal::compute(&self.folder).map_err(|cause| DiskError::read(&self.folder, cause))?;
+        replace(&self.folder.join(SEAL), seal.0.as_bytes())?;
+        m2t_system::sync_folder(&self.folder).map_err(|cause| DiskError::write(&self.folder, cause))?;
+        Ok(seal.digest())
+    }
+
+    pub(crate) fn remove_seal(&self) -> Result<(), DiskError> {
+        remove(&self.folder.join(SEAL))
+    }
+
     /// Returns the number of lines that wait in memory, and of those that no longer fitted.
     pub(crate) fn n_waiting_and_lost(&mut self) -> (u64, u64) {
         let counts = self.files_mut().map(|file| (file.n_waiting(), file.n_lost()));
@@ -244,6 +270,13 @@ fn open(path: &Path) -> Result<File, DiskError> {
         .truncate(false)
         .open(path);
     opened.map_err(|cause| DiskError::write(path, cause))
+}
+
+fn remove(path: &Path) -> Result<(), DiskError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DiskError::write(path, error)),
+        _ => Ok(()),
+    }
 }
 
 /// Replaces a file atomically: readers see the old content or the new.

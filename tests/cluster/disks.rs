@@ -94,6 +94,8 @@ fn an_fsync_that_outlasts_the_heartbeat_timeout_loses_no_machine() {
     disk.fail(DiskFault::Slow(3_000));
     cluster.control.fault("b:1", 21, Fault::Die);
     cluster.control.release();
+    cluster.coordinator().wait_for_text("finished at step");
+    disk.repair();
     assert_finished(&mut cluster);
     assert_no_step_undone(&cluster);
 }

@@ -7,7 +7,7 @@ use m2t_tests::harness::{Binaries, Cluster, ClusterSettings, Process};
 
 use crate::{N_STEPS, assert_finished, wait_held_at};
 
-fn full() -> Cluster {
+pub(crate) fn full() -> Cluster {
     let mut settings = ClusterSettings {
         min_devices: Some(1),
         ..ClusterSettings::fake()

@@ -69,7 +69,7 @@ const WITHIN: &[(&str, &[&str])] = &[
             "m2t-worker",
         ],
     ),
-    ("m2t-tests", &["m2t-common"]),
+    ("m2t-tests", &["m2t-common", "m2t-run-files"]),
     ("xtask", &["m2t-common", "m2t-run-files", "m2t-system"]),
 ];
 
@@ -99,7 +99,7 @@ const RESERVED: &[(&str, &[&str])] = &[
     ("tonic", &["m2t", "m2t-coordinator", "m2t-proto", "m2t-worker"]),
     ("tonic-health", &["m2t-coordinator"]),
     ("tonic-reflection", &["m2t-coordinator"]),
-    ("redb", &["m2t-coordinator"]),
+    ("redb", &["m2t-coordinator", "m2t-run-files"]),
     ("axum", &["m2t-coordinator"]),
     ("hyper", &["m2t-coordinator"]),
     ("hyper-util", &["m2t-coordinator", "m2t-worker"]),

@@ -7,12 +7,16 @@
 //! another version. Unreadable parts are skipped and reported as [`Warnings`]. Lines are read one by one, so
 //! that memory does not grow with the run. Only `m2t audit` is strict.
 
+pub mod chain;
+pub mod checkpoints;
 mod clock;
 mod evaluations;
 mod events;
+pub mod journal;
 mod jsonl;
 mod metrics;
 mod recipe;
+pub mod seal;
 mod train_log;
 
 use std::fmt::Display;
@@ -24,7 +28,7 @@ use m2t_common::ledger::{LEDGER_FILE, RunLedger};
 pub use clock::StepClock;
 pub use evaluations::{EVALUATIONS, evaluations, kind};
 pub use events::{EVENTS, EventSummary, LoggedEvent, Severity};
-pub use jsonl::{JsonlReader, LineStats};
+pub use jsonl::{JsonlReader, LineStats, MAX_LINE_BYTES};
 pub use metrics::{METRICS, MetricsLine, RegroupPhases, StepOrder};
 pub use recipe::{KeyDifference, RECIPE, RecipeRecord, experiment};
 pub use train_log::{LogLine, TRAIN_LOG};

@@ -47,6 +47,9 @@ pub struct MetricsLine {
     /// Durations of the regroup that ended with this step, the first of its generation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RegroupPhases>,
+    /// Head of the hash chain over all lines up to this one. Always the last field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub chain: Option<String>,
 }
 
 /// Phases of a regroup, in seconds. Each begins where the one before ends.
@@ -68,6 +71,10 @@ pub struct RegroupPhases {
 }
 
 impl MetricsLine {
+    pub fn parse(line: &str) -> serde_json::Result<Self> {
+        serde_json::from_str(line)
+    }
+
     /// Calls `take` with each step of the run in `folder`, in order. Unusable lines are skipped and reported
     /// in `warnings`.
     pub fn each(folder: &Path, warnings: &mut Warnings, mut take: impl FnMut(&Self)) -> io::Result<()> {

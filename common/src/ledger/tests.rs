@@ -105,27 +105,11 @@ fn each_fault_is_found_and_named() {
 }
 
 #[test]
-fn an_epoch_counts_by_itself_what_the_spans_claim() {
-    // `Epoch` must find repeated and missing positions without the checks of the spans.
-    let mut epoch = Epoch::new(&SHARDS, 0);
-    for position in 0..8 {
-        epoch.count(position).unwrap();
-    }
-    assert_eq!(epoch.check(8), Ok(()));
-    assert!(
-        epoch
-            .check(9)
-            .unwrap_err()
-            .to_string()
-            .contains("position 8 of epoch 0 counted 0 times")
-    );
-    assert!(
-        epoch
-            .count(3)
-            .unwrap_err()
-            .to_string()
-            .contains("position 3 of epoch 0 counted 2 times")
-    );
+fn a_rank_beyond_the_world_would_repeat_positions_of_the_next_step() {
+    let mut ledger = eventful();
+    ledger.spans[0].placement.devices[0].ranks.push(Rank(4));
+    let fault = audit(&ledger, &SHARDS).unwrap_err().to_string();
+    assert!(fault.contains("hosts rank 4, but the run has 4 ranks"), "{fault}");
 }
 
 #[test]

@@ -90,6 +90,15 @@ pub enum JournalRecord {
         step: Step,
         state_digest: String,
     },
+    /// Head of the hash chain over the metrics up to a checkpoint. The shell writes it, for audits.
+    Chained {
+        step: Step,
+        head: String,
+    },
+    /// Digest of the finished run's seal. The shell writes it, for audits.
+    Sealed {
+        digest: String,
+    },
 }
 
 /// Why no generation can start from a checkpoint any more.
@@ -287,6 +296,7 @@ impl JournalState {
             JournalRecord::Finished { step, state_digest } => {
                 self.finished = Some((*step, state_digest.clone()));
             }
+            JournalRecord::Chained { .. } | JournalRecord::Sealed { .. } => {}
         }
     }
 

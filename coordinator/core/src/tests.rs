@@ -340,6 +340,9 @@ fn show_record(record: &JournalRecord) -> String {
         JournalRecord::StatesDiffered { step, devices } => format!("differ {step} {}", show_devices(devices)),
         JournalRecord::NoMajority { step } => format!("no majority {step}"),
         JournalRecord::Extended { from, .. } => format!("extended {from}"),
+        JournalRecord::Chained { .. } | JournalRecord::Sealed { .. } => {
+            panic!("only the shell writes digests")
+        }
         JournalRecord::Paused => "paused".into(),
         JournalRecord::Resumed => "resumed".into(),
         JournalRecord::Finished { step, state_digest } => format!("finished {step} {state_digest}"),

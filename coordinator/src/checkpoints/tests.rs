@@ -5,6 +5,9 @@ use m2t_common::manifest::FileEntry;
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
 
+use m2t_common::manifest::{FORMAT, STATE_FILE};
+use std::path::PathBuf;
+
 use super::*;
 
 struct Fixture {
@@ -25,9 +28,7 @@ impl Fixture {
     }
 
     fn folder(&self, step: u64) -> PathBuf {
-        self.checkpoints()
-            .folder
-            .join(CheckpointName::new(Step(step)).as_str())
+        self.checkpoints().folder.path(&CheckpointName::new(Step(step)))
     }
 
     /// Writes a complete checkpoint whose manifest `change` has modified.
@@ -45,6 +46,7 @@ impl Fixture {
                 size: state.len() as u64,
                 blake3: blake3::hash(state.as_bytes()).to_hex().to_string(),
             }],
+            chain: None,
         };
         change(&mut manifest);
         fs::create_dir_all(self.folder(step)).unwrap();

@@ -92,6 +92,7 @@ fn leave_finished(output: &Path, step: Step) {
         recipe: recipe.clone(),
         state_digest: "d".to_owned(),
         files: Vec::new(),
+        chain: None,
     };
     let name = format!("checkpoints/{}/{MANIFEST_FILE}", CheckpointName::new(step));
     write("recipe.json", json!(recipe));

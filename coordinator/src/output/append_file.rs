@@ -9,6 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use m2t_common::Step;
+use m2t_run_files::chain;
 
 use super::DiskError;
 
@@ -32,6 +33,7 @@ pub(super) struct AppendFile {
     /// Complete lines. They follow `end`, where a failed write may have left a part of them.
     unwritten: Vec<u8>,
     n_lost: u64,
+    is_chained: bool,
 }
 
 impl AppendFile {
@@ -54,7 +56,16 @@ impl AppendFile {
             end,
             unwritten: Vec::new(),
             n_lost: 0,
+            is_chained: false,
         })
+    }
+
+    /// Links the lines to a hash chain as they are written. Only then is the line before them known.
+    pub(super) fn chained(self) -> Self {
+        Self {
+            is_chained: true,
+            ..self
+        }
     }
 
     /// Appends a line, which must end with a newline. Drops it if too many lines are in memory.
@@ -87,6 +98,10 @@ impl AppendFile {
     }
 
     fn write_lines(&mut self) -> io::Result<()> {
+        if self.is_chained && !self.unwritten.is_empty() {
+            let (previous, _) = last_line(&self.file, |line| Some(line.to_owned()))?.unwrap_or_default();
+            self.unwritten = chain::link(&previous, &String::from_utf8_lossy(&self.unwritten)).into_bytes();
+        }
         let mut n_written = 0;
         let result = loop {
             let rest = &self.unwritten[n_written..];
@@ -114,6 +129,26 @@ impl AppendFile {
         let found = File::open(&self.path).and_then(|file| last_line(&file, self.step_of));
         let found = found.map_err(|cause| DiskError::read(&self.path, cause))?;
         Ok(found.map(|(step, _)| step))
+    }
+
+    /// Returns the head of the hash chain at `step`; `None` unless the file has one for that step.
+    pub(super) fn head_at(&self, step: Step) -> Result<Option<String>, DiskError> {
+        let head = |line: &str| {
+            let found = (self.step_of)(line).filter(|found| *found <= step)?;
+            Some(
+                chain::split(line)
+                    .filter(|_| found == step)
+                    .map(|(_, head)| head.to_owned()),
+            )
+        };
+        let found = last_line(&self.file, head).map_err(|cause| DiskError::read(&self.path, cause))?;
+        Ok(found.and_then(|(head, _)| head))
+    }
+
+    pub(super) fn sync(&self) -> Result<(), DiskError> {
+        self.file
+            .sync_data()
+            .map_err(|cause| DiskError::write(&self.path, cause))
     }
 
     /// Applies `of` to all lines, oldest first, and returns its results.

@@ -2,7 +2,7 @@
 
 use m2t_common::Step;
 use m2t_coordinator_core::{CommittedStep, RegroupTiming};
-use m2t_run_files::{MetricsLine, RegroupPhases};
+use m2t_run_files::{MetricsLine, RegroupPhases, chain};
 use serde::Deserialize;
 
 pub(crate) fn line(step: &CommittedStep) -> MetricsLine {
@@ -20,6 +20,7 @@ pub(crate) fn line(step: &CommittedStep) -> MetricsLine {
         bottleneck: step.bottleneck,
         generation: step.generation.0,
         recovery: step.regroup.map(phases),
+        chain: Some(chain::START.to_owned()),
     }
 }
 

@@ -215,6 +215,7 @@ pub(crate) fn write_checkpoint(welcome: &Welcome, step: u64) -> CheckpointReport
             size: state.len() as u64,
             blake3: blake3::hash(state.as_bytes()).to_hex().to_string(),
         }],
+        chain: None,
     };
     fs::write(folder.join(MANIFEST_FILE), serde_json::to_vec(&manifest).unwrap()).unwrap();
     CheckpointReport {

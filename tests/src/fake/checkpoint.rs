@@ -52,6 +52,7 @@ pub(super) fn write(
             size: bytes.len() as u64,
             blake3: blake3::hash(&bytes).to_hex().to_string(),
         }],
+        chain: None,
     };
     std::fs::write(draft.join(MANIFEST_FILE), serde_json::to_vec_pretty(&manifest)?)?;
     if done.exists() {

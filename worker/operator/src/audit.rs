@@ -1,15 +1,16 @@
 //! `m2t audit`: proves from a run's output folder that every position of every epoch counted exactly once.
 //!
 //! The audit relies on neither the coordinator nor the trainers. It computes the plan again from the recipe
-//! and compares the ledger with it, position by position. Metrics, log and checkpoints must tell the same. If the
-//! run kept a full ledger, the samples that each rank reported are compared as well.
+//! and compares the ledger with it. Metrics, log and checkpoints must tell the same. If the run kept a full ledger, the
+//! samples that each rank reported are compared as well. Digests show the edits that contradict nothing.
 
+mod digests;
 mod steps;
 #[cfg(test)]
 mod tests;
 
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -22,6 +23,7 @@ use m2t_common::{Recipe, Step, UsageError};
 use m2t_run_files::RECIPE;
 use serde_json::json;
 
+use digests::{DigestReport, Digests};
 use steps::RunAudit;
 
 #[derive(Args, Clone, Debug)]
@@ -30,6 +32,9 @@ pub struct AuditOptions {
     /// Output folder of the run
     #[arg(value_name = "RUN")]
     run: PathBuf,
+    /// Folder of the journal, if the coordinator ran with --state [default: RUN/state]
+    #[arg(long, value_name = "DIR")]
+    state: Option<PathBuf>,
     /// Print one line of JSON instead of text
     #[arg(long)]
     json: bool,
@@ -37,51 +42,55 @@ pub struct AuditOptions {
 
 const EXIT_CODES: &str = "\
 Compares the ledger with the plan, and metrics, log, recipe and checkpoints with
-both. An edit of the throughput or of the gradient norm does not show.
+both. Follows the hash chain over the metrics to its heads in the checkpoints
+and the journal, and compares the files of a finished run with its seal.
 
 Covers the steps up to the newest verified checkpoint or the last regroup. Later
 steps are not final and not audited yet.
 
-Exit codes: 0 every position counted once; 1 one did not, and the output names
-it; 2 the folder holds no run.";
+Exit codes: 0 clean; 1 a position did not count once or a file was changed, and
+the output names it; 2 the folder holds no run.";
 
 /// Audits the run and writes the result to `out`. A fault of the run gives exit code 1, not an error.
 pub fn run(options: &AuditOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let recipe: Recipe = read(&options.run, RECIPE)?;
     let account: RunLedger = read(&options.run, LEDGER_FILE)?;
-    let plan = recipe
-        .plan(account.n_samples)
-        .map_err(|error| UsageError::new(format!("{}: {error}", options.run.display())))?;
+    let plan = recipe.plan(account.n_samples).map_err(|error| {
+        UsageError::new(format!(
+            "{}: {RECIPE} and {LEDGER_FILE} give no plan: {error}",
+            options.run.display()
+        ))
+    })?;
     let audited = RunAudit {
         run: &options.run,
         recipe: &recipe,
         account: &account,
         plan: &plan,
     };
-    // First, because it bounds what the ledger may claim.
-    let found = audited.check().and_then(|()| {
-        let proof = audit(&account.ledger, &plan.sampler).map_err(|fault| fault.to_string())?;
-        let samples = compare_samples(
-            &options.run.join(SAMPLES_FILE),
-            (&plan.sampler, account.ledger.end()),
-        )?;
-        Ok((proof, samples))
-    });
+    let found = Proof::find(&audited, options);
     match &found {
-        Ok((proof, samples)) if options.json => {
+        Ok(Proof {
+            ledger,
+            samples,
+            digests,
+        }) if options.json => {
             let replaced = &account.replaced;
-            writeln!(
-                out,
-                "{}",
-                json!({ "clean": true, "audit": proof, "samples": samples, "replaced": replaced })
-            )?;
+            let line = json!({
+                "clean": true, "audit": ledger, "samples": samples, "replaced": replaced, "digests": digests
+            });
+            writeln!(out, "{line}")?;
         }
         Err(fault) if options.json => writeln!(out, "{}", json!({ "clean": false, "fault": fault }))?,
-        Ok((proof, samples)) => {
-            write_report(proof, &account, plan.schedule.total_steps, out)?;
+        Ok(Proof {
+            ledger,
+            samples,
+            digests,
+        }) => {
+            write_report(ledger, &account, plan.schedule.total_steps, out)?;
             if let Some(samples) = samples {
                 write_sample_report(*samples, out)?;
             }
+            writeln!(out, "{digests}")?;
         }
         Err(fault) => writeln!(out, "NOT CLEAN: {fault}")?,
     }
@@ -90,6 +99,27 @@ pub fn run(options: &AuditOptions, out: &mut impl Write) -> anyhow::Result<ExitC
     } else {
         ExitCode::FAILURE
     })
+}
+
+struct Proof {
+    ledger: AuditReport,
+    samples: Option<SampleAuditReport>,
+    digests: DigestReport,
+}
+
+impl Proof {
+    /// Returns the first fault as a sentence. The seal comes last, because it can name only a file.
+    fn find(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<Self, String> {
+        let (ledger, sampler) = (&audited.account.ledger, &audited.plan.sampler);
+        let report = audit(ledger, sampler).map_err(|fault| format!("{LEDGER_FILE}: {fault}"))?;
+        let mut digests = Digests::read(audited.run, options.state.as_deref())?;
+        audited.check(&mut digests)?;
+        Ok(Self {
+            ledger: report,
+            samples: compare_samples(&audited.run.join(SAMPLES_FILE), sampler, ledger.end())?,
+            digests: digests.finish(audited.run)?,
+        })
+    }
 }
 
 fn write_report(
@@ -148,17 +178,15 @@ fn write_sample_report(samples: SampleAuditReport, out: &mut impl Write) -> std:
 /// Compares the samples that each rank reported with the plan; `None` if the run did not record them.
 fn compare_samples(
     path: &Path,
-    (shards, upto): (&DistributedSampler, Step),
+    sampler: &DistributedSampler,
+    upto: Step,
 ) -> Result<Option<SampleAuditReport>, String> {
-    let file = match File::open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(format!("{}: {error}", path.display())),
-    };
-    let mut check = SampleCheck::new(shards);
-    for (number, line) in (1..).zip(BufReader::new(file).lines()) {
-        let line = line.map_err(|error| format!("{}: {error}", path.display()))?;
-        let line: SampleLine = serde_json::from_str(&line)
+    if !path.exists() {
+        return Ok(None);
+    }
+    let mut check = SampleCheck::new(sampler);
+    for (number, line) in (1..).zip(steps::lines(path)?) {
+        let line: SampleLine = serde_json::from_str(&line?)
             .map_err(|error| format!("{}, line {number}: {error}", path.display()))?;
         check.check_line(&line).map_err(|fault| fault.to_string())?;
     }

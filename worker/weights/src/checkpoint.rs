@@ -100,6 +100,7 @@ fn write_folder(
         recipe: metadata.recipe.clone(),
         state_digest: written.state_digest.clone(),
         files: vec![written.entry.clone()],
+        chain: None,
     };
     let file = folder.join(MANIFEST_FILE);
     fs::write(&file, serde_json::to_vec_pretty(&manifest)?)?;
@@ -110,11 +111,15 @@ fn write_folder(
 
 fn put_in_place(beside: &Path, target: &Path, folder: &Path) -> io::Result<()> {
     // A generation that broke later may have written this step already, with the same state to the bit.
-    match fs::remove_dir_all(target) {
+    // That folder is renamed, not emptied in place, because the coordinator may be adding to its manifest.
+    let earlier = beside.with_extension("earlier");
+    let _ = fs::remove_dir_all(&earlier);
+    match fs::rename(target, &earlier) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     fs::rename(beside, target)?;
+    let _ = fs::remove_dir_all(&earlier);
     sync_folder(folder)
 }
 

@@ -366,6 +366,8 @@ impl Observed {
             | JournalRecord::Data(_)
             | JournalRecord::Replaced(_)
             | JournalRecord::Skipped { .. }
+            | JournalRecord::Chained { .. }
+            | JournalRecord::Sealed { .. }
             | JournalRecord::InstructionSet { .. }
             | JournalRecord::Extended { .. }
             | JournalRecord::Finished { .. } => {}

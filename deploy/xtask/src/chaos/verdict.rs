@@ -108,6 +108,7 @@ fn mathematics(line: &MetricsLine) -> String {
         data_wait: None,
         bottleneck: None,
         recovery: None,
+        chain: None,
         ..line.clone()
     };
     serde_json::to_string(&line).expect("a line is plain data")

@@ -1,19 +1,22 @@
 //! Compares the files of a run with each other, and with the plan of its recipe. An edit of one of them shows.
 
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
 use m2t_common::ledger::RunLedger;
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
+use m2t_common::manifest::{MANIFEST_FILE, Manifest};
 use m2t_common::recipe::TrainingPlan;
 use m2t_common::{Recipe, Step};
-use m2t_run_files::{LogLine, METRICS, MetricsLine, TRAIN_LOG};
+use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
+use m2t_run_files::{LogLine, MAX_LINE_BYTES, METRICS, MetricsLine, TRAIN_LOG};
 
-/// More images than any index can have. It bounds the memory of an audit.
+use super::digests::Digests;
+
+/// More images than any index can have.
 const MAX_SAMPLES: u64 = 1 << 32;
 
-/// Largest difference, relative to their terms, of two numbers that were computed alike, perhaps with other versions of the C library.
+/// Largest difference, relative to their terms, of two numbers that were computed alike, perhaps by other C libraries.
 const ROUNDING: f64 = 1e-12;
 
 pub(super) struct RunAudit<'a> {
@@ -24,47 +27,45 @@ pub(super) struct RunAudit<'a> {
 }
 
 impl RunAudit<'_> {
-    /// Returns the first difference as a sentence.
-    pub(super) fn check(&self) -> Result<(), String> {
+    /// Returns the first difference as a sentence. The spans of the ledger must be in order.
+    pub(super) fn check(&self, digests: &mut Digests) -> Result<(), String> {
         let n_samples = self.account.n_samples;
         if n_samples > MAX_SAMPLES {
             return Err(format!(
                 "the ledger names {n_samples} images, more than any data set has"
             ));
         }
-        self.check_checkpoints()?;
-        self.check_steps()
+        self.check_checkpoints(digests)?;
+        self.check_steps(digests)
     }
 
-    fn check_checkpoints(&self) -> Result<(), String> {
-        let folder = self.run.join("checkpoints");
-        let Ok(entries) = fs::read_dir(&folder) else {
-            return Ok(());
-        };
-        let names = entries
-            .flatten()
-            .filter_map(|entry| CheckpointName::parse(entry.file_name().to_str()?));
-        for name in names {
-            let path = folder.join(name.as_str()).join(MANIFEST_FILE);
-            // A checkpoint is deleted with its manifest first.
-            let Ok(text) = fs::read(&path) else { continue };
-            let manifest: Manifest =
-                serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", path.display()))?;
-            if let Some(problem) = self.difference(&name, &manifest) {
+    fn check_checkpoints(&self, digests: &mut Digests) -> Result<(), String> {
+        let folder = CheckpointFolder::of(self.run);
+        for name in folder.names().map_err(|error| format!("checkpoints: {error}"))? {
+            let manifest = match folder.inspect(&name, self.recipe, VerifyDepth::Bytes) {
+                Ok(manifest) => manifest,
+                // A running coordinator deletes old checkpoints, each with its manifest first.
+                Err(_) if !folder.path(&name).join(MANIFEST_FILE).exists() => continue,
+                Err(damage) => return Err(format!("checkpoint {name}: {damage}")),
+            };
+            if let Some(problem) = self.difference(&manifest) {
                 return Err(format!("checkpoint {name} {problem}"));
+            }
+            // A checkpoint that this run began with may have the head of another run.
+            if let Some(head) = manifest
+                .chain
+                .filter(|_| manifest.step > self.account.ledger.imported())
+            {
+                digests.expect_head(manifest.step, head, format!("checkpoint {name}"));
             }
         }
         Ok(())
     }
 
-    fn difference(&self, name: &CheckpointName, manifest: &Manifest) -> Option<String> {
+    fn difference(&self, manifest: &Manifest) -> Option<String> {
         let (theirs, ours) = (manifest.n_samples, self.account.n_samples);
-        if manifest.step != name.step() {
-            Some(format!("has the manifest of step {}", manifest.step))
-        } else if manifest.recipe_digest != manifest.recipe.digest() {
+        if manifest.recipe_digest != manifest.recipe.digest() {
             Some("has a recipe that was changed".to_owned())
-        } else if manifest.recipe_digest != self.recipe.digest() {
-            Some("was made with another recipe than that in recipe.json".to_owned())
         } else if theirs != ours {
             Some(format!(
                 "was made with {theirs} images, but the ledger names {ours}"
@@ -75,16 +76,16 @@ impl RunAudit<'_> {
     }
 
     /// Checks that metrics and log have one line for each step of the ledger, in order, and tell the same.
-    fn check_steps(&self) -> Result<(), String> {
+    fn check_steps(&self, digests: &mut Digests) -> Result<(), String> {
         let [metrics, log] = [METRICS, TRAIN_LOG].map(|file| lines(&self.run.join(file)));
         let (metrics, mut log) = (metrics?, log?);
         let end = self.account.ledger.end();
         let mut last = self.account.ledger.imported().0;
-        for (number, line) in (last + 1..).zip(metrics) {
-            let (line, logged) = (line?, log.next().transpose()?);
+        for text in metrics {
+            let number = last.saturating_add(1);
+            let (text, logged) = (text?, log.next().transpose()?);
             let of_line = |problem: String| format!("{METRICS}, step {number}: {problem}");
-            let line: MetricsLine =
-                serde_json::from_str(&line).map_err(|error| of_line(error.to_string()))?;
+            let line = MetricsLine::parse(&text).map_err(|error| of_line(error.to_string()))?;
             if line.step != number {
                 let found = line.step;
                 return Err(of_line(format!("it is of step {found} instead of {number}")));
@@ -94,6 +95,7 @@ impl RunAudit<'_> {
                 self.check_line(&line).map_err(of_line)?;
                 check_log(&line, logged.as_deref().unwrap_or_default())?;
             }
+            digests.follow(Step(number), &text).map_err(of_line)?;
             last = line.step;
         }
         if Step(last) < end {
@@ -104,8 +106,8 @@ impl RunAudit<'_> {
 
     fn check_line(&self, line: &MetricsLine) -> Result<(), String> {
         let before = Step(line.step - 1);
-        let mut spans = self.account.ledger.spans.iter();
-        let span = spans.find(|span| span.from <= before && before < span.upto);
+        let spans = &self.account.ledger.spans;
+        let span = spans.get(spans.partition_point(|span| span.upto <= before));
         let generation = span.map_or(0, |span| span.generation.0);
         if line.generation != generation {
             let found = line.generation;
@@ -147,7 +149,7 @@ impl RunAudit<'_> {
         let mean = line.loss_by_rank.iter().flatten().sum::<f64>() / f64::from(world);
         let is_whole = line.loss_by_rank.len() == world as usize;
         let is_mean = is_whole && line.loss.is_some_and(|loss| is_near(loss, mean, mean.abs()));
-        if is_mean == self.account.skipped.contains(&Step(line.step)) {
+        if is_mean == self.account.skipped.binary_search(&Step(line.step)).is_ok() {
             return Err(format!("its loss is not the mean of its {world} ranks"));
         }
         Ok(())
@@ -178,9 +180,16 @@ fn is_near(one: f64, other: f64, scale: f64) -> bool {
     (one - other).abs() <= ROUNDING * scale
 }
 
-fn lines(path: &Path) -> Result<impl Iterator<Item = Result<String, String>> + use<>, String> {
+/// Reads the complete lines of a file. A run may still be writing the last one.
+pub(super) fn lines(path: &Path) -> Result<impl Iterator<Item = Result<String, String>> + use<>, String> {
     let shown = path.display().to_string();
     let file = File::open(path).map_err(|error| format!("{shown}: {error}"))?;
-    let lines = BufReader::new(file).lines();
-    Ok(lines.map(move |line| line.map_err(|error| format!("{shown}: {error}"))))
+    let mut file = BufReader::new(file);
+    Ok(std::iter::from_fn(move || {
+        let mut line = String::new();
+        match file.by_ref().take(MAX_LINE_BYTES).read_line(&mut line) {
+            Ok(_) => (line.pop() == Some('\n')).then_some(Ok(line)),
+            Err(error) => Some(Err(format!("{shown}: {error}"))),
+        }
+    }))
 }

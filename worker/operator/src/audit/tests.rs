@@ -86,6 +86,7 @@ fn after(edit: impl FnOnce(&mut Recipe, &mut RunLedger, &mut Vec<MetricsLine>)) 
     write_run(folder.path(), &recipe, &account, &lines);
     let options = AuditOptions {
         run: folder.path().to_owned(),
+        state: None,
         json: false,
     };
     let mut out = Vec::new();

@@ -1,0 +1,60 @@
+//! The hash chain over the lines of `metrics.jsonl`.
+//!
+//! A line ends with `,"chain":"HEAD"}`. HEAD is the first 32 hexadecimal digits of the BLAKE3 hash of the previous
+//! head, followed by the line up to that comma. The head at a checkpoint's step is also in its manifest and in the
+//! journal, so a removed, altered or invented line shows even if somebody computes the later heads again.
+
+/// The head before the first line. It also reserves the place of a head that [`link`] fills in.
+pub const START: &str = "00000000000000000000000000000000";
+
+const BEFORE_HEAD: &str = ",\"chain\":\"";
+const AFTER_HEAD: &str = "\"}";
+
+/// Splits a line, without its line feed, into the hashed part and the head. Lines of earlier versions have no head.
+pub fn split(line: &str) -> Option<(&str, &str)> {
+    let line = line.strip_suffix(AFTER_HEAD)?;
+    let (before, head) = line.split_at_checked(line.len().checked_sub(START.len())?)?;
+    Some((before.strip_suffix(BEFORE_HEAD)?, head))
+}
+
+/// Returns the head that follows `head` for the hashed part of a line.
+pub fn next(head: &str, hashed: &str) -> String {
+    let mut hasher = blake3::Hasher::new();
+    let hash = hasher
+        .update(head.as_bytes())
+        .update(hashed.as_bytes())
+        .finalize();
+    hash.to_hex()[..START.len()].to_owned()
+}
+
+/// Returns `lines` with the heads that they have after the line `previous`.
+pub fn link(previous: &str, lines: &str) -> String {
+    let mut head = split(previous).map_or(START, |(_, head)| head).to_owned();
+    let link = |line: &str| {
+        let Some((hashed, _)) = split(line) else {
+            return format!("{line}\n");
+        };
+        head = next(&head, hashed);
+        format!("{hashed}{BEFORE_HEAD}{head}{AFTER_HEAD}\n")
+    };
+    lines.lines().map(link).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn heads_follow_the_documented_formula_however_lines_are_batched() {
+        let line = |step: u32, head: &str| format!("{{\"step\":{step},\"chain\":\"{head}\"}}\n");
+        let hash = |text: String| blake3::hash(text.as_bytes()).to_hex()[..32].to_owned();
+        let first = hash(format!("{START}{{\"step\":1"));
+        let second = hash(format!("{first}{{\"step\":2"));
+        let both = link("", &(line(1, START) + &line(2, START)));
+        assert_eq!(both, line(1, &first) + &line(2, &second));
+        assert_eq!(
+            link(line(1, &first).trim_end(), &line(2, START)),
+            line(2, &second)
+        );
+    }
+}

@@ -1,0 +1,111 @@
+//! `journal.redb`: the coordinator's records, and what an audit reads of them.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use m2t_common::Step;
+use m2t_common::machine_protocol::StateSource;
+use redb::backends::InMemoryBackend;
+use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+/// Folder of the journal in the output folder, unless `--state` names another.
+pub const STATE: &str = "state";
+pub const JOURNAL: &str = "journal.redb";
+
+/// Records by number, as JSON, so that other versions and people with a redb browser can read them.
+pub const RECORDS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("records");
+
+#[derive(Debug, thiserror::Error)]
+pub enum JournalError {
+    #[error(transparent)]
+    Read(#[from] std::io::Error),
+    #[error(transparent)]
+    Database(#[from] redb::Error),
+    #[error("this version cannot read record {number}")]
+    Record { number: u64, source: serde_json::Error },
+    #[error("it is damaged")]
+    Damaged,
+}
+
+/// The digests that a journal holds of the output folder.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct JournalDigests {
+    /// Heads of the hash chain, without those of steps that were undone.
+    pub heads: BTreeMap<Step, String>,
+    /// Digest of the seal; `None` unless the run is finished.
+    pub seal: Option<String>,
+}
+
+/// The part of the coordinator's `JournalRecord` that concerns digests.
+#[derive(Deserialize)]
+#[serde(tag = "record", rename_all = "snake_case")]
+enum Record {
+    Chained {
+        step: Step,
+        head: String,
+    },
+    Sealed {
+        digest: String,
+    },
+    Generation {
+        start_from: StateSource,
+    },
+    Extended {},
+    #[serde(other)]
+    Other,
+}
+
+impl JournalDigests {
+    /// Reads a copy of the journal, so that a running coordinator keeps its lock and the file stays unchanged.
+    pub fn read(path: &Path) -> Result<Self, JournalError> {
+        let bytes = std::fs::read(path)?;
+        // redb panics on some damaged files, which is no message for users.
+        let hook = std::panic::take_hook();
+        std::panic::set_hook(Box::new(|_| {}));
+        let read = std::panic::catch_unwind(|| records(&open_copy(&bytes)?));
+        std::panic::set_hook(hook);
+        let mut digests = Self::default();
+        for (_, record) in read.map_err(|_| JournalError::Damaged)?? {
+            match record {
+                Record::Chained { step, head } => drop(digests.heads.entry(step).or_insert(head)),
+                Record::Sealed { digest } => digests.seal = Some(digest),
+                Record::Generation { start_from } => {
+                    digests.heads.retain(|step, _| *step <= start_from.step());
+                }
+                Record::Extended {} => digests.seal = None,
+                Record::Other => {}
+            }
+        }
+        Ok(digests)
+    }
+}
+
+/// Returns all records with their numbers, oldest first.
+pub fn records<T: DeserializeOwned>(database: &Database) -> Result<Vec<(u64, T)>, JournalError> {
+    let parse = |(number, json): (u64, Vec<u8>)| match serde_json::from_slice(&json) {
+        Ok(record) => Ok((number, record)),
+        Err(source) => Err(JournalError::Record { number, source }),
+    };
+    entries(database)?.into_iter().map(parse).collect()
+}
+
+fn entries(database: &Database) -> Result<Vec<(u64, Vec<u8>)>, redb::Error> {
+    let table = database.begin_read()?.open_table(RECORDS)?;
+    let mut entries = Vec::new();
+    for entry in table.iter()? {
+        let (number, json) = entry?;
+        entries.push((number.value(), json.value().to_vec()));
+    }
+    Ok(entries)
+}
+
+fn open_copy(bytes: &[u8]) -> Result<Database, redb::Error> {
+    let copy = InMemoryBackend::new();
+    copy.set_len(bytes.len() as u64)?;
+    copy.write(0, bytes)?;
+    let mut database = Database::builder().create_with_backend(copy)?;
+    database.check_integrity()?;
+    Ok(database)
+}

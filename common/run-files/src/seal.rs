@@ -1,0 +1,81 @@
+//! `seal.b3`: the checksums of a finished run's records, in the format of `b3sum`.
+//!
+//! The seal covers what the hash chain does not, such as events and placements. The manifests in it cover the
+//! weights. The seal's own digest is in the journal and in the coordinator's log.
+
+use std::io;
+use std::path::Path;
+
+use m2t_common::ledger::{LEDGER_FILE, SAMPLES_FILE};
+use m2t_common::manifest::MANIFEST_FILE;
+
+use crate::checkpoints::{CHECKPOINTS, CheckpointFolder, checksum};
+use crate::{EVALUATIONS, EVENTS, METRICS, RECIPE, TRAIN_LOG};
+
+pub const SEAL: &str = "seal.b3";
+
+const RECORDS: [&str; 7] = [
+    RECIPE,
+    LEDGER_FILE,
+    METRICS,
+    TRAIN_LOG,
+    EVENTS,
+    EVALUATIONS,
+    SAMPLES_FILE,
+];
+
+/// The text of a seal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Seal(pub String);
+
+impl Seal {
+    /// Computes the seal of the files that are in `run` now.
+    pub fn compute(run: &Path) -> io::Result<Self> {
+        let checkpoints = CheckpointFolder::of(run).names()?;
+        let manifests = checkpoints
+            .iter()
+            .map(|name| format!("{CHECKPOINTS}/{name}/{MANIFEST_FILE}"));
+        let mut text = String::new();
+        for file in RECORDS.map(str::to_owned).into_iter().chain(manifests) {
+            match checksum(&run.join(&file)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                checksum => text += &format!("{}  {file}\n", checksum?),
+            }
+        }
+        Ok(Self(text))
+    }
+
+    /// Reads the seal of `run`; `None` if the run has none.
+    pub fn read(run: &Path) -> io::Result<Option<Self>> {
+        match std::fs::read_to_string(run.join(SEAL)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            text => Ok(Some(Self(text?))),
+        }
+    }
+
+    pub fn digest(&self) -> String {
+        blake3::hash(self.0.as_bytes()).to_hex().to_string()
+    }
+
+    /// Names the first file that is not as sealed. `found` is the seal of the present files.
+    pub fn difference(&self, found: &Self) -> Option<String> {
+        let of_file = |(_, file): (&str, &str)| match (self.checksum(file), found.checksum(file)) {
+            (None, _) => Some(format!("{file} is not listed in {SEAL}")),
+            (_, None) => Some(format!("{file} is listed in {SEAL}, but is missing")),
+            (sealed, found) => {
+                (sealed != found).then(|| format!("{file} does not match its checksum in {SEAL}"))
+            }
+        };
+        let first = found.entries().chain(self.entries()).find_map(of_file);
+        first.or_else(|| (self != found).then(|| format!("{SEAL} was changed")))
+    }
+
+    fn checksum(&self, file: &str) -> Option<&str> {
+        self.entries()
+            .find_map(|(checksum, name)| (name == file).then_some(checksum))
+    }
+
+    fn entries(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.lines().filter_map(|line| line.split_once("  "))
+    }
+}
