@@ -65,12 +65,20 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// Returns the instruction set that computes steps in `dtype`; `None` if the machine offers GPUs.
-    pub fn instruction_set_for(&self, dtype: Dtype) -> Option<&str> {
-        let set = self.instruction_set.as_str();
-        let in_float32 = set.split_once(" with ").map_or(set, |(without, _)| without);
-        let has_cpus = self.devices.iter().any(|device| device.kind == "cpu");
-        has_cpus.then_some(if dtype == Dtype::Bfloat16 { set } else { in_float32 })
+    /// Returns what computes steps in `dtype`: the models of the GPUs, or the instruction set of the processor.
+    pub fn arithmetic(&self, dtype: Dtype) -> String {
+        if self.has_gpus() {
+            let models: BTreeSet<&str> = self.devices.iter().map(|device| device.kind.as_str()).collect();
+            return Vec::from_iter(models).join(" and ");
+        }
+        match self.instruction_set.split_once(" with ") {
+            Some((without, _)) if dtype != Dtype::Bfloat16 => without.to_owned(),
+            _ => self.instruction_set.clone(),
+        }
+    }
+
+    pub fn has_gpus(&self) -> bool {
+        self.devices.iter().all(|device| device.kind != "cpu")
     }
 
     pub fn as_peer(&self) -> Peer {

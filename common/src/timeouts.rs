@@ -62,6 +62,16 @@ impl RunTimeouts {
         (self.timeout * 3).max(Duration::from_secs(10))
     }
 
+    /// [`Self::group_abort`] for GPUs, on which NCCL first waits for its kernels and proxy threads.
+    pub fn gpu_abort(self) -> Duration {
+        self.group_abort().max(Duration::from_secs(15))
+    }
+
+    /// [`Self::group_connect`] for GPUs, for which NCCL first explores the topology.
+    pub fn gpu_connect(self) -> Duration {
+        self.group_connect().max(Duration::from_secs(60))
+    }
+
     /// Time for a trainer to leave its group while the duration of steps is unknown. The trainer checks for
     /// requests between the passes of a step.
     pub fn quiesce(self) -> Duration {

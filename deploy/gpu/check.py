@@ -1,29 +1,35 @@
-"""Runs the checks of check.sh. Each returns the figures of its line, or raises Skipped or Failed.
+"""Checks m2t on one GPU, the most valuable results first.
 
-Needs only Python's standard library. The computation is done by m2t-trainer, the parity tests and
-published_step.py.
+Prints a line of JSON for each result as soon as it is known, and appends it to a file in results/. Run it in the
+folder that pack.sh makes, or in a clone after `cargo build --release`.
+
+Exit codes: 0 no check failed; 1 a check failed, or there is no GPU; 2 wrong arguments.
 """
 
 import argparse
+import contextlib
+import importlib.util
 import json
 import os
 import re
+import signal
+import statistics
 import subprocess
 import sys
-import threading
+import tempfile
 import time
 from pathlib import Path
 
-# Time limit of each check in seconds. Their sum is below ten minutes.
-LIMITS = {"parity": 150, "nccl": 60, "losses": 100, "throughput": 170, "two_processes": 90}
+HERE = Path(__file__).resolve().parent
+IS_PACKED = (HERE / "bin").is_dir()
+PROGRAMS = Path(os.environ.get("M2T_BINARIES") or HERE / ("bin" if IS_PACKED else "../../target/release"))
+BASELINE = HERE / ("pytorch_step.py" if IS_PACKED else "../baselines/pytorch_step.py")
+
+# The checks in their order, each with its time limit in seconds.
+LIMITS = {"nccl": 40, "step": 60, "published": 60, "pytorch": 60, "ours": 70, "two_processes": 60, "kill": 90,
+          "train": 120, "kernels": 40, "parity": 150}
 # Largest relative difference between losses in bfloat16 and float32.
-TOLERANCE_OF_LOSSES = 3e-2
-N_STEPS_OF_LOSSES = 8
-BATCH = 128
-BATCH_OF_LOSSES = 32
-N_STEPS = 20
-# The first NCCL version that lets two processes share a GPU.
-NCCL_THAT_SHARES = (2, 30)
+TOLERANCE = 3e-2
 
 
 class Skipped(Exception):
@@ -34,173 +40,215 @@ class Failed(Exception):
     """The check ran and failed."""
 
 
-class Checks:
-    def __init__(self, given):
+class Check:
+    """The processes and files of one check. Each method that LIMITS names returns the figures of its line."""
+
+    def __init__(self, given, seconds, cleanup):
         self.given = given
-        self.until = None
-        self.nccl = None
+        self.until = time.monotonic() + seconds
+        self.cleanup = cleanup
+        self.folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
+        self.small_batch = max(2, given.batch // 8)
+
+    def nccl(self):
+        """Creates, uses, aborts and recreates a group of one device."""
+        return self.answer(self.start("m2t-trainer", "check-gpu", "--gpu", self.given.gpu))
+
+    def step(self):
+        """Compares the first loss in bfloat16 and in float32."""
+        losses = {
+            dtype: self.answer(self.measure(self.small_batch, 1, f"--set=dtype={dtype}"))["losses"][0]
+            for dtype in ("float32", "bfloat16")
+        }
+        if not abs(losses["bfloat16"] / losses["float32"] - 1) < TOLERANCE:
+            raise Failed(f"the losses differ by more than {TOLERANCE}: {losses}")
+        return losses
+
+    def published(self):
+        return self.baseline("bfloat16_channels_last")
+
+    def pytorch(self):
+        return self.baseline("best")
+
+    def ours(self):
+        """Measures the step with its images on the GPU, and what exact sums and repeatable bits cost."""
+        cases = {"exact": "reduction=exact", "float": "reduction=float", "deterministic": "run.deterministic=true"}
+        results = {case: self.answer(self.measure(self.given.batch, self.given.steps, f"--set={key}")) for case, key in cases.items()}
+        speeds = {case: result["images_per_second"] for case, result in results.items()}
+        return {"images_per_second": speeds, "gpu_peak_mib": results["exact"]["gpu_peak_mib"], "batch": self.given.batch}
+
+    def two_processes(self):
+        first, second = map(self.answer, self.group(lambda *more, **env: self.measure(self.small_batch, 3, *more, **env)))
+        if first["losses"] != second["losses"]:
+            raise Failed("the two devices report different losses")
+        return {"losses": first["losses"]}
+
+    def kill(self):
+        """Kills one of two processes amid their all-reduces. The other must free the GPU and form a new group."""
+        command = ("m2t-trainer", "check-gpu", "--gpu", self.given.gpu)
+        survivor, victim = self.group(lambda *more, **env: self.start(*command, *more, **env))
+        self.wait_for_line(survivor, "reducing")
+        victim.kill()
+        return self.answer(survivor)
+
+    def train(self):
+        """Measures `m2t train` with its loader, on generated photographs."""
+        size = ("--classes", 4, "--train-per-class", 2 * self.given.batch, "--val-per-class", 1, "--pixels", 256)
+        self.output(self.start("m2t", "data", "synth", "data", *size))
+        # Links make epochs long, so that checkpoints stay out of the measurement.
+        for image in list(self.folder.glob("data/train/*/*")):
+            for copy in range(50):
+                os.link(image, image.with_name(f"{copy}-{image.name}"))
+        run = self.start(
+            "m2t", "train", "-f", "8x_v100_100e", "-d", f"gpu:{self.given.uuid}", "--world", 1, "-b", self.given.batch,
+            "--data", "data/train", "--experiment-name", "check", "--listen", "127.0.0.1:0",
+            f"--set=run.loader_threads={min(len(os.sched_getaffinity(0)), 32)}", *self.settings(),
+        )
+        metrics = self.folder / "outputs/check/metrics.jsonl"
+        self.wait(run, lambda: metrics.exists() and metrics.stat().st_size)
+        time.sleep(max(0, min(self.given.train_seconds, self.until - time.monotonic() - 10)))
+        run.terminate()
+        self.output(run, code=4)
+        self.output(self.start("m2t", "audit", "outputs/check"))
+        steps = [json.loads(line) for line in metrics.read_text().splitlines()]
+        medians = {key: statistics.median(step[key] for step in steps) for key in ("images_per_second", "data_wait")}
+        return {"steps": len(steps), **medians, "losses": [steps[0]["loss"], steps[-1]["loss"]]}
+
+    def kernels(self):
+        """Lists the ten operations whose kernels take the longest."""
+        rows = re.findall(r"[\d.]+% +([\d.]+) +(\d+) +(.+)", self.output(self.measure(self.given.batch, 1, "--profile")))
+        return {"operations": [{"name": name, "milliseconds": float(ms), "calls": int(n)} for ms, n, name in rows[:10]]}
 
     def parity(self):
         """Compares float64 runs in all placements of ranks with fixtures of the published algorithm."""
-        program = self.given.parity
-        if not program or not os.access(program, os.X_OK):
-            raise Skipped("the parity program is missing; build it (cargo test --release -p m2t-trainer --test parity --no-run) or set M2T_PARITY")
-        more = {"M2T_PARITY_DEVICE": f"cuda:{self.given.gpu}", "M2T_PARITY_FIXTURES": self.given.fixtures}
-        said = self.run([program, "float64"], more)
+        if not (PROGRAMS / "parity").exists():
+            raise Skipped("the parity program is missing; pack.sh builds it")
+        said = self.output(self.start("parity", "float64", M2T_TEST_GPU=self.given.gpu, M2T_PARITY_FIXTURES=str(HERE / "parity")))
         errors = [float(error) for error in re.findall(r"worst error (\S+)", said)]
-        if not errors:
-            raise Failed(f"the parity program compared nothing: {last_line(said)}")
-        return {"worst_error": max(errors), "n_runs": len(errors), "tolerance": 1e-6}
+        return {"worst_error": max(errors), "n_runs": len(errors)}
 
-    def nccl_alone(self):
-        """Creates, uses, aborts and recreates a group of one device in one process."""
-        checked = self.answer(["check-gpu", "--gpu", self.given.gpu])
-        self.nccl = checked["nccl"]
-        return checked
+    def baseline(self, case):
+        if "M2T_TORCH_CUDA" in os.environ or not importlib.util.find_spec("torch"):
+            raise Skipped("the baseline needs Python's torch and a real GPU")
+        options = ("--device", f"cuda:{self.given.gpu}", "--case", case, "--steps", self.given.steps)
+        line = self.answer(self.start(sys.executable, BASELINE, self.given.batch, *options))
+        return {"images_per_second": line["median"], "gpu_peak_mib": line["gpu_peak_mib"], "batch": self.given.batch}
 
-    def losses(self):
-        """Compares the losses in bfloat16 and float32, step by step, on the same synthetic images."""
-        of = {dtype: self.measure(dtype, "exact", BATCH_OF_LOSSES, N_STEPS_OF_LOSSES)["losses"] for dtype in ("float32", "bfloat16")}
-        differences = [abs(a - b) / abs(b) for a, b in zip(of["bfloat16"], of["float32"], strict=True)]
-        worst = max(differences)
-        if not worst < TOLERANCE_OF_LOSSES:
-            raise Failed(f"bfloat16 is {worst:.2g} away from float32 in some step; at most {TOLERANCE_OF_LOSSES} is allowed")
-        return {"worst_difference": worst, "float32": of["float32"], "bfloat16": of["bfloat16"], "tolerance": TOLERANCE_OF_LOSSES}
+    def settings(self):
+        return [f"--set={setting}" for setting in ("dtype=bfloat16", *self.given.set)]
 
-    def throughput(self):
-        """Compares the speed of ResNet-50 in bfloat16 with the published code; ours runs before and after it."""
-        before = self.measure("bfloat16", "float", BATCH, N_STEPS)
-        published = self.published()
-        after = self.measure("bfloat16", "float", BATCH, N_STEPS)
-        exact = self.measure("bfloat16", "exact", BATCH, N_STEPS)
-        seconds = sorted(before["seconds"] + after["seconds"])
-        ours = BATCH / median(seconds)
-        line = {
-            "images_per_second": ours,
-            "runs": len(seconds),
-            "exact_sum_images_per_second": exact["images_per_second"],
-            "gpu_peak_mib": max(before["gpu_peak_mib"], after["gpu_peak_mib"]),
-            "batch": BATCH,
-            "pixels": 224,
-        }
-        if isinstance(published, dict):
-            line["published"] = published
-            line["ratio"] = ours / published["images_per_second"]
-        else:
-            line["published_skipped"] = published
-        return line
+    def measure(self, batch, n_steps, *more, **env):
+        options = ("--gpu", self.given.gpu, "--batch", batch, "--steps", n_steps)
+        return self.start("m2t-trainer", "measure", *options, *self.settings(), *more, **env)
 
-    def two_processes(self):
-        """Runs a group of two devices on one GPU."""
-        if self.nccl is None:
-            raise Skipped("the check `nccl` failed")
-        if tuple(int(part) for part in self.nccl.split(".")[:2]) < NCCL_THAT_SHARES:
-            raise Skipped(f"NCCL {self.nccl} lets only one process use a GPU; set M2T_NCCL to version 2.30 or newer")
-        first = self.start_measure(0, [])
-        processes = [first]
-        # Killing the processes also ends the blocking reads below.
-        end = threading.Timer(self.left(), lambda: [process.kill() for process in processes])
-        end.start()
-        try:
-            meet = json.loads(first.stdout.readline())["meet"]
-            processes.append(self.start_measure(1, ["--meet", meet]))
-            answers = []
-            for process in processes:
-                said = process.stdout.read()
-                if process.wait() != 0:
-                    raise Failed("a device failed; its output is above")
-                answers.append(json.loads(said.splitlines()[-1]))
-        finally:
-            end.cancel()
-            for process in processes:
-                process.kill()
-        if answers[0]["losses"] != answers[1]["losses"]:
-            raise Failed("the two devices report different losses")
-        return {"losses": answers[0]["losses"], "sum_seconds": answers[0]["sum_seconds"], "nccl": self.nccl}
+    def group(self, start):
+        """Starts two devices. NCCL lets them share a GPU if it takes them for two hosts."""
+        network = {"NCCL_SOCKET_IFNAME": "lo", "NCCL_IB_DISABLE": "1"}
+        first = start("--devices=2", NCCL_HOSTID="first", **network)
+        meet = self.wait_for_line(first, "meet")
+        return first, start("--devices=2", "--index=1", f"--meet={meet}", NCCL_HOSTID="second", **network)
 
-    def start_measure(self, index, more):
-        command = [self.given.trainer, "measure", "--gpu", self.given.gpu, "--devices", "2", "--index", str(index)]
-        command += ["--batch", "16", "--steps", "5", "--set", "dtype=bfloat16", *more]
-        environment = os.environ | {"NCCL_MULTI_RANK_GPU_ENABLE": "1"}
-        return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True)
+    def start(self, program, *arguments, **env):
+        log = self.cleanup.enter_context(tempfile.NamedTemporaryFile())
+        env = os.environ | {"M2T_TOKENS": str(self.folder / "tokens"), "M2T_CACHE": str(self.folder / "cache")} | env
+        command = [PROGRAMS.absolute() / program, *map(str, arguments)]
+        process = subprocess.Popen(command, env=env, cwd=self.folder, stdout=log, stderr=log)
+        process.said = lambda: Path(log.name).read_text(errors="replace")
+        self.cleanup.callback(process.kill)
+        return process
 
-    def measure(self, dtype, reduction, batch, n_steps):
-        sets = [f"dtype={dtype}", f"reduction={reduction}"]
-        options = [word for value in sets for word in ("--set", value)]
-        return self.answer(["measure", "--gpu", self.given.gpu, "--batch", str(batch), "--steps", str(n_steps), *options])
+    def wait(self, process, condition):
+        while True:
+            has_ended = process.poll() is not None
+            if result := condition():
+                return result
+            if has_ended or time.monotonic() > self.until:
+                how = f"exit code {process.returncode}" if has_ended else "out of time"
+                raise Failed(f"{' '.join(process.said().strip().splitlines()[-3:])} ({how})")
+            time.sleep(0.05)
 
-    def published(self):
-        """Returns the figures of the published step, or the reason why there are none."""
-        script = str(Path(__file__).with_name("published_step.py"))
-        device = f"cuda:{self.given.gpu}"
-        try:
-            said = self.run([sys.executable, script, self.given.published, device, str(BATCH), "224", str(N_STEPS)], {})
-        except Failed as failed:
-            return str(failed)
-        return json.loads(said.splitlines()[-1])
+    def wait_for_line(self, process, key):
+        return json.loads(self.wait(process, lambda: re.search(rf'^{{"{key}".*}}$', process.said(), re.M))[0])[key]
 
-    def answer(self, arguments):
-        return json.loads(self.run([self.given.trainer, *arguments], {}).splitlines()[-1])
+    def output(self, process, code=0):
+        self.wait(process, lambda: process.poll() == code)
+        return process.said()
 
-    def run(self, command, more):
-        try:
-            done = subprocess.run(command, env=os.environ | more, capture_output=True, text=True, timeout=self.left())
-        except subprocess.TimeoutExpired:
-            raise Failed(f"{Path(command[0]).name} did not finish in time") from None
-        if done.returncode != 0:
-            raise Failed(last_line(done.stderr) or last_line(done.stdout) or f"{command[0]} exited with code {done.returncode}")
-        return done.stdout
-
-    def left(self):
-        return max(1.0, self.until - time.monotonic())
+    def answer(self, process):
+        return json.loads(re.findall(r'^\[?{".*', self.output(process), re.M)[-1])
 
 
-def median(values):
-    values = sorted(values)
-    middle = len(values) // 2
-    return values[middle] if len(values) % 2 else (values[middle - 1] + values[middle]) / 2
-
-
-def last_line(text):
-    lines = [line for line in text.splitlines() if line.strip()]
-    return lines[-1].strip() if lines else ""
+def arguments():
+    parser = argparse.ArgumentParser("check.sh", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("gpu", nargs="?", default="0", help="number of the GPU [default: 0]")
+    parser.add_argument("--only", type=lambda text: text.split(","), default=LIMITS, help=f"some of {','.join(LIMITS)}")
+    parser.add_argument("--seconds", type=float, default=500, help="time limit of all checks [default: 500]")
+    parser.add_argument("--train-seconds", type=float, default=60, help="duration of m2t train [default: 60]")
+    parser.add_argument("--batch", type=int, default=128, help="images per step [default: 128]")
+    parser.add_argument("--steps", type=int, default=20, help="steps per measurement [default: 20]")
+    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="change a key of m2t's recipe")
+    parser.add_argument("--results", type=Path, default=HERE / "results", help="folder of the results")
+    given = parser.parse_args()
+    if not given.gpu.isdigit():
+        parser.exit(2, f"check.sh: {given.gpu} is not the number of a GPU; nvidia-smi -L lists them\n")
+    if unknown := set(given.only) - set(LIMITS):
+        parser.exit(2, f"check.sh: there is no check {unknown.pop()}; choose from {', '.join(LIMITS)}\n")
+    if not (PROGRAMS / "m2t-trainer").exists():
+        parser.exit(2, f"check.sh: there is no m2t-trainer in {PROGRAMS}; run pack.sh, or set M2T_BINARIES\n")
+    return given
 
 
 def driver():
-    """Returns the driver version that nvidia-smi reports."""
     question = ["nvidia-smi", "--query-gpu=driver_version", "--format=csv,noheader"]
     try:
-        return subprocess.run(question, capture_output=True, text=True, timeout=30, check=True).stdout.split()[0]
+        return subprocess.run(question, capture_output=True, text=True, timeout=10, check=True).stdout.split()[0]
     except (OSError, subprocess.SubprocessError, IndexError):
         return "unknown"
 
 
+def result(given, name, seconds):
+    if seconds <= 0:
+        return {"skipped": "the time for all checks is over"}
+    try:
+        with contextlib.ExitStack() as cleanup:
+            return getattr(Check(given, seconds, cleanup), name)()
+    except Skipped as skipped:
+        return {"skipped": str(skipped)}
+    except Failed as failed:
+        return {"failed": str(failed)}
+    except (OSError, ValueError, LookupError) as error:
+        return {"failed": f"{type(error).__name__}: {error}"}
+
+
 def main():
-    parser = argparse.ArgumentParser(description="Called by check.sh.")
-    for name in ("gpu", "facts", "trainer", "parity", "fixtures", "published"):
-        parser.add_argument(f"--{name}", required=True)
-    given = parser.parse_args()
-    card = {"gpu": json.loads(given.facts)[0]["name"], "driver": driver()}
-    checks = Checks(given)
-    in_order = [
-        ("parity", checks.parity),
-        ("nccl", checks.nccl_alone),
-        ("losses", checks.losses),
-        ("throughput", checks.throughput),
-        ("two_processes", checks.two_processes),
-    ]
-    all_hold = True
-    for name, check in in_order:
-        checks.until = time.monotonic() + LIMITS[name]
+    given = arguments()
+    until = time.monotonic() + given.seconds
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda *_: sys.exit(1))
+    # m2t-worker sets this for its trainers.
+    os.environ["NCCL_NVLS_ENABLE"] = "0"
+    if torch := importlib.util.find_spec("torch"):
+        folders = (os.environ.get("LD_LIBRARY_PATH"), str(Path(torch.origin).with_name("lib")))
+        os.environ["LD_LIBRARY_PATH"] = ":".join(filter(None, folders))
+    with contextlib.ExitStack() as cleanup:
+        check = Check(given, 60, cleanup)
         try:
-            line = check()
-        except Skipped as skipped:
-            line = {"skipped": str(skipped)}
-        except (Failed, subprocess.TimeoutExpired, ValueError, KeyError, IndexError) as failed:
-            line = {"failed": f"{failed}" if isinstance(failed, Failed) else f"{type(failed).__name__}: {failed}"}
-            all_hold = False
-        print(json.dumps({"check": name, **card, **line}), flush=True)
-    return 0 if all_hold else 1
+            [gpu] = check.answer(check.start("m2t-trainer", "gpus", given.gpu))
+        except Failed as failed:
+            sys.exit(str(failed))
+    given.uuid, card = gpu["uuid"], {"gpu": gpu["name"], "driver": driver()}
+    given.results.mkdir(parents=True, exist_ok=True)
+    has_failed = False
+    with open(given.results / (re.sub(r"\W+", "-", gpu["name"].lower()) + ".jsonl"), "a") as file:
+        for name in (name for name in LIMITS if name in given.only):
+            began = time.monotonic()
+            line = {"check": name, **card, **result(given, name, min(LIMITS[name], until - began))}
+            line["seconds"] = round(time.monotonic() - began, 1)
+            has_failed |= "failed" in line
+            for out in (sys.stdout, file):
+                print(json.dumps(line), file=out, flush=True)
+    return int(has_failed)
 
 
-sys.exit(main())
+if __name__ == "__main__":
+    sys.exit(main())

@@ -40,7 +40,7 @@ fn gpus_are_devices_by_their_own_numbers() {
     );
     cluster
         .daemon("a")
-        .wait_for_text("[device 3] this would be GPU 3");
+        .wait_for_text("[device 3] this would be GPU GPU-8a1fb2c3-0011-2233-4455-667788990003");
     cluster.control.release();
     assert_finished(&mut cluster);
 }

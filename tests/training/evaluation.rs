@@ -15,7 +15,7 @@ use super::course;
 
 /// Creates 240 training and 186 held-out pictures. They make 7 chunks, some incomplete, which 2 or 3 devices
 /// cannot share evenly.
-fn pictures(folder: &Path) -> PathBuf {
+pub(crate) fn pictures(folder: &Path) -> PathBuf {
     let made = Command::new(Binaries::get().path("m2t"))
         .args(["data", "synth"])
         .arg(folder)
@@ -26,7 +26,7 @@ fn pictures(folder: &Path) -> PathBuf {
     folder.join("train")
 }
 
-fn pretraining(evaluate: &str) -> String {
+pub(crate) fn pretraining(evaluate: &str) -> String {
     format!(
         "arch = \"resnet18\"\nchannels = 8\nstem = \"small\"\nhidden_dim = 32\nlow_dim = 16\npixels = 16\nbatch = 16\nsteps = 25\nwarmup_epochs = 0\n\
          [run]\nevaluate = \"{evaluate}\"\n"
@@ -56,7 +56,7 @@ fn evaluations(cluster: &Cluster) -> Vec<EvaluationLine> {
         .collect()
 }
 
-fn figures(cluster: &Cluster) -> Vec<(u64, EncoderKind, Method, [u64; 3])> {
+pub(crate) fn figures(cluster: &Cluster) -> Vec<(u64, EncoderKind, Method, [u64; 3])> {
     evaluations(cluster)
         .iter()
         .map(|line| {

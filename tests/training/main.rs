@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod evaluation;
+mod gpu;
 mod regroup;
 
 use std::path::PathBuf;

@@ -9,13 +9,13 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{cluster, course, run};
 
-fn wait_for_step(cluster: &Cluster, step: u64) {
+pub(crate) fn wait_for_step(cluster: &Cluster, step: u64) {
     cluster.wait_for("the step", |status| {
         status.progress.as_ref().is_some_and(|p| p.step >= Step(step))
     });
 }
 
-fn wait_for_devices(cluster: &Cluster, n: usize) -> Status {
+pub(crate) fn wait_for_devices(cluster: &Cluster, n: usize) -> Status {
     cluster.wait_for("the devices training", |status| {
         let devices = status.machines.iter().flat_map(|machine| &machine.devices);
         let placed = devices.filter(|device| !device.ranks.is_empty());
@@ -24,7 +24,7 @@ fn wait_for_devices(cluster: &Cluster, n: usize) -> Status {
 }
 
 /// Checks that every later generation started from a state in memory, and that the audit succeeds.
-fn assert_nothing_lost(cluster: &Cluster) {
+pub(crate) fn assert_nothing_lost(cluster: &Cluster) {
     let events = std::fs::read_to_string(cluster.output().join("events.jsonl")).unwrap();
     let from_memory = events
         .lines()

@@ -148,6 +148,7 @@ impl DaemonShell {
         match event {
             DaemonEvent::Up { address, outbox } => {
                 self.outbox = Some(outbox);
+                self.trainers.address = Some(address);
                 let address = SocketAddr::new(address, self.probe_port);
                 Input::Connected { address }
             }

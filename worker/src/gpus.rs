@@ -18,7 +18,7 @@ use crate::devices::Devices;
 pub struct AvailableDevices {
     /// A GPU's index is its number on the machine.
     pub facts: Vec<DeviceInfo>,
-    /// The GPUs, by the names that their trainers receive.
+    /// UUIDs of the GPUs. Their numbers change when one of them is lost.
     pub gpus: BTreeMap<DeviceIndex, GpuName>,
 }
 
@@ -52,8 +52,7 @@ pub fn probe_devices(devices: &Devices, trainer: &Path) -> Result<AvailableDevic
             let found = query_trainer(devices, names, trainer)?;
             let named: BTreeMap<DeviceIndex, GpuName> = found
                 .iter()
-                .zip(names)
-                .map(|(gpu, name)| (DeviceIndex(gpu.number), name.clone()))
+                .map(|gpu| (DeviceIndex(gpu.number), GpuName::Uuid(gpu.uuid.clone())))
                 .collect();
             if named.len() < names.len() {
                 return Err(GpusError::Twice {
@@ -183,7 +182,7 @@ mod tests {
             .map(|facts| (facts.index.0, facts.kind.as_str()))
             .collect();
         assert_eq!(said, [(1, "NVIDIA H100"), (3, "NVIDIA H100")]);
-        assert_eq!(present.gpus[&DeviceIndex(3)], GpuName::Number(3));
+        assert!(present.gpus[&DeviceIndex(3)].to_string().ends_with("aab3"));
     }
 
     #[test]

@@ -39,20 +39,8 @@ fn main() {
         .define("USE_C10D_GLOO", None)
         .include(&include)
         .include(include.join("torch/csrc/api/include"))
-        .files(
-            [
-                "arithmetic",
-                "autograd",
-                "chunks",
-                "facts",
-                "flat",
-                "gloo",
-                "memory",
-                "norm",
-                "profile",
-            ]
-            .map(|name| format!("cpp/{name}.cpp")),
-        )
+        .opt_level(2)
+        .file("cpp/shim.cpp")
         .compile("m2t_torch_shim");
     let n_sets = if is_x86 { INSTRUCTION_SETS.len() } else { 1 };
     for (name, flags) in &INSTRUCTION_SETS[..n_sets] {

@@ -118,6 +118,7 @@ fn expected(default: Option<&Value>, written: &Value) -> String {
             )
         }
         Some(Value::Array(_)) => "a list of whole numbers, such as [60, 80]".to_owned(),
+        Some(Value::Boolean(_)) => "true or false".to_owned(),
         Some(Value::String(text)) => format!("text, such as {text:?}"),
         _ if written.as_integer().is_some_and(|number| number < 0) => {
             "a whole number, not a negative one".to_owned()

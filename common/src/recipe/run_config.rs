@@ -78,6 +78,9 @@ pub struct RunConfig {
     /// What follows a machine with other instructions or GPUs than those that trained before.
     #[serde(default)]
     pub mixed_arithmetic: MixedArithmetic,
+    /// Whether GPUs keep to algorithms that repeat their bits.
+    #[serde(default)]
+    pub deterministic: bool,
     /// What follows a step that is not finite. Only `skip` can change the result.
     #[serde(default)]
     pub on_not_finite: OnNotFinite,

@@ -128,6 +128,7 @@ fn a_manifest_from_before_some_keys_of_the_run_means_the_defaults() {
     let mut json = serde_json::to_value(&recipe).unwrap();
     for key in [
         "data_wait",
+        "deterministic",
         "on_not_finite",
         "mixed_arithmetic",
         "replaced_limit",

@@ -1,14 +1,14 @@
 //! Which machines compute the same bits. The instruction set of a processor changes the last bits of a result, so the
 //! steps of a run are computed with one set: with that of its checkpoints, or else with that of most devices. GPUs
-//! promise no equal bits, and neither does `reduction = "float"`.
+//! keep to one model in the same way if the run is deterministic. `reduction = "float"` promises no equal bits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use m2t_common::Step;
 use m2t_common::recipe::{MixedArithmetic, Reduction};
+use m2t_common::{Placement, Step};
 
 use crate::machine::Machine;
-use crate::{Core, JoinRefusal};
+use crate::{Core, JoinRefusal, JournalRecord, Notice};
 
 impl Core {
     /// Returns the instruction set of the run; `None` if it does not matter, or is not known yet.
@@ -19,7 +19,7 @@ impl Core {
         if is_free {
             return None;
         }
-        let mut n_devices: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut n_devices: BTreeMap<String, usize> = BTreeMap::new();
         for machine in self.members.machines().filter(|machine| machine.data().is_some()) {
             if let Some(set) = self.of_machine(machine) {
                 *n_devices.entry(set).or_default() += machine.hello.devices.len();
@@ -27,20 +27,45 @@ impl Core {
         }
         let before = self.journal.instruction_set.as_deref();
         // Without a checkpoint and without such a machine, the run begins anew.
-        let before = before.filter(|set| self.journal.start_step() > Step(0) || n_devices.contains_key(set));
-        let most = || n_devices.iter().max_by_key(|(_, n)| **n).map(|(set, _)| *set);
+        let before = before.filter(|set| self.journal.start_step() > Step(0) || n_devices.contains_key(*set));
+        let most = || {
+            n_devices
+                .iter()
+                .max_by_key(|(_, n)| **n)
+                .map(|(set, _)| set.as_str())
+        };
         before.or_else(most).map(str::to_owned)
     }
 
-    fn of_machine<'a>(&self, machine: &'a Machine) -> Option<&'a str> {
-        machine
-            .hello
-            .instruction_set_for(self.settings.recipe.training.dtype)
+    fn of_machine(&self, machine: &Machine) -> Option<String> {
+        let recipe = &self.settings.recipe;
+        let repeats_bits = recipe.run.deterministic || !machine.hello.has_gpus();
+        repeats_bits.then(|| machine.hello.arithmetic(recipe.training.dtype))
+    }
+
+    /// Records what a new generation computes with.
+    pub(crate) fn record_arithmetic(&mut self, placement: &Placement) {
+        let other_set = self
+            .instruction_set()
+            .filter(|set| self.journal.instruction_set.as_ref() != Some(set));
+        if let Some(name) = other_set {
+            self.persist(JournalRecord::InstructionSet { name });
+        }
+        let machines = placement
+            .devices
+            .iter()
+            .filter_map(|placed| self.members.get(&placed.device.machine));
+        let kinds = machines.map(|machine| machine.hello.arithmetic(self.settings.recipe.training.dtype));
+        let kinds: BTreeSet<String> = kinds.chain(self.journal.instruction_set.clone()).collect();
+        if kinds.len() > 1 {
+            let kinds = Vec::from_iter(kinds).join(", ");
+            self.notify(Notice::MixedArithmetic { kinds });
+        }
     }
 
     /// Returns why a machine's results would differ from those of the run.
     pub(crate) fn other_arithmetic(&self, machine: &Machine) -> Option<JoinRefusal> {
-        let (theirs, ours) = (self.of_machine(machine)?.to_owned(), self.instruction_set()?);
+        let (theirs, ours) = (self.of_machine(machine)?, self.instruction_set()?);
         (theirs != ours).then_some(JoinRefusal::MixedArithmetic { theirs, ours })
     }
 }

@@ -80,7 +80,9 @@ impl Core {
                     machine: machine.clone(),
                 })
             }
-            OperatorCommand::Readmit(machine) if self.journal.set_aside.contains_key(machine) => {
+            OperatorCommand::Readmit(machine)
+                if self.journal.set_aside.contains_key(machine) || self.members.has_quarantined(machine) =>
+            {
                 CommandReply::Accepted(CommandAccepted::Readmitted {
                     machine: machine.clone(),
                 })

@@ -168,12 +168,7 @@ impl Core {
         let n_samples = data.n_samples;
         let n_devices = placement.devices.len();
         let group = LiveGroup::new(generation, placement.clone(), n_samples, start_from.clone());
-        let other_set = self
-            .instruction_set()
-            .filter(|set| self.journal.instruction_set.as_ref() != Some(set));
-        if let Some(name) = other_set {
-            self.persist(JournalRecord::InstructionSet { name });
-        }
+        self.record_arithmetic(&placement);
         self.persist(JournalRecord::Generation {
             generation,
             placement,

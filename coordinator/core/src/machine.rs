@@ -17,6 +17,8 @@ pub(crate) struct Machine {
     pub(crate) compared_with: Option<DatasetInfo>,
     /// Trainers that are in no group. A device without an entry is starting its trainer or training.
     pub(crate) idle: BTreeMap<DeviceIndex, IdleTrainer>,
+    /// GPUs that failed too often, each with the reason. The machine trains on its others.
+    pub(crate) quarantined: BTreeMap<DeviceIndex, String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,8 +75,14 @@ impl Machine {
         }
     }
 
+    /// Returns the devices that are not in quarantine.
     pub(crate) fn devices(&self) -> impl Iterator<Item = DeviceId> {
-        self.hello.devices.iter().map(|device| DeviceId {
+        let usable = self
+            .hello
+            .devices
+            .iter()
+            .filter(|device| !self.quarantined.contains_key(&device.index));
+        usable.map(|device| DeviceId {
             machine: self.hello.machine.clone(),
             index: device.index,
         })

@@ -55,6 +55,7 @@ impl Members {
             last_heard: now,
             compared_with: None,
             idle: BTreeMap::new(),
+            quarantined: BTreeMap::new(),
         };
         self.machines.insert(name, machine);
     }
@@ -181,7 +182,32 @@ impl Members {
         failures.len()
     }
 
+    /// Excludes a GPU, unless it is the last one of its machine. Returns whether it did.
+    pub(crate) fn quarantine(&mut self, device: &DeviceId, reason: &str) -> bool {
+        let machine = self.machines.get_mut(&device.machine);
+        let machine = machine.filter(|machine| machine.hello.has_gpus() && machine.devices().count() > 1);
+        machine.is_some_and(|machine| {
+            machine
+                .quarantined
+                .insert(device.index, reason.to_owned())
+                .is_none()
+        })
+    }
+
+    pub(crate) fn is_quarantined(&self, device: &DeviceId) -> bool {
+        self.get(&device.machine)
+            .is_some_and(|machine| machine.quarantined.contains_key(&device.index))
+    }
+
+    pub(crate) fn has_quarantined(&self, machine: &MachineName) -> bool {
+        self.get(machine)
+            .is_some_and(|machine| !machine.quarantined.is_empty())
+    }
+
     pub(crate) fn forget_failures(&mut self, machine: &MachineName) {
+        if let Some(machine) = self.machines.get_mut(machine) {
+            machine.quarantined.clear();
+        }
         self.failures.retain(|device, _| device.machine != *machine);
     }
 }

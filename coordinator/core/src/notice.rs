@@ -116,6 +116,10 @@ pub enum Notice {
     Ready { machine: MachineName },
     #[error("machine {machine} is set aside: {reason}; to use it again, run m2t readmit {machine}")]
     SetAside { machine: MachineName, reason: String },
+    #[error("the run mixes {kinds}, so its last bits depend on the placement")]
+    MixedArithmetic { kinds: String },
+    #[error("GPU {device} is in quarantine: {reason}; to use it again, run m2t readmit {}", device.machine)]
+    Quarantined { device: DeviceId, reason: String },
     #[error("machine {machine} cannot train: {reason}")]
     Unable { machine: MachineName, reason: String },
     #[error("machine {machine} was refused: {refusal}")]

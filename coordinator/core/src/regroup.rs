@@ -187,10 +187,14 @@ impl Core {
     /// forward and backward passes of a step.
     fn quiesce_timeout(&self) -> Duration {
         let timeout = self.settings.heartbeat_timeout();
-        match self.progress.speed().longest_of_enough() {
+        let of_step = match self.progress.speed().longest_of_enough() {
             Some(longest) => timeout.max(longest * 2),
             None => self.settings.timeouts().quiesce(),
+        };
+        if self.members.machines().any(|machine| machine.hello.has_gpus()) {
+            return of_step + self.settings.timeouts().gpu_abort();
         }
+        of_step
     }
 
     /// Whether another generation would probably end in the same way. One without a trainer that failed, or a machine

@@ -1,7 +1,8 @@
 //! Trainers in no group. They wait on standby, or they failed and their daemon restarts them.
 //!
 //! Each device has a restart budget. A machine that exceeds it is set aside until an operator readmits it,
-//! because repeated failures would cost the others a regroup each time.
+//! because repeated failures would cost the others a regroup each time. GPUs fail one by one, so a GPU goes into
+//! quarantine alone while its machine has others.
 
 use m2t_common::{DeviceId, Generation, MachineName};
 
@@ -48,6 +49,9 @@ impl Core {
     /// Counts a failure against the restart budget of the device. Sets the machine aside if it
     /// exceeds the budget.
     pub(crate) fn count_failure(&mut self, device: &DeviceId, reason: &str) {
+        if self.members.is_quarantined(device) {
+            return;
+        }
         let run = &self.settings.recipe.run;
         let (window, budget) = (run.restart_window, run.restarts as usize);
         let n = self.members.count_failure(device, window, self.out.now());
@@ -58,6 +62,10 @@ impl Core {
             let reason = format!(
                 "the trainer of device {device} failed {n} times within {within} s; last failure: {reason}"
             );
+            if self.members.quarantine(device, &reason) {
+                let device = device.clone();
+                return self.notify(Notice::Quarantined { device, reason });
+            }
             let machine = machine.clone();
             let record = JournalRecord::SetAside {
                 machine: machine.clone(),

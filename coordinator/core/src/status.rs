@@ -204,7 +204,12 @@ impl Core {
         MachineStatus {
             name: machine.name().clone(),
             address: machine.hello.address.to_string(),
-            state: self.machine_state(machine),
+            state: machine
+                .quarantined
+                .iter()
+                .fold(self.machine_state(machine), |state, (gpu, reason)| {
+                    format!("{state}; GPU {gpu} is in quarantine: {reason}")
+                }),
             silent_for: self.out.now().since(machine.last_heard),
             devices: machine.hello.devices.iter().map(device).collect(),
         }

@@ -18,7 +18,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 
 use crate::interrupt::Interrupt;
@@ -90,6 +90,9 @@ unauthenticated: seconds per training step while clients without credentials con
   second. The baseline is the same run without these clients; both alternate every few seconds.
   Trains ResNet-18 with 64 px and 8 images per step, on two CPU devices.
 
+gpu-counts: what one step of ResNet-50 with 224 px asks of one of two stand-in GPUs. Cases: sgd, lars.
+  Its lines have: operations, host_reads, blocking_copies, bytes_to_device, and image_bytes for comparison.
+
 Baselines need Python packages: torch and torchvision for torchrun and pytorch, Pillow and numpy for pillow.
 `cargo xtask test` installs them into .python/. To use another Python, set M2T_PYTHON to it; torchrun must be in
 the same folder. Their scripts are in deploy/baselines.
@@ -145,6 +148,8 @@ enum Name {
     Checkpoint,
     /// Training step while clients without credentials connect to the coordinator
     Unauthenticated,
+    /// Operations, host reads and copied bytes of a step on a GPU
+    GpuCounts,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -165,100 +170,80 @@ struct Bench<'a> {
 }
 
 pub(crate) fn run(workspace: &Workspace, arguments: &BenchArguments, interrupt: &Interrupt) -> Result<()> {
-    let bench = |name| -> Result<Bench<'_>> {
-        Ok(Bench {
-            workspace,
-            interrupt,
-            work: work_folder(workspace, name)?,
-        })
+    let value = arguments
+        .name
+        .to_possible_value()
+        .expect("no benchmark is hidden");
+    arguments.check(value.get_name())?;
+    let work = work_folder(workspace, value.get_name())?;
+    let bench = &Bench {
+        workspace,
+        interrupt,
+        work,
     };
-    match (arguments.name, arguments.against) {
-        (Name::Recovery | Name::Launch, Some(Baseline::Pillow | Baseline::Pytorch))
-        | (Name::Loader, Some(Baseline::Torchrun | Baseline::Pytorch))
-        | (Name::Step | Name::Checkpoint, Some(Baseline::Torchrun | Baseline::Pillow)) => {
-            bail!(
-                "use --against torchrun with recovery or launch, pillow with loader, pytorch with step or checkpoint"
-            )
-        }
-        (Name::Convergence, Some(_)) => {
-            bail!("convergence does not take --against: its baseline is always float32")
-        }
-        (Name::Convergence, None) => {
-            ensure!(
-                arguments.cases.is_empty() && !arguments.like_imagenet,
-                "convergence does not take --cases or --like-imagenet"
-            );
-            let Some(data) = &arguments.data else {
-                bail!("convergence needs photographs: set --data to a folder of class folders");
-            };
-            set_up::run(workspace)?;
-            let bench = bench("convergence")?;
-            fleet::build(workspace, interrupt, &["--workspace"])?;
-            convergence::run(&bench, data, arguments.runs)
-        }
-        (Name::Step, against) => {
-            ensure!(arguments.cases.is_empty(), "step does not take --cases");
-            ensure!(
-                arguments.data.is_none() && !arguments.like_imagenet,
-                "step does not take --data or --like-imagenet: it generates its images"
-            );
-            set_up::run(workspace)?;
-            let bench = bench("step")?;
-            fleet::build(workspace, interrupt, &["-pm2t-trainer"])?;
-            step::run(&bench, arguments.runs, against.is_some())
-        }
-        (Name::Checkpoint, _) => {
-            ensure!(
-                arguments.data.is_none() && !arguments.like_imagenet && arguments.cases.is_empty(),
-                "checkpoint does not take --cases, --data or --like-imagenet"
-            );
-            set_up::run(workspace)?;
-            fleet::build(workspace, interrupt, &["-pm2t-trainer"])?;
-            checkpoint::run(&bench("checkpoint")?, arguments)
-        }
-        (Name::Unauthenticated, against) => {
-            ensure!(
-                arguments.data.is_none()
-                    && !arguments.like_imagenet
-                    && arguments.cases.is_empty()
-                    && against.is_none(),
-                "unauthenticated does not take --cases, --data, --like-imagenet or --against"
-            );
-            set_up::run(workspace)?;
-            fleet::build(workspace, interrupt, &["--workspace"])?;
-            unauthenticated::run(&bench("unauthenticated")?, arguments.runs)
-        }
-        (Name::Launch, against) => {
-            ensure!(
-                arguments.data.is_none() && !arguments.like_imagenet && arguments.cases.is_empty(),
-                "launch does not take --cases, --data or --like-imagenet: it generates its images"
-            );
-            set_up::run(workspace)?;
-            let bench = bench("launch")?;
-            fleet::build(workspace, interrupt, &["--workspace"])?;
-            launch::run(&bench, arguments.runs, against.map(|_| arguments.baseline_runs))
-        }
-        (Name::Recovery, _) => {
-            ensure!(
-                arguments.data.is_none() && !arguments.like_imagenet,
-                "recovery does not take --data or --like-imagenet: it generates its images"
-            );
-            set_up::run(workspace)?;
-            run_recovery(&bench("recovery")?, arguments)
-        }
-        (Name::Loader, _) => {
-            ensure!(arguments.cases.is_empty(), "loader does not take --cases");
-            let Some(data) = &arguments.data else {
-                bail!("loader needs photographs: set --data to a folder of class folders");
-            };
-            loader::run(&bench("loader")?, data, arguments)
+    if !matches!(arguments.name, Name::Loader) {
+        set_up::run(workspace)?;
+        fleet::build(workspace, interrupt)?;
+    }
+    let (runs, against, data) = (
+        arguments.runs,
+        arguments.against,
+        arguments.data.clone().unwrap_or_default(),
+    );
+    match arguments.name {
+        Name::Recovery => run_recovery(bench, arguments),
+        Name::Loader => loader::run(bench, &data, arguments),
+        Name::Step => step::run(bench, runs, against.is_some()),
+        Name::Launch => launch::run(bench, runs, against.map(|_| arguments.baseline_runs)),
+        Name::Convergence => convergence::run(bench, &data, runs),
+        Name::Checkpoint => checkpoint::run(bench, arguments),
+        Name::Unauthenticated => unauthenticated::run(bench, runs),
+        Name::GpuCounts => {
+            let mut counts = workspace.cargo(&["bench", "--quiet", "--workspace", "--bench", "gpu_counts"]);
+            counts.env("M2T_BINARIES", workspace.target.join("release"));
+            fleet::run(workspace, interrupt, counts)
         }
     }
 }
 
+impl BenchArguments {
+    /// Refuses options that the benchmark would ignore.
+    fn check(&self, name: &str) -> Result<()> {
+        let baseline = match self.name {
+            Name::Recovery | Name::Launch => Some(Baseline::Torchrun),
+            Name::Loader => Some(Baseline::Pillow),
+            Name::Step | Name::Checkpoint => Some(Baseline::Pytorch),
+            Name::Convergence | Name::Unauthenticated | Name::GpuCounts => None,
+        };
+        ensure!(
+            self.against.is_none() || self.against == baseline,
+            "use --against torchrun with recovery or launch, pillow with loader, pytorch with step or checkpoint"
+        );
+        let needs_data = matches!(self.name, Name::Loader | Name::Convergence);
+        for (option, is_given, is_taken) in [
+            (
+                "--cases",
+                !self.cases.is_empty(),
+                matches!(self.name, Name::Recovery),
+            ),
+            ("--data", self.data.is_some(), needs_data),
+            (
+                "--like-imagenet",
+                self.like_imagenet,
+                matches!(self.name, Name::Loader),
+            ),
+        ] {
+            ensure!(is_taken || !is_given, "{name} does not take {option}");
+        }
+        ensure!(
+            self.data.is_some() || !needs_data,
+            "{name} needs photographs: set --data to a folder of class folders"
+        );
+        Ok(())
+    }
+}
+
 fn run_recovery(bench: &Bench<'_>, arguments: &BenchArguments) -> Result<()> {
-    let programs = ["-pm2t-coordinator", "-pm2t-worker", "-pm2t-trainer"];
-    fleet::build(bench.workspace, bench.interrupt, &programs)?;
     let baselines = match arguments.against {
         Some(_) => torchrun::measure(bench, arguments.baseline_runs)?,
         None => Vec::new(),

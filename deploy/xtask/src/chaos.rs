@@ -147,9 +147,7 @@ pub(crate) fn build_and_run(
     interrupt: &Interrupt,
 ) -> Result<()> {
     set_up::run(workspace)?;
-    // Builds the whole workspace, as the gate does. Cargo would select other features for fewer packages, and
-    // rebuild their dependencies.
-    crate::fleet::build(workspace, interrupt, &["--workspace"])?;
+    crate::fleet::build(workspace, interrupt)?;
     run(workspace, arguments, interrupt)
 }
 

@@ -12,7 +12,7 @@ use crate::{fleet, set_up};
 /// Returns only if something fails.
 pub(crate) fn run(workspace: &Workspace, interrupt: &Interrupt) -> Result<()> {
     set_up::run(workspace)?;
-    fleet::build(workspace, interrupt, &["--workspace"])?;
+    fleet::build(workspace, interrupt)?;
     let folder = workspace.target.join("demo");
     std::fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let mut demo = Command::new(workspace.program("m2t"));

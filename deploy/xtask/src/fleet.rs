@@ -13,10 +13,9 @@ use m2t_common::status::Status;
 use crate::interrupt::Interrupt;
 use crate::workspace::Workspace;
 
-/// Builds programs. `which` has cargo's options that select them, such as `--workspace`.
-pub(crate) fn build(workspace: &Workspace, interrupt: &Interrupt, which: &[&str]) -> Result<()> {
-    let mut command = workspace.cargo(&["build", "--release", "--bins", "--quiet"]);
-    command.args(which);
+/// Builds all programs. Cargo would select other features for fewer packages, and rebuild their dependencies.
+pub(crate) fn build(workspace: &Workspace, interrupt: &Interrupt) -> Result<()> {
+    let command = workspace.cargo(&["build", "--release", "--bins", "--quiet", "--workspace"]);
     run(workspace, interrupt, command)
 }
 

@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 use crate::interrupt::Interrupt;
 use crate::workspace::Workspace;
 use crate::{TestArguments, chaos, set_up, show};
-use suite::TestCounts;
+use suite::{Suite, TestCounts};
 
 enum CheckOutcome {
     Passed,
@@ -39,7 +39,6 @@ struct FinishedCheck {
 
 struct Gate<'a> {
     workspace: &'a Workspace,
-    is_quick: bool,
     /// Folder of cargo-nextest and cargo-deny.
     tools: PathBuf,
     finished: Vec<FinishedCheck>,
@@ -51,7 +50,6 @@ pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments) -> Result<Ex
     let start = Instant::now();
     let mut gate = Gate {
         workspace,
-        is_quick: arguments.quick,
         tools: PathBuf::new(),
         finished: Vec::new(),
         counts: TestCounts::default(),
@@ -63,11 +61,14 @@ pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments) -> Result<Ex
     });
     // Without libtorch and a compiler every other check would fail.
     if gate.has_passed() {
-        gate.check_sources();
-        if gate.is_quick {
-            gate.check("tests", Gate::run_tests);
+        if arguments.quick {
+            gate.check_sources();
+            gate.check("tests", |gate| gate.run_tests(Suite::Pure));
+        } else if arguments.gpu {
+            gate.build();
+            gate.check("tests on GPUs", |gate| gate.run_tests(Suite::AllOnGpus));
         } else {
-            gate.check_programs(arguments.advisories);
+            gate.check_all(arguments.advisories);
         }
     }
     gate.summarise(start.elapsed());
@@ -85,10 +86,14 @@ impl Gate<'_> {
         self.cargo("clippy", &[&clippy[..], &["--", "-D", "warnings"]].concat());
     }
 
-    fn check_programs(&mut self, advisories: bool) {
-        self.check("python clients", |gate| Ok(python_clients(gate.workspace)));
-        self.cargo("build", &["build", "--release", "--workspace", "--bins"]);
-        self.check("tests", Self::run_tests);
+    fn build(&mut self) {
+        self.cargo(
+            "build",
+            &["build", "--release", "--workspace", "--bins", "--tests"],
+        );
+    }
+
+    fn check_documentation(&mut self) {
         self.check("docs", |gate| {
             let mut command = gate
                 .workspace
@@ -96,7 +101,24 @@ impl Gate<'_> {
             command.env("RUSTDOCFLAGS", "-D warnings");
             execute(gate.workspace, command)
         });
-        self.check("chaos", |gate| chaos(gate.workspace));
+    }
+
+    fn check_all(&mut self, advisories: bool) {
+        let (workspace, [real, fake]) = (self.workspace, chaos::gate_runs());
+        self.check_beside(
+            "python clients",
+            || Ok(python_clients(workspace)),
+            Self::check_sources,
+        );
+        self.build();
+        self.check("tests", |gate| gate.run_tests(Suite::All));
+        self.check("tests on GPUs", |gate| gate.run_tests(Suite::SomeOnGpus));
+        self.check_beside(
+            "chaos, fake",
+            || chaos(workspace, &fake),
+            Self::check_documentation,
+        );
+        self.check("chaos, real", |_| chaos(workspace, &real));
         self.check("dependencies", |gate| gate.check_dependencies(advisories));
     }
 
@@ -130,6 +152,20 @@ impl Gate<'_> {
             name,
             took: start.elapsed(),
             outcome,
+        });
+    }
+
+    /// Runs a check that mostly waits while `others` use the processor. Its time is what it adds to theirs.
+    fn check_beside(
+        &mut self,
+        name: &'static str,
+        work: impl FnOnce() -> Result<CheckOutcome> + Send,
+        others: fn(&mut Self),
+    ) {
+        std::thread::scope(|scope| {
+            let running = scope.spawn(work);
+            others(self);
+            self.check(name, |_| running.join().expect("a check does not panic"));
         });
     }
 
@@ -176,12 +212,8 @@ fn python_clients(workspace: &Workspace) -> CheckOutcome {
     }
 }
 
-/// Injects faults into a run of real trainers for a minute, and into one of 16 machines with fake trainers.
-fn chaos(workspace: &Workspace) -> Result<CheckOutcome> {
-    let interrupt = Interrupt::listen()?;
-    for arguments in chaos::gate_runs() {
-        chaos::run(workspace, &arguments, &interrupt)?;
-    }
+fn chaos(workspace: &Workspace, arguments: &chaos::ChaosArguments) -> Result<CheckOutcome> {
+    chaos::run(workspace, arguments, &Interrupt::listen()?)?;
     Ok(CheckOutcome::Passed)
 }
 

@@ -76,6 +76,9 @@ struct TestArguments {
     /// Run only formatting, clippy and the tests of the pure crates
     #[arg(long)]
     quick: bool,
+    /// Run only the tests of parity, transactions, evaluation and training, on stand-in GPUs
+    #[arg(long, conflicts_with = "quick")]
+    gpu: bool,
     /// Also check dependencies for known vulnerabilities; downloads their database
     #[arg(long)]
     advisories: bool,

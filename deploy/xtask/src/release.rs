@@ -13,7 +13,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &ReleaseArguments, interrupt
         Some(folder) => folder.clone(),
         None => {
             set_up::run(workspace)?;
-            fleet::build(workspace, interrupt, &["--workspace"])?;
+            fleet::build(workspace, interrupt)?;
             workspace.target.join("release")
         }
     };

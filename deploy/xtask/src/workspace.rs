@@ -1,5 +1,6 @@
 //! The folders of this workspace, and commands that run in it.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -15,7 +16,10 @@ pub(crate) struct Workspace {
 impl Workspace {
     /// Asks cargo for the target folder, because `CARGO_TARGET_DIR` or cargo's configuration may change it.
     pub(crate) fn find() -> Result<Self> {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+        // Cargo does not build this program again in a copy of the clone, so the path of the build may be another's.
+        let manifest =
+            std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+        let root = Path::new(&manifest)
             .ancestors()
             .nth(2)
             .expect("xtask lies two folders below the root")
@@ -69,7 +73,18 @@ impl Workspace {
 
 /// Uses the cargo that started xtask, and so the same toolchain.
 fn cargo(root: &Path) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command(root, std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+}
+
+/// Returns a command without the variables that describe xtask's own package. Some build scripts watch them, so cargo
+/// would build again whenever a developer changes between `cargo xtask` and `cargo build`.
+pub(crate) fn command(root: &Path, program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(name);
+        }
+    }
     command.current_dir(root);
     command
 }

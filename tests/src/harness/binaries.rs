@@ -30,17 +30,7 @@ impl Binaries {
     fn build() -> Self {
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let built = Command::new(cargo)
-            .args(["build", "--release", "--quiet", "--bins"])
-            .args([
-                "-p",
-                "m2t-coordinator",
-                "-p",
-                "m2t-worker",
-                "-p",
-                "m2t-trainer",
-                "-p",
-                "m2t-tests",
-            ])
+            .args(["build", "--release", "--quiet", "--bins", "--workspace"])
             .current_dir(env!("CARGO_MANIFEST_DIR"))
             .status()
             .expect("cargo runs");

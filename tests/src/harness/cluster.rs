@@ -12,7 +12,7 @@ use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::status::Status;
 use tempfile::TempDir;
 
-use super::{BadDisk, Binaries, Network, PATIENCE, Process};
+use super::{BadDisk, Binaries, FakeGpus, Network, PATIENCE, Process};
 use crate::fake::Control;
 
 const STATUS_POLL: Duration = Duration::from_millis(20);
@@ -105,6 +105,11 @@ impl Cluster {
         let disk = BadDisk::new(self.folder.path(), &self.output());
         self.disk = Some(disk.clone());
         disk
+    }
+
+    /// Returns the GPUs on which the real trainers of a machine compute.
+    pub fn gpus(&self, machine: &str) -> FakeGpus {
+        FakeGpus::new(self.path("gpus").join(machine))
     }
 
     pub fn network(&self) -> &Network {
@@ -216,8 +221,10 @@ impl Cluster {
         self.coordinator = Some(coordinator);
     }
 
+    /// With `M2T_TEST_GPU`, which `cargo xtask test --gpu` sets, stand-in GPUs take the place of CPU devices.
     pub fn start_daemon(&mut self, name: &str, devices: &str) {
-        let daemon = self.daemon_process(name, devices, &[]);
+        let kind = std::env::var_os("M2T_TEST_GPU").map_or("cpu:", |_| "gpu:");
+        let daemon = self.daemon_process(name, &devices.replace("cpu:", kind), &[]);
         self.daemons.insert(name.to_owned(), daemon);
     }
 
@@ -230,6 +237,10 @@ impl Cluster {
     pub fn daemon_process(&self, name: &str, devices: &str, more: &[&str]) -> Process {
         let address = self.address().to_string();
         let mut command = self.program("m2t-worker");
+        if devices.starts_with("gpu:") && self.settings.trainer.ends_with("m2t-trainer") {
+            command = self.gpus(name).command(command.get_program().as_ref());
+            command.env("M2T_TOKENS", self.path("tokens"));
+        }
         command
             .args(["--coordinator", &address, "--devices", devices])
             .args(more);
@@ -302,6 +313,14 @@ impl Cluster {
         self.coordinator().expect_exit(code);
         for daemon in self.daemons.values_mut() {
             daemon.expect_exit(code);
+        }
+        // The run survives a trainer that a race has ended.
+        for machine in std::fs::read_dir(self.path("gpus"))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            assert_eq!(FakeGpus::new(machine.path()).races(), "");
         }
     }
 

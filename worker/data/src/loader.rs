@@ -261,6 +261,13 @@ impl Loader {
         }
     }
 
+    /// Returns the next batch if it is complete. The time until a later call does not count as waiting.
+    pub fn next_if_complete(&mut self) -> Result<Option<Batch>, LoadError> {
+        let next = self.next_within(Duration::ZERO);
+        self.waiting = None;
+        next
+    }
+
     /// Number of finished images of the next batch.
     pub fn n_ready(&self) -> usize {
         self.window.n_ready()

@@ -4,12 +4,15 @@
 //! group, so that Ctrl-C in a terminal reaches only the daemon, which then drains. Each trainer asks the
 //! kernel to kill it when the daemon dies; dropping its handle here kills it as well.
 
+mod command;
+
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -30,24 +33,7 @@ use super::output::forward_output;
 use super::{DaemonError, DaemonEvent, Events};
 use crate::exit_reason::error_chain;
 use crate::supervisor::{ExitKind, Input, TrainerEvent, TrainerKey};
-
-/// Beginnings of variables that change how libtorch and its libraries compute, and so the bits of the result. Trainers
-/// do not get them. Settings of NCCL remain, because networks need them.
-const OF_ARITHMETIC: [&str; 13] = [
-    "ATEN_",
-    "CUBLAS_",
-    "CUDNN_",
-    "DNNL_",
-    "GOMP_",
-    "KMP_",
-    "MKL_",
-    "NVIDIA_TF32_",
-    "OMP_",
-    "ONEDNN_",
-    "OPENBLAS_",
-    "TORCH_ALLOW_TF32_",
-    "TORCH_CUDNN_",
-];
+use command::{arithmetic_variables, command};
 
 /// How long the daemon waits for the last output of a process that has exited. This output is already in the
 /// kernel's buffers; only a grandchild that keeps the pipe open can use up the time.
@@ -59,6 +45,8 @@ const LAST_CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
 pub(super) struct Trainers {
     program: PathBuf,
     gpus: BTreeMap<DeviceIndex, GpuName>,
+    /// Address with which the machine joined the run.
+    pub(super) address: Option<IpAddr>,
     sockets: SocketFolder,
     events: Events,
     running: BTreeMap<TrainerKey, TrainerHandle>,
@@ -87,6 +75,7 @@ impl Trainers {
         Ok(Self {
             program,
             gpus,
+            address: None,
             sockets,
             events,
             running: BTreeMap::new(),
@@ -104,7 +93,7 @@ impl Trainers {
             .path()
             .join(format!("device-{}-{}.sock", key.device, key.serial));
         match start_process(
-            command(&self.program, &socket, self.gpus.get(&key.device)),
+            command(&self.program, &socket, self.gpus.get(&key.device), self.address),
             &socket,
         ) {
             Ok((child, listener)) => {
@@ -175,42 +164,6 @@ fn start_process(mut command: Command, socket: &Path) -> std::io::Result<(Child,
     fs::set_permissions(socket, Permissions::from_mode(0o600))?;
     let child = command.spawn()?;
     Ok((child, listener))
-}
-
-/// Returns the names of the variables in this environment that trainers must not get.
-fn arithmetic_variables() -> impl Iterator<Item = String> {
-    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    names.filter(|name| OF_ARITHMETIC.iter().any(|beginning| name.starts_with(beginning)))
-}
-
-fn command(program: &Path, socket: &Path, gpu: Option<&GpuName>) -> Command {
-    let mut command = Command::new(program);
-    for name in arithmetic_variables() {
-        command.env_remove(name);
-    }
-    // Trainers do not need the daemon's credential.
-    command.env_remove("M2T_TOKEN");
-    // The trainer reports a broken group in one sentence; c10d would also print a C++ backtrace for each
-    // connection.
-    if std::env::var_os("TORCH_CPP_LOG_LEVEL").is_none() {
-        command.env("TORCH_CPP_LOG_LEVEL", "FATAL");
-    }
-    // The trainer logs in the daemon's format, because the daemon forwards its lines.
-    command.env(m2t_program::log::ENV_VAR, m2t_program::log::format().name());
-    // Trainers abort and recreate NCCL communicators in one process, which NVLS does not survive. `m2t-torch`
-    // requires this setting.
-    command.env("NCCL_NVLS_ENABLE", "0");
-    command
-        .arg("run")
-        .arg("--link")
-        .arg(socket)
-        .args(gpu.iter().flat_map(|gpu| ["--gpu".to_owned(), gpu.to_string()]))
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .process_group(0)
-        .kill_on_drop(true);
-    command
 }
 
 struct TrainerTask {

@@ -8,14 +8,14 @@
 
 extern "C" {
 
-// Disables TF32 and cuDNN's benchmarking, and allows only deterministic cuDNN algorithms.
-char* m2t_repeatable() {
-  return m2t::guarded([] {
+// Disables TF32. cuDNN either keeps to deterministic algorithms, or tries all and takes the fastest.
+char* m2t_arithmetic(uint8_t deterministic) {
+  return m2t::guarded([&] {
     auto& context = at::globalContext();
     context.setAllowTF32CuBLAS(false);
     context.setAllowTF32CuDNN(false);
-    context.setDeterministicCuDNN(true);
-    context.setBenchmarkCuDNN(false);
+    context.setDeterministicCuDNN(deterministic);
+    context.setBenchmarkCuDNN(!deterministic);
     TORCH_CHECK(!context.allowTF32CuBLAS() && !context.allowTF32CuDNN(), "TF32 cannot be turned off");
   });
 }

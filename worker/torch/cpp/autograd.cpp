@@ -1,39 +1,74 @@
-// Autograd functions that tch lacks: setting a leaf's gradient, and a hook for when it is complete.
+// An end of the autograd graph that adds gradients to buffers of the caller, and reports when it has done so.
 #include "shim.h"
 
-#include <ATen/Context.h>
-#include <torch/csrc/autograd/variable.h>
-#include <torch/csrc/autograd/function_hook.h>
-#include <torch/csrc/autograd/utils/grad_layout_contract.h>
+#include <ATen/ops/_foreach_add.h>
+#include <ATen/ops/cat.h>
+#include <torch/csrc/autograd/function.h>
+
+#include <map>
 
 namespace {
 
-// Calls `call` when the leaf's gradient is complete. Owns `context` and frees it with `drop`.
-class GradientReady : public torch::autograd::PostAccumulateGradHook {
- public:
-  GradientReady(void (*call)(void*), void (*drop)(void*), void* context) : call_(call), drop_(drop), context_(context) {}
-  ~GradientReady() override { drop_(context_); }
-  void operator()(const torch::autograd::Variable&) override { call_(context_); }
+using torch::autograd::variable_list;
 
- private:
-  void (*call_)(void*);
-  void (*drop_)(void*);
-  void* context_;
+// Returns the elements in the order in which parameters are stored.
+at::Tensor flattened(const at::Tensor& x) { return (x.dim() == 4 ? x.permute({0, 2, 3, 1}) : x).reshape({-1}); }
+
+// Needs a few kernels for any number of gradients. libtorch fuses only additions of one type and layout.
+void add_fused(const variable_list& buffers, const variable_list& gradients) {
+  std::map<at::ScalarType, std::pair<variable_list, variable_list>> by_type;
+  for (size_t i = 0; i < gradients.size(); ++i) {
+    if (!gradients[i].defined()) continue;
+    auto& [to, from] = by_type[gradients[i].scalar_type()];
+    TORCH_CHECK(to.emplace_back(flattened(buffers[i])).is_alias_of(buffers[i]), "a buffer must be stored channels last");
+    from.push_back(flattened(gradients[i]));
+  }
+  for (auto& [type, lists] : by_type) {
+    auto& [to, from] = lists;
+    if (type != to[0].scalar_type()) {
+      std::vector<int64_t> lengths;
+      for (const auto& gradient : from) lengths.push_back(gradient.numel());
+      from = at::cat(from).to(to[0].scalar_type()).split_with_sizes(lengths);
+    }
+    at::_foreach_add_(to, from);
+  }
+}
+
+struct AccumulateGradients : torch::autograd::Node {
+  variable_list buffers;
+  std::function<void()> done;
+
+  // The highest sequence number makes the engine run this node as soon as its gradients are complete.
+  AccumulateGradients() : Node(UINT64_MAX) {}
+
+  variable_list apply(variable_list&& gradients) override {
+    if (buffers.size() > 1) {
+      add_fused(buffers, gradients);
+    } else if (gradients[0].defined()) {
+      buffers[0].add_(gradients[0]);
+    }
+    done();
+    return {};
+  }
 };
 
 }  // namespace
 
 extern "C" {
 
-char* m2t_set_gradient(at::Tensor* leaf, at::Tensor* gradient) {
-  return m2t::guarded([&] { leaf->mutable_grad() = *gradient; });
-}
-
-// Takes ownership of `context`, even if the call fails.
-char* m2t_on_gradient_ready(at::Tensor* leaf, void (*call)(void*), void (*drop)(void*), void* context) {
+// Replaces each of the `n` weights by an alias. Takes ownership of `context`, even if the call fails.
+char* m2t_accumulate(at::Tensor* const* weights, const at::Tensor* const* buffers, size_t n, void (*call)(void*),
+                     void (*drop)(void*), void* context) {
   return m2t::guarded([&] {
-    auto hook = std::make_unique<GradientReady>(call, drop, context);
-    torch::autograd::impl::set_post_acc_grad_hooks(*leaf, std::move(hook));
+    const std::shared_ptr<void> owned(context, drop);
+    const auto node = std::make_shared<AccumulateGradients>();
+    node->done = [call, owned] { call(owned.get()); };
+    for (size_t i = 0; i < n; ++i) {
+      TORCH_CHECK(weights[i]->sizes() == buffers[i]->sizes(), "a buffer must have the shape of its weight");
+      node->buffers.push_back(*buffers[i]);
+      *weights[i] = weights[i]->variable_data();
+      torch::autograd::create_gradient_edge(*weights[i], node);
+    }
   });
 }
 

@@ -1,4 +1,4 @@
-// Operations on long vectors on the CPU, each in one pass. The vectors of a call are contiguous, of one
+// Operations on long vectors, each in one pass. The vectors of a call are contiguous, of one
 // length and of one type, float or double. Quantised totals are int64.
 #include "shim.h"
 
@@ -12,7 +12,7 @@
 namespace {
 
 template <typename Body>
-void by_kind(const at::Tensor& x, Body body) {
+void by_flat_kind(const at::Tensor& x, Body body) {
   if (x.scalar_type() == at::kDouble) {
     body(m2t::kernels().flat64, double());
   } else {
@@ -34,7 +34,7 @@ extern "C" {
 char* m2t_largest(at::Tensor* x, double* out) {
   return m2t::guarded([&] {
     const int64_t n = x->numel();
-    by_kind(*x, [&](const auto& loops, auto zero) {
+    by_flat_kind(*x, [&](const auto& loops, auto zero) {
       const auto* from = data<decltype(zero)>(x, n);
       std::vector<double> of_piece(n / m2t::kChunk + 1);
       m2t::in_pieces(n, [&](int64_t at, int64_t length) { of_piece[at / m2t::kChunk] = loops.largest(from + at, length); });
@@ -47,7 +47,7 @@ char* m2t_largest(at::Tensor* x, double* out) {
 char* m2t_square(at::Tensor* x, double* out) {
   return m2t::guarded([&] {
     const int64_t n = x->numel();
-    by_kind(*x, [&](const auto& loops, auto zero) {
+    by_flat_kind(*x, [&](const auto& loops, auto zero) {
       const auto* from = data<decltype(zero)>(x, n);
       std::vector<double> of_piece(n / m2t::kChunk + 1);
       m2t::in_pieces(n, [&](int64_t at, int64_t length) { of_piece[at / m2t::kChunk] = loops.square(from + at, length); });
@@ -61,7 +61,7 @@ char* m2t_quantise(at::Tensor* x, double scale, uint8_t add, at::Tensor* total) 
   return m2t::guarded([&] {
     const int64_t n = x->numel();
     auto* to = data<int64_t>(total, n);
-    by_kind(*x, [&](const auto& loops, auto zero) {
+    by_flat_kind(*x, [&](const auto& loops, auto zero) {
       const auto* from = data<decltype(zero)>(x, n);
       m2t::in_pieces(n, [&](int64_t at, int64_t length) { loops.quantise(from + at, length, scale, add, to + at); });
     });
@@ -72,7 +72,7 @@ char* m2t_dequantise(at::Tensor* total, double scale, at::Tensor* x) {
   return m2t::guarded([&] {
     const int64_t n = x->numel();
     const auto* from = data<int64_t>(total, n);
-    by_kind(*x, [&](const auto& loops, auto zero) {
+    by_flat_kind(*x, [&](const auto& loops, auto zero) {
       auto* to = data<decltype(zero)>(x, n);
       m2t::in_pieces(n, [&](int64_t at, int64_t length) { loops.dequantise(from + at, length, scale, to + at); });
     });
@@ -81,8 +81,12 @@ char* m2t_dequantise(at::Tensor* total, double scale, at::Tensor* x) {
 
 char* m2t_descend(at::Tensor* p, at::Tensor* buffer, at::Tensor* g, double momentum, double inner, double decay, double outer) {
   return m2t::guarded([&] {
+    if (!p->is_cpu() && momentum > 0) {
+      return at::_fused_sgd_({*p}, {*g}, {*buffer}, decay, momentum, outer, /*dampening=*/1 - inner, false, false, false);
+    }
+    if (!p->is_cpu()) return void(p->sub_(at::add_out(*buffer, *g, *p, decay).mul_(inner), outer));
     const int64_t n = p->numel();
-    by_kind(*p, [&](const auto& loops, auto zero) {
+    by_flat_kind(*p, [&](const auto& loops, auto zero) {
       using A = decltype(zero);
       auto *moved = data<A>(p, n), *kept = data<A>(buffer, n), *from = data<A>(g, n);
       m2t::in_pieces(n, [&](int64_t at, int64_t length) {
@@ -93,10 +97,15 @@ char* m2t_descend(at::Tensor* p, at::Tensor* buffer, at::Tensor* g, double momen
   });
 }
 
+// The CPU rounds the product, so that its result does not depend on fused multiply-add.
+char* m2t_add_scaled(at::Tensor* sum, const at::Tensor* x, double factor) {
+  return m2t::guarded([&] { sum->is_cpu() ? sum->add_(*x * factor) : sum->add_(*x, factor); });
+}
+
 char* m2t_follow(at::Tensor* teacher, at::Tensor* student, double momentum) {
   return m2t::guarded([&] {
     const int64_t n = teacher->numel();
-    by_kind(*teacher, [&](const auto& loops, auto zero) {
+    by_flat_kind(*teacher, [&](const auto& loops, auto zero) {
       using A = decltype(zero);
       auto *to = data<A>(teacher, n), *from = data<A>(student, n);
       m2t::in_pieces(n, [&](int64_t at, int64_t length) {

@@ -162,7 +162,7 @@ void normalise_into(const Tensor& y, const Tensor& x, const Tensor& weight, cons
 }
 
 Tensor with_what_follows(Tensor y, const Tensor& residual, bool rectified) {
-  if (residual.defined()) y = y + residual;
+  if (residual.defined()) y.add_(residual);
   return rectified ? y.relu_() : y;
 }
 
@@ -252,20 +252,20 @@ class BatchNorm : public torch::autograd::Function<BatchNorm> {
 
 extern "C" {
 
+// Replaces `mean` and `variance` by new tensors, in float32 at least.
 char* m2t_moments(at::Tensor* x, at::Tensor* mean, at::Tensor* variance) {
   return m2t::guarded([&] {
     at::NoGradGuard no_gradient;
     RECORD_FUNCTION("m2t::moments", c10::ArrayRef<const c10::IValue>{});
     if (has_loops(*x)) {
       const Moments found = moments_of(dense(*x));
+      *mean = at::empty({x->size(1)}, at::promote_types(x->scalar_type(), at::kFloat));
+      *variance = at::empty_like(*mean);
       assign(*mean, found.mean);
       assign(*variance, found.variance);
       return;
     }
-    const Tensor zeros = at::zeros_like(*mean), ones = at::ones_like(*variance);
-    const auto [of_batch, biased] = at::batch_norm_update_stats(*x, zeros, ones, 1.0);
-    mean->copy_(of_batch);
-    variance->copy_(biased);
+    std::tie(*mean, *variance) = at::batch_norm_update_stats(*x, {}, {}, 0.0);
   });
 }
 

@@ -1,7 +1,9 @@
-// Measures the time of each libtorch operation, without the operations that it calls.
+// Measures the time of each libtorch operation, without the operations that it calls. On a GPU it waits for the
+// kernels of each operation.
 #include "shim.h"
 
 #include <ATen/record_function.h>
+#include <c10/core/impl/DeviceGuardImplInterface.h>
 
 #include <chrono>
 #include <map>
@@ -21,6 +23,8 @@ struct Spent {
 std::mutex mutex;
 std::map<std::string, Spent> spent;
 at::CallbackHandle handle = 0;
+// Negative for the CPU.
+int8_t profiled_gpu = -1;
 
 // For each running operation of this thread, the seconds spent in operations that it called.
 thread_local std::vector<double> inside;
@@ -35,6 +39,7 @@ std::unique_ptr<at::ObserverContext> begin(const at::RecordFunction&) {
 }
 
 void end(const at::RecordFunction& function, at::ObserverContext* context) {
+  if (profiled_gpu >= 0) c10::impl::getDeviceGuardImpl(c10::kCUDA)->synchronizeDevice(profiled_gpu);
   const double seconds = std::chrono::duration<double>(Clock::now() - static_cast<Began*>(context)->at).count();
   if (inside.empty()) return;
   const double own = seconds - inside.back();
@@ -50,8 +55,9 @@ void end(const at::RecordFunction& function, at::ObserverContext* context) {
 
 extern "C" {
 
-char* m2t_profile_begin() {
-  return m2t::guarded([] {
+char* m2t_profile_begin(int8_t gpu) {
+  return m2t::guarded([&] {
+    profiled_gpu = gpu;
     std::lock_guard<std::mutex> lock(mutex);
     spent.clear();
     handle = at::addGlobalCallback(at::RecordFunctionCallback(begin, end));

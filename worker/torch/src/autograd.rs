@@ -1,4 +1,4 @@
-//! Gradients of leaf tensors: where they accumulate, and when they are complete.
+//! Gradients of weights: where they accumulate, and when they are complete.
 
 use std::ffi::c_void;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -6,34 +6,43 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use tch::Tensor;
 
 use crate::TorchError;
-use crate::shim::{checked, m2t_on_gradient_ready, m2t_set_gradient};
-
-/// Makes the next backward pass add the leaf's gradient to `gradient`, which the caller zeroes first. It has
-/// the leaf's shape and kind and may be a view.
-pub fn set_gradient(leaf: &mut Tensor, gradient: &Tensor) -> Result<(), TorchError> {
-    let mut gradient = gradient.shallow_clone();
-    // SAFETY: both tensors are live, and `leaf` is mutably borrowed. The shim copies the gradient's
-    // reference-counted handle, so `gradient` may be dropped afterwards.
-    checked(unsafe { m2t_set_gradient(leaf.as_mut_ptr(), gradient.as_mut_ptr()) })
-}
+use crate::shim::{checked, m2t_accumulate};
 
 type Callback = Box<dyn Fn() + Send + Sync>;
 
-/// Calls `ready` when a backward pass has completed the leaf's gradient, on the thread of that pass. The hook
-/// lives as long as the leaf. A panic in `ready` aborts the process, since it must not unwind into C++.
-pub fn on_gradient_ready(
-    leaf: &mut Tensor,
+/// Returns aliases of `weights` whose gradients every backward pass adds to `buffers`, all in one operation. The
+/// thread of the pass then calls `ready`. A panic in `ready` aborts the process, since it must not unwind into C++.
+///
+/// # Errors
+/// If a buffer has another shape than its weight. It may be a view, and of a wider kind.
+pub fn accumulate(
+    weights: &[Tensor],
+    buffers: &[Tensor],
     ready: impl Fn() + Send + Sync + 'static,
-) -> Result<(), TorchError> {
+) -> Result<Vec<Tensor>, TorchError> {
+    assert_eq!(weights.len(), buffers.len(), "each weight has a buffer");
+    let mut aliases: Vec<Tensor> = weights.iter().map(Tensor::shallow_clone).collect();
+    let weights: Vec<_> = aliases.iter_mut().map(Tensor::as_mut_ptr).collect();
+    let buffers: Vec<_> = buffers.iter().map(Tensor::as_ptr).collect();
     let callback: Box<Callback> = Box::new(Box::new(ready));
     let context = Box::into_raw(callback).cast::<c_void>();
-    // SAFETY: the leaf is live. The shim owns `context` from now on, even if it fails, and passes it to
-    // `drop_callback` once, after its last use. The callback is `Send` and `Sync`, so any thread may call it.
-    checked(unsafe { m2t_on_gradient_ready(leaf.as_mut_ptr(), call_callback, drop_callback, context) })
+    // SAFETY: both lists hold equally many live tensors. The shim owns `context` from now on, even if it fails, and
+    // passes it to `drop_callback` after its last use. The callback is `Send` and `Sync`, so any thread may call it.
+    checked(unsafe {
+        m2t_accumulate(
+            weights.as_ptr(),
+            buffers.as_ptr(),
+            weights.len(),
+            call_callback,
+            drop_callback,
+            context,
+        )
+    })?;
+    Ok(aliases)
 }
 
 extern "C" fn call_callback(context: *mut c_void) {
-    // SAFETY: `context` is the `Box<Callback>` of `on_gradient_ready`. The shim calls `drop_callback` last.
+    // SAFETY: `context` is the `Box<Callback>` of `accumulate`. The shim calls `drop_callback` last.
     let callback = unsafe { &*context.cast::<Callback>() };
     if catch_unwind(AssertUnwindSafe(callback)).is_err() {
         std::process::abort();
@@ -60,14 +69,14 @@ mod tests {
     #[test]
     fn gradients_land_in_the_buffer_and_say_when() {
         let flat = Tensor::zeros([6], (Kind::Float, Device::Cpu));
-        let mut leaf = Tensor::from_slice(&[1f32, 2.0, 3.0]).set_requires_grad(true);
-        set_gradient(&mut leaf, &flat.narrow(0, 2, 3)).unwrap();
+        let weight = Tensor::from_slice(&[1f32, 2.0, 3.0]);
         let calls = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&calls);
-        on_gradient_ready(&mut leaf, move || {
+        let leaf = accumulate(&[weight], &[flat.narrow(0, 2, 3)], move || {
             counter.fetch_add(1, Ordering::SeqCst);
         })
-        .unwrap();
+        .unwrap()
+        .remove(0);
         for expected in [1usize, 2] {
             // The loss uses the leaf twice, but its gradient is complete only once.
             ((&leaf * &leaf).sum(Kind::Float) + (&leaf * 3.0).sum(Kind::Float)).backward();
@@ -81,10 +90,26 @@ mod tests {
 
     #[test]
     fn a_gradient_of_another_shape_is_an_error_and_not_a_crash() {
-        let mut leaf = Tensor::from_slice(&[1f32, 2.0]).set_requires_grad(true);
-        let error =
-            on_gradient_ready(&mut Tensor::new(), || ()).expect_err("an undefined tensor has no gradient");
-        assert!(!error.to_string().is_empty());
-        set_gradient(&mut leaf, &Tensor::zeros([2], (Kind::Float, Device::Cpu))).unwrap();
+        let [weight, buffer] = [2, 3].map(|n| Tensor::zeros([n], (Kind::Float, Device::Cpu)));
+        let error = accumulate(&[weight], &[buffer], || ()).unwrap_err();
+        assert!(error.to_string().contains("the shape of its weight"), "{error}");
+    }
+
+    #[test]
+    fn gradients_of_mixed_kinds_arrive_before_the_pass_reaches_earlier_layers() {
+        let weights = [Kind::Float, Kind::BFloat16, Kind::Float]
+            .map(|kind| Tensor::full([1], 2.0, (kind, Device::Cpu)));
+        let flat = Tensor::zeros([3], (Kind::Float, Device::Cpu));
+        let (buffers, (sender, order)) = (flat.split(1, 0), std::sync::mpsc::channel());
+        let [late, early] = [1..3, 0..1].map(|layer| {
+            let (sender, first) = (sender.clone(), layer.start);
+            accumulate(&weights[layer.clone()], &buffers[layer], move || {
+                sender.send(first).unwrap()
+            })
+            .unwrap()
+        });
+        (early[0].square() * &late[0] + &late[1]).backward();
+        assert_eq!(order.try_iter().collect::<Vec<_>>(), [1, 0]);
+        assert_eq!(Vec::<f32>::try_from(&flat).unwrap(), [8.0, 4.0, 1.0]);
     }
 }

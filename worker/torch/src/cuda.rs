@@ -10,11 +10,12 @@ mod memory;
 mod stream;
 
 use std::ffi::c_int;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::ptr;
 use std::sync::Arc;
 
-pub use arithmetic::repeatable;
+pub use arithmetic::configure;
 pub use context::Context;
 pub use driver::Driver;
 pub(crate) use driver::RawStream;
@@ -49,12 +50,49 @@ pub enum CudaError {
         "GPU {ordinal} already has {used_mib} MiB of its memory in use; find the process with nvidia-smi and end it, or use another GPU"
     )]
     InUse { ordinal: u32, used_mib: u64 },
+    /// A kernel, the memory or the whole GPU failed. The process cannot use the GPU again.
+    #[error("{0}")]
+    Failed(String),
+    #[error("CUDA out of memory")]
+    OutOfMemory,
     #[error("{call}: {message} (CUDA error {code})")]
     Call {
         call: &'static str,
         code: i32,
         message: String,
     },
+}
+
+impl CudaError {
+    /// Finds an error of the GPU in a message of libtorch, or in a panic that quotes one.
+    pub fn in_message(text: &str) -> Option<Self> {
+        let of_memory = [
+            "CUDA out of memory",
+            "CUDA error: out of memory",
+            "_ALLOC_FAILED",
+            "_ALLOCATION_FAILED",
+            // cuDNN has tried all its algorithms, and found room for the workspace of none.
+            "was unable to find an engine",
+            "Cuda(OutOfMemory)",
+        ];
+        if of_memory.iter().any(|words| text.contains(words)) {
+            return Some(Self::OutOfMemory);
+        }
+        let marks = ["CUDA error: ", "CUDA driver error: ", "cuDNN error: "];
+        let from = marks.iter().find_map(|mark| text.find(mark))?;
+        let line = text[from..].split(['\n', '\\', '"']).next()?;
+        Some(Self::Failed(line.to_owned()))
+    }
+}
+
+/// Runs `work`. tch panics if a GPU fails or its memory runs out: this returns such a panic as an error.
+pub fn catch_failure<T>(work: impl FnOnce() -> T) -> Result<T, CudaError> {
+    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
+        let error = panic
+            .downcast_ref::<String>()
+            .and_then(|text| CudaError::in_message(text));
+        error.unwrap_or_else(|| resume_unwind(panic))
+    })
 }
 
 /// A release of CUDA in NVIDIA's numbering: 13020 is 13.2.
@@ -78,10 +116,23 @@ impl std::fmt::Display for CudaRelease {
 /// # Errors
 /// If the driver is missing or too old, there is no GPU, or libtorch was installed without CUDA.
 pub fn load() -> Result<Arc<Driver>, CudaError> {
+    load_from(&["libcuda.so.1".into()], &places_of_libtorch())
+}
+
+/// Checks that libtorch has its CUDA library, whether or not the machine has a driver.
+pub fn check_libtorch() -> Result<(), CudaError> {
+    let opened = OpenLibrary::open(&places_of_libtorch(), Scope::Process);
+    opened.map(drop).map_err(CudaError::NoLibtorchCuda)
+}
+
+/// `M2T_TORCH_CUDA` names another library, such as the tests' stand-in.
+fn places_of_libtorch() -> Vec<PathBuf> {
+    if let Some(named) = std::env::var_os("M2T_TORCH_CUDA") {
+        return vec![named.into()];
+    }
     let name = "libtorch_cuda.so";
     let beside = folder_of_libtorch().map(|folder| folder.join(name));
-    let places: Vec<PathBuf> = beside.into_iter().chain([name.into()]).collect();
-    load_from(&["libcuda.so.1".into()], &places)
+    beside.into_iter().chain([name.into()]).collect()
 }
 
 /// Opens the driver and libtorch's CUDA library from explicit paths.

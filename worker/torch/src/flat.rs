@@ -1,12 +1,15 @@
 //! Arithmetic on long vectors, one pass each, for sums over ranks, the optimizer and the teacher's update.
 //!
 //! The vectors of a call are contiguous, of one length, and float32 or float64. CPU vectors use the loops of
-//! `cpp/kernels.h`, which return an error for any others. Other devices use libtorch's operations.
+//! `cpp/kernels.h`, which return an error for any others. Other devices use libtorch's operations. Single numbers
+//! are tensors of float64 with one element, so that they can stay on their device.
 
 use tch::{Device, Kind, Tensor};
 
 use crate::TorchError;
-use crate::shim::{checked, m2t_dequantise, m2t_descend, m2t_follow, m2t_largest, m2t_quantise, m2t_square};
+use crate::shim::{
+    checked, m2t_add_scaled, m2t_dequantise, m2t_descend, m2t_follow, m2t_largest, m2t_quantise, m2t_square,
+};
 
 /// What [`quantise`] does with the values that are already in the total.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,36 +32,48 @@ fn is_here(x: &Tensor) -> bool {
 }
 
 /// Returns the largest |x|, or NaN if `x` contains one.
-pub fn largest(x: &Tensor) -> Result<f64, TorchError> {
+pub fn largest(x: &Tensor) -> Result<Tensor, TorchError> {
     if !is_here(x) {
-        return Ok(x.abs().max().double_value(&[]));
+        return Ok(x
+            .f_norm_scalaropt_dim(f64::INFINITY, 0, true)?
+            .f_to_kind(Kind::Double)?);
     }
     let mut largest = 0.0;
     // SAFETY: `x` is live, and the shim checks its layout. The out-pointer refers to a live local.
     checked(unsafe { m2t_largest(x.as_ptr().cast_mut(), &raw mut largest) })?;
-    Ok(largest)
+    Ok(Tensor::from_slice(&[largest]))
 }
 
 /// Returns the L2 norm.
-pub fn norm(x: &Tensor) -> Result<f64, TorchError> {
+pub fn norm(x: &Tensor) -> Result<Tensor, TorchError> {
     if !is_here(x) {
-        return Ok(x.norm().to_kind(Kind::Double).double_value(&[]));
+        return Ok(x.f_norm_scalaropt_dim(2.0, 0, true)?.f_to_kind(Kind::Double)?);
     }
     let mut square: f64 = 0.0;
     // SAFETY: `x` is live, and the shim checks its layout. The out-pointer refers to a live local.
     checked(unsafe { m2t_square(x.as_ptr().cast_mut(), &raw mut square) })?;
-    Ok(square.sqrt())
+    Ok(Tensor::from_slice(&[square.sqrt()]))
 }
 
-/// Stores round(x·scale) in `total`, which is int64, or adds it. Ties round to even.
-pub fn quantise(x: &Tensor, scale: f64, into: Accumulation, total: &mut Tensor) -> Result<(), TorchError> {
+/// Stores round(x·scale) in `total`, which is int64, or adds it. Ties round to even. If the scale is
+/// NaN, the total is meaningless.
+pub fn quantise(
+    x: &Tensor,
+    scale: &Tensor,
+    into: Accumulation,
+    total: &mut Tensor,
+) -> Result<(), TorchError> {
     if !is_here(x) {
-        let integers = (x.to_kind(Kind::Double) * scale).round_().to_kind(Kind::Int64);
+        let rounded = (x * scale).round_();
         match into {
-            Accumulation::Replace => total.copy_(&integers),
-            Accumulation::Add => *total += integers,
+            Accumulation::Replace => total.copy_(&rounded),
+            Accumulation::Add => *total += rounded.to_kind(Kind::Int64),
         }
         return Ok(());
+    }
+    let scale = scale.double_value(&[0]);
+    if scale.is_nan() {
+        return Ok(total.f_zero_().map(drop)?);
     }
     // SAFETY: both tensors are live, `total` is mutably borrowed, and the shim checks lengths and kinds.
     checked(unsafe {
@@ -72,13 +87,18 @@ pub fn quantise(x: &Tensor, scale: f64, into: Accumulation, total: &mut Tensor) 
 }
 
 /// x ← total·scale.
-pub fn dequantise(total: &Tensor, scale: f64, x: &mut Tensor) -> Result<(), TorchError> {
+pub fn dequantise(total: &Tensor, scale: &Tensor, x: &mut Tensor) -> Result<(), TorchError> {
     if !is_here(x) {
-        x.copy_(&(total.to_kind(Kind::Double) * scale));
-        return Ok(());
+        return Ok(total.f_mul_out(x, scale).map(drop)?);
     }
     // SAFETY: both tensors are live, `x` is mutably borrowed, and the shim checks lengths and kinds.
-    checked(unsafe { m2t_dequantise(total.as_ptr().cast_mut(), scale, x.as_mut_ptr()) })
+    checked(unsafe {
+        m2t_dequantise(
+            total.as_ptr().cast_mut(),
+            scale.double_value(&[0]),
+            x.as_mut_ptr(),
+        )
+    })
 }
 
 /// Updates parameters and momentum buffer in place.
@@ -93,12 +113,6 @@ pub fn sgd_update(
         decay,
         outer,
     } = by;
-    if !is_here(parameters) {
-        *buffer *= momentum;
-        *buffer += (gradient + &*parameters * decay) * inner;
-        *parameters -= &*buffer * outer;
-        return Ok(());
-    }
     // SAFETY: all tensors are live, the written ones mutably borrowed, and the shim checks lengths and kinds.
     checked(unsafe {
         m2t_descend(
@@ -113,12 +127,16 @@ pub fn sgd_update(
     })
 }
 
+/// sum ← sum + factor·x.
+pub fn add_scaled(sum: &mut Tensor, x: &Tensor, factor: f64) -> Result<(), TorchError> {
+    // SAFETY: both tensors are live, `sum` is mutably borrowed, and libtorch checks the shapes.
+    checked(unsafe { m2t_add_scaled(sum.as_mut_ptr(), x.as_ptr(), factor) })
+}
+
 /// teacher ← momentum·teacher + (1 − momentum)·student.
 pub fn ema_update(teacher: &mut Tensor, student: &Tensor, momentum: f64) -> Result<(), TorchError> {
     if !is_here(teacher) {
-        *teacher *= momentum;
-        *teacher += student * (1.0 - momentum);
-        return Ok(());
+        return Ok(teacher.f_lerp_(student, 1.0 - momentum).map(drop)?);
     }
     // SAFETY: both tensors are live, `teacher` is mutably borrowed, and the shim checks lengths and kinds.
     checked(unsafe { m2t_follow(teacher.as_mut_ptr(), student.as_ptr().cast_mut(), momentum) })

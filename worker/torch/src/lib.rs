@@ -1,7 +1,7 @@
 //! Safe wrapper for libtorch and its collectives, with all C++ code; independent of models, steps and ranks.
 //!
 //! It adds what tch lacks: gradients as views of one buffer, with a hook for their completion ([`autograd`]),
-//! groups of devices ([`collective`]), optional CUDA ([`cuda`]), faster arithmetic and allocation on the CPU
+//! groups of devices ([`collective`]), optional CUDA ([`cuda`], [`stream`]), faster arithmetic and allocation on the CPU
 //! ([`norm`], [`flat`], [`memory`]), timing ([`profile`]) and version facts ([`facts`]).
 
 pub mod autograd;
@@ -14,6 +14,7 @@ pub mod memory;
 pub mod norm;
 pub mod profile;
 mod shim;
+pub mod stream;
 
 use m2t_common::torch_message::plain_message;
 use tch::Tensor;
@@ -37,9 +38,15 @@ pub enum TorchError {
     Nccl(#[from] NcclError),
 }
 
+impl TorchError {
+    fn of_message(text: &str) -> Self {
+        CudaError::in_message(text).map_or_else(|| Self::Libtorch(plain_message(text)), Self::Cuda)
+    }
+}
+
 impl From<tch::TchError> for TorchError {
     fn from(error: tch::TchError) -> Self {
-        Self::Libtorch(plain_message(&error.to_string()))
+        Self::of_message(&error.to_string())
     }
 }
 

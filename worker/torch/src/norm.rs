@@ -43,16 +43,12 @@ impl Epilogue<'_> {
     }
 }
 
-/// Writes mean and *biased* variance of `x`, which is `[B, C]` or `[B, C, H, W]`. Fails if shapes do not fit.
-pub fn moments(x: &Tensor, into: Statistics<'_>) -> Result<(), TorchError> {
-    // SAFETY: all tensors are live, and the shim keeps none. It writes by `copy_`, which checks the shapes.
-    checked(unsafe {
-        m2t_moments(
-            x.as_ptr().cast_mut(),
-            into.mean.as_ptr().cast_mut(),
-            into.variance.as_ptr().cast_mut(),
-        )
-    })
+/// Returns mean and *biased* variance of `x`, which is `[B, C]` or `[B, C, H, W]`: `[C]` each, in float32 at least.
+pub fn moments(x: &Tensor) -> Result<[Tensor; 2], TorchError> {
+    let (mut mean, mut variance) = (Tensor::new(), Tensor::new());
+    // SAFETY: all tensors are live, the shim keeps none, and it replaces two that nobody else uses.
+    checked(unsafe { m2t_moments(x.as_ptr().cast_mut(), mean.as_mut_ptr(), variance.as_mut_ptr()) })?;
+    Ok([mean, variance])
 }
 
 /// Returns (x − mean)/√(variance + ε)·weight + bias after `epilogue`, without a backward pass. May reuse the

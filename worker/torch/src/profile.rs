@@ -16,9 +16,12 @@ pub struct OperationTime {
 }
 
 /// Runs `work` and returns the time of the process's libtorch operations, longest first. One call at a time.
-pub fn profiled<T>(work: impl FnOnce() -> T) -> Result<(T, Vec<OperationTime>), TorchError> {
+pub fn profiled<T>(
+    device: tch::Device,
+    work: impl FnOnce() -> T,
+) -> Result<(T, Vec<OperationTime>), TorchError> {
     // SAFETY: the call takes no pointers, and the shim's callbacks use only locked or thread-local state.
-    checked(unsafe { m2t_profile_begin() })?;
+    checked(unsafe { m2t_profile_begin(crate::stream::ordinal(device).unwrap_or(-1)) })?;
     let result = work();
     let mut table: Vec<OperationTime> = Vec::new();
     // SAFETY: the shim calls `add` only before it returns and on this thread. Nothing else uses `table`.
@@ -51,11 +54,11 @@ mod tests {
     #[test]
     fn what_runs_meanwhile_is_told_and_what_runs_after_is_not() {
         let x = Tensor::from_slice(&[1f32, 2.0]);
-        let (sum, table) = profiled(|| (&x + &x).double_value(&[1])).unwrap();
+        let (sum, table) = profiled(tch::Device::Cpu, || (&x + &x).double_value(&[1])).unwrap();
         assert_eq!(sum, 4.0);
         let add = table.iter().find(|spent| spent.name == "aten::add").unwrap();
         assert!(add.calls >= 1 && add.seconds >= 0.0, "{add:?}");
-        let ((), table) = profiled(|| ()).unwrap();
+        let ((), table) = profiled(tch::Device::Cpu, || ()).unwrap();
         assert!(table.iter().all(|spent| spent.name != "aten::mul"), "{table:?}");
     }
 }

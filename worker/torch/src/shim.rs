@@ -2,7 +2,6 @@
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 
-use m2t_common::torch_message::plain_message;
 use torch_sys::C_tensor;
 
 use crate::TorchError;
@@ -23,9 +22,10 @@ pub(crate) struct RawWork {
 }
 
 unsafe extern "C" {
-    pub(crate) fn m2t_set_gradient(leaf: *mut C_tensor, gradient: *mut C_tensor) -> *mut c_char;
-    pub(crate) fn m2t_on_gradient_ready(
-        leaf: *mut C_tensor,
+    pub(crate) fn m2t_accumulate(
+        weights: *const *mut C_tensor,
+        buffers: *const *const C_tensor,
+        n: usize,
         call: extern "C" fn(*mut c_void),
         drop: extern "C" fn(*mut c_void),
         context: *mut c_void,
@@ -109,12 +109,22 @@ unsafe extern "C" {
         decay: f64,
         outer: f64,
     ) -> *mut c_char;
+    pub(crate) fn m2t_add_scaled(sum: *mut C_tensor, x: *const C_tensor, factor: f64) -> *mut c_char;
     pub(crate) fn m2t_follow(teacher: *mut C_tensor, student: *mut C_tensor, momentum: f64) -> *mut c_char;
 
     pub(crate) fn m2t_keep_memory() -> *mut c_char;
-    pub(crate) fn m2t_repeatable() -> *mut c_char;
+    pub(crate) fn m2t_arithmetic(deterministic: u8) -> *mut c_char;
 
-    pub(crate) fn m2t_profile_begin() -> *mut c_char;
+    pub(crate) fn m2t_stream_enter(gpu: i8, side: u8, out: *mut *mut c_void) -> *mut c_char;
+    pub(crate) fn m2t_stream_leave(guard: *mut c_void);
+    pub(crate) fn m2t_stream_handle(gpu: i8, out: *mut *mut c_void) -> *mut c_char;
+    pub(crate) fn m2t_record_stream(x: *const C_tensor) -> *mut c_char;
+    pub(crate) fn m2t_event_record(gpu: i8, out: *mut *mut c_void) -> *mut c_char;
+    pub(crate) fn m2t_event_wait(event: *const c_void) -> *mut c_char;
+    pub(crate) fn m2t_event_free(event: *mut c_void);
+    pub(crate) fn m2t_pinned(n_bytes: i64, out: *mut *mut C_tensor) -> *mut c_char;
+
+    pub(crate) fn m2t_profile_begin(gpu: i8) -> *mut c_char;
     pub(crate) fn m2t_profile_end(
         call: extern "C" fn(*mut c_void, *const c_char, f64, i64),
         context: *mut c_void,
@@ -131,7 +141,7 @@ pub(crate) fn checked(message: *mut c_char) -> Result<(), TorchError> {
     }
     // SAFETY: a non-null return value is a NUL-terminated string from strdup(3), which the caller owns.
     let text = unsafe { taken(message) };
-    Err(TorchError::Libtorch(plain_message(&text)))
+    Err(TorchError::of_message(&text))
 }
 
 /// Copies and frees a string of the shim.

@@ -6,6 +6,7 @@
 
 use m2t_data::ViewParameters;
 use m2t_data::augment::{BoxFilter, Jitter, Normalization};
+use m2t_torch::stream::upload;
 use tch::{Kind, Tensor};
 
 /// Maximum number of jitter operations on a view.
@@ -26,8 +27,18 @@ pub fn finish_views(levels: &Tensor, views: &[ViewParameters], normalization: No
             |view| view.solarize,
             |x| x.where_self(&x.lt(128), &(255.0 - x)),
         );
-        images.normalized(normalization)
+        normalize(&images.0, normalization)
     })
+}
+
+/// Maps `levels` [B, 3, H, W] from 0 to 255 to normalised float32, with the bits that the loader would compute.
+pub fn normalize(levels: &Tensor, Normalization(scales): Normalization) -> Tensor {
+    let factors = [
+        scales.map(|scale| scale.mean),
+        scales.map(|scale| scale.per_level),
+    ];
+    let factors = upload(factors.as_flattened(), levels.device()).view([2, 3, 1, 1]);
+    (levels - factors.get(0)).g_mul_(&factors.get(1))
 }
 
 /// Images in levels from 0 to 255, [B, 3, H, W].
@@ -115,21 +126,10 @@ impl ImageBatch {
         if rows.is_empty() {
             return;
         }
-        let rows = Tensor::from_slice(&rows).to_device(self.0.device());
+        let rows = upload(&rows, self.0.device());
         let chosen = self.0.index_select(0, &rows); // [b, 3, H, W]
         let changed = change(&chosen, &column(&numbers, &chosen));
         self.0 = self.0.index_copy(0, &rows, &changed);
-    }
-
-    fn normalized(self, Normalization(scales): Normalization) -> Tensor {
-        let of_channels = |values: [f32; 3]| {
-            Tensor::from_slice(&values)
-                .view([1, 3, 1, 1])
-                .to_device(self.0.device())
-        };
-        let mean = of_channels(scales.map(|scale| scale.mean));
-        let per_level = of_channels(scales.map(|scale| scale.per_level));
-        (self.0 - mean) * per_level
     }
 }
 
@@ -149,9 +149,7 @@ fn select(numbers: impl Iterator<Item = Option<f64>>) -> Selected {
 
 /// Returns one number per image as [b, 1, 1, 1], on the device of `x`.
 fn column(numbers: &[f32], x: &Tensor) -> Tensor {
-    Tensor::from_slice(numbers)
-        .view([-1, 1, 1, 1])
-        .to_device(x.device())
+    upload(numbers, x.device()).view([-1, 1, 1, 1])
 }
 
 /// Clamps to 0–255, and drops the fraction.

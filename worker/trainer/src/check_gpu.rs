@@ -1,22 +1,32 @@
-//! Checks that NCCL works on this machine's GPU, with a group of one device.
+//! Checks that NCCL works on this machine's GPU.
 //!
 //! The check shows that driver, libtorch and NCCL have compatible versions, and that an abort frees the GPU.
-//! Training needs no NCCL for a single device ([`crate::group`]). [`crate::measure`] measures larger groups.
+//! Several devices reduce until one of them is killed, so that the others abort amid an operation.
 
+use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use m2t_common::gpu::GpuName;
-use m2t_torch::collective::nccl::{NcclBackend, NcclTimeouts, UniqueId};
-use m2t_torch::collective::{Collective, DeviceRelease, Nccl, ReduceOp};
+use m2t_torch::collective::nccl::NcclBackend;
+use m2t_torch::collective::{Collective, DeviceRelease, Handle, Nccl, ReduceOp};
 use serde::Serialize;
+use serde_json::{Value, json};
 use tch::{Kind, Tensor};
 
-use crate::hardware::{GpuSharing, Hardware};
+use crate::hardware::Hardware;
+use crate::measure::{GroupOptions, by_nccl};
 
 /// 25 MiB of float32, the size of a gradient bucket.
 const N: i64 = 25 * (1 << 20) / 4;
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// A peer counts as dead if an operation takes this long.
+const SILENCE: Duration = Duration::from_secs(3);
+const ALONE: GroupOptions = GroupOptions {
+    devices: 1,
+    index: 0,
+    meet: None,
+};
 
 #[derive(Clone, Debug, Serialize)]
 pub struct GpuCheck {
@@ -27,15 +37,25 @@ pub struct GpuCheck {
     pub made_anew_seconds: f64,
 }
 
-/// Creates a group, uses it and aborts it, then creates another in the same process.
-pub fn check_gpu(name: &GpuName) -> anyhow::Result<GpuCheck> {
-    let Hardware::Gpu(backend) = Hardware::named(Some(name), GpuSharing::Exclusive)? else {
+/// Creates a group, uses it and aborts it, then creates another in the same process. `say` gets the lines that
+/// whoever starts and kills the peers waits for.
+pub fn check_gpu(name: &GpuName, options: &GroupOptions, say: impl Fn(Value)) -> anyhow::Result<GpuCheck> {
+    let Hardware::Gpu(backend) = Hardware::named(Some(name), options.sharing())? else {
         unreachable!("a GPU was named");
     };
     let began = Instant::now();
-    let first = group(&backend).context("cannot create the first group")?;
+    let meet = |id: &str| {
+        if options.devices > 1 {
+            say(json!({ "meet": id }));
+        }
+    };
+    let first = by_nccl(options, &backend, meet).context("cannot create the first group")?;
     let made = began.elapsed();
     sums_right(&first, &backend).context("the first group does not work")?;
+    if options.devices > 1 {
+        say(json!({ "reducing": true }));
+        reduce_until_silence(&first, &Tensor::zeros([N], (Kind::Float, backend.tensors)));
+    }
     let began = Instant::now();
     first.abort();
     ensure!(
@@ -48,7 +68,7 @@ pub fn check_gpu(name: &GpuName) -> anyhow::Result<GpuCheck> {
         "the first group still works after its abort"
     );
     let began = Instant::now();
-    let second = group(&backend).context("cannot create a second group in this process")?;
+    let second = by_nccl(&ALONE, &backend, |_| {}).context("cannot create a second group in this process")?;
     let made_anew = began.elapsed();
     sums_right(&second, &backend).context("the second group does not work")?;
     Ok(GpuCheck {
@@ -59,34 +79,36 @@ pub fn check_gpu(name: &GpuName) -> anyhow::Result<GpuCheck> {
     })
 }
 
-fn group(backend: &NcclBackend) -> anyhow::Result<Nccl> {
-    let deadlines = NcclTimeouts {
-        connecting: TIMEOUT,
-        operation: TIMEOUT,
-        parting: TIMEOUT,
-    };
-    let id = UniqueId::fresh(&backend.library)?;
-    let group = Nccl::start_connecting(backend, id, (0, 1), deadlines)?;
-    group.wait_connected()?;
-    Ok(group)
+/// NCCL may not notice a dead peer, so a thread aborts the group, as the daemon's request does in training.
+fn reduce_until_silence(group: &Nccl, vector: &Tensor) {
+    let (done, progress) = channel();
+    std::thread::scope(move |scope| {
+        scope.spawn(move || {
+            while progress.recv_timeout(SILENCE).is_ok() {}
+            group.abort();
+        });
+        while group
+            .all_reduce(vector, ReduceOp::Sum)
+            .and_then(Handle::wait)
+            .is_ok()
+            && done.send(()).is_ok()
+        {}
+    });
 }
 
-/// Checks that a sum over one device changes nothing, for each element type, on the GPU and from the CPU.
+/// Checks sums of equal vectors, for each element type, on the GPU and from the CPU.
 fn sums_right(group: &Nccl, backend: &NcclBackend) -> anyhow::Result<()> {
     for kind in [Kind::Float, Kind::Double, Kind::Int64] {
-        let vector = Tensor::arange(N, (kind, backend.tensors));
-        let before = vector.copy();
+        let vector = Tensor::arange(N, (kind, backend.tensors)).remainder(4093);
+        let expected = &vector * group.size() as i64;
         group.all_reduce(&vector, ReduceOp::Sum)?.wait()?;
-        ensure!(
-            vector == before,
-            "a sum of {kind:?} over one device changed the values"
-        );
+        ensure!(vector == expected, "a sum of {kind:?} is wrong");
     }
     let mut here = Tensor::from_slice(&[1.5f64, -2.0]);
     group.all_reduce_blocking(&mut here, ReduceOp::Max)?;
     ensure!(
         Vec::<f64>::try_from(&here)? == [1.5, -2.0],
-        "a reduction over one device changed a vector on the CPU"
+        "a maximum of vectors on the CPU is wrong"
     );
     group.barrier()?.wait()?;
     Ok(())
@@ -99,7 +121,7 @@ mod tests {
     #[test]
     fn without_the_gpu_it_is_refused_before_anything_is_made() {
         // Fails on a machine without GPUs, and on one with fewer than a thousand.
-        let refused = check_gpu(&GpuName::Number(999)).unwrap_err();
+        let refused = check_gpu(&GpuName::Number(999), &ALONE, drop).unwrap_err();
         let text = format!("{refused:#}");
         assert!(
             text.contains("no NVIDIA driver") || text.contains("GPU") || text.contains("CUDA"),

@@ -9,7 +9,13 @@ use m2t_torch::facts;
 
 /// Must run before the first use of libtorch in the process.
 pub fn torch_info() -> TorchInfo {
-    let cuda = cuda_facts(cuda::load());
+    let mut cuda = cuda_facts(cuda::load());
+    // Names both at once, so that nobody installs a driver only to learn what else is missing.
+    if let CudaStatus::Absent(reason) = &mut cuda
+        && cuda::check_libtorch().is_err()
+    {
+        *reason += "; GPUs also need libtorch's CUDA libraries (cargo xtask set-up --cuda)";
+    }
     let libtorch = facts::libtorch();
     TorchInfo {
         libtorch: libtorch.release,

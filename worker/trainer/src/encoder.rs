@@ -151,8 +151,9 @@ impl FrozenEncoder {
                 .to_kind(self.activations);
             let mut norm = TeacherNorm::new(&self.statistics, 1.0);
             let _ = tch::no_grad(|| self.network.features(&images, &self.weights, &mut norm));
-            total.mean += norm.moments.batch.mean;
-            total.var += norm.moments.batch.var;
+            let batch = norm.into_moments().batch;
+            total.mean += batch.mean;
+            total.var += batch.var;
         }
         total.mean /= n_chunks as f64;
         total.var /= n_chunks as f64;

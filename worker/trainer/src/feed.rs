@@ -1,5 +1,7 @@
 //! Loads the batches of one generation. Quiescing ends every wait for data, and dropping never blocks.
 
+mod upload;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,12 +10,15 @@ use m2t_common::recipe::{AugmentOn, Dtype};
 use m2t_common::report::DeviceEvent;
 use m2t_data::loader::Outage;
 use m2t_data::{Batch, ElementType, LoadError, Loader, LoaderSettings, MemoryFormat, ViewFormat};
+use tch::Device;
 
 use crate::generation_context::GenerationContext;
 use crate::group_exit::GroupExit;
 use crate::membership::Membership;
 use crate::objective::Loading;
 use crate::progress;
+pub use upload::DeviceBatch;
+use upload::Upload;
 
 /// How often a device that waits for data checks why.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,11 +31,19 @@ pub struct Feed {
     slow: Vec<String>,
     /// Whether the data cannot be read, as last reported.
     is_away: bool,
+    device: Device,
+    n_views: usize,
+    /// On a GPU: the next batch, if the loader had it a step early.
+    ahead: Option<Result<Upload, LoadError>>,
 }
 
 impl Feed {
     /// Starts loading the batches of this device, from the generation's first step on.
-    pub fn start(context: &GenerationContext<'_>, loading: Loading) -> Result<Self, GroupExit> {
+    pub fn start(
+        context: &GenerationContext<'_>,
+        loading: Loading,
+        device: Device,
+    ) -> Result<Self, GroupExit> {
         let GenerationContext { config, plan, .. } = context;
         let recipe = &config.recipe;
         let loader = Loader::start(LoaderSettings {
@@ -47,6 +60,7 @@ impl Feed {
             format: ViewFormat {
                 layout: MemoryFormat::ChannelsLast,
                 element: match (recipe.training.augment_on, recipe.training.dtype) {
+                    _ if device.is_cuda() => ElementType::U8,
                     (AugmentOn::Device, _) => ElementType::U8,
                     (AugmentOn::Cpu, Dtype::Bfloat16) => ElementType::Bf16,
                     (AugmentOn::Cpu, Dtype::Float32 | Dtype::Float64) => ElementType::F32,
@@ -63,6 +77,9 @@ impl Feed {
             membership: Arc::clone(context.membership),
             slow: Vec::new(),
             is_away: false,
+            device,
+            n_views: loading.n_views,
+            ahead: None,
         };
         context.membership.on_quiesce(move || stopper.stop())?;
         Ok(feed)
@@ -70,7 +87,32 @@ impl Feed {
 
     /// Waits for the next step's batch, unless the generation is quiesced first. Reports files that are slow to
     /// read, and data that cannot be read. Such data may take any time; a stop request ends the wait for them.
-    pub fn batch(&mut self, report: impl Fn(DeviceEvent)) -> Result<Batch, GroupExit> {
+    pub fn batch(&mut self, report: impl Fn(DeviceEvent)) -> Result<DeviceBatch, GroupExit> {
+        let (device, n_views) = (self.device, self.n_views);
+        if !device.is_cuda() {
+            return Ok(DeviceBatch {
+                batch: self.load(report)?,
+                uploaded: Vec::new(),
+            });
+        }
+        let upload = |batch| Upload::start(batch, n_views, device);
+        let current = match self.ahead.take() {
+            None | Some(Err(LoadError::Ended)) => upload(self.load(report)?),
+            Some(ahead) => {
+                self.check_slow_files(report);
+                ahead?
+            }
+        };
+        let current = current.finish()?;
+        self.ahead = self
+            .loader()
+            .next_if_complete()
+            .map(|next| next.map(upload))
+            .transpose();
+        Ok(current)
+    }
+
+    fn load(&mut self, report: impl Fn(DeviceEvent)) -> Result<Batch, GroupExit> {
         let mut n_ready = 0;
         loop {
             let batch = match self.loader().next_within(POLL_INTERVAL) {

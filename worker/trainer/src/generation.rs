@@ -42,7 +42,7 @@ pub fn run(
     let evaluator = open_evaluator(context, kept, device)?;
     let objective = kept.objective.as_deref();
     let objective = objective.context("the training objective is missing")?;
-    let mut feed = Feed::start(context, objective.loading(config, &context.index))?;
+    let mut feed = Feed::start(context, objective.loading(config, &context.index), device)?;
     let group = group::join_group(context, hardware)?;
     group::run_in(config, &*group, || {
         if let Some(transfer) = transfer {
@@ -50,7 +50,7 @@ pub fn run(
             transfer.broadcast(&mut kept.state, blank, &*group)?;
         }
         let state = kept.state.as_mut().context("the state is missing")?;
-        let trainer = Trainer::new(&config.recipe, ranks, state, objective, Arc::clone(&group))?;
+        let trainer = Trainer::new(&config.recipe, ranks, state, objective, Arc::clone(&group));
         let step = trainer.state().step;
         context.send(DeviceEvent::Ready { step });
         let mut training = TrainingLoop {

@@ -19,6 +19,7 @@ use m2t_torch::collective::nccl::{NcclBackend, NcclError, NcclTimeouts, UniqueId
 use m2t_torch::collective::{
     Collective, DeviceRelease, Gloo, GlooTimeouts, Nccl, RendezvousStore, SingleDevice,
 };
+use m2t_torch::cuda::catch_failure;
 
 use crate::generation_context::GenerationContext;
 use crate::group_exit::GroupExit;
@@ -54,17 +55,21 @@ pub fn run_in<T>(
     group: &dyn Collective,
     work: impl FnOnce() -> Result<T, GroupExit>,
 ) -> Result<T, GroupExit> {
-    let end = work();
-    if end.is_err() {
+    let end = catch_failure(work).unwrap_or_else(|error| Err(GroupExit::Failed(error.into())));
+    if let Err(exit) = &end {
         group.abort();
-        wait_until_released(config, group)?;
+        let released = wait_until_released(config, group);
+        // A device that has failed reports the cause, whatever became of its group.
+        if !matches!(exit, GroupExit::Failed(_)) {
+            released?;
+        }
     }
     end
 }
 
 /// Waits until an aborted group has released the hardware. After a timeout, this process must end.
 pub fn wait_until_released(config: &GenerationConfig, group: &dyn Collective) -> Result<(), GroupExit> {
-    let within = timeouts(config).group_abort();
+    let within = timeouts(config).gpu_abort();
     match group.wait_released(within) {
         DeviceRelease::Released => Ok(()),
         DeviceRelease::Stuck => Err(GroupExit::Failed(anyhow!(
@@ -126,9 +131,9 @@ fn connect_gpus(
         config, membership, ..
     } = context;
     let deadlines = NcclTimeouts {
-        connecting: timeouts(config).group_connect(),
+        connecting: timeouts(config).gpu_connect(),
         operation: timeouts(config).collective(),
-        parting: timeouts(config).group_abort(),
+        parting: timeouts(config).gpu_abort(),
     };
     let id = if index == 0 {
         let id = UniqueId::fresh(&backend.library).context("cannot create the group's id")?;
@@ -146,6 +151,7 @@ fn connect_gpus(
     membership.on_quiesce(move || of_hold.abort())?;
     match group.wait_connected() {
         Ok(()) => Ok(group),
+        Err(own @ TorchError::Cuda(_)) => Err(own.into()),
         Err(TorchError::Aborted) => Err(GroupExit::Quiesced),
         Err(TorchError::Nccl(stuck @ NcclError::Stuck { .. })) => Err(GroupExit::Failed(stuck.into())),
         Err(error) => Err(GroupExit::Broken(format!(

@@ -1,13 +1,19 @@
 //! What a trainer computes on: a share of the CPU, or a GPU. It decides how devices communicate.
 
+use std::fmt;
 use std::path::Path;
-use std::sync::Arc;
+use std::process::Command;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use m2t_common::gpu::{GpuInfo, GpuName};
 use m2t_torch::collective::nccl::{Library, NcclBackend, clear_stale};
-use m2t_torch::cuda::{self, Context, Driver, Gpu};
+use m2t_torch::cuda::{self, Context, CudaError, Driver, Gpu};
 use tch::Device;
+
+/// How long the driver may take to free the memory of a process that has ended.
+const CLEAN_UP: Duration = Duration::from_secs(20);
 
 #[derive(Clone)]
 pub enum Hardware {
@@ -39,7 +45,12 @@ impl Hardware {
     }
 
     fn gpu(name: &GpuName, sharing: GpuSharing) -> anyhow::Result<Self> {
-        let driver = cuda::load()?;
+        let driver = match (cuda::load(), name) {
+            (Err(CudaError::NoGpu), GpuName::Uuid(uuid)) => {
+                anyhow::bail!("the NVIDIA driver does not see {uuid}; look at nvidia-smi and dmesg")
+            }
+            (loaded, _) => loaded?,
+        };
         let gpus = cuda::gpus(&driver)?;
         let gpu = find(&gpus, name)?;
         let cleared = clear_stale(Path::new("/dev/shm"), Path::new("/proc"))
@@ -51,12 +62,21 @@ impl Hardware {
                 cleared.n_bytes >> 20
             );
         }
-        let context = Context::retain(&driver, gpu.ordinal)?;
-        if sharing == GpuSharing::Exclusive {
-            context.check_unused()?;
-        }
-        cuda::repeatable()?;
+        let context = match sharing {
+            GpuSharing::Exclusive => wait_until_unused(&driver, gpu)?,
+            GpuSharing::Shared => Context::retain(&driver, gpu.ordinal)?,
+        };
         Ok(Self::Gpu(NcclBackend::of_gpu(Library::load()?, context)))
+    }
+
+    /// Returns what tests compute on: the GPU that `M2T_TEST_GPU` names, or the CPU.
+    pub fn of_tests() -> &'static Self {
+        static HARDWARE: OnceLock<Hardware> = OnceLock::new();
+        HARDWARE.get_or_init(|| {
+            let name = std::env::var("M2T_TEST_GPU").ok();
+            let name = name.map(|name| name.parse().expect("M2T_TEST_GPU is a number or a UUID"));
+            Self::named(name.as_ref(), GpuSharing::Shared).expect("the test's device can be used")
+        })
     }
 
     pub fn device(&self) -> Device {
@@ -72,6 +92,49 @@ impl Hardware {
             tch::Cuda::synchronize(ordinal as i64);
         }
     }
+}
+
+impl fmt::Display for Hardware {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cpu => f.write_str("the CPU"),
+            Self::Gpu(backend) => {
+                let Gpu { name, uuid, .. } = backend.context.gpu();
+                write!(f, "{name} ({uuid})")
+            }
+        }
+    }
+}
+
+fn wait_until_unused(driver: &Arc<Driver>, gpu: &Gpu) -> anyhow::Result<Context> {
+    let attempt =
+        || Context::retain(driver, gpu.ordinal).and_then(|context| context.check_unused().map(|()| context));
+    let (began, mut result) = (Instant::now(), attempt());
+    let unusable = || format!("{} is not free{}", gpu.uuid, users(gpu).unwrap_or_default());
+    if result.is_err() {
+        tracing::warn!("{}; waiting up to {CLEAN_UP:?}", unusable());
+    }
+    while result.is_err() && began.elapsed() < CLEAN_UP {
+        std::thread::sleep(Duration::from_millis(100));
+        result = attempt();
+    }
+    result.with_context(unusable)
+}
+
+/// Names the other processes on a GPU, as far as nvidia-smi sees them.
+fn users(gpu: &Gpu) -> Option<String> {
+    let query = [
+        "--query-compute-apps=pid,process_name",
+        "--format=csv,noheader",
+        "-i",
+        &gpu.uuid,
+    ];
+    let listed = String::from_utf8(Command::new("nvidia-smi").args(query).output().ok()?.stdout).ok()?;
+    let processes = listed.lines().filter_map(|line| line.split_once(", "));
+    let others = processes.filter(|(pid, _)| pid.parse() != Ok(std::process::id()));
+    Some(others.fold(String::new(), |text, (pid, name)| {
+        format!("{text}, process {pid} ({name}) uses it")
+    }))
 }
 
 /// Returns the named GPUs in their order, or all GPUs. Fails if libtorch cannot use them.

@@ -15,12 +15,13 @@ use m2t_common::gpu::GpuName;
 use m2t_common::torch_message::plain_message;
 use m2t_common::trainer_protocol::GenerationConfig;
 use m2t_program::log::{Audience, LogOptions, Messages, Results};
+use m2t_torch::cuda::{CudaError, catch_failure};
 use m2t_trainer::check_gpu::check_gpu;
 use m2t_trainer::daemon_link::{DaemonConnection, EventSink, StdoutSink, TrainerTask};
 use m2t_trainer::hardware::{self, GpuSharing, Hardware};
 use m2t_trainer::input_error::{InputError, last_event};
 use m2t_trainer::knn::{self, FeatureClassifier, FeatureSource, classify};
-use m2t_trainer::measure::{StepBenchOptions, measure};
+use m2t_trainer::measure::{GroupOptions, StepBenchOptions, measure};
 use m2t_trainer::membership::Membership;
 use m2t_trainer::trainer_process::TrainerProcess;
 use m2t_trainer::{checkpoint, doctor, features, weights};
@@ -107,10 +108,14 @@ enum Command {
         names: Vec<GpuName>,
     },
     /// Check NCCL on one GPU: create a group, use it, abort it, create another; prints a line of JSON
+    ///
+    /// Several devices use their group until one of them is killed.
     CheckGpu {
         /// GPU to check, by number or UUID
         #[arg(long, value_name = "NAME", default_value = "0")]
         gpu: GpuName,
+        #[command(flatten)]
+        group: GroupOptions,
     },
     /// Print the digest of a checkpoint's state, after verifying it
     Digest {
@@ -170,7 +175,7 @@ fn main() -> ExitCode {
             | Command::Import(_)
             | Command::Features(_)
     );
-    match run(arguments.command) {
+    match catch_failure(|| run(arguments.command)).unwrap_or_else(|error| Err(error.into())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             m2t_program::log::log_exit_reason(PROGRAM, &format!("{error:#}"));
@@ -200,7 +205,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         } => under_a_daemon(&socket, gpu.as_ref()),
         Command::Run { start, gpu, .. } => by_hand(&start.unwrap_or_default(), gpu.as_ref()),
         Command::Gpus { names } => print_json(&hardware::gpus(&names)?),
-        Command::CheckGpu { gpu } => print_json(&check_gpu(&gpu)?),
+        Command::CheckGpu { gpu, group } => print_json(&check_gpu(&gpu, &group, announce)?),
         Command::Digest { path } => {
             let (_, snapshot) = checkpoint::read(&checkpoint::find(&path))?;
             Ok(writeln!(Results, "{}", snapshot.digest())?)
@@ -217,13 +222,9 @@ fn run(command: Command) -> anyhow::Result<()> {
             run_classification(&of, FeatureClassifier::Probe, settings, ridge)
         }
         Command::Doctor => print_json(&doctor::torch_info()),
-        Command::Measure(options) => {
-            let answer = measure(&options, |meeting| {
-                // Messages cannot fail.
-                let _ = writeln!(Messages, "{}", serde_json::json!({ "meet": meeting }));
-            })?;
-            print_json(&answer)
-        }
+        Command::Measure(options) => print_json(&measure(&options, |meet| {
+            announce(serde_json::json!({ "meet": meet }));
+        })?),
         Command::MeasureCheckpoint(options) => {
             // Uses the allocator settings of training, so that the measured times apply to it.
             m2t_torch::memory::keep_large_blocks()?;
@@ -245,6 +246,11 @@ fn run(command: Command) -> anyhow::Result<()> {
             Ok(writeln!(Messages, "{}", exported.summary)?)
         }
     }
+}
+
+fn announce(line: impl std::fmt::Display) {
+    // Messages cannot fail.
+    let _ = writeln!(Messages, "{line}");
 }
 
 /// Prints a line of JSON.
@@ -330,10 +336,17 @@ fn die_with_the_daemon() -> anyhow::Result<()> {
 fn install_panic_hook() {
     let standard = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
+        let what = info.payload_as_str().unwrap_or("no message");
+        match CudaError::in_message(what) {
+            // `catch_failure` returns it as an error.
+            Some(CudaError::OutOfMemory) => return,
+            // The process may not get that far: libtorch aborts if it cannot free a tensor.
+            Some(error) => return m2t_program::log::log_exit_reason(PROGRAM, &error.to_string()),
+            None => {}
+        }
         if std::env::var_os("RUST_BACKTRACE").is_some() {
             standard(info);
         }
-        let what = plain_message(info.payload_as_str().unwrap_or("no message"));
-        m2t_program::log::log_exit_reason(PROGRAM, &format!("internal error: {what}"));
+        m2t_program::log::log_exit_reason(PROGRAM, &format!("internal error: {}", plain_message(what)));
     }));
 }

@@ -13,12 +13,12 @@ use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Recipe, resolve};
 use m2t_torch::collective::nccl::{NcclBackend, NcclTimeouts, UniqueId};
 use m2t_torch::collective::{Collective, Gloo, GlooTimeouts, Nccl, RendezvousStore, SingleDevice};
-use m2t_torch::cuda::PeakMemory;
+use m2t_torch::cuda::{self, PeakMemory};
 use m2t_torch::facts;
 use m2t_torch::profile::{OperationTime, profiled};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use serde::Serialize;
-use tch::Tensor;
+use tch::{Device, Tensor};
 
 use crate::hardware::{GpuSharing, Hardware};
 use crate::objective;
@@ -27,6 +27,8 @@ use crate::step::{ReductionTiming, Trainer};
 
 /// Steps before the measured ones, in which libtorch allocates memory and selects its algorithms.
 const WARM_UP: u32 = 1;
+/// Size of ImageNet, for the schedule.
+const N_IMAGES: u64 = 1_281_167;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(clap::Args, Clone, Debug)]
@@ -40,24 +42,40 @@ pub struct StepBenchOptions {
     /// Number of measured steps
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pub steps: u32,
-    /// Number of devices in the group; each is a process with one rank
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
-    pub devices: u32,
-    /// Index of this device, from 0
-    #[arg(long, default_value_t = 0)]
-    pub index: u32,
+    #[command(flatten)]
+    pub group: GroupOptions,
     /// Pin this process to core N
     #[arg(long, value_name = "N")]
     pub core: Option<u32>,
     /// Print on standard error how long each operation of an additional step took
     #[arg(long)]
     pub profile: bool,
-    /// Address that the first device printed: HOST:PORT, or the id of a group of GPUs
-    #[arg(long, value_name = "PLACE")]
-    pub meet: Option<String>,
     /// Measure this GPU instead of the CPU; a number or UUID
     #[arg(long, value_name = "NAME")]
     pub gpu: Option<GpuName>,
+}
+
+// A group of processes on this machine, without a coordinator.
+#[derive(clap::Args, Clone, Debug)]
+pub struct GroupOptions {
+    /// Number of devices in the group; each is a process with one rank
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    pub devices: u32,
+    /// Index of this device, from 0
+    #[arg(long, default_value_t = 0)]
+    pub index: u32,
+    /// Address that the first device printed: HOST:PORT, or the id of a group of GPUs
+    #[arg(long, value_name = "PLACE")]
+    pub meet: Option<String>,
+}
+
+impl GroupOptions {
+    pub fn sharing(&self) -> GpuSharing {
+        match self.devices {
+            1 => GpuSharing::Exclusive,
+            _ => GpuSharing::Shared,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -81,25 +99,21 @@ pub struct StepBenchResult {
 
 /// Measures the step. The first of several devices calls `meet` with the address for the others.
 pub fn measure(options: &StepBenchOptions, meet: impl FnOnce(&str)) -> anyhow::Result<StepBenchResult> {
-    let sharing = match options.devices {
-        1 => GpuSharing::Exclusive,
-        // For tests, several devices may share one GPU.
-        _ => GpuSharing::Shared,
-    };
-    let hardware = Hardware::named(options.gpu.as_ref(), sharing)?;
+    let hardware = Hardware::named(options.gpu.as_ref(), options.group.sharing())?;
     let mut water = high_water(&hardware)?;
     let recipe = recipe(options)?;
     if let Some(core) = options.core {
         pin_to_core(core)?;
     }
     m2t_torch::set_threads(recipe.training.threads_per_device);
-    let rank = Rank(options.index);
-    let group = group(options, &hardware, meet)?;
+    cuda::configure(&recipe.run)?;
+    let rank = Rank(options.group.index);
+    let group = group(&options.group, &hardware, meet)?;
     let mut state = State::initial(&recipe, &[rank], hardware.device())?;
     let objective = objective::pretraining(&recipe);
-    let schedule = recipe.plan(1_281_167)?.schedule;
-    let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group)?;
-    let batch = [(rank, views(&recipe, rank))];
+    let schedule = recipe.plan(N_IMAGES)?.schedule;
+    let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
+    let batch = [(rank, views(&recipe, rank, hardware.device()))];
     let (mut seconds, mut overlaps, mut losses) = (Vec::new(), Vec::new(), Vec::new());
     for step in 0..WARM_UP + options.steps {
         let began = Instant::now();
@@ -115,14 +129,16 @@ pub fn measure(options: &StepBenchOptions, meet: impl FnOnce(&str)) -> anyhow::R
         }
     }
     if options.profile {
-        let (step, table) = profiled(|| trainer.step(&batch, &schedule, StopRequest::Continue))?;
+        let (step, table) = profiled(hardware.device(), || {
+            trainer.step(&batch, &schedule, StopRequest::Continue)
+        })?;
         step?;
         print_table(&table);
     }
     let of = |part: fn(&ReductionTiming) -> Duration| {
         median(overlaps.iter().map(|o| part(o).as_secs_f64()).collect())
     };
-    let n_images = f64::from(options.batch * options.devices);
+    let n_images = f64::from(options.batch * options.group.devices);
     Ok(StepBenchResult {
         images_per_second: n_images / median(seconds.clone()),
         sum_seconds: of(|timing| timing.busy),
@@ -138,13 +154,42 @@ pub fn measure(options: &StepBenchOptions, meet: impl FnOnce(&str)) -> anyhow::R
     })
 }
 
+/// Halves the recipe's batch per rank until a pretraining step of one rank fits into the device's memory.
+pub fn fitting_batch(recipe: &Recipe, device: Device) -> Option<u32> {
+    let step = |n_images: u32| {
+        let mut recipe = recipe.clone();
+        let training = &mut recipe.training;
+        (training.batch_per_rank, training.warmup_epochs, training.linear) = (n_images, 0, None);
+        let (rank, objective) = (Rank(0), objective::pretraining(&recipe));
+        let mut state = State::initial(&recipe, &[rank], device)?;
+        let mut trainer = Trainer::new(
+            &recipe,
+            &[rank],
+            &mut state,
+            &*objective,
+            Arc::new(SingleDevice::default()),
+        );
+        let batch = [(rank, views(&recipe, rank, device))];
+        anyhow::Ok(trainer.step(&batch, &recipe.plan(N_IMAGES)?.schedule, StopRequest::Continue)?)
+    };
+    let halved = std::iter::successors(Some(recipe.training.batch_per_rank), |n| Some(n / 2));
+    // An operation that fails within `tch::no_grad` leaves gradients off.
+    halved
+        .take_while(|n| *n > 1)
+        .find(|n| matches!(cuda::catch_failure(|| tch::with_grad(|| step(*n))), Ok(Ok(_))))
+}
+
 fn recipe(options: &StepBenchOptions) -> anyhow::Result<Recipe> {
-    let global = options.batch * options.devices;
+    let global = options.batch * options.group.devices;
     let mut sets = vec![format!("batch={global}")];
     sets.extend(options.sets.iter().cloned());
-    let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, Some(options.devices))?;
+    let recipe = resolve(
+        RecipeSource::Preset("8x_v100_100e"),
+        &sets,
+        Some(options.group.devices),
+    )?;
     ensure!(
-        options.index < options.devices,
+        options.group.index < options.group.devices,
         "--index must be less than --devices"
     );
     Ok(recipe)
@@ -167,7 +212,7 @@ fn high_water(hardware: &Hardware) -> anyhow::Result<Option<PeakMemory>> {
 }
 
 fn group(
-    options: &StepBenchOptions,
+    options: &GroupOptions,
     hardware: &Hardware,
     meet: impl FnOnce(&str),
 ) -> anyhow::Result<Arc<dyn Collective>> {
@@ -178,8 +223,8 @@ fn group(
     }
 }
 
-fn by_nccl(
-    options: &StepBenchOptions,
+pub(crate) fn by_nccl(
+    options: &GroupOptions,
     backend: &NcclBackend,
     meet: impl FnOnce(&str),
 ) -> anyhow::Result<Nccl> {
@@ -201,12 +246,12 @@ fn by_nccl(
     Ok(group)
 }
 
-fn rendezvous_address(options: &StepBenchOptions) -> anyhow::Result<&str> {
+fn rendezvous_address(options: &GroupOptions) -> anyhow::Result<&str> {
     let meet = options.meet.as_deref();
     meet.context("--meet is missing; set it to the address that the first device printed")
 }
 
-fn by_gloo(options: &StepBenchOptions, meet: impl FnOnce(&str)) -> anyhow::Result<Gloo> {
+fn by_gloo(options: &GroupOptions, meet: impl FnOnce(&str)) -> anyhow::Result<Gloo> {
     let here = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let store = if options.index == 0 {
         let store = RendezvousStore::open(here, TIMEOUT)?;
@@ -228,7 +273,7 @@ fn by_gloo(options: &StepBenchOptions, meet: impl FnOnce(&str)) -> anyhow::Resul
 }
 
 /// Returns two views of noise, with channels last like those of the loader.
-fn views(recipe: &Recipe, rank: Rank) -> Vec<Tensor> {
+fn views(recipe: &Recipe, rank: Rank, device: Device) -> Vec<Tensor> {
     let (b, side) = (
         i64::from(recipe.training.batch_per_rank),
         i64::from(recipe.training.pixels),
@@ -239,6 +284,7 @@ fn views(recipe: &Recipe, rank: Rank) -> Vec<Tensor> {
         Tensor::from_slice(&values)
             .view([b, side, side, 3])
             .to_kind(activations(recipe))
+            .to_device(device)
             .permute([0, 3, 1, 2])
     };
     vec![view(0), view(1)]

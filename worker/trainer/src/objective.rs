@@ -16,7 +16,7 @@ use m2t_common::schedule::Rates;
 use m2t_common::trainer_protocol::GenerationConfig;
 use m2t_data::Index;
 use m2t_data::loader::PrecomputedFeatures;
-use tch::{Device, Tensor};
+use tch::{Device, Kind, Tensor};
 
 use crate::rank_images::RankImages;
 use crate::state::{State, StatisticsSet};
@@ -94,18 +94,19 @@ pub struct RankOutput {
 
 /// A rank's loss, the mean over its images. Only [`Backward::last`] creates it, so that no objective omits
 /// the call.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct RankLoss(f64);
+#[derive(Debug)]
+pub struct RankLoss(Tensor);
 
 impl RankLoss {
-    pub fn value(self) -> f64 {
-        self.0
+    /// Returns the loss in float64, on its device.
+    pub fn value(&self) -> &Tensor {
+        &self.0
     }
 }
 
 /// The backward passes of a rank. Their gradients add up, because the rank's loss is the sum of its parts.
 pub struct Backward<'a> {
-    loss: f64,
+    loss: Tensor,
     before_last: Box<dyn FnOnce() + 'a>,
 }
 
@@ -113,7 +114,7 @@ impl<'a> Backward<'a> {
     /// `before_last` runs before the last pass, and starts the reduction of its gradients if they are awaited.
     pub(crate) fn new(before_last: impl FnOnce() + 'a) -> Self {
         Self {
-            loss: 0.0,
+            loss: Tensor::from(0f64),
             before_last: Box::new(before_last),
         }
     }
@@ -121,14 +122,14 @@ impl<'a> Backward<'a> {
     /// Runs a pass that is not the last one. Afterwards its activations need no memory.
     pub fn part(&mut self, loss: &Tensor) {
         loss.backward();
-        self.loss += loss.double_value(&[]);
+        self.loss = loss.detach().to_kind(Kind::Double) + &self.loss;
     }
 
     /// Runs the last or only pass.
     pub fn last(self, loss: &Tensor) -> RankLoss {
         (self.before_last)();
         loss.backward();
-        RankLoss(self.loss + loss.double_value(&[]))
+        RankLoss(loss.detach().to_kind(Kind::Double) + self.loss)
     }
 }
 

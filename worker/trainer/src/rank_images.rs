@@ -5,7 +5,7 @@ use m2t_common::sampler::{DistributedSampler, Sample};
 use m2t_data::augment::Normalization;
 use m2t_data::loader::RankViews;
 use m2t_data::{Batch, Index, ViewKey, ViewParameters};
-use tch::{Device, Kind, Tensor};
+use tch::{Kind, Tensor};
 
 use crate::augment;
 use crate::state::activations;
@@ -17,7 +17,8 @@ pub struct RankImages<'a> {
     pub index: &'a Index,
     pub batch: &'a Batch,
     pub rank: &'a RankViews,
-    pub device: Device,
+    /// The bytes of each view on a GPU; empty on a CPU.
+    pub uploaded: &'a [Tensor],
 }
 
 impl RankImages<'_> {
@@ -31,13 +32,16 @@ impl RankImages<'_> {
     pub fn view(&self, view: usize) -> Tensor {
         let training = &self.recipe.training;
         let (b, side) = (i64::from(training.batch_per_rank), i64::from(training.pixels));
-        // Copies once, into the tensor's own memory.
         let size = [b, side, side, 3];
-        let tensor =
-            |bytes: &[u8], kind: Kind| Tensor::from_data_size(bytes, &size, kind).permute([0, 3, 1, 2]); // [B, 3, H, W]
-        let bytes = self.rank.views[view].bytes();
+        let loaded = match self.uploaded.get(view) {
+            Some(levels) => levels.view(size),
+            None => Tensor::from_data_size(self.rank.views[view].bytes(), &size, loaded(self.recipe)),
+        };
+        let loaded = loaded.permute([0, 3, 1, 2]); // [B, 3, H, W]
+        let normalization = Normalization::of(&self.recipe.augment);
         match training.augment_on {
-            AugmentOn::Cpu => tensor(bytes, loaded(activations(self.recipe))),
+            AugmentOn::Cpu if loaded.is_floating_point() => loaded,
+            AugmentOn::Cpu => augment::normalize(&loaded, normalization),
             AugmentOn::Device => {
                 let drawn = self.rank.samples.iter().map(|&sample| {
                     let key = ViewKey {
@@ -49,9 +53,7 @@ impl RankImages<'_> {
                     // Only the crop depends on the size of the picture, and the loader has done it.
                     ViewParameters::draw(&self.recipe.augment, (1, 1), key)
                 });
-                let levels = tensor(bytes, Kind::Uint8).to_device(self.device);
-                let normalization = Normalization::of(&self.recipe.augment);
-                augment::finish_views(&levels, &drawn.collect::<Vec<_>>(), normalization)
+                augment::finish_views(&loaded, &drawn.collect::<Vec<_>>(), normalization)
             }
         }
     }
@@ -69,10 +71,11 @@ impl RankImages<'_> {
     }
 }
 
-/// Kind of the loader's views for activations of this kind.
-fn loaded(activations: Kind) -> Kind {
-    match activations {
-        Kind::BFloat16 => Kind::BFloat16,
-        _ => Kind::Float,
+/// Kind of the loader's views for a CPU.
+fn loaded(recipe: &Recipe) -> Kind {
+    match (recipe.training.augment_on, activations(recipe)) {
+        (AugmentOn::Device, _) => Kind::Uint8,
+        (AugmentOn::Cpu, Kind::BFloat16) => Kind::BFloat16,
+        (AugmentOn::Cpu, _) => Kind::Float,
     }
 }

@@ -1,9 +1,10 @@
 //! Sums over ranks: first over the ranks of a device, then over devices.
 //!
 //! [`Reduction::Exact`] adds integers at one power-of-two scale per segment, so that every placement and
-//! order gives equal bits. [`Reduction::Float`] adds in floating point. Both fail, before the state changes,
-//! if a value is not finite. Gradients are summed in [`buckets`] while the last rank's backward pass runs.
-//! Everything else that a step needs from all ranks is in one vector of float64 ([`statistics`]).
+//! order gives equal bits. [`Reduction::Float`] adds in floating point. Neither reads a number back from
+//! the device: a value that is not finite makes the sum so, and the step checks its sums once, before the commit.
+//! Gradients are summed in [`buckets`] while the last rank's backward pass runs. Everything else that a step needs
+//! from all ranks is in one vector of float64 ([`statistics`]).
 
 pub mod buckets;
 pub mod exact;
@@ -58,14 +59,6 @@ fn list(ranks: &[Rank]) -> String {
 /// One vector per rank of this device, in ascending order, with the same length, kind and device.
 pub type RankVectors<'a> = &'a [(Rank, Tensor)];
 
-#[derive(Clone, Copy, Debug)]
-pub struct SumShape<'a> {
-    /// Name for error messages, such as "the gradient".
-    pub what: &'static str,
-    /// Lengths of the segments, each with a scale of its own. Together they cover the vectors.
-    pub segments: &'a [i64],
-}
-
 /// Sums over the `world` ranks of a run, which the devices of `group` host.
 #[derive(Clone)]
 pub struct Summation {
@@ -77,70 +70,68 @@ pub struct Summation {
 impl Summation {
     /// Averages long flat vectors over all ranks, with a single scale and few passes. Every device calls it
     /// with vectors of the same length, in the same order.
-    pub fn mean(
-        &self,
-        parts: RankVectors<'_>,
-        what: &'static str,
-        into: &mut Tensor,
-    ) -> Result<(), StepError> {
+    pub fn mean(&self, parts: RankVectors<'_>, into: &mut Tensor) -> Result<(), TorchError> {
         match self.reduction {
-            Reduction::Exact => exact::mean(parts, what, self, into),
+            Reduction::Exact => exact::mean(parts, self, into),
             Reduction::Float => {
-                self.float_sum(parts, what, into)?;
+                self.float_sum(parts, into)?;
                 *into /= f64::from(self.world);
                 Ok(())
             }
         }
     }
 
-    /// Sums vectors over all ranks. Every device calls it with the same shape, in the same order.
-    pub fn sum(&self, parts: RankVectors<'_>, shape: SumShape<'_>) -> Result<Tensor, StepError> {
+    /// Sums vectors over all ranks. `segments` are the lengths of their parts, each with a scale of its own. Every
+    /// device calls it with the same segments, in the same order.
+    pub fn sum(&self, parts: RankVectors<'_>, segments: &[i64]) -> Result<Tensor, TorchError> {
         match self.reduction {
-            Reduction::Exact => exact::sum(parts, shape, self),
+            Reduction::Exact => exact::sum(parts, segments, self),
             Reduction::Float => {
                 let mut sum = parts[0].1.empty_like();
-                self.float_sum(parts, shape.what, &mut sum)?;
+                self.float_sum(parts, &mut sum)?;
                 Ok(sum)
             }
         }
     }
 
-    fn float_sum(
+    /// Fails with the ranks whose parts are not finite, unless their `sum` is finite. Every device must call it. It
+    /// waits for the device.
+    pub fn require_finite(
         &self,
-        parts: RankVectors<'_>,
         what: &'static str,
-        sum: &mut Tensor,
+        sum: &Tensor,
+        parts: RankVectors<'_>,
     ) -> Result<(), StepError> {
+        let is_finite = |vector| flat::largest(vector).map(|largest| largest.double_value(&[0]).is_finite());
+        if is_finite(sum)? {
+            return Ok(());
+        }
+        let mut flags = vec![0.0; self.world as usize];
+        for (rank, part) in parts {
+            flags[rank.0 as usize] = f64::from(!is_finite(part)?);
+        }
+        let mut flags = Tensor::from_slice(&flags);
+        self.group.all_reduce_blocking(&mut flags, ReduceOp::Max)?;
+        let flagged = (0..).zip(to_f64(&flags)).filter(|(_, flag)| *flag > 0.0);
+        Err(StepError::NotFinite {
+            what,
+            ranks: flagged.map(|(rank, _)| Rank(rank)).collect(),
+            losses: Vec::new(),
+        })
+    }
+
+    fn float_sum(&self, parts: RankVectors<'_>, sum: &mut Tensor) -> Result<(), TorchError> {
         sum.copy_(&parts[0].1);
         for (_, part) in &parts[1..] {
             *sum += part;
         }
-        self.group.all_reduce_blocking(sum, ReduceOp::Sum)?;
-        // If a value is not finite, neither is the sum. All devices see it and search for the rank together.
-        if flat::largest(sum)?.is_finite() {
-            return Ok(());
-        }
-        let finite = |part: &Tensor| Ok::<_, StepError>(flat::largest(part)?.is_finite());
-        let own: Vec<(Rank, bool)> = parts
-            .iter()
-            .map(|(rank, part)| Ok::<_, StepError>((*rank, finite(part)?)))
-            .collect::<Result<_, _>>()?;
-        let ranks = exact::ranks_not_finite(&own, self)?;
-        Err(StepError::NotFinite {
-            what,
-            ranks,
-            losses: Vec::new(),
-        })
+        self.group.all_reduce_blocking(sum, ReduceOp::Sum)
     }
 }
 
 /// Copies a vector to the CPU, in float64.
 pub fn to_f64(vector: &Tensor) -> Vec<f64> {
     Vec::<f64>::try_from(vector.to_kind(Kind::Double)).expect("a vector of float64 converts")
-}
-
-fn vector(values: &[f64]) -> Tensor {
-    Tensor::from_slice(values).to_kind(Kind::Double)
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use m2t_common::Rank;
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::Recipe;
 use m2t_common::schedule::Schedule;
+use m2t_torch::autograd;
 use m2t_torch::collective::Collective;
-use m2t_torch::flat;
 use tch::{Kind, Tensor};
 
 use crate::objective::{Backward, Objective, RankOutput, StepModel, batch_statistics};
@@ -24,31 +24,28 @@ use crate::pending_step::{ForwardWeights, PendingStep};
 use crate::reduction::buckets::{
     BucketReadiness, GradientBucket, GradientReducer, ReducedGradient, build_buckets,
 };
-use crate::reduction::statistics::{RankValues, ReducedValues, all_reduce};
+use crate::reduction::statistics::{RankValues, ReducedValues, SummedValues};
 use crate::reduction::{StepError, Summation};
-use crate::state::parameters::{cast, gradients_into};
-use crate::state::{State, activations};
+use crate::state::{Parameters, State, activations};
 
 /// Trains the ranks of one device, in a group. It borrows the state, which is always that of the last commit.
 pub struct Trainer<'a> {
     state: &'a mut State,
     objective: &'a dyn Objective,
-    /// The student's parameters, as leaves of the backward passes.
-    leaves: Vec<Tensor>,
     ranks: Vec<Rank>,
     activations: Kind,
     optimizer: Box<dyn Optimizer>,
     summation: Summation,
     buckets: Arc<[GradientBucket]>,
     readiness: Arc<BucketReadiness>,
-    gradients: Vec<Tensor>,
+    /// Of each hosted rank.
+    gradients: Vec<Parameters>,
 }
 
 /// The results of a step over all ranks.
 #[derive(Debug)]
 pub struct ReducedStep {
     gradient: Tensor,
-    gradient_norm: f64,
     timing: ReductionTiming,
     values: ReducedValues,
     outputs: Vec<(Rank, RankOutput)>,
@@ -82,17 +79,13 @@ impl<'a> Trainer<'a> {
         state: &'a mut State,
         objective: &'a dyn Objective,
         group: Arc<dyn Collective>,
-    ) -> Result<Self, StepError> {
+    ) -> Self {
         let buckets: Arc<[GradientBucket]> = build_buckets(&state.spec.layout).into();
         let readiness = Arc::new(BucketReadiness::new(&buckets));
-        let counter = Arc::clone(&readiness);
-        let leaves = state
-            .student
-            .leaves(move |parameter| counter.mark_ready(parameter));
-        let training = &recipe.training;
-        Ok(Self {
-            leaves: leaves.map_err(StepError::Gradients)?,
-            gradients: ranks.iter().map(|_| state.student.flat.zeros_like()).collect(),
+        let (layout, training) = (&state.spec.layout, &recipe.training);
+        let gradient = |_| Parameters::new(layout, layout.prefix(), state.student.flat.zeros_like());
+        Self {
+            gradients: ranks.iter().map(gradient).collect(),
             optimizer: optimizer::of(training),
             summation: Summation {
                 reduction: training.reduction,
@@ -105,7 +98,7 @@ impl<'a> Trainer<'a> {
             objective,
             buckets,
             readiness,
-        })
+        }
     }
 
     /// Runs one step as a transaction. `batch` has the [`Objective::inputs`] of each hosted rank.
@@ -127,8 +120,8 @@ impl<'a> Trainer<'a> {
     pub fn begin(&self) -> PendingStep {
         let (layout, kind) = (&self.state.spec.layout, self.activations);
         let weights = ForwardWeights {
-            student: cast(&self.leaves, layout, kind),
-            teacher: cast(&self.state.teacher.views, layout, kind),
+            student: self.state.student.cast(layout, kind),
+            teacher: self.state.teacher.cast(layout, kind),
         };
         PendingStep::new(Arc::clone(&self.readiness), weights)
     }
@@ -143,13 +136,8 @@ impl<'a> Trainer<'a> {
     ) -> Result<(), StepError> {
         let local_index = pending.outputs.len();
         debug_assert_eq!(self.ranks[local_index], rank, "ranks come in order");
-        let _ = self.gradients[local_index].zero_();
-        gradients_into(
-            &mut self.leaves,
-            &self.state.spec.layout,
-            &self.gradients[local_index],
-        )
-        .map_err(StepError::Gradients)?;
+        let _ = self.gradients[local_index].flat.zero_();
+        let student = self.attach(&pending.weights.student, &self.gradients[local_index].views)?;
         let inputs: Vec<Tensor> = inputs.iter().map(|input| self.on_device(input)).collect();
         let PendingStep {
             outputs,
@@ -158,7 +146,7 @@ impl<'a> Trainer<'a> {
             ..
         } = pending;
         let model = StepModel {
-            student: &weights.student,
+            student: &student,
             teacher: &weights.teacher,
             statistics: self.state.statistics.for_rank(rank),
             rates: at.at(self.state.step),
@@ -175,6 +163,29 @@ impl<'a> Trainer<'a> {
         Ok(())
     }
 
+    /// Returns the weights with their gradients' buffers attached. A GPU adds the gradients of a whole bucket with one
+    /// kernel. A CPU adds each while it is in the cache.
+    fn attach(&self, weights: &[Tensor], buffers: &[Tensor]) -> Result<Vec<Tensor>, StepError> {
+        let device = self.state.device();
+        let groups: Vec<_> = if device.is_cuda() {
+            self.buckets
+                .iter()
+                .rev()
+                .map(|bucket| bucket.parameters.clone())
+                .collect()
+        } else {
+            (0..weights.len()).map(|i| i..i + 1).collect()
+        };
+        let mut attached = Vec::with_capacity(weights.len());
+        for group in groups {
+            let (weights, buffers) = (&weights[group.clone()], &buffers[group.clone()]);
+            let readiness = Arc::clone(&self.readiness);
+            let ready = move || group.clone().for_each(|i| readiness.mark_ready(i, device));
+            attached.extend(autograd::accumulate(weights, buffers, ready).map_err(StepError::Gradients)?);
+        }
+        Ok(attached)
+    }
+
     fn on_device(&self, input: &Tensor) -> Tensor {
         let input = input.to_device(self.state.device());
         if input.is_floating_point() {
@@ -184,9 +195,16 @@ impl<'a> Trainer<'a> {
         }
     }
 
+    fn gradients_by_rank(&self) -> Vec<(Rank, Tensor)> {
+        let gradients = self
+            .gradients
+            .iter()
+            .map(|gradient| gradient.flat.shallow_clone());
+        self.ranks.iter().copied().zip(gradients).collect()
+    }
+
     fn start_reduction(&self) -> GradientReducer {
-        let gradients = self.gradients.iter().map(Tensor::shallow_clone);
-        let parts = self.ranks.iter().copied().zip(gradients).collect();
+        let parts = self.gradients_by_rank();
         let buckets = Arc::clone(&self.buckets);
         GradientReducer::start(buckets, self.readiness.arm(), parts, self.summation.clone())
     }
@@ -201,21 +219,26 @@ impl<'a> Trainer<'a> {
         let reducer = pending.reducer.take().ok_or(StepError::ReducerGone)?;
         let began = Instant::now();
         let outputs = std::mem::take(&mut pending.outputs);
-        let losses = || outputs.iter().map(|(rank, output)| (*rank, output.loss.value()));
-        let reduced = reducer.wait().map_err(|error| error.with_losses(losses()))?;
-        let ReducedGradient { gradient, busy } = reduced;
+        let ReducedGradient { gradient, busy } = reducer.wait()?;
         let exposed = began.elapsed();
         let values = outputs.iter().map(|(rank, output)| RankValues {
             rank: *rank,
             loss: output.loss.value(),
-            segments: output.statistics.numbers(&self.state.statistics),
+            vectors: output.statistics.numbers(&self.state.statistics),
         });
-        let values = all_reduce(values.collect(), stop_request, &self.summation)
-            .map_err(|error| error.with_losses(losses()))?;
-        let gradient_norm = flat::norm(&gradient)?;
+        let sums = SummedValues::of(&values.collect::<Vec<_>>(), stop_request, &self.summation)?;
+        let values = sums.read(&gradient)?;
+        if !values.is_finite {
+            let losses = outputs
+                .iter()
+                .map(|(rank, output)| (*rank, output.loss.value().double_value(&[])));
+            self.summation
+                .require_finite("the gradient", &gradient, &self.gradients_by_rank())
+                .and_then(|()| sums.require_finite(&self.summation))
+                .map_err(|error| error.with_losses(losses))?;
+        }
         Ok(ReducedStep {
             gradient,
-            gradient_norm,
             timing: ReductionTiming { busy, exposed },
             values,
             outputs,
@@ -239,7 +262,7 @@ impl<'a> Trainer<'a> {
                 learning_rate: at.at(step).learning_rate,
                 step,
             });
-            batch_statistics::commit(&mut state.statistics, changes.collect(), values.segments, world);
+            batch_statistics::commit(&mut state.statistics, changes.collect(), values.vectors, world);
             state
                 .teacher
                 .ema_update(&state.student, at.teacher_momentum(step));
@@ -248,7 +271,7 @@ impl<'a> Trainer<'a> {
         Committed {
             loss: values.loss_by_rank.iter().sum::<f64>() / f64::from(world),
             loss_by_rank: values.loss_by_rank,
-            gradient_norm: reduced.gradient_norm,
+            gradient_norm: values.gradient_norm,
             timing: reduced.timing,
             stop_request: values.stop_request,
         }

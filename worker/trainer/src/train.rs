@@ -17,7 +17,7 @@ use crate::checkpoint::{CheckpointJob, CheckpointMetadata, CheckpointWriter, Wri
 use crate::encoder::{ChunkImages, ImageSet};
 use crate::evaluation::chunk_share::EvaluationFailure;
 use crate::evaluation::{EvaluationGroup, EvaluationObserver, EvaluationOutcome, Evaluator};
-use crate::feed::Feed;
+use crate::feed::{DeviceBatch, Feed};
 use crate::generation_context::GenerationContext;
 use crate::group_exit::GroupExit;
 use crate::progress;
@@ -71,8 +71,8 @@ impl TrainingLoop<'_> {
         }
         let mut began = Instant::now();
         while !self.is_last() && stop_request == StopRequest::Continue {
-            let batch = feed.batch(|event| self.context.send(event))?;
-            let Some(committed) = self.train_on(&batch)? else {
+            let DeviceBatch { batch, uploaded } = feed.batch(|event| self.context.send(event))?;
+            let Some(committed) = self.train_on(&batch, &uploaded)? else {
                 return self.end();
             };
             let mut report = report(self.step(), &committed, &batch, began.elapsed());
@@ -97,9 +97,9 @@ impl TrainingLoop<'_> {
     }
 
     /// Runs a step. Returns `None` if it was dropped, and the run must not go on.
-    fn train_on(&mut self, batch: &Batch) -> Result<Option<Committed>, GroupExit> {
+    fn train_on(&mut self, batch: &Batch, uploaded: &[Vec<Tensor>]) -> Result<Option<Committed>, GroupExit> {
         let membership = self.context.membership;
-        let (inputs, schedule) = (self.inputs(batch), &self.context.plan.schedule);
+        let (inputs, schedule) = (self.inputs(batch, uploaded), &self.context.plan.schedule);
         let stepped = self.trainer.step(&inputs, schedule, membership.stop_request());
         let Err(error @ StepError::NotFinite { .. }) = stepped else {
             self.n_skipped = 0;
@@ -222,15 +222,15 @@ impl TrainingLoop<'_> {
     }
 
     /// Returns what the objective reads of each rank's images.
-    fn inputs(&self, batch: &Batch) -> Vec<(Rank, Vec<Tensor>)> {
-        let inputs = batch.ranks.iter().map(|rank| {
+    fn inputs(&self, batch: &Batch, uploaded: &[Vec<Tensor>]) -> Vec<(Rank, Vec<Tensor>)> {
+        let inputs = batch.ranks.iter().enumerate().map(|(i, rank)| {
             let images = RankImages {
                 recipe: &self.context.config.recipe,
                 sampler: self.context.plan.sampler,
                 index: &self.context.index,
                 batch,
                 rank,
-                device: self.trainer.state().device(),
+                uploaded: uploaded.get(i).map_or(&[], Vec::as_slice),
             };
             (rank.rank, self.trainer.objective().inputs(&images))
         });

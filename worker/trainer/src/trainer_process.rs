@@ -12,6 +12,7 @@ use std::sync::mpsc::Receiver;
 use m2t_common::Generation;
 use m2t_common::report::DeviceEvent;
 use m2t_common::trainer_protocol::{GenerationConfig, Prepare};
+use m2t_torch::cuda::{self, CudaError};
 
 use crate::checkpoint::CheckpointWriter;
 use crate::daemon_link::{EventSink, TrainerTask};
@@ -20,6 +21,7 @@ use crate::generation_context::GenerationContext;
 use crate::group_exit::GroupExit;
 use crate::hardware::Hardware;
 use crate::input_error::InputError;
+use crate::measure::fitting_batch;
 use crate::membership::Membership;
 use crate::progress::ProgressReports;
 use crate::run_cache::RunCache;
@@ -51,7 +53,9 @@ impl TrainerProcess {
     pub fn run(&mut self, tasks: &Receiver<TrainerTask>) -> anyhow::Result<()> {
         for task in tasks {
             match task {
-                TrainerTask::Prepare(prepare) => self.prepare(&prepare).map_err(InputError::mark)?,
+                TrainerTask::Prepare(prepare) => {
+                    cuda::catch_failure(|| self.prepare(&prepare))?.map_err(InputError::mark)?;
+                }
                 TrainerTask::Start(config, membership) => match self.run_generation(&config, &membership)? {
                     GenerationEnd::Done => return Ok(()),
                     GenerationEnd::LeftGroup { broken } => self.report_state(broken),
@@ -81,16 +85,40 @@ impl TrainerProcess {
     ) -> anyhow::Result<GenerationEnd> {
         self.generation = config.generation;
         let _reports = ProgressReports::start(Arc::clone(&self.events), config.generation);
-        let end = self.train(config, membership);
+        let end = cuda::catch_failure(|| self.train(config, membership));
+        let end = end.unwrap_or_else(|error| Err(GroupExit::Failed(error.into())));
         let was_quiesced = membership.leave().is_err();
         match end {
             Ok(end) => Ok(end),
-            Err(GroupExit::Failed(error)) => Err(error),
+            Err(GroupExit::Failed(error)) => Err(match error.downcast_ref() {
+                Some(CudaError::OutOfMemory) => self.out_of_memory(config),
+                Some(_) => error.context(format!("{} failed", self.hardware)),
+                None => error,
+            }),
             Err(GroupExit::Broken(reason)) if !was_quiesced => {
                 Ok(GenerationEnd::LeftGroup { broken: Some(reason) })
             }
             Err(GroupExit::Broken(_) | GroupExit::Quiesced) => Ok(GenerationEnd::LeftGroup { broken: None }),
         }
+    }
+
+    /// Finds out what would fit into the GPU's memory. Another trainer would run out of it, too.
+    fn out_of_memory(&mut self, config: &GenerationConfig) -> anyhow::Error {
+        self.run = None;
+        let (training, gpu) = (&config.recipe.training, &self.hardware);
+        let advice = match fitting_batch(&config.recipe, gpu.device()) {
+            Some(n) if n < training.batch_per_rank => format!(
+                "{n} would fit: lower the batch to {}, or split it among more ranks with --world",
+                n * training.world
+            ),
+            Some(_) => "one rank would fit: raise --min-devices, or evaluate on fewer images".to_owned(),
+            None => "use a smaller network, or fewer pixels".to_owned(),
+        };
+        let n = training.batch_per_rank;
+        InputError::new(anyhow::anyhow!(
+            "{gpu} ran out of memory with {n} images per rank; {advice}"
+        ))
+        .into()
     }
 
     fn train(
@@ -99,6 +127,7 @@ impl TrainerProcess {
         membership: &Arc<Membership>,
     ) -> Result<GenerationEnd, GroupExit> {
         m2t_torch::set_threads(config.recipe.training.threads_per_device);
+        cuda::configure(&config.recipe.run)?;
         update_log_context(config);
         let run = RunCache::of(&mut self.run, &config.recipe, &config.data);
         let index = generation::open_index(config, &run.data, membership)?;

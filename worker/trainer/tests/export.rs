@@ -123,7 +123,7 @@ fn trained(recipe: &Recipe) -> State {
     let mut state = State::initial(recipe, &ranks, Device::Cpu).unwrap();
     let objective = pretraining(recipe);
     let group: Arc<dyn Collective> = Arc::new(SingleDevice::default());
-    let mut trainer = Trainer::new(recipe, &ranks, &mut state, &*objective, group).unwrap();
+    let mut trainer = Trainer::new(recipe, &ranks, &mut state, &*objective, group);
     let schedule = recipe.plan(N_SAMPLES).unwrap().schedule;
     let mut stream = RandomStream::new("training", &[]);
     for _ in 0..N_STEPS {

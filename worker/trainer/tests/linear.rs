@@ -116,7 +116,7 @@ fn train(folder: &Path, head: &str) -> PathBuf {
     let (weight, bias) = (state.student.views[0].copy(), state.student.views[1].copy());
     let group: Arc<dyn Collective> = Arc::new(SingleDevice::default());
     let probe = LinearProbe::new(&recipe, recipe.training.linear.as_ref().unwrap(), encoder);
-    let mut trainer = Trainer::new(&recipe, &ranks, &mut state, &probe, group).unwrap();
+    let mut trainer = Trainer::new(&recipe, &ranks, &mut state, &probe, group);
     let schedule = recipe.plan(N_SAMPLES).unwrap().schedule;
     let mut stream = RandomStream::new("labelled", &[]);
     let (mut features, mut right, mut rates) = (Vec::new(), Vec::new(), Vec::new());

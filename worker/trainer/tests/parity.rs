@@ -3,7 +3,7 @@
 //! The cases are in `tests/fixtures/parity`, and in the folders of `M2T_PARITY_FIXTURES` (separated by
 //! colons). Each case runs on one device, on one device per rank in processes connected by Gloo, and, from
 //! three ranks on, in an uneven placement. Errors must stay below 1e-6, and with the exact sum all placements
-//! must give the same digest. The worst error is printed. `M2T_PARITY_DEVICE=cuda:0` runs all cases on a GPU.
+//! must give the same digest. The worst error is printed. `M2T_TEST_GPU=0` runs all cases on a GPU.
 //! `parity/case.rs` has the format of the fixtures.
 
 #![expect(
@@ -30,7 +30,7 @@ const TOLERANCE_OF_BFLOAT16: f64 = 3e-2;
 
 fn main() {
     // Must come before the first use of libtorch.
-    device::hardware();
+    m2t_trainer::hardware::Hardware::of_tests();
     if let Some(job) = device::job_from_parent() {
         device::be_one_of_several(&job);
         return;

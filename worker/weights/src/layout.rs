@@ -80,7 +80,7 @@ pub struct LayoutPrefix {
 }
 
 /// Alignment of parameters, in elements: 64 bytes of float32.
-const ALIGNMENT: i64 = 16;
+pub const ALIGNMENT: i64 = 16;
 
 impl ParameterLayout {
     /// Returns the size of the layout so far.

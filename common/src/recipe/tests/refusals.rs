@@ -57,6 +57,7 @@ fn wrong_types_and_names_are_refused_with_what_belongs_there() {
          | seed=-1 | --set seed=-1: | seed = -1 & not a negative one
          | pixels=5000000000 | --set pixels | pixels = 5000000000 & 4294967295
          | steps=soon | --set steps=soon: | steps = "soon" & a whole number
+         | run.deterministic=1 | --set | run.deterministic = 1 must be true or false
          | lr256=true | --set lr256=true: | lr256 = true & a number, such as 0.05
          | batch.size=3 | --set batch.size=3: | batch =  & a whole number
         augment = 3 |  | test.toml, line 1: | augment = 3 & a table

@@ -32,6 +32,8 @@ impl Notice {
             | Self::AlsoFailed { .. }
             | Self::StandByFailed { .. }
             | Self::SetAside { .. }
+            | Self::Quarantined { .. }
+            | Self::MixedArithmetic { .. }
             | Self::ReplicaDiffers { .. }
             | Self::NoMajority { .. }
             | Self::Suspect { .. }
@@ -64,6 +66,8 @@ impl Notice {
             Self::Recovering { .. } => "recovering",
             Self::StandByFailed { .. } => "trainer_failed",
             Self::SetAside { .. } => "machine_set_aside",
+            Self::Quarantined { .. } => "gpu_quarantined",
+            Self::MixedArithmetic { .. } => "mixed_arithmetic",
             Self::DataBound { .. } => "data_bound",
             Self::CommandAccepted { .. } => "ordered",
             Self::Paused { .. } => "paused",

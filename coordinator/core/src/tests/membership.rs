@@ -263,3 +263,28 @@ fn a_run_takes_machines_of_one_instruction_set() {
         state(&story)
     );
 }
+
+#[test]
+fn models_of_gpus_mix_on_the_record_unless_the_run_is_deterministic() {
+    for is_deterministic in [false, true] {
+        let mut story = Story::new(4);
+        story.core.settings.recipe.run.deterministic = is_deterministic;
+        for (stream, name, model) in [(1, "a", "A100"), (2, "b", "H100")] {
+            let mut hello = hello(name, stream, 2);
+            hello
+                .devices
+                .iter_mut()
+                .for_each(|device| device.kind = model.to_owned());
+            story.say(stream, FromMachine::Hello(hello));
+            story.say(stream, FromMachine::Ready(facts()));
+        }
+        (1..=2).for_each(|stream| story.warm(stream, 2));
+        let state = &story.core.status().machines[0].state;
+        assert_eq!(
+            state.contains("computes with A100 and the run with H100"),
+            is_deterministic,
+            "{state}"
+        );
+        assert_eq!(story.notices().contains(&"mixed_arithmetic"), !is_deterministic);
+    }
+}

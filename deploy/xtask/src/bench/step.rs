@@ -12,8 +12,8 @@ use super::line::{BaselineComparison, Measurement, machine, median, rounded};
 use super::{Bench, print};
 
 const SCRIPT: &str = "pytorch_step.py";
-const NEEDED: &str = "set M2T_PYTHON to a Python with torch and torchvision, or run `cargo xtask test` once, which installs \
-                      them into .python/";
+const NEEDED: &str = "set M2T_PYTHON to a Python with torch, or run `cargo xtask test` once, which installs \
+                      it into .python/";
 /// Images per step, on one device and on each of two devices.
 const BATCH: &str = "16";
 const BATCH_OF_TWO: &str = "8";

@@ -1,14 +1,28 @@
 //! The tests of the workspace, run by nextest, and the lines in which they say what they skipped.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Context, Result};
 
 use super::{CheckOutcome, Gate, execute};
+use crate::workspace;
 
 /// Crates without I/O, whose tests take seconds.
 const PURE_CRATES: [&str; 3] = ["m2t-common", "m2t-proto", "m2t-coordinator-core"];
+
+/// Tests of the trainer that compute on the GPU which `M2T_TEST_GPU` names. The other tests of GPUs start their own.
+const SOME_ON_GPUS: &str = "package(m2t-trainer) & (test(/^resnet18_(lars|sgd)_1rank::(float64|bfloat16)/) \
+                            | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
+const ALL_ON_GPUS: &str =
+    "binary(=parity) | binary(=training) | (package(m2t-trainer) & test(/^(step|evaluation)::/))";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Suite {
+    Pure,
+    All,
+    SomeOnGpus,
+    AllOnGpus,
+}
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct TestCounts {
@@ -19,26 +33,32 @@ pub(super) struct TestCounts {
 }
 
 impl Gate<'_> {
-    /// Runs all tests, or with `--quick` those of the pure crates.
-    pub(super) fn run_tests(&mut self) -> Result<CheckOutcome> {
+    pub(super) fn run_tests(&mut self, suite: Suite) -> Result<CheckOutcome> {
         let junit = self.workspace.target.join("nextest/gate/junit.xml");
         if junit.exists() {
             fs::remove_file(&junit).with_context(|| format!("cannot remove {}", junit.display()))?;
         }
         let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let mut command = Command::new(self.tools.join("cargo-nextest"));
+        let (root, nextest) = (&self.workspace.root, self.tools.join("cargo-nextest"));
+        let mut command = workspace::command(root, &nextest);
+        if matches!(suite, Suite::SomeOnGpus | Suite::AllOnGpus) {
+            command = workspace::command(root, root.join("tests/fake_gpu/run.sh"));
+            command.arg(nextest).env("M2T_TEST_GPU", "0");
+        }
         command
-            .current_dir(&self.workspace.root)
             .args(["nextest", "run", "--release", "--profile", "gate"])
             // Tests of real processes mostly wait.
-            .args(["--test-threads", &(n_cores + 1).to_string()])
+            .args(["--test-threads", &(n_cores + 2).to_string()])
+            // Page faults take a sixth of the tests' time unless malloc asks for huge pages.
+            .env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1")
             // Tests of real processes use the programs that the gate has just built.
             .env("M2T_BINARIES", self.workspace.target.join("release"));
-        if self.is_quick {
-            command.args(PURE_CRATES.iter().flat_map(|name| ["--package", name]));
-        } else {
-            command.arg("--workspace");
-        }
+        match suite {
+            Suite::Pure => command.args(PURE_CRATES.iter().flat_map(|name| ["--package", name])),
+            Suite::All => command.arg("--workspace"),
+            Suite::SomeOnGpus => command.args(["--workspace", "--filterset", SOME_ON_GPUS]),
+            Suite::AllOnGpus => command.args(["--workspace", "--filterset", ALL_ON_GPUS]),
+        };
         let outcome = execute(self.workspace, command)?;
         match fs::read_to_string(&junit) {
             Ok(xml) => self.counts.add_junit(&xml)?,

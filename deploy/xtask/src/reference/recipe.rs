@@ -147,6 +147,9 @@ fn may_be(key: &Key) -> Result<String> {
     if let Some((_, text)) = BESIDE_OTHERS.iter().find(|(name, _)| *name == key.name) {
         return Ok((*text).to_owned());
     }
+    if key.default.parse::<bool>().is_ok() {
+        return Ok("`true`, `false`".to_owned());
+    }
     for impossible in impossible(&key.default) {
         let set = format!("{}={impossible}", key.name);
         let source = RecipeSource::Experiment { name: "x", toml: "" };

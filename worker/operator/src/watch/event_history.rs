@@ -4,13 +4,14 @@ use m2t_common::status::RunEvent;
 
 const MAX_EVENTS: usize = 1000;
 
-const OF_REGROUPS: [&str; 8] = [
+const OF_REGROUPS: [&str; 9] = [
     "generation_ended",
     "generation_formed",
     "generation_training",
     "recovered",
     "recovering",
     "machine_lost",
+    "gpu_quarantined",
     "machine_set_aside",
     "device_failed_too",
 ];

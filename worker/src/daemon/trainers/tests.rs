@@ -16,7 +16,7 @@ async fn the_last_words_of_a_panic_are_its_message() {
 
 #[test]
 fn trainers_are_started_with_nvls_off() {
-    let command = command(Path::new("trainer"), Path::new("link"), None);
+    let command = command(Path::new("trainer"), Path::new("link"), None, None);
     let nvls = command
         .as_std()
         .get_envs()
@@ -31,9 +31,22 @@ fn only_the_trainer_of_a_gpu_is_told_of_one() {
         (Some(&gpu), vec!["run", "--link", "link", "--gpu", "3"]),
         (None, vec!["run", "--link", "link"]),
     ] {
-        let command = command(Path::new("trainer"), Path::new("link"), gpu);
+        let command = command(Path::new("trainer"), Path::new("link"), gpu, None);
         assert_eq!(command.as_std().get_args().collect::<Vec<_>>(), expected);
     }
+}
+
+#[test]
+fn a_trainer_sees_its_own_gpu_and_the_interface_of_its_machine() {
+    let (gpu, address) = (GpuName::Uuid("GPU-1".to_owned()), "127.0.0.1".parse().ok());
+    let command = command(Path::new("trainer"), Path::new("link"), Some(&gpu), address);
+    let environment: Vec<_> = command.as_std().get_envs().collect();
+    let has = |name: &str, value: &str| environment.contains(&(name.as_ref(), Some(value.as_ref())));
+    assert!(has("CUDA_VISIBLE_DEVICES", "GPU-1"));
+    assert_eq!(
+        has("NCCL_SOCKET_IFNAME", "=lo"),
+        std::env::var_os("NCCL_SOCKET_IFNAME").is_none()
+    );
 }
 
 #[test]

@@ -180,7 +180,7 @@ impl Nccl {
     fn start(&self, operation: Operation, tensor: &Tensor) -> Result<Handle, TorchError> {
         self.state.working()?;
         communicator::check(tensor, self.nothing.device())?;
-        let ready = CudaEvent::of_libtorch(&self.context)?;
+        let ready = CudaEvent::of_libtorch(&self.context, tensor.device())?;
         let (number, end) = self.state.start()?;
         self.order(RunnerCommand::Run(StartedOperation {
             number,

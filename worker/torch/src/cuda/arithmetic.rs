@@ -1,22 +1,28 @@
 //! Numerical settings of libtorch on a GPU.
 
-use crate::TorchError;
-use crate::shim::{checked, m2t_repeatable};
+use m2t_common::recipe::RunConfig;
 
-/// Makes the process's GPU arithmetic repeatable: no TF32, no cuDNN benchmarks, deterministic algorithms.
-pub fn repeatable() -> Result<(), TorchError> {
+use crate::TorchError;
+use crate::shim::{checked, m2t_arithmetic};
+
+/// Turns TF32 off, and lets cuDNN search for its fastest algorithms unless the run is deterministic.
+pub fn configure(run: &RunConfig) -> Result<(), TorchError> {
     // SAFETY: the shim only sets flags of libtorch. No memory is shared.
-    checked(unsafe { m2t_repeatable() })
+    checked(unsafe { m2t_arithmetic(u8::from(run.deterministic)) })
 }
 
 #[cfg(test)]
 mod tests {
+    use m2t_common::recipe::resolve::{RecipeSource, resolve};
+
     use super::*;
 
     #[test]
     fn libtorch_takes_to_it_and_says_so() {
         // The shim reads the flags back and fails if one did not take effect.
-        repeatable().unwrap();
-        repeatable().unwrap();
+        for set in ["run.deterministic=true", "run.deterministic=false"] {
+            let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &[set.to_owned()], None);
+            configure(&recipe.unwrap().run).unwrap();
+        }
     }
 }

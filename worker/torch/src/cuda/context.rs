@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::driver::RawContext;
-use super::{CudaError, Driver, GpuMemory};
+use super::{CudaError, Driver, Gpu, GpuMemory};
 
 /// Upper limit of the GPU memory that the context and modules of this process take.
 const CONTEXT_BYTES: u64 = 1 << 30;
@@ -13,7 +13,7 @@ const CONTEXT_BYTES: u64 = 1 << 30;
 pub struct Context {
     pub(super) driver: Arc<Driver>,
     raw: *mut RawContext,
-    ordinal: u32,
+    gpu: Arc<Gpu>,
 }
 
 // SAFETY: a context is not tied to a thread. Each thread makes it current before use.
@@ -28,7 +28,7 @@ impl Context {
         Ok(Self {
             driver: Arc::clone(driver),
             raw,
-            ordinal,
+            gpu: Arc::new(super::gpu::gpu(driver, ordinal)?),
         })
     }
 
@@ -37,8 +37,12 @@ impl Context {
         self.driver.enter(self.raw)
     }
 
+    pub fn gpu(&self) -> &Gpu {
+        &self.gpu
+    }
+
     pub fn ordinal(&self) -> u32 {
-        self.ordinal
+        self.gpu.ordinal
     }
 
     pub fn memory(&self) -> Result<GpuMemory, CudaError> {
@@ -57,7 +61,7 @@ impl Context {
             return Ok(());
         }
         Err(CudaError::InUse {
-            ordinal: self.ordinal,
+            ordinal: self.gpu.ordinal,
             used_mib: used >> 20,
         })
     }

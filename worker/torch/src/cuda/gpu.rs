@@ -18,7 +18,7 @@ pub fn gpus(driver: &Driver) -> Result<Vec<Gpu>, CudaError> {
         .collect()
 }
 
-fn gpu(driver: &Driver, ordinal: u32) -> Result<Gpu, CudaError> {
+pub(super) fn gpu(driver: &Driver, ordinal: u32) -> Result<Gpu, CudaError> {
     let device = driver.device(ordinal)?;
     Ok(Gpu {
         ordinal,

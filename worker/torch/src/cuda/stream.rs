@@ -6,8 +6,11 @@
 use std::ffi::c_uint;
 use std::ptr;
 
+use tch::Device;
+
 use super::driver::{RawEvent, RawStream};
 use super::{Context, CudaError};
+use crate::TorchError;
 
 /// `CU_STREAM_NON_BLOCKING`: no implicit order with the default stream.
 const APART: c_uint = 1;
@@ -65,9 +68,9 @@ pub(crate) struct CudaEvent {
 unsafe impl Send for CudaEvent {}
 
 impl CudaEvent {
-    /// Records an event that completes after all work that libtorch has submitted.
-    pub(crate) fn of_libtorch(context: &Context) -> Result<Self, CudaError> {
-        Self::recorded(context, ptr::null_mut())
+    /// Records an event that completes after the work on libtorch's current stream.
+    pub(crate) fn of_libtorch(context: &Context, device: Device) -> Result<Self, TorchError> {
+        Ok(Self::recorded(context, crate::stream::current(device)?)?)
     }
 
     fn recorded(context: &Context, stream: *mut RawStream) -> Result<Self, CudaError> {

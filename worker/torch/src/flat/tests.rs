@@ -17,6 +17,10 @@ fn vector(values: &[f64], kind: Kind) -> Tensor {
     Tensor::from_slice(values).to_kind(kind)
 }
 
+fn number(value: f64) -> Tensor {
+    Tensor::from_slice(&[value])
+}
+
 fn values(x: &Tensor) -> Vec<f64> {
     Vec::<f64>::try_from(x.to_kind(Kind::Double)).unwrap()
 }
@@ -39,13 +43,16 @@ fn the_largest_is_found_wherever_it_stands_and_a_nan_before_it() {
         for at in [0, 1, N / 2, N - 1] {
             let mut some = numbers(1.0);
             some[at] = -7.5;
-            assert_eq!(largest(&vector(&some, kind)).unwrap(), 7.5);
+            assert_eq!(largest(&vector(&some, kind)).unwrap().double_value(&[0]), 7.5);
             some[N - 1 - at] = f64::NAN;
-            assert!(largest(&vector(&some, kind)).unwrap().is_nan());
+            assert!(largest(&vector(&some, kind)).unwrap().double_value(&[0]).is_nan());
             some[N - 1 - at] = f64::NEG_INFINITY;
-            assert_eq!(largest(&vector(&some, kind)).unwrap(), f64::INFINITY);
+            assert_eq!(
+                largest(&vector(&some, kind)).unwrap().double_value(&[0]),
+                f64::INFINITY
+            );
         }
-        assert_eq!(largest(&vector(&[], kind)).unwrap(), 0.0);
+        assert_eq!(largest(&vector(&[], kind)).unwrap().double_value(&[0]), 0.0);
     }
 }
 
@@ -55,8 +62,20 @@ fn integers_are_the_rounded_values_and_come_back() {
         let (one, other) = (numbers(1.0), numbers(2.0));
         let scale = 2f64.powi(40);
         let mut total = Tensor::empty([N as i64], (Kind::Int64, Device::Cpu));
-        quantise(&vector(&one, kind), scale, Accumulation::Replace, &mut total).unwrap();
-        quantise(&vector(&other, kind), scale, Accumulation::Add, &mut total).unwrap();
+        quantise(
+            &vector(&one, kind),
+            &number(scale),
+            Accumulation::Replace,
+            &mut total,
+        )
+        .unwrap();
+        quantise(
+            &vector(&other, kind),
+            &number(scale),
+            Accumulation::Add,
+            &mut total,
+        )
+        .unwrap();
         let expected: Vec<i64> = one
             .iter()
             .zip(&other)
@@ -64,7 +83,7 @@ fn integers_are_the_rounded_values_and_come_back() {
             .collect();
         assert_eq!(Vec::<i64>::try_from(&total).unwrap(), expected);
         let mut back = vector(&one, kind);
-        dequantise(&total, 0.5 / scale, &mut back).unwrap();
+        dequantise(&total, &number(0.5 / scale), &mut back).unwrap();
         assert_near(
             &back,
             expected.iter().map(|total| *total as f64 * 0.5 / scale),
@@ -78,7 +97,7 @@ fn halves_round_to_even() {
     let mut total = Tensor::empty([4], (Kind::Int64, Device::Cpu));
     quantise(
         &vector(&[0.5, 1.5, -0.5, -2.5], Kind::Float),
-        1.0,
+        &number(1.0),
         Accumulation::Replace,
         &mut total,
     )
@@ -105,7 +124,7 @@ fn descent_and_following_are_their_formulas() {
         ema_update(&mut teacher, &vector(&g, kind), 0.75).unwrap();
         assert_near(&teacher, (0..N).map(|i| 0.75 * p[i] + 0.25 * g[i]), kind);
         let length = g.iter().map(|x| x * x).sum::<f64>().sqrt();
-        assert!((norm(&vector(&g, kind)).unwrap() - length).abs() < 1e-9 * length);
+        assert!((norm(&vector(&g, kind)).unwrap().double_value(&[0]) - length).abs() < 1e-9 * length);
     }
 }
 
@@ -126,7 +145,7 @@ fn what_is_no_flat_vector_is_refused() {
     );
     let mut shorter = Tensor::empty([5], (Kind::Int64, Device::Cpu));
     assert!(
-        quantise(&x, 1.0, Accumulation::Replace, &mut shorter)
+        quantise(&x, &number(1.0), Accumulation::Replace, &mut shorter)
             .unwrap_err()
             .to_string()
             .contains("have 6 elements")

@@ -27,6 +27,8 @@ struct Way {
 
 impl Way {
     fn all() -> Vec<Self> {
+        // OpenMP's threads spin while they wait, which takes long beside other tests.
+        crate::set_threads(1);
         let mut all = Vec::new();
         for shape in [
             &[7, 5][..],
@@ -174,15 +176,7 @@ fn moments_and_a_normalisation_by_given_ones_are_libtorchs() {
     for way in Way::all() {
         let channels = way.shape[1];
         let x = numbers(&way.shape, 1).to_kind(way.kind);
-        let [mean, variance] = [0, 1].map(|_| Tensor::zeros([channels], (way.inner(), Device::Cpu)));
-        moments(
-            &x,
-            Statistics {
-                mean: &mean,
-                variance: &variance,
-            },
-        )
-        .unwrap();
+        let [mean, variance] = moments(&x).unwrap();
         let exact = x.to_kind(Kind::Double).transpose(0, 1).flatten(1, -1);
         way.check(&exact.mean_dim([1].as_slice(), false, None), &mean, "the mean");
         way.check(
@@ -225,15 +219,7 @@ fn the_number_of_threads_is_not_seen() {
     let x = numbers(&[2, 24, 150, 160], 1).to_kind(Kind::Float);
     let once = |n_threads| {
         crate::set_threads(n_threads);
-        let [mean, variance] = [0, 1].map(|_| Tensor::zeros([24], (Kind::Float, Device::Cpu)));
-        moments(
-            &x,
-            Statistics {
-                mean: &mean,
-                variance: &variance,
-            },
-        )
-        .unwrap();
+        let [mean, variance] = moments(&x).unwrap();
         let all = Tensor::cat(&[mean, variance], 0);
         Vec::<f32>::try_from(all)
             .unwrap()

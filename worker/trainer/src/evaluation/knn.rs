@@ -11,7 +11,7 @@ use tch::{Device, Kind, Tensor};
 
 use super::accuracy::Accuracy;
 use super::chunk_share::{ChunkShare, integers};
-use super::{DeviceFeatures, Evaluator};
+use super::{ChunkFeatures, DeviceFeatures, Evaluator};
 use crate::encoder::CHUNK;
 
 /// A training image near a held-out one.
@@ -26,13 +26,46 @@ pub struct Neighbour {
 pub struct NeighbourSearch<'a> {
     evaluator: &'a Evaluator,
     features: &'a DeviceFeatures,
+    blocks: Vec<MemoryBlock>,
     k: usize,
+}
+
+/// Training images that one product searches.
+struct MemoryBlock {
+    /// [m, D], float32.
+    rows: Tensor,
+    images: Vec<u64>,
+    /// `[m]`: whether an image cannot be decoded, and so is no neighbour.
+    is_damaged: Tensor,
+}
+
+impl MemoryBlock {
+    fn of(chunks: &[ChunkFeatures]) -> Self {
+        let rows = match chunks {
+            [only] => only.rows.shallow_clone(),
+            _ => Tensor::cat(&chunks.iter().map(|chunk| &chunk.rows).collect::<Vec<_>>(), 0),
+        };
+        let labelled = chunks
+            .iter()
+            .flat_map(|chunk| (chunk.chunk * CHUNK..).zip(&chunk.labels.0));
+        let (images, is_damaged): (_, Vec<bool>) =
+            labelled.map(|(image, label)| (image, label.is_none())).unzip();
+        Self {
+            is_damaged: Tensor::from_slice(&is_damaged).to_device(rows.device()),
+            rows: rows.to_kind(Kind::Float).contiguous(),
+            images,
+        }
+    }
 }
 
 impl<'a> NeighbourSearch<'a> {
     pub fn new(evaluator: &'a Evaluator, features: &'a DeviceFeatures) -> Self {
         let k = u64::from(evaluator.settings.k).min(evaluator.memory.n_images());
+        // A CPU multiplies chunk by chunk, so that no bit depends on the placement.
+        let is_on_gpu = features.memory.iter().any(|chunk| chunk.rows.device().is_cuda());
+        let n_chunks = if is_on_gpu { features.memory.len() } else { 1 };
         Self {
+            blocks: features.memory.chunks(n_chunks).map(MemoryBlock::of).collect(),
             evaluator,
             features,
             k: usize::try_from(k).unwrap_or(usize::MAX),
@@ -77,15 +110,14 @@ impl<'a> NeighbourSearch<'a> {
         Ok(all)
     }
 
-    /// Searches this device's images. Multiplies chunk by chunk, so that no bit depends on the placement.
+    /// Searches this device's images.
     fn own_nearest(&self, rows: &Tensor, n: usize) -> Vec<Vec<Neighbour>> {
         let mut nearest = vec![Vec::new(); n];
-        for memory in &self.features.memory {
-            let cosines = rows.matmul(&on_cpu(&memory.rows).tr()).to_kind(Kind::Double); // [n, m]
-            // Images that cannot be decoded are no neighbours.
-            for (place, _) in (0..).zip(&memory.labels.0).filter(|(_, label)| label.is_none()) {
-                let _ = cosines.narrow(1, place, 1).fill_(f64::NEG_INFINITY);
-            }
+        for block in &self.blocks {
+            let mut cosines = rows.to_device(block.rows.device()).matmul(&block.rows.tr()); // [n, m]
+            let cosines = cosines
+                .masked_fill_(&block.is_damaged, f64::NEG_INFINITY)
+                .to_kind(Kind::Double);
             let k = (self.k as i64).min(cosines.size()[1]);
             let (values, places) = cosines.topk(k, 1, true, true);
             let values: Vec<f64> = Vec::try_from(values.flatten(0, -1)).expect("cosines are float64");
@@ -95,7 +127,7 @@ impl<'a> NeighbourSearch<'a> {
                 let found = (i * k..(i + 1) * k).filter(|at| values[*at] > f64::NEG_INFINITY);
                 nears.extend(found.map(|at| Neighbour {
                     cosine: values[at],
-                    image: memory.chunk * CHUNK + places[at].unsigned_abs(),
+                    image: block.images[places[at].unsigned_abs() as usize],
                 }));
                 order(nears);
                 nears.truncate(self.k);

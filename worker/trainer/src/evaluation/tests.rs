@@ -12,6 +12,7 @@ use tch::Device;
 
 use super::*;
 use crate::evaluation::knn::{Neighbour, vote};
+use crate::hardware::Hardware;
 use crate::objective::pretraining;
 
 struct Together {
@@ -147,7 +148,7 @@ fn of_state(
     group: &dyn Collective,
     observer: &dyn EvaluationObserver,
 ) -> EvaluationOutcome {
-    let state = State::initial(recipe, &[Rank(0)], Device::Cpu).unwrap();
+    let state = State::initial(recipe, &[Rank(0)], Hardware::of_tests().device()).unwrap();
     let objective = pretraining(recipe);
     let devices = EvaluationGroup { group, observer };
     evaluator

@@ -2,8 +2,7 @@
 //!
 //! None of them changes the state. The caller keeps the statistics of a forward pass until the step commits.
 
-use std::ops::Range;
-
+use m2t_torch::flat;
 use m2t_torch::norm::{self, Affine, Epilogue};
 use m2t_weights::layout::{LayoutPrefix, NormId, ParameterId, ParameterLayout};
 use tch::{Device, Kind, Tensor};
@@ -112,12 +111,9 @@ impl Statistics {
         }
     }
 
-    /// Returns the channels of each layer.
-    pub fn layers(&self) -> impl Iterator<Item = Range<usize>> {
-        let index = |at: i64| usize::try_from(at).unwrap_or_default();
-        self.layers
-            .iter()
-            .map(move |&(offset, channels)| index(offset)..index(offset + channels))
+    /// Returns the number of channels of each layer.
+    pub fn widths(&self) -> Vec<i64> {
+        self.layers.iter().map(|&(_, channels)| channels).collect()
     }
 
     /// Returns views of a layer's mean and variance, `[C]` each.
@@ -158,52 +154,51 @@ pub struct BatchMoments {
     pub counts: Vec<i64>,
 }
 
-impl BatchMoments {
-    /// Returns the moments before a forward pass, for the layers of `like`.
-    pub fn none(like: &Statistics) -> Self {
-        Self {
-            batch: Statistics {
-                mean: like.mean.zeros_like(),
-                var: like.var.ones_like(),
-                layers: like.layers.clone(),
-            },
-            counts: vec![0; like.layers.len()],
-        }
-    }
-}
-
 /// Normalises with momentum statistics: the batch's moments blended with the history (paper, section 3.2).
 ///
 /// The mean is α·m + (1−α)·μ, and the variance α·v·n/(n−1) + (1−α)·σ², where v is already unbiased. The
-/// second n/(n−1) is the published behaviour.
-pub struct TeacherNorm<'a> {
-    /// The history (μ, σ²).
-    pub running: &'a Statistics,
+/// second n/(n−1) is the published behaviour. One value serves one forward pass.
+pub struct TeacherNorm {
+    /// (1−α)·μ and (1−α)·σ². Each layer adds the share of its batch.
+    blended: Statistics,
     /// α(i) of the schedule.
-    pub alpha: f64,
-    pub moments: BatchMoments,
+    alpha: f64,
+    /// Moments of the batch, by layer.
+    means: Vec<Tensor>,
+    variances: Vec<Tensor>,
+    counts: Vec<i64>,
 }
 
-impl<'a> TeacherNorm<'a> {
-    pub fn new(running: &'a Statistics, alpha: f64) -> Self {
+impl TeacherNorm {
+    pub fn new(history: &Statistics, alpha: f64) -> Self {
         Self {
-            running,
+            blended: history.with_values(&history.mean * (1.0 - alpha), &history.var * (1.0 - alpha)),
             alpha,
-            moments: BatchMoments::none(running),
+            means: history.mean.split_with_sizes(history.widths(), 0),
+            variances: history.var.split_with_sizes(history.widths(), 0),
+            counts: vec![0; history.layers.len()],
+        }
+    }
+
+    /// Returns what the pass measured. A layer that it did not reach has the values of the history.
+    pub fn into_moments(self) -> BatchMoments {
+        let [mean, var] = [self.means, self.variances].map(|layers| Tensor::cat(&layers, 0));
+        BatchMoments {
+            batch: self.blended.with_values(mean, var),
+            counts: self.counts,
         }
     }
 }
 
-impl Normalise for TeacherNorm<'_> {
+impl Normalise for TeacherNorm {
     fn normalise(&mut self, layer: NormId, x: Tensor, affine: Affine<'_>, epilogue: Epilogue<'_>) -> Tensor {
-        let n = values_a_channel(&x);
-        let (of_batch, biased) = self.moments.batch.layer(layer);
-        norm::moments(&x, statistics(&of_batch, &biased)).expect(SHAPES);
-        self.moments.counts[layer.0] = n;
+        let (i, n) = (layer.0, values_a_channel(&x));
+        [self.means[i], self.variances[i]] = norm::moments(&x).expect(SHAPES);
+        self.counts[i] = n;
 
-        let (history_mean, history_var) = self.running.layer(layer);
-        let mean = of_batch * self.alpha + history_mean * (1.0 - self.alpha);
-        let var = biased * (self.alpha * twice_unbiased(n)) + history_var * (1.0 - self.alpha);
+        let (mut mean, mut var) = self.blended.layer(layer);
+        flat::add_scaled(&mut mean, &self.means[i], self.alpha).expect(SHAPES);
+        flat::add_scaled(&mut var, &self.variances[i], self.alpha * twice_unbiased(n)).expect(SHAPES);
         norm::normalise(x, affine, statistics(&mean, &var), EPSILON, epilogue).expect(SHAPES)
     }
 }
@@ -228,7 +223,7 @@ fn statistics<'a>(mean: &'a Tensor, variance: &'a Tensor) -> norm::Statistics<'a
 }
 
 /// Returns (n/(n−1))²: one factor makes a biased variance unbiased, the other is the published n/(n−1).
-pub fn twice_unbiased(n: i64) -> f64 {
+fn twice_unbiased(n: i64) -> f64 {
     (n as f64 / (n - 1) as f64).powi(2)
 }
 

@@ -2,15 +2,16 @@
 //! (`teacher_statistics = "global"`), or for each rank over its own (`"local"`).
 //!
 //! For the former, every rank turns its change into numbers, and their sums over all ranks determine the new
-//! statistics. Moments become n, Σ(x−c) and Σ(x−c)² for each view and layer, where c is the mean before the
+//! statistics. Moments become Σ(x−c) and Σ(x−c)² for each view and channel, where c is the mean before the
 //! step: a plain Σx² would cancel. Each kind of value of each layer is a segment with its own scale, so that
-//! large counts cost variances no digits.
+//! large layers cost small ones no digits. All layers are computed together, on the device and in float64.
 
 use m2t_common::Rank;
-use tch::Tensor;
+use m2t_torch::stream::upload;
+use tch::{Kind, Tensor};
 
-use crate::model::norm::{BatchMoments, Statistics, twice_unbiased};
-use crate::reduction::to_f64;
+use crate::model::norm::{BatchMoments, Statistics};
+use crate::reduction::statistics::Segmented;
 use crate::state::RunningStatistics;
 
 /// The changes that a rank's images make.
@@ -31,17 +32,16 @@ pub enum StatisticsChange {
 }
 
 /// Mean and variance of all channels, `[ΣC]` each.
-#[derive(Debug, Default, PartialEq)]
 struct Moments {
-    mean: Vec<f64>,
-    var: Vec<f64>,
+    mean: Tensor,
+    var: Tensor,
 }
 
-type Sums = std::vec::IntoIter<Vec<f64>>;
+type Sums = std::vec::IntoIter<Tensor>;
 
 impl StatisticsChanges {
     /// Returns the numbers to sum over all ranks; none if every rank keeps its own statistics.
-    pub fn numbers(&self, before: &RunningStatistics) -> Vec<Vec<f64>> {
+    pub fn numbers(&self, before: &RunningStatistics) -> Vec<Segmented> {
         match before {
             RunningStatistics::Shared(before) => {
                 let mut numbers = self.teacher.numbers(&before.teacher);
@@ -58,7 +58,7 @@ impl StatisticsChanges {
 pub fn commit(
     statistics: &mut RunningStatistics,
     changes: Vec<(Rank, StatisticsChanges)>,
-    sums: Vec<Vec<f64>>,
+    sums: Vec<Tensor>,
     world: u32,
 ) {
     match statistics {
@@ -81,38 +81,35 @@ pub fn commit(
 }
 
 impl StatisticsChange {
-    fn numbers(&self, before: &Statistics) -> Vec<Vec<f64>> {
-        match self {
+    fn numbers(&self, before: &Statistics) -> Vec<Segmented> {
+        let vectors = match self {
             Self::Replace(running) => {
                 let Moments { mean, var } = Moments::of(running);
-                let of_layer =
-                    |layer: std::ops::Range<usize>| [mean[layer.clone()].to_vec(), var[layer].to_vec()];
-                running.layers().flat_map(of_layer).collect()
+                vec![mean, var]
             }
-            Self::Blend { views, .. } => {
-                let around = to_f64(&before.mean);
-                views
-                    .iter()
-                    .flat_map(|view| view_numbers(view, &around))
-                    .collect()
-            }
-        }
+            Self::Blend { views, .. } => views
+                .iter()
+                .flat_map(|view| view_numbers(view, &before.mean))
+                .collect(),
+        };
+        vectors
+            .into_iter()
+            .map(|values| Segmented {
+                values,
+                lengths: before.widths(),
+            })
+            .collect()
     }
 
     fn commit_sums(&self, statistics: &mut Statistics, sums: &mut Sums, world: f64) {
         match self {
             Self::Replace(_) => {
-                let mut mean = Moments::default();
-                for _ in statistics.layers() {
-                    mean.mean.extend(next(sums).iter().map(|sum| sum / world));
-                    mean.var.extend(next(sums).iter().map(|sum| sum / world));
-                }
-                mean.write(statistics);
+                statistics.mean.copy_(&(next(sums) / world));
+                statistics.var.copy_(&(next(sums) / world));
             }
-            Self::Blend { weight, .. } => {
-                let around = to_f64(&statistics.mean);
-                let mut pooled = || pooled(sums, statistics.layers().count(), &around);
-                let views = [pooled(), pooled()];
+            Self::Blend { views, weight } => {
+                let pooled = |view| pooled(sums, &(counts(view) * world), &statistics.mean);
+                let views = views.each_ref().map(pooled);
                 blend(statistics, &views, *weight);
             }
         }
@@ -130,73 +127,52 @@ impl StatisticsChange {
 impl Moments {
     fn of(statistics: &Statistics) -> Self {
         Self {
-            mean: to_f64(&statistics.mean),
-            var: to_f64(&statistics.var),
+            mean: statistics.mean.to_kind(Kind::Double),
+            var: statistics.var.to_kind(Kind::Double),
         }
-    }
-
-    fn write(&self, statistics: &mut Statistics) {
-        statistics.mean.copy_(&Tensor::from_slice(&self.mean));
-        statistics.var.copy_(&Tensor::from_slice(&self.var));
     }
 }
 
-fn view_numbers(view: &BatchMoments, around: &[f64]) -> Vec<Vec<f64>> {
-    let Moments { mean, var } = Moments::of(&view.batch);
-    let mut numbers = Vec::new();
-    for (layer, &count) in view.batch.layers().zip(&view.counts) {
-        let n = count as f64;
-        numbers.push(vec![n]);
-        numbers.push(layer.clone().map(|c| n * (mean[c] - around[c])).collect());
-        numbers.push(
-            layer
-                .map(|c| n * (var[c] + (mean[c] - around[c]).powi(2)))
-                .collect(),
-        );
-    }
-    numbers
+/// Returns the number of values of each channel, `[ΣC]`. It is the same for all ranks.
+fn counts(view: &BatchMoments) -> Tensor {
+    let like = &view.batch.mean;
+    let counts: Vec<f64> = view.counts.iter().map(|&count| count as f64).collect();
+    let widths = upload(&view.batch.widths(), like.device());
+    upload(&counts, like.device()).repeat_interleave_self_tensor(&widths, 0, like.size()[0])
+}
+
+fn view_numbers(view: &BatchMoments, around: &Tensor) -> [Tensor; 2] {
+    let n = counts(view);
+    let offset = view.batch.mean.to_kind(Kind::Double) - around;
+    [&n * &offset, n * (&view.batch.var + &offset * &offset)]
 }
 
 /// Returns a view's moments over all ranks, by the law of total variance around c.
-fn pooled(sums: &mut Sums, n_layers: usize, around: &[f64]) -> Moments {
-    let mut pooled = Moments::default();
-    for _ in 0..n_layers {
-        let (n, first, second) = (next(sums)[0], next(sums), next(sums));
-        for (s1, s2) in first.iter().zip(&second) {
-            let c = around[pooled.mean.len()];
-            let unbiased = (s2 - s1 * s1 / n) / (n - 1.0);
-            pooled.mean.push(c + s1 / n);
-            pooled.var.push(unbiased * n / (n - 1.0));
-        }
+fn pooled(sums: &mut Sums, n: &Tensor, around: &Tensor) -> Moments {
+    let (first, second, freedom) = (next(sums), next(sums), n - 1.0);
+    let unbiased = (second - &first * &first / n) / &freedom;
+    Moments {
+        mean: around + first / n,
+        var: unbiased * n / freedom,
     }
-    pooled
 }
 
 fn own_moments(view: &BatchMoments) -> Moments {
-    let mut moments = Moments::of(&view.batch);
-    for (layer, &count) in view.batch.layers().zip(&view.counts) {
-        let factor = twice_unbiased(count);
-        moments.var[layer].iter_mut().for_each(|var| *var *= factor);
+    let (Moments { mean, var }, n) = (Moments::of(&view.batch), counts(view));
+    Moments {
+        mean,
+        var: var * (&n / (&n - 1.0)).square(),
     }
-    moments
 }
 
 fn blend(statistics: &mut Statistics, views: &[Moments; 2], weight: f64) {
-    let blended = |old: Vec<f64>, first: &[f64], second: &[f64]| -> Vec<f64> {
-        let new = first.iter().zip(second).map(|(a, b)| (a + b) / 2.0);
-        old.into_iter()
-            .zip(new)
-            .map(|(old, new)| weight * new + (1.0 - weight) * old)
-            .collect()
+    let blend = |old: &mut Tensor, both: Tensor| {
+        old.copy_(&(both * (weight / 2.0) + old.to_kind(Kind::Double) * (1.0 - weight)));
     };
-    let old = Moments::of(statistics);
-    let new = Moments {
-        mean: blended(old.mean, &views[0].mean, &views[1].mean),
-        var: blended(old.var, &views[0].var, &views[1].var),
-    };
-    new.write(statistics);
+    blend(&mut statistics.mean, &views[0].mean + &views[1].mean);
+    blend(&mut statistics.var, &views[0].var + &views[1].var);
 }
 
-fn next(sums: &mut Sums) -> Vec<f64> {
-    sums.next().expect("the sums have the segments of the changes")
+fn next(sums: &mut Sums) -> Tensor {
+    sums.next().expect("the sums have the vectors of the changes")
 }

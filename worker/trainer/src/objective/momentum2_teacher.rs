@@ -29,7 +29,7 @@ impl Objective for Momentum2Teacher {
         let target = |view: &Tensor| {
             let mut norm = TeacherNorm::new(history, weight);
             let k = tch::no_grad(|| network.project(view, model.teacher, &mut norm)); // [B, z], unit length
-            (k, norm.moments)
+            (k, norm.into_moments())
         };
         let ((k1, moments1), (k2, moments2)) = (target(&inputs[0]), target(&inputs[1]));
         let running = model.statistics.student.copy();

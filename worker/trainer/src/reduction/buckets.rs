@@ -2,7 +2,8 @@
 //!
 //! The flat gradient is cut into contiguous buckets from its end, where the backward pass begins. The cut
 //! depends only on the layout. Every device sums the buckets in this order, whatever the order in which they
-//! fill. A separate thread does the sums, and the hooks of the backward pass report complete buckets to it.
+//! fill. A separate thread does the sums, and the hooks of the backward pass report complete buckets to it. On a
+//! GPU that thread has its own stream, which waits for each bucket by an event.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,8 +13,11 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use m2t_common::Rank;
+use m2t_torch::TorchError;
+use m2t_torch::cuda::catch_failure;
+use m2t_torch::stream::{Event, SideStream, record_stream};
 use m2t_weights::layout::ParameterLayout;
-use tch::Tensor;
+use tch::{Device, Tensor};
 
 use super::{StepError, Summation};
 use crate::progress;
@@ -49,13 +53,20 @@ fn cut_at(layout: &ParameterLayout, capacity: i64) -> Vec<GradientBucket> {
     buckets
 }
 
+#[derive(Debug)]
+pub struct FilledBucket {
+    index: usize,
+    /// Completes when the device has written the gradients.
+    written: Result<Event, TorchError>,
+}
+
 /// Counts the missing gradients of each bucket. The hooks of the backward pass share it.
 #[derive(Debug)]
 pub struct BucketReadiness {
     bucket_of: Vec<usize>,
     sizes: Vec<usize>,
     missing: Vec<AtomicUsize>,
-    filled: std::sync::Mutex<Option<Sender<usize>>>,
+    filled: std::sync::Mutex<Option<Sender<FilledBucket>>>,
 }
 
 impl BucketReadiness {
@@ -76,8 +87,8 @@ impl BucketReadiness {
         }
     }
 
-    /// Starts to count for the next backward pass. The receiver gets the index of each complete bucket.
-    pub fn arm(&self) -> Receiver<usize> {
+    /// Starts to count for the next backward pass. The receiver gets each complete bucket.
+    pub fn arm(&self) -> Receiver<FilledBucket> {
         let (sender, receiver) = channel();
         for (missing, size) in self.missing.iter().zip(&self.sizes) {
             missing.store(*size, Ordering::Release);
@@ -91,18 +102,21 @@ impl BucketReadiness {
         *self.sender() = None;
     }
 
-    pub fn mark_ready(&self, parameter: usize) {
+    pub fn mark_ready(&self, parameter: usize, device: Device) {
         progress::made();
         let sender = self.sender();
         let Some(sender) = sender.as_ref() else { return };
         let bucket = self.bucket_of[parameter];
         if self.missing[bucket].fetch_sub(1, Ordering::AcqRel) == 1 {
             // Fails only if the reduction has failed, which the step notices when it waits for the result.
-            let _ = sender.send(bucket);
+            let _ = sender.send(FilledBucket {
+                index: bucket,
+                written: Event::record(device),
+            });
         }
     }
 
-    fn sender(&self) -> std::sync::MutexGuard<'_, Option<Sender<usize>>> {
+    fn sender(&self) -> std::sync::MutexGuard<'_, Option<Sender<FilledBucket>>> {
         self.filled
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
@@ -110,7 +124,14 @@ impl BucketReadiness {
 }
 
 #[derive(Debug)]
-pub struct GradientReducer(JoinHandle<Result<ReducedGradient, StepError>>);
+pub struct GradientReducer(JoinHandle<Result<Submitted, TorchError>>);
+
+/// What the reducer's thread leaves. Its stream may still be working, even after an error.
+#[derive(Debug)]
+struct Submitted {
+    result: Result<ReducedGradient, StepError>,
+    over: Event,
+}
 
 #[derive(Debug)]
 pub struct ReducedGradient {
@@ -125,22 +146,35 @@ impl GradientReducer {
     /// the last is still being filled.
     pub fn start(
         buckets: Arc<[GradientBucket]>,
-        filled: Receiver<usize>,
+        filled: Receiver<FilledBucket>,
         parts: Vec<(Rank, Tensor)>,
         summation: Summation,
     ) -> Self {
-        let body = move || reduce(&buckets, &filled, &parts, &summation);
+        let body = move || {
+            let device = parts[0].1.device();
+            let _stream = SideStream::Reduction.enter(device)?;
+            parts.iter().try_for_each(|(_, part)| record_stream(part))?;
+            let result = catch_failure(|| reduce(&buckets, &filled, &parts, &summation));
+            Ok(Submitted {
+                result: result.unwrap_or_else(|error| Err(TorchError::from(error).into())),
+                over: Event::record(device)?,
+            })
+        };
         Self(std::thread::spawn(body))
     }
 
     pub fn wait(self) -> Result<ReducedGradient, StepError> {
-        self.0.join().unwrap_or(Err(StepError::ReducerGone))
+        let Submitted { result, over } = self.0.join().map_err(|_| StepError::ReducerGone)??;
+        over.wait()?;
+        let reduced = result?;
+        record_stream(&reduced.gradient)?;
+        Ok(reduced)
     }
 }
 
 fn reduce(
     buckets: &[GradientBucket],
-    filled: &Receiver<usize>,
+    filled: &Receiver<FilledBucket>,
     parts: &[(Rank, Tensor)],
     summation: &Summation,
 ) -> Result<ReducedGradient, StepError> {
@@ -149,7 +183,9 @@ fn reduce(
     let mut ready = vec![false; buckets.len()];
     for (i, bucket) in buckets.iter().enumerate() {
         while !ready[i] {
-            ready[filled.recv().map_err(|_| StepError::ReducerGone)?] = true;
+            let FilledBucket { index, written } = filled.recv().map_err(|_| StepError::ReducerGone)?;
+            written?.wait()?;
+            ready[index] = true;
         }
         let began = Instant::now();
         let (start, length) = (bucket.elements.start, bucket.elements.end - bucket.elements.start);
@@ -157,7 +193,7 @@ fn reduce(
             .iter()
             .map(|(rank, part)| (*rank, part.narrow(0, start, length)))
             .collect();
-        summation.mean(&views, "the gradient", &mut gradient.narrow(0, start, length))?;
+        summation.mean(&views, &mut gradient.narrow(0, start, length))?;
         busy += began.elapsed();
     }
     Ok(ReducedGradient { gradient, busy })
@@ -194,13 +230,16 @@ mod tests {
     fn a_bucket_is_told_of_once_and_only_when_full() {
         let buckets = cut_at(&layout(&[16, 16, 16]), 32);
         let readiness = BucketReadiness::new(&buckets);
-        readiness.mark_ready(2);
+        readiness.mark_ready(2, Device::Cpu);
         let filled = readiness.arm();
-        readiness.mark_ready(0);
-        readiness.mark_ready(2);
-        assert_eq!(filled.try_iter().collect::<Vec<_>>(), [1]);
-        readiness.mark_ready(1);
+        readiness.mark_ready(0, Device::Cpu);
+        readiness.mark_ready(2, Device::Cpu);
+        assert_eq!(
+            filled.try_iter().map(|bucket| bucket.index).collect::<Vec<_>>(),
+            [1]
+        );
+        readiness.mark_ready(1, Device::Cpu);
         readiness.disarm();
-        assert_eq!(filled.iter().collect::<Vec<_>>(), [0]);
+        assert_eq!(filled.iter().map(|bucket| bucket.index).collect::<Vec<_>>(), [0]);
     }
 }

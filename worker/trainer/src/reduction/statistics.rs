@@ -7,66 +7,102 @@
 
 use m2t_common::Rank;
 use m2t_common::machine_protocol::StopRequest;
+use m2t_torch::flat;
+use m2t_torch::stream::upload;
+use tch::Tensor;
 
-use super::{StepError, SumShape, Summation, to_f64, vector};
+use super::{StepError, Summation, to_f64};
 
 /// Requests that are counted, each in a slot of its own.
 const STOP_REQUESTS: [StopRequest; 2] = [StopRequest::Quiesce, StopRequest::Stop];
 
-/// What a rank adds to the vector.
+/// What a rank adds to the vector, in float64.
 #[derive(Debug)]
-pub struct RankValues {
+pub struct RankValues<'a> {
     pub rank: Rank,
-    pub loss: f64,
-    /// Of the objective, equally long for all ranks.
-    pub segments: Vec<Vec<f64>>,
+    pub loss: &'a Tensor,
+    /// Of the objective, with the same segments for all ranks.
+    pub vectors: Vec<Segmented>,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
+pub struct Segmented {
+    pub values: Tensor,
+    pub lengths: Vec<i64>,
+}
+
+/// The sum of all ranks' vectors, on the device.
+#[derive(Debug)]
+pub struct SummedValues {
+    parts: Vec<(Rank, Tensor)>,
+    sum: Tensor,
+    /// Lengths of losses with stop requests, and of the objective's vectors.
+    lengths: Vec<i64>,
+}
+
+#[derive(Debug)]
 pub struct ReducedValues {
     pub loss_by_rank: Vec<f64>,
     /// The strongest request of any device.
     pub stop_request: StopRequest,
-    /// Sums over all ranks.
-    pub segments: Vec<Vec<f64>>,
+    pub gradient_norm: f64,
+    /// Whether the gradient's norm and all sums are finite.
+    pub is_finite: bool,
+    /// Sums of the objective's vectors, on the device.
+    pub vectors: Vec<Tensor>,
 }
 
-/// Sums the vectors of all ranks and reads the result. `ranks` are those of this device.
-pub fn all_reduce(
-    ranks: Vec<RankValues>,
-    stop_request: StopRequest,
-    summation: &Summation,
-) -> Result<ReducedValues, StepError> {
-    let mut lengths = Vec::new();
-    let mut parts = Vec::with_capacity(ranks.len());
-    for (i, of_rank) in ranks.into_iter().enumerate() {
-        let mut losses = vec![0.0; summation.world as usize];
-        losses[of_rank.rank.0 as usize] = of_rank.loss;
-        // Only the first rank of a device carries its request.
-        let requests = STOP_REQUESTS.map(|request| f64::from(i == 0 && request == stop_request));
-        let mut segments = vec![losses, requests.to_vec()];
-        segments.extend(of_rank.segments);
-        lengths = segments.iter().map(|segment| segment.len() as i64).collect();
-        parts.push((of_rank.rank, vector(&segments.concat())));
+impl SummedValues {
+    /// Sums the vectors of all ranks. `ranks` are those of this device.
+    pub fn of(
+        ranks: &[RankValues<'_>],
+        stop_request: StopRequest,
+        summation: &Summation,
+    ) -> Result<Self, StepError> {
+        let part = |(i, of_rank): (usize, &RankValues<'_>)| {
+            // Only the first rank of a device carries its request.
+            let mut slots = vec![0.0; summation.world as usize];
+            slots.extend(STOP_REQUESTS.map(|request| f64::from(i == 0 && request == stop_request)));
+            let slots = upload(&slots, of_rank.loss.device());
+            slots.get(of_rank.rank.0.into()).copy_(of_rank.loss);
+            let mut vectors = vec![&slots];
+            vectors.extend(of_rank.vectors.iter().map(|vector| &vector.values));
+            (of_rank.rank, Tensor::cat(&vectors, 0))
+        };
+        let parts: Vec<_> = ranks.iter().enumerate().map(part).collect();
+        let mut segments = vec![i64::from(summation.world), STOP_REQUESTS.len() as i64];
+        let mut lengths = vec![segments.iter().sum()];
+        for vector in &ranks[0].vectors {
+            segments.extend(&vector.lengths);
+            lengths.push(vector.values.size()[0]);
+        }
+        let sum = summation.sum(&parts, &segments)?;
+        Ok(Self { parts, sum, lengths })
     }
-    let shape = SumShape {
-        what: "loss or statistics",
-        segments: &lengths,
-    };
-    let mut sums = to_f64(&summation.sum(&parts, shape)?).into_iter();
-    let mut segments = lengths
-        .iter()
-        .map(|&length| sums.by_ref().take(length.unsigned_abs() as usize).collect());
-    let loss_by_rank = segments.next().unwrap_or_default();
-    let n_requests: Vec<f64> = segments.next().unwrap_or_default();
-    let requests = STOP_REQUESTS.into_iter().zip(n_requests);
-    Ok(ReducedValues {
-        loss_by_rank,
-        stop_request: requests
-            .filter(|(_, n)| *n > 0.0)
-            .map(|(request, _)| request)
-            .max()
-            .unwrap_or_default(),
-        segments: segments.collect(),
-    })
+
+    /// Reads all numbers that the host needs of a step, in one copy.
+    pub fn read(&self, gradient: &Tensor) -> Result<ReducedValues, StepError> {
+        let mut vectors = self.sum.split_with_sizes(&self.lengths, 0);
+        let numbers = [
+            flat::norm(gradient)?,
+            flat::largest(&self.sum)?,
+            vectors.remove(0),
+        ];
+        let numbers = to_f64(&Tensor::cat(&numbers, 0));
+        let (loss_by_rank, n_requests) = numbers[2..].split_at(numbers.len() - 2 - STOP_REQUESTS.len());
+        let requests = STOP_REQUESTS.into_iter().zip(n_requests);
+        let requests = requests.filter_map(|(request, n)| (*n > 0.0).then_some(request));
+        Ok(ReducedValues {
+            loss_by_rank: loss_by_rank.to_vec(),
+            stop_request: requests.max().unwrap_or_default(),
+            gradient_norm: numbers[0],
+            is_finite: numbers.iter().all(|number| number.is_finite()),
+            vectors,
+        })
+    }
+
+    /// See [`Summation::require_finite`].
+    pub fn require_finite(&self, summation: &Summation) -> Result<(), StepError> {
+        summation.require_finite("loss or statistics", &self.sum, &self.parts)
+    }
 }

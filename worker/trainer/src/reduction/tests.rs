@@ -43,17 +43,7 @@ fn the_exact_sum_does_not_see_the_order() {
             .iter()
             .map(|&i| (Rank(i as u32), Tensor::from_slice(&values[i])))
             .collect();
-        bits(
-            &summation(Reduction::Exact, 7)
-                .sum(
-                    &ordered,
-                    SumShape {
-                        what: "test",
-                        segments,
-                    },
-                )
-                .unwrap(),
-        )
+        bits(&summation(Reduction::Exact, 7).sum(&ordered, segments).unwrap())
     };
     let there = sum(&[0, 1, 2, 3, 4, 5, 6], &segments);
     assert_eq!(there, sum(&[6, 2, 4, 0, 5, 1, 3], &segments));
@@ -71,17 +61,7 @@ fn the_exact_sum_does_not_see_the_order() {
             .iter()
             .map(|&i| (Rank(i as u32), Tensor::from_slice(&values[i])))
             .collect();
-        bits(
-            &summation(Reduction::Float, 7)
-                .sum(
-                    &ordered,
-                    SumShape {
-                        what: "test",
-                        segments: &[500],
-                    },
-                )
-                .unwrap(),
-        )
+        bits(&summation(Reduction::Float, 7).sum(&ordered, &[500]).unwrap())
     };
     assert_ne!(float(&[0, 1, 2, 3, 4, 5, 6]), float(&[6, 2, 4, 0, 5, 1, 3]));
 }
@@ -91,13 +71,7 @@ fn the_widest_world_and_the_largest_values_fit() {
     for largest in [1.0, f32::MAX, 1e-45, 0.0, 3.9999998] {
         let values = vec![vec![largest; 4]; 64];
         let sum = summation(Reduction::Exact, 64)
-            .sum(
-                &parts(&values),
-                SumShape {
-                    what: "test",
-                    segments: &[4],
-                },
-            )
+            .sum(&parts(&values), &[4])
             .unwrap();
         // 64 · f32::MAX exceeds float32, but a step uses only the average, which does not.
         let expected = (f64::from(largest) * 64.0) as f32;
@@ -115,14 +89,13 @@ fn what_is_not_finite_is_named_by_rank() {
             (summation(Reduction::Exact, 5), &[5, 5]),
             (summation(Reduction::Float, 5), &[10]),
         ] {
+            let parts = parts(&values);
+            let mut mean = parts[0].1.empty_like();
+            summation.mean(&parts, &mut mean).unwrap();
+            assert!(summation.require_finite("the mean", &mean, &parts).is_err());
+            let sum = summation.sum(&parts, segments).unwrap();
             let error = summation
-                .sum(
-                    &parts(&values),
-                    SumShape {
-                        what: "the gradient",
-                        segments,
-                    },
-                )
+                .require_finite("the gradient", &sum, &parts)
                 .unwrap_err();
             assert!(
                 matches!(&error, StepError::NotFinite { ranks, .. } if ranks == &[Rank(3)]),

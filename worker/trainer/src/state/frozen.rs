@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
 use m2t_common::Step;
+use m2t_torch::stream::download;
 use m2t_weights::snapshot::{TensorRef, TensorRefs};
 use m2t_weights::tensor_table::{StatisticsVectors, TensorEntry, TensorRow, entries};
 use safetensors::Dtype;
@@ -104,6 +105,7 @@ fn copy(rows: &[TensorRow<Tensor>], mut bytes: &mut [u8]) {
     let n_parts = usize::try_from(tch::get_num_threads()).map_or(1, |n| n.max(1));
     let mut parts: Vec<Vec<(Tensor, &mut [u8])>> = (0..n_parts).map(|_| Vec::new()).collect();
     for TensorRow { vector, .. } in rows {
+        let vector = download(vector);
         let n = vector.numel();
         for (i, part) in parts.iter_mut().enumerate() {
             let (from, to) = (n * i / n_parts, n * (i + 1) / n_parts);

@@ -1,7 +1,6 @@
 //! A network's parameters: one flat vector, and a view of it for each parameter.
 
-use m2t_torch::autograd::{on_gradient_ready, set_gradient};
-use m2t_torch::{TorchError, flat};
+use m2t_torch::flat;
 use m2t_weights::layout::{LayoutPrefix, Parameter, ParameterLayout, ParameterRole};
 use tch::{Device, Kind, Tensor};
 
@@ -25,18 +24,21 @@ impl Parameters {
         Self { flat, views }
     }
 
-    /// Returns the parameters as leaves, which get gradients and share the memory. Calls `ready` with the
-    /// index of every parameter whose gradient is complete.
-    pub fn leaves(
-        &self,
-        ready: impl Fn(usize) + Clone + Send + Sync + 'static,
-    ) -> Result<Vec<Tensor>, TorchError> {
-        let leaf = |(i, view): (usize, &Tensor)| {
-            let (mut leaf, ready) = (view.detach().set_requires_grad(true), ready.clone());
-            on_gradient_ready(&mut leaf, move || ready(i))?;
-            Ok(leaf)
+    /// Returns weights for forward passes: those of normalisations unchanged, all others in `kind`.
+    pub fn cast(&self, layout: &ParameterLayout, kind: Kind) -> Vec<Tensor> {
+        let all = self.flat.to_kind(kind);
+        let cast = |(own, parameter): (&Tensor, &Parameter)| {
+            let is_of_norm = matches!(
+                parameter.role,
+                ParameterRole::NormWeight | ParameterRole::NormBias
+            );
+            if is_of_norm || own.kind() == kind {
+                own.shallow_clone()
+            } else {
+                view::parameter(&all, parameter)
+            }
         };
-        self.views.iter().enumerate().map(leaf).collect()
+        self.views.iter().zip(&layout.parameters).map(cast).collect()
     }
 
     /// teacher ← m·teacher + (1−m)·student, for the parameters that both have.
@@ -45,32 +47,6 @@ impl Parameters {
         flat::ema_update(&mut self.flat, &student.flat.narrow(0, 0, n_elements), momentum)
             .expect("both are flat vectors of the teacher's length");
     }
-}
-
-/// Makes the next backward pass add the gradients of `leaves` to `buffer`, which has their layout.
-pub fn gradients_into(
-    leaves: &mut [Tensor],
-    layout: &ParameterLayout,
-    buffer: &Tensor,
-) -> Result<(), TorchError> {
-    for (leaf, parameter) in leaves.iter_mut().zip(&layout.parameters) {
-        set_gradient(leaf, &view::parameter(buffer, parameter))?;
-    }
-    Ok(())
-}
-
-/// Returns weights for forward passes: those of normalisations unchanged, all others in `kind`. Several
-/// forward and backward passes may share them.
-pub fn cast(parameters: &[Tensor], layout: &ParameterLayout, kind: Kind) -> Vec<Tensor> {
-    let cast = |(own, parameter): (&Tensor, &Parameter)| match parameter.role {
-        ParameterRole::NormWeight | ParameterRole::NormBias => own.shallow_clone(),
-        ParameterRole::Convolution
-        | ParameterRole::Linear
-        | ParameterRole::LinearBias { .. }
-        | ParameterRole::ClassifierWeight
-        | ParameterRole::ClassifierBias => own.to_kind(kind),
-    };
-    parameters.iter().zip(&layout.parameters).map(cast).collect()
 }
 
 /// Returns a vector with zeros only in the padding, because filling 400 MB takes as long as reading them.

@@ -1,6 +1,7 @@
 //! Turns a state into a snapshot and back.
 
 use m2t_torch::bytes_of;
+use m2t_torch::stream::download;
 use m2t_weights::snapshot::{NamedBytes, Snapshot, SnapshotError, StateDigest, TensorType};
 use m2t_weights::tensor_table::{StatisticsVectors, entries};
 use safetensors::Dtype;
@@ -15,7 +16,7 @@ pub(super) fn digest(state: &State) -> Option<String> {
         return None;
     }
     let mut digest = StateDigest::of(state.step);
-    for (name, tensor) in named(state, state.statistics.local_vectors()) {
+    for (name, tensor) in named(state, state.statistics.local_vectors(), download) {
         digest.begin(&name, dtype(tensor.kind()), &shape(&tensor));
         digest.add(&bytes_of(&tensor));
     }
@@ -23,7 +24,7 @@ pub(super) fn digest(state: &State) -> Option<String> {
 }
 
 pub(super) fn take(state: &State, gathered: StatisticsVectors<Tensor>) -> Snapshot {
-    let tensors = named(state, gathered)
+    let tensors = named(state, gathered, download)
         .into_iter()
         .map(|(name, tensor)| (name, bytes(&tensor)))
         .collect();
@@ -34,7 +35,7 @@ pub(super) fn take(state: &State, gathered: StatisticsVectors<Tensor>) -> Snapsh
 }
 
 pub(super) fn restore(state: &mut State, snapshot: &Snapshot) -> Result<(), SnapshotError> {
-    let targets = named(state, state.statistics.local_vectors());
+    let targets = named(state, state.statistics.local_vectors(), Tensor::shallow_clone);
     let mut sources = Vec::with_capacity(targets.len());
     for (name, target) in &targets {
         let source = snapshot
@@ -66,13 +67,18 @@ pub(super) fn restore(state: &mut State, snapshot: &Snapshot) -> Result<(), Snap
     Ok(())
 }
 
-/// Returns every tensor by name, in order. Parameters and this device's statistics share the state's memory.
-fn named(state: &State, statistics: StatisticsVectors<Tensor>) -> Vec<(String, Tensor)> {
+/// Returns every tensor by name, in order, as a view of what `place` makes of its vector.
+fn named(
+    state: &State,
+    statistics: StatisticsVectors<Tensor>,
+    place: fn(&Tensor) -> Tensor,
+) -> Vec<(String, Tensor)> {
     let rows = state.rows(statistics);
+    let vectors: Vec<Tensor> = rows.iter().map(|row| place(&row.vector)).collect();
     entries(&state.spec.layout, &rows)
         .into_iter()
         .map(|entry| {
-            let tensor = view(&rows[entry.row].vector, entry.offset, &entry.shape);
+            let tensor = view(&vectors[entry.row], entry.offset, &entry.shape);
             (entry.name, tensor)
         })
         .collect()

@@ -10,6 +10,7 @@ use m2t_torch::collective::{Handle, ReduceOp, SingleDevice};
 use tch::Device;
 
 use super::*;
+use crate::hardware::Hardware;
 use crate::objective::pretraining;
 
 const WORLD: u32 = 3;
@@ -109,10 +110,11 @@ fn ranks() -> Vec<Rank> {
 
 impl Bench {
     fn new(recipe: &Recipe) -> Self {
+        let device = Hardware::of_tests().device();
         m2t_torch::set_threads(1);
         Self {
             recipe: recipe.clone(),
-            state: State::initial(recipe, &ranks(), Device::Cpu).unwrap(),
+            state: State::initial(recipe, &ranks(), device).unwrap(),
             objective: pretraining(recipe),
             group: Arc::new(Breaking(AtomicI64::new(-1), SingleDevice::default())),
             schedule: recipe.plan(100).unwrap().schedule,
@@ -122,7 +124,7 @@ impl Bench {
     /// Returns a new trainer, as after a regroup.
     fn trainer(&mut self) -> Trainer<'_> {
         let group: Arc<dyn Collective> = Arc::clone(&self.group) as _;
-        Trainer::new(&self.recipe, &ranks(), &mut self.state, &*self.objective, group).unwrap()
+        Trainer::new(&self.recipe, &ranks(), &mut self.state, &*self.objective, group)
     }
 
     fn step(&mut self) -> Result<Committed, StepError> {

@@ -4,15 +4,14 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use m2t_common::Rank;
-use m2t_common::gpu::GpuName;
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::{Dtype, Reduction};
 use m2t_torch::collective::{Collective, Gloo, GlooTimeouts, RendezvousStore, SingleDevice};
-use m2t_trainer::hardware::{GpuSharing, Hardware};
+use m2t_trainer::hardware::Hardware;
 use m2t_trainer::model::Network;
 use m2t_trainer::objective::pretraining;
 use m2t_trainer::state::{State, kind, spec};
@@ -65,7 +64,6 @@ impl Ways {
     }
 }
 
-const DEVICE: &str = "M2T_PARITY_DEVICE";
 const JOB: &str = "M2T_PARITY_JOB";
 const PATIENCE: Duration = Duration::from_secs(300);
 const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -166,33 +164,20 @@ pub(crate) fn be_one_of_several(job: &Job) {
     say(serde_json::to_value(outcome).unwrap());
 }
 
-/// Returns the CPU, or the GPU of `M2T_PARITY_DEVICE=cuda:0`, which several devices share.
-pub(crate) fn hardware() -> &'static Hardware {
-    static HARDWARE: OnceLock<Hardware> = OnceLock::new();
-    HARDWARE.get_or_init(|| {
-        let name = std::env::var(DEVICE).ok().map(|device| {
-            let number = device
-                .strip_prefix("cuda:")
-                .and_then(|number| number.parse().ok());
-            number.unwrap_or_else(|| panic!("{DEVICE}={device} is not of the form cuda:0"))
-        });
-        let name = name.map(GpuName::Number);
-        Hardware::named(name.as_ref(), GpuSharing::Shared).unwrap_or_else(|error| panic!("{error:#}"))
-    })
-}
-
 fn train(path: &Path, settings: Settings, ranks: &[Rank], group: &Arc<dyn Collective>) -> Outcome {
     m2t_torch::set_threads(1);
     let case = Case::read(path);
-    let recipe = case.recipe(settings.dtype, settings.reduction);
+    let mut recipe = case.recipe(settings.dtype, settings.reduction);
+    recipe.run.deterministic = true;
+    m2t_torch::cuda::configure(&recipe.run).unwrap();
     let network = Network::new(&recipe.model);
     let kind = kind(&recipe);
     let flat = case
         .parameters(&network.layout, kind)
-        .to_device(hardware().device());
+        .to_device(Hardware::of_tests().device());
     let mut state = State::from_parameters(&recipe, Arc::new(spec(&recipe)), ranks, &flat).unwrap();
     let objective = pretraining(&recipe);
-    let mut trainer = Trainer::new(&recipe, ranks, &mut state, &*objective, Arc::clone(group)).unwrap();
+    let mut trainer = Trainer::new(&recipe, ranks, &mut state, &*objective, Arc::clone(group));
     let schedule = case.schedule();
     let mut worst_step = 0.0;
     for step in 0..settings.n_steps {

@@ -1,0 +1,100 @@
+//! `deploy/gpu/check.sh` on a stand-in GPU, and without any.
+
+use std::process::Command;
+
+use m2t_tests::harness::{Binaries, FakeGpus};
+use serde_json::Value;
+
+const CHECK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/gpu/check.sh");
+const SMALL: &str = "--batch 4 --steps 1 --train-seconds 0 --set arch=resnet18 --set channels=8 --set hidden_dim=32 \
+                     --set pixels=16 --set stem=small";
+
+/// Returns the exit code and the printed lines.
+fn check(options: &str) -> (Option<i32>, Vec<Value>) {
+    let folder = tempfile::tempdir().unwrap();
+    let mut command = FakeGpus::new(folder.path().to_owned()).command(CHECK.as_ref());
+    command.env("M2T_BINARIES", Binaries::get().path("m2t").parent().unwrap());
+    let output = command
+        .args(options.split_whitespace())
+        .arg("--results")
+        .arg(folder.path())
+        .output()
+        .unwrap();
+    let kept = std::fs::read_to_string(folder.path().join("stand-in-gpu.jsonl")).unwrap_or_default();
+    assert_eq!(
+        kept,
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+    );
+    (
+        output.status.code(),
+        kept.lines().map(|line| line.parse().unwrap()).collect(),
+    )
+}
+
+#[test]
+fn each_check_gives_a_line_with_the_card() {
+    let (code, lines) = check(SMALL);
+    assert_eq!((code, lines.len()), (Some(0), 10), "{lines:#?}");
+    let expected = [
+        ("nccl", "/made_anew_seconds"),
+        ("step", "/bfloat16"),
+        ("published", "/skipped"),
+        ("pytorch", "/skipped"),
+        ("ours", "/images_per_second/deterministic"),
+        ("two_processes", "/losses/3"),
+        ("kill", "/aborted_seconds"),
+        ("train", "/images_per_second"),
+        ("kernels", "/operations/9/name"),
+        ("parity", "/skipped"),
+    ];
+    for (line, (name, figure)) in lines.iter().zip(expected) {
+        assert!(
+            line["check"] == name && line["gpu"] == "Stand-in GPU" && line.pointer(figure).is_some(),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn a_check_that_does_not_hold_is_told_and_the_others_go_on() {
+    let (code, lines) = check("--only step,parity --set arch=vgg");
+    assert_eq!((code, lines.len()), (Some(1), 2));
+    assert!(
+        lines[0]["failed"].as_str().unwrap().contains("vgg"),
+        "{}",
+        lines[0]
+    );
+    let (_, lines) = check("--only nccl --seconds 0");
+    assert_eq!(lines[0]["skipped"], "the time for all checks is over");
+}
+
+#[test]
+fn without_a_gpu_everything_says_so_in_a_sentence() {
+    let trainer = Binaries::get().path("m2t-trainer");
+    let (folder, trainer) = (
+        trainer.parent().unwrap().to_str().unwrap(),
+        trainer.to_str().unwrap(),
+    );
+    for (program, arguments, binaries, code, expected) in [
+        (trainer, "gpus 0", folder, 1, "NVIDIA driver"),
+        (trainer, "run --gpu 0 start.json", folder, 1, "NVIDIA driver"),
+        (trainer, "measure --gpu 0", folder, 1, "NVIDIA driver"),
+        (CHECK, "0", folder, 1, "NVIDIA driver"),
+        (CHECK, "0", "/nowhere", 2, "there is no m2t-trainer in /nowhere"),
+        (CHECK, "all", folder, 2, "all is not the number of a GPU"),
+        (CHECK, "--only speed", folder, 2, "there is no check speed"),
+    ] {
+        let mut command = Command::new(program);
+        command
+            .env("CUDA_VISIBLE_DEVICES", "")
+            .env("M2T_BINARIES", binaries);
+        let output = command.args(arguments.split(' ')).output().unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(
+            (output.status.code(), said.lines().count()),
+            (Some(code), 1),
+            "{said}"
+        );
+        assert!(said.contains(expected), "{said}");
+    }
+}

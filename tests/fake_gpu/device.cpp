@@ -1,0 +1,267 @@
+#include "device.h"
+
+#include <fcntl.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <cstring>
+#include <fstream>
+#include <list>
+#include <mutex>
+#include <set>
+#include <sstream>
+
+namespace fake {
+namespace {
+
+// A device address is a host address with this bit set, at which nothing is mapped.
+constexpr uintptr_t kDeviceBit = uintptr_t{1} << 52;
+
+struct PastAccess {
+  uintptr_t begin, end;
+  bool writes;
+  const Stream* stream;
+  uint64_t tick;
+  std::string operation;
+};
+
+struct Block {
+  size_t n_bytes;
+  const Stream* owner = nullptr;
+  std::set<const Stream*> recorded{};
+  std::list<PastAccess> accesses{};
+};
+
+using Blocks = std::map<uintptr_t, Block>;
+
+struct Device {
+  std::recursive_mutex mutex;
+  int number = 0;
+  Fault fault = kNone;
+  Clock host;
+  std::map<int64_t, Stream> streams;
+  Blocks blocks, pinned;
+  size_t n_used = 0;
+};
+
+// Never destroyed, because tensors outlive static objects.
+Device& device = *new Device;
+
+std::string setting(const char* name, const char* otherwise = "") {
+  const char* value = getenv(name);
+  return value ? value : otherwise;
+}
+
+// Returns an empty path, which cannot be opened, if no folder is set.
+std::string path(const std::string& name) {
+  const std::string folder = setting("FAKE_GPU_FOLDER");
+  return folder.empty() ? "" : folder + "/" + name;
+}
+
+std::string path(int number, const char* extension) { return path("gpu" + std::to_string(number) + extension); }
+
+bool is_omitted(const std::string& call) { return setting("FAKE_GPU_OMIT") == call; }
+
+uintptr_t address(const void* memory) { return reinterpret_cast<uintptr_t>(memory); }
+
+[[noreturn]] void report(const std::string& race) {
+  std::ofstream(path("races"), std::ios::app) << race << std::endl;
+  fprintf(stderr, "fake GPU: %s\n", race.c_str());
+  _exit(70);
+}
+
+void join(Clock& clock, const Clock& other) {
+  for (const auto& [stream, tick] : other) clock[stream] = std::max(clock[stream], tick);
+}
+
+bool knows(const Clock& clock, const PastAccess& access) {
+  const auto found = clock.find(access.stream);
+  return found != clock.end() && found->second >= access.tick;
+}
+
+void require_order(const PastAccess& past, const std::string& operation, const Stream& stream) {
+  if (knows(stream.clock, past) || knows(device.host, past)) return;
+  report(operation + " on stream " + stream.name + " races with " + past.operation + " on stream " + past.stream->name);
+}
+
+Blocks::value_type* find(Blocks& blocks, const void* memory) {
+  auto after = blocks.upper_bound(address(memory));
+  if (after == blocks.begin()) return nullptr;
+  auto& entry = *--after;
+  return address(memory) < entry.first + entry.second.n_bytes ? &entry : nullptr;
+}
+
+bool is_over(const Event& event) { return fault() != kHung && (!event.done || *event.done); }
+
+}  // namespace
+
+const std::vector<int>& visible() {
+  static const auto& numbers = *new std::vector<int>([] {
+    std::vector<int> present;
+    std::istringstream names(setting("CUDA_VISIBLE_DEVICES", "0,1,2,3,4,5,6,7"));
+    for (std::string name; std::getline(names, name, ',');) {
+      for (int number = 0; number < std::stoi(setting("FAKE_GPU_COUNT", "2")); ++number) {
+        const bool is_named = name == std::to_string(number) || name == uuid(number);
+        if (is_named && injected(number) != "lost") present.push_back(number);
+      }
+    }
+    return present;
+  }());
+  return numbers;
+}
+
+std::string uuid(int number) { return "GPU-00000000-0000-0000-0000-00000000000" + std::to_string(number); }
+
+void select(int number) { device.number = number; }
+
+std::string injected(int number) {
+  std::string text;
+  std::ifstream(path(number, ".fault")) >> text;
+  return text;
+}
+
+Fault fault() {
+  std::lock_guard lock(device.mutex);
+  if (device.fault != kNone) return device.fault;
+  const std::string text = injected(device.number);
+  device.fault = text == "launch" ? kLaunch : text == "ecc" ? kEcc : text == "hang" ? kHung : text == "lost" ? kLost : kNone;
+  if (device.fault != kNone && device.fault != kLost) unlink(path(device.number, ".fault").c_str());
+  return device.fault;
+}
+
+const char* describe(int code) {
+  return code == kLaunch ? "unspecified launch failure" : code == kEcc ? "uncorrectable ECC error encountered" : "unknown error";
+}
+
+Counts& counts() {
+  // Mapped, because trainers exit without running destructors.
+  static Counts* counts = [] {
+    const int file = open(path(device.number, ".counts").c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644);
+    if (file < 0 || ftruncate(file, sizeof(Counts)) != 0) return new Counts{};
+    return static_cast<Counts*>(mmap(nullptr, sizeof(Counts), PROT_READ | PROT_WRITE, MAP_SHARED, file, 0));
+  }();
+  return *counts;
+}
+
+Stream& pooled(int64_t id) {
+  std::lock_guard lock(device.mutex);
+  return device.streams.try_emplace(id, Stream{id == 0 ? "default" : "pool" + std::to_string(id)}).first->second;
+}
+
+void launch(Stream& stream, const std::string& operation, const std::vector<Access>& accesses) {
+  std::lock_guard lock(device.mutex);
+  const uint64_t tick = ++stream.clock[&stream];
+  for (const Access& access : accesses) {
+    if (access.n_bytes == 0) continue;
+    const PastAccess now{address(access.begin), address(access.begin) + access.n_bytes, access.writes, &stream, tick, operation};
+    auto* entry = find(device.blocks, access.begin);
+    if (!entry || now.end > entry->first + entry->second.n_bytes) report(operation + " uses memory that is not allocated");
+    entry->second.accesses.remove_if([&](const PastAccess& past) {
+      const bool overlaps = past.begin < now.end && now.begin < past.end;
+      if (overlaps && (past.writes || now.writes)) require_order(past, operation, stream);
+      const bool covers = now.begin <= past.begin && past.end <= now.end;
+      return (covers && now.writes) || knows(device.host, past);
+    });
+    entry->second.accesses.push_back(now);
+  }
+}
+
+Event record(const Stream& stream) {
+  std::lock_guard lock(device.mutex);
+  return stream.done && is_omitted("NCCL's end") ? Event{stream.name, {}, stream.done} : stream;
+}
+
+void wait(Stream& stream, const Event& event) {
+  while (event.done && !*event.done) usleep(100);
+  std::lock_guard lock(device.mutex);
+  if (!is_omitted(stream.name + " waits for " + event.name)) join(stream.clock, event.clock);
+}
+
+bool query(const Event& event) {
+  if (!is_over(event)) return false;
+  std::lock_guard lock(device.mutex);
+  join(device.host, event.clock);
+  for (auto& [begin, block] : device.pinned) {
+    block.accesses.remove_if([](const PastAccess& past) { return knows(device.host, past); });
+    if (block.accesses.empty()) mprotect(reinterpret_cast<void*>(begin), block.n_bytes, PROT_READ | PROT_WRITE);
+  }
+  return true;
+}
+
+void synchronize(const Event& event) {
+  while (!query(event)) usleep(1000);
+}
+
+void synchronize_device() {
+  std::unique_lock lock(device.mutex);
+  const auto events = device.streams;
+  lock.unlock();
+  for (const auto& [id, event] : events) synchronize(event);
+}
+
+size_t total_bytes() { return std::stoull(setting("FAKE_GPU_MIB", "16384")) << 20; }
+
+size_t free_bytes() {
+  std::lock_guard lock(device.mutex);
+  return total_bytes() - device.n_used;
+}
+
+void* allocate(size_t n_bytes, Stream& stream) {
+  std::lock_guard lock(device.mutex);
+  void* memory = nullptr;
+  if (n_bytes > free_bytes() || posix_memalign(&memory, 64, n_bytes) != 0) return nullptr;
+  memset(memory, 0xff, n_bytes);
+  memory = reinterpret_cast<void*>(address(memory) | kDeviceBit);
+  device.n_used += n_bytes;
+  device.blocks.emplace(address(memory), Block{n_bytes, &stream});
+  // Earlier work of the stream may still use the same memory.
+  launch(stream, "an allocation", {{memory, n_bytes, true}});
+  return memory;
+}
+
+void record_stream(const void* memory, const Stream& stream) {
+  std::lock_guard lock(device.mutex);
+  if (memory && !is_omitted("record_stream")) device.blocks.at(address(memory)).recorded.insert(&stream);
+}
+
+void release(void* memory) {
+  if (!memory) return;
+  std::lock_guard lock(device.mutex);
+  const Block block = std::move(device.blocks.extract(address(memory)).mapped());
+  for (const PastAccess& past : block.accesses) {
+    // A device that has failed runs nothing more.
+    if (!block.recorded.count(past.stream) && device.fault == kNone) require_order(past, "a free", *block.owner);
+  }
+  device.n_used -= block.n_bytes;
+  free(mapped(memory));
+}
+
+char* mapped(const void* memory) { return reinterpret_cast<char*>(address(memory) & ~kDeviceBit); }
+
+void* allocate_pinned(size_t n_bytes) {
+  void* memory = mmap(nullptr, n_bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+  std::lock_guard lock(device.mutex);
+  device.pinned.emplace(address(memory), Block{n_bytes});
+  return memory;
+}
+
+// Needs no order, because libtorch reuses pinned memory only after the copies that use it.
+void release_pinned(void* memory) {
+  std::lock_guard lock(device.mutex);
+  if (memory) munmap(memory, device.pinned.extract(address(memory)).mapped().n_bytes);
+}
+
+bool is_pinned(const void* memory) {
+  std::lock_guard lock(device.mutex);
+  return find(device.pinned, memory);
+}
+
+void protect(const Access& access, const Stream& stream) {
+  std::lock_guard lock(device.mutex);
+  auto& [begin, block] = *find(device.pinned, access.begin);
+  block.accesses.push_back({begin, begin + block.n_bytes, access.writes, &stream, stream.clock.at(&stream), "a copy"});
+  mprotect(reinterpret_cast<void*>(begin), block.n_bytes, access.writes ? PROT_NONE : PROT_READ);
+}
+
+}  // namespace fake

@@ -1,0 +1,250 @@
+// libtorch's CUDA backend: allocators, streams, and operators that run their CPU kernels on device memory.
+#include <ATen/EmptyTensor.h>
+#include <ATen/core/dispatch/Dispatcher.h>
+#include <ATen/detail/CUDAHooksInterface.h>
+#include <ATen/ops/_reshape_alias_native.h>
+#include <ATen/ops/as_strided_native.h>
+#include <ATen/ops/from_blob.h>
+#include <ATen/ops/resize_native.h>
+#include <ATen/ops/view_native.h>
+#include <c10/core/impl/DeviceGuardImplInterface.h>
+#include <torch/library.h>
+
+#include "device.h"
+
+namespace {
+
+using at::Tensor;
+using fake::counts;
+
+thread_local c10::DeviceIndex current_device = 0;
+thread_local c10::StreamId current_stream = 0;
+
+fake::Stream& stream() { return fake::pooled(current_stream); }
+
+void check_device() {
+  const fake::Fault fault = fake::fault();
+  TORCH_CHECK(fault == fake::kNone || fault == fake::kHung, "CUDA error: ", fake::describe(fault),
+              "\nCUDA kernel errors might be asynchronously reported at some other API call.");
+}
+
+void wait_for(const fake::Stream& awaited) {
+  check_device();
+  fake::synchronize(fake::record(awaited));
+}
+
+struct DeviceAllocator final : c10::Allocator {
+  c10::DataPtr allocate(size_t n) override {
+    void* memory = n ? fake::allocate(n, stream()) : nullptr;
+    TORCH_CHECK_WITH(OutOfMemoryError, memory || !n, "CUDA out of memory. Tried to allocate ", n, " bytes.");
+    return {memory, memory, fake::release, {c10::kCUDA, current_device}};
+  }
+  void copy_data(void* to, const void* from, size_t n) const override { memcpy(fake::mapped(to), fake::mapped(from), n); }
+} device_allocator;
+
+struct PinnedAllocator final : c10::Allocator {
+  c10::DataPtr allocate(size_t n) override {
+    void* memory = n ? fake::allocate_pinned(n) : nullptr;
+    return {memory, memory, fake::release_pinned, c10::kCPU};
+  }
+  void copy_data(void* to, const void* from, size_t n) const override { memcpy(to, from, n); }
+} pinned_allocator;
+
+struct Guard final : c10::impl::DeviceGuardImplInterface {
+  using Device = c10::Device;
+  using Stream = c10::Stream;
+  static fake::Event& event(void* raw) { return *static_cast<fake::Event*>(raw); }
+
+  c10::DeviceType type() const override { return c10::kCUDA; }
+  c10::DeviceIndex deviceCount() const noexcept override { return fake::visible().size(); }
+  Device exchangeDevice(Device d) const override { return {c10::kCUDA, std::exchange(current_device, d.index())}; }
+  Device getDevice() const override { return {c10::kCUDA, current_device}; }
+  void setDevice(Device d) const override { current_device = d.index(); }
+  void uncheckedSetDevice(Device d) const noexcept override { current_device = d.index(); }
+  Stream getStream(Device d) const override { return Stream(Stream::UNSAFE, d, current_stream); }
+  Stream getDefaultStream(Device d) const override { return Stream(Stream::DEFAULT, d); }
+  Stream getStreamFromGlobalPool(Device d, bool) const override {
+    static std::atomic<c10::StreamId> n_streams;
+    return Stream(Stream::UNSAFE, d, ++n_streams);
+  }
+  Stream exchangeStream(Stream s) const override {
+    return Stream(Stream::UNSAFE, s.device(), std::exchange(current_stream, s.id()));
+  }
+  void* getStreamNativeHandle(const Stream s) const override { return &fake::pooled(s.id()); }
+  void record(void** raw, const Stream& s, const c10::DeviceIndex, const c10::EventFlag) const override {
+    check_device();
+    if (!*raw) *raw = new fake::Event;
+    event(*raw) = fake::record(fake::pooled(s.id()));
+  }
+  void block(void* raw, const Stream& s) const override { fake::wait(fake::pooled(s.id()), event(raw)); }
+  void destroyEvent(void* raw, const c10::DeviceIndex) const noexcept override { delete &event(raw); }
+  void synchronizeStream(const Stream& s) const override { wait_for(fake::pooled(s.id())); }
+  void synchronizeDevice(const c10::DeviceIndex) const override { fake::synchronize_device(); }
+  void recordDataPtrOnStream(const c10::DataPtr& memory, const Stream& s) const override {
+    fake::record_stream(memory.get(), fake::pooled(s.id()));
+  }
+};
+
+fake::Access access(const Tensor& x, bool writes) {
+  return {x.const_data_ptr(), at::detail::computeStorageNbytes(x.sizes(), x.strides(), x.element_size()), writes};
+}
+
+// Returns a CPU tensor with the same memory.
+Tensor alias(const Tensor& x) {
+  if (x.numel() == 0) return at::detail::empty_cpu(x.sizes(), x.scalar_type());
+  return at::from_blob(fake::mapped(x.const_data_ptr()), x.sizes(), x.strides(), x.scalar_type());
+}
+
+Tensor empty_strided(c10::IntArrayRef sizes, c10::IntArrayRef strides, std::optional<c10::ScalarType> type,
+                     std::optional<c10::Layout>, std::optional<c10::Device> device, std::optional<bool>) {
+  const c10::OptionalDeviceGuard guard(device);
+  const c10::DispatchKeySet keys(c10::DispatchKey::CUDA);
+  return at::detail::empty_strided_generic(sizes, strides, &device_allocator, keys, c10::dtype_or_default(type));
+}
+
+Tensor empty(c10::IntArrayRef sizes, std::optional<c10::ScalarType> type, std::optional<c10::Layout>,
+             std::optional<c10::Device> device, std::optional<bool>, std::optional<c10::MemoryFormat> format) {
+  const c10::OptionalDeviceGuard guard(device);
+  const c10::DispatchKeySet keys(c10::DispatchKey::CUDA);
+  return at::detail::empty_generic(sizes, &device_allocator, keys, c10::dtype_or_default(type), format);
+}
+
+Tensor& copy(Tensor& to, const Tensor& from, bool non_blocking) {
+  if (to.numel() == 0) return to;
+  check_device();
+  ++counts().operations;
+  if (from.is_cuda()) fake::launch(stream(), "a copy", {access(from, false)});
+  if (to.is_cuda()) fake::launch(stream(), "a copy", {access(to, true)});
+  alias(to).copy_(alias(from));
+  if (to.is_cuda() && from.is_cuda()) return to;
+  const Tensor& host = to.is_cpu() ? to : from;
+  (to.is_cpu() ? counts().bytes_to_host : counts().bytes_to_device) += to.nbytes();
+  counts().host_reads += to.is_cpu();
+  if (non_blocking && fake::is_pinned(host.const_data_ptr())) {
+    fake::protect(access(host, to.is_cpu()), stream());
+  } else {
+    counts().blocking_copies += to.is_cuda();
+    wait_for(stream());
+  }
+  return to;
+}
+
+// Replaces each defined tensor in an argument or a result.
+void replace_tensors(c10::IValue& value, const std::function<Tensor(const Tensor&)>& replace) {
+  if (value.isTensor() && value.toTensor().defined()) {
+    value = replace(value.toTensor());
+  } else if (value.isTensorList() || value.isOptionalTensorList()) {
+    auto list = value.toList().copy();
+    for (size_t i = 0; i < list.size(); ++i) {
+      c10::IValue element = list.get(i);
+      replace_tensors(element, replace);
+      list.set(i, element);
+    }
+    value = list;
+  }
+}
+
+// CUDA fuses an operation on two lists only if all types, and the layouts of each pair, agree.
+int64_t n_launches(const std::vector<Tensor>& left, const std::vector<Tensor>& right) {
+  for (size_t i = 0; i < left.size(); ++i) {
+    const bool has_type = left[i].dtype() == left[0].dtype() && right[i].dtype() == left[0].dtype();
+    if (!has_type || left[i].strides() != right[i].strides()) return left.size();
+  }
+  return 1;
+}
+
+// Whether CUDA's kernel makes the host wait for a number or a size.
+bool reads_back(const c10::FunctionSchema& schema, const c10::IValue* arguments) {
+  const std::string& name = schema.name();
+  if (name == "aten::repeat_interleave") return arguments[1].isNone();
+  const bool returns_number = !schema.returns().empty() && !schema.returns()[0].type()->isSubtypeOf(*c10::TensorType::get());
+  return returns_number || name == "aten::nonzero" || name == "aten::masked_select";
+}
+
+void run_on_cpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
+  check_device();
+  const auto& schema = op.schema();
+  const std::string& name = schema.name();
+  const size_t first = stack->size() - schema.arguments().size();
+  c10::IValue* arguments = stack->data() + first;
+  const bool is_read = reads_back(schema, arguments);
+  const bool is_foreach = name == "aten::_foreach_add_";
+  counts().operations += is_foreach ? n_launches(arguments[0].toTensorVector(), arguments[1].toTensorVector()) : 1;
+
+  std::vector<std::pair<Tensor, Tensor>> aliases;
+  std::vector<fake::Access> accesses;
+  for (size_t i = 0; i < schema.arguments().size(); ++i) {
+    const auto& argument = schema.arguments()[i];
+    // The schema of batch normalisation does not declare that it writes the running statistics in training.
+    const bool is_running = name == "aten::native_batch_norm" && (i == 3 || i == 4) && arguments[5].toBool();
+    const bool writes = is_running || (argument.alias_info() && argument.alias_info()->isWrite());
+    replace_tensors(arguments[i], [&](const Tensor& x) {
+      if (x.is_cpu() && (x.dim() == 0 || argument.name() == "indices")) return x;
+      TORCH_CHECK(x.is_cuda(), "Expected all tensors to be on the same device, but ", name, " got ", argument.name(), " on the CPU");
+      accesses.push_back(access(x, writes));
+      return aliases.emplace_back(x, alias(x)).second;
+    });
+  }
+  // CUDA returns the moments of bfloat16 in float32.
+  if (name == "aten::batch_norm_update_stats" && arguments[0].toTensor().scalar_type() == at::kBFloat16) {
+    arguments[0] = arguments[0].toTensor().to(at::kFloat);
+  }
+  fake::launch(stream(), name, accesses);
+  op.callBoxed(stack);
+
+  const auto to_device = [&](const Tensor& result) {
+    const auto given = std::find_if(aliases.begin(), aliases.end(), [&](const auto& pair) { return pair.second.is_same(result); });
+    if (given != aliases.end() && given->first.sizes() == result.sizes()) return given->first;
+    const Tensor fresh = empty_strided(result.sizes(), result.strides(), result.scalar_type(), {}, aliases.at(0).first.device(), {});
+    alias(fresh).copy_(result);
+    if (given == aliases.end()) return fresh;
+    // The kernel resized an output argument.
+    given->first.unsafeGetTensorImpl()->set_storage_keep_dtype(fresh.storage());
+    given->first.unsafeGetTensorImpl()->set_sizes_and_strides(fresh.sizes(), fresh.strides(), 0);
+    return given->first;
+  };
+  for (size_t i = first; i < stack->size(); ++i) replace_tensors((*stack)[i], to_device);
+  counts().host_reads += is_read;
+  if (is_read) wait_for(stream());
+}
+
+}  // namespace
+
+namespace at {
+
+struct CUDAHooks : CUDAHooksInterface {
+  explicit CUDAHooks(CUDAHooksArgs) { c10::SetAllocator(kCUDA, &device_allocator, 1); }
+  void init() const override {}
+  bool hasCUDA() const override { return true; }
+  bool isAvailable() const override { return true; }
+  bool isBuilt() const override { return true; }
+  bool hasPrimaryContext(DeviceIndex) const override { return true; }
+  DeviceIndex deviceCount() const override { return fake::visible().size(); }
+  int getNumGPUs() const override { return deviceCount(); }
+  DeviceIndex current_device() const override { return ::current_device; }
+  bool isPinnedPtr(const void* memory) const override { return fake::is_pinned(memory); }
+  Allocator* getPinnedMemoryAllocator() const override { return &pinned_allocator; }
+  void deviceSynchronize(DeviceIndex) const override { fake::synchronize_device(); }
+};
+
+REGISTER_CUDA_HOOKS(CUDAHooks)
+
+}  // namespace at
+
+C10_REGISTER_GUARD_IMPL(CUDA, Guard)
+
+TORCH_LIBRARY_IMPL(_, CUDA, library) { library.fallback(torch::CppFunction::makeFromBoxedFunction<run_on_cpu>()); }
+
+TORCH_LIBRARY_IMPL(aten, CUDA, library) {
+  library.impl("empty.memory_format", empty);
+  library.impl("empty_strided", empty_strided);
+  library.impl("copy_", copy);
+  library.impl("view", at::native::view);
+  library.impl("_reshape_alias", at::native::_reshape_alias);
+  library.impl("as_strided", at::native::as_strided_tensorimpl);
+  library.impl("resize_", at::native::resize_);
+  // cuDNN and CUDA run these whole. Without them libtorch would take them apart.
+  for (const char* name : {"convolution", "convolution_backward", "_foreach_add_.List"}) {
+    library.impl(name, torch::CppFunction::makeFromBoxedFunction<run_on_cpu>());
+  }
+}

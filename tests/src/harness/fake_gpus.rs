@@ -1,0 +1,118 @@
+//! The stand-in GPUs of a machine. `tests/fake_gpu/README.md` describes them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::Binaries;
+
+const RUN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fake_gpu/run.sh");
+
+/// Eight GPUs.
+#[derive(Clone, Debug)]
+pub struct FakeGpus {
+    folder: PathBuf,
+}
+
+/// What a GPU did in one training step.
+#[derive(Clone, Copy, Debug)]
+pub struct StepCounts {
+    pub operations: i64,
+    pub host_reads: i64,
+    pub blocking_copies: i64,
+    pub bytes_to_device: i64,
+}
+
+impl FakeGpus {
+    /// Compiles the stand-in if necessary, so that no deadline of a test includes that.
+    pub fn new(folder: PathBuf) -> Self {
+        fs::create_dir_all(&folder).expect("the temporary folder can be written");
+        let compiled = Command::new(RUN).arg("true").status();
+        assert!(
+            compiled.expect("bash runs").success(),
+            "cannot compile the stand-in GPU"
+        );
+        Self { folder }
+    }
+
+    /// Returns a command that runs `program` on this machine.
+    pub fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new(RUN);
+        command
+            .arg(program)
+            .env("FAKE_GPU_FOLDER", &self.folder)
+            .env("FAKE_GPU_COUNT", "8");
+        command
+    }
+
+    /// Returns `m2t train` with these options. Each call needs another `name`.
+    pub fn train(&self, name: &str, data: &Path, options: &str) -> Command {
+        let mut command = self.command(&Binaries::get().path("m2t"));
+        command
+            .current_dir(&self.folder)
+            .env("M2T_TOKENS", self.folder.join("tokens"));
+        command
+            .args([
+                "train",
+                "--listen",
+                "127.0.0.1:0",
+                "--experiment-name",
+                name,
+                "--data",
+            ])
+            .arg(data);
+        command
+            .args(["-f", "8x_v100_100e", "--set", "warmup_epochs=0"])
+            .args(options.split_whitespace());
+        command
+    }
+
+    /// Trains for one step and for two, and returns the difference on GPU 0.
+    pub fn count_step(&self, data: &Path, options: &str) -> StepCounts {
+        let [one, two] = [1, 2].map(|n_steps| {
+            let output = self
+                .train("counted", data, &format!("{options} --set steps={n_steps}"))
+                .output();
+            let output = output.expect("bash runs");
+            assert!(
+                output.status.success(),
+                "{}",
+                String::from_utf8_lossy(&output.stderr)
+            );
+            let counts = self.folder.join("gpu0.counts");
+            let bytes = fs::read(&counts).expect("the run used GPU 0");
+            let cleared = fs::remove_file(counts).and(fs::remove_dir_all(self.folder.join("outputs")));
+            cleared.expect("the temporary folder can be written");
+            bytes
+                .as_chunks()
+                .0
+                .iter()
+                .copied()
+                .map(i64::from_ne_bytes)
+                .collect::<Vec<_>>()
+        });
+        let [operations, host_reads, blocking_copies, bytes_to_device] =
+            std::array::from_fn(|i| two[i] - one[i]);
+        StepCounts {
+            operations,
+            host_reads,
+            blocking_copies,
+            bytes_to_device,
+        }
+    }
+
+    /// Injects `launch`, `ecc`, `hang`, `lost` or `busy`.
+    pub fn fail(&self, gpu: u64, fault: &str) {
+        fs::write(self.folder.join(format!("gpu{gpu}.fault")), fault)
+            .expect("the temporary folder can be written");
+    }
+
+    pub fn repair(&self, gpu: u64) {
+        self.fail(gpu, "");
+    }
+
+    /// Returns the races so far, one per line.
+    pub fn races(&self) -> String {
+        fs::read_to_string(self.folder.join("races")).unwrap_or_default()
+    }
+}

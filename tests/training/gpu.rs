@@ -1,0 +1,210 @@
+//! The real programs on stand-in GPUs: results, the cost of a step, the order of streams, and GPUs that fail.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use m2t_common::random::RandomStream;
+use m2t_tests::harness::{Binaries, Cluster, ClusterSettings, FakeGpus, PATIENCE, Process};
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+use crate::course;
+use crate::evaluation::{figures, pictures, pretraining};
+use crate::regroup::{assert_nothing_lost, wait_for_devices, wait_for_step};
+
+const SMALL: &str = "--set arch=resnet18 --set channels=8 --set hidden_dim=32 --set low_dim=16";
+
+struct Machine {
+    folder: TempDir,
+    data: PathBuf,
+}
+
+impl Machine {
+    fn new() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        Self {
+            data: pictures(&folder.path().join("data")),
+            folder,
+        }
+    }
+
+    fn gpus(&self, name: &str) -> FakeGpus {
+        FakeGpus::new(self.folder.path().join(name))
+    }
+
+    fn cluster(&self, world: u32, n_at_start: u32, experiment: &str) -> Cluster {
+        let mut cluster = Cluster::new(ClusterSettings {
+            world,
+            min_devices: (n_at_start < world).then_some(n_at_start),
+            experiment: experiment.to_owned(),
+            data: Some(self.data.clone()),
+            trainer: Binaries::get().path("m2t-trainer"),
+            log: None,
+        });
+        cluster.start_coordinator();
+        cluster
+    }
+
+    fn finished(&self, world: u32, experiment: &str, devices: &str) -> Cluster {
+        let mut cluster = self.cluster(world, 1, experiment);
+        cluster.daemon_process("a", devices, &[]).expect_exit(0);
+        cluster.expect_exit(0);
+        cluster
+    }
+}
+
+fn experiment(evaluate: &str, settings: &str) -> String {
+    pretraining(evaluate).replace("steps = 25", settings)
+}
+
+#[test]
+fn float64_equals_the_cpu_and_no_bit_depends_on_the_placement() {
+    let machine = Machine::new();
+    let experiment = experiment("full", "steps = 3\ndtype = \"float64\"\noptimizer = \"lars\"");
+    let [cpu, one, two] =
+        ["cpu:1", "gpu:1", "gpu:2"].map(|devices| machine.finished(2, &experiment, devices));
+    assert_eq!(course(&one), course(&two));
+    assert_eq!((figures(&cpu).len(), figures(&cpu)), (4, figures(&two)));
+    for (ours, theirs) in cpu.metrics().iter().zip(two.metrics()) {
+        for key in ["loss", "gradient_norm"] {
+            let error = theirs[key].as_f64().unwrap() / ours[key].as_f64().unwrap() - 1.0;
+            assert!(error.abs() < 1e-12, "{key}: {error:e}");
+        }
+    }
+}
+
+/// The network is narrow. `cargo xtask bench gpu-counts` counts the full width, which has more buckets.
+#[test]
+fn a_step_reads_back_once_and_copies_only_its_images() {
+    let machine = Machine::new();
+    let options = "-d gpu:2 --world 2 -b 8 --set channels=8 --set hidden_dim=32 --set optimizer=lars";
+    let counts = machine.gpus("a").count_step(&machine.data, options);
+    assert_eq!((counts.host_reads, counts.blocking_copies), (1, 0), "{counts:?}");
+    assert!(counts.operations <= 1_650, "{counts:?}");
+    let images = 2 * 4 * 3 * 224 * 224;
+    assert!(
+        (images..images * 101 / 100).contains(&counts.bytes_to_device),
+        "{counts:?}"
+    );
+}
+
+#[test]
+fn each_missing_synchronisation_is_reported_as_a_race() {
+    let machine = Machine::new();
+    for (omitted, race) in [
+        (
+            "default waits for pool1",
+            "on stream default races with a copy on stream pool1",
+        ),
+        ("pool2 waits for default", "on stream pool2 races with"),
+        ("driver waits for pool2", "NCCL on stream driver races with"),
+        ("NCCL's end", "races with NCCL on stream driver"),
+        (
+            "default waits for pool2",
+            "on stream default races with aten::mul on stream pool2",
+        ),
+        ("record_stream", "a free on stream pool2 races with"),
+    ] {
+        let gpus = machine.gpus(omitted);
+        let options = format!("-d gpu:2 --world 2 -b 4 --set pixels=16 {SMALL}");
+        let _run = Process::start(
+            "m2t train",
+            gpus.train("run", &machine.data, &options)
+                .env("FAKE_GPU_OMIT", omitted),
+        );
+        let deadline = Instant::now() + PATIENCE;
+        while gpus.races().is_empty() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        assert!(gpus.races().contains(race), "{omitted}: {}", gpus.races());
+    }
+}
+
+#[test]
+fn a_batch_that_does_not_fit_is_refused_with_one_that_does() {
+    let machine = Machine::new();
+    let train = |batch: &str, code| {
+        let options = format!("-d gpu:1 --world 1 -b {batch} --set pixels=64 --set steps=1 {SMALL}");
+        let mut command = machine.gpus("a").train(batch, &machine.data, &options);
+        let mut run = Process::start("m2t train", command.env("FAKE_GPU_MIB", "20"));
+        run.expect_exit(code);
+        run.output()
+    };
+    let said = train("128", 2);
+    assert!(
+        said.contains("ran out of memory with 128 images per rank"),
+        "{said}"
+    );
+    assert!(
+        !said.contains("frame #") && !said.contains("internal error"),
+        "{said}"
+    );
+    let (_, advice) = said.split_once("lower the batch to ").unwrap();
+    train(advice.split(',').next().unwrap(), 0);
+}
+
+#[test]
+fn a_busy_gpu_is_awaited_and_a_lost_one_goes_into_quarantine_alone() {
+    let machine = Machine::new();
+    let mut cluster = machine.cluster(2, 1, &(experiment("off", "steps = 100000") + "restarts = 1\n"));
+    let gpus = cluster.gpus("a");
+    gpus.fail(1, "busy");
+    cluster.start_daemon("a", "gpu:2");
+    cluster
+        .daemon("a")
+        .wait_for_text("is not free; waiting up to 20s");
+    gpus.repair(1);
+    wait_for_devices(&cluster, 2);
+    gpus.fail(1, "lost");
+    cluster
+        .coordinator()
+        .wait_for_text("Stand-in GPU (GPU-00000000-0000-0000-0000-000000000001) failed");
+    cluster.coordinator().wait_for_text("GPU a:1 is in quarantine");
+    let status = wait_for_devices(&cluster, 1);
+    assert!(
+        status.machines[0]
+            .state
+            .starts_with("training; GPU 1 is in quarantine"),
+        "{status:?}"
+    );
+    gpus.repair(1);
+    cluster.m2t(&["readmit", "a"]).expect_exit(0);
+    wait_for_devices(&cluster, 2);
+    cluster.m2t(&["stop"]).expect_exit(0);
+    cluster.expect_exit(4);
+    assert_nothing_lost(&cluster);
+}
+
+/// The gate tries one seed, and `cargo xtask test --gpu` ten.
+#[test]
+fn kills_drains_and_failing_gpus_leave_no_trace_in_the_bits() {
+    let machine = Machine::new();
+    let experiment = experiment("off", "steps = 16");
+    let calm = course(&machine.finished(8, &experiment, "gpu:1"));
+    let n_seeds = if std::env::var_os("M2T_TEST_GPU").is_some() {
+        10
+    } else {
+        1
+    };
+    for (seed, fault) in (0..n_seeds).zip(["lost", "ecc", "launch", "lost", "hang"].iter().cycle()) {
+        let mut random = RandomStream::new("faults of GPUs", &[seed]);
+        let mut cluster = machine.cluster(8, 8, &experiment);
+        cluster.start_daemon("a", "gpu:4");
+        cluster.start_daemon("b", "gpu:4");
+        wait_for_devices(&cluster, 8);
+        wait_for_step(&cluster, 1 + random.below(2));
+        let victim = cluster.daemon("b").children()[random.below(4) as usize];
+        kill_process(Pid::from_raw(victim).unwrap(), Signal::KILL).unwrap();
+        wait_for_step(&cluster, 3 + random.below(2));
+        cluster.gpus("a").fail(random.below(4), fault);
+        wait_for_step(&cluster, 6 + random.below(2));
+        cluster.daemon("b").signal(Signal::TERM);
+        cluster.daemon("b").wait();
+        cluster.forget_daemon("b");
+        cluster.expect_exit(0);
+        let said = cluster.coordinator().output();
+        assert!(*fault == "hang" || said.contains("Stand-in GPU (GPU-"), "{said}");
+        assert_nothing_lost(&cluster);
+        assert_eq!(course(&cluster), calm, "seed {seed}");
+    }
+}

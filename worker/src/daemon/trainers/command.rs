@@ -1,0 +1,86 @@
+//! The command line and the environment of a trainer.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::process::Stdio;
+
+use m2t_common::GpuName;
+use tokio::process::Command;
+
+/// Beginnings of variables that change how libtorch and its libraries compute, and so the bits of the result. Trainers
+/// do not get them. Settings of NCCL remain, because networks need them.
+const OF_ARITHMETIC: [&str; 13] = [
+    "ATEN_",
+    "CUBLAS_",
+    "CUDNN_",
+    "DNNL_",
+    "GOMP_",
+    "KMP_",
+    "MKL_",
+    "NVIDIA_TF32_",
+    "OMP_",
+    "ONEDNN_",
+    "OPENBLAS_",
+    "TORCH_ALLOW_TF32_",
+    "TORCH_CUDNN_",
+];
+
+/// Returns the names of the variables in this environment that trainers must not get.
+pub(super) fn arithmetic_variables() -> impl Iterator<Item = String> {
+    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    names.filter(|name| OF_ARITHMETIC.iter().any(|beginning| name.starts_with(beginning)))
+}
+
+/// `address` is that with which the machine joined the run.
+pub(super) fn command(
+    program: &Path,
+    socket: &Path,
+    gpu: Option<&GpuName>,
+    address: Option<IpAddr>,
+) -> Command {
+    let mut command = Command::new(program);
+    for name in arithmetic_variables() {
+        command.env_remove(name);
+    }
+    // Trainers do not need the daemon's credential.
+    command.env_remove("M2T_TOKEN");
+    // The trainer reports a broken group in one sentence; c10d would also print a C++ backtrace for each
+    // connection.
+    if std::env::var_os("TORCH_CPP_LOG_LEVEL").is_none() {
+        command.env("TORCH_CPP_LOG_LEVEL", "FATAL");
+    }
+    // The trainer logs in the daemon's format, because the daemon forwards its lines.
+    command.env(m2t_program::log::ENV_VAR, m2t_program::log::format().name());
+    // Trainers abort and recreate NCCL communicators in one process, which NVLS does not survive. `m2t-torch`
+    // requires this setting.
+    command.env("NCCL_NVLS_ENABLE", "0");
+    if let Some(gpu) = gpu {
+        command.env("CUDA_VISIBLE_DEVICES", gpu.to_string());
+        // NCCL would take the first interface, which is often a bridge that no other machine reaches.
+        if std::env::var_os("NCCL_SOCKET_IFNAME").is_none()
+            && let Some(name) = address.and_then(interface_of)
+        {
+            command.env("NCCL_SOCKET_IFNAME", format!("={name}"));
+        }
+    }
+    command
+        .arg("run")
+        .arg("--link")
+        .arg(socket)
+        .args(gpu.iter().flat_map(|gpu| ["--gpu".to_owned(), gpu.to_string()]))
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .process_group(0)
+        .kill_on_drop(true);
+    command
+}
+
+fn interface_of(address: IpAddr) -> Option<String> {
+    let mut interfaces = if_addrs::get_if_addrs().ok()?.into_iter();
+    Some(
+        interfaces
+            .find(|interface| interface.ip() == address.to_canonical())?
+            .name,
+    )
+}

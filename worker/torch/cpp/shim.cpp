@@ -1,0 +1,11 @@
+// The shim as one translation unit, because reading libtorch's headers takes longer than compiling its code.
+#include "arithmetic.cpp"
+#include "autograd.cpp"
+#include "chunks.cpp"
+#include "facts.cpp"
+#include "flat.cpp"
+#include "gloo.cpp"
+#include "memory.cpp"
+#include "norm.cpp"
+#include "profile.cpp"
+#include "stream.cpp"
