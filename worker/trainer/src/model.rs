@@ -8,6 +8,7 @@ pub mod classifier;
 pub mod head;
 pub mod initial;
 pub mod norm;
+mod product;
 pub mod resnet;
 pub mod view;
 

@@ -6,6 +6,7 @@ use m2t_weights::layout::{ParameterId, ParameterLayout, ParameterRole};
 use tch::Tensor;
 
 use super::norm::{Norm, Normalise};
+use super::product::linear;
 
 /// Maps features [B, d] to logits [B, classes].
 #[derive(Debug)]
@@ -33,7 +34,7 @@ impl Classifier {
     }
 
     pub fn forward(&self, features: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
-        let logits = features.linear(&weights[self.weight.0], Some(&weights[self.bias.0])); // [B, classes]
+        let logits = linear(features, &weights[self.weight.0], &weights[self.bias.0]); // [B, classes]
         self.norm.forward(logits, weights, norm, Epilogue::Nothing)
     }
 }

@@ -5,6 +5,7 @@ use m2t_weights::layout::{ParameterId, ParameterLayout, ParameterRole};
 use tch::Tensor;
 
 use super::norm::{Norm, Normalise};
+use super::product::linear;
 
 /// Maps [B, in] to [B, out].
 #[derive(Debug)]
@@ -51,6 +52,6 @@ impl Linear {
     }
 
     fn forward(&self, x: &Tensor, weights: &[Tensor]) -> Tensor {
-        x.linear(&weights[self.weight.0], Some(&weights[self.bias.0]))
+        linear(x, &weights[self.weight.0], &weights[self.bias.0])
     }
 }

@@ -6,6 +6,7 @@ use m2t_weights::layout::{ParameterId, ParameterLayout, ParameterRole};
 use tch::Tensor;
 
 use super::norm::{Norm, Normalise};
+use super::product::conv2d;
 
 /// Maps images [B, 3, H, W] to features [B, d], by global average pooling.
 #[derive(Debug)]
@@ -85,15 +86,7 @@ impl ConvNorm {
         norm: &mut impl Normalise,
         epilogue: Epilogue<'_>,
     ) -> Tensor {
-        let (stride, padding) = ([self.stride; 2], [self.padding; 2]);
-        let y = x.conv2d(
-            &weights[self.weight.0],
-            None::<Tensor>,
-            stride,
-            padding,
-            [1, 1],
-            1,
-        );
+        let y = conv2d(x, &weights[self.weight.0], self.stride, self.padding);
         self.norm.forward(y, weights, norm, epilogue)
     }
 }
