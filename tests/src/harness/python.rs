@@ -22,6 +22,10 @@ pub fn python(script: &Path) -> Option<Command> {
     command.arg("-u").arg(script);
     // Cargo sets this variable for the programs under test. Python's torch needs its own libraries.
     command.env_remove("LD_LIBRARY_PATH");
+    // Without cached bytecode, each import of torch takes ten seconds. Further threads only spin beside other tests.
+    command
+        .env_remove("PYTHONDONTWRITEBYTECODE")
+        .env("OMP_NUM_THREADS", "1");
     Some(command)
 }
 
