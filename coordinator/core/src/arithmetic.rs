@@ -63,6 +63,16 @@ impl Core {
         }
     }
 
+    /// Refuses the machines that joined before it was clear what the run computes with.
+    pub(crate) fn refuse_other_arithmetic(&mut self) {
+        for name in self.members.names() {
+            let ready = self.members.get(&name).filter(|machine| machine.data().is_some());
+            if let Some(refusal) = ready.and_then(|machine| self.other_arithmetic(machine)) {
+                self.refuse(&name, refusal);
+            }
+        }
+    }
+
     /// Returns why a machine's results would differ from those of the run.
     pub(crate) fn other_arithmetic(&self, machine: &Machine) -> Option<JoinRefusal> {
         let (theirs, ours) = (self.of_machine(machine)?, self.instruction_set()?);

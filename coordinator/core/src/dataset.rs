@@ -33,9 +33,9 @@ impl Core {
             }
         }
         let machine = self.members.get(name);
-        let has_checkpoint = self.journal.start_step() > Step(0);
+        let has_begun = self.journal.start_step() > Step(0) || self.phase.group().is_some();
         let refusal = machine
-            .filter(|_| has_checkpoint)
+            .filter(|_| has_begun)
             .and_then(|machine| self.other_arithmetic(machine));
         if let Some(refusal) = refusal {
             return self.refuse(name, refusal);

@@ -55,6 +55,7 @@ impl Core {
             }
         } else if !enough && nobody_comes {
             self.refuse_other_data();
+            self.refuse_other_arithmetic();
         }
     }
 
@@ -169,6 +170,7 @@ impl Core {
         let n_devices = placement.devices.len();
         let group = LiveGroup::new(generation, placement.clone(), n_samples, start_from.clone());
         self.record_arithmetic(&placement);
+        self.refuse_other_arithmetic();
         self.persist(JournalRecord::Generation {
             generation,
             placement,

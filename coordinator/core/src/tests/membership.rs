@@ -256,12 +256,17 @@ fn a_run_takes_machines_of_one_instruction_set() {
         PhaseName::Forming,
         "most devices decide"
     );
-    let state = |story: &Story| story.core.status().machines[0].state.clone();
-    assert!(
-        state(&story).contains("computes with AVX-512 and the run with AVX2"),
-        "{}",
-        state(&story)
-    );
+    let assert_refused = |story: &Story| {
+        let names_both = |effect: &Effect| {
+            matches!(effect, Effect::Notify { notice, .. }
+                if notice.to_string().contains("refused: it computes with AVX-512 and the run with AVX2"))
+        };
+        assert!(story.last.iter().any(names_both), "{:?}", story.effects());
+        assert_eq!(story.core.status().machines.len(), 2);
+    };
+    assert_refused(&story);
+    join(&mut story, 4, "late", "AVX-512");
+    assert_refused(&story);
 }
 
 #[test]
