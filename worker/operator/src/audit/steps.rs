@@ -81,11 +81,11 @@ impl RunAudit<'_> {
         let (metrics, mut log) = (metrics?, log?);
         let end = self.account.ledger.end();
         let mut last = self.account.ledger.imported().0;
-        for text in metrics {
+        for parsed in parse_ahead(metrics) {
             let number = last.saturating_add(1);
-            let (text, logged) = (text?, log.next().transpose()?);
+            let ((line, text), logged) = (parsed?, log.next().transpose()?);
             let of_line = |problem: String| format!("{METRICS}, step {number}: {problem}");
-            let line = MetricsLine::parse(&text).map_err(|error| of_line(error.to_string()))?;
+            let line = line.map_err(|error| of_line(error.to_string()))?;
             if line.step != number {
                 let found = line.step;
                 return Err(of_line(format!("it is of step {found} instead of {number}")));
@@ -154,6 +154,27 @@ impl RunAudit<'_> {
         }
         Ok(())
     }
+}
+
+/// Parses lines on another thread, because that is half the work of an audit.
+fn parse_ahead(
+    lines: impl Iterator<Item = Result<String, String>> + Send + 'static,
+) -> impl Iterator<Item = Result<(serde_json::Result<MetricsLine>, String), String>> {
+    const LINES_PER_BATCH: usize = 256;
+    let (sender, batches) = std::sync::mpsc::sync_channel::<Vec<_>>(2);
+    let mut parsed = lines
+        .map(|text| text.map(|text| (MetricsLine::parse(&text), text)))
+        .fuse();
+    std::thread::spawn(move || {
+        while sender
+            .send(parsed.by_ref().take(LINES_PER_BATCH).collect())
+            .is_ok()
+        {}
+    });
+    batches
+        .into_iter()
+        .take_while(|batch| !batch.is_empty())
+        .flatten()
 }
 
 fn check_log(line: &MetricsLine, logged: &str) -> Result<(), String> {
