@@ -4,8 +4,8 @@
 
 use std::process::{Command, Stdio};
 
-use m2t_tests::harness::{Binaries, FakeGpus};
 use serde_json::json;
+use testbed::{Binaries, FakeGpus};
 
 const BATCH_PER_RANK: i64 = 4;
 

@@ -6,7 +6,7 @@ use std::process::Command;
 use m2t_common::Timestamp;
 use m2t_common::access::{Fingerprint, Keys, Role, Token, TokenId};
 use m2t_common::status::PhaseName;
-use m2t_tests::harness::{Binaries, Cluster, ClusterSettings, Process};
+use testbed::{Binaries, Cluster, ClusterSettings, Process};
 
 use crate::{assert_finished, two_daemons_of_two, wait_held_at};
 

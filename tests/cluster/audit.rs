@@ -8,7 +8,7 @@ use m2t_common::manifest::Manifest;
 use m2t_common::random::RandomStream;
 use m2t_run_files::seal::{SEAL, Seal};
 use m2t_run_files::{METRICS, chain};
-use m2t_tests::harness::Cluster;
+use testbed::Cluster;
 
 use crate::{assert_finished, samples};
 

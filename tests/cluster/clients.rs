@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use m2t_tests::harness::{Process, python};
+use testbed::{Process, python};
 
 use crate::{N_STEPS, assert_finished, two_daemons_of_two, wait_held_at};
 

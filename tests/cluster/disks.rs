@@ -2,13 +2,13 @@
 //! is written in the end.
 
 use m2t_common::status::{PhaseName, Status};
-use m2t_tests::fake::Fault;
-use m2t_tests::harness::{Cluster, ClusterSettings, DiskFault};
+use testbed::fake::Fault;
+use testbed::{Cluster, ClusterSettings, DiskFault};
 
 use crate::{assert_finished, wait_held_at};
 
 /// Returns two daemons of two devices with an output folder that can fail.
-fn cluster(min_devices: u32) -> (Cluster, m2t_tests::harness::BadDisk) {
+fn cluster(min_devices: u32) -> (Cluster, testbed::BadDisk) {
     let mut cluster = Cluster::new(ClusterSettings {
         min_devices: Some(min_devices),
         ..ClusterSettings::fake()

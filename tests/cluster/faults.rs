@@ -1,9 +1,9 @@
 //! Processes that die, hang or fail. The run still ends with the state of an undisturbed run.
 
 use m2t_common::status::{PhaseName, Status};
-use m2t_tests::fake::Fault;
-use m2t_tests::harness::{Cluster, ClusterSettings, wait_until_gone};
 use rustix::process::Signal;
+use testbed::fake::Fault;
+use testbed::{Cluster, ClusterSettings, wait_until_gone};
 
 use crate::{assert_finished, ranks_of, two_daemons_of_two, wait_held_at};
 

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use m2t_tests::harness::{Binaries, Process};
+use testbed::{Binaries, Process};
 
 const PROGRAMS: [&str; 4] = ["m2t", "m2t-coordinator", "m2t-worker", "m2t-trainer"];
 

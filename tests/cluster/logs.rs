@@ -1,9 +1,9 @@
 //! The logs of a whole run as JSON: one object per line, with the position in the run.
 
 use m2t_common::status::PhaseName;
-use m2t_tests::harness::ClusterSettings;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use testbed::ClusterSettings;
 
 use crate::{assert_finished, two_daemons, wait_held_at};
 

@@ -21,8 +21,8 @@ mod watch;
 
 use m2t_common::status::{PhaseName, Status};
 use m2t_common::{MachineName, Rank, Step};
-use m2t_tests::fake::{State, losses};
-use m2t_tests::harness::{Cluster, ClusterSettings};
+use testbed::fake::{State, losses};
+use testbed::{Cluster, ClusterSettings};
 
 const N_STEPS: u64 = 60;
 

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use m2t_tests::harness::{Binaries, Process};
+use testbed::{Binaries, Process};
 
 fn m2t(program: &Path, arguments: &[&str]) -> Process {
     Process::start("m2t", Command::new(program).args(arguments))

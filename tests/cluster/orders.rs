@@ -1,8 +1,8 @@
 //! Operator commands: pause, resume, stop and drain. Also a trainer that hangs.
 
 use m2t_common::status::PhaseName;
-use m2t_tests::harness::wait_until_gone;
 use rustix::process::{Pid, Signal, kill_process};
+use testbed::wait_until_gone;
 
 use crate::{assert_finished, two_daemons_of_two, wait_held_at};
 

@@ -1,6 +1,6 @@
 //! Machines and options that are refused, with the reason.
 
-use m2t_tests::harness::{Cluster, ClusterSettings, pretend_data};
+use testbed::{Cluster, ClusterSettings, pretend_data};
 
 use crate::{assert_finished, two_daemons_of_two, wait_held_at};
 

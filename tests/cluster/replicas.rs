@@ -2,7 +2,7 @@
 
 use m2t_common::Step;
 use m2t_common::status::PhaseName;
-use m2t_tests::harness::{Cluster, ClusterSettings};
+use testbed::{Cluster, ClusterSettings};
 
 use crate::assert_finished;
 

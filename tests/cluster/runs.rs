@@ -2,7 +2,7 @@
 
 use m2t_common::Rank;
 use m2t_common::status::PhaseName;
-use m2t_tests::harness::{Cluster, ClusterSettings};
+use testbed::{Cluster, ClusterSettings};
 
 use crate::{N_STEPS, assert_finished, ranks_of, two_daemons_of_two, wait_held_at};
 

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use m2t_tests::fake::Fault;
-use m2t_tests::harness::{Binaries, Cluster, ClusterSettings, Process};
+use testbed::fake::Fault;
+use testbed::{Binaries, Cluster, ClusterSettings, Process};
 
 use crate::{N_STEPS, assert_finished, wait_held_at};
 

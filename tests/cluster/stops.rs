@@ -1,8 +1,8 @@
 //! Stopped runs: all devices stop after the same step and write a checkpoint, from which the run continues.
 
 use m2t_common::status::PhaseName;
-use m2t_tests::harness::{Cluster, ClusterSettings, wait_until_gone};
 use rustix::process::Signal;
+use testbed::{Cluster, ClusterSettings, wait_until_gone};
 
 use crate::{assert_finished, ranks_of, two_daemons_of_two, wait_held_at};
 

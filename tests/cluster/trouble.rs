@@ -5,8 +5,8 @@ use std::time::Duration;
 use m2t_common::Generation;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::status::PhaseName;
-use m2t_tests::fake::Fault;
-use m2t_tests::harness::ClusterSettings;
+use testbed::ClusterSettings;
+use testbed::fake::Fault;
 
 use crate::{assert_finished, two_daemons, two_daemons_of_two, wait_held_at};
 

@@ -1,8 +1,8 @@
 //! `m2t status --watch` in a terminal.
 
 use m2t_common::status::PhaseName;
-use m2t_tests::harness::Terminal;
 use rustix::process::{Pid, Signal, kill_process};
+use testbed::Terminal;
 
 use crate::{two_daemons_of_two_on_at_least, wait_held_at};
 

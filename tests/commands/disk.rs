@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use m2t_tests::harness::photographs;
+use testbed::photographs;
 
 use crate::fixture::{CommandFixture, TINY};
 

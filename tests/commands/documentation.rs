@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use m2t_tests::harness::{Binaries, python};
+use testbed::{Binaries, python};
 
 use crate::fixture::CommandFixture;
 

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use m2t_tests::harness::{Binaries, Process, pretend_data};
 use tempfile::TempDir;
+use testbed::{Binaries, Process, pretend_data};
 
 /// Covers all parts of the training in seconds. The 323 fake images make 20 steps of 16 per epoch.
 pub(crate) const TINY: &str = r#"

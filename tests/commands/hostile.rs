@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use m2t_tests::harness::{photographs, shared};
+use testbed::{photographs, shared};
 
 use crate::fixture::{CommandFixture, TINY};
 

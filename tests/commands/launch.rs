@@ -4,8 +4,8 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use m2t_tests::harness::{Process, photographs, wait_until_gone};
 use rustix::process::{Pid, Signal, kill_process};
+use testbed::{Process, photographs, wait_until_gone};
 
 use crate::fixture::CommandFixture;
 
@@ -60,7 +60,7 @@ impl Site {
     }
 
     fn wait_past(&self, process: &Process, step: usize) {
-        let mut patience = m2t_tests::harness::PATIENCE.as_millis() / 20;
+        let mut patience = testbed::PATIENCE.as_millis() / 20;
         while self.steps() <= step {
             assert!(
                 patience > 0,

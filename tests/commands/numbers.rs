@@ -1,6 +1,6 @@
 //! Results that are not finite, and variables of the environment that would change results.
 
-use m2t_tests::harness::{Process, photographs};
+use testbed::{Process, photographs};
 
 use crate::fixture::CommandFixture;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use m2t_tests::harness::photographs;
+use testbed::photographs;
 
 use crate::fixture::CommandFixture;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use m2t_tests::harness::{Process, photographs};
+use testbed::{Process, photographs};
 
 use crate::fixture::{CommandFixture, TINY};
 
@@ -69,7 +69,7 @@ fn a_signal_stops_all_of_it_and_the_same_command_goes_on() {
 
 #[test]
 fn what_is_left_of_it_when_it_is_killed_stops_by_itself() {
-    use m2t_tests::harness::wait_until_gone;
+    use testbed::wait_until_gone;
     let Some(data) = photographs() else { return };
     let fixture = CommandFixture::new();
     let mut trained = long_run(&fixture, &data);

@@ -1,7 +1,7 @@
 //! SIGTERM sent to every process of a run at once, as batch systems and service managers do.
 
-use m2t_tests::harness::photographs;
 use rustix::process::{Pid, Signal, kill_process};
+use testbed::photographs;
 
 use crate::fixture::{CommandFixture, listening_on};
 

@@ -2,8 +2,8 @@
 
 use std::net::TcpListener;
 
-use m2t_tests::harness::Process;
 use rustix::process::Signal;
+use testbed::Process;
 
 use crate::fixture::{CommandFixture, listening_on};
 

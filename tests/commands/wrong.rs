@@ -4,7 +4,7 @@
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 
-use m2t_tests::harness::{photographs, pretend_data};
+use testbed::{photographs, pretend_data};
 
 use crate::fixture::{CommandFixture, TINY};
 

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use m2t_tests::harness::{Binaries, FakeGpus};
 use serde_json::Value;
+use testbed::{Binaries, FakeGpus};
 
 const CHECK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/gpu/check.sh");
 const SMALL: &str = "--batch 4 --steps 1 --train-seconds 0 --set arch=resnet18 --set channels=8 --set hidden_dim=32 \

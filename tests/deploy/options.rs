@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use m2t_tests::harness::Binaries;
+use testbed::Binaries;
 
 use crate::tools::succeed;
 

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use m2t_common::Step;
-use m2t_tests::harness::{Cluster, ClusterSettings, PATIENCE, Process};
+use testbed::{Cluster, ClusterSettings, PATIENCE, Process};
 
 use crate::read;
 use crate::tools::tool;

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use m2t_tests::harness::{Binaries, photographs};
+use testbed::{Binaries, photographs};
 
 use crate::deploy;
 

@@ -15,8 +15,8 @@ use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::report::{DeviceEvent, Rendezvous};
 use m2t_common::trainer_protocol::{FromTrainer, GenerationConfig, Prepare, ToTrainer};
 use m2t_common::{DeviceId, DeviceIndex, Generation, Placement, Recipe, Step};
-use m2t_tests::fake::{CONTROL_VARIABLE, Control, Fault, State};
 use tempfile::TempDir;
+use testbed::fake::{CONTROL_VARIABLE, Control, Fault, State};
 
 const N_SAMPLES: u64 = 100_000;
 

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use m2t_tests::harness::{Binaries, Machine, Network, PATIENCE, Process};
 use rustix::process::Signal;
 use tempfile::TempDir;
+use testbed::{Binaries, Machine, Network, PATIENCE, Process};
 
 const EXPERIMENT: &str = "arch = \"resnet18\"\nchannels = 8\nstem = \"small\"\nhidden_dim = 32\nlow_dim = 16\npixels = 16\nbatch = 16\n\
     steps = 100000\nwarmup_epochs = 0\n[run]\ncheckpoint_every = 50\nheartbeat_timeout = \"1s\"\n";

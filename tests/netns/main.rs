@@ -12,8 +12,8 @@ mod weather;
 use m2t_common::manifest::Manifest;
 use m2t_common::status::{MachineStatus, PhaseName, Status};
 use m2t_common::{Generation, Step};
-use m2t_tests::fake::State;
-use m2t_tests::harness::{Cluster, ClusterSettings, Network};
+use testbed::fake::State;
+use testbed::{Cluster, ClusterSettings, Network};
 
 const N_STEPS: u64 = 60;
 /// The step at which the faults happen: in mid-epoch, between two checkpoints.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use m2t_common::Step;
-use m2t_tests::harness::{Cluster, Network};
+use testbed::{Cluster, Network};
 
 use crate::{HELD, event_kinds, finish, four_machines_held};
 

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use m2t_common::Step;
 use m2t_common::status::PhaseName;
-use m2t_tests::harness::{Browser, Cluster, ClusterSettings, chromium};
 use rustix::process::{Pid, Signal, kill_process};
+use testbed::{Browser, Cluster, ClusterSettings, chromium};
 
 const DESK: (u32, u32) = (1280, 900);
 const PHONE: (u32, u32) = (390, 844);

@@ -8,8 +8,8 @@ use std::process::Command;
 
 use m2t_common::Step;
 use m2t_common::evaluation::{EncoderKind, EvaluationLine, Method};
-use m2t_tests::harness::{Binaries, Cluster, ClusterSettings};
 use rustix::process::Signal;
+use testbed::{Binaries, Cluster, ClusterSettings};
 
 use super::course;
 

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use m2t_common::random::RandomStream;
-use m2t_tests::harness::{Binaries, Cluster, ClusterSettings, FakeGpus, PATIENCE, Process};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+use testbed::{Binaries, Cluster, ClusterSettings, FakeGpus, PATIENCE, Process};
 
 use crate::course;
 use crate::evaluation::{figures, pictures, pretraining};

@@ -9,8 +9,8 @@ mod regroup;
 use std::path::PathBuf;
 
 use m2t_common::Step;
-use m2t_tests::harness::{Binaries, Cluster, ClusterSettings, photographs};
 use rustix::process::Signal;
+use testbed::{Binaries, Cluster, ClusterSettings, photographs};
 
 /// Takes only seconds, but covers several epochs, all augmentations, float32 and the exact sum.
 const EXPERIMENT: &str = r#"

@@ -4,8 +4,8 @@
 use m2t_common::Step;
 use m2t_common::random::RandomStream;
 use m2t_common::status::{PhaseName, Status};
-use m2t_tests::harness::{Cluster, photographs};
 use rustix::process::{Pid, Signal, kill_process};
+use testbed::{Cluster, photographs};
 
 use crate::{cluster, course, run};
 
@@ -98,7 +98,7 @@ fn a_coordinator_that_is_killed_stops_no_trainer() {
     cluster.coordinator().kill();
     // The run finishes without a coordinator.
     let last = cluster.output().join("checkpoints/step-000000016/manifest.json");
-    let deadline = std::time::Instant::now() + m2t_tests::harness::PATIENCE;
+    let deadline = std::time::Instant::now() + testbed::PATIENCE;
     while !last.exists() {
         assert!(std::time::Instant::now() < deadline, "the trainers stopped");
         std::thread::sleep(std::time::Duration::from_millis(20));

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use m2t_tests::harness::photographs;
+use testbed::photographs;
 
 use super::Case;
 use crate::fixture::{CommandFixture, TINY, listening_on};

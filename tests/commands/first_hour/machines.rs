@@ -1,7 +1,7 @@
 //! Slow, small, lost and returning machines.
 
-use m2t_tests::harness::{Process, photographs};
 use rustix::process::{Pid, Signal, kill_process};
+use testbed::{Process, photographs};
 
 use super::{Case, NEVER_SHOWN};
 use crate::fixture::{CommandFixture, listening_on};

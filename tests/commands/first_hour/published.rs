@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use m2t_tests::fake::CONTROL_VARIABLE;
-use m2t_tests::harness::{Binaries, Process, photographs, pretend_data};
+use testbed::fake::CONTROL_VARIABLE;
+use testbed::{Binaries, Process, photographs, pretend_data};
 
 use super::Case;
 use crate::fixture::CommandFixture;

@@ -1,6 +1,6 @@
 //! Input that the programs refuse: exit code 2, one sentence, no restarts.
 
-use m2t_tests::harness::photographs;
+use testbed::photographs;
 
 use super::Case;
 use crate::fixture::CommandFixture;

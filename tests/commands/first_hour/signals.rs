@@ -2,8 +2,8 @@
 
 use std::process::Stdio;
 
-use m2t_tests::harness::{Process, Terminal, photographs};
 use rustix::process::{Pid, Signal, kill_process};
+use testbed::{Process, Terminal, photographs};
 
 use super::Case;
 use crate::fixture::{CommandFixture, TINY, listening_on};

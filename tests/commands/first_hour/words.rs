@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use m2t_tests::harness::{photographs, shared};
+use testbed::{photographs, shared};
 
 use super::Case;
 use crate::fixture::CommandFixture;

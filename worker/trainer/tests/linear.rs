@@ -10,7 +10,7 @@
 )]
 
 #[expect(unreachable_pub, reason = "the module is shared with other tests")]
-#[path = "../../../tests/src/harness/python.rs"]
+#[path = "../../../tests/testbed/python.rs"]
 mod python;
 
 use std::path::{Path, PathBuf};

@@ -24,7 +24,7 @@ use crate::fleet::steps::Steps;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Time without a step after which the chaos run fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
-/// What `tests/clients/bad_disk.c` can do to a disk.
+/// What `tests/testbed/bad_disk.c` can do to a disk.
 const DISK_FAULTS: [&str; 4] = ["full", "failing", "read-only", "slow 1500"];
 /// Time until a refused `m2t resume` is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -129,7 +129,7 @@ impl<'a> Fleet<'a> {
         self.folder.join("disk-fault")
     }
 
-    /// Gives the coordinator a bad disk. `fault` is a line for `tests/clients/bad_disk.c`.
+    /// Gives the coordinator a bad disk. `fault` is a line for `tests/testbed/bad_disk.c`.
     pub(super) fn break_disk(&self, fault: &str) -> Result<()> {
         fs::write(self.disk_fault(), fault).context("cannot write the fault of the disk")
     }
@@ -267,7 +267,7 @@ impl<'a> Fleet<'a> {
 
 /// Compiles the library that gives a program a bad disk.
 pub(super) fn make_bad_disk(chaos: &Chaos<'_>) -> Result<()> {
-    let source = chaos.workspace.root.join("tests/clients/bad_disk.c");
+    let source = chaos.workspace.root.join("tests/testbed/bad_disk.c");
     let mut compile = Command::new("cc");
     compile
         .args(["-shared", "-fPIC", "-O1"])

@@ -7,6 +7,7 @@ mod bad_disk;
 mod binaries;
 mod browser;
 mod cluster;
+pub mod fake;
 mod fake_gpus;
 mod netns;
 mod process;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What is wrong with the disk. `tests/clients/bad_disk.c` carries it out.
+/// What is wrong with the disk. `tests/testbed/bad_disk.c` carries it out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
     Full,
@@ -32,7 +32,7 @@ impl BadDisk {
             fault: scratch.join("disk-fault"),
             below: below.to_owned(),
         };
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/bad_disk.c");
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/testbed/bad_disk.c");
         let compiled = Command::new("cc")
             .args(["-shared", "-fPIC", "-O1", source, "-ldl", "-o"])
             .arg(&disk.library)

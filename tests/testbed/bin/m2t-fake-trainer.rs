@@ -32,9 +32,9 @@ fn main() -> ExitCode {
             if let Some(gpu) = gpu {
                 eprintln!("this would be GPU {gpu}");
             }
-            m2t_tests::fake::run(&link)
+            testbed::fake::run(&link)
         }
-        Command::Gpus { names } => m2t_tests::fake::gpus(&names).map(|line| println!("{line}")),
+        Command::Gpus { names } => testbed::fake::gpus(&names).map(|line| println!("{line}")),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
