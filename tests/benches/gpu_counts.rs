@@ -1,7 +1,6 @@
 //! Counts what one training step of ResNet-50 asks of a GPU, on the stand-in. Prints a line of JSON per case.
 
-#![expect(clippy::print_stdout, reason = "the results go to standard output")]
-
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use serde_json::json;
@@ -9,12 +8,8 @@ use testbed::{Binaries, FakeGpus};
 
 const BATCH_PER_RANK: i64 = 4;
 
-fn main() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
-    let (gpus, data) = (
-        FakeGpus::new(folder.path().to_owned()),
-        folder.path().join("data"),
-    );
+pub(super) fn run(folder: &Path) -> anyhow::Result<()> {
+    let (gpus, data) = (FakeGpus::new(folder.to_owned()), folder.join("data"));
     let mut synth = Command::new(Binaries::get().path("m2t"));
     synth
         .args(["data", "synth", "--train-per-class", "8", "--val-per-class", "1"])

@@ -1,8 +1,18 @@
 //! Generated documentation of the programs: reference pages, shell completions and man pages.
+//!
+//! A test fails if a page in `deploy/reference/` differs from what the code gives. With `M2T_WRITE_REFERENCE`, which
+//! `cargo xtask reference` sets, it writes the page instead.
 
+mod json;
+mod recipe;
+mod types;
+
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
+use m2t_common::status::Status;
+use serde_json::Value;
 use testbed::{Binaries, Process};
 
 const PROGRAMS: [&str; 4] = ["m2t", "m2t-coordinator", "m2t-worker", "m2t-trainer"];
@@ -16,16 +26,68 @@ fn said(program: &str, arguments: &[&str]) -> String {
     process.output()
 }
 
+fn root() -> &'static Path {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+}
+
+fn assert_current(name: &str, page: &str) {
+    let (path, page) = (
+        root().join(format!("deploy/reference/{name}.md")),
+        format!("{}\n", page.trim_end()),
+    );
+    if std::env::var_os("M2T_WRITE_REFERENCE").is_some() {
+        std::fs::write(&path, &page).unwrap();
+    }
+    let is_current = std::fs::read_to_string(&path).is_ok_and(|shown| shown == page);
+    assert!(
+        is_current,
+        "deploy/reference/{name}.md is not current; run cargo xtask reference"
+    );
+}
+
 #[test]
 fn the_pages_of_the_programs_are_those_of_the_code() {
     for program in PROGRAMS {
-        let page = said(program, &["__describe", "page"]);
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../deploy/reference/{program}.md"));
-        let shown = std::fs::read_to_string(&path).unwrap_or_default();
-        assert!(
-            shown.trim_end() == page.trim_end(),
-            "deploy/reference/{program}.md is not current; run cargo xtask reference"
-        );
+        assert_current(program, &said(program, &["__describe", "page"]));
+    }
+}
+
+#[test]
+fn the_pages_of_recipes_and_of_json_are_those_of_the_code() {
+    assert_current("recipe", &recipe::page(root()).unwrap());
+    assert_current("json", &json::page(root()).unwrap());
+}
+
+/// The example must survive a round trip, so a field that is added, renamed or removed fails the test.
+#[test]
+fn the_status_has_the_fields_that_its_page_names() {
+    let example: Value = serde_json::from_str(json::STATUS).unwrap();
+    let read: Status = serde_json::from_value(example.clone()).unwrap();
+    assert_eq!(serde_json::to_value(&read).unwrap(), example);
+    let mut names = BTreeSet::new();
+    collect(&example, &mut names);
+    let documented: BTreeSet<String> = json::names_of_status(root())
+        .unwrap()
+        .into_iter()
+        .map(|(_, name)| name)
+        .collect();
+    // The page describes the parts of ranges where they are used.
+    for name in ["start", "end"] {
+        assert!(names.remove(name), "{name}");
+    }
+    assert_eq!(names, documented);
+}
+
+fn collect(value: &Value, names: &mut BTreeSet<String>) {
+    match value {
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                names.insert(name.clone());
+                collect(value, names);
+            }
+        }
+        Value::Array(values) => values.iter().for_each(|value| collect(value, names)),
+        _ => {}
     }
 }
 

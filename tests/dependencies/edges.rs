@@ -70,7 +70,7 @@ const WITHIN: &[(&str, &[&str])] = &[
         ],
     ),
     ("m2t-tests", &["m2t-common", "m2t-run-files"]),
-    ("xtask", &["m2t-common", "m2t-run-files", "m2t-system"]),
+    ("xtask", &[]),
 ];
 
 /// Everything that a pure crate may depend on. Dev-dependencies are not restricted.
@@ -120,7 +120,7 @@ const RESERVED: &[(&str, &[&str])] = &[
     ("clap_complete", &["m2t-program"]),
     ("clap_mangen", &["m2t-program"]),
     ("tracing-subscriber", &["m2t-program"]),
-    ("syn", &["m2t-tests", "xtask"]),
+    ("syn", &["m2t-tests"]),
     (
         "anyhow",
         &[

@@ -28,8 +28,7 @@ impl Binaries {
     }
 
     fn build() -> Self {
-        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let built = Command::new(cargo)
+        let built = cargo()
             .args(["build", "--release", "--quiet", "--bins", "--workspace"])
             .current_dir(env!("CARGO_MANIFEST_DIR"))
             .status()
@@ -44,4 +43,18 @@ impl Binaries {
             folder: target.join("release"),
         }
     }
+}
+
+/// Returns cargo without the variables that describe this package. Some build scripts watch them, and would run again.
+pub fn cargo() -> Command {
+    let mut cargo = Command::new(env!("CARGO"));
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"]
+            .iter()
+            .any(|prefix| name.to_string_lossy().starts_with(prefix))
+        {
+            cargo.env_remove(name);
+        }
+    }
+    cargo
 }

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use m2t_common::Recipe;
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::status::Status;
+use m2t_common::status::{PhaseName, Status};
 use tempfile::TempDir;
 
-use super::{BadDisk, Binaries, FakeGpus, Network, PATIENCE, Process};
+use super::{BadDisk, Binaries, FakeGpus, Network, PATIENCE, Process, Steps};
 use crate::fake::Control;
 
 const STATUS_POLL: Duration = Duration::from_millis(20);
@@ -30,6 +30,25 @@ pub struct ClusterSettings {
 }
 
 impl ClusterSettings {
+    /// Real trainers on 640 small photographs, which this makes in `folder` unless they are there. The run has 4
+    /// ranks, needs one device, and does not end by itself. The experiment's text ends in the table `[run]`.
+    pub fn endless(folder: &Path) -> Self {
+        let data = folder.join("photographs");
+        if !data.exists() {
+            let synth = "data synth --classes 4 --train-per-class 160 --val-per-class 1 --pixels 48";
+            let mut m2t = Command::new(Binaries::get().path("m2t"));
+            Process::start("m2t data synth", m2t.args(synth.split(' ')).arg(&data)).expect_exit(0);
+        }
+        Self {
+            world: 4,
+            min_devices: Some(1),
+            experiment: ENDLESS.to_owned(),
+            data: Some(data.join("train")),
+            trainer: Binaries::get().path("m2t-trainer"),
+            log: None,
+        }
+    }
+
     /// World 4 with fake trainers. The 60 steps are three epochs of 20, with a checkpoint every 8 steps.
     pub fn fake() -> Self {
         Self {
@@ -42,6 +61,22 @@ impl ClusterSettings {
         }
     }
 }
+
+const ENDLESS: &str = r#"
+arch = "resnet18"
+channels = 16
+stem = "small"
+hidden_dim = 256
+low_dim = 64
+batch = 32
+pixels = 32
+steps = 1000000
+warmup_epochs = 0
+
+[run]
+keep_checkpoints = 3
+restarts = 1000000
+"#;
 
 const EXPERIMENT: &str = r#"
 base = "8x_2080ti_100e"
@@ -59,10 +94,9 @@ heartbeat_timeout = "1s"
 /// Files in the fake data set: 20 steps of 16 images, and 3 left over.
 const N_SAMPLES: usize = 323;
 
-/// A cluster. Dropping it kills all its processes.
+/// A cluster. Dropping it kills all its processes. After a panic its folder stays, with their logs.
 pub struct Cluster {
     settings: ClusterSettings,
-    folder: TempDir,
     address: Option<SocketAddr>,
     page: Option<String>,
     coordinator: Option<Process>,
@@ -70,6 +104,17 @@ pub struct Cluster {
     network: Option<Network>,
     disk: Option<BadDisk>,
     pub control: Control,
+    // Dropped last, when no process writes to it.
+    folder: TempDir,
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.folder.disable_cleanup(true);
+            eprintln!("logs and outputs are in {}", self.folder.path().display());
+        }
+    }
 }
 
 impl Cluster {
@@ -203,7 +248,7 @@ impl Cluster {
         if let Some(network) = &self.network {
             command = network.coordinator().wrap(&command);
         }
-        let coordinator = Process::start("coordinator", &mut command);
+        let coordinator = Process::start("coordinator", &mut command).logged_to(self.path("coordinator.log"));
         self.page = Some(coordinator.wait_for_line("the address of its page", |line| {
             let (_, address) = line.split_once("page at ")?;
             // Without the token of a viewer.
@@ -262,7 +307,7 @@ impl Cluster {
         if let Some(machine) = machine {
             command = machine.wrap(&command);
         }
-        Process::start(&format!("daemon {name}"), &mut command)
+        Process::start(&format!("daemon {name}"), &mut command).logged_to(self.path(&format!("{name}.log")))
     }
 
     pub fn program(&self, name: &str) -> Command {
@@ -307,6 +352,37 @@ impl Cluster {
             }
             std::thread::sleep(STATUS_POLL);
         }
+    }
+
+    pub fn wait_for_step(&self, step: u64) {
+        self.wait_for(&format!("step {step}"), |status| {
+            status
+                .progress
+                .as_ref()
+                .is_some_and(|progress| progress.step.0 >= step)
+        });
+    }
+
+    /// Waits until exactly `n` devices train.
+    pub fn wait_for_devices(&self, n: usize) -> Status {
+        self.wait_for(&format!("{n} devices training"), |status| {
+            let devices = status.machines.iter().flat_map(|machine| &machine.devices);
+            let placed = devices.filter(|device| !device.ranks.is_empty());
+            status.phase == PhaseName::Training && placed.count() == n
+        })
+    }
+
+    /// Sends an operator's command, such as `["drain", "a"]`. Returns the reason if it fails.
+    pub fn order(&self, command: &[&str]) -> Result<(), String> {
+        let mut m2t = self.m2t(command);
+        match m2t.wait() {
+            Some(0) => Ok(()),
+            _ => Err(m2t.output()),
+        }
+    }
+
+    pub fn steps(&self) -> Steps {
+        Steps::follow(self.output().join(m2t_run_files::METRICS))
     }
 
     pub fn expect_exit(&mut self, code: i32) {

@@ -1,7 +1,7 @@
-//! Runs real processes for tests, on ports chosen by the system.
+//! Starts, kills, suspends, cuts off and heals the real programs, for tests, chaos runs and benchmarks.
 //!
-//! The harness waits for conditions, never for a fixed time. A condition that is not met in time fails the
-//! test with the logs of all processes.
+//! [`Cluster`] is the place to begin. The testbed waits for conditions, never for a fixed time. A condition that is
+//! not met in time panics with the logs of all processes.
 
 mod bad_disk;
 mod binaries;
@@ -9,25 +9,43 @@ mod browser;
 mod cluster;
 pub mod fake;
 mod fake_gpus;
+pub mod measurement;
 mod netns;
+pub mod phases;
 mod process;
 mod python;
 mod screen;
 mod shared;
+mod steps;
 mod terminal;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub use bad_disk::{BadDisk, DiskFault};
-pub use binaries::Binaries;
+pub use binaries::{Binaries, cargo};
 pub use browser::{Browser, chromium};
 pub use cluster::{Cluster, ClusterSettings, pretend_data};
 pub use fake_gpus::{FakeGpus, StepCounts};
 pub use netns::{Machine, Network};
-pub use process::{Process, wait_until_gone};
+pub use process::{Process, signal, wait_until_gone};
 pub use python::python;
 pub use shared::{photographs, shared};
+pub use steps::{Seen, Steps};
 pub use terminal::Terminal;
 
 /// Timeout of every wait. Even a loaded machine needs much less.
 pub const PATIENCE: Duration = Duration::from_secs(60);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Calls `found` until it returns a value. Panics after [`PATIENCE`].
+pub fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        if let Some(found) = found() {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "never saw {what}");
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}

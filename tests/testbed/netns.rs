@@ -43,14 +43,13 @@ pub struct Machine {
 impl Network {
     /// Creates the machines `m0`, `m1`, … and one for the coordinator. If namespaces cannot be created, the
     /// test is skipped; with `CI=true` it fails.
-    #[expect(clippy::print_stdout, reason = "a skipped test says so")]
     pub fn new(n: usize) -> Option<Self> {
         match Self::make(n) {
             Ok(network) => Some(network),
             Err(error) => {
                 let missing = format!("cannot create network namespaces: {error:#}");
                 assert!(std::env::var("CI").as_deref() != Ok("true"), "{missing}");
-                println!("skipped: {missing}");
+                eprintln!("skipped: {missing}");
                 None
             }
         }

@@ -1,6 +1,8 @@
 //! A process under test. Its output is recorded, and dropping it kills the process.
 
-use std::io::{BufRead, BufReader, Read};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
@@ -18,6 +20,7 @@ pub struct Process {
     child: Child,
     log: Arc<Log>,
     readers: Vec<JoinHandle<()>>,
+    log_file: Option<PathBuf>,
 }
 
 #[derive(Default)]
@@ -67,7 +70,14 @@ impl Process {
             child,
             log,
             readers,
+            log_file: None,
         }
+    }
+
+    /// Appends the output to a file when the process is dropped.
+    pub(crate) fn logged_to(mut self, file: PathBuf) -> Self {
+        self.log_file = Some(file);
+        self
     }
 
     /// Returns the first result of `wanted` over all lines, past and future.
@@ -174,20 +184,26 @@ impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if let Some(path) = &self.log_file
+            && let Ok(mut file) = File::options().create(true).append(true).open(path)
+        {
+            let _ = writeln!(file, "{}", self.log.lines().join("\n"));
+        }
         if std::thread::panicking() {
             eprintln!("{}", self.tail());
         }
     }
 }
 
+/// Signals a process that is not a child of the test, unless it has ended.
+pub fn signal(pid: i32, signal: Signal) {
+    let _ = kill_process(Pid::from_raw(pid).expect("a process id is positive"), signal);
+}
+
 /// Waits for a process that is not a child of the test.
 pub fn wait_until_gone(pid: i32) {
-    let deadline = Instant::now() + PATIENCE;
     let lives = || Pid::from_raw(pid).is_some_and(|pid| test_kill_process(pid).is_ok()) && !is_zombie(pid);
-    while lives() {
-        assert!(Instant::now() < deadline, "process {pid} did not exit");
-        std::thread::sleep(EXIT_POLL);
-    }
+    crate::wait_for(&format!("the end of process {pid}"), || (!lives()).then_some(()));
 }
 
 fn is_zombie(pid: i32) -> bool {

@@ -10,7 +10,7 @@ use testbed::{Binaries, Cluster, ClusterSettings, FakeGpus, PATIENCE, Process};
 
 use crate::course;
 use crate::evaluation::{figures, pictures, pretraining};
-use crate::regroup::{assert_nothing_lost, wait_for_devices, wait_for_step};
+use crate::regroup::assert_nothing_lost;
 
 const SMALL: &str = "--set arch=resnet18 --set channels=8 --set hidden_dim=32 --set low_dim=16";
 
@@ -154,13 +154,13 @@ fn a_busy_gpu_is_awaited_and_a_lost_one_goes_into_quarantine_alone() {
         .daemon("a")
         .wait_for_text("is not free; waiting up to 20s");
     gpus.repair(1);
-    wait_for_devices(&cluster, 2);
+    cluster.wait_for_devices(2);
     gpus.fail(1, "lost");
     cluster
         .coordinator()
         .wait_for_text("Stand-in GPU (GPU-00000000-0000-0000-0000-000000000001) failed");
     cluster.coordinator().wait_for_text("GPU a:1 is in quarantine");
-    let status = wait_for_devices(&cluster, 1);
+    let status = cluster.wait_for_devices(1);
     assert!(
         status.machines[0]
             .state
@@ -169,7 +169,7 @@ fn a_busy_gpu_is_awaited_and_a_lost_one_goes_into_quarantine_alone() {
     );
     gpus.repair(1);
     cluster.m2t(&["readmit", "a"]).expect_exit(0);
-    wait_for_devices(&cluster, 2);
+    cluster.wait_for_devices(2);
     cluster.m2t(&["stop"]).expect_exit(0);
     cluster.expect_exit(4);
     assert_nothing_lost(&cluster);
@@ -191,13 +191,13 @@ fn kills_drains_and_failing_gpus_leave_no_trace_in_the_bits() {
         let mut cluster = machine.cluster(8, 8, &experiment);
         cluster.start_daemon("a", "gpu:4");
         cluster.start_daemon("b", "gpu:4");
-        wait_for_devices(&cluster, 8);
-        wait_for_step(&cluster, 1 + random.below(2));
+        cluster.wait_for_devices(8);
+        cluster.wait_for_step(1 + random.below(2));
         let victim = cluster.daemon("b").children()[random.below(4) as usize];
         kill_process(Pid::from_raw(victim).unwrap(), Signal::KILL).unwrap();
-        wait_for_step(&cluster, 3 + random.below(2));
+        cluster.wait_for_step(3 + random.below(2));
         cluster.gpus("a").fail(random.below(4), fault);
-        wait_for_step(&cluster, 6 + random.below(2));
+        cluster.wait_for_step(6 + random.below(2));
         cluster.daemon("b").signal(Signal::TERM);
         cluster.daemon("b").wait();
         cluster.forget_daemon("b");

@@ -1,27 +1,11 @@
 //! Devices die, leave and join while real trainers run. No committed step is repeated, and the final state
 //! equals that of an undisturbed run to the bit.
 
-use m2t_common::Step;
 use m2t_common::random::RandomStream;
-use m2t_common::status::{PhaseName, Status};
 use rustix::process::{Pid, Signal, kill_process};
 use testbed::{Cluster, photographs};
 
 use crate::{cluster, course, run};
-
-pub(crate) fn wait_for_step(cluster: &Cluster, step: u64) {
-    cluster.wait_for("the step", |status| {
-        status.progress.as_ref().is_some_and(|p| p.step >= Step(step))
-    });
-}
-
-pub(crate) fn wait_for_devices(cluster: &Cluster, n: usize) -> Status {
-    cluster.wait_for("the devices training", |status| {
-        let devices = status.machines.iter().flat_map(|machine| &machine.devices);
-        let placed = devices.filter(|device| !device.ranks.is_empty());
-        status.phase == PhaseName::Training && placed.count() == n
-    })
-}
 
 /// Checks that every later generation started from a state in memory, and that the audit succeeds.
 pub(crate) fn assert_nothing_lost(cluster: &Cluster) {
@@ -45,8 +29,8 @@ fn a_device_killed_at_any_time_is_replaced_and_the_bits_are_the_calm_ones() {
         let mut cluster = cluster(data.clone(), Some(1));
         cluster.start_daemon("a", "cpu:2");
         cluster.start_daemon("b", "cpu:2");
-        wait_for_devices(&cluster, 4);
-        wait_for_step(&cluster, times.below(10));
+        cluster.wait_for_devices(4);
+        cluster.wait_for_step(times.below(10));
         std::thread::sleep(std::time::Duration::from_millis(times.below(150)));
         let machine = if seed % 2 == 0 { "a" } else { "b" };
         if seed % 3 == 2 {
@@ -71,17 +55,17 @@ fn a_group_shrinks_and_grows_in_mid_epoch_without_a_trace_in_the_bits() {
     for (name, devices) in [("a", "cpu:2"), ("b", "cpu:1"), ("c", "cpu:1")] {
         cluster.start_daemon(name, devices);
     }
-    wait_for_devices(&cluster, 4);
-    wait_for_step(&cluster, 2);
+    cluster.wait_for_devices(4);
+    cluster.wait_for_step(2);
     cluster.daemon("c").kill();
-    wait_for_devices(&cluster, 3);
-    wait_for_step(&cluster, 4);
+    cluster.wait_for_devices(3);
+    cluster.wait_for_step(4);
     cluster.daemon("b").kill();
-    wait_for_devices(&cluster, 2);
+    cluster.wait_for_devices(2);
     for name in ["b", "c"] {
         cluster.start_daemon(name, "cpu:1");
     }
-    wait_for_devices(&cluster, 4);
+    cluster.wait_for_devices(4);
     cluster.expect_exit(0);
     assert_nothing_lost(&cluster);
     assert_eq!(course(&cluster), calm);
@@ -94,15 +78,11 @@ fn a_coordinator_that_is_killed_stops_no_trainer() {
     let mut cluster = cluster(data, Some(4));
     cluster.start_daemon("a", "cpu:2");
     cluster.start_daemon("b", "cpu:2");
-    wait_for_step(&cluster, 3);
+    cluster.wait_for_step(3);
     cluster.coordinator().kill();
     // The run finishes without a coordinator.
     let last = cluster.output().join("checkpoints/step-000000016/manifest.json");
-    let deadline = std::time::Instant::now() + testbed::PATIENCE;
-    while !last.exists() {
-        assert!(std::time::Instant::now() < deadline, "the trainers stopped");
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
+    testbed::wait_for("the last checkpoint", || last.exists().then_some(()));
     cluster.start_coordinator();
     cluster.expect_exit(0);
     assert_nothing_lost(&cluster);

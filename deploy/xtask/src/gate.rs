@@ -3,226 +3,154 @@
 //! A failed check does not stop the later ones, so that one run shows everything there is to fix. The last line
 //! counts the tests in a form that CI systems read.
 
-mod suite;
-
 use std::path::PathBuf;
-use std::process::{Command, ExitCode, ExitStatus};
+use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use crate::interrupt::Interrupt;
-use crate::workspace::Workspace;
-use crate::{TestArguments, chaos, set_up, show};
-use suite::{Suite, TestCounts};
+use crate::set_up::{self, Libtorch};
+use crate::test_counts::TestCounts;
+use crate::workspace::{self, Workspace};
 
-enum CheckOutcome {
-    Passed,
-    Failed(String),
-    Skipped(String),
-}
+/// Crates without I/O, whose tests take seconds.
+const PURE_CRATES: [&str; 3] = ["-pm2t-common", "-pm2t-proto", "-pm2t-coordinator-core"];
+/// Tests of the trainer that compute on the GPU which `M2T_TEST_GPU` names. The other tests of GPUs start their own.
+const SOME_ON_GPUS: &str = "package(m2t-trainer) & (test(/^resnet18_(lars|sgd)_1rank::(float64|bfloat16)/) \
+                            | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
+const ALL_ON_GPUS: &str =
+    "binary(=parity) | binary(=training) | (package(m2t-trainer) & test(/^(step|evaluation)::/))";
 
-impl CheckOutcome {
-    fn of(status: ExitStatus, typed: &str) -> Self {
-        if status.success() {
-            return Self::Passed;
-        }
-        Self::Failed(format!("`{typed}` failed ({status})"))
-    }
-}
-
-struct FinishedCheck {
-    name: &'static str,
-    took: Duration,
-    outcome: CheckOutcome,
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Run only formatting, clippy and the tests of the pure crates
+    #[arg(long)]
+    quick: bool,
+    /// Run only the tests of parity, transactions, evaluation and training, on stand-in GPUs
+    #[arg(long, conflicts_with = "quick")]
+    gpu: bool,
+    /// Also check dependencies for known vulnerabilities; downloads their database
+    #[arg(long)]
+    advisories: bool,
 }
 
 struct Gate<'a> {
     workspace: &'a Workspace,
     /// Folder of cargo-nextest and cargo-deny.
     tools: PathBuf,
-    finished: Vec<FinishedCheck>,
+    /// Name, end and result of each check.
+    finished: Vec<(&'static str, Instant, Result<()>)>,
     counts: TestCounts,
 }
 
-/// Runs the gate. The exit code says whether it passed.
-pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments) -> Result<ExitCode> {
+pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> {
     let start = Instant::now();
+    set_up::libtorch(workspace, Libtorch::Cpu)?;
     let mut gate = Gate {
         workspace,
-        tools: PathBuf::new(),
+        tools: set_up::gate_tools(workspace)?,
         finished: Vec::new(),
         counts: TestCounts::default(),
     };
-    gate.check("set-up", |gate| {
-        set_up::run(gate.workspace)?;
-        gate.tools = set_up::gate_tools(gate.workspace)?;
-        Ok(CheckOutcome::Passed)
-    });
-    // Without libtorch and a compiler every other check would fail.
-    if gate.has_passed() {
-        if arguments.quick {
-            gate.check_sources();
-            gate.check("tests", |gate| gate.run_tests(Suite::Pure));
-        } else if arguments.gpu {
-            gate.build();
-            gate.check("tests on GPUs", |gate| gate.run_tests(Suite::AllOnGpus));
-        } else {
-            gate.check_all(arguments.advisories);
-        }
-    }
-    gate.summarise(start.elapsed());
-    Ok(if gate.has_passed() {
-        ExitCode::SUCCESS
+    gate.record("set-up", Ok(()));
+    let build = "build --release --workspace --bins --tests";
+    if options.quick {
+        gate.check_sources();
+        gate.test("tests", gate.nextest(), &PURE_CRATES);
+    } else if options.gpu {
+        gate.check("build", &mut workspace.cargo(build));
+        gate.test_on_gpus(ALL_ON_GPUS);
     } else {
-        ExitCode::FAILURE
-    })
+        std::thread::scope(|scope| {
+            let python = scope.spawn(|| set_up::python(workspace));
+            gate.check_sources();
+            // The tests that need the packages say that they are skipped, or fail in CI.
+            if let Ok(Err(error)) = python.join() {
+                eprintln!("{error:#}");
+            }
+        });
+        gate.check("build", &mut workspace.cargo(build));
+        gate.test("tests", gate.nextest(), &["--workspace"]);
+        gate.test_on_gpus(SOME_ON_GPUS);
+        let mut docs = workspace.cargo("doc --release --workspace --no-deps");
+        gate.check("docs", docs.env("RUSTDOCFLAGS", "-D warnings"));
+        let mut deny = workspace.command(
+            gate.tools.join("cargo-deny"),
+            "--workspace --all-features check licenses bans sources",
+        );
+        // Optional, because a new entry in their database would fail an unchanged commit.
+        gate.check(
+            "dependencies",
+            deny.args(options.advisories.then_some("advisories")),
+        );
+    }
+    Ok(gate.summarise(start))
 }
 
 impl Gate<'_> {
     fn check_sources(&mut self) {
-        self.cargo("fmt", &["fmt", "--all", "--check"]);
-        let clippy = ["clippy", "--release", "--workspace", "--all-targets"];
-        self.cargo("clippy", &[&clippy[..], &["--", "-D", "warnings"]].concat());
+        self.check("fmt", &mut self.workspace.cargo("fmt --all --check"));
+        let clippy = "clippy --release --workspace --all-targets -- -D warnings";
+        self.check("clippy", &mut self.workspace.cargo(clippy));
     }
 
-    fn build(&mut self) {
-        self.cargo(
-            "build",
-            &["build", "--release", "--workspace", "--bins", "--tests"],
-        );
+    fn nextest(&self) -> Command {
+        self.workspace.command(self.tools.join("cargo-nextest"), "")
     }
 
-    fn check_documentation(&mut self) {
-        self.check("docs", |gate| {
-            let mut command = gate
-                .workspace
-                .cargo(&["doc", "--release", "--workspace", "--no-deps"]);
-            command.env("RUSTDOCFLAGS", "-D warnings");
-            execute(gate.workspace, command)
-        });
+    fn test_on_gpus(&mut self, filter: &str) {
+        let mut nextest = self
+            .workspace
+            .command(self.workspace.root.join("tests/fake_gpu/run.sh"), "");
+        nextest.arg(self.nextest().get_program()).env("M2T_TEST_GPU", "0");
+        self.test("tests on GPUs", nextest, &["--workspace", "--filterset", filter]);
     }
 
-    fn check_all(&mut self, advisories: bool) {
-        let (workspace, [real, fake]) = (self.workspace, chaos::gate_runs());
-        self.check_beside(
-            "python clients",
-            || Ok(python_clients(workspace)),
-            Self::check_sources,
-        );
-        self.build();
-        self.check("tests", |gate| gate.run_tests(Suite::All));
-        self.check("tests on GPUs", |gate| gate.run_tests(Suite::SomeOnGpus));
-        self.check_beside(
-            "chaos, fake",
-            || chaos(workspace, &fake),
-            Self::check_documentation,
-        );
-        self.check("chaos, real", |_| chaos(workspace, &real));
-        self.check("dependencies", |gate| gate.check_dependencies(advisories));
+    fn test(&mut self, name: &'static str, mut nextest: Command, selection: &[&str]) {
+        let junit = self.workspace.target.join("nextest/gate/junit.xml");
+        // There is none before the first run.
+        let _ = std::fs::remove_file(&junit);
+        let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
+        nextest
+            .args(["nextest", "run", "--release", "--profile", "gate"])
+            // Tests of real processes mostly wait.
+            .args(["--test-threads", &(n_cores + 2).to_string()])
+            // Page faults take a sixth of the tests' time unless malloc asks for huge pages.
+            .env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
+        let passed = workspace::run(nextest.args(selection));
+        let results = std::fs::read_to_string(&junit).context("nextest left no results");
+        let counted = results.and_then(|xml| self.counts.add_junit(&xml));
+        self.record(name, passed.and(counted));
     }
 
-    /// Checks licences, banned crates and sources of all dependencies against `.deny.toml`.
-    ///
-    /// Advisories are optional: a new entry in their database would fail an unchanged commit.
-    fn check_dependencies(&self, advisories: bool) -> Result<CheckOutcome> {
-        let mut command = Command::new(self.tools.join("cargo-deny"));
-        command
-            .current_dir(&self.workspace.root)
-            .args(["--workspace", "--all-features", "check"])
-            .args(["licenses", "bans", "sources"])
-            .args(advisories.then_some("advisories"));
-        execute(self.workspace, command)
+    fn check(&mut self, name: &'static str, command: &mut Command) {
+        self.record(name, workspace::run(command));
     }
 
-    fn cargo(&mut self, name: &'static str, arguments: &[&str]) {
-        self.check(name, |gate| {
-            execute(gate.workspace, gate.workspace.cargo(arguments))
-        });
+    fn record(&mut self, name: &'static str, result: Result<()>) {
+        self.finished.push((name, Instant::now(), result));
     }
 
-    fn check(&mut self, name: &'static str, work: impl FnOnce(&mut Self) -> Result<CheckOutcome>) {
-        show::heading(name);
-        let start = Instant::now();
-        let outcome = work(self).unwrap_or_else(|error| CheckOutcome::Failed(format!("{error:#}")));
-        if let CheckOutcome::Failed(reason) = &outcome {
-            println!("{name}: {reason}");
-        }
-        self.finished.push(FinishedCheck {
-            name,
-            took: start.elapsed(),
-            outcome,
-        });
-    }
-
-    /// Runs a check that mostly waits while `others` use the processor. Its time is what it adds to theirs.
-    fn check_beside(
-        &mut self,
-        name: &'static str,
-        work: impl FnOnce() -> Result<CheckOutcome> + Send,
-        others: fn(&mut Self),
-    ) {
-        std::thread::scope(|scope| {
-            let running = scope.spawn(work);
-            others(self);
-            self.check(name, |_| running.join().expect("a check does not panic"));
-        });
-    }
-
-    fn has_passed(&self) -> bool {
-        !self
-            .finished
-            .iter()
-            .any(|check| matches!(check.outcome, CheckOutcome::Failed(_)))
-    }
-
-    fn summarise(&self, took: Duration) {
-        show::heading("summary");
-        for FinishedCheck { name, took, outcome } in &self.finished {
-            let outcome = match outcome {
-                CheckOutcome::Passed => "passed".to_owned(),
-                CheckOutcome::Failed(reason) => format!("FAILED: {reason}"),
-                CheckOutcome::Skipped(reason) => format!("skipped: {reason}"),
-            };
-            println!("{name:<14}{:>13}  {outcome}", show::duration(*took));
-        }
-        match self.counts.skipped_lines.as_slice() {
-            [] => println!("\nno test was skipped"),
-            lines => {
-                println!("\nskipped tests:");
-                for line in lines {
-                    println!("  {line}");
-                }
+    fn summarise(&self, start: Instant) -> ExitCode {
+        let (mut before, mut verdict, mut code) = (start, "passed", ExitCode::SUCCESS);
+        println!();
+        for (name, end, result) in &self.finished {
+            print!("{name:<14}{:>13}  ", duration(*end - before));
+            before = *end;
+            if let Err(error) = result {
+                (verdict, code) = ("FAILED", ExitCode::FAILURE);
+                println!("FAILED: {error:#}");
+            } else {
+                println!("passed");
             }
         }
-        let verdict = if self.has_passed() { "passed" } else { "FAILED" };
-        println!("\ngate: {verdict} in {}", show::duration(took));
+        println!("\n{}", self.counts.skipped_lines.join("\n"));
+        println!("\ngate: {verdict} in {}", duration(start.elapsed()));
         println!("{}", self.counts.closing_line());
+        code
     }
 }
 
-/// Installs the Python packages that some tests need. Without them those tests are skipped, except in CI.
-fn python_clients(workspace: &Workspace) -> CheckOutcome {
-    match set_up::python_clients(workspace) {
-        Ok(()) => CheckOutcome::Passed,
-        Err(error) if std::env::var("CI").as_deref() == Ok("true") => {
-            CheckOutcome::Failed(format!("{error:#}"))
-        }
-        Err(error) => CheckOutcome::Skipped(format!("{error:#}")),
-    }
-}
-
-fn chaos(workspace: &Workspace, arguments: &chaos::ChaosArguments) -> Result<CheckOutcome> {
-    chaos::run(workspace, arguments, &Interrupt::listen()?)?;
-    Ok(CheckOutcome::Passed)
-}
-
-/// Prints a command and runs it.
-fn execute(workspace: &Workspace, mut command: Command) -> Result<CheckOutcome> {
-    let typed = workspace.typed(&command);
-    println!("$ {typed}");
-    let status = command
-        .status()
-        .with_context(|| format!("cannot run `{typed}`"))?;
-    Ok(CheckOutcome::of(status, &typed))
+fn duration(duration: Duration) -> String {
+    format!("{} min {:02} s", duration.as_secs() / 60, duration.as_secs() % 60)
 }

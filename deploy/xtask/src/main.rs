@@ -1,148 +1,124 @@
 //! `cargo xtask`: the development commands of this workspace, for people and for CI.
 //!
 //! Each command first does the set-up it needs, so a fresh clone needs no other preparation.
-//!
-//! Exit codes: 0 success, 1 failure, 2 invalid command line, 4 stopped by hand.
-#![expect(
-    clippy::print_stdout,
-    reason = "a command-line tool's words go to its standard output"
-)]
 
-mod workspace;
-
-mod set_up;
+#![expect(clippy::print_stdout, reason = "the gate's summary goes to standard output")]
 
 mod gate;
+mod set_up;
+mod test_counts;
+mod workspace;
 
-mod demo;
-
-mod bench;
-
-mod chaos;
-
-mod fleet;
-
-mod interrupt;
-mod reference;
-mod release;
-mod show;
-
-#[cfg(test)]
-mod shipped_config;
-
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
-use clap::{Args, Parser, Subcommand};
+use anyhow::{Context, Result};
+use clap::{Args, Parser};
 
-use crate::interrupt::{Interrupt, StoppedByHand};
-use crate::workspace::Workspace;
+use set_up::Libtorch;
+use workspace::Workspace;
 
 /// Development commands of m2t
 #[derive(Parser)]
-#[command(name = "cargo xtask", bin_name = "cargo xtask", arg_required_else_help = true)]
-struct Arguments {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand)]
-enum Command {
+#[command(bin_name = "cargo xtask")]
+enum Task {
     /// Install libtorch into .libtorch/; the other commands do this by themselves
-    SetUp(SetUpArguments),
+    SetUp {
+        /// Install libtorch for GPUs: 3.9 GB instead of 1.2
+        #[arg(long)]
+        cuda: bool,
+    },
     /// Run the gate: formatting, clippy, tests, documentation, dependencies
-    Test(TestArguments),
-    /// Build the programs and run `m2t demo`
+    Test(gate::Options),
+    /// Build the programs and run `m2t demo` in target/demo/
     Demo,
     /// Measure the real programs, and print one line of JSON per result
-    Bench(bench::BenchArguments),
+    Bench(PassedOn),
+    /// Train under random faults, and compare the result with that of a run without faults
+    Chaos(PassedOn),
     /// Generate the reference pages in deploy/reference/ from the code
     Reference,
-    /// Train under random faults, and compare the result with that of a run without faults
-    Chaos(chaos::ChaosArguments),
     /// Write the packages of a release to target/release-files/
-    Release(ReleaseArguments),
+    Release {
+        /// Pack the programs in DIR instead of building them
+        #[arg(long, value_name = "DIR")]
+        programs: Option<PathBuf>,
+    },
 }
 
 #[derive(Args)]
-struct SetUpArguments {
-    /// Install libtorch for GPUs: 3.9 GB instead of 1.2
-    #[arg(long)]
-    cuda: bool,
-}
-
-#[derive(Args)]
-struct TestArguments {
-    /// Run only formatting, clippy and the tests of the pure crates
-    #[arg(long)]
-    quick: bool,
-    /// Run only the tests of parity, transactions, evaluation and training, on stand-in GPUs
-    #[arg(long, conflicts_with = "quick")]
-    gpu: bool,
-    /// Also check dependencies for known vulnerabilities; downloads their database
-    #[arg(long)]
-    advisories: bool,
-}
-
-#[derive(Args)]
-struct ReleaseArguments {
-    /// Pack the programs in DIR instead of building them
-    #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
+#[command(disable_help_flag = true)]
+struct PassedOn {
+    /// `--help` lists them
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    options: Vec<String>,
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    match run(&arguments.command) {
-        Ok(code) => code,
-        Err(error) if error.is::<StoppedByHand>() => {
-            eprintln!("{error}");
-            ExitCode::from(4)
+    run(Task::parse()).unwrap_or_else(|error| {
+        eprintln!("error: {error:#}");
+        ExitCode::FAILURE
+    })
+}
+
+fn run(task: Task) -> Result<ExitCode> {
+    let workspace = Workspace::find()?;
+    let build = || {
+        set_up::libtorch(&workspace, Libtorch::Cpu)?;
+        // Cargo would select other features for fewer packages, and rebuild their dependencies.
+        workspace::run(&mut workspace.cargo("build --release --workspace --bins"))?;
+        anyhow::Ok(workspace.programs())
+    };
+    let test =
+        |name| build().map(|_| workspace.cargo(&format!("test --quiet --release --workspace --test {name}")));
+    match task {
+        Task::SetUp { cuda } => {
+            set_up::libtorch(&workspace, if cuda { Libtorch::Cuda } else { Libtorch::Cpu })?;
+            println!("set-up: done");
+            Ok(ExitCode::SUCCESS)
         }
-        Err(error) => {
-            eprintln!("error: {error:#}");
-            ExitCode::FAILURE
+        Task::Test(options) => gate::run(&workspace, &options),
+        Task::Demo => {
+            let folder = workspace.target.join("demo");
+            std::fs::create_dir_all(&folder)?;
+            exec(Command::new(build()?.join("m2t")).arg("demo").current_dir(folder))
+        }
+        Task::Bench(PassedOn { options }) => {
+            build()?;
+            let mut cargo = workspace.cargo("bench --quiet --workspace --bench programs --");
+            exec(cargo.args(options).env("PWD", std::env::current_dir()?))
+        }
+        Task::Chaos(PassedOn { options }) => {
+            let options = options.join(" ");
+            let name = if options.contains("--fake") {
+                "chaos_with_fake"
+            } else {
+                "chaos_with_real"
+            };
+            exec(
+                test("chaos")?
+                    .args(["--", "--nocapture", name])
+                    .env("M2T_CHAOS", options),
+            )
+        }
+        Task::Reference => exec(
+            test("commands")?
+                .arg("reference::")
+                .env("M2T_WRITE_REFERENCE", "1"),
+        ),
+        Task::Release { programs } => {
+            let folders = [
+                programs.map_or_else(build, Ok)?,
+                set_up::release_tools(&workspace)?,
+                workspace.target.join("release-files"),
+            ];
+            exec(Command::new(workspace.root.join("deploy/release/package.sh")).args(folders))
         }
     }
 }
 
-fn run(command: &Command) -> anyhow::Result<ExitCode> {
-    let workspace = Workspace::find()?;
-    match command {
-        Command::SetUp(arguments) => {
-            if arguments.cuda {
-                set_up::with_cuda(&workspace)?;
-            } else {
-                set_up::run(&workspace)?;
-            }
-            println!("set-up: done");
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Test(arguments) => gate::run(&workspace, arguments),
-        Command::Demo => {
-            let interrupt = Interrupt::listen()?;
-            demo::run(&workspace, &interrupt)?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Bench(arguments) => {
-            let interrupt = Interrupt::listen()?;
-            bench::run(&workspace, arguments, &interrupt)?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Reference => {
-            set_up::run(&workspace)?;
-            reference::run(&workspace)?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Chaos(arguments) => {
-            let interrupt = Interrupt::listen()?;
-            chaos::build_and_run(&workspace, arguments, &interrupt)?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Release(arguments) => {
-            let interrupt = Interrupt::listen()?;
-            release::run(&workspace, arguments, &interrupt)?;
-            Ok(ExitCode::SUCCESS)
-        }
-    }
+/// Replaces this process, so that signals and the exit code are the command's.
+fn exec(command: &mut Command) -> Result<ExitCode> {
+    Err(command.exec()).with_context(|| format!("cannot run {}", command.get_program().display()))
 }

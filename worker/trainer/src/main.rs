@@ -145,8 +145,6 @@ enum Command {
     Doctor,
     /// Measure the training step on generated images; prints a line of JSON
     Measure(StepBenchOptions),
-    /// Measure saving and loading a checkpoint of ResNet-50's whole state; prints a line of JSON
-    MeasureCheckpoint(checkpoint::measure::CheckpointBenchOptions),
     /// Write a checkpoint's encoder or whole state for PyTorch, torchvision and timm, with a model card
     #[command(after_long_help = export::LOADING)]
     Export(export::Export),
@@ -225,11 +223,6 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Measure(options) => print_json(&measure(&options, |meet| {
             announce(serde_json::json!({ "meet": meet }));
         })?),
-        Command::MeasureCheckpoint(options) => {
-            // Uses the allocator settings of training, so that the measured times apply to it.
-            m2t_torch::memory::keep_large_blocks()?;
-            print_json(&checkpoint::measure::measure(&options)?)
-        }
         Command::Import(order) => {
             let imported = weights::import(&order)?;
             Ok(writeln!(Messages, "{}", imported.summary.join("\n"))?)

@@ -1,0 +1,140 @@
+//! `cargo xtask bench NAME`: measures the real programs, and prints one line of JSON per result.
+//!
+//! All other output goes to standard error. A slow result is not a failure.
+
+#![expect(clippy::print_stdout, reason = "the results go to standard output")]
+
+mod gpu_counts;
+mod recovery;
+mod speed;
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use clap::{Parser, Subcommand, value_parser};
+use serde_json::Value;
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask bench", after_help = include_str!("help.txt"))]
+struct Options {
+    #[command(subcommand)]
+    benchmark: Benchmark,
+    /// Measure each case N times; the result is the median
+    #[arg(long, global = true, value_name = "N", default_value_t = 10, value_parser = value_parser!(u32).range(1..=1000))]
+    runs: u32,
+    /// Measure torchrun N times; each time takes a minute or more
+    #[arg(long, global = true, value_name = "N", default_value_t = 1, value_parser = value_parser!(u32).range(1..=100))]
+    baseline_runs: u32,
+}
+
+#[derive(Subcommand)]
+enum Benchmark {
+    /// Time from a fault to the next step
+    Recovery {
+        #[arg(long, value_delimiter = ',', default_value = "trainer,daemon,cut")]
+        cases: Vec<recovery::Case>,
+        #[arg(long, value_parser = ["torchrun"])]
+        against: Option<String>,
+    },
+    /// Time from the start of a daemon to the first step
+    Launch {
+        #[arg(long, value_parser = ["torchrun"])]
+        against: Option<String>,
+    },
+    /// Decoding an image and making its two views
+    Loader(speed::LoaderOptions),
+    /// Training step
+    Step {
+        #[arg(long, value_parser = ["pytorch"])]
+        against: Option<String>,
+    },
+    /// Saving and loading the training state
+    Checkpoint {
+        #[arg(long, value_parser = ["pytorch"])]
+        against: Option<String>,
+    },
+    /// Operations, host reads and copied bytes of a step on a GPU
+    GpuCounts,
+}
+
+fn main() -> ExitCode {
+    // Cargo adds this option.
+    let options = Options::parse_from(std::env::args_os().filter(|argument| argument != "--bench"));
+    run(options).map_or_else(
+        |error| {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        },
+        |()| ExitCode::SUCCESS,
+    )
+}
+
+fn run(options: Options) -> Result<()> {
+    // Cargo starts a benchmark in the folder of its package, but relative paths are the user's.
+    std::env::set_current_dir(std::env::var_os("PWD").map_or(ROOT.into(), PathBuf::from))?;
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    let (folder, runs) = (folder.path(), options.runs);
+    let torchrun = |against: Option<String>| {
+        let each = (0..options.baseline_runs).map(|_| baseline(against.as_deref(), "recovery", &[]));
+        anyhow::Ok(each.collect::<Result<Vec<_>>>()?.concat())
+    };
+    match options.benchmark {
+        Benchmark::Recovery { cases, against } => {
+            let torchrun = torchrun(against)?;
+            cases
+                .iter()
+                .try_for_each(|case| recovery::recovery(folder, *case, runs, &torchrun))
+        }
+        Benchmark::Launch { against } => {
+            torchrun(against).map(|lines| recovery::launch(folder, runs, &lines))
+        }
+        Benchmark::Loader(options) => speed::loader(folder, runs, &options),
+        Benchmark::Step { against } => speed::step(runs, against.as_deref()),
+        Benchmark::Checkpoint { against } => speed::checkpoint(folder, runs, against.as_deref()),
+        Benchmark::GpuCounts => gpu_counts::run(folder),
+    }
+}
+
+/// Returns the lines of `deploy/baselines/SYSTEM_TASK.py`, or none without a system.
+fn baseline(system: Option<&str>, task: &str, arguments: &[&Path]) -> Result<Vec<Value>> {
+    let Some(system) = system else {
+        return Ok(Vec::new());
+    };
+    eprintln!("measuring {system}, which can take some minutes");
+    let script = format!("{ROOT}/deploy/baselines/{system}_{task}.py");
+    let mut python = testbed::python(script.as_ref()).context("the baseline needs Python")?;
+    json_lines(python.env_remove("OMP_NUM_THREADS").args(arguments))
+}
+
+fn json_lines(command: &mut Command) -> Result<Vec<Value>> {
+    let output = command.stderr(Stdio::inherit()).output()?;
+    ensure!(output.status.success(), "{command:?} failed ({})", output.status);
+    let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
+    lines
+        .collect::<Result<_, _>>()
+        .with_context(|| format!("{command:?} did not print JSON"))
+}
+
+fn of_case(lines: &[Value], case: &str) -> Vec<Value> {
+    lines
+        .iter()
+        .filter(|line| line["case"] == case)
+        .cloned()
+        .collect()
+}
+
+/// Collects the values of a field that holds a number or a list of numbers.
+fn numbers(lines: &[Value], field: &str) -> Vec<f64> {
+    let values = lines.iter().flat_map(|line| match &line[field] {
+        Value::Array(values) => values.as_slice(),
+        value => std::slice::from_ref(value),
+    });
+    values.filter_map(Value::as_f64).collect()
+}
+
+fn largest(lines: &[Value], field: &str) -> Option<u64> {
+    lines.iter().filter_map(|line| line[field].as_u64()).max()
+}

@@ -1,0 +1,203 @@
+//! The run under faults: injects the faults of a plan, and ends each after its time.
+//!
+//! The run recovers by itself. This module does only what an operator or a service manager would do, such as restarting
+//! a killed daemon. The run may refuse a command for good reasons, such as the drain of a machine that has just lost
+//! its connection. Such commands count as refused, not as faults.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use testbed::{BadDisk, Cluster, DiskFault, Steps, signal, wait_for};
+
+use crate::load::Watch;
+use crate::plan::{Fault, FaultKind, FaultPlan};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Time without a step after which the run fails.
+const STALL_TIMEOUT: Duration = Duration::from_secs(90);
+const DISK_FAULTS: [DiskFault; 4] = [
+    DiskFault::Full,
+    DiskFault::Failing,
+    DiskFault::ReadOnly,
+    DiskFault::Slow(1500),
+];
+/// Steps that must follow the last fault.
+const STEPS_AFTER: u64 = 5;
+
+pub(super) struct ChaosRun {
+    pub(super) cluster: Cluster,
+    pub(super) steps: Steps,
+    pub(super) load: Watch,
+    pub(super) faults: BTreeMap<&'static str, u32>,
+    pub(super) n_refused: u32,
+    devices_by_machine: Vec<u32>,
+    data: PathBuf,
+    disk: BadDisk,
+    /// Machines whose daemons have no reason to exit.
+    running: BTreeSet<usize>,
+    has_coordinator: bool,
+}
+
+impl ChaosRun {
+    /// Starts all machines but the last, and waits for the first step.
+    pub(super) fn start(mut cluster: Cluster, devices_by_machine: Vec<u32>, data: PathBuf) -> Self {
+        let disk = cluster.with_bad_disk();
+        cluster.start_coordinator();
+        let mut run = Self {
+            steps: cluster.steps(),
+            cluster,
+            load: Watch::default(),
+            faults: BTreeMap::new(),
+            n_refused: 0,
+            devices_by_machine,
+            data,
+            disk,
+            running: BTreeSet::new(),
+            has_coordinator: true,
+        };
+        for machine in 0..run.devices_by_machine.len() - 1 {
+            run.start_daemon(machine);
+        }
+        run.steps.wait_for("the first step", Steps::last);
+        run
+    }
+
+    /// Carries out the plan, then stops the run. Returns its number of steps.
+    pub(super) fn suffer(&mut self, plan: &FaultPlan) -> u64 {
+        let edges = |(i, fault): (usize, &Fault)| [(fault.at, i), (fault.at + fault.lasts, i)];
+        let schedule: BTreeSet<_> = plan.0.iter().enumerate().flat_map(edges).collect();
+        let (mut before, mut active) = (Duration::ZERO, BTreeSet::new());
+        for (at, i) in schedule {
+            // The plan's clock stands still during an action, so that a slow one shortens no fault and no respite.
+            let due = Instant::now() + (at - std::mem::replace(&mut before, at));
+            while Instant::now() < due {
+                self.look();
+            }
+            let fault = &plan.0[i];
+            if active.remove(&i) {
+                self.end(fault);
+            } else if at == fault.at {
+                eprintln!("step {}: {fault:.1?}", self.look());
+                match self.inject(fault) {
+                    Ok(()) => {
+                        *self.faults.entry(fault.kind.name()).or_default() += 1;
+                        active.insert(i);
+                    }
+                    Err(reason) => {
+                        eprintln!("refused: {reason}");
+                        self.n_refused += 1;
+                    }
+                }
+            }
+        }
+        let last = self.look() + STEPS_AFTER;
+        while self.look() < last {}
+        self.cluster.order(&["stop"]).unwrap();
+        self.cluster.coordinator().expect_exit(4);
+        self.steps.look().unwrap();
+        self.steps.last().unwrap().step
+    }
+
+    /// Waits for a moment, checks all processes, and returns the last step.
+    fn look(&mut self) -> u64 {
+        std::thread::sleep(POLL_INTERVAL);
+        if self.has_coordinator {
+            assert_eq!(self.cluster.coordinator().ended(), None, "the coordinator exited");
+            self.load.look(self.cluster.coordinator().pid().try_into().ok());
+        }
+        for name in self.running.iter().copied().map(name) {
+            assert_eq!(
+                self.cluster.daemon(&name).ended(),
+                None,
+                "the daemon of {name} exited"
+            );
+        }
+        self.steps.look().unwrap();
+        let last = self.steps.last().unwrap();
+        assert!(
+            last.at.elapsed() < STALL_TIMEOUT,
+            "the run makes no progress: {:#?}",
+            self.cluster.status()
+        );
+        last.step
+    }
+
+    /// Returns the reason if the fault is impossible now.
+    fn inject(&mut self, fault: &Fault) -> Result<(), String> {
+        let name = name(fault.machine);
+        match fault.kind {
+            FaultKind::KillTrainer => signal(self.trainer(fault)?, Signal::KILL),
+            FaultKind::StopTrainer => signal(self.trainer(fault)?, Signal::STOP),
+            FaultKind::KillDaemon => {
+                self.cluster.daemon(&name).kill();
+                self.running.remove(&fault.machine);
+            }
+            FaultKind::StopDaemon => self.cluster.daemon(&name).signal(Signal::STOP),
+            FaultKind::Cut => self.cluster.network().cut(fault.machine),
+            FaultKind::Drain => {
+                self.cluster.order(&["drain", &name])?;
+                self.running.remove(&fault.machine);
+            }
+            FaultKind::Spare => self.start_daemon(fault.machine),
+            FaultKind::KillCoordinator => {
+                self.cluster.coordinator().kill();
+                self.has_coordinator = false;
+            }
+            FaultKind::Pause => self.cluster.order(&["pause"])?,
+            FaultKind::Disk => self.disk.fail(DISK_FAULTS[fault.trainer % DISK_FAULTS.len()]),
+            FaultKind::Data => std::fs::rename(&self.data, self.data.with_extension("away")).unwrap(),
+        }
+        Ok(())
+    }
+
+    fn end(&mut self, fault: &Fault) {
+        let name = name(fault.machine);
+        match fault.kind {
+            FaultKind::KillTrainer => {}
+            FaultKind::StopTrainer => {
+                for trainer in self.cluster.daemon(&name).children() {
+                    signal(trainer, Signal::CONT);
+                }
+            }
+            FaultKind::KillDaemon | FaultKind::Drain => self.start_daemon(fault.machine),
+            FaultKind::StopDaemon => self.cluster.daemon(&name).signal(Signal::CONT),
+            FaultKind::Cut => self.cluster.network().heal(fault.machine),
+            FaultKind::Spare => {
+                self.cluster.daemon(&name).signal(Signal::TERM);
+                self.running.remove(&fault.machine);
+            }
+            FaultKind::KillCoordinator => {
+                self.cluster.start_coordinator();
+                self.has_coordinator = true;
+            }
+            FaultKind::Pause => wait_for("the end of the pause", || self.cluster.order(&["resume"]).ok()),
+            FaultKind::Disk => self.disk.repair(),
+            FaultKind::Data => std::fs::rename(self.data.with_extension("away"), &self.data).unwrap(),
+        }
+    }
+
+    fn trainer(&mut self, fault: &Fault) -> Result<i32, &'static str> {
+        let trainers = self.cluster.daemon(&name(fault.machine)).children();
+        let index = fault
+            .trainer
+            .checked_rem(trainers.len())
+            .ok_or("the machine has no trainer")?;
+        Ok(trainers[index])
+    }
+
+    /// Kills the machine's daemon first, if it has not left yet.
+    fn start_daemon(&mut self, machine: usize) {
+        self.cluster.forget_daemon(&name(machine));
+        self.cluster.start_daemon(
+            &name(machine),
+            &format!("cpu:{}", self.devices_by_machine[machine]),
+        );
+        self.running.insert(machine);
+    }
+}
+
+fn name(machine: usize) -> String {
+    format!("m{machine}")
+}

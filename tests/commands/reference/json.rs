@@ -1,0 +1,144 @@
+//! Generates the page on JSON output, for authors of programs that read it.
+
+use std::fmt::Write;
+use std::path::Path;
+
+use anyhow::Result;
+
+use super::types::{Described, describe};
+
+/// Example of a status, with every field.
+pub(super) const STATUS: &str = include_str!("../../../deploy/reference/status.json");
+
+const HEAD: &str = "\
+<!-- Made by `cargo xtask reference` from the types that are written; do not edit. -->
+
+# JSON output
+
+These formats are for programs. Within a major version, fields may be added but not renamed or removed, so a
+program should ignore fields that it does not know. Numbers have enough digits to read back to the same bits. A
+file whose name ends in `.jsonl` has one object per line.
+";
+
+const STATUS_TEXT: &str = "\
+`m2t status --json` prints the status as one line. With `--watch` it prints a new line after each change. The web
+page serves the status at `/api/status`. In gRPC it is the message `m2t.v1.RunStatus`.";
+const LOG_TEXT: &str = "\
+With `--log json` or `M2T_LOG=json`, `m2t-coordinator`, `m2t-worker` and `m2t-trainer` write each log line as an
+object. The daemon's log includes the lines of its trainers.
+
+| field | type | meaning |
+| --- | --- | --- |
+| `time` | text | Time in UTC (RFC 3339). |
+| `level` | text | `error`, `warn`, `info`, `debug` or `trace`. `RUST_LOG` sets the lowest level that is written. |
+| `program` | text | Name of the program. |
+| `message` | text | The message. |
+| `run` | text; may be absent | Name of the experiment, once it is known. |
+| `generation` | whole number; may be absent | Current generation of the process, or the generation that an event is about. |
+| `step` | whole number; may be absent | Current step. |
+| `machine` | text; may be absent | Name of the machine, in lines of daemons and trainers. |
+| `device` | whole number; may be absent | Index of the device, in lines of trainers. |
+| `ranks` | array of whole number; may be absent | Ranks that the device hosts, in lines of trainers. |
+| `kind` | text; may be absent | Kind of the event, as in `events.jsonl`, in lines of the coordinator. |
+";
+
+/// A section of the page: title, introduction, and types (source file and name), outermost first.
+type Part = (
+    &'static str,
+    &'static str,
+    &'static [(&'static str, &'static str)],
+);
+
+const PARTS: [Part; 4] = [
+    (
+        "The status",
+        STATUS_TEXT,
+        &[
+            ("common/src/status.rs", "Status"),
+            ("common/src/status.rs", "PhaseName"),
+            ("common/src/status.rs", "MachineStatus"),
+            ("common/src/status.rs", "DeviceStatus"),
+            ("common/src/report.rs", "LoaderStage"),
+            ("common/src/status.rs", "RunProgress"),
+            ("common/src/report.rs", "CheckpointReport"),
+            ("common/src/report.rs", "CheckpointCost"),
+            ("common/src/evaluation.rs", "EvaluationLine"),
+            ("common/src/evaluation.rs", "EncoderKind"),
+            ("common/src/evaluation.rs", "Method"),
+            ("common/src/evaluation.rs", "KnnSettings"),
+            ("common/src/status.rs", "RunEvent"),
+        ],
+    ),
+    (
+        "`metrics.jsonl`",
+        "One line per committed step, in the output folder. If a run resumes from a checkpoint, the lines of later \
+         steps are removed, and written again when the steps are repeated.",
+        &[
+            ("common/run-files/src/metrics.rs", "MetricsLine"),
+            ("common/run-files/src/metrics.rs", "RegroupPhases"),
+        ],
+    ),
+    (
+        "`events.jsonl`",
+        "One line per event, in the output folder. Lines are never removed.",
+        &[
+            ("common/run-files/src/events.rs", "LoggedEvent"),
+            ("common/run-files/src/events.rs", "Severity"),
+        ],
+    ),
+    (
+        "`evaluations.jsonl`",
+        "One line per evaluation result, in the output folder: an [`EvaluationLine`](#evaluationline).",
+        &[],
+    ),
+];
+
+pub(super) fn page(root: &Path) -> Result<String> {
+    let mut text = HEAD.to_owned();
+    for (title, first, types) in PARTS {
+        // Writing to a String cannot fail.
+        let _ = write!(text, "\n## {title}\n\n{first}\n");
+        for (path, name) in types {
+            append(&mut text, &describe(root, path, name)?);
+        }
+        if title == "The status" {
+            let _ = write!(text, "\nA full example:\n\n```json\n{}\n```\n", STATUS.trim());
+        }
+    }
+    let _ = write!(text, "\n## Lines of the log\n\n{LOG_TEXT}");
+    Ok(text)
+}
+
+/// Returns the documented fields of the status as pairs of type and field.
+pub(super) fn names_of_status(root: &Path) -> Result<Vec<(String, String)>> {
+    let mut names = Vec::new();
+    for (path, name) in PARTS[0].2 {
+        let described = describe(root, path, name)?;
+        let fields = described.entries.iter().filter(|entry| entry.kind.is_some());
+        names.extend(fields.map(|entry| (described.name.clone(), entry.name.clone())));
+    }
+    Ok(names)
+}
+
+fn append(text: &mut String, described: &Described) {
+    let Described { name, doc, entries } = described;
+    let _ = write!(text, "\n### {name}\n\n{doc}\n\n");
+    let is_structure = entries.iter().any(|entry| entry.kind.is_some());
+    text.push_str(if is_structure {
+        "| field | type | meaning |\n| --- | --- | --- |\n"
+    } else {
+        "| text | meaning |\n| --- | --- |\n"
+    });
+    for entry in entries {
+        let kind = entry
+            .kind
+            .as_ref()
+            .map_or_else(String::new, |kind| format!(" {kind} |"));
+        let _ = writeln!(
+            text,
+            "| `{}` |{kind} {} |",
+            entry.name,
+            entry.doc.replace('|', "\\|")
+        );
+    }
+}
