@@ -13,7 +13,6 @@ mod backfill;
 mod counters;
 mod evaluations;
 mod logged_event;
-mod series;
 mod timeline;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -27,16 +26,16 @@ use m2t_common::report::{CheckpointCost, CheckpointReport};
 use m2t_common::{Step, Timestamp};
 use m2t_coordinator_core::{Backlog, DiskState, Effect, JournalRecord, Notice};
 use m2t_run_files::LoggedEvent;
+use m2t_run_files::MetricsLine;
+use m2t_run_files::series::{Series, SeriesColumns};
 use serde::Serialize;
 
 pub(crate) use backfill::PastFiles;
 pub(crate) use counters::{RECOVERY_BOUNDS, RunCounters};
 pub(crate) use logged_event::logged_event;
-pub(crate) use series::{SeriesColumns, StepPoint};
 pub(crate) use timeline::GenerationSpan;
 
 use crate::output::metrics;
-use series::Series;
 use timeline::Timeline;
 
 const MAX_LOG_EVENTS: usize = 300;
@@ -61,7 +60,7 @@ struct HistoryState {
 
 #[derive(Debug)]
 enum HistoryChange {
-    Step(StepPoint),
+    Step(Box<MetricsLine>),
     TruncateAfter(Step),
     Event(LoggedEvent),
 }
@@ -148,7 +147,7 @@ impl RunHistory {
         match effect {
             Effect::WriteMetrics(step) => {
                 state.counters.step();
-                state.push(HistoryChange::Step(StepPoint::of(&metrics::line(step))));
+                state.push(HistoryChange::Step(Box::new(metrics::line(step))));
             }
             Effect::TruncateAfter { after } => state.push(HistoryChange::TruncateAfter(*after)),
             Effect::Notify { at, notice } => {
@@ -176,7 +175,12 @@ impl RunHistory {
     }
 
     pub(crate) fn series(&self, from: Step) -> SeriesColumns {
-        self.lock().series.columns(from)
+        let mut columns = self.lock().series.columns(from);
+        let drawn = ["learning_rate", "images_per_second", "data_wait"];
+        columns
+            .values
+            .retain(|name, _| name.ends_with("loss") || drawn.contains(&name.as_str()));
+        columns
     }
 
     pub(crate) fn counters(&self) -> RunCounters {

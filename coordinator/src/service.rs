@@ -92,7 +92,7 @@ impl wire::status_server::Status for Service {
         let series = self.history.series(Step(0));
         Ok(Response::new(wire::LossHistory {
             steps: series.last,
-            losses: series.loss,
+            losses: series.values["loss"].clone(),
         }))
     }
 }

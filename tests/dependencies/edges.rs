@@ -113,8 +113,6 @@ const RESERVED: &[(&str, &[&str])] = &[
     ("libloading", &["m2t-torch"]),
     ("memmap2", &["m2t-data"]),
     ("tun-rs", &["m2t-tests"]),
-    ("plotters", &["m2t"]),
-    ("nalgebra", &["m2t"]),
     ("indicatif", &["m2t"]),
     ("ratatui", &["m2t"]),
     ("clap_complete", &["m2t-program"]),

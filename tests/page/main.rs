@@ -198,3 +198,49 @@ fn whoever_logs_in_as_a_viewer_sees_all_and_steers_nothing() {
     assert_eq!(browser.complaints(), Vec::<String>::new());
     cluster.control.release();
 }
+
+#[test]
+fn a_report_draws_its_runs_and_saves_plots_as_svg_and_png() {
+    let Some(program) = chromium() else { return };
+    let mut cluster = held_at(13);
+    cluster.control.fault("b:1", 20, testbed::fake::Fault::Die);
+    cluster.control.release();
+    cluster.expect_exit(0);
+    std::fs::create_dir(cluster.path("<other>")).expect("a new folder");
+    std::fs::copy(
+        cluster.path("output/metrics.jsonl"),
+        cluster.path("<other>/metrics.jsonl"),
+    )
+    .expect("a copy");
+    let mut m2t = cluster.program("m2t");
+    m2t.current_dir(cluster.path(""))
+        .args(["report", "output", "<other>"]);
+    testbed::Process::start("m2t report", &mut m2t).expect_exit(0);
+
+    let mut browser = Browser::start(&program, DESK);
+    browser.open(&format!("file://{}", cluster.path("report.html").display()));
+    browser.wait_for("figcaption output", |text| text.contains("<other> "));
+    let text = browser.text("body");
+    for expected in [
+        "2 runs",
+        "60 of 60 steps",
+        "Regroups of output",
+        "device b:1 failed",
+        "events.jsonl is missing",
+    ] {
+        assert!(text.contains(expected), "{expected} is not in {text}");
+    }
+    assert_eq!(
+        browser.evaluate("document.querySelectorAll('polyline').length"),
+        2 * 7
+    );
+    for (button, content) in ["image/svg+xml", "image/png"].iter().enumerate() {
+        let saved = browser.evaluate(&format!(
+            "new Promise((done) => {{ HTMLAnchorElement.prototype.click = function () {{ done(this.href); }}; \
+             document.querySelectorAll('.save button')[{button}].click(); }})"
+        ));
+        let saved = saved.to_string();
+        assert!(saved.contains(content) && saved.len() > 5000, "{saved}");
+    }
+    assert_eq!(browser.complaints(), [""; 0]);
+}

@@ -56,7 +56,6 @@ pub struct EventSummary {
     /// Kind and text of the event that ended the run.
     pub ending: Option<(String, String)>,
     pub state_digest: Option<String>,
-    pub machines: Vec<String>,
 }
 
 impl EventSummary {
@@ -99,16 +98,6 @@ impl EventSummary {
                 }
             }
             "checkpoint_complete" => self.n_checkpoints += 1,
-            "machine_attached" => {
-                let name = text
-                    .strip_prefix("machine ")
-                    .and_then(|rest| rest.split_once(' '));
-                if let Some((name, _)) = name
-                    && !self.machines.iter().any(|known| known == name)
-                {
-                    self.machines.push(name.to_owned());
-                }
-            }
             kind @ ("run_finished" | "run_stopped" | "run_failed") => {
                 self.ending = Some((kind.to_owned(), text.to_owned()));
                 self.state_digest = text

@@ -8,6 +8,7 @@
 //! that memory does not grow with the run. Only `m2t audit` is strict.
 
 pub mod chain;
+pub mod charts;
 pub mod checkpoints;
 mod clock;
 mod evaluations;
@@ -17,6 +18,7 @@ mod jsonl;
 mod metrics;
 mod recipe;
 pub mod seal;
+pub mod series;
 mod train_log;
 
 use std::fmt::Display;

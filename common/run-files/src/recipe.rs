@@ -23,7 +23,7 @@ pub struct RecipeRecord {
 }
 
 /// A key that differs between recipes or from the default.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct KeyDifference {
     pub key: String,
     /// `None` if this version does not know the key.
@@ -33,11 +33,6 @@ pub struct KeyDifference {
 }
 
 impl KeyDifference {
-    /// Whether two of the recipes differ in this key.
-    pub fn is_between(&self) -> bool {
-        self.values.windows(2).any(|pair| pair[0] != pair[1])
-    }
-
     /// Whether the key cannot change the result of the run.
     pub fn is_operation(&self) -> bool {
         self.key.starts_with("run.")

@@ -125,7 +125,7 @@ fn why_generations_ended_is_found_in_their_sentences() {
     );
     assert_eq!(events.training_since[&2], 4000);
     assert_eq!(events.state_digest.as_deref(), Some("0434"));
-    assert_eq!((events.n_checkpoints, events.machines.len()), (1, 1));
+    assert_eq!(events.n_checkpoints, 1);
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn a_recipe_differs_from_the_defaults_in_what_was_written() {
     let differences = RecipeRecord::differences(&[&plain, &changed]);
     let keys: Vec<&str> = differences.iter().map(|one| one.key.as_str()).collect();
     assert_eq!(keys, ["epochs", "lr256", "run.keep_checkpoints"]);
-    assert!(differences[0].is_between() && differences[2].is_operation());
+    assert!(differences[0].values[0] != differences[0].values[1] && differences[2].is_operation());
     assert_eq!(differences[1].default.as_deref(), Some("0.05"));
     assert_eq!(
         differences[1].values,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use m2t_run_files::charts;
 
 use super::AppState;
 use super::routes::refuse;
@@ -18,12 +19,12 @@ const STYLE: &str = "text/css; charset=utf-8";
 
 /// Name, content type and content of each file.
 const FILES: &[(&str, &str, &str)] = &[
-    ("page.css", STYLE, include_str!("assets/page.css")),
+    ("page.css", STYLE, charts::STYLE),
     ("page.js", SCRIPT, include_str!("assets/page.js")),
     ("source.js", SCRIPT, include_str!("assets/source.js")),
-    ("words.js", SCRIPT, include_str!("assets/words.js")),
-    ("elements.js", SCRIPT, include_str!("assets/elements.js")),
-    ("chart.js", SCRIPT, include_str!("assets/chart.js")),
+    ("words.js", SCRIPT, charts::WORDS),
+    ("elements.js", SCRIPT, charts::ELEMENTS),
+    ("chart.js", SCRIPT, charts::CHART),
     ("charts.js", SCRIPT, include_str!("assets/charts.js")),
     ("fleet.js", SCRIPT, include_str!("assets/fleet.js")),
     ("timeline.js", SCRIPT, include_str!("assets/timeline.js")),

@@ -5,11 +5,11 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
+use m2t_run_files::series::Series;
 use m2t_run_files::{EVENTS, LoggedEvent, METRICS, MetricsLine};
 use serde::de::DeserializeOwned;
 
 use super::MAX_LOG_EVENTS;
-use super::series::{Series, StepPoint};
 
 /// Only the newest events are read: enough for the log and for the timeline's generations.
 const MAX_PAST_EVENTS: usize = 20 * MAX_LOG_EVENTS;
@@ -39,7 +39,7 @@ impl PastFiles {
     pub(super) fn read(self) -> (Series, VecDeque<LoggedEvent>) {
         let mut series = Series::default();
         each_line(self.metrics, |line: MetricsLine| {
-            series.add(&StepPoint::of(&line));
+            series.add(&line);
         });
         let mut events = VecDeque::new();
         each_line(self.events, |event: LoggedEvent| {

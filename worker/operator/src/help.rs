@@ -107,12 +107,12 @@ phone, in dark mode and in print. If parts of a run cannot be read, because they
 are being written or were cut off, the end of the page and standard error say so.
 
 In plots of many steps, a band reaches from the smallest to the largest value, so
-that no outlier is lost. Vertical lines mark regroups.
+that no outlier is lost. Vertical lines mark regroups. Buttons below a plot save
+it as SVG or PNG. The page needs JavaScript.
 
 Examples:
   m2t report outputs/demo
   m2t report outputs/sgd outputs/lars --to compared.html
-  m2t report outputs/demo --plots plots        loss.svg, loss.png and so on
 
 Exit codes: 0 success; 1 failure; 2 a folder holds no run, or the options are
 invalid.";

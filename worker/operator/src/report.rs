@@ -1,17 +1,12 @@
-//! `m2t report`: an HTML page about one or more runs, and its plots as files.
+//! `m2t report`: an HTML page about one or more runs.
 //!
-//! It only reads output folders, so it works during a run and long after it.
+//! It only reads output folders, so it works during a run and long after it. The page holds its data as JSON, and
+//! `report/report.js` draws them with the charts of the coordinator's page.
 
-mod axis;
-mod curve;
-mod draw;
 mod facts;
 mod feature_map;
 mod features;
-mod figure;
-mod image;
 mod page;
-mod palette;
 mod pca;
 mod run;
 mod thumbnail;
@@ -20,14 +15,11 @@ use std::fs;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use clap::Args;
 use m2t_common::UsageError;
 
-use figure::Figure;
-use image::Drawing;
 use run::RunReport;
 
 /// Number of runs whose lines can still be distinguished.
@@ -55,9 +47,6 @@ pub struct ReportOptions {
     /// File that m2t features wrote for this run, instead of computing the features
     #[arg(long, value_name = "FILE")]
     features: Option<PathBuf>,
-    /// Also write each plot to DIR, as SVG and as PNG
-    #[arg(long, value_name = "DIR")]
-    plots: Option<PathBuf>,
 }
 
 pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
@@ -81,20 +70,7 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
     let runs: Vec<RunReport> = each
         .map(|(folder, name)| RunReport::read(folder, name))
         .collect::<anyhow::Result<_>>()?;
-    let figures = figure::figures(&runs);
-    let views = views(options, &runs)?;
-    let contents = page::Contents {
-        runs: &runs,
-        figures: &figures,
-        views: &views,
-        now: now(),
-    };
-    let page = page::page(&contents)?;
-    if let Some(folder) = &options.plots {
-        write_plots(folder, &figures, &views)?;
-        let (n, folder) = (figures.len() + views.len(), folder.display());
-        writeln!(out, "wrote {n} plots to {folder}, as SVG and as PNG")?;
-    }
+    let page = page::page(&runs, &views(options, &runs)?);
     replace(&options.to, page.as_bytes())?;
     let (to, kilobytes) = (options.to.display(), page.len().div_ceil(1000));
     writeln!(out, "wrote {to}, {kilobytes} kB")?;
@@ -104,11 +80,6 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-fn now() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Refuses to replace a file that is not a report.
@@ -133,7 +104,7 @@ fn require_replaceable(path: &Path) -> Result<(), UsageError> {
     )))
 }
 
-fn views(options: &ReportOptions, runs: &[RunReport]) -> anyhow::Result<Vec<feature_map::FeatureView>> {
+fn views(options: &ReportOptions, runs: &[RunReport]) -> anyhow::Result<Vec<serde_json::Value>> {
     let source = feature_map::FeatureSource {
         features: options.features.as_deref(),
         data: options.data.as_deref(),
@@ -144,23 +115,6 @@ fn views(options: &ReportOptions, runs: &[RunReport]) -> anyhow::Result<Vec<feat
     let each = runs.iter();
     each.map(|run| feature_map::view(&run.folder, &run.name, source))
         .collect()
-}
-
-fn write_plots(folder: &Path, figures: &[Figure], views: &[feature_map::FeatureView]) -> anyhow::Result<()> {
-    fs::create_dir_all(folder).with_context(|| format!("could not create {}", folder.display()))?;
-    for figure in figures {
-        write_plot(folder, figure)?;
-    }
-    for view in views {
-        write_plot(folder, &view.map)?;
-    }
-    Ok(())
-}
-
-fn write_plot(folder: &Path, drawing: &impl Drawing) -> anyhow::Result<()> {
-    let path = |ending: &str| folder.join(format!("{}.{ending}", drawing.id()));
-    replace(&path("svg"), image::svg_file(drawing)?.as_bytes())?;
-    replace(&path("png"), &image::png(drawing)?)
 }
 
 /// Replaces a file atomically.

@@ -278,6 +278,12 @@ pub(super) fn time_of_day(at: Timestamp) -> String {
     )
 }
 
+/// Converts milliseconds since 1970.
+pub(super) fn utc(milliseconds: u64) -> time::UtcDateTime {
+    time::UtcDateTime::from_unix_timestamp((milliseconds / 1000).cast_signed())
+        .unwrap_or(time::UtcDateTime::MAX)
+}
+
 pub(super) fn short(digest: &str) -> String {
     digest.chars().take(16).collect()
 }

@@ -1,6 +1,6 @@
 // The charts of a run: loss, learning rate, speed, data wait, and evaluations if there are any.
 
-import { Chart } from "./chart.js";
+import { Chart, kindOf } from "./chart.js";
 import { byId } from "./elements.js";
 import { fetchJson } from "./source.js";
 import { percent, short, whole } from "./words.js";
@@ -72,8 +72,6 @@ export async function advance(step) {
 export function forget() {
   history = { stride: 0, ...nothing() };
 }
-
-const kindOf = (i) => ["", "second", "third"][i % 3] + (i >= 3 ? " dashed" : "");
 
 export function showEvaluations(evaluations) {
   if (evaluations.length === 0) return;

@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use m2t_common::UsageError;
 use m2t_common::sampler::Sample;
 use m2t_data::{Cache, Index, decode};
+use serde_json::{Value, json};
 
 use super::features::FeatureTable;
 use super::{pca, thumbnail};
@@ -28,48 +29,8 @@ pub(super) struct FeatureSource<'a> {
     pub(super) data: Option<&'a Path>,
 }
 
-/// The features in the plane of their first two principal components.
-#[derive(Clone, Debug)]
-pub(super) struct FeatureMap {
-    /// File name without extension.
-    pub(super) id: String,
-    pub(super) title: String,
-    /// Text after the title.
-    pub(super) note: String,
-    pub(super) dots: Vec<Dot>,
-    pub(super) classes: Vec<String>,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Dot {
-    pub(super) at: (f64, f64),
-    /// Index of the image's class.
-    pub(super) class: usize,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct NeighbourExample {
-    pub(super) query: Photo,
-    /// Nearest first.
-    pub(super) neighbours: Vec<Photo>,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Photo {
-    pub(super) class: String,
-    /// A `data:` URL, or why there is none.
-    pub(super) address: Result<String, String>,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct FeatureView {
-    pub(super) map: FeatureMap,
-    /// Empty without `--data`.
-    pub(super) examples: Vec<NeighbourExample>,
-}
-
 /// Returns the view of a run. Fails with [`UsageError`] if the features do not match the images.
-pub(super) fn view(folder: &Path, name: &str, source: FeatureSource<'_>) -> anyhow::Result<FeatureView> {
+pub(super) fn view(folder: &Path, name: &str, source: FeatureSource<'_>) -> anyhow::Result<Value> {
     let features = match (source.features, source.data) {
         (Some(file), _) => FeatureTable::read(file)?,
         (None, Some(data)) => computed(folder, data)?,
@@ -78,10 +39,16 @@ pub(super) fn view(folder: &Path, name: &str, source: FeatureSource<'_>) -> anyh
     let examples = source
         .data
         .map_or(Ok(Vec::new()), |data| examples(&features, data))?;
-    Ok(FeatureView {
-        map: map(&features, name),
-        examples,
-    })
+    let images = features.spread(MAX_DOTS);
+    let plane = pca::plane(&features, &images);
+    Ok(json!({
+        "name": name,
+        "points": plane.points,
+        "shares": plane.shares,
+        "labels": images.iter().map(|&image| features.labels[image]).collect::<Value>(),
+        "classes": features.classes,
+        "examples": examples,
+    }))
 }
 
 fn computed(folder: &Path, data: &Path) -> anyhow::Result<FeatureTable> {
@@ -121,41 +88,15 @@ fn computed(folder: &Path, data: &Path) -> anyhow::Result<FeatureTable> {
     Ok(FeatureTable::read(&file)?)
 }
 
-fn map(features: &FeatureTable, name: &str) -> FeatureMap {
-    let images = features.spread(MAX_DOTS);
-    let plane = pca::plane(features, &images);
-    let each = images.iter().zip(&plane.points);
-    let dots = each.map(|(&image, &at)| Dot {
-        at,
-        class: features.labels[image],
-    });
-    let [first, second] = plane.shares.map(|share| share * 100.0);
-    let n = super::axis::grouped(images.len() as i64);
-    FeatureMap {
-        id: format!("features-{}", name.replace(['/', '\\'], "-")),
-        title: format!("Features of {name}"),
-        note: format!("{n} images; {first:.0} % + {second:.0} % of the variance"),
-        dots: dots.collect(),
-        classes: features.classes.clone(),
-    }
-}
-
-fn examples(features: &FeatureTable, data: &Path) -> anyhow::Result<Vec<NeighbourExample>> {
+/// Returns rows of photographs: an image, then its neighbours, the nearest first.
+fn examples(features: &FeatureTable, data: &Path) -> anyhow::Result<Vec<Value>> {
     let index = images(features, &open(data)?)?;
-    let picture = |image: usize| Photo {
-        class: features.class(image).to_owned(),
-        address: address(&index, image),
-    };
-    let queries = features.spread(QUERIES).into_iter();
-    Ok(queries
-        .map(|query| NeighbourExample {
-            query: picture(query),
-            neighbours: features
-                .neighbours(query, NEIGHBOURS)
-                .into_iter()
-                .map(picture)
-                .collect(),
-        })
+    let photo = |image| json!({ "label": features.class(image), "image": address(&index, image) });
+    let row = |query| [query].into_iter().chain(features.neighbours(query, NEIGHBOURS));
+    Ok(features
+        .spread(QUERIES)
+        .into_iter()
+        .map(|query| row(query).map(photo).collect())
         .collect())
 }
 

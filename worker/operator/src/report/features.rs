@@ -1,9 +1,9 @@
 //! Reads files of `m2t features`: safetensors with `features` (`[N, D]`, float32), `labels` (`[N]`, int64),
 //! and JSON arrays `classes` and `files` in the metadata.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
+use itertools::Itertools;
 use m2t_common::UsageError;
 use safetensors::{Dtype, SafeTensors};
 
@@ -102,16 +102,11 @@ impl FeatureTable {
     pub(super) fn neighbours(&self, image: usize, n: usize) -> Vec<usize> {
         let own = self.row(image);
         let likeness = |other: usize| -> f32 { own.iter().zip(self.row(other)).map(|(a, b)| a * b).sum() };
-        let mut nearest: Vec<(f32, usize)> = Vec::with_capacity(n + 1);
-        for other in (0..self.n()).filter(|&other| other != image) {
-            let found = likeness(other);
-            let place = nearest.partition_point(|&(like, _)| like >= found);
-            if place < n {
-                nearest.insert(place, (found, other));
-                nearest.truncate(n);
-            }
-        }
-        nearest.into_iter().map(|(_, other)| other).collect()
+        let others = (0..self.n())
+            .filter(|&other| other != image)
+            .map(|other| (likeness(other), other));
+        let nearest = others.k_largest_by(n, |a, b| a.0.total_cmp(&b.0));
+        nearest.map(|(_, other)| other).collect()
     }
 }
 
@@ -121,12 +116,7 @@ fn named(names: Vec<String>, labels: &[i64]) -> (Vec<String>, Vec<usize>) {
     if labels.iter().all(fits) {
         return (names, labels.iter().map(|&label| label as usize).collect());
     }
-    let numbers: Vec<i64> = labels
-        .iter()
-        .copied()
-        .collect::<BTreeSet<_>>()
-        .into_iter()
-        .collect();
+    let numbers = labels.iter().copied().sorted().dedup().collect_vec();
     let place = |label: &i64| numbers.partition_point(|number| number < label);
     let places = labels.iter().map(place).collect();
     (

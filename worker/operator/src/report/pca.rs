@@ -1,13 +1,10 @@
-//! The first two principal components of features, by subspace iteration.
-//!
-//! A full decomposition of 2,048 features would take a minute. A few extra vectors speed up convergence.
+//! The first two principal components of features, by power iteration. A full decomposition would take a minute.
 
-use nalgebra::{DMatrix, SymmetricEigen};
+use m2t_common::random::RandomStream;
 
 use super::features::FeatureTable;
 
-const CARRIED: usize = 6;
-const ROUNDS: usize = 12;
+const ROUNDS: usize = 40;
 
 /// Images in the plane of the first two principal components.
 pub(super) struct Plane {
@@ -17,64 +14,49 @@ pub(super) struct Plane {
 }
 
 pub(super) fn plane(features: &FeatureTable, images: &[usize]) -> Plane {
-    let centred = centred(features, images);
-    let carried = CARRIED.min(features.width);
-    let mut vectors = beginning(features.width, carried).qr().q();
-    for _ in 0..ROUNDS {
-        vectors = centred.tr_mul(&(&centred * &vectors)).qr().q();
-    }
-    let scores = &centred * vectors; // [n, carried]
-    let small = SymmetricEigen::new(scores.tr_mul(&scores)); // [carried, carried]
-    let mut order: Vec<usize> = (0..carried).collect();
-    order.sort_by(|&a, &b| small.eigenvalues[b].total_cmp(&small.eigenvalues[a]));
-    let rotated = scores * &small.eigenvectors;
-    let total = centred.norm_squared().max(f64::MIN_POSITIVE);
-    let component = |i: usize| order.get(i).copied();
-    let at = |row: usize, i: usize| {
-        component(i).map_or(0.0, |column| turned(&rotated, column) * rotated[(row, column)])
-    };
-    let share =
-        |i: usize| component(i).map_or(0.0, |column| (small.eigenvalues[column] / total).clamp(0.0, 1.0));
+    let row = |&image: &usize| features.row(image).iter().copied().map(f64::from).collect();
+    let mut rows: Vec<Vec<f64>> = images.iter().map(row).collect(); // [N, D]
+    let mean = weighted_sum(&rows, &vec![1.0 / rows.len() as f64; rows.len()]);
+    rows.iter_mut().for_each(|row| add(row, -1.0, &mean));
+    let total = rows.iter().map(|row| dot(row, row)).sum::<f64>() + f64::MIN_POSITIVE;
+    let [x, y] = [remove_component(&mut rows), remove_component(&mut rows)];
     Plane {
-        points: (0..images.len()).map(|row| (at(row, 0), at(row, 1))).collect(),
-        shares: [share(0), share(1)],
+        shares: [dot(&x, &x) / total, dot(&y, &y) / total],
+        points: x.into_iter().zip(y).collect(),
     }
 }
 
-fn centred(features: &FeatureTable, images: &[usize]) -> DMatrix<f64> {
-    let mut matrix = DMatrix::from_fn(images.len(), features.width, |row, column| {
-        f64::from(features.row(images[row])[column])
-    });
-    for mut column in matrix.column_iter_mut() {
-        let mean = column.mean();
-        column.add_scalar_mut(-mean);
+/// Subtracts the largest component from centred rows, and returns how much of it each row had.
+fn remove_component(rows: &mut [Vec<f64>]) -> Vec<f64> {
+    let mut random = RandomStream::new("principal component", &[]);
+    let mut scores: Vec<f64> = rows.iter().map(|_| random.normal()).collect();
+    let mut direction = Vec::new();
+    for _ in 0..ROUNDS {
+        direction = weighted_sum(rows, &scores);
+        let length = dot(&direction, &direction).sqrt() + f64::MIN_POSITIVE;
+        direction.iter_mut().for_each(|x| *x /= length);
+        scores = rows.iter().map(|row| dot(row, &direction)).collect();
     }
-    matrix
+    for (row, score) in rows.iter_mut().zip(&scores) {
+        add(row, -score, &direction);
+    }
+    scores
 }
 
-/// Returns the initial vectors: pseudo-random, but equal in every call.
-fn beginning(width: usize, n: usize) -> DMatrix<f64> {
-    let mut state = 0x9E37_79B9_7F4A_7C15_u64;
-    DMatrix::from_fn(width, n, |_, _| {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        (state >> 11) as f64 / (1_u64 << 53) as f64 - 0.5
-    })
+fn weighted_sum(rows: &[Vec<f64>], weights: &[f64]) -> Vec<f64> {
+    let mut sum = vec![0.0; rows[0].len()];
+    for (row, weight) in rows.iter().zip(weights) {
+        add(&mut sum, *weight, row);
+    }
+    sum
 }
 
-/// Returns the sign that puts the farthest point on the right or at the top: a component's sign is arbitrary.
-fn turned(scores: &DMatrix<f64>, column: usize) -> f64 {
-    let farthest = scores
-        .column(column)
-        .iter()
-        .copied()
-        .max_by(|a, b| a.abs().total_cmp(&b.abs()));
-    if farthest.unwrap_or_default() < 0.0 {
-        -1.0
-    } else {
-        1.0
-    }
+fn add(to: &mut [f64], factor: f64, other: &[f64]) {
+    to.iter_mut().zip(other).for_each(|(x, y)| *x += factor * y);
+}
+
+fn dot(a: &[f64], b: &[f64]) -> f64 {
+    a.iter().zip(b).map(|(a, b)| a * b).sum()
 }
 
 #[cfg(test)]

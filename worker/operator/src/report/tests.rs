@@ -19,6 +19,13 @@ fn call(arguments: &[&str]) -> anyhow::Result<String> {
     Ok(String::from_utf8(out).unwrap())
 }
 
+fn data(page: impl AsRef<Path>) -> serde_json::Value {
+    let page = fs::read_to_string(page).unwrap();
+    let (_, data) = page.split_once("application/json\">").unwrap();
+    // The data hold no markup.
+    data.split('<').next().unwrap().parse().unwrap()
+}
+
 /// Creates the output folder of a run that lost a machine halfway.
 fn made_run(folder: &Path, n_steps: u64, set: &str) {
     fs::create_dir_all(folder.join("checkpoints/step-000000040")).unwrap();
@@ -64,22 +71,22 @@ fn one_run_makes_a_page_that_needs_nothing_else() {
     let said = call(&[folder, "--to", to]).unwrap();
     assert!(said.contains("page.html"), "{said}");
     let page = fs::read_to_string(to).unwrap();
-    assert_eq!(page.matches("<figure>").count(), 8);
+    let data = data(to);
+    assert_eq!(data["runs"][0]["name"], "first");
+    assert_eq!(data["runs"][0]["series"]["loss"][3], 2.0);
+    assert_eq!(data["runs"][0]["regroups"][0]["generation"], 3);
     for text in [
-        "<h1>first</h1>",
-        "40 of 1\u{a0}000 steps",
+        "40 of 1000 steps",
         "kNN, teacher 53.0 %",
-        "machine &lt;beta&gt; was lost",
-        "<code>lr256</code>",
+        "machine <beta> was lost",
+        "lr256",
         "2026-11-25 18:14 UTC",
-        ">g3</text>",
-        ">100 %</text>",
     ] {
-        assert!(page.contains(text), "{text} is not in the page");
+        assert!(data.to_string().contains(text), "{text} is not in {data}");
     }
-    let without_own_font = page.replacen("url(data:font/otf;base64,", "", 1);
-    for outside in ["http:", "https:", "<script", "src=", "url(", "@import", "<link"] {
-        assert!(!without_own_font.contains(outside), "{outside} is in the page");
+    let page = page.replace("http://www.w3.org/2000/svg", "");
+    for outside in ["http:", "https:", "src=", "url(", "import ", "<link", "{{"] {
+        assert!(!page.contains(outside), "{outside} is in the page");
     }
     // Only reports are replaced.
     call(&[folder, "--to", to]).unwrap();
@@ -101,53 +108,11 @@ fn several_runs_are_told_apart_and_their_recipes_compared() {
     }
     let folders = ["one", "other"].map(|name| root.path().join(name).display().to_string());
     call(&[&folders[0], &folders[1], "--to", to.to_str().unwrap()]).unwrap();
-    let page = fs::read_to_string(to).unwrap();
-    for text in [
-        "<h1>2 runs</h1>",
-        ">other</text>",
-        "stroke=\"#D55E00\"",
-        "<td class=\"other\">0.3</td><td class=\"other\">0.1</td>",
-        ">other: kNN, teacher</text>",
-        "Regroups of one",
-    ] {
-        assert!(page.contains(text), "{text} is not in the page");
-    }
-}
-
-#[test]
-fn plots_are_written_as_svg_and_as_png_with_text_in_it() {
-    let root = tempfile::tempdir().unwrap();
-    let (folder, plots) = (root.path().join("run"), root.path().join("plots"));
-    made_run(&folder, 40, "lr256=0.3");
-    let to = root.path().join("page.html");
-    let plots_text = plots.to_str().unwrap();
-    call(&[
-        folder.to_str().unwrap(),
-        "--to",
-        to.to_str().unwrap(),
-        "--plots",
-        plots_text,
-    ])
-    .unwrap();
-    let svg = fs::read_to_string(plots.join("loss.svg")).unwrap();
-    assert!(svg.starts_with("<svg xmlns=") && svg.trim_end().ends_with("</svg>"));
-    let decoder = png::Decoder::new(std::io::BufReader::new(
-        fs::File::open(plots.join("loss.png")).unwrap(),
-    ));
-    let mut reader = decoder.read_info().unwrap();
-    let mut pixels = vec![0; reader.output_buffer_size().unwrap()];
-    let info = reader.next_frame(&mut pixels).unwrap();
-    assert_eq!((info.width, info.height), (960, 588));
-    // The area of the title: dark on white, with smooth edges.
-    let title = (8..44).flat_map(|y| (100..190).map(move |x| (y * 960 + x) * 3));
-    let title: Vec<u8> = title.map(|at| pixels[at]).collect();
-    let n_dark = title.iter().filter(|&&value| value < 80).count();
-    let n_between = title.iter().filter(|&&value| (80..230).contains(&value)).count();
-    assert!(
-        n_dark > 80 && n_between > 80,
-        "{n_dark} dark, {n_between} between"
-    );
-    assert_eq!(fs::read_dir(plots).unwrap().count(), 16);
+    let data = data(to);
+    assert_eq!(data["runs"][1]["name"], "other");
+    assert_eq!(data["runs"][1]["evaluations"][0]["kind"], "kNN, teacher");
+    assert_eq!(data["recipes"]["names"].to_string(), r#"["one","other"]"#);
+    assert!(data["recipes"].to_string().contains(r#""values":["0.3","0.1"]"#));
 }
 
 #[test]
@@ -183,7 +148,7 @@ fn a_run_that_has_only_begun_and_a_folder_that_is_no_run() {
     }
     let (run_text, to) = (folder.to_str().unwrap(), to.to_str().unwrap());
     call(&[run_text, "--to", to]).unwrap();
-    assert!(fs::read_to_string(to).unwrap().contains("no step to draw yet"));
+    assert_eq!(data(to)["runs"][0]["series"]["last"].to_string(), "[]");
     let refused = call(&[root.path().to_str().unwrap(), "--to", to]).unwrap_err();
     assert!(refused.is::<UsageError>(), "{refused}");
     let many = [run_text; 13];
@@ -227,11 +192,10 @@ fn features_make_a_map_and_with_the_photographs_pictures_and_their_neighbours() 
     let (run_text, to, file) = (text("run"), text("page.html"), text("f.safetensors"));
 
     call(&[&run_text, "--to", &to, "--features", &file]).unwrap();
-    let page = fs::read_to_string(&to).unwrap();
-    assert!(page.contains("Features of run") && page.matches("<circle").count() >= 20);
-    assert!(!page.contains("<img"), "no picture without --data");
+    let view = &data(&to)["features"][0];
+    assert_eq!(view["points"].as_array().unwrap().len(), 20);
+    assert_eq!(view["examples"].to_string(), "[]", "no picture without --data");
 
-    let (data, plots) = (text("set/train"), text("plots"));
     call(&[
         &run_text,
         "--to",
@@ -239,15 +203,19 @@ fn features_make_a_map_and_with_the_photographs_pictures_and_their_neighbours() 
         "--features",
         &file,
         "--data",
-        &data,
-        "--plots",
-        &plots,
+        &text("set/train"),
     ])
     .unwrap();
-    let page = fs::read_to_string(&to).unwrap();
-    assert_eq!(page.matches("<img src=\"data:image/jpeg;base64,").count(), 8 * 6);
-    assert!(page.matches("✓ ").count() > 30 && page.contains("✗ "));
-    assert!(Path::new(&plots).join("features-run.png").is_file());
+    let examples = &data(&to)["features"][0]["examples"];
+    assert_eq!(
+        examples.to_string().matches("data:image/jpeg;base64,").count(),
+        8 * 6
+    );
+    let rows = examples.as_array().unwrap().iter();
+    let n_right = rows
+        .flat_map(|row| (1..6).filter(|i| row[i]["label"] == row[0]["label"]))
+        .count();
+    assert!(n_right > 30, "{n_right}");
 
     let other = text("set/val");
     let refused = call(&[&run_text, "--to", &to, "--features", &file, "--data", &other]).unwrap_err();

@@ -3,81 +3,90 @@
 //! A bucket covers `stride` steps. When there are too many, the stride doubles and neighbours are merged. A
 //! million steps thus fit into 1024 buckets, and a spike stays visible as a bucket's extreme.
 
+use std::collections::BTreeMap;
+
 use m2t_common::Step;
-use m2t_run_files::MetricsLine;
 use serde::Serialize;
 
-pub(crate) const MAX_BUCKETS: usize = 1024;
+use crate::MetricsLine;
+use Summary::{Last, MeanAndExtremes};
 
-/// The part of a line of `metrics.jsonl` that the page draws.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct StepPoint {
-    /// Number of the committed step, from 1.
-    step: Step,
-    loss: f64,
-    learning_rate: f64,
-    images_per_second: f64,
-    data_wait: f64,
+pub const MAX_BUCKETS: usize = 1024;
+
+/// What a bucket shows of its steps.
+enum Summary {
+    MeanAndExtremes,
+    /// For schedules.
+    Last,
 }
 
-impl StepPoint {
-    pub(crate) fn of(line: &MetricsLine) -> Self {
-        let number = |number: Option<f64>| number.unwrap_or(f64::NAN);
-        Self {
-            step: Step(line.step),
-            loss: number(line.loss),
-            learning_rate: number(line.learning_rate),
-            images_per_second: number(line.images_per_second),
-            data_wait: number(line.data_wait),
-        }
-    }
+type Quantity = (&'static str, Summary, fn(&MetricsLine) -> Option<f64>);
+
+const QUANTITIES: [Quantity; 7] = [
+    ("loss", MeanAndExtremes, |line| line.loss),
+    ("gradient_norm", MeanAndExtremes, |line| line.gradient_norm),
+    ("images_per_second", MeanAndExtremes, |line| {
+        line.images_per_second
+    }),
+    ("data_wait", MeanAndExtremes, |line| line.data_wait),
+    ("learning_rate", Last, |line| line.learning_rate),
+    ("parameter_momentum", Last, |line| line.parameter_momentum),
+    ("statistics_momentum", Last, |line| line.statistics_momentum),
+];
+
+/// The finite values of one quantity in one bucket. Without any, extremes and `last` are NaN.
+#[derive(Clone, Copy, Debug)]
+struct Values {
+    n: f64,
+    sum: f64,
+    lowest: f64,
+    highest: f64,
+    last: f64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug)]
 struct SeriesBucket {
     first: u64,
     last: u64,
-    n_steps: u64,
-    /// Sum over the steps, as the next two fields; `columns` returns means.
-    loss: f64,
-    images_per_second: f64,
-    data_wait: f64,
-    lowest_loss: f64,
-    highest_loss: f64,
-    /// Value of the last step.
-    learning_rate: f64,
+    values: [Values; QUANTITIES.len()],
 }
 
 impl SeriesBucket {
-    fn of(point: &StepPoint) -> Self {
+    fn of(line: &MetricsLine) -> Self {
+        let values = QUANTITIES.map(|(_, _, of)| {
+            let (n, sum, last) = of(line)
+                .filter(|x| x.is_finite())
+                .map_or((0.0, 0.0, f64::NAN), |x| (1.0, x, x));
+            Values {
+                n,
+                sum,
+                lowest: last,
+                highest: last,
+                last,
+            }
+        });
         Self {
-            first: point.step.0,
-            last: point.step.0,
-            n_steps: 1,
-            loss: point.loss,
-            images_per_second: point.images_per_second,
-            data_wait: point.data_wait,
-            lowest_loss: point.loss,
-            highest_loss: point.loss,
-            learning_rate: point.learning_rate,
+            first: line.step,
+            last: line.step,
+            values,
         }
     }
 
     /// Merges the bucket that follows.
     fn join(&mut self, next: &Self) {
         self.last = next.last;
-        self.n_steps += next.n_steps;
-        self.loss += next.loss;
-        self.images_per_second += next.images_per_second;
-        self.data_wait += next.data_wait;
-        self.lowest_loss = self.lowest_loss.min(next.lowest_loss);
-        self.highest_loss = self.highest_loss.max(next.highest_loss);
-        self.learning_rate = next.learning_rate;
+        for (values, next) in self.values.iter_mut().zip(next.values) {
+            values.n += next.n;
+            values.sum += next.sum;
+            values.lowest = values.lowest.min(next.lowest);
+            values.highest = values.highest.max(next.highest);
+            values.last = next.last;
+        }
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Series {
+pub struct Series {
     stride: u64,
     buckets: Vec<SeriesBucket>,
 }
@@ -93,23 +102,20 @@ impl Default for Series {
 
 /// One column per quantity, one row per bucket, oldest first. Values are means unless named otherwise.
 #[derive(Debug, Default, PartialEq, Serialize)]
-pub(crate) struct SeriesColumns {
+pub struct SeriesColumns {
     /// Steps per bucket. When it changes, clients must request the whole series again.
-    pub(crate) stride: u64,
+    pub stride: u64,
     first: Vec<u64>,
-    pub(crate) last: Vec<u64>,
-    pub(crate) loss: Vec<f32>,
-    lowest_loss: Vec<f32>,
-    highest_loss: Vec<f32>,
-    learning_rate: Vec<f32>,
-    images_per_second: Vec<f32>,
-    data_wait: Vec<f32>,
+    pub last: Vec<u64>,
+    /// By the names in `metrics.jsonl`. Measured quantities also have `lowest_NAME` and `highest_NAME`.
+    #[serde(flatten)]
+    pub values: BTreeMap<String, Vec<f32>>,
 }
 
 impl Series {
     /// Adds a step, which must be later than all before.
-    pub(super) fn add(&mut self, point: &StepPoint) {
-        let next = SeriesBucket::of(point);
+    pub fn add(&mut self, line: &MetricsLine) {
+        let next = SeriesBucket::of(line);
         match self.buckets.last_mut() {
             Some(last) if slot(last.first, self.stride) == slot(next.first, self.stride) => last.join(&next),
             _ => self.buckets.push(next),
@@ -120,31 +126,37 @@ impl Series {
     }
 
     /// Removes the steps after `after`. A bucket that is cut keeps its means, and repeated steps add to them.
-    pub(super) fn truncate_after(&mut self, after: Step) {
+    pub fn truncate_after(&mut self, after: Step) {
         self.buckets.retain(|bucket| bucket.first <= after.0);
         if let Some(last) = self.buckets.last_mut() {
             last.last = last.last.min(after.0);
         }
     }
 
-    pub(super) fn columns(&self, from: Step) -> SeriesColumns {
-        let mut columns = SeriesColumns {
-            stride: self.stride,
-            ..SeriesColumns::default()
-        };
-        let begin = self.buckets.partition_point(|bucket| bucket.last <= from.0);
-        for bucket in &self.buckets[begin..] {
-            let mean = |sum: f64| (sum / bucket.n_steps as f64) as f32;
-            columns.first.push(bucket.first);
-            columns.last.push(bucket.last);
-            columns.loss.push(mean(bucket.loss));
-            columns.lowest_loss.push(bucket.lowest_loss as f32);
-            columns.highest_loss.push(bucket.highest_loss as f32);
-            columns.learning_rate.push(bucket.learning_rate as f32);
-            columns.images_per_second.push(mean(bucket.images_per_second));
-            columns.data_wait.push(mean(bucket.data_wait));
+    pub fn columns(&self, from: Step) -> SeriesColumns {
+        let buckets = &self.buckets[self.buckets.partition_point(|bucket| bucket.last <= from.0)..];
+        let mut values = BTreeMap::new();
+        for (i, (name, summary, _)) in QUANTITIES.iter().enumerate() {
+            let mut column = |prefix, of: fn(Values) -> f64| {
+                let column = buckets.iter().map(|bucket| of(bucket.values[i]) as f32);
+                values.insert(format!("{prefix}{name}"), column.collect());
+            };
+            match summary {
+                Last => column("", |values| values.last),
+                MeanAndExtremes => {
+                    column("", |values| values.sum / values.n);
+                    column("lowest_", |values| values.lowest);
+                    column("highest_", |values| values.highest);
+                }
+            }
         }
-        columns
+        let (first, last) = buckets.iter().map(|bucket| (bucket.first, bucket.last)).unzip();
+        SeriesColumns {
+            stride: self.stride,
+            first,
+            last,
+            values,
+        }
     }
 
     fn coarsen(&mut self) {
@@ -169,13 +181,13 @@ fn slot(step: u64, stride: u64) -> u64 {
 mod tests {
     use super::*;
 
-    fn point(step: u64) -> StepPoint {
-        StepPoint {
-            step: Step(step),
-            loss: step as f64,
-            learning_rate: 0.5,
-            images_per_second: 8.0,
-            data_wait: 0.25,
+    fn point(step: u64) -> MetricsLine {
+        MetricsLine {
+            step,
+            loss: Some(step as f64),
+            images_per_second: Some(8.0),
+            data_wait: Some(0.25),
+            ..MetricsLine::default()
         }
     }
 
@@ -198,10 +210,20 @@ mod tests {
             assert_eq!(last + 1, *first);
         }
         assert_eq!(
-            (columns.lowest_loss[1], columns.loss[1], columns.highest_loss[1]),
+            (
+                columns.values["lowest_loss"][1],
+                columns.values["loss"][1],
+                columns.values["highest_loss"][1]
+            ),
             (1025.0, 1536.5, 2048.0)
         );
-        assert_eq!((columns.data_wait[3], columns.images_per_second[3]), (0.25, 8.0));
+        assert_eq!(
+            (
+                columns.values["data_wait"][3],
+                columns.values["images_per_second"][3]
+            ),
+            (0.25, 8.0)
+        );
     }
 
     #[test]
@@ -221,7 +243,7 @@ mod tests {
         series.truncate_after(Step(4));
         assert_eq!(series.columns(Step(0)).last, [1, 2, 3, 4]);
         series.add(&point(5));
-        assert_eq!(series.columns(Step(3)).loss, [4.0, 5.0]);
+        assert_eq!(series.columns(Step(3)).values["loss"], [4.0, 5.0]);
         let mut coarse = filled(3000);
         coarse.truncate_after(Step(2));
         coarse.add(&point(3));
@@ -234,11 +256,14 @@ mod tests {
     #[test]
     fn a_loss_that_is_no_number_is_a_gap() {
         let mut series = Series::default();
-        series.add(&StepPoint {
-            loss: f64::NAN,
+        series.add(&MetricsLine {
+            loss: Some(f64::NAN),
             ..point(1)
         });
         let json = serde_json::to_value(series.columns(Step(0))).unwrap();
         assert_eq!(json["loss"], serde_json::json!([null]));
+        // In a wider bucket it hides no other loss.
+        (2..2000).for_each(|step| series.add(&point(step)));
+        assert_eq!(series.columns(Step(0)).values["loss"][0], 2.0);
     }
 }

@@ -3,9 +3,10 @@
 import { element, say, shape } from "./elements.js";
 import { short, whole } from "./words.js";
 
-const heightOf = (width) => (width < 420 ? 130 : 170);
+const heightOf = (width) => (width < 420 ? 130 : width < 520 ? 170 : 220);
 const EDGE = { left: 52, right: 12, top: 10, bottom: 22 };
-const NAMES = 96;
+/** Mean width of a letter in the name of a line, in pixels. */
+const LETTER = 7;
 
 export function ticks(low, high, n) {
   const rough = (high - low) / n || 1;
@@ -28,6 +29,9 @@ function extent(lists) {
   return [low, high];
 }
 
+/** Returns the CSS classes that tell line `i` from eleven others. */
+export const kindOf = (i) => `colour-${i % 6}${i % 12 >= 6 ? " dashed" : ""}`;
+
 export class Chart {
   /** `format` applies to ticks and readings. The axis always includes `floor` and `ceiling`. */
   constructor({ title, format = short, floor, ceiling }) {
@@ -41,8 +45,9 @@ export class Chart {
     new ResizeObserver(() => this.draw()).observe(this.figure);
   }
 
-  /** lines: [{name, x, y, low, high, kind}], x ascending. */
-  show(lines) {
+  /** lines: [{name, x, y, low, high, kind}], x ascending. marks: [{step, name}], drawn as vertical lines. */
+  show(lines, marks = []) {
+    this.marks = marks;
     this.lines = lines.filter((line) => line.x.length > 0);
     this.draw();
   }
@@ -58,14 +63,15 @@ export class Chart {
       return;
     }
     this.scale(width);
-    this.plot.replaceChildren(...this.axes(), ...this.lines.flatMap((line) => this.curve(line)), ...this.names());
+    this.plot.replaceChildren(...this.axes(), ...this.verticals(), ...this.lines.flatMap((line) => this.curve(line)), ...this.names());
     this.cross = shape("line", { class: "cross", y1: EDGE.top, y2: this.height - EDGE.bottom, visibility: "hidden" });
     this.plot.append(this.cross);
     this.rest();
   }
 
   scale(width) {
-    this.right = width - (this.lines.length > 1 ? NAMES : EDGE.right);
+    const names = this.lines.length > 1 ? Math.max(...this.lines.map((line) => line.name.length)) * LETTER : 0;
+    this.right = width - EDGE.right - Math.min(names, width / 2);
     const { floor, ceiling } = this.options;
     const [left, right] = extent(this.lines.map((line) => line.x));
     let [low, high] = extent(this.lines.flatMap((line) => [line.y, line.low, line.high]));
@@ -90,13 +96,19 @@ export class Chart {
     return [...across, ...along];
   }
 
+  verticals() {
+    const within = this.marks.filter(({ step }) => step >= this.range.left && step <= this.range.right);
+    return within.map(({ step, name }) =>
+      shape("line", { class: "cross", x1: this.toX(step), x2: this.toX(step), y1: EDGE.top, y2: this.height - EDGE.bottom }, shape("title", {}, name)));
+  }
+
   curve({ x, y, low, high, kind = "" }) {
     const at = (values) => (i) => `${this.toX(x[i]).toFixed(1)},${this.toY(values[i]).toFixed(1)}`;
     const known = x.map((_, i) => i).filter((i) => y[i] !== null);
     const drawn = [];
     if (low && high && known.length > 1) {
       const around = [...known.map(at(high)), ...known.toReversed().map(at(low))];
-      drawn.push(shape("polygon", { class: "band", points: around.join(" ") }));
+      drawn.push(shape("polygon", { class: `band ${kind}`, points: around.join(" ") }));
     }
     drawn.push(shape("polyline", { class: `line ${kind}`, points: known.map(at(y)).join(" ") }));
     const last = known.at(-1);
@@ -126,7 +138,7 @@ export class Chart {
 
   point(event) {
     if (this.lines.length === 0) return;
-    const { x } = this.lines[0];
+    const { x } = this.lines.find((line) => line.x.at(-1) === this.range.right);
     const { left, right } = this.range;
     const width = this.right - EDGE.left;
     const step = left + ((event.offsetX - EDGE.left) / width) * (right - left);
@@ -135,7 +147,9 @@ export class Chart {
     this.cross.setAttribute("x1", this.toX(x[i]));
     this.cross.setAttribute("x2", this.toX(x[i]));
     this.cross.setAttribute("visibility", "visible");
-    say(this.reading, `step ${whole(x[i])}: ${this.told(this.lines[0], i)}`);
+    const reaching = this.lines.filter((line) => line.x.at(-1) >= x[i]);
+    const values = reaching.map((line) => this.told(line, line.x.findIndex((candidate) => candidate >= x[i])));
+    say(this.reading, `step ${whole(x[i])}: ${values.join(", ")}`);
   }
 
   told(line, i) {

@@ -1,0 +1,164 @@
+// Draws the report from the data that page.rs puts into it.
+
+import { Chart, kindOf } from "./chart.js";
+import { byId, element, fillTable, shape } from "./elements.js";
+import { percent, span, whole } from "./words.js";
+
+const { runs, facts, recipes, features, version } = JSON.parse(byId("data").textContent);
+const several = runs.length > 1;
+
+const PLOTS = [
+  { id: "loss", title: "Loss" },
+  { id: "accuracy", title: "Held-out top-1 accuracy", floor: 0, format: percent },
+  { id: "learning_rate", title: "Learning rate", floor: 0 },
+  { id: "gradient_norm", title: "Gradient norm", floor: 0 },
+  { id: "parameter_momentum", title: "Momentum of teacher parameters" },
+  { id: "statistics_momentum", title: "Momentum of teacher statistics" },
+  { id: "images_per_second", title: "Images per second", floor: 0 },
+  { id: "data_wait", title: "Waiting for data", floor: 0, ceiling: 0.05, format: percent },
+];
+const MAX_REGROUPS = 40;
+const MAX_NAMED_CLASSES = 12;
+
+/** The running mean over an eightieth of the values on each side. Its window shrinks towards the ends. */
+function smoothed(values) {
+  return values.map((value, i) => {
+    const reach = Math.min(Math.floor(values.length / 80), i, values.length - 1 - i);
+    const near = values.slice(i - reach, i + reach + 1).filter((other) => other !== null);
+    return value === null ? null : near.reduce((sum, other) => sum + other) / near.length;
+  });
+}
+
+function curves(id) {
+  return runs.map(({ name, series }, i) => {
+    const line = { name: several ? name : "", kind: kindOf(i), x: series.last, y: series[id] };
+    if (!series[`lowest_${id}`]) return line;
+    const y = smoothed(line.y);
+    const edge = (extreme, column) => series[column].map((value, k) => (value === null ? null : extreme(value, y[k])));
+    return { ...line, y, low: edge(Math.min, `lowest_${id}`), high: edge(Math.max, `highest_${id}`) };
+  });
+}
+
+function accuracies() {
+  return runs.flatMap(({ name, evaluations }, i) =>
+    [...new Set(evaluations.map(({ kind }) => kind))].map((kind, k) => {
+      const own = evaluations.filter((line) => line.kind === kind);
+      const [x, y] = [own.map(({ step }) => step), own.map(({ top1 }) => top1)];
+      return { name: several ? `${name}: ${kind}` : kind, kind: kindOf(several ? i : k), x, y };
+    }));
+}
+
+function plot(options) {
+  const all = options.id === "accuracy" ? accuracies() : curves(options.id);
+  const lines = all.filter(({ y }) => y.some((value) => value !== null));
+  if (lines.length === 0) return [];
+  const chart = new Chart(options);
+  chart.show(lines, runs.flatMap(({ name, regroups }) => regroups.map(({ step, generation }) => ({ step, name: `${name}: generation ${generation}` }))));
+  chart.figure.append(saveButtons(chart.plot, options.id));
+  return [chart.figure];
+}
+
+/** Returns a drawing as the address of an SVG or PNG file that needs no style sheet. */
+async function asFile(svg, format) {
+  const [copy, { width, height }] = [svg.cloneNode(true), svg.viewBox.baseVal];
+  const originals = svg.querySelectorAll("*");
+  copy.querySelectorAll("*").forEach((node, i) => {
+    const style = getComputedStyle(originals[i]);
+    for (const name of ["fill", "stroke", "stroke-width", "stroke-dasharray", "opacity", "font-family", "font-size"]) {
+      node.setAttribute(name, style.getPropertyValue(name));
+    }
+  });
+  const paper = shape("rect", { width, height, fill: getComputedStyle(svg).getPropertyValue("--panel") });
+  const file = shape("svg", { viewBox: `0 0 ${width} ${height}`, width, height }, paper, ...copy.children);
+  const image = element("img", { src: `data:image/svg+xml,${encodeURIComponent(new XMLSerializer().serializeToString(file))}` });
+  if (format === "svg") return image.src;
+  await image.decode();
+  const canvas = element("canvas", { width: 3 * width, height: 3 * height });
+  canvas.getContext("2d").drawImage(image, 0, 0, canvas.width, canvas.height);
+  return canvas.toDataURL();
+}
+
+function saveButtons(svg, name) {
+  const buttons = ["svg", "png"].map((format) => {
+    const button = element("button", { class: "quiet", title: `Save as ${name}.${format}` }, format.toUpperCase());
+    button.onclick = async () => element("a", { download: `${name}.${format}`, href: await asFile(svg, format) }).click();
+    return button;
+  });
+  return element("p", { class: "save" }, ...buttons);
+}
+
+const note = (text) => element("p", { class: "summary" }, text);
+const section = (title, ...content) => element("section", {}, element("h2", {}, title), ...content);
+
+/** Each row is a list of cells. */
+function table(titles, rows, nothing) {
+  const node = element("table");
+  fillTable(node, titles.map((title, i) => ({ title, cell: (row) => row[i] })), rows, nothing);
+  return element("div", { class: "scroll" }, node);
+}
+
+function featureMap({ name, points, labels, classes }) {
+  const [toX, toY] = [[10, 380], [390, -380]].map(([from, length], axis) => {
+    const [low, high] = [Math.min, Math.max].map((extreme) => extreme(...points.map((point) => point[axis])));
+    return (point) => from + ((point[axis] - low) / (high - low || 1)) * length;
+  });
+  const dot = (cx, cy, label) =>
+    shape("circle", { cx, cy, r: 2.6, class: `${label % 12 < 6 ? "dot" : "line"} ${kindOf(label % 6)}` }, shape("title", {}, classes[label]));
+  const named = classes.length > MAX_NAMED_CLASSES ? [] : classes;
+  const legend = named.flatMap((text, i) => [dot(410, 16 + 18 * i, i), shape("text", { x: 420, y: 20 + 18 * i }, text)]);
+  const dots = points.map((point, i) => dot(toX(point), toY(point), labels[i]));
+  const map = shape("svg", { viewBox: "0 0 520 400", role: "img", "aria-label": `Features of ${name}` }, ...dots, ...legend);
+  return element("figure", {}, map, saveButtons(map, `features-${name}`));
+}
+
+function photo({ label, image }, i, [query]) {
+  const [kind, sign] = i === 0 ? ["query", ""] : label === query.label ? ["right", "✓ "] : ["wrong", "✗ "];
+  const shown = image.Ok ? element("img", { src: image.Ok, alt: label }) : element("small", {}, image.Err);
+  return element("figure", { class: kind }, shown, element("figcaption", {}, sign + label));
+}
+
+function featureSection(view) {
+  const rows = view.examples.map((photos) => element("div", { class: "row" }, ...photos.map(photo)));
+  const legend = rows.length > 0 ? note("Images with their nearest neighbours: ✓ same class, ✗ another class.") : null;
+  return section(
+    `Features of ${view.name}`,
+    note(`${whole(view.points.length)} images in the plane of the first two principal components, with ${view.shares.map(percent).join(" + ")} of the variance. Colours are classes, which pretraining never saw.`),
+    element("div", { class: "features" }, featureMap(view), element("div", {}, legend, ...rows)),
+  );
+}
+
+function regroupSection({ name, regroups }) {
+  const rows = regroups.slice(0, MAX_REGROUPS).map(({ step, generation, seconds, reason }) =>
+    [whole(step), generation, seconds === null ? "not measured" : span(seconds), reason]);
+  const more = regroups.length > rows.length ? note(`${regroups.length - rows.length} more are in events.jsonl.`) : null;
+  return section(`Regroups of ${name}`, table(["Step", "Generation", "Duration", "Reason"], rows), more);
+}
+
+function recipeSection({ names, differences }) {
+  const rows = differences.map(({ key, default: usual, values }) =>
+    [element("code", {}, key), usual ?? "–", ...values.map((value) => element(new Set(values).size > 1 ? "b" : "span", {}, value ?? "–"))]);
+  const text = `Keys that differ ${several ? "between the runs (bold) or " : ""}from the default. Keys of [run] never change the result.`;
+  return section("Recipe differences", note(text), table(["Key", "Default", ...names], rows, "none"));
+}
+
+const names = runs.map(({ name }) => name);
+const plots = PLOTS.flatMap(plot);
+const warnings = runs.flatMap((run) => run.warnings.map((sentence) => note(`${run.name}: ${sentence}`)));
+const summary = (run, i) => element("p", {}, several ? element("b", { class: kindOf(i) }, `${run.name} `) : null, run.summary);
+
+document.title = `${names.join(", ")} · m2t report`;
+document.body.append(
+  element("header", {}, element("h1", {}, several ? `${runs.length} runs` : names[0]), ...runs.map(summary)),
+  element(
+    "main",
+    {},
+    element("section", { class: "charts" }, ...plots),
+    note(plots.length > 0 ? "Lines are running means over steps; bands reach to the extremes. Vertical lines mark regroups." : "There is no step to draw yet."),
+    ...features.map(featureSection),
+    section("Facts", table(["", ...names], facts.map(([name, values]) => [name, ...values.map((value) => value ?? "unknown")]), "none")),
+    ...runs.filter(({ regroups }) => regroups.length > 0).map(regroupSection),
+    recipes.names.length > 0 ? recipeSection(recipes) : null,
+    warnings.length > 0 ? section("Missing and unreadable data", ...warnings) : null,
+  ),
+  element("footer", {}, `Generated by m2t report ${version}.`),
+);
