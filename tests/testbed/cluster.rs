@@ -104,6 +104,8 @@ pub struct Cluster {
     network: Option<Network>,
     disk: Option<BadDisk>,
     pub control: Control,
+    /// Timeout of each wait for a status.
+    pub patience: Duration,
     // Dropped last, when no process writes to it.
     folder: TempDir,
 }
@@ -135,6 +137,7 @@ impl Cluster {
             network: None,
             disk: None,
             control,
+            patience: PATIENCE,
         }
     }
 
@@ -340,7 +343,7 @@ impl Cluster {
 
     /// Waits until `wanted` accepts the status. `what` names the condition in the failure message.
     pub fn wait_for(&self, what: &str, wanted: impl Fn(&Status) -> bool) -> Status {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + self.patience;
         loop {
             let status = self.status();
             match status {
