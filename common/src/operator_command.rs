@@ -4,7 +4,8 @@ use std::fmt;
 
 use crate::ids::{MachineName, Step};
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(tag = "order", content = "machine", rename_all = "snake_case")]
 pub enum OperatorCommand {
     /// Stop at the next step boundary, with a checkpoint. Machines stay attached and wait.
     Pause,

@@ -6,7 +6,7 @@ use testbed::Terminal;
 
 use crate::{two_daemons_of_two_on_at_least, wait_held_at};
 
-const SIZE: (u16, u16) = (100, 30);
+const SIZE: (u16, u16) = (100, 50);
 
 #[test]
 fn a_run_is_watched_steered_and_left_and_the_terminal_is_as_it_was() {
@@ -15,7 +15,7 @@ fn a_run_is_watched_steered_and_left_and_the_terminal_is_as_it_was() {
     wait_held_at(&cluster, 13);
     let mut view = Terminal::start(cluster.command(&["status", "--watch"]), SIZE);
     view.wait_for("● training");
-    view.wait_for("step 13 of 60");
+    view.wait_for("13 of 60");
     view.wait_for("2 machines, 4 of 4 devices host the 4 ranks");
     assert!(!view.is_cooked(), "the view must read single keys");
 
@@ -39,6 +39,7 @@ fn a_run_is_watched_steered_and_left_and_the_terminal_is_as_it_was() {
     cluster.coordinator().kill();
     view.wait_for("NO COORDINATOR");
     cluster.start_coordinator();
+    view.wait_until_gone("NO COORDINATOR");
     view.wait_for("4 ranks of 4 images");
     view.wait_for("○ paused");
 
@@ -67,5 +68,5 @@ fn a_view_that_is_ended_gives_the_terminal_back_and_so_does_the_end_of_the_run()
     cluster.expect_exit(0);
     view.expect_exit(0);
     assert!(view.is_cooked() && view.has_left_its_screen());
-    view.wait_for("phase         finished");
+    view.wait_for("phase         ● finished");
 }

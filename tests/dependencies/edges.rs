@@ -114,7 +114,7 @@ const RESERVED: &[(&str, &[&str])] = &[
     ("memmap2", &["m2t-data"]),
     ("tun-rs", &["m2t-tests"]),
     ("indicatif", &["m2t"]),
-    ("ratatui", &["m2t"]),
+    ("crossterm", &["m2t"]),
     ("clap_complete", &["m2t-program"]),
     ("clap_mangen", &["m2t-program"]),
     ("tracing-subscriber", &["m2t-program"]),

@@ -75,6 +75,13 @@ impl Screen {
         };
         match (self.rest[end], parameters.as_str()) {
             (b'H', _) => self.at = (number(0) - 1, number(1) - 1),
+            (b'K', _) => self
+                .cells
+                .get_mut(self.at.0)
+                .into_iter()
+                .flatten()
+                .skip(self.at.1)
+                .for_each(|cell| *cell = ' '),
             (b'J', _) => self.cells.iter_mut().for_each(|row| row.fill(' ')),
             (b'h', "?1049") => (self.is_on_second, self.was_on_second) = (true, true),
             (b'l', "?1049") => {

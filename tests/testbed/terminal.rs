@@ -88,6 +88,13 @@ impl Terminal {
         }
     }
 
+    pub fn wait_until_gone(&self, text: &str) {
+        let shown = || self.seen.screen.lock().expect("no reader panics").rows().concat();
+        crate::wait_for(&format!("{text:?} disappear"), || {
+            (!shown().contains(text)).then_some(())
+        });
+    }
+
     pub fn press(&mut self, keys: &str) {
         self.master
             .write_all(keys.as_bytes())

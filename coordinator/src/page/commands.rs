@@ -7,9 +7,8 @@ use axum::extract::State;
 use axum::extract::rejection::JsonRejection;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use m2t_common::MachineName;
 use m2t_common::operator_command::{CommandReply, OperatorCommand};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::sync::oneshot;
 
 use super::AppState;
@@ -17,43 +16,21 @@ use super::answers::over;
 use super::routes::refuse;
 use crate::driver::DriverCommand;
 
-#[derive(Debug, Deserialize)]
-#[serde(tag = "order", rename_all = "snake_case")]
-pub(super) enum CommandRequest {
-    Pause,
-    Resume,
-    Stop,
-    Drain { machine: MachineName },
-    Readmit { machine: MachineName },
-}
-
 #[derive(Debug, Serialize)]
 struct AcceptedBody {
     accepted: String,
 }
 
-impl From<CommandRequest> for OperatorCommand {
-    fn from(asked: CommandRequest) -> Self {
-        match asked {
-            CommandRequest::Pause => Self::Pause,
-            CommandRequest::Resume => Self::Resume,
-            CommandRequest::Stop => Self::Stop,
-            CommandRequest::Drain { machine } => Self::Drain(machine),
-            CommandRequest::Readmit { machine } => Self::Readmit(machine),
-        }
-    }
-}
-
 pub(super) async fn post_command(
     State(state): State<Arc<AppState>>,
     headers: HeaderMap,
-    asked: Result<Json<CommandRequest>, JsonRejection>,
+    asked: Result<Json<OperatorCommand>, JsonRejection>,
 ) -> Response {
     if let Err(denied) = state.guard.may_order(&headers) {
         return refuse(denied.code(), denied.to_string());
     }
     let command = match asked {
-        Ok(Json(asked)) => asked.into(),
+        Ok(Json(asked)) => asked,
         Err(rejection) => return refuse(rejection.status(), rejection.body_text()),
     };
     match state.send_command(command).await {

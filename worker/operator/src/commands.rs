@@ -4,9 +4,11 @@ use std::io::Write;
 
 use clap::{Args, Subcommand};
 use m2t_common::access::Permission;
+use m2t_common::operator_command::OperatorCommand;
 use m2t_common::{MachineName, UsageError};
 use m2t_proto::wire;
-use tonic::{Code, Response, Status};
+use m2t_worker::endpoint::CoordinatorEndpoint;
+use tonic::Code;
 use wire::control_client::ControlClient;
 
 use super::CoordinatorArgs;
@@ -42,23 +44,6 @@ pub struct MachineTarget {
     whom: CoordinatorArgs,
 }
 
-impl From<&CoordinatorArgs> for CommandTarget {
-    fn from(coordinator: &CoordinatorArgs) -> Self {
-        Self {
-            whom: coordinator.clone(),
-        }
-    }
-}
-
-impl From<(MachineName, &CoordinatorArgs)> for MachineTarget {
-    fn from((machine, coordinator): (MachineName, &CoordinatorArgs)) -> Self {
-        Self {
-            machine,
-            whom: coordinator.clone(),
-        }
-    }
-}
-
 const EXIT_CODES: &str = "\
 Returns at once; m2t status shows when the command has taken effect.
 
@@ -67,31 +52,40 @@ allow the command.";
 
 /// Sends `command` and writes the answer to `out`. [`UsageError`] if the run's state does not allow it.
 pub async fn send_command(command: ControlCommand, out: &mut impl Write) -> anyhow::Result<()> {
-    let coordinator = match &command {
-        ControlCommand::Pause(to) | ControlCommand::Resume(to) | ControlCommand::Stop(to) => {
-            to.whom.endpoint()?
-        }
-        ControlCommand::Drain(which) | ControlCommand::Readmit(which) => which.whom.endpoint()?,
+    let (whom, command) = match command {
+        ControlCommand::Pause(to) => (to.whom, OperatorCommand::Pause),
+        ControlCommand::Resume(to) => (to.whom, OperatorCommand::Resume),
+        ControlCommand::Stop(to) => (to.whom, OperatorCommand::Stop),
+        ControlCommand::Drain(to) => (to.whom, OperatorCommand::Drain(to.machine)),
+        ControlCommand::Readmit(to) => (to.whom, OperatorCommand::Readmit(to.machine)),
     };
-    let mut client = ControlClient::new(channel(&coordinator, Permission::Control).await?);
-    let answer: Result<Response<wire::Accepted>, Status> = match command {
-        ControlCommand::Pause(_) => client.pause(wire::PauseRequest {}).await,
-        ControlCommand::Resume(_) => client.resume(wire::ResumeRequest {}).await,
-        ControlCommand::Stop(_) => client.stop(wire::StopRequest {}).await,
-        ControlCommand::Drain(which) => {
-            let machine = which.machine.to_string();
+    Ok(writeln!(out, "{}", send(&whom.endpoint()?, command).await?)?)
+}
+
+/// Returns the coordinator's answer.
+pub(crate) async fn send(
+    coordinator: &CoordinatorEndpoint,
+    command: OperatorCommand,
+) -> anyhow::Result<String> {
+    let mut client = ControlClient::new(channel(coordinator, Permission::Control).await?);
+    let answer = match command {
+        OperatorCommand::Pause => client.pause(wire::PauseRequest {}).await,
+        OperatorCommand::Resume => client.resume(wire::ResumeRequest {}).await,
+        OperatorCommand::Stop => client.stop(wire::StopRequest {}).await,
+        OperatorCommand::Drain(name) => {
+            let machine = name.to_string();
             client.drain(wire::DrainRequest { machine }).await
         }
-        ControlCommand::Readmit(which) => {
-            let machine = which.machine.to_string();
+        OperatorCommand::Readmit(name) => {
+            let machine = name.to_string();
             client.readmit(wire::ReadmitRequest { machine }).await
         }
     };
     match answer {
-        Ok(accepted) => Ok(writeln!(out, "{}", accepted.into_inner().sentence)?),
+        Ok(accepted) => Ok(accepted.into_inner().sentence),
         Err(refused) if refused.code() == Code::FailedPrecondition => {
             Err(UsageError::new(refused.message()).into())
         }
-        Err(error) => Err(did_not_answer(&coordinator, &error)),
+        Err(error) => Err(did_not_answer(coordinator, &error)),
     }
 }

@@ -35,7 +35,7 @@ In a terminal, --watch opens a live view of the run. If the coordinator goes
 away, the view says so and reconnects when it is back. NO_COLOR turns colours
 off. Keys:
   arrows, Page Up, Page Down, Home, End   scroll
-  Tab      switch between machines and log
+  Tab      switch between status and log
   g        show only regroups in the log
   p, r, s  pause, resume or stop the run, after a confirmation
   d        drain the selected machine, after a confirmation

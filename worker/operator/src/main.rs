@@ -269,13 +269,13 @@ fn show_status(options: &StatusOptions) -> anyhow::Result<ExitCode> {
         status::StatusFormat::Table
     };
     let runtime = event_loop()?;
+    let coordinator = options.whom.endpoint()?;
     if options.watch && !options.json && watch::has_terminal() {
-        let code = runtime.block_on(watch::watch(&options.whom));
-        // The thread that reads the terminal still waits for a key.
+        let code = runtime.block_on(watch::watch(&coordinator));
+        // An attempt to reconnect may still wait for a name server.
         runtime.shutdown_background();
         return code;
     }
-    let coordinator = options.whom.endpoint()?;
     runtime.block_on(async {
         if options.watch {
             status::watch(&coordinator, format, &mut Results).await

@@ -1,259 +1,185 @@
-//! The status as text for a terminal.
+//! The status as lines of text. `m2t status` prints them, and the live view scrolls them.
 
-use std::fmt::Write;
 use std::time::Duration;
 
+use itertools::Itertools;
 use m2t_common::report::LoaderStage;
 use m2t_common::status::{DeviceStatus, MachineStatus, PhaseName, RunEvent, RunProgress, Status};
-use m2t_common::{Rank, Timestamp};
+use m2t_common::{Rank, counted};
 
 const SHOWN_EVENTS: usize = 8;
-const BAR: usize = 40;
+const BAR: usize = 30;
+/// Share of a step above which waiting for data is marked.
+const LONG_WAIT: f64 = 0.2;
+
+pub(super) const GOOD: char = '●';
+pub(super) const PENDING: char = '◐';
+pub(super) const BAD: char = '✗';
+const IDLE: char = '○';
 
 /// Returns several lines without a trailing line feed.
 pub fn render(status: &Status) -> String {
-    let mut text = head(status);
-    if let Some(progress) = &status.progress {
-        text.push('\n');
-        text.push_str(&advance(progress));
-    }
-    let checkpoint = status.checkpoint.as_ref().map_or_else(
-        || "checkpoint    none yet".to_owned(),
-        |checkpoint| {
-            let cost = checkpoint.cost.describe();
-            format!(
-                "checkpoint    {}  digest {}{}",
-                checkpoint.name,
-                short(&checkpoint.state_digest),
-                cost.map_or(String::new(), |cost| format!("  {cost}"))
-            )
-        },
-    );
-    text.push_str(&checkpoint);
-    text.push('\n');
-    for figure in &status.evaluations {
-        let epoch = figure.epoch;
-        let _ = writeln!(text, "evaluation    {figure}, after epoch {epoch}");
-    }
-    text.push('\n');
-    text.push_str(&columns(&machine_rows(&status.machines)));
-    text.push_str(&slow_files(&status.machines));
-    let wait = |(name, wait): &(String, Duration)| format!("{name} {:.1} s", wait.as_secs_f64());
-    let waits: Vec<String> = status.changed_timeouts().map(wait).collect();
-    if !waits.is_empty() {
-        let _ = writeln!(text, "\ntimeouts      {}", waits.join(", "));
-    }
-    if !status.events.is_empty() {
-        text.push('\n');
-        let from = status.events.len().saturating_sub(SHOWN_EVENTS);
-        let rows: Vec<Vec<String>> = status.events[from..].iter().map(event_row).collect();
-        text.push_str(&columns(&rows));
-    }
-    printable(text.trim_end())
+    let machines = status.machines.iter().flat_map(machine);
+    let events = status.events.iter().tail(SHOWN_EVENTS).map(event);
+    let lines = summary(status)
+        .into_iter()
+        .chain(machines)
+        .chain([String::new()])
+        .chain(events);
+    lines
+        .map(|line| printable(&line))
+        .join("\n")
+        .trim_end()
+        .to_owned()
 }
 
-fn head(status: &Status) -> String {
-    let phase = phase_name(status.phase);
-    let batch = u64::from(status.world) * u64::from(status.batch_per_rank);
-    let mut text = format!("run           {}\nphase         {phase}", status.experiment);
-    if !status.reason.is_empty() {
-        let _ = write!(text, ": {}", status.reason);
-    }
-    let _ = write!(
-        text,
-        "\ngeneration    {}\nworld         {} ranks of {} images (batch {batch}), on {}\n",
-        status.generation,
-        status.world,
-        status.batch_per_rank,
-        fewest_devices(status)
-    );
-    text
-}
-
-pub(super) fn fewest_devices(status: &Status) -> String {
-    match status.min_devices {
-        1 => "at least 1 device".to_owned(),
-        n => format!("at least {n} devices"),
-    }
-}
-
-pub(super) fn phase_name(phase: PhaseName) -> &'static str {
-    match phase {
-        PhaseName::Gathering => "gathering",
-        PhaseName::Forming => "forming",
-        PhaseName::Training => "training",
-        PhaseName::Recovering => "recovering",
-        PhaseName::Draining => "draining",
-        PhaseName::Regrouping => "regrouping",
-        PhaseName::Paused => "paused",
-        PhaseName::Finished => "finished",
-        PhaseName::Stopped => "stopped",
-        PhaseName::Failed => "failed",
-    }
-}
-
-fn advance(progress: &RunProgress) -> String {
-    let n_epochs = progress.total_steps.div_ceil(progress.steps_per_epoch.max(1));
-    let done = progress.step.0 as f64 / progress.total_steps.max(1) as f64;
-    let filled = ((done * BAR as f64) as usize).min(BAR);
-    let epoch = (progress.epoch + 1).min(n_epochs.max(1));
-    let loss = progress
-        .loss
-        .map_or_else(|| "none yet".to_owned(), |loss| format!("{loss:.4}"));
-    let remaining = progress.remaining.map_or_else(|| "unknown yet".to_owned(), span);
-    let mut text = format!(
-        "[{}{}] {:.1} %\n",
-        "#".repeat(filled),
-        "-".repeat(BAR - filled),
-        done * 100.0
-    );
-    let _ = write!(
-        text,
-        "epoch         {epoch} of {n_epochs}, step {} of {} in it\n\
-         step          {} of {}\n\
-         loss          {loss}\n\
-         learning rate {:.6}\n\
-         momenta       parameters {:.6}, statistics {:.6}\n\
-         speed         {:.1} images/s, {:.1} % of a step waiting for data{}\n\
-         remaining     {remaining}\n",
-        progress.step_in_epoch,
-        progress.steps_per_epoch,
-        progress.step,
-        progress.total_steps,
-        progress.learning_rate,
-        progress.parameter_momentum,
-        progress.statistics_momentum,
-        progress.images_per_second,
-        progress.data_wait * 100.0,
-        progress
-            .bottleneck
-            .map_or_else(String::new, |stage| format!(", limited by {}", long_name(stage))),
-    );
-    if progress.replaced > 0 {
-        let _ = writeln!(
-            text,
-            "replaced      {} files that could not be read",
-            progress.replaced
-        );
-    }
-    text
-}
-
-fn long_name(stage: LoaderStage) -> &'static str {
-    match stage {
-        LoaderStage::Read => "reading from storage",
-        LoaderStage::Decode => "decoding",
-        LoaderStage::Augment => "augmentation",
-    }
-}
-
-fn slow_files(machines: &[MachineStatus]) -> String {
-    let mut text = String::new();
-    for machine in machines {
-        for device in &machine.devices {
-            for file in &device.slow_files {
-                let _ = writeln!(
-                    text,
-                    "slow file     {file}, read by device {}/{}",
-                    machine.name, device.index
-                );
-            }
-        }
-    }
-    text
-}
-
-fn machine_rows(machines: &[MachineStatus]) -> Vec<Vec<String>> {
-    let titles = [
-        "MACHINE",
-        "ADDRESS",
-        "DEVICE",
-        "KIND",
-        "RANKS",
-        "IMAGES",
-        "STEP",
-        "DATA WAIT",
-        "STATE",
+/// Returns the lines above the machines.
+pub(super) fn summary(status: &Status) -> Vec<String> {
+    let Status {
+        experiment,
+        generation,
+        world,
+        batch_per_rank,
+        ..
+    } = status;
+    let sign = match status.phase {
+        PhaseName::Training | PhaseName::Finished => GOOD,
+        PhaseName::Failed => BAD,
+        PhaseName::Paused => IDLE,
+        _ => PENDING,
+    };
+    let phase = format!("{sign} {}: {}", phase_name(status.phase), status.reason);
+    let batch = u64::from(*world) * u64::from(*batch_per_rank);
+    let fewest = counted(status.min_devices.into(), "device");
+    let ranks = format!("{world} ranks of {batch_per_rank} images (batch {batch}), on at least {fewest}");
+    let mut rows = vec![
+        ("run", format!("{experiment}, generation {generation}")),
+        ("phase", phase.trim_end_matches(": ").to_owned()),
+        ("world", ranks),
     ];
-    let mut rows = vec![titles.map(str::to_owned).to_vec()];
-    for machine in machines {
-        let state = format!("{} (last seen {} ago)", machine.state, span(machine.silent_for));
-        let names = [machine.name.to_string(), machine.address.clone()];
-        for (i, device) in machine.devices.iter().enumerate() {
-            let [name, address] = if i == 0 { names.clone() } else { Default::default() };
-            let mut row = vec![name, address];
-            row.extend(device_cells(device));
-            row.push(if i == 0 { state.clone() } else { String::new() });
-            rows.push(row);
-        }
+    rows.extend(status.progress.iter().flat_map(progress));
+    let checkpoint = status.checkpoint.as_ref().map(|checkpoint| {
+        let name = format!("{}  digest {}", checkpoint.name, short(&checkpoint.state_digest));
+        [name].into_iter().chain(checkpoint.cost.describe()).join("  ")
+    });
+    rows.push(("checkpoint", checkpoint.unwrap_or("none yet".to_owned())));
+    for result in &status.evaluations {
+        rows.push(("evaluation", format!("{result}, after epoch {}", result.epoch)));
     }
-    if machines.is_empty() {
-        rows.push(vec!["none yet".to_owned()]);
+    let timeout = |(name, wait): &(String, Duration)| format!("{name} {}", span(*wait));
+    rows.push(("timeouts", status.changed_timeouts().map(timeout).join(", ")));
+    rows.retain(|(_, text)| !text.is_empty());
+
+    let machines = counted(status.machines.len() as u64, "machine");
+    let devices = status.machines.iter().flat_map(|machine| &machine.devices);
+    let n_used = devices.clone().filter(|device| !device.ranks.is_empty()).count();
+    let fleet = format!(
+        "{machines}, {n_used} of {} devices host the {world} ranks",
+        devices.count()
+    );
+    let lines = rows.iter().map(|(name, text)| format!("{name:<14}{text}"));
+    lines.chain([String::new(), fleet]).collect()
+}
+
+pub(super) fn phase_name(phase: PhaseName) -> String {
+    format!("{phase:?}").to_lowercase()
+}
+
+fn progress(at: &RunProgress) -> Vec<(&'static str, String)> {
+    let (step, total, per_epoch) = (at.step.0, at.total_steps.max(1), at.steps_per_epoch.max(1));
+    let done = (step as f64 / total as f64).min(1.0);
+    let bar = "█".repeat((done * BAR as f64) as usize);
+    let left = at
+        .remaining
+        .map_or(String::new(), |left| format!(", {} left", span(left)));
+    let n_epochs = total.div_ceil(per_epoch);
+    let (epoch, in_epoch) = ((at.epoch + 1).min(n_epochs), at.step_in_epoch);
+    let step =
+        format!("{step} of {total}; epoch {epoch} of {n_epochs}, step {in_epoch} of {per_epoch} in it");
+    let (parameters, statistics) = (at.parameter_momentum, at.statistics_momentum);
+    let momenta = format!("momenta: parameters {parameters:.6}, statistics {statistics:.6}");
+    let limit = at.bottleneck.map_or("", |stage| match stage {
+        LoaderStage::Read => ", limited by reading from storage",
+        LoaderStage::Decode => ", limited by decoding",
+        LoaderStage::Augment => ", limited by augmentation",
+    });
+    let waiting = format!("{:.1} % of a step waiting for data{limit}", at.data_wait * 100.0);
+    let mut rows = vec![
+        ("progress", format!("{bar:░<BAR$} {:.1} %{left}", done * 100.0)),
+        ("step", step),
+        (
+            "loss",
+            at.loss.map_or("none yet".to_owned(), |loss| format!("{loss:.4}")),
+        ),
+        ("learning rate", format!("{:.6}; {momenta}", at.learning_rate)),
+        (
+            "speed",
+            format!("{:.1} images/s, {waiting}", at.images_per_second),
+        ),
+    ];
+    if let n @ 1.. = at.replaced {
+        rows.push(("replaced", format!("{n} files that could not be read")));
     }
     rows
 }
 
-fn device_cells(device: &DeviceStatus) -> [String; 6] {
-    let (ranks, shard) = if device.ranks.is_empty() {
-        ("-".to_owned(), "-".to_owned())
-    } else {
-        (
-            rank_list(&device.ranks),
-            format!("{}..{}", device.shard.start, device.shard.end),
-        )
+/// Returns a line for the machine, and one for each device and slow file.
+pub(super) fn machine(machine: &MachineStatus) -> Vec<String> {
+    let MachineStatus {
+        name, address, state, ..
+    } = machine;
+    // By the first word of the state, as on the web page.
+    let sign = match state.split([' ', ':', ';', ',']).next() {
+        Some("connection" | "cannot" | "set") => BAD,
+        Some("leaving" | "draining" | "starting" | "checking") => PENDING,
+        Some("training") => GOOD,
+        _ => IDLE,
     };
-    [
-        device.index.to_string(),
-        device.kind.clone(),
-        ranks,
-        shard,
-        device.step.to_string(),
-        match device.bottleneck {
-            Some(stage) => format!("{:.1} % {stage}", device.data_wait * 100.0),
-            None => format!("{:.1} %", device.data_wait * 100.0),
-        },
-    ]
+    let seen = span(machine.silent_for);
+    let mut lines = vec![format!(
+        "{sign} {name}  {address}  {state} (last seen {seen} ago)"
+    )];
+    for own in &machine.devices {
+        lines.push(device(own, sign));
+        let slow = |file| {
+            format!(
+                "  {PENDING} slow file {file}, read by device {name}/{}",
+                own.index
+            )
+        };
+        lines.extend(own.slow_files.iter().map(slow));
+    }
+    lines
 }
 
-/// Formats ranks as `0-3` if there is no gap, otherwise one by one.
-pub(super) fn rank_list(ranks: &[Rank]) -> String {
-    match ranks {
-        [Rank(first), .., Rank(last)] if (last - first) as usize == ranks.len() - 1 => {
+fn device(device: &DeviceStatus, sign: char) -> String {
+    let DeviceStatus {
+        index, kind, step, ..
+    } = device;
+    let ranks = match &device.ranks[..] {
+        [] => return format!("  {IDLE} {index} {kind}  no rank"),
+        all @ [Rank(first), .., Rank(last)] if all.iter().map(|rank| rank.0).eq(*first..=*last) => {
             format!("{first}-{last}")
         }
-        _ => ranks
-            .iter()
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join(","),
-    }
-}
-
-fn event_row(event: &RunEvent) -> Vec<String> {
-    vec![time_of_day(event.at), event.text.clone()]
-}
-
-/// Aligns the columns to the left, with two spaces between them.
-fn columns(rows: &[Vec<String>]) -> String {
-    let n_columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |i: usize| {
-        rows.iter()
-            .filter_map(|row| row.get(i))
-            .map(|cell| cell.chars().count())
-            .max()
-            .unwrap_or(0)
+        all => all.iter().join(","),
     };
-    let widths: Vec<usize> = (0..n_columns).map(width).collect();
-    let mut text = String::new();
-    for row in rows {
-        let mut line = String::new();
-        for (cell, width) in row.iter().zip(&widths) {
-            let _ = write!(line, "{cell:<width$}  ");
-        }
-        text.push_str(line.trim_end());
-        text.push('\n');
-    }
-    text
+    let sign = if sign == GOOD && device.data_wait > LONG_WAIT {
+        PENDING
+    } else {
+        sign
+    };
+    let (images, wait) = (format!("{:?}", device.shard), device.data_wait * 100.0);
+    let stage = device
+        .bottleneck
+        .map_or(String::new(), |stage| format!(" {stage}"));
+    format!(
+        "  {sign} {index} {kind}  ranks {ranks:<4} images {images:<10} step {step}  data wait {wait:.1} %{stage}"
+    )
+}
+
+pub(super) fn event(event: &RunEvent) -> String {
+    let (hour, minute, second) = utc(event.at.0).as_hms();
+    format!("{hour:02}:{minute:02}:{second:02} UTC  {}", event.text)
 }
 
 /// Formats a duration with at most two units.
@@ -268,16 +194,6 @@ pub(super) fn span(duration: Duration) -> String {
     }
 }
 
-pub(super) fn time_of_day(at: Timestamp) -> String {
-    let seconds = at.0 / 1000 % 86_400;
-    format!(
-        "{:02}:{:02}:{:02} UTC",
-        seconds / 3600,
-        seconds / 60 % 60,
-        seconds % 60
-    )
-}
-
 /// Converts milliseconds since 1970.
 pub(super) fn utc(milliseconds: u64) -> time::UtcDateTime {
     time::UtcDateTime::from_unix_timestamp((milliseconds / 1000).cast_signed())
@@ -289,17 +205,10 @@ pub(super) fn short(digest: &str) -> String {
 }
 
 /// Replaces control characters, so that texts from machines cannot control the terminal.
-fn printable(text: &str) -> String {
-    text.chars()
-        .map(|c| {
-            if c.is_control() && c != '\n' {
-                '\u{fffd}'
-            } else {
-                c
-            }
-        })
-        .collect()
+pub(super) fn printable(line: &str) -> String {
+    line.replace(['\n', '\t'], " ")
+        .replace(char::is_control, "\u{fffd}")
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -1,23 +1,9 @@
 //! `m2t status --watch` in a terminal: a live view of the run, which can also send commands.
 //!
-//! ```text
-//!  follow: statuses, reconnections ──────────┐
-//!  a thread: keys, resizes ──────────────────┼──► inbox ──► View ──► draw ──► Screen
-//!  signals, answers to commands ─────────────┘
-//! ```
-//! This file does the I/O. `view` holds the state, `keys` changes it, and `draw` renders it; all three are
-//! pure. Commands need a confirmation and are sent as by `m2t pause`. The terminal is restored however the
-//! view ends.
+//! Statuses, keys, signals and answers arrive in one inbox and change the `View`. This file does the I/O, and restores
+//! the terminal however the view ends.
 
-mod draw;
-mod event_history;
-mod fleet;
-mod follow;
-mod keys;
 mod losses;
-mod panels;
-mod screen;
-mod theme;
 mod view;
 
 use std::io::{IsTerminal, Write};
@@ -25,145 +11,146 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use crossterm::event::Event as TerminalEvent;
+use crossterm::terminal::{self, Clear, ClearType, DisableLineWrap, EnableLineWrap};
+use crossterm::{cursor, execute};
 use m2t_common::status::Status;
-use ratatui::crossterm::event::Event as TerminalEvent;
+use m2t_program::log::Messages;
+use m2t_worker::endpoint::CoordinatorEndpoint;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::{CoordinatorArgs, commands, status, table};
-use screen::Screen;
-use theme::Theme;
+use super::{commands, status, table};
 use view::{KeyAction, View};
 
-/// Keeps the displayed ages up to date.
-const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval of attempts to reconnect, and of drawing while nothing happens.
+const INTERVAL: Duration = Duration::from_secs(1);
 
 enum ViewEvent {
     Status(Box<Status>),
     /// The coordinator does not answer, for this reason.
     Lost(String),
-    Ended,
     Terminal(TerminalEvent),
-    /// The coordinator's answer to a command, or why the command failed.
-    Answer(Result<String, String>),
+    Answer(anyhow::Result<String>),
     /// Number of a signal that ends the program.
     Signal(i32),
 }
 
 type Events = mpsc::UnboundedSender<ViewEvent>;
 
-enum ViewEnd {
-    Quit,
-    Run,
-    Signal(i32),
-}
-
 pub fn has_terminal() -> bool {
     let is_dumb = std::env::var_os("TERM").is_none_or(|term| term.is_empty() || term == "dumb");
     std::io::stdout().is_terminal() && !is_dumb
 }
 
-/// Shows the run until it ends or the user quits. After the end of the run, its last status stays on the
-/// terminal.
-pub async fn watch(whom: &CoordinatorArgs) -> anyhow::Result<ExitCode> {
-    let coordinator = whom.endpoint()?;
-    let mut statuses = status::subscribe(&coordinator).await?;
-    let Some(first) = statuses.next().await? else {
-        return Ok(ExitCode::SUCCESS);
-    };
-    let past = status::losses(&coordinator).await?;
+/// Shows the run until it ends or the user quits. After the end of the run, its last status stays on the terminal.
+pub async fn watch(coordinator: &CoordinatorEndpoint) -> anyhow::Result<ExitCode> {
+    let statuses = status::subscribe(coordinator).await?;
+    let mut view = View::new(status::fetch(coordinator).await?);
+    for (step, loss) in status::losses(coordinator).await? {
+        view.losses.add(step, Some(loss.into()));
+    }
     let (events, mut inbox) = mpsc::unbounded_channel();
     listen_for_signals(&events)?;
-    tokio::spawn(follow::follow(coordinator, statuses, events.clone()));
-    let mut view = View::new(first, Theme::from_environment());
-    view.losses.add_past(&past);
+    tokio::spawn(follow(coordinator.clone(), statuses, events.clone()));
     let mut screen = Screen::enter().context("cannot use this terminal; m2t status shows a table")?;
-    read_keys(events.clone())?;
-    let end = show(&mut screen, &mut view, (whom, &events), &mut inbox).await;
-    drop(screen);
-    match end? {
-        ViewEnd::Quit => Ok(ExitCode::SUCCESS),
-        ViewEnd::Run => {
-            writeln!(m2t_program::log::Messages, "{}", table::render(view.status()))?;
-            Ok(ExitCode::SUCCESS)
-        }
-        ViewEnd::Signal(number) => Ok(ExitCode::from(u8::try_from(128 + number).unwrap_or(u8::MAX))),
-    }
-}
-
-async fn show(
-    screen: &mut Screen,
-    view: &mut View,
-    (coordinator, events): (&CoordinatorArgs, &Events),
-    inbox: &mut mpsc::UnboundedReceiver<ViewEvent>,
-) -> anyhow::Result<ViewEnd> {
-    loop {
-        screen.draw(view).context("cannot draw on the terminal")?;
-        let Ok(event) = tokio::time::timeout(REDRAW_INTERVAL, inbox.recv()).await else {
-            continue;
-        };
-        // Handles everything that has arrived before it draws again.
-        let mut next = event;
-        while let Some(event) = next {
-            if let Some(end) = handle_event(view, event, (coordinator, events)) {
-                return Ok(end);
+    let keys = events.clone();
+    // Runs until the process exits, because nothing can interrupt a read.
+    std::thread::spawn(move || {
+        while crossterm::event::read().is_ok_and(|event| keys.send(ViewEvent::Terminal(event)).is_ok()) {}
+    });
+    while !view.status.phase.is_over() {
+        screen.draw(&mut view).context("cannot draw on the terminal")?;
+        match tokio::time::timeout(INTERVAL, inbox.recv()).await.unwrap_or(None) {
+            Some(ViewEvent::Status(status)) => view.update(*status),
+            Some(ViewEvent::Lost(reason)) => view.connection_lost(reason, Instant::now()),
+            Some(ViewEvent::Answer(Ok(sentence))) => view.prompt = sentence,
+            Some(ViewEvent::Answer(Err(error))) => {
+                view.prompt = format!("{} not done: {error:#}", table::BAD);
             }
-            next = inbox.try_recv().ok();
-        }
-    }
-}
-
-/// Handles one event. Returns how the view ends, if it does.
-fn handle_event(
-    view: &mut View,
-    event: ViewEvent,
-    (coordinator, events): (&CoordinatorArgs, &Events),
-) -> Option<ViewEnd> {
-    match event {
-        ViewEvent::Status(status) => view.update(*status),
-        ViewEvent::Lost(reason) => view.connection_lost(reason, Instant::now()),
-        ViewEvent::Ended => return Some(ViewEnd::Run),
-        ViewEvent::Answer(answer) => view.command_answered(answer),
-        ViewEvent::Signal(number) => return Some(ViewEnd::Signal(number)),
-        ViewEvent::Terminal(TerminalEvent::Key(key)) => match keys::handle_key(view, key) {
-            KeyAction::None => {}
-            KeyAction::Quit => return Some(ViewEnd::Quit),
-            KeyAction::Command(command) => {
-                tokio::spawn(send_command(command.into_command(coordinator), events.clone()));
-            }
-        },
-        // The next drawing uses the new size.
-        ViewEvent::Terminal(_) => {}
-    }
-    None
-}
-
-async fn send_command(command: commands::ControlCommand, events: Events) {
-    let mut sentence = Vec::new();
-    let asked = commands::send_command(command, &mut sentence).await;
-    let answer = match asked {
-        Ok(()) => Ok(String::from_utf8_lossy(&sentence).trim().to_owned()),
-        Err(error) => Err(format!("{error:#}")),
-    };
-    // Fails only if the view has ended.
-    let _ = events.send(ViewEvent::Answer(answer));
-}
-
-/// Reads the terminal on a separate thread, which runs until the process exits, because nothing can interrupt
-/// a read.
-fn read_keys(events: Events) -> anyhow::Result<()> {
-    std::thread::Builder::new()
-        .name("keys".to_owned())
-        .spawn(move || {
-            while let Ok(event) = ratatui::crossterm::event::read() {
-                if events.send(ViewEvent::Terminal(event)).is_err() {
-                    return;
+            Some(ViewEvent::Signal(number)) => return Ok(ExitCode::from(128 + number as u8)),
+            Some(ViewEvent::Terminal(TerminalEvent::Key(key))) => match view.handle_key(key) {
+                Some(KeyAction::Quit) => return Ok(ExitCode::SUCCESS),
+                Some(KeyAction::Send(command)) => {
+                    let (to, events) = (coordinator.clone(), events.clone());
+                    tokio::spawn(async move {
+                        events.send(ViewEvent::Answer(commands::send(&to, command).await))
+                    });
                 }
-            }
-        })
-        .context("cannot start a thread")?;
-    Ok(())
+                None => {}
+            },
+            Some(ViewEvent::Terminal(_)) => screen.rows.clear(),
+            None => {}
+        }
+    }
+    drop(screen);
+    writeln!(Messages, "{}", table::render(&view.status))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Forwards every status, and reconnects, until the view ends.
+async fn follow(
+    coordinator: CoordinatorEndpoint,
+    mut statuses: status::StatusStream,
+    events: Events,
+) -> Option<()> {
+    loop {
+        while let Ok(Some(status)) = statuses.next().await {
+            events.send(ViewEvent::Status(Box::new(status))).ok()?;
+        }
+        tokio::time::sleep(INTERVAL).await;
+        match status::subscribe(&coordinator).await {
+            Ok(again) => statuses = again,
+            Err(error) => events.send(ViewEvent::Lost(format!("{error:#}"))).ok()?,
+        }
+    }
+}
+
+/// The terminal, in raw mode and on its alternate screen until this is dropped.
+struct Screen {
+    rows: Vec<String>,
+}
+
+impl Screen {
+    fn enter() -> std::io::Result<Self> {
+        terminal::enable_raw_mode()?;
+        execute!(
+            Messages,
+            terminal::EnterAlternateScreen,
+            cursor::Hide,
+            DisableLineWrap
+        )?;
+        Ok(Self { rows: Vec::new() })
+    }
+
+    /// Writes the rows that changed.
+    fn draw(&mut self, view: &mut View) -> std::io::Result<()> {
+        let (width, height) = terminal::size()?;
+        let rows = view.draw(width.into(), height.into(), Instant::now());
+        let mut text = String::new();
+        for (y, row) in (0..)
+            .zip(&rows)
+            .filter(|(y, row)| self.rows.get(usize::from(*y)) != Some(row))
+        {
+            text += &format!("{}{}{row}", cursor::MoveTo(0, y), Clear(ClearType::UntilNewLine));
+        }
+        self.rows = rows;
+        execute!(Messages, crossterm::style::Print(text))
+    }
+}
+
+impl Drop for Screen {
+    fn drop(&mut self) {
+        // These fail only if the terminal is gone.
+        let _ = execute!(
+            Messages,
+            EnableLineWrap,
+            terminal::LeaveAlternateScreen,
+            cursor::Show
+        );
+        let _ = terminal::disable_raw_mode();
+    }
 }
 
 fn listen_for_signals(events: &Events) -> anyhow::Result<()> {

@@ -3,11 +3,11 @@
 use m2t_common::evaluation::{EncoderKind, EvaluationLine, Method};
 use m2t_common::manifest::CheckpointName;
 use m2t_common::report::{CheckpointCost, CheckpointReport};
-use m2t_common::{DeviceIndex, Generation, Step};
+use m2t_common::{DeviceIndex, Generation, Step, Timestamp};
 
 use super::*;
 
-fn device(index: u32, ranks: &[u32], shard: std::ops::Range<u64>) -> DeviceStatus {
+pub(crate) fn device(index: u32, ranks: &[u32], shard: std::ops::Range<u64>) -> DeviceStatus {
     DeviceStatus {
         index: DeviceIndex(index),
         kind: "cpu".to_owned(),
@@ -19,7 +19,7 @@ fn device(index: u32, ranks: &[u32], shard: std::ops::Range<u64>) -> DeviceStatu
     }
 }
 
-fn machine(name: &str, state: &str, devices: Vec<DeviceStatus>) -> MachineStatus {
+pub(crate) fn machine(name: &str, state: &str, devices: Vec<DeviceStatus>) -> MachineStatus {
     MachineStatus {
         name: name.parse().unwrap(),
         address: "10.0.0.1".to_owned(),
@@ -29,7 +29,7 @@ fn machine(name: &str, state: &str, devices: Vec<DeviceStatus>) -> MachineStatus
     }
 }
 
-fn status() -> Status {
+pub(crate) fn status() -> Status {
     Status {
         experiment: "demo".to_owned(),
         at: Timestamp(0),
@@ -96,26 +96,23 @@ fn status() -> Status {
 #[test]
 fn a_training_run_is_shown_whole() {
     let expected = "\
-run           demo
-phase         training: 4 of 4 devices
-generation    2
+run           demo, generation 2
+phase         ● training: 4 of 4 devices
 world         4 ranks of 16 images (batch 64), on at least 2 devices
-
-[####------------------------------------] 10.3 %
-epoch         3 of 20, step 4 of 62 in it
-step          128 of 1240
+progress      ███░░░░░░░░░░░░░░░░░░░░░░░░░░░ 10.3 %, 12 min 31 s left
+step          128 of 1240; epoch 3 of 20, step 4 of 62 in it
 loss          3.2146
-learning rate 0.037500
-momenta       parameters 0.991200, statistics 0.973000
+learning rate 0.037500; momenta: parameters 0.991200, statistics 0.973000
 speed         212.3 images/s, 3.1 % of a step waiting for data
-remaining     12 min 31 s
 checkpoint    step-000000124  digest 0123456789abcdef
 evaluation    teacher knn 56.25 % (225 of 400 images), after epoch 2
 
-MACHINE        ADDRESS   DEVICE  KIND  RANKS  IMAGES  STEP  DATA WAIT  STATE
-a              10.0.0.1  0       cpu   0-1    0..32   128   3.1 %      training (last seen 0.4 s ago)
-                         1       cpu   2-3    32..64  128   3.1 %
-spare-machine  10.0.0.1  0       cpu   -      -       128   3.1 %      spare (last seen 0.4 s ago)
+2 machines, 2 of 3 devices host the 4 ranks
+● a  10.0.0.1  training (last seen 0.4 s ago)
+  ● 0 cpu  ranks 0-1  images 0..32      step 128  data wait 3.1 %
+  ● 1 cpu  ranks 2-3  images 32..64     step 128  data wait 3.1 %
+○ spare-machine  10.0.0.1  spare (last seen 0.4 s ago)
+  ○ 0 cpu  no rank
 
 12:34:56 UTC  generation 2 formed\u{fffd}[2J";
     assert_eq!(render(&status()), expected);
@@ -133,7 +130,7 @@ fn a_run_that_has_not_begun_says_what_is_missing() {
     };
     let text = render(&status);
     assert!(
-        text.contains("none yet") && text.contains("checkpoint    none yet"),
+        text.contains("0 machines") && text.contains("checkpoint    none yet"),
         "{text}"
     );
 }
@@ -161,8 +158,19 @@ fn what_a_run_waits_for_is_named() {
     for expected in [
         "3.1 % of a step waiting for data, limited by reading from storage\n",
         "3.1 % read",
-        "slow file     n01/a.JPEG, read by device a/1\n",
+        "slow file n01/a.JPEG, read by device a/1\n",
     ] {
         assert!(text.contains(expected), "{expected}\n{text}");
+    }
+}
+
+#[test]
+fn moments_are_those_of_the_calendar() {
+    for (milliseconds, day) in [
+        (0, "1970-01-01"),
+        (1_709_251_199_999, "2024-02-29"),
+        (u64::MAX, "9999-12-31"),
+    ] {
+        assert_eq!(utc(milliseconds).date().to_string(), day);
     }
 }

@@ -1,53 +1,56 @@
-//! The losses of the run, thinned for drawing.
+//! The losses of the run as a chart of block characters.
 
-use m2t_common::status::RunProgress;
+use itertools::Itertools;
+use m2t_common::Step;
+use m2t_run_files::MetricsLine;
+use m2t_run_files::series::Series;
 
-/// Above this number, each pair of neighbouring points is replaced by its mean.
-const MAX_POINTS: usize = 1024;
+const BLOCKS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-#[derive(Clone, Debug, Default)]
-pub(super) struct LossCurve {
-    points: Vec<(f64, f64)>,
-}
+#[derive(Default)]
+pub(super) struct LossChart(Series);
 
-impl LossCurve {
-    /// Inserts the losses of earlier steps: pairs of step and loss, ascending by step.
-    pub(super) fn add_past(&mut self, past: &[(u64, f32)]) {
-        let begin = self.points.first().map_or(f64::INFINITY, |(step, _)| *step);
-        let points = past.iter().map(|&(step, loss)| (step as f64, f64::from(loss)));
-        let earlier = points.filter(|(step, loss)| *step < begin && loss.is_finite());
-        self.points.splice(..0, earlier);
+impl LossChart {
+    /// Drops later steps, which a return to a checkpoint has undone.
+    pub(super) fn add(&mut self, step: u64, loss: Option<f64>) {
+        self.0.truncate_after(Step(step.saturating_sub(1)));
+        self.0.add(&MetricsLine {
+            step,
+            loss,
+            ..MetricsLine::default()
+        });
     }
 
-    /// Adds the loss of a status. Drops later steps, which a return to a checkpoint has undone.
-    pub(super) fn update(&mut self, progress: &RunProgress) {
-        let step = progress.step.0 as f64;
-        self.points.retain(|(at, _)| *at < step);
-        if let Some(loss) = progress.loss.filter(|loss| loss.is_finite()) {
-            self.points.push((step, loss));
-        }
-        if self.points.len() > MAX_POINTS {
-            let mean = |pair: &[(f64, f64)]| {
-                let n = pair.len() as f64;
-                let sums = pair
-                    .iter()
-                    .fold((0.0, 0.0), |sum, point| (sum.0 + point.0, sum.1 + point.1));
-                (sums.0 / n, sums.1 / n)
+    /// Returns rows of a label of 14 columns and `width` bars, or none before two different losses.
+    pub(super) fn draw(&self, width: usize, height: usize) -> Vec<String> {
+        let bars = self.bars(width as u64);
+        let range = bars.iter().filter(|loss| loss.is_finite()).minmax().into_option();
+        let Some((low, high)) = range.filter(|(low, high)| low < high) else {
+            return Vec::new();
+        };
+        let eighths = |loss: &f32| (1.0 + (loss - low) / (high - low) * (8 * height - 1) as f32) as usize;
+        let row = |row: usize| {
+            let label = match row {
+                0 => format!("{low:.3}"),
+                _ if row + 1 == height => format!("loss {high:.3}"),
+                _ => String::new(),
             };
-            self.points = self.points.chunks(2).map(mean).collect();
-        }
+            let block = |loss| BLOCKS[eighths(loss).saturating_sub(8 * row).min(8)];
+            format!("{label:>13} {}", bars.iter().map(block).join(""))
+        };
+        (0..height).rev().map(row).collect()
     }
 
-    /// Pairs of step and loss, ascending by step.
-    pub(super) fn points(&self) -> &[(f64, f64)] {
-        &self.points
-    }
-
-    pub(super) fn range(&self) -> Option<(f64, f64)> {
-        let losses = self.points.iter().map(|(_, loss)| *loss);
-        losses.fold(None, |range, loss| {
-            let (low, high) = range.unwrap_or((loss, loss));
-            Some((loss.min(low), loss.max(high)))
-        })
+    /// Returns the mean losses of `n` equal parts of the steps so far.
+    fn bars(&self, n: u64) -> Vec<f32> {
+        let columns = self.0.columns(Step(0));
+        let Some(last) = columns.last.last() else {
+            return Vec::new();
+        };
+        let bucket = |bar: u64| columns.last.partition_point(|step| step * n < bar * last);
+        let mean = |losses: &[f32]| losses.iter().sum::<f32>() / losses.len() as f32;
+        (0..n)
+            .map(|bar| mean(&columns.values["loss"][bucket(bar)..=bucket(bar + 1)]))
+            .collect()
     }
 }
