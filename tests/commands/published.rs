@@ -96,10 +96,7 @@ fn a_daemon_that_is_stopped_by_hand_stops_the_run_of_one_machine() {
     rustix::process::kill_process(daemon, rustix::process::Signal::TERM).unwrap();
     trained.expect_exit(4);
     let said = trained.output();
-    assert!(
-        said.contains("the worker on this machine was stopped, so the run stops too"),
-        "{said}"
-    );
+    assert!(said.contains("no worker is left, so the run stops too"), "{said}");
 }
 
 fn long_run(fixture: &CommandFixture, data: &Path) -> Process {

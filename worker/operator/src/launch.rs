@@ -9,6 +9,8 @@
 //! ```
 //! The programs outlive their ssh connection, because connections break more often than machines. The
 //! launcher reconnects and prints the output that it missed. A new launcher can take over the run.
+//!
+//! `m2t train` is a launch without hosts: its programs are children of the launcher, and stop with it.
 
 mod host_connection;
 mod hosts;
@@ -18,7 +20,6 @@ mod program_supervisor;
 mod protocol;
 mod remote_agent;
 mod remote_folder;
-mod transport;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -33,17 +34,18 @@ use tokio::time::Instant;
 pub use program_supervisor::supervise;
 pub use remote_agent::serve_launcher;
 
-use super::until;
-use host_connection::HostConnection;
-use launcher::{LaunchAction, Launcher};
+pub(crate) use plan::LaunchPlan;
+pub(crate) use protocol::{LISTENING, Program};
+
+use super::{event_loop, until};
+use launcher::{LaunchAction, LaunchInput, Launcher};
 use m2t_common::UsageError;
-use plan::LaunchPlan;
+use protocol::HostEvent;
 
 /// Hidden subcommand that runs [`serve_launcher`] on a host.
 pub const AGENT_COMMAND: &str = "launch-agent";
 /// Hidden subcommand that runs [`supervise`] on a host.
 pub const KEEPER: &str = "launch-keep";
-const TOKEN_VARIABLE: &str = "M2T_TOKEN";
 
 const EXAMPLES: &str = "\
 HOSTS is a file with one host per line, as ssh knows it, and the options of its
@@ -89,18 +91,8 @@ pub struct LaunchOptions {
     /// Output folder, visible to all hosts
     #[arg(long, value_name = "DIR")]
     output: PathBuf,
-    /// Number of ranks [default: the recipe's]
-    #[arg(long, value_name = "N")]
-    world: Option<u32>,
-    /// Number of devices with which a new run begins [default: as many as ranks]
-    #[arg(long, value_name = "N")]
-    start_devices: Option<u32>,
-    /// Smallest number of devices with which a run that has begun continues [default: 1]
-    #[arg(long, value_name = "N")]
-    min_devices: Option<u32>,
-    /// Override a recipe key, for example lr256=0.3 or augment.hue=0.05; can be repeated
-    #[arg(long, value_name = "KEY=VALUE")]
-    set: Vec<String>,
+    #[command(flatten)]
+    run: RunArgs,
     /// Address on which the coordinator listens. With port 0, workers cannot find a restarted coordinator
     #[arg(long, value_name = "HOST:PORT", default_value = "0.0.0.0:7117", value_parser = m2t_system::listen_address)]
     listen: SocketAddr,
@@ -124,51 +116,91 @@ pub struct LaunchOptions {
     programs: Option<PathBuf>,
 }
 
-pub fn launch(options: LaunchOptions) -> anyhow::Result<ExitCode> {
-    let path = options.hosts.clone();
-    let text = std::fs::read_to_string(&path)
-        .map_err(|error| UsageError::new(format!("cannot read the hosts in {}: {error}", path.display())))?;
-    let hosts =
-        hosts::read(&text).map_err(|problem| UsageError::new(format!("{}: {problem}", path.display())))?;
-    let plan = LaunchPlan::new(options, hosts)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the event loop")?;
-    let code = runtime.block_on(run(plan))?;
-    Ok(ExitCode::from(code))
+// Options that `m2t launch`, `m2t train` and `m2t eval` pass to the coordinator.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct RunArgs {
+    /// Number of ranks [default: the recipe's]. Fewer devices host several ranks each, with equal results
+    #[arg(long, value_name = "N")]
+    pub(crate) world: Option<u32>,
+    /// Number of devices with which a new run begins, over all machines [default: all of them; for m2t launch, as many
+    /// as ranks]
+    #[arg(long, value_name = "N")]
+    pub(crate) start_devices: Option<u32>,
+    /// Smallest number of devices with which a run that has begun continues [default: 1]
+    #[arg(long, value_name = "N")]
+    pub(crate) min_devices: Option<u32>,
+    /// Override a recipe key, for example lr256=0.3 or augment.hue=0.05; can be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub(crate) set: Vec<String>,
 }
 
-async fn run(plan: LaunchPlan) -> anyhow::Result<u8> {
+impl RunArgs {
+    pub(crate) fn pass_to(&self, coordinator: &mut Program) {
+        coordinator.option("--start-devices", self.start_devices);
+        coordinator.option("--min-devices", self.min_devices);
+        coordinator.option("--set", &self.set);
+        coordinator.option("--world", self.world);
+    }
+}
+
+pub fn launch(options: &LaunchOptions) -> anyhow::Result<ExitCode> {
+    let path = options.hosts.display();
+    let text = std::fs::read_to_string(&options.hosts)
+        .map_err(|error| UsageError::new(format!("cannot read the hosts in {path}: {error}")))?;
+    let hosts = hosts::read(&text).map_err(|problem| UsageError::new(format!("{path}: {problem}")))?;
+    event_loop()?.block_on(run(
+        &LaunchPlan::new(options, &hosts)?,
+        m2t_program::log::write_stderr,
+    ))
+}
+
+/// Runs the programs to their end. Returns the coordinator's exit code, unless a daemon ended the run.
+pub(crate) async fn run(plan: &LaunchPlan, print: impl Fn(&str)) -> anyhow::Result<ExitCode> {
+    // Sending fails only if the receiver has ended, and has said so.
     let (signal, mut signals) = mpsc::unbounded_channel();
-    // Sending fails only if the launcher is exiting.
     let pass_on = move |received| signal.send(received).unwrap_or_default();
     m2t_system::on_stop_request(pass_on).context("cannot listen for signals")?;
-    let (event, mut inbox) = mpsc::unbounded_channel();
-    let open = |number| {
-        let route = plan.route(number)?;
-        anyhow::Ok(HostConnection::open(number, route, event.clone()))
-    };
-    let links = (0..=plan.hosts.len())
-        .map(open)
-        .collect::<anyhow::Result<Vec<_>>>()?;
-    let mut crew = Launcher::new(plan);
+    let ((events, mut inbox), mut hosts) = (mpsc::unbounded_channel(), Vec::new());
+    for number in 0..plan.programs.len() {
+        let (sender, commands) = mpsc::unbounded_channel();
+        hosts.push(sender);
+        let (events, host) = (events.clone(), plan.hosts.get(number).cloned());
+        let report = move |event| drop(events.send(LaunchInput::Host(number, event)));
+        tokio::spawn(async move {
+            let last = match host {
+                Some((_, route)) => host_connection::run(route, commands, &report).await,
+                None => program_supervisor::run_here(commands, &report)
+                    .await
+                    .map(HostEvent::Ended),
+            };
+            report(last.unwrap_or_else(|error| HostEvent::Refused(format!("{error:#}"))));
+        });
+    }
+    let mut launcher = Launcher::new(plan.clone());
     loop {
-        let actions = tokio::select! {
-            Some((number, what)) = inbox.recv() => crew.handle_event(Instant::now(), number, what),
-            () = until(crew.deadline()) => crew.tick(Instant::now()),
+        let input = tokio::select! {
+            Some(input) = inbox.recv() => input,
+            () = until(launcher.deadline) => LaunchInput::Timeout,
             Some(signal) = signals.recv() => match signal {
-                // The terminal is closed, but the run goes on.
-                Signal::HUP => return Ok(1),
-                _ => crew.interrupt(Instant::now()),
+                // The terminal is closed, but the run on the hosts goes on.
+                Signal::HUP if !plan.hosts.is_empty() => return Ok(ExitCode::FAILURE),
+                _ => LaunchInput::Interrupt,
             },
         };
-        for act in actions {
-            match act {
-                LaunchAction::Print(line) => m2t_program::log::write_stderr(&line),
-                LaunchAction::Command(number, command) => links[number].send(command),
-                LaunchAction::Finish(code) => return Ok(code),
+        for action in launcher.handle(Instant::now(), input) {
+            match action {
+                LaunchAction::Print(line) => print(&line),
+                LaunchAction::Command(number, command) => drop(hosts[number].send(command)),
+                LaunchAction::Finish(code) => return Ok(code.into()),
             }
         }
     }
+}
+
+/// Calls `attempt` for up to ten seconds.
+fn retry<T>(attempt: impl Fn() -> Option<T>) -> Option<T> {
+    (0..1000).find_map(|_| {
+        std::thread::sleep(std::time::Duration::from_millis(10));
+        attempt()
+    })
 }

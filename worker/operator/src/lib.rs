@@ -44,6 +44,13 @@ impl CoordinatorArgs {
     }
 }
 
+pub fn event_loop() -> anyhow::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("cannot start the event loop")
+}
+
 /// Waits until `time`, or forever if it is `None`.
 async fn until(time: Option<Instant>) {
     match time {

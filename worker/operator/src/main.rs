@@ -5,12 +5,11 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use m2t::commands::{self, ControlCommand};
 use m2t::{
-    CoordinatorArgs, audit, data, demo, describe, doctor, help, launch, metrics, recipe, report, run_trainer,
-    status, train, watch,
+    CoordinatorArgs, audit, data, demo, describe, doctor, event_loop, help, launch, metrics, recipe, report,
+    run_trainer, status, train, watch,
 };
 use m2t_common::UsageError;
 use m2t_common::recipe::key_of_option;
@@ -191,8 +190,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Demo => demo::run(&mut Messages, &mut Results),
         Command::Train(options) => train::train(&options),
         Command::Eval(options) => train::eval::eval(&options, &mut Messages),
-        Command::Launch(options) => launch::launch(options),
-        Command::LaunchSeat => launch::serve_launcher(),
+        Command::Launch(options) => launch::launch(&options),
+        Command::LaunchSeat => launch::serve_launcher().map(|()| ExitCode::SUCCESS),
         Command::LaunchKeep => launch::supervise().map(|()| ExitCode::SUCCESS),
         Command::Status(options) => show_status(&options),
         Command::Order(order) => send_command(order),
@@ -253,13 +252,6 @@ fn make_data(options: SynthOptions) -> anyhow::Result<ExitCode> {
 fn send_command(command: ControlCommand) -> anyhow::Result<ExitCode> {
     event_loop()?.block_on(commands::send_command(command, &mut Messages))?;
     Ok(ExitCode::SUCCESS)
-}
-
-fn event_loop() -> anyhow::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the event loop")
 }
 
 fn show_status(options: &StatusOptions) -> anyhow::Result<ExitCode> {

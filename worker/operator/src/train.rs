@@ -20,10 +20,12 @@ use clap::Args;
 use m2t_common::recipe::load;
 use m2t_common::recipe::presets::{self, DEFAULT_FILE};
 use m2t_common::{MachineName, Recipe, UsageError};
+use m2t_worker::daemon::SHARED_LOG;
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, SECURITY};
 use m2t_worker::gpus;
 
+use super::launch::{LaunchPlan, Program, RunArgs};
 use super::sibling_program;
 use extension::RunExtension;
 pub(super) use position::MachinePosition;
@@ -84,15 +86,8 @@ pub struct SharedTrainOptions {
     /// Training images, in one folder or in a folder per class, or a pack
     #[arg(long, value_name = "DIR", default_value = USUAL_DATA)]
     data: PathBuf,
-    /// Number of ranks [default: the recipe's]. Fewer devices host several ranks each, with equal results
-    #[arg(long, value_name = "N")]
-    world: Option<u32>,
-    /// Number of devices with which a new run begins, over all machines [default: all of them]
-    #[arg(long, value_name = "N")]
-    start_devices: Option<u32>,
-    /// Smallest number of devices with which a run that has begun continues [default: 1]
-    #[arg(long, value_name = "N")]
-    min_devices: Option<u32>,
+    #[command(flatten)]
+    run: RunArgs,
     /// Length of the run in epochs [default: the recipe's]
     #[arg(long, value_name = "N")]
     epochs: Option<u64>,
@@ -105,9 +100,6 @@ pub struct SharedTrainOptions {
     /// Train a finished run longer, from its last state on, with more --epochs
     #[arg(long)]
     extend: bool,
-    /// Override a recipe key, for example lr256=0.3 or augment.hue=0.05; can be repeated
-    #[arg(long, value_name = "KEY=VALUE")]
-    set: Vec<String>,
     /// Address on which machine 0 listens [default: 127.0.0.1:7117, with several machines 0.0.0.0:7117; a free
     /// port if that one is taken]
     #[arg(long, value_name = "HOST:PORT", value_parser = m2t_system::listen_address)]
@@ -122,7 +114,7 @@ pub struct SharedTrainOptions {
     name: Option<MachineName>,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 enum MachineRole {
     /// Machine 0: coordinator and daemon.
     Lead(LeaderArgs),
@@ -134,23 +126,12 @@ enum MachineRole {
     },
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 struct LeaderArgs {
-    coordinator: Vec<OsString>,
-    /// Without the coordinator's address, which is known once it listens.
-    daemon: Vec<OsString>,
-    company: OtherMachines,
+    plan: LaunchPlan,
     /// Credentials for watching the run.
     access: AccessArgs,
     recipe: Box<Recipe>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum OtherMachines {
-    /// The run ends with this machine's daemon.
-    Alone,
-    /// The run continues if this machine's daemon ends.
-    Others,
 }
 
 /// Rewrites the published option `-expn` as `--expn`, which clap can parse.
@@ -174,7 +155,7 @@ pub fn train(options: &TrainOptions) -> anyhow::Result<ExitCode> {
             data::check(&options.shared.data, &lead.recipe, &output)?;
             // The daemon checks the devices too, but only after the coordinator has started.
             gpus::probe_devices(&devices, &trainer).map_err(|error| UsageError::new(error.to_string()))?;
-            children::lead(lead)
+            children::lead(&lead.plan, &lead.access)
         }
         MachineRole::Follow { daemon, extension } => {
             let program = sibling_program("m2t-worker")?;
@@ -206,57 +187,46 @@ impl TrainOptions {
         }
         let experiment = self.experiment(position)?;
         let recipe = self.recipe(&experiment)?;
+        let (output, listen) = (self.output(&recipe.name)?, self.listen_on(position));
+        let mut run = RunArgs {
+            set: self.sets(),
+            ..self.shared.run
+        };
         let n_devices = position.n_devices(self.devices());
-        let start_devices = self
-            .shared
-            .start_devices
-            .unwrap_or(n_devices.min(recipe.training.world));
-        let output = self.output(&recipe.name)?;
-        let mut coordinator: Vec<OsString> = vec!["--experiment".into(), experiment.into()];
-        coordinator.extend(["--data".into(), self.shared.data.clone().into()]);
-        coordinator.extend(["--output".into(), output.clone().into()]);
-        if let Some(listen) = self.listen_on(position) {
-            coordinator.extend(["--listen".into(), listen.to_string().into()]);
-        }
-        coordinator.extend(["--start-devices".into(), start_devices.to_string().into()]);
-        if let Some(min_devices) = self.shared.min_devices {
-            coordinator.extend(["--min-devices".into(), min_devices.to_string().into()]);
-        }
-        for set in self.sets() {
-            coordinator.extend(["--set".into(), set.into()]);
-        }
-        if let Some(world) = self.shared.world {
-            coordinator.extend(["--world".into(), world.to_string().into()]);
-        }
-        if self.shared.extend {
-            coordinator.push("--extend".into());
-        }
-        let mut daemon = self.daemon(position);
-        let folder = output.join(SECURITY);
-        let access = if self.shared.access.insecure {
-            coordinator.push("--insecure".into());
-            daemon.push("--insecure".into());
-            AccessArgs {
-                insecure: true,
-                ..AccessArgs::default()
-            }
-        } else {
-            daemon.extend(["--token-file".into(), folder.join("worker.token").into()]);
-            AccessArgs {
-                token_file: Some(folder.join("operator.token")),
-                ..AccessArgs::default()
-            }
+        run.start_devices
+            .get_or_insert(n_devices.min(recipe.training.world));
+        let insecure = self.shared.access.insecure;
+        let access = |file| AccessArgs {
+            insecure,
+            token_file: (!insecure).then(|| output.join(SECURITY).join(file)),
+            ..AccessArgs::default()
         };
-        let company = if position.of > 1 {
-            OtherMachines::Others
-        } else {
-            OtherMachines::Alone
-        };
+
+        let mut coordinator = Program::new("m2t-coordinator");
+        // It might come back on another port.
+        coordinator.n_restarts = 0;
+        coordinator.option("--experiment", [experiment]);
+        coordinator.path("--data", &self.shared.data);
+        coordinator.path("--output", &output);
+        coordinator.option("--listen", listen);
+        run.pass_to(&mut coordinator);
+        coordinator.flag("--extend", self.shared.extend);
+        coordinator.flag("--insecure", insecure);
+        let mut daemon = Program::new("m2t-worker");
+        daemon.arguments = self.daemon(position);
+        daemon.arguments.extend(access("worker.token").to_args());
+        daemon.environment.push((SHARED_LOG.to_owned(), "1".to_owned()));
+
+        let mut plan = LaunchPlan::here(vec![coordinator, daemon]);
+        plan.has_other_daemons = position.of > 1;
+        if listen.is_some_and(|listen| listen.ip().is_unspecified()) {
+            // Trainers on other machines reach this one at the address from which its daemon connects.
+            let route = m2t_system::address_of_route().unwrap_or(Ipv4Addr::LOCALHOST.into());
+            plan.address = Some(route.to_string());
+        }
         Ok(MachineRole::Lead(LeaderArgs {
-            coordinator,
-            daemon,
-            company,
-            access,
+            plan,
+            access: access("operator.token"),
             recipe: Box::new(recipe),
         }))
     }
@@ -296,13 +266,17 @@ impl TrainOptions {
     /// Returns the recipe's name or file. The number of devices decides between two presets of one published
     /// file.
     fn experiment(&self, position: MachinePosition) -> Result<String, UsageError> {
-        let n_ranks = self.shared.world.unwrap_or(position.n_devices(self.devices()));
+        let n_ranks = self
+            .shared
+            .run
+            .world
+            .unwrap_or(position.n_devices(self.devices()));
         presets::choose(&self.experiment, Some(n_ranks)).map_err(|error| UsageError::new(error.to_string()))
     }
 
     fn recipe(&self, experiment: &str) -> Result<Recipe, UsageError> {
         let read = |path: &Path| std::fs::read_to_string(path);
-        let resolved = load(experiment, &self.sets(), self.shared.world, read);
+        let resolved = load(experiment, &self.sets(), self.shared.run.world, read);
         Ok(resolved
             .map_err(|error| UsageError::new(error.to_string()))?
             .recipe)
@@ -328,7 +302,7 @@ impl TrainOptions {
         ];
         let options = options.into_iter();
         let options = options.filter_map(|(key, value)| Some(format!("{key}={}", value?)));
-        shared.set.iter().cloned().chain(options).collect()
+        shared.run.set.iter().cloned().chain(options).collect()
     }
 
     /// Returns the daemon's arguments, without the coordinator's address.

@@ -7,26 +7,29 @@
 //!   finish                               Ending: wait for the coordinator to exit, then for the daemons;
 //!                                        stop those that remain, then kill them ──► finish
 //! ```
-//! [`Launcher::handle_event`] takes events of the hosts, [`Launcher::interrupt`] a Ctrl-C, and
-//! [`Launcher::tick`] is due at [`Launcher::deadline`]. Each returns actions to carry out in order.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::host_connection::{HostCommand, HostEvent};
 use super::plan::LaunchPlan;
-use super::protocol::LISTENING;
+use super::protocol::{FAILED, HostCommand, HostEvent, LISTENING, REFUSED, STOPPED};
 
-/// Time for the daemons to exit after the coordinator.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for programs to exit after the others have, or after they were killed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the daemons to exit after a stop command.
-const STOPPING: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of the coordinator. The daemons follow from 1.
 const COORDINATOR: usize = 0;
-const FINISHED: u8 = 0;
-const REFUSED: u8 = 2;
-const STOPPED: u8 = 4;
+
+pub(super) enum LaunchInput {
+    Host(usize, HostEvent),
+    /// The first stops the run with a checkpoint, the second kills all programs.
+    Interrupt,
+    /// Due at [`Launcher::deadline`].
+    Timeout,
+}
 
 #[derive(Clone, Debug)]
 pub(super) enum LaunchAction {
@@ -35,253 +38,173 @@ pub(super) enum LaunchAction {
     Finish(u8),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum HostState {
-    Connecting,
-    Connected,
-    /// The launcher has sent the program to the host.
-    Running,
-    Exited,
-}
-
-/// How the launch ends, from gentle to forceful.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ShutdownStage {
-    /// Waiting for the coordinator to stop the run.
-    Coordinator,
-    /// Waiting for the daemons to exit by themselves.
-    Daemons,
-    /// Stop commands were sent to the remaining daemons.
-    Requested,
-    /// Kill commands were sent to all remaining programs.
-    Killed,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LaunchPhase {
-    Connecting,
+/// The phase only increases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Connecting { n_connected: usize },
     Starting,
     Running,
-    Ending(ShutdownStage),
+    StoppingCoordinator,
+    AwaitingDaemons,
+    StoppingDaemons,
+    Killing,
 }
 
 pub(super) struct Launcher {
     plan: LaunchPlan,
-    states: Vec<HostState>,
-    phase: LaunchPhase,
-    token: Option<String>,
-    /// Exit code after a refusal. Takes precedence over `ended`, the coordinator's.
-    refused: Option<u8>,
-    ended: Option<u8>,
-    deadline: Option<Instant>,
+    phase: Phase,
+    /// Numbers of the programs that may be running.
+    running: BTreeSet<usize>,
+    code: Option<u8>,
+    /// Exit code of the daemon that exited last.
+    last_daemon: Option<u8>,
+    pub(super) deadline: Option<Instant>,
+    actions: Vec<LaunchAction>,
 }
 
 impl Launcher {
     pub(super) fn new(plan: LaunchPlan) -> Self {
-        let states = vec![HostState::Connecting; 1 + plan.hosts.len()];
         Self {
             plan,
-            states,
-            phase: LaunchPhase::Connecting,
-            token: None,
-            refused: None,
-            ended: None,
+            phase: Phase::Connecting { n_connected: 0 },
+            running: BTreeSet::new(),
+            code: None,
+            last_daemon: None,
             deadline: None,
+            actions: Vec::new(),
         }
     }
 
-    pub(super) fn deadline(&self) -> Option<Instant> {
-        self.deadline
+    /// Returns the actions to carry out, in order.
+    pub(super) fn handle(&mut self, now: Instant, input: LaunchInput) -> Vec<LaunchAction> {
+        match input {
+            LaunchInput::Host(number, event) => self.handle_event(now, number, event),
+            LaunchInput::Interrupt if self.phase <= Phase::Running => {
+                self.end(now, Phase::StoppingCoordinator);
+            }
+            LaunchInput::Interrupt => self.end(now, Phase::Killing),
+            LaunchInput::Timeout if self.deadline.is_some_and(|due| due <= now) => self.time_out(now),
+            LaunchInput::Timeout => {}
+        }
+        if self.phase > Phase::Running && self.running.is_empty() {
+            self.actions
+                .push(LaunchAction::Finish(self.code.unwrap_or(STOPPED)));
+        }
+        std::mem::take(&mut self.actions)
     }
 
-    pub(super) fn handle_event(
-        &mut self,
-        now: Instant,
-        number: usize,
-        event: HostEvent,
-    ) -> Vec<LaunchAction> {
-        let mut actions = Vec::new();
+    fn handle_event(&mut self, now: Instant, number: usize, event: HostEvent) {
         match event {
-            HostEvent::Connected => self.host_connected(number, &mut actions),
-            HostEvent::Started => {}
-            HostEvent::Token(token) => self.token = Some(token),
-            HostEvent::Output(line) => {
-                actions.push(LaunchAction::Print(format!(
-                    "{} | {line}",
-                    self.plan.label(number)
-                )));
-                self.coordinator_printed(number, &line, &mut actions);
+            HostEvent::Hello(_) => {
+                let Phase::Connecting { n_connected } = &mut self.phase else {
+                    return;
+                };
+                *n_connected += 1;
+                if *n_connected == self.plan.programs.len() {
+                    self.phase = Phase::Starting;
+                    self.start(COORDINATOR);
+                }
             }
-            HostEvent::Disconnected(reason, wait) => actions.push(LaunchAction::Print(format!(
-                "m2t: {}: {reason}; its part of the run continues; reconnecting in {wait:?}",
-                self.plan.label(number)
-            ))),
-            HostEvent::Reconnected => actions.push(LaunchAction::Print(format!(
-                "m2t: {}: reconnected",
-                self.plan.label(number)
-            ))),
+            HostEvent::Token(token) => {
+                for daemon in &mut self.plan.programs[1..] {
+                    daemon.environment.push(("M2T_TOKEN".to_owned(), token.clone()));
+                }
+            }
+            // A daemon would only report that the coordinator is gone.
+            HostEvent::Output(..) if number != COORDINATOR && self.phase == Phase::Killing => {}
+            HostEvent::Output(line, _) => {
+                self.actions
+                    .push(LaunchAction::Print(self.label(number, " | ") + &line));
+                if let (COORDINATOR, Phase::Starting, Some(address)) =
+                    (number, self.phase, line.strip_prefix(LISTENING))
+                {
+                    self.phase = Phase::Running;
+                    let address = self.plan.reachable(address);
+                    for daemon in 1..self.plan.programs.len() {
+                        self.plan.programs[daemon].option("--coordinator", [&address]);
+                        self.start(daemon);
+                    }
+                }
+            }
+            HostEvent::Notice(sentence) => self.say(number, &sentence),
             HostEvent::Refused(reason) => {
-                actions.push(LaunchAction::Print(format!(
-                    "m2t: {}: {reason}",
-                    self.plan.label(number)
-                )));
-                self.program_exited(now, number, REFUSED, &mut actions);
+                self.say(number, &reason);
+                self.program_exited(now, number, REFUSED);
             }
-            HostEvent::Ended(code) => self.program_exited(now, number, code, &mut actions),
-        }
-        actions
-    }
-
-    /// Handles SIGINT and SIGTERM. The first stops the run with a checkpoint, the second kills all programs.
-    pub(super) fn interrupt(&mut self, now: Instant) -> Vec<LaunchAction> {
-        let mut actions = Vec::new();
-        match self.phase {
-            LaunchPhase::Connecting => actions.push(LaunchAction::Finish(STOPPED)),
-            LaunchPhase::Starting | LaunchPhase::Running => {
-                actions.push(LaunchAction::Print(
-                    "m2t: stopping the run at its next step, with a checkpoint; press Ctrl-C again to kill it"
-                        .to_owned(),
-                ));
-                self.stop(&mut actions);
-            }
-            LaunchPhase::Ending(_) => self.kill(now, &mut actions),
-        }
-        actions
-    }
-
-    pub(super) fn tick(&mut self, now: Instant) -> Vec<LaunchAction> {
-        let mut actions = Vec::new();
-        if self.deadline.is_none_or(|deadline| now < deadline) {
-            return actions;
-        }
-        self.deadline = None;
-        match self.phase {
-            LaunchPhase::Connecting
-            | LaunchPhase::Starting
-            | LaunchPhase::Ending(ShutdownStage::Coordinator) => {}
-            LaunchPhase::Running => {
-                actions.push(LaunchAction::Print(
-                    "m2t: all workers have exited; stopping the run".to_owned(),
-                ));
-                self.stop(&mut actions);
-            }
-            LaunchPhase::Ending(ShutdownStage::Daemons) => {
-                // Without a coordinator, the daemons would wait for one forever.
-                self.command_all(&HostCommand::Stop, &mut actions);
-                self.phase = LaunchPhase::Ending(ShutdownStage::Requested);
-                self.deadline = Some(now + STOPPING);
-            }
-            LaunchPhase::Ending(ShutdownStage::Requested) => self.kill(now, &mut actions),
-            LaunchPhase::Ending(ShutdownStage::Killed) => {
-                for number in self.busy() {
-                    let program = self.plan.program(number);
-                    actions.push(LaunchAction::Print(format!(
-                        "m2t: {}: {program} may still be running; check on that host with: ps -C {program}",
-                        self.plan.label(number)
-                    )));
-                }
-                actions.push(LaunchAction::Finish(self.code()));
-            }
-        }
-        actions
-    }
-
-    fn host_connected(&mut self, number: usize, actions: &mut Vec<LaunchAction>) {
-        self.states[number] = HostState::Connected;
-        if self.states.iter().all(|&state| state == HostState::Connected) {
-            self.phase = LaunchPhase::Starting;
-            self.states[COORDINATOR] = HostState::Running;
-            actions.push(LaunchAction::Command(
-                COORDINATOR,
-                HostCommand::Run(self.plan.coordinator()),
-            ));
+            HostEvent::Ended(code) => self.program_exited(now, number, code),
         }
     }
 
-    /// Starts the daemons once the coordinator prints its address.
-    fn coordinator_printed(&mut self, number: usize, line: &str, actions: &mut Vec<LaunchAction>) {
-        let Some(address) = line
-            .strip_prefix(LISTENING)
-            .filter(|_| number == COORDINATOR && self.phase == LaunchPhase::Starting)
-        else {
-            return;
-        };
-        self.phase = LaunchPhase::Running;
-        for number in 1..self.states.len() {
-            self.states[number] = HostState::Running;
-            let daemon = self.plan.daemon(number, address, self.token.clone());
-            actions.push(LaunchAction::Command(number, HostCommand::Run(daemon)));
-        }
+    fn start(&mut self, number: usize) {
+        let run = HostCommand::Run(self.plan.programs[number].clone(), None);
+        self.actions.push(LaunchAction::Command(number, run));
+        self.running.insert(number);
     }
 
-    fn program_exited(&mut self, now: Instant, number: usize, code: u8, actions: &mut Vec<LaunchAction>) {
-        self.states[number] = HostState::Exited;
+    fn program_exited(&mut self, now: Instant, number: usize, code: u8) {
+        self.running.remove(&number);
         if number == COORDINATOR {
-            self.ended = Some(code);
+            self.code.get_or_insert(code);
+            self.end(now, Phase::AwaitingDaemons);
+        } else if code == REFUSED {
+            self.code = Some(code);
+            self.end(now, Phase::StoppingCoordinator);
+        } else if self.phase == Phase::Running && self.running.len() == 1 && !self.plan.has_other_daemons {
+            // At the end of a run the daemons may exit first; the coordinator then exits by itself.
+            self.deadline = Some(now + EXIT_TIMEOUT);
+            self.last_daemon = Some(code);
         }
-        if code == REFUSED {
-            self.refused = Some(code);
-        }
+    }
+
+    fn time_out(&mut self, now: Instant) {
         match self.phase {
-            LaunchPhase::Connecting => return actions.push(LaunchAction::Finish(code)),
-            LaunchPhase::Starting | LaunchPhase::Running if number == COORDINATOR => self.follow(now),
-            LaunchPhase::Starting | LaunchPhase::Running if code == REFUSED => self.stop(actions),
-            LaunchPhase::Starting | LaunchPhase::Running => {
-                if code != FINISHED {
-                    actions.push(LaunchAction::Print(format!(
-                        "m2t: {}: the worker exited with code {code}",
-                        self.plan.label(number)
-                    )));
-                }
-                if self.busy() == [COORDINATOR] {
-                    // At the end of a run the daemons may exit first; the coordinator then exits by itself.
-                    self.deadline = Some(now + EXIT_TIMEOUT);
+            Phase::Running => {
+                self.say(COORDINATOR, "no worker is left, so the run stops too");
+                self.code = self.last_daemon.filter(|code| *code == FAILED);
+                self.end(now, Phase::StoppingCoordinator);
+            }
+            // Without a coordinator, the daemons would wait for one forever.
+            Phase::AwaitingDaemons => self.end(now, Phase::StoppingDaemons),
+            Phase::StoppingDaemons => self.end(now, Phase::Killing),
+            _ => {
+                for number in std::mem::take(&mut self.running) {
+                    let name = &self.plan.programs[number].name;
+                    let advice = format!("{name} may still be running; check with: ps -C {name}");
+                    self.say(number, &advice);
                 }
             }
-            LaunchPhase::Ending(_) if number == COORDINATOR => self.follow(now),
-            LaunchPhase::Ending(_) => {}
-        }
-        if matches!(self.phase, LaunchPhase::Ending(_)) && self.busy().is_empty() {
-            actions.push(LaunchAction::Finish(self.code()));
         }
     }
 
-    fn stop(&mut self, actions: &mut Vec<LaunchAction>) {
-        self.deadline = None;
-        self.phase = LaunchPhase::Ending(ShutdownStage::Coordinator);
-        actions.push(LaunchAction::Command(COORDINATOR, HostCommand::Stop));
-    }
-
-    /// Gives the daemons time to exit after the coordinator.
-    fn follow(&mut self, now: Instant) {
-        if self.phase != LaunchPhase::Ending(ShutdownStage::Killed) {
-            self.phase = LaunchPhase::Ending(ShutdownStage::Daemons);
-            self.deadline = Some(now + EXIT_TIMEOUT);
+    /// Enters a phase after `Running`, unless the launch is there already or further.
+    fn end(&mut self, now: Instant, phase: Phase) {
+        if phase <= self.phase {
+            return;
+        }
+        let (command, wait) = match phase {
+            Phase::StoppingCoordinator => (Some(HostCommand::Stop), None),
+            Phase::StoppingDaemons => (Some(HostCommand::Stop), Some(STOP_TIMEOUT)),
+            Phase::Killing => (Some(HostCommand::Kill), Some(2 * EXIT_TIMEOUT)),
+            _ => (None, Some(EXIT_TIMEOUT)),
+        };
+        (self.phase, self.deadline) = (phase, wait.map(|wait| now + wait));
+        for &number in &self.running {
+            if let Some(command) = &command
+                && (number == COORDINATOR || phase > Phase::StoppingCoordinator)
+            {
+                self.actions.push(LaunchAction::Command(number, command.clone()));
+            }
         }
     }
 
-    fn kill(&mut self, now: Instant, actions: &mut Vec<LaunchAction>) {
-        self.command_all(&HostCommand::Kill, actions);
-        self.phase = LaunchPhase::Ending(ShutdownStage::Killed);
-        self.deadline = Some(now + EXIT_TIMEOUT);
+    fn say(&mut self, number: usize, sentence: &str) {
+        let line = format!("m2t: {}{sentence}", self.label(number, ": "));
+        self.actions.push(LaunchAction::Print(line));
     }
 
-    fn command_all(&self, command: &HostCommand, actions: &mut Vec<LaunchAction>) {
-        actions.extend(
-            self.busy()
-                .into_iter()
-                .map(|number| LaunchAction::Command(number, command.clone())),
-        );
-    }
-
-    /// Returns the numbers of the hosts whose programs may be running.
-    fn busy(&self) -> Vec<usize> {
-        let is_busy = |&number: &usize| self.states[number] == HostState::Running;
-        (0..self.states.len()).filter(is_busy).collect()
-    }
-
-    fn code(&self) -> u8 {
-        self.refused.or(self.ended).unwrap_or(STOPPED)
+    fn label(&self, number: usize, separator: &str) -> String {
+        let host = self.plan.hosts.get(number);
+        host.map_or(String::new(), |(label, _)| format!("{label}{separator}"))
     }
 }
 

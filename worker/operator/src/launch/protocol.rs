@@ -1,102 +1,103 @@
-//! JSON lines between `m2t launch` and its agents on the hosts, over ssh's standard input and output.
+//! Commands of the launcher to a host, and the host's events. Over ssh they are JSON lines.
 //!
 //! ```text
-//!  launcher                            agent, on the host
-//!     ◄──────────────────────── hello (its version)
-//!  run ────────────────────────►       starts the program's supervisor, or finds it running
-//!     ◄──────── started, said, token, … ended
-//!  stop, kill, done ───────────►
+//!  launcher ◄── hello;  run ──►;  ◄── output, token, … ended;  stop, kill, done ──►
 //! ```
 //! Tokens travel this way too, because every user of a host can read command lines.
 
-use serde::{Deserialize, Serialize};
+use std::ffi::OsString;
+use std::path::PathBuf;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum ProgramRole {
-    Coordinator,
-    Worker,
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+/// Prefix of the line in which the coordinator prints its address.
+pub(crate) const LISTENING: &str = "listening on ";
+pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(super) const REFUSED: u8 = 2;
+pub(super) const FAILED: u8 = 3;
+pub(super) const STOPPED: u8 = 4;
+
+/// The coordinator or a daemon.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Program {
+    pub(crate) name: String,
+    pub(crate) arguments: Vec<OsString>,
+    pub(crate) environment: Vec<(String, String)>,
+    /// How often it is started again after a signal killed it.
+    pub(crate) n_restarts: u32,
+    /// Unique name on its host: ASCII letters, digits, dots, hyphens and underscores.
+    pub(super) key: String,
+    /// File with the token for daemons, which the coordinator writes before it listens.
+    pub(super) token_file: Option<PathBuf>,
 }
 
-impl ProgramRole {
-    pub(super) fn program(self) -> &'static str {
-        match self {
-            Self::Coordinator => "m2t-coordinator",
-            Self::Worker => "m2t-worker",
+impl Program {
+    pub(crate) fn new(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            n_restarts: 5,
+            ..Self::default()
         }
+    }
+
+    /// Adds the option once for each value.
+    pub(crate) fn option(&mut self, name: &str, values: impl IntoIterator<Item: ToString>) {
+        for value in values {
+            self.path(name, value.to_string());
+        }
+    }
+
+    pub(crate) fn path(&mut self, name: &str, path: impl Into<OsString>) {
+        self.arguments.extend([name.into(), path.into()]);
+    }
+
+    pub(crate) fn flag(&mut self, name: &str, is_set: bool) {
+        self.arguments.extend(is_set.then(|| name.into()));
     }
 }
 
-/// Whether this launcher has started the program before, over an earlier connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum LaunchAttempt {
-    /// An exit code on the host is from an older run, and is discarded.
-    First,
-    /// If the program exited in the meantime, the agent reports its exit code.
-    Again,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ProgramSpec {
-    /// Unique name of the program on the host: ASCII letters, digits, dots, hyphens and underscores.
-    pub(super) key: String,
-    pub(super) role: ProgramRole,
-    pub(super) arguments: Vec<String>,
-    /// Token with which a daemon joins the run.
-    pub(super) token: Option<String>,
-    /// File with the token for daemons, which the coordinator writes before it listens.
-    pub(super) token_file: Option<String>,
-}
-
-/// Commands of the launcher.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "do", rename_all = "snake_case")]
-pub(super) enum ToAgent {
-    /// Start the program, or find it running.
-    Run {
-        program: ProgramSpec,
-        contact: LaunchAttempt,
-        /// Bytes of the program's output that the launcher has received.
-        heard: u64,
-    },
-    /// Stop the program at a step with a checkpoint: SIGTERM.
+pub(super) enum HostCommand {
+    /// Start the program, or find it running. After a reconnect, with the bytes of its log that were received.
+    Run(Program, Option<u64>),
+    /// Stop the program at a step with a checkpoint.
     Stop,
     Kill,
     /// Remove the program's folder: the launcher has received the exit code.
     Done,
 }
 
-/// Messages of an agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "is", rename_all = "snake_case")]
-pub(super) enum FromAgent {
-    /// Sent first.
-    Hello {
-        version: String,
-    },
-    Started,
-    /// One line of the program's output.
-    Said {
-        line: String,
-        /// Bytes of output up to the end of this line.
-        heard: u64,
-    },
+#[serde(rename_all = "snake_case", tag = "is", content = "with")]
+pub(super) enum HostEvent {
+    /// Sent first, with the version.
+    Hello(String),
+    /// A line of the program, and the bytes of its log up to the end of this line.
+    Output(String, u64),
     /// The coordinator's token for daemons.
-    Token {
-        token: String,
-    },
-    Ended {
-        /// 3 if a signal killed the program.
-        code: u8,
-    },
-    Refused {
-        reason: String,
-    },
+    Token(String),
+    /// A sentence about the connection.
+    Notice(String),
+    Ended(u8),
+    Refused(String),
 }
 
-/// Prefix of the line in which the coordinator prints its address.
-pub(super) const LISTENING: &str = "listening on ";
+pub(super) type Commands = mpsc::UnboundedReceiver<HostCommand>;
+
+/// Reads lines on a thread, so that the writer never waits for the event loop.
+pub(super) fn forward_lines(pipe: impl std::io::Read + Send + 'static, lines: mpsc::UnboundedSender<String>) {
+    std::thread::spawn(move || {
+        let all = std::io::BufRead::split(std::io::BufReader::new(pipe), b'\n');
+        all.map_while(Result::ok)
+            .try_for_each(|line| lines.send(String::from_utf8_lossy(&line).into_owned()))
+    });
+}
+
+pub(super) fn write_line(out: &mut impl std::io::Write, message: &impl Serialize) -> std::io::Result<()> {
+    writeln!(out, "{}", serde_json::to_string(message)?)
+}
 
 #[cfg(test)]
 mod tests {
@@ -104,24 +105,21 @@ mod tests {
 
     #[test]
     fn lines_are_read_as_they_were_written() {
-        let spec = ProgramSpec {
-            key: "k-a".to_owned(),
-            role: ProgramRole::Worker,
-            arguments: vec!["--name".to_owned(), "a b'c".to_owned()],
-            token: Some("secret".to_owned()),
-            token_file: None,
-        };
-        let run = ToAgent::Run {
-            program: spec,
-            contact: LaunchAttempt::Again,
-            heard: 7,
-        };
-        for order in [run, ToAgent::Stop, ToAgent::Done] {
-            let line = serde_json::to_string(&order).unwrap();
-            assert!(!line.contains('\n'));
-            assert_eq!(serde_json::from_str::<ToAgent>(&line).unwrap(), order);
+        let mut program = Program::new("m2t-worker");
+        program.option("--name", ["a b'\nc"]);
+        let ((reader, mut writer), (sender, mut lines)) =
+            (std::io::pipe().unwrap(), mpsc::unbounded_channel());
+        forward_lines(reader, sender);
+        for command in [
+            HostCommand::Run(program, Some(7)),
+            HostCommand::Stop,
+            HostCommand::Done,
+        ] {
+            write_line(&mut writer, &command).unwrap();
+            assert_eq!(
+                command,
+                serde_json::from_str(&lines.blocking_recv().unwrap()).unwrap()
+            );
         }
-        let news = serde_json::to_string(&FromAgent::Ended { code: 4 }).unwrap();
-        assert_eq!(news, r#"{"is":"ended","code":4}"#);
     }
 }

@@ -20,15 +20,15 @@ use anyhow::{Context, ensure};
 use m2t_system::{LockOutcome, Privacy, privacy};
 use rustix::process::{Pid, getuid};
 
-/// The folder of one program, named after the key in its `ProgramSpec`.
+pub(super) const KEEPER: &str = "keeper";
+pub(super) const ARGUMENTS: &str = "arguments";
+pub(super) const ENDED: &str = "ended";
+
+/// The folder of one program, named after the key in its `Program`.
 #[derive(Clone, Debug)]
 pub(super) struct RemoteFolder {
     path: PathBuf,
 }
-
-/// The supervisor's lock, released on drop.
-#[derive(Debug)]
-pub(super) struct FolderLock(#[expect(dead_code, reason = "the file's lock ends when it is closed")] File);
 
 impl RemoteFolder {
     /// Opens the folder of `key`, and creates it if it does not exist.
@@ -44,17 +44,13 @@ impl RemoteFolder {
         );
         let user = getuid().as_raw();
         let path = parent.join(format!("m2t-launch-{user}-{key}"));
-        match DirBuilder::new().mode(0o700).create(&path) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                return Err(error).with_context(|| {
-                    format!(
-                        "cannot create {}; set TMPDIR to a writable folder",
-                        path.display()
-                    )
-                });
-            }
-            _ => {}
-        }
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
+        created.with_context(|| {
+            format!(
+                "cannot create {}; set TMPDIR to a writable folder",
+                path.display()
+            )
+        })?;
         let is = fs::symlink_metadata(&path).with_context(|| format!("cannot inspect {}", path.display()))?;
         ensure!(
             is.is_dir() && is.uid() == user && !matches!(privacy(&path)?, Privacy::Open { .. }),
@@ -64,11 +60,11 @@ impl RemoteFolder {
         Ok(Self { path })
     }
 
-    /// Locks the folder. Returns `None` if a supervisor has locked it.
-    pub(super) fn lock(&self) -> io::Result<Option<FolderLock>> {
+    /// Locks the folder until the file is dropped. Returns `None` if a supervisor has locked it.
+    pub(super) fn lock(&self) -> io::Result<Option<File>> {
         let file = self.create("owner", OpenOptions::new().append(true))?;
         match m2t_system::lock(&file) {
-            LockOutcome::Locked | LockOutcome::LockedByFcntl => Ok(Some(FolderLock(file))),
+            LockOutcome::Locked | LockOutcome::LockedByFcntl => Ok(Some(file)),
             LockOutcome::Taken => Ok(None),
             LockOutcome::Unsupported => Err(io::Error::new(
                 io::ErrorKind::Unsupported,
@@ -79,7 +75,7 @@ impl RemoteFolder {
 
     /// Removes the files of an earlier program, which must have exited.
     pub(super) fn clear(&self) -> io::Result<()> {
-        for name in ["keeper", "arguments", "log", "ended"] {
+        for name in [KEEPER, ENDED, "log"] {
             match fs::remove_file(self.path.join(name)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
@@ -92,34 +88,16 @@ impl RemoteFolder {
         self.create("log", OpenOptions::new().append(true).read(true))
     }
 
-    pub(super) fn write_arguments(&self, arguments: &[String]) -> io::Result<()> {
-        self.write("arguments", &serde_json::to_string(arguments)?)
-    }
-
-    pub(super) fn arguments(&self) -> Option<Vec<String>> {
-        let text = fs::read_to_string(self.path.join("arguments")).ok()?;
-        serde_json::from_str(&text).ok()
-    }
-
-    pub(super) fn write_keeper(&self, pid: u32) -> io::Result<()> {
-        self.write("keeper", &pid.to_string())
-    }
-
     /// Returns the supervisor's process id if it runs. The lock proves that, because process ids are reused.
     pub(super) fn keeper(&self) -> Option<Pid> {
         if self.lock().ok()?.is_some() {
             return None;
         }
-        let text = fs::read_to_string(self.path.join("keeper")).ok()?;
-        Pid::from_raw(text.parse().ok()?)
+        Pid::from_raw(self.read(KEEPER)?)
     }
 
-    pub(super) fn write_ended(&self, code: u8) -> io::Result<()> {
-        self.write("ended", &code.to_string())
-    }
-
-    pub(super) fn ended(&self) -> Option<u8> {
-        fs::read_to_string(self.path.join("ended")).ok()?.parse().ok()
+    pub(super) fn read<T: serde::de::DeserializeOwned>(&self, name: &str) -> Option<T> {
+        serde_json::from_slice(&fs::read(self.path.join(name)).ok()?).ok()
     }
 
     pub(super) fn remove(self) -> io::Result<()> {
@@ -127,9 +105,9 @@ impl RemoteFolder {
     }
 
     /// Replaces a file atomically.
-    fn write(&self, name: &str, text: &str) -> io::Result<()> {
+    pub(super) fn write(&self, name: &str, value: impl serde::Serialize) -> io::Result<()> {
         let draft = self.path.join(format!(".{name}"));
-        fs::write(&draft, text)?;
+        fs::write(&draft, serde_json::to_vec(&value)?)?;
         fs::rename(draft, self.path.join(name))
     }
 
@@ -147,16 +125,16 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let folder = RemoteFolder::open_in(parent.path(), "0a-node.1").unwrap();
         let lock = folder.lock().unwrap().unwrap();
-        folder.write_keeper(std::process::id()).unwrap();
+        folder.write(KEEPER, std::process::id()).unwrap();
         let again = RemoteFolder::open_in(parent.path(), "0a-node.1").unwrap();
         assert!(again.lock().unwrap().is_none());
         assert_eq!(again.keeper(), Some(rustix::process::getpid()));
         drop(lock);
         assert_eq!(again.keeper(), None);
-        again.write_ended(4).unwrap();
-        assert_eq!(folder.ended(), Some(4));
+        again.write(ENDED, 4).unwrap();
+        assert_eq!(folder.read::<u8>(ENDED), Some(4));
         folder.clear().unwrap();
-        assert_eq!(folder.ended(), None);
+        assert_eq!(folder.read::<u8>(ENDED), None);
         folder.remove().unwrap();
         assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 0);
     }

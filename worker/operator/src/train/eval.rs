@@ -252,8 +252,8 @@ impl EvalOptions {
             sets.push(format!("run.evaluate_on={}", quoted(&val)?));
         }
         sets.extend(self.cache_features.map(|draws| format!("linear.draws={draws}")));
-        sets.append(&mut shared.set);
-        shared.set = sets;
+        sets.append(&mut shared.run.set);
+        shared.run.set = sets;
         let own = self.experiment.as_deref();
         let experiment = own.unwrap_or(self.head.preset()).to_owned();
         let mut options = TrainOptions { experiment, shared };

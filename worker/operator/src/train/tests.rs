@@ -28,7 +28,7 @@ fn text(arguments: &[OsString]) -> String {
 
 fn led(arguments: &[&str], position: MachinePosition) -> (String, String) {
     match typed(arguments).role(position).unwrap() {
-        MachineRole::Lead(lead) => (text(&lead.coordinator), text(&lead.daemon)),
+        MachineRole::Lead(lead) => [0, 1].map(|i| text(&lead.plan.programs[i].arguments)).into(),
         MachineRole::Follow { .. } => panic!("it follows"),
     }
 }
