@@ -52,7 +52,7 @@ pub struct Hello {
     pub version: String,
     /// Random number of this daemon process. It tells a reconnection from a second daemon with the same name.
     pub instance: u64,
-    /// Vector instructions of the processor, such as `AVX2`; see `m2t_system::instruction_set`.
+    /// Vector instructions of the processor, such as `AMD AVX2`; see `m2t_system::instruction_set`.
     pub instruction_set: String,
     pub devices: Vec<DeviceInfo>,
     /// Address at which the other machines reach this one.
@@ -71,7 +71,7 @@ impl Hello {
             let models: BTreeSet<&str> = self.devices.iter().map(|device| device.kind.as_str()).collect();
             return Vec::from_iter(models).join(" and ");
         }
-        match self.instruction_set.split_once(" with ") {
+        match self.instruction_set.split_once('+') {
             Some((without, _)) if dtype != Dtype::Bfloat16 => without.to_owned(),
             _ => self.instruction_set.clone(),
         }

@@ -1,7 +1,7 @@
 //! The vector instructions of the processor, as far as they can change the bits of a result.
 
-/// Names the widest set that libtorch and oneDNN use, such as `AVX2`. What follows "with" only changes computations in
-/// bfloat16.
+/// Names the vendor and the widest set that libtorch and oneDNN use, such as `AMD AVX2`. The vendor counts because MKL
+/// chooses other kernels on Intel's processors. What follows a plus only changes computations in bfloat16.
 pub fn instruction_set() -> String {
     of(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default())
 }
@@ -14,9 +14,9 @@ fn of(cpuinfo: &str) -> String {
         .all(has)
     {
         if has("amx_bf16") {
-            "AVX-512 with AMX"
+            "AVX-512+AMX"
         } else if has("avx512_bf16") {
-            "AVX-512 with bfloat16"
+            "AVX-512+bfloat16"
         } else {
             "AVX-512"
         }
@@ -25,7 +25,14 @@ fn of(cpuinfo: &str) -> String {
     } else {
         std::env::consts::ARCH
     };
-    widest.to_owned()
+    let vendor = cpuinfo
+        .lines()
+        .find_map(|line| line.strip_prefix("vendor_id")?.split(' ').next_back());
+    let vendor = vendor
+        .unwrap_or("generic")
+        .trim_start_matches("Genuine")
+        .trim_start_matches("Authentic");
+    format!("{vendor} {widest}")
 }
 
 #[cfg(test)]
@@ -39,15 +46,18 @@ mod tests {
             ("avx2 avx512f avx512bw avx512dq avx512vl", "AVX-512"),
             (
                 "avx512f avx512bw avx512dq avx512vl avx512_bf16",
-                "AVX-512 with bfloat16",
+                "AVX-512+bfloat16",
             ),
             (
                 "avx512f avx512bw avx512dq avx512vl avx512_bf16 amx_bf16",
-                "AVX-512 with AMX",
+                "AVX-512+AMX",
             ),
             ("fpu", std::env::consts::ARCH),
         ] {
-            assert_eq!(of(&format!("processor\t: 0\nflags\t\t: {flags}\n")), set);
+            for (id, vendor) in [("GenuineIntel", "Intel"), ("AuthenticAMD", "AMD")] {
+                let cpuinfo = format!("processor\t: 0\nvendor_id\t: {id}\nflags\t\t: {flags}\n");
+                assert_eq!(of(&cpuinfo), format!("{vendor} {set}"));
+            }
         }
     }
 }

@@ -19,15 +19,18 @@ impl Core {
         if is_free {
             return None;
         }
+        let before = self.journal.instruction_set.as_deref();
+        if before.is_some() && self.journal.start_step() > Step(0) {
+            return before.map(str::to_owned);
+        }
         let mut n_devices: BTreeMap<String, usize> = BTreeMap::new();
         for machine in self.members.machines().filter(|machine| machine.data().is_some()) {
             if let Some(set) = self.of_machine(machine) {
                 *n_devices.entry(set).or_default() += machine.hello.devices.len();
             }
         }
-        let before = self.journal.instruction_set.as_deref();
         // Without a checkpoint and without such a machine, the run begins anew.
-        let before = before.filter(|set| self.journal.start_step() > Step(0) || n_devices.contains_key(*set));
+        let before = before.filter(|set| n_devices.contains_key(*set));
         let most = || {
             n_devices
                 .iter()

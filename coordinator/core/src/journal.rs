@@ -232,6 +232,8 @@ impl JournalState {
                 self.damaged.clear();
                 self.data = Some(info.clone());
             }
+            // Earlier versions did not name the vendor, so such a run is bound anew.
+            JournalRecord::InstructionSet { name } if name.starts_with("AVX") => {}
             JournalRecord::InstructionSet { name } => self.instruction_set = Some(name.clone()),
             JournalRecord::Generation {
                 generation,

@@ -267,7 +267,7 @@ fn hello(machine: &str, instance: u64, n_devices: u32) -> Hello {
         kind: "cpu".into(),
     };
     Hello {
-        instruction_set: "AVX2".into(),
+        instruction_set: "AMD AVX2".into(),
         machine: machine.parse().unwrap(),
         version: "1".into(),
         instance,

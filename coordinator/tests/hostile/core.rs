@@ -104,7 +104,7 @@ impl Run {
             self.say(
                 stream,
                 FromMachine::Hello(Hello {
-                    instruction_set: "AVX2".into(),
+                    instruction_set: "AMD AVX2".into(),
                     machine: machine.parse().unwrap(),
                     version: env!("CARGO_PKG_VERSION").to_owned(),
                     instance: stream,

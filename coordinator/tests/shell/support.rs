@@ -105,7 +105,7 @@ impl Daemon {
         let mut client = CoordinatorClient::connect(running.address.clone()).await.unwrap();
         let (say, messages) = mpsc::channel(64);
         let hello = FromMachine::Hello(Hello {
-            instruction_set: "AVX2".into(),
+            instruction_set: "AMD AVX2".into(),
             machine: machine.parse().unwrap(),
             version: version.into(),
             instance: 1,

@@ -12,7 +12,7 @@ fn a_generation_forms_with_the_last_device_and_is_journalled_first() {
         story.effects(),
         [
             "persist data 24",
-            "persist instruction set AVX2",
+            "persist instruction set AMD AVX2",
             "persist generation 1 from 0: a:0=0 a:1=1 b:0=2 b:1=3",
             "truncate after 0",
             "to 1: train 1",
@@ -122,7 +122,7 @@ fn fewer_devices_begin_after_a_moment_of_grace() {
         story.effects(),
         [
             "persist data 24",
-            "persist instruction set AVX2",
+            "persist instruction set AMD AVX2",
             "persist generation 1 from 0: a:0=0,1 a:1=2 c:0=3",
             "truncate after 0",
             "to 1: train 1",

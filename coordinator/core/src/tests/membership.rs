@@ -246,9 +246,9 @@ fn a_run_takes_machines_of_one_instruction_set() {
         );
         story.say(stream, FromMachine::Ready(facts()));
     };
-    join(&mut story, 1, "a", "AVX-512");
+    join(&mut story, 1, "a", "AMD AVX-512");
     for (stream, name) in [(2, "b"), (3, "c")] {
-        join(&mut story, stream, name, "AVX2");
+        join(&mut story, stream, name, "AMD AVX2");
     }
     (1..=3).for_each(|stream| story.warm(stream, 2));
     assert_eq!(
@@ -259,13 +259,13 @@ fn a_run_takes_machines_of_one_instruction_set() {
     let assert_refused = |story: &Story| {
         let names_both = |effect: &Effect| {
             matches!(effect, Effect::Notify { notice, .. }
-                if notice.to_string().contains("refused: it computes with AVX-512 and the run with AVX2"))
+                if notice.to_string().contains("refused: it computes with AMD AVX-512 and the run with AMD AVX2"))
         };
         assert!(story.last.iter().any(names_both), "{:?}", story.effects());
         assert_eq!(story.core.status().machines.len(), 2);
     };
     assert_refused(&story);
-    join(&mut story, 4, "late", "AVX-512");
+    join(&mut story, 4, "late", "AMD AVX-512");
     assert_refused(&story);
 }
 
@@ -291,5 +291,16 @@ fn models_of_gpus_mix_on_the_record_unless_the_run_is_deterministic() {
             "{state}"
         );
         assert_eq!(story.notices().contains(&"mixed_arithmetic"), !is_deterministic);
+    }
+}
+
+#[test]
+fn an_instruction_set_without_a_vendor_binds_no_run() {
+    let mut story = Story::new(4);
+    for (name, bound) in [("AVX2", None), ("AMD AVX2", Some("AMD AVX2"))] {
+        story.core.persist(crate::JournalRecord::InstructionSet {
+            name: name.to_owned(),
+        });
+        assert_eq!(story.core.journal.instruction_set.as_deref(), bound);
     }
 }

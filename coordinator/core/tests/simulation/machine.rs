@@ -81,7 +81,7 @@ impl Machine {
             (process.generation > Generation(0)).then_some((slot.device.index, process.generation))
         };
         Some(Hello {
-            instruction_set: "AVX2".into(),
+            instruction_set: "AMD AVX2".into(),
             machine: self.name.clone(),
             version: "1".into(),
             instance: daemon.instance,
