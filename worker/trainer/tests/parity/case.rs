@@ -203,13 +203,14 @@ pub(crate) fn worse(a: f64, b: f64) -> f64 {
     }
 }
 
-fn error_of_entry(values: &[f64], expected: &[f64]) -> f64 {
-    let got = [
-        values.iter().sum(),
-        values.iter().map(|v| v.abs()).sum(),
-        values.iter().map(|v| v * v).sum::<f64>().sqrt(),
+fn error_of_entry(values: &Tensor, expected: &[f64]) -> f64 {
+    let sums = [
+        values.sum(None),
+        values.abs().sum(None),
+        values.dot(values).sqrt(),
     ];
-    let got = got.iter().chain(values.iter().take(3));
+    let first = (0..values.size()[0].min(3)).map(|i| values.double_value(&[i]));
+    let got = sums.iter().map(|sum| sum.double_value(&[])).chain(first);
     let scales = [
         expected[1],
         expected[1],
@@ -225,7 +226,7 @@ fn error_of_entry(values: &[f64], expected: &[f64]) -> f64 {
 }
 
 /// Returns a tensor's values. The fixture has one tensor per rank, even if the ranks share their statistics.
-fn values(snapshot: &Snapshot, name: &str) -> Vec<f64> {
+fn values(snapshot: &Snapshot, name: &str) -> Tensor {
     let shared = || {
         name.split_once('.')
             .and_then(|(_, rest)| snapshot.tensors.get(rest))
@@ -235,19 +236,13 @@ fn values(snapshot: &Snapshot, name: &str) -> Vec<f64> {
         .get(name)
         .or_else(shared)
         .unwrap_or_else(|| panic!("the state has no tensor {name}"));
-    match tensor.dtype {
-        safetensors::Dtype::F64 => tensor
-            .bytes
-            .chunks_exact(8)
-            .map(|b| f64::from_le_bytes(b.try_into().unwrap()))
-            .collect(),
-        safetensors::Dtype::F32 => tensor
-            .bytes
-            .chunks_exact(4)
-            .map(|b| f64::from(f32::from_le_bytes(b.try_into().unwrap())))
-            .collect(),
+    let kind = match tensor.dtype {
+        safetensors::Dtype::F64 => Kind::Double,
+        safetensors::Dtype::F32 => Kind::Float,
         other => panic!("{name} is {other}"),
-    }
+    };
+    let n = tensor.bytes.len() / kind.elt_size_in_bytes();
+    Tensor::from_data_size(&tensor.bytes, &[n as i64], kind).to_kind(Kind::Double)
 }
 
 /// Returns scale and shift for a parameter's formula.
