@@ -6,7 +6,7 @@ import { short, whole } from "./words.js";
 const heightOf = (width) => (width < 420 ? 130 : width < 520 ? 170 : 220);
 const EDGE = { left: 52, right: 12, top: 10, bottom: 22 };
 /** Mean width of a letter in the name of a line, in pixels. */
-const LETTER = 7;
+const LETTER = 8;
 
 export function ticks(low, high, n) {
   const rough = (high - low) / n || 1;
@@ -87,13 +87,13 @@ export class Chart {
 
   axes() {
     const { left, right, low, high } = this.range;
-    const across = ticks(low, high, 4).flatMap((value) => [
+    const across = ticks(low, high, this.height / 26).flatMap((value) => [
       shape("line", { class: "grid", x1: EDGE.left, x2: this.right, y1: this.toY(value), y2: this.toY(value) }),
       shape("text", { x: EDGE.left - 6, y: this.toY(value) + 4, "text-anchor": "end" }, this.options.format(value)),
     ]);
     const steps = ticks(left, right, Math.max(2, Math.floor(this.right / 60))).filter(Number.isInteger);
     const along = steps.map((step) => shape("text", { x: this.toX(step), y: this.height - 5, "text-anchor": "middle" }, whole(step)));
-    return [...across, ...along];
+    return [...across, ...along, shape("text", { x: 0, y: this.height - 5 }, "step")];
   }
 
   verticals() {
@@ -130,7 +130,7 @@ export class Chart {
   /** Shows the newest values, also as the chart's description for screen readers. */
   rest() {
     if (this.cross) this.cross.setAttribute("visibility", "hidden");
-    const newest = this.lines.map((line) => this.told(line, line.x.length - 1)).join(", ");
+    const newest = this.lines.map((line) => this.told(line, line.x.length - 1)).join(" · ");
     say(this.reading, newest);
     const { left, right } = this.range;
     this.plot.setAttribute("aria-label", `${this.options.title} from step ${whole(left)} to ${whole(right)}; latest: ${newest}`);
@@ -149,7 +149,7 @@ export class Chart {
     this.cross.setAttribute("visibility", "visible");
     const reaching = this.lines.filter((line) => line.x.at(-1) >= x[i]);
     const values = reaching.map((line) => this.told(line, line.x.findIndex((candidate) => candidate >= x[i])));
-    say(this.reading, `step ${whole(x[i])}: ${values.join(", ")}`);
+    say(this.reading, `step ${whole(x[i])}: ${values.join(" · ")}`);
   }
 
   told(line, i) {

@@ -99,6 +99,11 @@ impl EventSummary {
             }
             "checkpoint_complete" => self.n_checkpoints += 1,
             kind @ ("run_finished" | "run_stopped" | "run_failed") => {
+                if let Some(why) = draining.take()
+                    && let Some(last) = self.training_since.keys().next_back()
+                {
+                    self.ends.entry(*last).or_insert(why);
+                }
                 self.ending = Some((kind.to_owned(), text.to_owned()));
                 self.state_digest = text
                     .split_once("digest is ")

@@ -108,6 +108,9 @@ fn why_generations_ended_is_found_in_their_sentences() {
 {"at":5000,"kind":"draining","text":"all devices stop at the next step boundary: more devices are available"}
 {"at":5100,"kind":"generation_ended","text":"generation 2 ended: it drained at step 9"}
 {"at":6000,"kind":"checkpoint_complete","text":"checkpoint step-000000012 is complete and verified"}
+{"at":7000,"kind":"generation_training","text":"generation 3 trains"}
+{"at":7100,"kind":"draining","text":"all devices stop at the next step boundary: the coordinator was asked to stop"}
+{"at":7200,"kind":"run_stopped","text":"stopped; the same command continues from step 10"}
 {"at":9000,"kind":"run_finished","text":"finished at step 12; the state's digest is 0434"}
 "#;
     let folder = folder(&[(EVENTS, text)]);
@@ -120,7 +123,8 @@ fn why_generations_ended_is_found_in_their_sentences() {
         ends,
         [
             (1, "machine beta was lost: silent for 3000 ms"),
-            (2, "more devices are available")
+            (2, "more devices are available"),
+            (3, "the coordinator was asked to stop")
         ]
     );
     assert_eq!(events.training_since[&2], 4000);

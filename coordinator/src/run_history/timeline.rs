@@ -19,7 +19,7 @@ pub(crate) struct GenerationSpan {
     /// Regroup before it; `None` until its first step is committed.
     regroup: Option<RegroupSummary>,
     ended: Option<Timestamp>,
-    /// Text of the event that ended it.
+    /// Reason of its drain, or text of the event that ended it.
     why: Option<String>,
     /// Severity of that event.
     weight: Severity,
@@ -48,6 +48,11 @@ impl Timeline {
             ("generation_training", Some(generation)) => {
                 if let Some(span) = self.span(generation) {
                     span.trains.get_or_insert(event.at);
+                }
+            }
+            ("draining", _) => {
+                if let Some(span) = self.spans.back_mut() {
+                    span.why = event.text.split_once(": ").map(|(_, why)| why.to_owned());
                 }
             }
             ("recovered", Some(generation)) => self.recovered(generation, event),
@@ -107,7 +112,8 @@ impl Timeline {
 
 fn end(span: &mut GenerationSpan, event: &LoggedEvent) {
     span.ended = Some(event.at);
-    span.why = Some(event.text.clone());
+    let of_drain = span.why.take().filter(|_| event.text.contains("it drained"));
+    span.why = of_drain.or_else(|| Some(event.text.clone()));
     span.weight = event.weight;
 }
 
@@ -123,6 +129,22 @@ mod tests {
             weight: Severity::Trouble,
             generation: (generation > 0).then_some(Generation(generation)),
         }
+    }
+
+    #[test]
+    fn a_drain_is_explained_by_its_reason() {
+        let mut timeline = Timeline::default();
+        for (kind, text) in [
+            ("generation_formed", ""),
+            ("draining", "all devices stop: a leaves"),
+            ("generation_ended", "it drained at step 9"),
+        ] {
+            timeline.observe(&LoggedEvent {
+                text: text.to_owned(),
+                ..logged(1, kind, 1)
+            });
+        }
+        assert_eq!(timeline.spans[0].why.as_deref(), Some("a leaves"));
     }
 
     #[test]

@@ -9,7 +9,7 @@ const several = runs.length > 1;
 
 const PLOTS = [
   { id: "loss", title: "Loss" },
-  { id: "accuracy", title: "Held-out top-1 accuracy", floor: 0, format: percent },
+  { id: "accuracy", title: "Top-1 accuracy", format: percent },
   { id: "learning_rate", title: "Learning rate", floor: 0 },
   { id: "gradient_norm", title: "Gradient norm", floor: 0 },
   { id: "parameter_momentum", title: "Momentum of teacher parameters" },
@@ -54,13 +54,14 @@ function plot(options) {
   if (lines.length === 0) return [];
   const chart = new Chart(options);
   chart.show(lines, runs.flatMap(({ name, regroups }) => regroups.map(({ step, generation }) => ({ step, name: `${name}: generation ${generation}` }))));
-  chart.figure.append(saveButtons(chart.plot, options.id));
+  chart.figure.append(saveButtons(chart.plot, options.title, options.id));
   return [chart.figure];
 }
 
 /** Returns a drawing as the address of an SVG or PNG file that needs no style sheet. */
-async function asFile(svg, format) {
-  const [copy, { width, height }] = [svg.cloneNode(true), svg.viewBox.baseVal];
+async function asFile(svg, title, format) {
+  const [copy, box] = [svg.cloneNode(true), svg.viewBox.baseVal];
+  const [x, y, width, height] = [-8, -28, box.width + 16, box.height + 34];
   const originals = svg.querySelectorAll("*");
   copy.querySelectorAll("*").forEach((node, i) => {
     const style = getComputedStyle(originals[i]);
@@ -68,8 +69,10 @@ async function asFile(svg, format) {
       node.setAttribute(name, style.getPropertyValue(name));
     }
   });
-  const paper = shape("rect", { width, height, fill: getComputedStyle(svg).getPropertyValue("--panel") });
-  const file = shape("svg", { viewBox: `0 0 ${width} ${height}`, width, height }, paper, ...copy.children);
+  const colour = (name) => getComputedStyle(svg).getPropertyValue(name);
+  const paper = shape("rect", { x, y, width, height, fill: colour("--panel") });
+  const heading = shape("text", { y: -8, fill: colour("--ink"), "font-family": "sans-serif" }, title);
+  const file = shape("svg", { viewBox: [x, y, width, height].join(" "), width, height }, paper, heading, ...copy.children);
   const image = element("img", { src: `data:image/svg+xml,${encodeURIComponent(new XMLSerializer().serializeToString(file))}` });
   if (format === "svg") return image.src;
   await image.decode();
@@ -78,10 +81,10 @@ async function asFile(svg, format) {
   return canvas.toDataURL();
 }
 
-function saveButtons(svg, name) {
+function saveButtons(svg, title, name) {
   const buttons = ["svg", "png"].map((format) => {
     const button = element("button", { class: "quiet", title: `Save as ${name}.${format}` }, format.toUpperCase());
-    button.onclick = async () => element("a", { download: `${name}.${format}`, href: await asFile(svg, format) }).click();
+    button.onclick = async () => element("a", { download: `${name}.${format}`, href: await asFile(svg, title, format) }).click();
     return button;
   });
   return element("p", { class: "save" }, ...buttons);
@@ -108,7 +111,7 @@ function featureMap({ name, points, labels, classes }) {
   const legend = named.flatMap((text, i) => [dot(410, 16 + 18 * i, i), shape("text", { x: 420, y: 20 + 18 * i }, text)]);
   const dots = points.map((point, i) => dot(toX(point), toY(point), labels[i]));
   const map = shape("svg", { viewBox: "0 0 520 400", role: "img", "aria-label": `Features of ${name}` }, ...dots, ...legend);
-  return element("figure", {}, map, saveButtons(map, `features-${name}`));
+  return element("figure", {}, map, saveButtons(map, `Features of ${name}`, `features-${name}`));
 }
 
 function photo({ label, image }, i, [query]) {
@@ -155,7 +158,7 @@ document.body.append(
     element("section", { class: "charts" }, ...plots),
     note(plots.length > 0 ? "Lines are running means over steps; bands reach to the extremes. Vertical lines mark regroups." : "There is no step to draw yet."),
     ...features.map(featureSection),
-    section("Facts", table(["", ...names], facts.map(([name, values]) => [name, ...values.map((value) => value ?? "unknown")]), "none")),
+    section("Facts", table(["", ...names], facts.map(([name, values]) => [name, ...values.map((value) => value ?? "–")]), "none")),
     ...runs.filter(({ regroups }) => regroups.length > 0).map(regroupSection),
     recipes.names.length > 0 ? recipeSection(recipes) : null,
     warnings.length > 0 ? section("Missing and unreadable data", ...warnings) : null,
