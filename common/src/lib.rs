@@ -37,3 +37,11 @@ pub use usage_error::UsageError;
 pub fn counted(n: u64, thing: &str) -> String {
     format!("{n} {thing}{}", if n == 1 { "" } else { "s" })
 }
+
+/// Joins an error and all its causes into one sentence.
+pub fn error_chain(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(error.source(), |cause| cause.source());
+    causes.fold(error.to_string(), |text, cause| {
+        format!("{text}: {}", cause.to_string().trim())
+    })
+}

@@ -233,3 +233,15 @@ pub enum RunOutcome {
     Refused,
     Failed,
 }
+
+impl RunOutcome {
+    /// Returns the code with which all programs of a run exit. clap uses that of `Refused`, too.
+    pub const fn exit_code(self) -> u8 {
+        match self {
+            Self::Finished => 0,
+            Self::Refused => 2,
+            Self::Failed => 3,
+            Self::Stopped => 4,
+        }
+    }
+}

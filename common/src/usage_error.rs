@@ -12,4 +12,8 @@ impl UsageError {
     pub fn new(problem: impl Into<String>) -> Self {
         Self(problem.into())
     }
+
+    pub fn of(error: impl std::error::Error) -> Self {
+        Self(crate::error_chain(&error))
+    }
 }

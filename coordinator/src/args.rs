@@ -8,9 +8,15 @@ use clap::{Parser, Subcommand};
 use m2t_common::recipe::parse_duration;
 use m2t_program::log::LogOptions;
 
-use crate::exit;
 use crate::listeners::PageAddress;
 use crate::security::{TlsArgs, TokenCommand};
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  0  the run is finished
+  2  arguments, recipe, data or output folder were refused; nothing was lost
+  3  the run failed or was lost; the last lines of the log say why
+  4  stopped by a person or a signal; the same command continues it";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -39,8 +45,8 @@ command continues a run that was stopped or killed. RUST_LOG=debug logs more.";
     name = "m2t-coordinator",
     version,
     long_version = include_str!(concat!(env!("OUT_DIR"), "/version.txt")),
-    after_help = exit::HELP,
-    after_long_help = format!("{EXAMPLES}\n\n{}", exit::HELP),
+    after_help = EXIT_CODES,
+    after_long_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"),
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true
 )]

@@ -14,11 +14,11 @@ use m2t_coordinator_core::{
     Core, DiskState, Effect, Input, JournalRecord, Notice, RequestId, Severity, StreamId,
 };
 use m2t_proto::WireError;
+use m2t_system::Clock;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::checkpoints::Checkpoints;
-use crate::clock::Clock;
 use crate::disk_writer::DiskWriter;
 use crate::open::OpenedRun;
 use crate::run_history::RunHistory;

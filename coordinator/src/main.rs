@@ -6,7 +6,8 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::CommandFactory;
 use m2t_common::UsageError;
-use m2t_coordinator::{Args, Command, ExitCode as Code, Listeners, OpenedRun};
+use m2t_common::machine_protocol::RunOutcome;
+use m2t_coordinator::{Args, Command, Listeners, OpenedRun};
 use m2t_program::log::Audience;
 use tokio::sync::mpsc;
 
@@ -18,28 +19,28 @@ fn main() -> ExitCode {
     }
     let args: Args = m2t_program::describe::parse(std::env::args_os(), m2t_common::recipe::key_of_option);
     m2t_program::log::start(PROGRAM, args.log, Audience::Person);
-    let code = run(&args).unwrap_or_else(|error| {
+    let outcome = run(&args).unwrap_or_else(|error| {
         m2t_program::log::log_exit_reason(PROGRAM, &format!("{error:#}"));
         if error.is::<UsageError>() {
-            Code::Refused
+            RunOutcome::Refused
         } else {
-            Code::Lost
+            RunOutcome::Failed
         }
     });
-    ExitCode::from(code as u8)
+    ExitCode::from(outcome.exit_code())
 }
 
-fn run(args: &Args) -> anyhow::Result<Code> {
+fn run(args: &Args) -> anyhow::Result<RunOutcome> {
     if let Some(Command::Token(command)) = &args.command {
         command.run(&mut m2t_program::log::Results)?;
-        return Ok(Code::Finished);
+        return Ok(RunOutcome::Finished);
     }
     m2t_system::follow_parent()?;
     raise_limit();
     let opened = m2t_coordinator::open(args)?;
     if let Some(message) = opened.finished_message() {
         let _ = writeln!(m2t_program::log::Results, "{message}");
-        return Ok(Code::Finished);
+        return Ok(RunOutcome::Finished);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -48,7 +49,7 @@ fn run(args: &Args) -> anyhow::Result<Code> {
     runtime.block_on(listen(opened, args))
 }
 
-async fn listen(opened: OpenedRun, args: &Args) -> anyhow::Result<Code> {
+async fn listen(opened: OpenedRun, args: &Args) -> anyhow::Result<RunOutcome> {
     let stop = stop_on_signal()?;
     let listeners = Listeners::bind(args).await?;
     let greeting = opened
@@ -56,8 +57,7 @@ async fn listen(opened: OpenedRun, args: &Args) -> anyhow::Result<Code> {
         .context("could not read the listening address")?;
     // Scripts that pass port 0 read the port from the last line.
     writeln!(m2t_program::log::Messages, "{greeting}")?;
-    let outcome = m2t_coordinator::serve(opened, listeners, stop).await?;
-    Ok(outcome.into())
+    m2t_coordinator::serve(opened, listeners, stop).await
 }
 
 /// Raises the limit of open files to its maximum, because each daemon and each watcher needs one.
@@ -79,7 +79,7 @@ fn stop_on_signal() -> anyhow::Result<mpsc::Receiver<()>> {
     let mut is_stopping = false;
     let handle = move |_| {
         if is_stopping {
-            std::process::exit(i32::from(Code::Stopped as u8));
+            std::process::exit(i32::from(RunOutcome::Stopped.exit_code()));
         }
         is_stopping = true;
         tracing::info!(

@@ -27,6 +27,7 @@ use m2t_common::Timestamp;
 use m2t_common::access::{
     AccessDenied, Bearer, ChannelBinding, Credential, Fingerprint, Keys, Role, Token, TokenId,
 };
+use m2t_system::Clock;
 use rustix::rand::{GetRandomFlags, getrandom};
 use rustls::ServerConfig;
 use rustls::crypto::ring;
@@ -37,7 +38,6 @@ pub use cli::{TlsArgs, TokenCommand};
 pub(crate) use folder::{make as make_private_folder, remove_tokens};
 
 use crate::args::Args;
-use crate::clock::Clock;
 use client_certificates::{OperatorNames, authority};
 use folder::SecurityFolder;
 use identity::ServerIdentity;

@@ -11,7 +11,7 @@ const WITHIN: &[(&str, &[&str])] = &[
     ("m2t-build-facts", &[]),
     ("m2t-common", &[]),
     ("m2t-program", &[]),
-    ("m2t-system", &[]),
+    ("m2t-system", &["m2t-common"]),
     ("m2t-proto", &["m2t-common"]),
     ("m2t-run-files", &["m2t-common"]),
     ("m2t-coordinator-core", &["m2t-common"]),

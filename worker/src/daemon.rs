@@ -20,11 +20,12 @@ mod trainers;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use m2t_common::machine_protocol::{FromMachine, Probe, ToMachine, Work};
 use m2t_common::report::DeviceEvent;
-use m2t_common::{DeviceIndex, GpuName, Timestamp};
+use m2t_common::{DeviceIndex, GpuName, Timestamp, error_chain};
+use m2t_system::Clock;
 use tokio::sync::mpsc;
 
 use kept_steps::{KeptReports, KeptSteps};
@@ -100,7 +101,7 @@ pub async fn run(settings: DaemonSettings) -> Result<ExitReason, DaemonError> {
         events.clone(),
     ));
     let mut shell = DaemonShell {
-        clock: Clock::new(),
+        clock: Clock::start(),
         events,
         outbox: None,
         kept: KeptSteps::new(trainers.folder().to_owned()),
@@ -109,7 +110,7 @@ pub async fn run(settings: DaemonSettings) -> Result<ExitReason, DaemonError> {
     };
     let mut supervisor = Supervisor::new(settings.identity);
     loop {
-        let deadline = shell.clock.sleep_until(supervisor.next_deadline());
+        let deadline = sleep_until(shell.clock, supervisor.next_deadline());
         let input = tokio::select! {
             Some(event) = inbox.recv() => shell.input(event),
             () = deadline => Input::Tick,
@@ -197,8 +198,7 @@ impl DaemonShell {
             Effect::Preflight(folders) => {
                 let events = self.events.clone();
                 tokio::task::spawn_blocking(move || {
-                    let result = preflight::run_preflight(&folders)
-                        .map_err(|error| crate::exit_reason::error_chain(&error));
+                    let result = preflight::run_preflight(&folders).map_err(|error| error_chain(&error));
                     let _ = events.send(DaemonEvent::Input(Input::PreflightDone(folders, result)));
                 });
             }
@@ -272,31 +272,11 @@ pub fn shares_log() -> bool {
     std::env::var_os(SHARED_LOG).is_some()
 }
 
-/// Wall-clock time at the start plus the monotonic time since then, so that a clock change moves no deadline.
-struct Clock {
-    start: Instant,
-    wall: Timestamp,
-}
-
-impl Clock {
-    fn new() -> Self {
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self {
-            start: Instant::now(),
-            wall: Timestamp(0).after(since_epoch),
-        }
-    }
-
-    fn now(&self) -> Timestamp {
-        self.wall.after(self.start.elapsed())
-    }
-
-    async fn sleep_until(&self, deadline: Option<Timestamp>) {
-        match deadline {
-            // Timestamps are truncated to milliseconds. Without the extra one, the tick could come too early
-            // again and again.
-            Some(deadline) => tokio::time::sleep(deadline.since(self.now()) + Duration::from_millis(1)).await,
-            None => std::future::pending().await,
-        }
+async fn sleep_until(clock: Clock, deadline: Option<Timestamp>) {
+    match deadline {
+        // Timestamps are truncated to milliseconds. Without the extra one, the tick could come too early
+        // again and again.
+        Some(deadline) => tokio::time::sleep(clock.until(deadline) + Duration::from_millis(1)).await,
+        None => std::future::pending().await,
     }
 }

@@ -26,10 +26,10 @@ pub enum ExitReason {
 impl ExitReason {
     pub fn exit_code(&self) -> u8 {
         match self {
-            Self::Finished => 0,
-            Self::Refused { .. } | Self::RunRefused => 2,
-            Self::Lost => 3,
-            Self::Stopped => 4,
+            Self::Finished => RunOutcome::Finished.exit_code(),
+            Self::Refused { .. } | Self::RunRefused => RunOutcome::Refused.exit_code(),
+            Self::Lost => RunOutcome::Failed.exit_code(),
+            Self::Stopped => RunOutcome::Stopped.exit_code(),
         }
     }
 }
@@ -43,10 +43,4 @@ impl From<RunOutcome> for ExitReason {
             RunOutcome::Failed => Self::Lost,
         }
     }
-}
-
-/// Joins an error and all its causes into one sentence.
-pub fn error_chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser};
-use m2t_common::MachineName;
+use m2t_common::{MachineName, error_chain};
 use m2t_program::log::{Audience, LogOptions};
 use m2t_worker::daemon::{self, DaemonSettings};
 use m2t_worker::devices::Devices;
@@ -79,7 +79,7 @@ fn main() -> ExitCode {
 fn run(options: Cli) -> anyhow::Result<ExitReason> {
     m2t_system::follow_parent()?;
     let coordinator = CoordinatorEndpoint::new(options.coordinator, &options.access)
-        .map_err(|error| anyhow::anyhow!(m2t_worker::exit_reason::error_chain(&error)))?;
+        .map_err(|error| anyhow::anyhow!(error_chain(&error)))?;
     let trainer = match options.trainer {
         Some(trainer) => trainer,
         None => m2t_worker::child::sibling_program("m2t-trainer")?,

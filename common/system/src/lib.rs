@@ -1,6 +1,7 @@
 //! What all programs need from Linux: the processor's instructions, stop signals, the death of their parent, file locks, synced folders, private
 //! files, and addresses to listen on.
 
+mod clock;
 mod disk_error;
 mod file_lock;
 mod instruction_set;
@@ -10,6 +11,7 @@ mod privacy;
 mod stop_signals;
 mod sync_folder;
 
+pub use clock::Clock;
 pub use disk_error::disk_advice;
 pub use file_lock::{LockOutcome, lock};
 pub use instruction_set::instruction_set;

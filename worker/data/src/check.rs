@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 
+use m2t_common::error_chain;
 pub use m2t_common::recipe::REPLACED_LIMIT;
 use m2t_common::sampler::Sample;
 use serde::Serialize;
@@ -131,7 +132,7 @@ fn look(index: &Index, sample: Sample, packed: Option<&[u8; 32]>, bytes: &mut Ve
             size: (image.width, image.height),
             moments: moments(&image),
         });
-        picture.map_err(|error| error.with_causes())
+        picture.map_err(|error| error_chain(&error))
     };
     FileCheck {
         sample,

@@ -114,20 +114,6 @@ fn format(bytes: &[u8]) -> Option<ImageFormat> {
     }
 }
 
-impl DecodeError {
-    pub fn with_causes(&self) -> String {
-        with_causes(self)
-    }
-}
-
-/// Joins an error and all its causes into one sentence.
-pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| {
-        format!("{text}: {}", cause.to_string().trim())
-    })
-}
-
 pub fn decode(bytes: &[u8]) -> Result<Image, DecodeError> {
     let mut image = Image::default();
     Decoder::default().decode(bytes, &mut image)?;

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use m2t_common::error_chain;
 use m2t_common::sampler::Sample;
 
 use crate::check::DamagedFile;
@@ -37,7 +38,7 @@ pub fn spot_check(index: &Index, n_files: u64, threads: usize) -> SpotCheck {
         }
         match decoder.decode(bytes, image) {
             Ok(()) => Ok(bytes.len() as u64),
-            Err(error) => Err(damaged(error.with_causes())),
+            Err(error) => Err(damaged(error_chain(&error))),
         }
     });
     let took = start.elapsed();

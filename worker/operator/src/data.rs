@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use m2t_common::UsageError;
 use m2t_data::arrange::{self, Arrange, ArrangeError, Transfer};
 use m2t_data::{Cache, Index, check};
 pub use packs::{PackOptions, UnpackOptions, pack, unpack};
@@ -80,10 +81,7 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
         Ok((index.root().to_owned(), report))
     });
     bar.finish_and_clear();
-    let (folder, report) = match checked {
-        Ok(checked) => checked,
-        Err(refused) => return Ok(refuse(&refused.into())),
-    };
+    let (folder, report) = checked.map_err(UsageError::of)?;
     if options.json {
         writeln!(out, "{}", serde_json::to_string(&report)?)?;
     } else {
@@ -121,7 +119,7 @@ pub fn arrange(options: ArrangeOptions, out: &mut impl Write) -> anyhow::Result<
             | ArrangeError::Relabelled { .. }
             | ArrangeError::Access { .. }),
         ) => Err(failed.into()),
-        Err(refused) => Ok(refuse(&refused.into())),
+        Err(refused) => Err(UsageError::of(refused).into()),
     }
 }
 
@@ -134,11 +132,6 @@ fn arranged(dir: &std::path::Path) -> PathBuf {
     let mut name = named.file_name().unwrap_or_default().to_owned();
     name.push("-arranged");
     named.with_file_name(name)
-}
-
-fn refuse(refused: &anyhow::Error) -> ExitCode {
-    m2t_program::log::write_stderr(&format!("m2t: {refused:#}"));
-    ExitCode::from(2)
 }
 
 /// Does `work` under a progress bar on standard error. `work` reports the items done and their total.

@@ -62,7 +62,7 @@ pub fn run(options: &DoctorOptions, out: &mut impl Write) -> anyhow::Result<Exit
     let recipe = load(experiment, &options.set, options.world, |path| {
         std::fs::read_to_string(path)
     })
-    .map_err(|error| UsageError::new(m2t_worker::exit_reason::error_chain(&error)))?
+    .map_err(UsageError::of)?
     .recipe;
     let requirements = Requirements {
         devices: options.devices.clone(),
@@ -71,8 +71,7 @@ pub fn run(options: &DoctorOptions, out: &mut impl Write) -> anyhow::Result<Exit
     };
     let endpoint = |address: &CoordinatorAddress| CoordinatorEndpoint::new(address.clone(), &options.access);
     let coordinator = options.coordinator.as_ref().map(endpoint).transpose();
-    let coordinator =
-        coordinator.map_err(|error| UsageError::new(m2t_worker::exit_reason::error_chain(&error)))?;
+    let coordinator = coordinator.map_err(UsageError::of)?;
     let info = probe::probe_all(&ProbeTargets {
         data: options.data.as_deref(),
         recipe: &requirements.recipe,

@@ -39,8 +39,7 @@ pub struct CoordinatorArgs {
 
 impl CoordinatorArgs {
     pub fn endpoint(&self) -> Result<CoordinatorEndpoint, UsageError> {
-        CoordinatorEndpoint::new(self.coordinator.clone(), &self.access)
-            .map_err(|error| UsageError::new(m2t_worker::exit_reason::error_chain(&error)))
+        CoordinatorEndpoint::new(self.coordinator.clone(), &self.access).map_err(UsageError::of)
     }
 }
 

@@ -72,42 +72,31 @@ enum Command {
     #[command(subcommand)]
     Checkpoint(CheckpointCommand),
     /// Classify held-out images by their nearest neighbours in feature space (m2t-trainer knn)
-    #[command(disable_help_flag = true)]
-    Knn {
-        /// Arguments of `m2t-trainer knn`; `--help` lists them
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<OsString>,
-    },
+    Knn(TrainerArgs),
     /// Classify held-out images by ridge regression from features to classes (m2t-trainer probe)
-    #[command(disable_help_flag = true)]
-    Probe {
-        /// Arguments of `m2t-trainer probe`; `--help` lists them
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<OsString>,
-    },
+    Probe(TrainerArgs),
     /// Export a checkpoint's encoder, or its whole state, to a file for PyTorch, torchvision and timm
     /// (m2t-trainer export)
-    #[command(disable_help_flag = true)]
-    Export {
-        /// Arguments of `m2t-trainer export`; `--help` lists them and shows how to load the file
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<OsString>,
-    },
+    Export(TrainerArgs),
     /// Write the features of every image in a folder to a file for other tools (m2t-trainer features)
-    #[command(disable_help_flag = true)]
-    Features {
-        /// Arguments of `m2t-trainer features`; `--help` lists them and shows how to load the file
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<OsString>,
-    },
+    Features(TrainerArgs),
     /// Turn weights of the published implementation, torchvision or timm into a run's output folder
     /// (m2t-trainer import)
-    #[command(disable_help_flag = true)]
-    Import {
-        /// Arguments of `m2t-trainer import`; `--help` lists them, with examples
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<OsString>,
-    },
+    Import(TrainerArgs),
+}
+
+#[derive(Args)]
+#[command(disable_help_flag = true)]
+struct TrainerArgs {
+    /// Arguments of the same command of `m2t-trainer`; `--help` lists them, with examples
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    arguments: Vec<OsString>,
+}
+
+impl TrainerArgs {
+    fn run(self, command: &str) -> anyhow::Result<ExitCode> {
+        run_trainer(&[vec![command.into()], self.arguments].concat())
+    }
 }
 
 #[derive(Args)]
@@ -208,17 +197,12 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Data(DataCommand::Pack(options)) => data::pack(options, &mut Messages),
         Command::Data(DataCommand::Unpack(options)) => data::unpack(options, &mut Messages),
         Command::Checkpoint(CheckpointCommand::Digest { path }) => run_trainer(&["digest".into(), path]),
-        Command::Knn { arguments } => run_trainer_command("knn", arguments),
-        Command::Probe { arguments } => run_trainer_command("probe", arguments),
-        Command::Export { arguments } => run_trainer_command("export", arguments),
-        Command::Features { arguments } => run_trainer_command("features", arguments),
-        Command::Import { arguments } => run_trainer_command("import", arguments),
+        Command::Knn(arguments) => arguments.run("knn"),
+        Command::Probe(arguments) => arguments.run("probe"),
+        Command::Export(arguments) => arguments.run("export"),
+        Command::Features(arguments) => arguments.run("features"),
+        Command::Import(arguments) => arguments.run("import"),
     }
-}
-
-fn run_trainer_command(command: &str, arguments: Vec<OsString>) -> anyhow::Result<ExitCode> {
-    let all: Vec<OsString> = std::iter::once(command.into()).chain(arguments).collect();
-    run_trainer(&all)
 }
 
 fn make_data(options: SynthOptions) -> anyhow::Result<ExitCode> {
@@ -242,8 +226,7 @@ fn make_data(options: SynthOptions) -> anyhow::Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Err(refused @ (SynthError::Setting { .. } | SynthError::NotEmpty { .. })) => {
-            m2t_program::log::write_stderr(&format!("m2t: {refused}"));
-            Ok(ExitCode::from(2))
+            Err(UsageError::of(refused).into())
         }
         Err(error) => Err(error.into()),
     }

@@ -4,10 +4,10 @@ use std::io::Write;
 
 use anyhow::{Context, anyhow};
 use m2t_common::access::{Permission, Role};
+use m2t_common::error_chain;
 use m2t_common::status::Status;
 use m2t_proto::wire;
 use m2t_worker::endpoint::{Channel, ConnectError, CoordinatorEndpoint};
-use m2t_worker::exit_reason::error_chain;
 use tonic::Code;
 use wire::status_client::StatusClient;
 

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use m2t_common::access::Role;
+use m2t_common::error_chain;
 use m2t_common::machine_protocol::{FromMachine, RunOutcome, ToMachine};
 use m2t_common::random::RandomStream;
 use m2t_common::trainer_protocol::FromTrainer;
@@ -19,7 +20,6 @@ use wire::coordinator_client::CoordinatorClient;
 
 use super::{DaemonEvent, Events, Outgoing};
 use crate::endpoint::{ConnectError, CoordinatorAddress, CoordinatorConnection, CoordinatorEndpoint};
-use crate::exit_reason::error_chain;
 
 /// Shortest and longest delay before a reconnection. Each delay is drawn at random between half of its value
 /// and the whole value, so that the machines of a cluster do not all reconnect at once. The longest is well

@@ -6,6 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
+use m2t_common::error_chain;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::EvaluationMode;
 use m2t_data::held_out::{self, HeldOutError};
@@ -98,10 +99,7 @@ pub fn difference(index: &Index, output: &Path, of_run: &DatasetInfo) -> String 
             Some(differences) => differences.to_string(),
             None => "their listings are equal, so one of the two changed while it was read".to_owned(),
         },
-        Err(error) => format!(
-            "the difference is unknown ({})",
-            crate::exit_reason::error_chain(&error)
-        ),
+        Err(error) => format!("the difference is unknown ({})", error_chain(&error)),
     }
 }
 
@@ -184,7 +182,7 @@ mod tests {
             data: pack.to,
             ..self::place(folder.path())
         };
-        let error = crate::exit_reason::error_chain(&run_preflight(&folders).unwrap_err());
+        let error = error_chain(&run_preflight(&folders).unwrap_err());
         assert!(
             error.contains("is not finished") && error.contains("/pack"),
             "{error}"
@@ -195,7 +193,7 @@ mod tests {
     fn each_thing_amiss_is_named_with_its_folder() {
         let folder = tempfile::tempdir().unwrap();
         let folders = place(folder.path());
-        let error = crate::exit_reason::error_chain(&run_preflight(&folders).unwrap_err());
+        let error = error_chain(&run_preflight(&folders).unwrap_err());
         assert!(
             error.contains("not visible here") && error.contains("/out"),
             "{error}"
@@ -208,7 +206,7 @@ mod tests {
             "{error}"
         );
         std::fs::write(folders.output.join(PROBE_FILE), &folders.probe).unwrap();
-        let error = crate::exit_reason::error_chain(&run_preflight(&folders).unwrap_err());
+        let error = error_chain(&run_preflight(&folders).unwrap_err());
         assert!(error.contains("/data"), "{error}");
     }
 }

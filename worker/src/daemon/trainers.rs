@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use m2t_common::torch_message::LESS_MEMORY;
 use m2t_common::trainer_protocol::ToTrainer;
-use m2t_common::{DeviceIndex, GpuName};
+use m2t_common::{DeviceIndex, GpuName, error_chain};
 use rustix::process::Signal;
 use tokio::io::BufReader;
 use tokio::net::{UnixListener, UnixStream};
@@ -31,7 +31,6 @@ use super::leftovers::{SocketFolder, remove_segments};
 use super::lines::{read_message, write_line};
 use super::output::forward_output;
 use super::{DaemonError, DaemonEvent, Events};
-use crate::exit_reason::error_chain;
 use crate::supervisor::{ExitKind, Input, TrainerEvent, TrainerKey};
 use command::{arithmetic_variables, command};
 

@@ -4,8 +4,8 @@ use std::any::Any;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use m2t_common::Recipe;
 use m2t_common::sampler::Sample;
+use m2t_common::{Recipe, error_chain};
 
 use super::LoadError;
 use super::files::{DecodeScratch, FileReader};
@@ -74,7 +74,7 @@ pub fn center_views(index: &Index, samples: Range<u64>, crop: CenterCrop) -> Res
             match decoded {
                 Ok(()) => center_view(&scratch.image, &mut canvas, out),
                 Err(error) => {
-                    let (path, reason) = (index.entry(sample).path(), error.with_causes());
+                    let (path, reason) = (index.entry(sample).path(), error_chain(&error));
                     damaged.push((sample, DamagedFile { path, reason }));
                 }
             }

@@ -12,6 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use m2t_common::error_chain;
 use m2t_common::sampler::Sample;
 
 use super::read_watchdog::ReadWatchdog;
@@ -102,7 +103,7 @@ impl FileReader {
         let Err(error) = self.decode(index, sample, scratch)? else {
             return Ok(None);
         };
-        let (reason, path) = (error.with_causes(), index.entry(sample).path());
+        let (reason, path) = (error_chain(&error), index.entry(sample).path());
         let tried = n.min(MAX_DAMAGED_IN_A_ROW);
         for offset in 1..tried {
             let by = Sample((sample.0 + offset) % n);

@@ -11,9 +11,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use m2t_common::Step;
 use m2t_common::recipe::AugmentOn;
 use m2t_common::sampler::Sample;
+use m2t_common::{Step, error_chain};
 
 use super::files::{DecodeScratch, FileReader};
 use super::pending_batch::{CompletedBatch, FinishedImage, Parts, PendingBatch};
@@ -23,7 +23,7 @@ use super::unreadable::{Outage, Unreadable};
 use super::views::ViewPool;
 use super::{LoadError, LoaderSettings, SlowFile};
 use crate::augment::{Canvas, Normalization, ViewKey, ViewParameters};
-use crate::decode::{Image, panic_text, with_causes};
+use crate::decode::{Image, panic_text};
 
 /// Maximum number of additional threads. If more threads hang, the whole storage hangs.
 const MAX_SUBSTITUTES: usize = 32;
@@ -276,7 +276,7 @@ impl Window {
         let mut state = self.lock();
         state.n_working += n_slow;
         if state.is_missing(claim) {
-            state.unreadable.add(claim, with_causes(error));
+            state.unreadable.add(claim, error_chain(error));
         }
     }
 

@@ -6,10 +6,11 @@ use std::process::ExitCode;
 
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
+use m2t_common::UsageError;
 use m2t_data::pack::make::{self, Pack, PackError};
 use m2t_data::pack::unpack::{self, Unpack, UnpackError};
 
-use super::{refuse, with_progress_bar};
+use super::with_progress_bar;
 
 #[derive(Args)]
 #[command(
@@ -66,7 +67,7 @@ pub fn pack(options: PackOptions, out: &mut impl Write) -> anyhow::Result<ExitCo
         Err(failed @ (PackError::Read { .. } | PackError::Write { .. } | PackError::Busy(_))) => {
             Err(failed.into())
         }
-        Err(refused) => Ok(refuse(&refused.into())),
+        Err(refused) => Err(UsageError::of(refused).into()),
     }
 }
 
@@ -85,7 +86,7 @@ pub fn unpack(options: UnpackOptions, out: &mut impl Write) -> anyhow::Result<Ex
             )?;
             Ok(ExitCode::SUCCESS)
         }
-        Err(refused @ (UnpackError::Pack(_) | UnpackError::NoPack(_))) => Ok(refuse(&refused.into())),
+        Err(refused @ (UnpackError::Pack(_) | UnpackError::NoPack(_))) => Err(UsageError::of(refused).into()),
         Err(failed) => Err(failed.into()),
     }
 }

@@ -21,10 +21,15 @@ fn call(arguments: &[&str]) -> (ExitCode, String) {
         Tool::Check(options) => check(&options, &mut out),
         Tool::Arrange(options) => arrange(options, &mut out),
     };
-    (code.unwrap(), String::from_utf8(out).unwrap())
+    (code.or_else(refused).unwrap(), String::from_utf8(out).unwrap())
 }
 
-fn is(code: ExitCode, number: u8) -> bool {
+/// Gives a refusal the exit code that `main` gives it.
+pub(super) fn refused(error: anyhow::Error) -> anyhow::Result<ExitCode> {
+    error.downcast::<UsageError>().map(|_| ExitCode::from(2))
+}
+
+pub(super) fn is(code: ExitCode, number: u8) -> bool {
     format!("{code:?}") == format!("{:?}", ExitCode::from(number))
 }
 

@@ -8,15 +8,16 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use m2t_common::machine_protocol::RunOutcome;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 /// Prefix of the line in which the coordinator prints its address.
 pub(crate) const LISTENING: &str = "listening on ";
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
-pub(super) const REFUSED: u8 = 2;
-pub(super) const FAILED: u8 = 3;
-pub(super) const STOPPED: u8 = 4;
+pub(super) const REFUSED: u8 = RunOutcome::Refused.exit_code();
+pub(super) const FAILED: u8 = RunOutcome::Failed.exit_code();
+pub(super) const STOPPED: u8 = RunOutcome::Stopped.exit_code();
 
 /// The coordinator or a daemon.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
-use m2t_common::UsageError;
 use m2t_common::sampler::Sample;
+use m2t_common::{UsageError, error_chain};
 use m2t_data::{Cache, Index, decode};
 use serde_json::{Value, json};
 
@@ -109,7 +109,7 @@ fn address(index: &Index, image: usize) -> Result<String, String> {
     index
         .read_file(Sample(image as u64), &mut bytes)
         .map_err(|error| error.to_string())?;
-    let image = decode(&bytes).map_err(|error| error.with_causes())?;
+    let image = decode(&bytes).map_err(|error| error_chain(&error))?;
     thumbnail::address(&image)
 }
 

@@ -9,18 +9,16 @@ use m2t_common::{Recipe, Step, UsageError};
 use m2t_data::{Cache, Index, held_out};
 use m2t_run_files::{Warnings, account};
 use m2t_worker::daemon::preflight;
-use m2t_worker::exit_reason::error_chain;
 
 /// Refuses images on which `recipe` cannot train or cannot be evaluated as it asks, and images other than those of
 /// the run that `output` holds.
 pub(super) fn check(data: &Path, recipe: &Recipe, output: &Path) -> Result<(), UsageError> {
-    let refuse = |error: &dyn std::error::Error| UsageError::new(error_chain(error));
-    let data = std::path::absolute(data).map_err(|error| refuse(&error))?;
+    let data = std::path::absolute(data).map_err(UsageError::of)?;
     let cache = Cache::usual();
     let _listing = announce_if_slow(data.display().to_string());
-    let index = Index::open(&data, &cache).map_err(|error| refuse(&error))?;
-    recipe.plan(index.n_samples()).map_err(|error| refuse(&error))?;
-    held_out::of_run(recipe, &index, &cache).map_err(|error| refuse(&error))?;
+    let index = Index::open(&data, &cache).map_err(UsageError::of)?;
+    recipe.plan(index.n_samples()).map_err(UsageError::of)?;
+    held_out::of_run(recipe, &index, &cache).map_err(UsageError::of)?;
     match data_of_run(output).filter(|bound| *bound != index.facts()) {
         Some(bound) => Err(UsageError::new(format!(
             "{} differs from the data of the run in {}: {}; restore the data, or begin another run with --experiment-name",

@@ -9,12 +9,12 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 use m2t_common::evaluation::Method;
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
+use m2t_common::manifest::{MANIFEST_FILE, Manifest};
 use m2t_common::{Recipe, Step, UsageError};
 use m2t_data::held_out::HeldOutError;
 use m2t_data::{Cache, Index, held_out};
+use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::{Warnings, account};
-use m2t_worker::exit_reason::error_chain;
 
 use super::{SharedTrainOptions, TrainOptions, output, train};
 
@@ -148,21 +148,15 @@ impl EncoderCheckpoint {
 
 /// Opens the newest checkpoint of a run, or `run` itself if it is a checkpoint.
 fn find(run: &Path) -> Result<EncoderCheckpoint, UsageError> {
-    let names = std::fs::read_dir(run.join("checkpoints"))
+    let checkpoints = CheckpointFolder::of(run);
+    let mut all = checkpoints
+        .names()
         .into_iter()
         .flatten()
-        .filter_map(|entry| CheckpointName::parse(entry.ok()?.file_name().to_str()?));
-    let complete = |name: &CheckpointName| {
-        run.join("checkpoints")
-            .join(name.as_str())
-            .join(MANIFEST_FILE)
-            .is_file()
-    };
-    let newest = names.filter(complete).max();
-    let folder = newest.map_or_else(
-        || run.to_owned(),
-        |name| run.join("checkpoints").join(name.as_str()),
-    );
+        .map(|name| checkpoints.path(&name));
+    let folder = all
+        .rfind(|folder| folder.join(MANIFEST_FILE).is_file())
+        .unwrap_or_else(|| run.to_owned());
     let text = std::fs::read_to_string(folder.join(MANIFEST_FILE)).map_err(|_| {
         UsageError::new(format!(
             "{} holds no checkpoint; give a run's output folder, or the folder of one of its checkpoints",
@@ -270,7 +264,7 @@ impl EvalOptions {
                     folder.display()
                 )));
             }
-            Err(error) => return Err(UsageError::new(error_chain(&error))),
+            Err(error) => return Err(UsageError::of(error)),
         }
         if self.run.is_none() || options.shared.experiment_name.is_none() {
             let name = format!("{}-{}-{}", encoder.run_name(), recipe.name, self.side.name());

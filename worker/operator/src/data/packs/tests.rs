@@ -7,6 +7,7 @@ use m2t_data::Index;
 use m2t_data::synth::{Synth, generate};
 
 use super::*;
+use crate::data::tests::{is, refused};
 
 #[derive(Parser)]
 enum Tool {
@@ -22,12 +23,8 @@ fn call(arguments: &[&str]) -> Result<(ExitCode, String), String> {
         Tool::Pack(options) => pack(options, &mut out),
         Tool::Unpack(options) => unpack(options, &mut out),
     };
-    let code = code.map_err(|error| format!("{error:#}"))?;
+    let code = code.or_else(refused).map_err(|error| format!("{error:#}"))?;
     Ok((code, String::from_utf8(out).unwrap()))
-}
-
-fn is(code: ExitCode, number: u8) -> bool {
-    format!("{code:?}") == format!("{:?}", ExitCode::from(number))
 }
 
 #[test]

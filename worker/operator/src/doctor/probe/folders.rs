@@ -5,11 +5,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use m2t_common::Recipe;
+use m2t_common::{Recipe, error_chain};
 use m2t_data::index::IndexOrigin;
 use m2t_data::spot_check::spot_check;
 use m2t_data::{Cache, Index, held_out};
-use m2t_worker::exit_reason::error_chain;
 
 use super::super::system_info::{DatasetProbe, DiskProbe, DiskProbeError, OutputProbe, Presence};
 

@@ -15,10 +15,7 @@ const CALLS: usize = 5;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn link(coordinator: &CoordinatorEndpoint) -> Result<CoordinatorInfo, String> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| format!("cannot start the event loop: {error}"))?;
+    let runtime = crate::event_loop().map_err(|error| format!("{error:#}"))?;
     runtime.block_on(async {
         let asked = tokio::time::timeout(TIMEOUT, query_coordinator(coordinator)).await;
         asked.unwrap_or_else(|_| {

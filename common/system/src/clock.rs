@@ -1,4 +1,4 @@
-//! Time for the core. It is monotonic, so that setting the system clock does not make machines count as lost.
+//! Time for the state machines. It is monotonic, so that setting the system clock does not make machines count as lost.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -6,25 +6,25 @@ use m2t_common::Timestamp;
 
 /// Unix time at the start, plus the monotonic time since then.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock {
+pub struct Clock {
     unix_at_start: Duration,
     start: Instant,
 }
 
 impl Clock {
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         Self {
             unix_at_start: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
             start: Instant::now(),
         }
     }
 
-    pub(crate) fn now(&self) -> Timestamp {
+    pub fn now(&self) -> Timestamp {
         Timestamp(0).after(self.unix_at_start + self.start.elapsed())
     }
 
     /// Returns the time left until `moment`; zero if it has passed.
-    pub(crate) fn until(&self, moment: Timestamp) -> Duration {
+    pub fn until(&self, moment: Timestamp) -> Duration {
         moment.since(self.now())
     }
 }
