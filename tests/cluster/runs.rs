@@ -140,3 +140,12 @@ fn a_watched_status_ends_with_the_run() {
     assert!(watch.output().lines().last().unwrap().contains("\"finished\""));
     watch.expect_exit(0);
 }
+
+#[test]
+fn a_daemon_without_a_list_of_devices_takes_all_gpus() {
+    let mut cluster = Cluster::new(ClusterSettings::fake());
+    cluster.control.give_gpus(4);
+    cluster.start_coordinator();
+    cluster.start_daemon("a", "");
+    assert_finished(&mut cluster);
+}

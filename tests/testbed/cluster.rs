@@ -289,9 +289,10 @@ impl Cluster {
             command = self.gpus(name).command(command.get_program().as_ref());
             command.env("M2T_TOKENS", self.path("tokens"));
         }
-        command
-            .args(["--coordinator", &address, "--devices", devices])
-            .args(more);
+        command.args(["--coordinator", &address]).args(more);
+        if !devices.is_empty() {
+            command.args(["--devices", devices]);
+        }
         command.args(self.settings.log.iter().flat_map(|log| ["--log", log]));
         if !more.contains(&"--name") {
             command.args(["--name", name]);

@@ -37,9 +37,10 @@ struct Cli {
     /// Address of the coordinator, or output folder of its run
     #[arg(long, value_name = "HOST:PORT|RUN")]
     coordinator: CoordinatorAddress,
-    /// Devices to train on: CPU shares (cpu:2) or GPUs (gpu:8, gpu:0,2, 0-7, gpu:UUID)
-    #[arg(long, default_value = "cpu:1", value_name = "cpu:N|LIST")]
-    devices: Devices,
+    /// Devices to train on: CPU shares (cpu:2) or GPUs (gpu:8, gpu:0,2, 0-7, gpu:UUID) [default: all GPUs, or cpu:1 if
+    /// there are none]
+    #[arg(long, value_name = "cpu:N|LIST")]
+    devices: Option<Devices>,
     /// Name of this machine in the run [default: its host name]
     #[arg(long, value_name = "NAME")]
     name: Option<MachineName>,
@@ -84,7 +85,10 @@ fn run(options: Cli) -> anyhow::Result<ExitReason> {
         Some(trainer) => trainer,
         None => m2t_worker::child::sibling_program("m2t-trainer")?,
     };
-    let present = m2t_worker::gpus::probe_devices(&options.devices, &trainer)?;
+    let devices = options
+        .devices
+        .unwrap_or_else(|| m2t_worker::gpus::default_devices(&trainer));
+    let present = m2t_worker::gpus::probe_devices(&devices, &trainer)?;
     let identity = MachineIdentity {
         machine: options.name.map_or_else(host_name, Ok)?,
         version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -6,11 +6,14 @@ use m2t_common::gpu::GpuInfo;
 
 use super::Control;
 
-/// Returns the GPUs with these names as a line of JSON. Errors have the wording of the real trainer.
+/// Returns the GPUs with these names, or all, as a line of JSON. Errors have the wording of the real trainer.
 pub fn gpus(names: &[GpuName]) -> anyhow::Result<String> {
     let n_gpus = Control::from_environment()?.n_gpus();
     let n_gpus = n_gpus.context("no NVIDIA driver on this machine (the test gave it no GPU)")?;
     let all: Vec<GpuInfo> = (0..n_gpus).map(gpu).collect();
+    if names.is_empty() {
+        return Ok(serde_json::to_string(&all)?);
+    }
     let found: Vec<&GpuInfo> = names
         .iter()
         .map(|name| {
