@@ -2,16 +2,19 @@
 
 import { Chart, kindOf } from "./chart.js";
 import { byId, element, fillTable, shape } from "./elements.js";
-import { percent, span, whole } from "./words.js";
+import { percent, short, span, whole } from "./words.js";
 
 const { runs, facts, recipes, features, version } = JSON.parse(byId("data").textContent);
 const several = runs.length > 1;
 
+const logarithm = (value) => (value > 0 ? Math.log10(value) : null);
+
+/** Options of each chart; `place` turns a value into its place on the axis. */
 const PLOTS = [
   { id: "loss", title: "Loss" },
   { id: "accuracy", title: "Top-1 accuracy", format: percent },
   { id: "learning_rate", title: "Learning rate", floor: 0 },
-  { id: "gradient_norm", title: "Gradient norm", floor: 0 },
+  { id: "gradient_norm", title: "Gradient norm (logarithmic)", place: logarithm, format: (power) => (power === null ? "–" : short(10 ** power)) },
   { id: "parameter_momentum", title: "Momentum of teacher parameters" },
   { id: "statistics_momentum", title: "Momentum of teacher statistics" },
   { id: "images_per_second", title: "Images per second", floor: 0 },
@@ -29,12 +32,12 @@ function smoothed(values) {
   });
 }
 
-function curves(id) {
+function curves({ id, place = (value) => value }) {
   return runs.map(({ name, series }, i) => {
-    const line = { name: several ? name : "", kind: kindOf(i), x: series.last, y: series[id] };
+    const line = { name: several ? name : "", kind: kindOf(i), x: series.last, y: series[id].map(place) };
     if (!series[`lowest_${id}`]) return line;
     const y = smoothed(line.y);
-    const edge = (extreme, column) => series[column].map((value, k) => (value === null ? null : extreme(value, y[k])));
+    const edge = (extreme, column) => series[column].map((value, k) => (y[k] === null ? null : extreme(place(value) ?? y[k], y[k])));
     return { ...line, y, low: edge(Math.min, `lowest_${id}`), high: edge(Math.max, `highest_${id}`) };
   });
 }
@@ -49,7 +52,7 @@ function accuracies() {
 }
 
 function plot(options) {
-  const all = options.id === "accuracy" ? accuracies() : curves(options.id);
+  const all = options.id === "accuracy" ? accuracies() : curves(options);
   const lines = all.filter(({ y }) => y.some((value) => value !== null));
   if (lines.length === 0) return [];
   const chart = new Chart(options);
