@@ -99,6 +99,23 @@ fn a_daemon_that_is_stopped_by_hand_stops_the_run_of_one_machine() {
     assert!(said.contains("no worker is left, so the run stops too"), "{said}");
 }
 
+#[test]
+fn a_coordinator_that_is_killed_while_it_stops_is_no_clean_stop() {
+    use rustix::process::Signal;
+    let Some(data) = photographs() else { return };
+    let fixture = CommandFixture::new();
+    let mut trained = long_run(&fixture, &data);
+    let coordinator = trained.children()[0];
+    testbed::signal(coordinator, Signal::STOP);
+    let status = || std::fs::read_to_string(format!("/proc/{coordinator}/status")).unwrap();
+    testbed::wait_for("it suspended", || status().find("(stopped)"));
+    trained.signal(Signal::INT);
+    testbed::wait_for("SIGUSR1 pending", || status().find("ShdPnd:\t0000000000000200"));
+    testbed::signal(coordinator, Signal::KILL);
+    trained.wait_for_text("m2t-coordinator was killed by signal 9");
+    trained.expect_exit(3);
+}
+
 fn long_run(fixture: &CommandFixture, data: &Path) -> Process {
     fixture.write("tiny.toml", &TINY.replace("steps = 8", "steps = 4000"));
     let trained = fixture.start(&format!(

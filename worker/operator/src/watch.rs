@@ -46,8 +46,8 @@ pub fn has_terminal() -> bool {
 
 /// Shows the run until it ends or the user quits. After the end of the run, its last status stays on the terminal.
 pub async fn watch(coordinator: &CoordinatorEndpoint) -> anyhow::Result<ExitCode> {
-    let statuses = status::subscribe(coordinator).await?;
-    let mut view = View::new(status::fetch(coordinator).await?);
+    let mut statuses = status::subscribe(coordinator).await?;
+    let mut view = View::new(statuses.next().await?.context("the run has ended")?);
     for (step, loss) in status::losses(coordinator).await? {
         view.losses.add(step, Some(loss.into()));
     }
@@ -96,14 +96,21 @@ async fn follow(
     events: Events,
 ) -> Option<()> {
     loop {
-        while let Ok(Some(status)) = statuses.next().await {
-            events.send(ViewEvent::Status(Box::new(status))).ok()?;
-        }
-        tokio::time::sleep(INTERVAL).await;
-        match status::subscribe(&coordinator).await {
-            Ok(again) => statuses = again,
-            Err(error) => events.send(ViewEvent::Lost(format!("{error:#}"))).ok()?,
-        }
+        let reason = loop {
+            match statuses.next().await {
+                Ok(Some(status)) => events.send(ViewEvent::Status(Box::new(status))).ok()?,
+                Ok(None) => break "the connection was closed".to_owned(),
+                Err(error) => break format!("{error:#}"),
+            }
+        };
+        events.send(ViewEvent::Lost(reason)).ok()?;
+        statuses = loop {
+            tokio::time::sleep(INTERVAL).await;
+            match status::subscribe(&coordinator).await {
+                Ok(again) => break again,
+                Err(error) => events.send(ViewEvent::Lost(format!("{error:#}"))).ok()?,
+            }
+        };
     }
 }
 

@@ -97,7 +97,10 @@ pub(super) async fn run(
         report(HostEvent::Notice(format!(
             "{error:#}; its part of the run continues; reconnecting in {wait:?}"
         )));
-        sleep(wait).await;
+        tokio::select! {
+            () = sleep(wait) => {}
+            Some(command) = host.commands.recv() => host.sent.push(command),
+        }
     }
 }
 

@@ -55,6 +55,7 @@ pub(super) struct Launcher {
     phase: Phase,
     /// Numbers of the programs that may be running.
     running: BTreeSet<usize>,
+    was_interrupted: bool,
     code: Option<u8>,
     /// Exit code of the daemon that exited last.
     last_daemon: Option<u8>,
@@ -68,6 +69,7 @@ impl Launcher {
             plan,
             phase: Phase::Connecting { n_connected: 0 },
             running: BTreeSet::new(),
+            was_interrupted: false,
             code: None,
             last_daemon: None,
             deadline: None,
@@ -79,10 +81,18 @@ impl Launcher {
     pub(super) fn handle(&mut self, now: Instant, input: LaunchInput) -> Vec<LaunchAction> {
         match input {
             LaunchInput::Host(number, event) => self.handle_event(now, number, event),
-            LaunchInput::Interrupt if self.phase <= Phase::Running => {
+            LaunchInput::Interrupt if self.was_interrupted => self.end(now, Phase::Killing),
+            LaunchInput::Interrupt => {
+                self.was_interrupted = true;
+                // The coordinator says so too, but its host may be out of reach.
+                if !self.plan.hosts.is_empty() && self.running.contains(&COORDINATOR) {
+                    self.say(
+                        COORDINATOR,
+                        "stopping with a checkpoint; Ctrl-C again kills the run",
+                    );
+                }
                 self.end(now, Phase::StoppingCoordinator);
             }
-            LaunchInput::Interrupt => self.end(now, Phase::Killing),
             LaunchInput::Timeout if self.deadline.is_some_and(|due| due <= now) => self.time_out(now),
             LaunchInput::Timeout => {}
         }

@@ -79,7 +79,7 @@ async fn run(program: &Program, mut commands: Commands, mut log: File) -> anyhow
     loop {
         let ended = tokio::select! {
             ended = child.wait() => ended?,
-            () = until(deadline) => return Ok(STOPPED),
+            () = until(deadline) => return Ok(child.kill().await.map(|()| STOPPED)?),
             Some(command) = commands.recv() => {
                 is_stopped = true;
                 // Not SIGTERM: the program may have received one already, and a second one ends it at once.
@@ -92,15 +92,20 @@ async fn run(program: &Program, mut commands: Commands, mut log: File) -> anyhow
                 continue;
             }
         };
-        let Some(signal) = ended.signal().filter(|_| !is_stopped) else {
+        // A program that has only just started does not handle these yet.
+        let requests = [Signal::USR1, Signal::INT, Signal::TERM].map(Signal::as_raw);
+        let Some(signal) = ended
+            .signal()
+            .filter(|signal| !(is_stopped && requests.contains(signal)))
+        else {
             return Ok(ended.code().map_or(STOPPED, |code| code as u8));
         };
         let killed = format!("m2t: {} was killed by signal {signal}", program.name);
         // If the log cannot be written, these messages have nowhere to go.
-        if n_restarts == program.n_restarts {
+        if is_stopped || n_restarts == program.n_restarts {
             let _ = writeln!(
                 log,
-                "{killed}; the same command continues the run from its newest checkpoint"
+                "{killed} and is not restarted; if the run ends, the same command continues it"
             );
             return Ok(FAILED);
         }

@@ -8,6 +8,7 @@
 
 use std::io::{BufRead, BufReader, Seek, SeekFrom};
 use std::process::{Command, Stdio};
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -42,11 +43,11 @@ fn serve(program: &Program, heard: Option<u64>) -> anyhow::Result<()> {
     let mut log = BufReader::new(folder.log()?);
     log.seek(SeekFrom::Start(from))?;
     let (sender, commands) = std::sync::mpsc::channel();
-    let reader = std::thread::spawn(move || {
+    std::thread::spawn(move || {
         std::iter::from_fn(next_command).try_for_each(|command| sender.send(command).ok())
     });
     let mut line = Vec::new();
-    while !reader.is_finished() {
+    loop {
         // Before reading the log, so that no output before the exit is missed.
         let (keeper, ended) = (folder.keeper(), folder.read(ENDED));
         while log.read_until(b'\n', &mut line)? > 0 && line.pop_if(|last| *last == b'\n').is_some() {
@@ -73,6 +74,7 @@ fn serve(program: &Program, heard: Option<u64>) -> anyhow::Result<()> {
         let _ = match commands.recv_timeout(POLL_INTERVAL) {
             Ok(HostCommand::Stop) => kill_process(keeper, Signal::TERM),
             Ok(HostCommand::Kill) => kill_process(keeper, Signal::INT),
+            Err(RecvTimeoutError::Disconnected) => break,
             _ => Ok(()),
         };
     }

@@ -186,3 +186,16 @@ fn losses_that_a_resume_takes_back_are_taken_out_and_many_are_thinned() {
     chart.add(3000, Some(f64::NAN));
     assert!(chart.draw(20, 2)[1].contains("3.000 █"));
 }
+
+#[test]
+fn the_selection_stays_with_its_machine_when_rows_above_appear() {
+    let mut view = View::new(status());
+    type_keys(&mut view, &[Down; 15]);
+    shown(&mut view);
+    view.update(Status {
+        reason: "a long reason ".repeat(10),
+        ..status()
+    });
+    let drain = KeyAction::Send(OperatorCommand::Drain("spare-machine".parse().unwrap()));
+    assert_eq!(type_keys(&mut view, &[Char('d'), Char('y')]), [drain]);
+}

@@ -35,7 +35,8 @@ pub(super) struct View {
     /// Index of the selected row, and of the first visible one. Drawing keeps them in range.
     cursor: usize,
     top: usize,
-    selected: Option<MachineName>,
+    /// The machine at the cursor, and its first row.
+    selected: Option<(MachineName, usize)>,
     /// A command that waits for its confirmation.
     asked: Option<OperatorCommand>,
     /// The last lines: the keys, a question, or the coordinator's answer.
@@ -109,7 +110,7 @@ impl View {
                 "Stop the run? It writes a checkpoint, and its programs exit.",
             ),
             (Char('d'), _) => match self.selected.clone() {
-                Some(name) => self.ask(
+                Some((name, _)) => self.ask(
                     OperatorCommand::Drain(name.clone()),
                     &format!("Drain {name}? Its daemon exits, and the others continue."),
                 ),
@@ -144,7 +145,7 @@ impl View {
                 textwrap::Options::new(width).subsequent_indent(&INDENT[..INDENT.len().min(width / 4)]);
             textwrap::wrap(&table::printable(line), options)
                 .iter()
-                .map(|row| coloured(row))
+                .map(ToString::to_string)
                 .collect()
         };
         let lost = self.lost.as_ref().map(|(since, reason)| {
@@ -163,16 +164,34 @@ impl View {
             rows.extend(wrap(&line));
             machines.resize(rows.len(), machine);
         }
+        let first_row = |name: &MachineName| machines.iter().position(|of| of.as_ref() == Some(name));
+        // The cursor stays with its machine when rows above come and go.
+        if let Some((name, before)) = &self.selected
+            && let Some(row) = first_row(name)
+        {
+            self.cursor = self.cursor.saturating_add(row).saturating_sub(*before);
+        }
         self.cursor = self.cursor.min(rows.len() - 1);
         self.top = self
             .top
             .max((self.cursor + 1).saturating_sub(room))
             .min(self.cursor);
-        self.selected = machines.swap_remove(self.cursor);
-        rows[self.cursor] = rows[self.cursor].as_str().reverse().to_string();
+        self.selected = machines[self.cursor]
+            .as_ref()
+            .and_then(|name| Some((name.clone(), first_row(name)?)));
         rows.drain(..self.top);
         rows.resize(room, String::new());
-        rows.into_iter().chain(foot).take(height).collect()
+        let styled = |(i, row): (usize, String)| {
+            if self.top + i == self.cursor {
+                row.reverse().to_string()
+            } else {
+                coloured(&row)
+            }
+        };
+        (0..height)
+            .zip(rows.into_iter().chain(foot))
+            .map(styled)
+            .collect()
     }
 
     /// Returns the lines of the page, each with the machine that it describes.

@@ -179,3 +179,15 @@ fn a_run_with_other_daemons_outlives_those_of_the_launch() {
     }
     assert_eq!(crew.deadline, None);
 }
+
+#[test]
+fn the_first_signal_kills_nothing_even_if_the_run_is_stopping() {
+    let now = Instant::now();
+    let mut crew = running(now);
+    crew.event(now, 2, HostEvent::Ended(2));
+    assert!(short(crew.handle(now, LaunchInput::Interrupt)).is_empty());
+    assert_eq!(
+        short(crew.handle(now, LaunchInput::Interrupt)),
+        ["0 kill", "1 kill"]
+    );
+}
