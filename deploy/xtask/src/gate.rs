@@ -115,8 +115,6 @@ impl Gate<'_> {
             .args(["nextest", "run", "--release", "--profile", "gate"])
             // Tests of real processes mostly wait.
             .args(["--test-threads", &(n_cores + 2).to_string()])
-            // Threads that spin would take the processor from other tests.
-            .env("OMP_WAIT_POLICY", "passive")
             // Page faults take a sixth of the tests' time unless malloc asks for huge pages.
             .env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
         let passed = workspace::run(nextest.args(selection));
