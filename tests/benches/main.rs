@@ -98,7 +98,7 @@ fn run(options: Options) -> Result<()> {
     }
 }
 
-/// Returns the lines of `deploy/baselines/SYSTEM_TASK.py`, or none without a system.
+/// Runs `deploy/baselines/SYSTEM_TASK.py` if a system is given, and returns its results.
 fn baseline(system: Option<&str>, task: &str, arguments: &[&Path]) -> Result<Vec<Value>> {
     let Some(system) = system else {
         return Ok(Vec::new());

@@ -92,7 +92,7 @@ pub(super) fn checkpoint(folder: &Path, runs: u32, against: Option<&str>) -> Res
             .as_str()
             .context("no checkpoint was written")?,
     )
-    .join("state.safetensors");
+    .join(m2t_common::manifest::STATE_FILE);
     let theirs = baseline(
         against,
         "checkpoint",

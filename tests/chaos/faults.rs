@@ -35,7 +35,7 @@ pub(super) struct ChaosRun {
     devices_by_machine: Vec<u32>,
     data: PathBuf,
     disk: BadDisk,
-    /// Machines whose daemons have no reason to exit.
+    /// Machines whose daemons must be running.
     running: BTreeSet<usize>,
     has_coordinator: bool,
 }
@@ -105,7 +105,7 @@ impl ChaosRun {
         std::thread::sleep(POLL_INTERVAL);
         if self.has_coordinator {
             assert_eq!(self.cluster.coordinator().ended(), None, "the coordinator exited");
-            self.load.look(self.cluster.coordinator().pid().try_into().ok());
+            self.load.look(self.cluster.coordinator().pid().cast_unsigned());
         }
         for name in self.running.iter().copied().map(name) {
             assert_eq!(

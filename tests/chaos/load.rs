@@ -34,12 +34,11 @@ struct Life {
 
 impl Watch {
     /// Measures the current process if `POLL_INTERVAL` has passed.
-    pub(super) fn look(&mut self, process: Option<u32>) {
+    pub(super) fn look(&mut self, process: u32) {
         if self.looked.is_some_and(|looked| looked.elapsed() < POLL_INTERVAL) {
             return;
         }
         self.looked = Some(Instant::now());
-        let Some(process) = process else { return };
         let Some((peak_kib, cpu_seconds)) = used(process) else {
             return;
         };
@@ -107,7 +106,7 @@ mod tests {
     #[test]
     fn lives_are_added_up() {
         let mut watch = Watch::default();
-        watch.look(Some(std::process::id()));
+        watch.look(std::process::id());
         assert_eq!(watch.life.as_ref().unwrap().process, std::process::id());
         watch.end_life();
         assert!(watch.life.is_none());

@@ -159,7 +159,10 @@ fn chaos(trainers: &str, usual_options: &str) {
     let n_faults = options.faults.unwrap_or(seconds / SECONDS_PER_FAULT);
     let plan = FaultPlan::draw(seed, Duration::from_secs(seconds.into()), n_faults, &shape);
 
-    let cluster = network.into_iter().fold(Cluster::new(settings), Cluster::within);
+    let mut cluster = Cluster::new(settings);
+    if let Some(network) = network {
+        cluster = cluster.within(network);
+    }
     cluster.control.pace(FAKE_STEP);
     let mut run = ChaosRun::start(cluster, options.devices_by_machine(), data);
     let n_steps = run.suffer(&plan);

@@ -73,7 +73,7 @@ fn what_is_left_of_it_when_it_is_killed_stops_by_itself() {
     let Some(data) = photographs() else { return };
     let fixture = CommandFixture::new();
     let mut trained = long_run(&fixture, &data);
-    let own: Vec<i32> = children_of(trained.pid());
+    let own: Vec<i32> = trained.children();
     assert_eq!(own.len(), 2, "a coordinator and a daemon");
     trained.kill();
     for pid in own {
@@ -88,7 +88,7 @@ fn a_daemon_that_is_stopped_by_hand_stops_the_run_of_one_machine() {
     let Some(data) = photographs() else { return };
     let fixture = CommandFixture::new();
     let mut trained = long_run(&fixture, &data);
-    let daemon = children_of(trained.pid()).into_iter().find(|pid| {
+    let daemon = trained.children().into_iter().find(|pid| {
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap();
         name.trim() == "m2t-worker"
     });
@@ -124,9 +124,4 @@ fn long_run(fixture: &CommandFixture, data: &Path) -> Process {
     ));
     trained.wait_for_text("generation 1 trains");
     trained
-}
-
-fn children_of(pid: i32) -> Vec<i32> {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
-    text.split_whitespace().map(|pid| pid.parse().unwrap()).collect()
 }

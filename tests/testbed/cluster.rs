@@ -30,7 +30,7 @@ pub struct ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// Real trainers on 640 small photographs, which this makes in `folder` unless they are there. The run has 4
+    /// Uses real trainers, and generates 640 small photographs in `folder` if they are missing. The run has 4
     /// ranks, needs one device, and does not end by itself. The experiment's text ends in the table `[run]`.
     pub fn endless(folder: &Path) -> Self {
         let data = folder.join("photographs");

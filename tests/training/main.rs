@@ -8,7 +8,6 @@ mod regroup;
 
 use std::path::PathBuf;
 
-use m2t_common::Step;
 use rustix::process::Signal;
 use testbed::{Binaries, Cluster, ClusterSettings, photographs};
 
@@ -96,9 +95,7 @@ fn a_run_killed_in_mid_epoch_goes_on_to_the_same_bits() {
     cluster.start_daemon("a", "cpu:2");
     cluster.start_daemon("b", "cpu:2");
     // Between the checkpoints of steps 5 and 10, so that steps are lost and taken again.
-    cluster.wait_for("step 7", |status| {
-        status.progress.as_ref().is_some_and(|p| p.step >= Step(7))
-    });
+    cluster.wait_for_step(7);
     for daemon in ["a", "b"] {
         cluster.daemon(daemon).signal(Signal::KILL);
     }

@@ -2,7 +2,7 @@
 //! equals that of an undisturbed run to the bit.
 
 use m2t_common::random::RandomStream;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use testbed::{Cluster, photographs};
 
 use crate::{cluster, course, run};
@@ -39,7 +39,7 @@ fn a_device_killed_at_any_time_is_replaced_and_the_bits_are_the_calm_ones() {
         } else {
             let victim = cluster.daemon(machine).children()[times.below(2) as usize];
             // The trainer may have finished already.
-            let _ = kill_process(Pid::from_raw(victim).unwrap(), Signal::KILL);
+            testbed::signal(victim, Signal::KILL);
         }
         cluster.expect_exit(0);
         assert_nothing_lost(&cluster);

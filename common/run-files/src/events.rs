@@ -30,6 +30,18 @@ pub struct LoggedEvent {
     pub generation: Option<Generation>,
 }
 
+impl LoggedEvent {
+    /// Returns the reason that an event of the kind `draining` gives.
+    pub fn drain_reason(&self) -> Option<String> {
+        self.text.split_once(": ").map(|(_, why)| why.to_owned())
+    }
+
+    /// Whether a generation ended because its drain was complete.
+    pub fn completes_drain(&self) -> bool {
+        ended(&self.text).is_some_and(|(_, cause)| cause.starts_with("it drained"))
+    }
+}
+
 /// Severity of an event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -81,12 +93,12 @@ impl EventSummary {
         let (first, _) = self.span.unwrap_or((at, at));
         self.span = Some((first.min(at), at.max(first)));
         match event.kind.as_str() {
-            "draining" => *draining = text.split_once(": ").map(|(_, why)| why.to_owned()),
+            "draining" => *draining = event.drain_reason(),
             "generation_ended" => {
                 if let Some((generation, cause)) = ended(text) {
                     let why = draining
                         .take()
-                        .filter(|_| cause.starts_with("it drained"))
+                        .filter(|_| event.completes_drain())
                         .unwrap_or(cause);
                     self.ends.insert(generation, why);
                 }

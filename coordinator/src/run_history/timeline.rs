@@ -52,7 +52,7 @@ impl Timeline {
             }
             ("draining", _) => {
                 if let Some(span) = self.spans.back_mut() {
-                    span.why = event.text.split_once(": ").map(|(_, why)| why.to_owned());
+                    span.why = event.drain_reason();
                 }
             }
             ("recovered", Some(generation)) => self.recovered(generation, event),
@@ -112,7 +112,7 @@ impl Timeline {
 
 fn end(span: &mut GenerationSpan, event: &LoggedEvent) {
     span.ended = Some(event.at);
-    let of_drain = span.why.take().filter(|_| event.text.contains("it drained"));
+    let of_drain = span.why.take().filter(|_| event.completes_drain());
     span.why = of_drain.or_else(|| Some(event.text.clone()));
     span.weight = event.weight;
 }
@@ -137,7 +137,7 @@ mod tests {
         for (kind, text) in [
             ("generation_formed", ""),
             ("draining", "all devices stop: a leaves"),
-            ("generation_ended", "it drained at step 9"),
+            ("generation_ended", "generation 1 ended: it drained at step 9"),
         ] {
             timeline.observe(&LoggedEvent {
                 text: text.to_owned(),

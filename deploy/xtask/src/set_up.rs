@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::workspace::{self, Workspace, quoted};
 
-/// The file in which a folder lists what it was filled with.
+/// Lists the packages that a folder holds.
 const STAMP: &str = "versions.txt";
 const PIP: &str = "-m pip install --no-input --no-compile --disable-pip-version-check --only-binary :all:";
 /// Older pips, such as 23, do not know that the newest of these versions of manylinux includes the others.

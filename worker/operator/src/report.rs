@@ -1,6 +1,6 @@
 //! `m2t report`: an HTML page about one or more runs.
 //!
-//! It only reads output folders, so it works during a run and long after it. The page holds its data as JSON, and
+//! The command only reads output folders, so it works during and after a run. The page holds its data as JSON, and
 //! `report/report.js` draws them with the charts of the coordinator's page.
 
 mod facts;

@@ -203,7 +203,7 @@ impl TrainOptions {
         };
 
         let mut coordinator = Program::new("m2t-coordinator");
-        // It might come back on another port.
+        // A restarted coordinator might listen on another port.
         coordinator.n_restarts = 0;
         coordinator.option("--experiment", [experiment]);
         coordinator.path("--data", &self.shared.data);

@@ -51,7 +51,7 @@ pub(super) async fn run_here(mut commands: Commands, report: impl Fn(HostEvent))
     Ok(code)
 }
 
-/// Runs the program that standard input describes, in a session of its own. SIGINT kills it, other signals stop it.
+/// Runs the program that standard input describes, in a new session. SIGINT kills the program; other signals stop it.
 pub fn supervise() -> anyhow::Result<()> {
     let program: Program = serde_json::from_reader(std::io::stdin())?;
     // Fails only if this process already leads a group, as it does when started from a shell.

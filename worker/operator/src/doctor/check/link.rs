@@ -26,7 +26,7 @@ pub(super) fn all(coordinator: Option<&Result<CoordinatorInfo, String>>) -> [Fin
 }
 
 fn answers(coordinator: &CoordinatorInfo) -> Finding {
-    let phase = format!("{:?}", coordinator.phase).to_lowercase();
+    let phase = crate::table::phase_name(coordinator.phase);
     let found = format!(
         "runs {} with {} ranks: {phase}",
         coordinator.experiment, coordinator.world
