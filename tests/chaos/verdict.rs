@@ -27,7 +27,8 @@ impl Verdict {
                 steps.last().filter(|seen| seen.step >= step)
             });
         }
-        let calm_digest = digest(&calm, n_steps);
+        let (folder, name) = checkpoint(&calm, n_steps);
+        wait_for(name.as_str(), || folder.manifest(&name).ok());
         calm.order(&["stop"]).unwrap();
         calm.expect_exit(4);
 
@@ -39,7 +40,7 @@ impl Verdict {
         Self {
             n_generations: lines.last().unwrap().generation,
             digest: digest(stopped, n_steps),
-            calm_digest,
+            calm_digest: digest(&calm, n_steps),
             difference: first_difference(&metrics(&calm)[..n_steps as usize], &lines),
             audit: if audit.wait() == Some(0) {
                 "clean".to_owned()
@@ -80,17 +81,23 @@ fn mathematics(line: &MetricsLine) -> String {
     serde_json::to_string(&line).expect("a line is plain data")
 }
 
-/// Returns the state digest of a checkpoint whose bytes match its manifest.
-fn digest(cluster: &Cluster, step: u64) -> String {
-    let (folder, name) = (
+fn checkpoint(cluster: &Cluster, step: u64) -> (CheckpointFolder, CheckpointName) {
+    (
         CheckpointFolder::of(&cluster.output()),
         CheckpointName::new(Step(step)),
-    );
-    wait_for(name.as_str(), || folder.manifest(&name).ok());
-    folder
+    )
+}
+
+/// Returns the state digest of a checkpoint whose bytes match its manifest. Real trainers compute it again.
+fn digest(cluster: &Cluster, step: u64) -> String {
+    let (folder, name) = checkpoint(cluster, step);
+    let manifest = folder
         .inspect(&name, &cluster.recipe(), VerifyDepth::Bytes)
-        .unwrap()
-        .state_digest
+        .unwrap();
+    if cluster.has_real_trainers() {
+        return cluster.trainer_output(&["digest", &folder.path(&name).display().to_string()]);
+    }
+    manifest.state_digest
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ fn a_run_is_watched_steered_and_left_and_the_terminal_is_as_it_was() {
     wait_held_at(&cluster, 13);
     let mut view = Terminal::start(cluster.command(&["status", "--watch"]), SIZE);
     view.wait_for("● training");
-    view.wait_for("13 of 60");
+    view.wait_for("step          13 of 60");
     view.wait_for("2 machines, 4 of 4 devices host the 4 ranks");
     assert!(!view.is_cooked(), "the view must read single keys");
 

@@ -285,7 +285,7 @@ impl Cluster {
     pub fn daemon_process(&self, name: &str, devices: &str, more: &[&str]) -> Process {
         let address = self.address().to_string();
         let mut command = self.program("m2t-worker");
-        if devices.starts_with("gpu:") && self.settings.trainer.ends_with("m2t-trainer") {
+        if devices.starts_with("gpu:") && self.has_real_trainers() {
             command = self.gpus(name).command(command.get_program().as_ref());
             command.env("M2T_TOKENS", self.path("tokens"));
         }
@@ -383,6 +383,10 @@ impl Cluster {
             Some(0) => Ok(()),
             _ => Err(m2t.output()),
         }
+    }
+
+    pub fn has_real_trainers(&self) -> bool {
+        self.settings.trainer.ends_with("m2t-trainer")
     }
 
     pub fn steps(&self) -> Steps {
