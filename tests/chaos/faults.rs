@@ -15,7 +15,6 @@ use crate::load::Watch;
 use crate::plan::{Fault, FaultKind, FaultPlan};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Time without a step after which the run fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 const DISK_FAULTS: [DiskFault; 4] = [
     DiskFault::Full,
@@ -32,9 +31,11 @@ pub(super) struct ChaosRun {
     pub(super) load: Watch,
     pub(super) faults: BTreeMap<&'static str, u32>,
     pub(super) n_refused: u32,
+    /// Time without a step after which the run fails.
+    pub(super) stall_timeout: Duration,
+    pub(super) data: PathBuf,
+    pub(super) disk: BadDisk,
     devices_by_machine: Vec<u32>,
-    data: PathBuf,
-    disk: BadDisk,
     /// Machines whose daemons must be running.
     running: BTreeSet<usize>,
     has_coordinator: bool,
@@ -51,6 +52,7 @@ impl ChaosRun {
             load: Watch::default(),
             faults: BTreeMap::new(),
             n_refused: 0,
+            stall_timeout: STALL_TIMEOUT,
             devices_by_machine,
             data,
             disk,
@@ -64,8 +66,7 @@ impl ChaosRun {
         run
     }
 
-    /// Carries out the plan, then stops the run. Returns its number of steps.
-    pub(super) fn suffer(&mut self, plan: &FaultPlan) -> u64 {
+    pub(super) fn suffer(&mut self, plan: &FaultPlan) {
         let edges = |(i, fault): (usize, &Fault)| [(fault.at, i), (fault.at + fault.lasts, i)];
         let schedule: BTreeSet<_> = plan.0.iter().enumerate().flat_map(edges).collect();
         let (mut before, mut active) = (Duration::ZERO, BTreeSet::new());
@@ -92,8 +93,16 @@ impl ChaosRun {
                 }
             }
         }
+    }
+
+    pub(super) fn train_on(&mut self) {
         let last = self.look() + STEPS_AFTER;
         while self.look() < last {}
+    }
+
+    /// Stops the run after some more steps, and returns its number of steps.
+    pub(super) fn stop(&mut self) -> u64 {
+        self.train_on();
         self.cluster.order(&["stop"]).unwrap();
         self.cluster.coordinator().expect_exit(4);
         self.steps.look().unwrap();
@@ -101,7 +110,7 @@ impl ChaosRun {
     }
 
     /// Waits for a moment, checks all processes, and returns the last step.
-    fn look(&mut self) -> u64 {
+    pub(super) fn look(&mut self) -> u64 {
         std::thread::sleep(POLL_INTERVAL);
         if self.has_coordinator {
             assert_eq!(self.cluster.coordinator().ended(), None, "the coordinator exited");
@@ -117,7 +126,7 @@ impl ChaosRun {
         self.steps.look().unwrap();
         let last = self.steps.last().unwrap();
         assert!(
-            last.at.elapsed() < STALL_TIMEOUT,
+            last.at.elapsed() < self.stall_timeout,
             "the run makes no progress: {:#?}",
             self.cluster.status()
         );
@@ -147,7 +156,7 @@ impl ChaosRun {
             }
             FaultKind::Pause => self.cluster.order(&["pause"])?,
             FaultKind::Disk => self.disk.fail(DISK_FAULTS[fault.trainer % DISK_FAULTS.len()]),
-            FaultKind::Data => std::fs::rename(&self.data, self.data.with_extension("away")).unwrap(),
+            FaultKind::Data => self.take_data_away(),
         }
         Ok(())
     }
@@ -174,8 +183,24 @@ impl ChaosRun {
             }
             FaultKind::Pause => wait_for("the end of the pause", || self.cluster.order(&["resume"]).ok()),
             FaultKind::Disk => self.disk.repair(),
-            FaultKind::Data => std::fs::rename(self.data.with_extension("away"), &self.data).unwrap(),
+            FaultKind::Data => self.bring_data_back(),
         }
+    }
+
+    /// Returns the number of devices of the machines that run.
+    pub(super) fn n_devices(&self) -> usize {
+        self.running
+            .iter()
+            .map(|&machine| self.devices_by_machine[machine] as usize)
+            .sum()
+    }
+
+    pub(super) fn take_data_away(&self) {
+        std::fs::rename(&self.data, self.data.with_extension("away")).unwrap();
+    }
+
+    pub(super) fn bring_data_back(&self) {
+        std::fs::rename(self.data.with_extension("away"), &self.data).unwrap();
     }
 
     fn trainer(&mut self, fault: &Fault) -> Result<i32, &'static str> {
@@ -198,6 +223,6 @@ impl ChaosRun {
     }
 }
 
-fn name(machine: usize) -> String {
+pub(super) fn name(machine: usize) -> String {
     format!("m{machine}")
 }

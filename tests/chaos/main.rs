@@ -14,6 +14,7 @@
 
 mod faults;
 mod load;
+mod outage;
 mod plan;
 mod verdict;
 
@@ -25,6 +26,7 @@ use serde_json::json;
 use testbed::{Binaries, Cluster, ClusterSettings, Network, pretend_data};
 
 use faults::ChaosRun;
+use outage::Outage;
 use plan::{FaultPlan, FleetShape};
 use verdict::Verdict;
 
@@ -57,6 +59,12 @@ struct Options {
     /// Number of faults [default: one per six seconds]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     faults: Option<u32>,
+    /// Inject one outage for the whole time instead of random faults
+    #[arg(long, value_name = "KIND", conflicts_with_all = ["faults", "fake"])]
+    outage: Option<Outage>,
+    /// Value of run.heartbeat_timeout
+    #[arg(long, value_name = "TIME", default_value = "3s")]
+    heartbeat_timeout: String,
     /// Use fake trainers, to test many machines; a step is one hash and 200 ms of sleep
     #[arg(long)]
     fake: bool,
@@ -98,6 +106,7 @@ If a check fails, the run prints the command that replays it, and keeps its logs
 
 Examples:
   cargo xtask chaos --minutes 10 --seed 1
+  cargo xtask chaos --outage delay --minutes 5
   cargo xtask chaos --fake --machines 16 --devices 8 --minutes 5 --faults 50";
 
 impl Options {
@@ -111,6 +120,7 @@ impl Options {
     fn settings(&self, folder: &Path, checkpoint_every: u64) -> ClusterSettings {
         let mut settings = ClusterSettings::endless(folder);
         settings.experiment += &format!("checkpoint_every = {checkpoint_every}\n");
+        settings.experiment += &format!("heartbeat_timeout = {:?}\n", self.heartbeat_timeout);
         if self.fake {
             settings.world = self.devices_by_machine().iter().sum();
             let batch = 2 * settings.world as usize;
@@ -157,7 +167,7 @@ fn chaos(trainers: &str, usual_options: &str) {
         has_images: !options.fake,
     };
     let n_faults = options.faults.unwrap_or(seconds / SECONDS_PER_FAULT);
-    let plan = FaultPlan::draw(seed, Duration::from_secs(seconds.into()), n_faults, &shape);
+    let time = Duration::from_secs(seconds.into());
 
     let mut cluster = Cluster::new(settings);
     if let Some(network) = network {
@@ -165,7 +175,11 @@ fn chaos(trainers: &str, usual_options: &str) {
     }
     cluster.control.pace(FAKE_STEP);
     let mut run = ChaosRun::start(cluster, options.devices_by_machine(), data);
-    let n_steps = run.suffer(&plan);
+    match options.outage {
+        Some(outage) => run.endure(outage, time),
+        None => run.suffer(&FaultPlan::draw(seed, time, n_faults, &shape)),
+    }
+    let n_steps = run.stop();
     let verdict = Verdict::of(
         &run.cluster,
         Cluster::new(options.settings(folder.path(), n_steps)),
@@ -187,4 +201,5 @@ fn chaos(trainers: &str, usual_options: &str) {
         "the faults changed the state"
     );
     assert_eq!(verdict.audit, "clean");
+    assert_eq!(run.steps.done_again(), 0, "the faults undid steps");
 }
