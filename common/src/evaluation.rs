@@ -2,15 +2,16 @@
 //!
 //! An evaluation never changes the training state, so a run has the same digest with and without it.
 
-use std::fmt;
 use std::time::Duration;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Generation, Step};
 
 /// The encoder that is evaluated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[display(rename_all = "lowercase")]
 #[serde(rename_all = "lowercase")]
 pub enum EncoderKind {
     /// The student's encoder, with its running statistics.
@@ -22,7 +23,8 @@ pub enum EncoderKind {
 }
 
 /// How the encoder's features are classified.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[display(rename_all = "lowercase")]
 #[serde(rename_all = "lowercase")]
 pub enum Method {
     /// k-nearest neighbours: the nearest training images vote, each with the weight exp(cosine / T).
@@ -31,26 +33,6 @@ pub enum Method {
     Probe,
     /// A linear head, trained as published.
     Linear,
-}
-
-impl fmt::Display for EncoderKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Student => "student",
-            Self::Teacher => "teacher",
-            Self::Random => "random",
-        })
-    }
-}
-
-impl fmt::Display for Method {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Knn => "knn",
-            Self::Probe => "probe",
-            Self::Linear => "linear",
-        })
-    }
 }
 
 /// Result of one encoder and one method. [`EvaluationLine`] explains the fields.
@@ -94,7 +76,8 @@ pub struct KnnSettings {
 }
 
 /// A line of `evaluations.jsonl`: the result of one encoder and one method.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Display)]
+#[display("{encoder} {method} {:.2} % ({n_correct} of {n_images} images)", 100.0 * top1)]
 pub struct EvaluationLine {
     /// Step of the evaluated state.
     pub step: Step,
@@ -150,20 +133,6 @@ impl EvaluationLine {
 
     pub fn is_same_series(&self, encoder: EncoderKind, method: Method) -> bool {
         (self.encoder, self.method) == (encoder, method)
-    }
-}
-
-impl fmt::Display for EvaluationLine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} {} {:.2} % ({} of {} images)",
-            self.encoder,
-            self.method,
-            100.0 * self.top1,
-            self.n_correct,
-            self.n_images
-        )
     }
 }
 

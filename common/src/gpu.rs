@@ -1,11 +1,11 @@
 //! Names and descriptions of GPUs. This module does not access the hardware.
 
-use std::fmt;
 use std::str::FromStr;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Display)]
 pub enum GpuName {
     /// Number among the GPUs that the process sees. Unlike the UUID, it may change.
     Number(u32),
@@ -37,24 +37,11 @@ impl FromStr for GpuName {
             return text.parse().map(Self::Number).map_err(|_| wrong());
         }
         let uuid = text.strip_prefix("GPU-").ok_or_else(wrong)?;
-        let groups: Vec<&str> = uuid.split('-').collect();
-        let lengths: Vec<usize> = groups.iter().map(|group| group.len()).collect();
-        let is_hex = groups
-            .iter()
-            .all(|group| group.bytes().all(|digit| digit.is_ascii_hexdigit()));
-        if lengths != [8, 4, 4, 4, 12] || !is_hex {
+        let is_hex = uuid.chars().all(|c| c == '-' || c.is_ascii_hexdigit());
+        if !is_hex || uuid.split('-').map(str::len).ne([8, 4, 4, 4, 12]) {
             return Err(wrong());
         }
         Ok(Self::Uuid(format!("GPU-{}", uuid.to_ascii_lowercase())))
-    }
-}
-
-impl fmt::Display for GpuName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Number(number) => number.fmt(f),
-            Self::Uuid(uuid) => f.write_str(uuid),
-        }
     }
 }
 

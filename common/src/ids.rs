@@ -1,46 +1,32 @@
 //! Ids and counters as separate types, so that the compiler tells a rank from a device.
 
-use std::fmt;
 use std::time::Duration;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
-macro_rules! number {
-    ($(#[$doc:meta])* $name:ident($inner:ty), $label:literal) => {
+macro_rules! numbers {
+    ($($(#[$doc:meta])* $name:ident($inner:ty);)*) => {$(
         $(#[$doc])*
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
         #[serde(transparent)]
         pub struct $name(pub $inner);
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, concat!($label, "{}"), self.0)
-            }
-        }
-    };
+    )*};
 }
 
-number!(
+numbers! {
     /// Part of the computation, `0..world`: a slice of every batch, a BatchNorm group and an augmentation.
-    Rank(u32), ""
-);
-number!(
+    Rank(u32);
     /// Number of a device on its machine, from 0.
-    DeviceIndex(u32), ""
-);
-number!(
+    DeviceIndex(u32);
     /// Number of a placement. It increases by one with each new placement and is never reused. All programs
     /// refuse messages of an older generation.
-    Generation(u64), ""
-);
-number!(
+    Generation(u64);
     /// Number of optimizer updates: the state *at step k* is the state after k commits. Training begins at 0.
-    Step(u64), ""
-);
-number!(
+    Step(u64);
     /// Milliseconds since the Unix epoch. The coordinator core uses only differences.
-    Timestamp(u64), ""
-);
+    Timestamp(u64);
+}
 
 impl Generation {
     pub fn next(self) -> Self {
@@ -57,10 +43,8 @@ impl Step {
 impl Timestamp {
     /// Returns the time `duration` later; saturates.
     pub fn after(self, duration: Duration) -> Self {
-        Self(
-            self.0
-                .saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
-        )
+        let milliseconds = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        Self(self.0.saturating_add(milliseconds))
     }
 
     /// Returns the time since `earlier`, or zero if the clock was set back.
@@ -70,8 +54,8 @@ impl Timestamp {
 }
 
 /// Name of a machine: `--name` or its host name. 1 to 64 letters, digits, `.`, `-`, `_`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
+#[serde(try_from = "String")]
 pub struct MachineName(String);
 
 #[derive(Debug, thiserror::Error)]
@@ -107,29 +91,12 @@ impl std::str::FromStr for MachineName {
     }
 }
 
-impl From<MachineName> for String {
-    fn from(name: MachineName) -> Self {
-        name.0
-    }
-}
-
-impl fmt::Display for MachineName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
 /// A device of the cluster, written `machine:index`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
+#[display("{machine}:{index}")]
 pub struct DeviceId {
     pub machine: MachineName,
     pub index: DeviceIndex,
-}
-
-impl fmt::Display for DeviceId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.machine, self.index)
-    }
 }
 
 #[cfg(test)]

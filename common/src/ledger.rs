@@ -21,7 +21,7 @@ use crate::ids::{Generation, Rank, Step};
 use crate::placement::Placement;
 use crate::report::ReplacedFile;
 use crate::sampler::DistributedSampler;
-pub use samples::{SAMPLES_FILE, SampleAuditReport, SampleCheck, SampleLedgerError, SampleLine};
+pub use samples::{SAMPLES_FILE, SampleAuditReport, SampleCheck, SampleLine};
 
 /// Steps that one generation committed. They took the state from step `from` to step `upto`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,34 +115,10 @@ pub struct AuditReport {
     pub generations: u64,
 }
 
+/// The first difference between a ledger and the plan.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LedgerError {
-    #[error("steps {from} to {upto} are missing: no generation did them")]
-    Gap { from: Step, upto: Step },
-    #[error("step {step} counts twice, the second time in generation {generation}")]
-    Twice { step: Step, generation: Generation },
-    #[error("generation {generation} goes from step {from} back to step {upto}")]
-    Backwards {
-        generation: Generation,
-        from: Step,
-        upto: Step,
-    },
-    #[error("generation {generation} comes after a later one")]
-    OutOfOrder { generation: Generation },
-    #[error("in generation {generation}, rank {rank} of {world} is hosted by {hosts} devices instead of one")]
-    Hosts {
-        generation: Generation,
-        rank: Rank,
-        world: u32,
-        hosts: usize,
-    },
-    #[error("generation {generation} hosts rank {rank}, but the run has {world} ranks")]
-    UnknownRank {
-        generation: Generation,
-        rank: Rank,
-        world: u32,
-    },
-}
+#[error("{0}")]
+pub struct LedgerError(String);
 
 impl fmt::Display for AuditReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -154,14 +130,10 @@ impl fmt::Display for AuditReport {
             counted(self.whole_epochs, "whole epoch"),
             self.positions_per_epoch
         )?;
-        if self.positions_of_last_epoch > 0 {
-            write!(
-                f,
-                ", and {} positions of the next, each once",
-                self.positions_of_last_epoch
-            )?;
+        match self.positions_of_last_epoch {
+            0 => Ok(()),
+            n => write!(f, ", and {n} positions of the next, each once"),
         }
-        Ok(())
     }
 }
 
@@ -185,51 +157,27 @@ pub fn audit(ledger: &Ledger, sampler: &DistributedSampler) -> Result<AuditRepor
 
 /// Checks that `span` begins at step `at` and that its placement hosts each rank exactly once.
 fn check_span(span: &LedgerSpan, at: Step, newest: Generation, world: u32) -> Result<(), LedgerError> {
-    let LedgerSpan {
-        generation,
-        from,
-        upto,
-        ..
-    } = *span;
-    if upto < from {
-        return Err(LedgerError::Backwards {
-            generation,
-            from,
-            upto,
-        });
-    }
-    if from > at {
-        return Err(LedgerError::Gap { from: at, upto: from });
-    }
-    if from < at {
-        return Err(LedgerError::Twice {
-            step: from.next(),
-            generation,
-        });
-    }
-    if generation <= newest {
-        return Err(LedgerError::OutOfOrder { generation });
-    }
+    let (generation, from, upto) = (span.generation, span.from, span.upto);
     let ranks = || span.placement.devices.iter().flat_map(|placed| &placed.ranks);
-    if let Some(&rank) = ranks().find(|rank| rank.0 >= world) {
-        return Err(LedgerError::UnknownRank {
-            generation,
-            rank,
-            world,
-        });
-    }
-    for rank in (0..world).map(Rank) {
-        let hosts = ranks().filter(|&&hosted| hosted == rank).count();
-        if hosts != 1 {
-            return Err(LedgerError::Hosts {
-                generation,
-                rank,
-                world,
-                hosts,
-            });
-        }
-    }
-    Ok(())
+    let n_hosts = |rank| ranks().filter(|&&hosted| hosted == Rank(rank)).count();
+    let problem = if upto < from {
+        format!("generation {generation} goes from step {from} back to step {upto}")
+    } else if from > at {
+        format!("steps {at} to {from} are missing: no generation did them")
+    } else if from < at {
+        let step = from.next();
+        format!("step {step} counts twice, the second time in generation {generation}")
+    } else if generation <= newest {
+        format!("generation {generation} comes after a later one")
+    } else if let Some(rank) = ranks().find(|rank| rank.0 >= world) {
+        format!("generation {generation} hosts rank {rank}, but the run has {world} ranks")
+    } else if let Some(rank) = (0..world).find(|&rank| n_hosts(rank) != 1) {
+        let n = n_hosts(rank);
+        format!("in generation {generation}, rank {rank} of {world} is hosted by {n} devices instead of one")
+    } else {
+        return Ok(());
+    };
+    Err(LedgerError(problem))
 }
 
 #[cfg(test)]

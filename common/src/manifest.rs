@@ -1,7 +1,6 @@
 //! The manifest of a checkpoint: what its folder must contain to be complete.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::Step;
@@ -40,25 +39,16 @@ pub struct FileEntry {
 }
 
 /// Name of a checkpoint's folder, such as `step-000000400`. Sorts by step.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[serde(try_from = "String")]
 pub struct CheckpointName(String);
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{0:?} is not the name of a checkpoint, such as step-000000400")]
-pub struct BadCheckpointName(String);
-
 impl TryFrom<String> for CheckpointName {
-    type Error = BadCheckpointName;
+    type Error = String;
 
-    fn try_from(name: String) -> Result<Self, BadCheckpointName> {
-        Self::parse(&name).ok_or(BadCheckpointName(name))
-    }
-}
-
-impl From<CheckpointName> for String {
-    fn from(name: CheckpointName) -> Self {
-        name.0
+    fn try_from(name: String) -> Result<Self, String> {
+        Self::parse(&name)
+            .ok_or_else(|| format!("{name:?} is not the name of a checkpoint, such as step-000000400"))
     }
 }
 
@@ -80,12 +70,6 @@ impl CheckpointName {
 
     pub fn as_str(&self) -> &str {
         &self.0
-    }
-}
-
-impl fmt::Display for CheckpointName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Commands of an operator, and the coordinator's replies.
 
-use std::fmt;
+use derive_more::Display;
+use itertools::Itertools;
 
 use crate::ids::{MachineName, Step};
 
@@ -25,86 +26,57 @@ pub enum CommandReply {
     Refused(CommandRefused),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum CommandAccepted {
+    #[display(
+        "pausing: all devices stop at the next step boundary, with a checkpoint; m2t resume continues the run"
+    )]
     WillPause,
-    /// The run is paused. It was not training, or was paused before.
-    Paused {
-        /// The step from which the run will continue.
-        at: Step,
-    },
+    /// The run was not training, or was paused before. It will continue from step `at`.
+    #[display("paused at step {at}; m2t resume continues the run")]
+    Paused { at: Step },
+    #[display("resumed: the run continues as soon as enough devices are ready")]
     Resumed,
+    #[display(
+        "stopping: all devices stop at the next step boundary, with a checkpoint; the same commands continue the run"
+    )]
     WillStop,
-    Readmitted {
-        machine: MachineName,
-    },
-    WillDrain {
-        machine: MachineName,
-    },
+    #[display("machine {machine} takes part in the run again")]
+    Readmitted { machine: MachineName },
+    #[display(
+        "machine {machine} leaves at the next step boundary without losing work; its daemon exits, and the other machines continue"
+    )]
+    WillDrain { machine: MachineName },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum CommandRefused {
+    #[display("the run is not paused; m2t status shows where it stands")]
     NotPaused,
+    #[display(
+        "no machine is called {machine}; {}",
+        listed("attached machines", attached, "no machine is attached")
+    )]
     NoSuchMachine {
         machine: MachineName,
         attached: Vec<MachineName>,
     },
+    #[display(
+        "machine {machine} is not set aside; {}",
+        listed("machines set aside", set_aside, "no machine is")
+    )]
     NotSetAside {
         machine: MachineName,
         set_aside: Vec<MachineName>,
     },
     /// The run has ended, or is finishing its last step.
+    #[display("the run is ending and accepts no more commands")]
     Over,
 }
 
-impl fmt::Display for CommandAccepted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::WillPause => f.write_str(
-                "pausing: all devices stop at the next step boundary, with a checkpoint; m2t resume continues the run",
-            ),
-            Self::Paused { at } => write!(f, "paused at step {at}; m2t resume continues the run"),
-            Self::Resumed => f.write_str("resumed: the run continues as soon as enough devices are ready"),
-            Self::WillStop => f.write_str(
-                "stopping: all devices stop at the next step boundary, with a checkpoint; the same commands continue the run",
-            ),
-            Self::Readmitted { machine } => write!(f, "machine {machine} takes part in the run again"),
-            Self::WillDrain { machine } => write!(
-                f,
-                "machine {machine} leaves at the next step boundary without losing work; its daemon exits, and the other machines continue"
-            ),
-        }
-    }
-}
-
-impl fmt::Display for CommandRefused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotPaused => f.write_str("the run is not paused; m2t status shows where it stands"),
-            Self::NoSuchMachine { machine, attached } if attached.is_empty() => {
-                write!(f, "no machine is called {machine}; no machine is attached")
-            }
-            Self::NoSuchMachine { machine, attached } => {
-                let names: Vec<&str> = attached.iter().map(MachineName::as_str).collect();
-                write!(
-                    f,
-                    "no machine is called {machine}; attached machines: {}",
-                    names.join(", ")
-                )
-            }
-            Self::NotSetAside { machine, set_aside } if set_aside.is_empty() => {
-                write!(f, "machine {machine} is not set aside; no machine is")
-            }
-            Self::NotSetAside { machine, set_aside } => {
-                let names: Vec<&str> = set_aside.iter().map(MachineName::as_str).collect();
-                write!(
-                    f,
-                    "machine {machine} is not set aside; machines set aside: {}",
-                    names.join(", ")
-                )
-            }
-            Self::Over => f.write_str("the run is ending and accepts no more commands"),
-        }
+fn listed(title: &str, machines: &[MachineName], if_empty: &str) -> String {
+    match machines {
+        [] => if_empty.to_owned(),
+        _ => format!("{title}: {}", machines.iter().format(", ")),
     }
 }

@@ -6,6 +6,7 @@
 //! gives the same result. Stickiness only preserves caches and keeps the status easy to read.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
@@ -37,36 +38,21 @@ impl Placement {
         waiting.dedup();
         waiting.truncate(world as usize);
         let n_blocks = u32::try_from(waiting.len()).unwrap_or(world);
-        if n_blocks == 0 {
-            return None;
-        }
-        let blocks: Vec<std::ops::Range<u32>> = (0..n_blocks).map(|i| block(world, n_blocks, i)).collect();
-        let mut slots: Vec<Option<&DeviceId>> = blocks
-            .iter()
-            .map(|ranks| {
-                let owner = waiting
-                    .iter()
-                    .position(|device| homes.get(*device) == Some(&Rank(ranks.start)));
-                owner.map(|i| waiting.remove(i))
-            })
-            .collect();
+
+        let blocks = (0..n_blocks).map(|i| block(world, n_blocks, i));
+        let take_owner = |ranks: Range<u32>| {
+            let is_owner = |device: &&DeviceId| homes.get(device) == Some(&Rank(ranks.start));
+            waiting.iter().position(is_owner).map(|i| waiting.remove(i))
+        };
+        let owners: Vec<_> = blocks.clone().map(take_owner).collect();
         let mut rest = waiting.into_iter();
-        for slot in &mut slots {
-            if slot.is_none() {
-                *slot = rest.next();
-            }
+        let mut devices = Vec::new();
+        for (owner, ranks) in owners.into_iter().zip(blocks) {
+            let device = owner.or_else(|| rest.next())?.clone();
+            let ranks = ranks.map(Rank).collect();
+            devices.push(DevicePlacement { device, ranks });
         }
-        let devices = slots
-            .into_iter()
-            .zip(blocks)
-            .filter_map(|(device, ranks)| {
-                Some(DevicePlacement {
-                    device: device?.clone(),
-                    ranks: ranks.map(Rank).collect(),
-                })
-            })
-            .collect();
-        Some(Self { devices })
+        (n_blocks > 0).then_some(Self { devices })
     }
 
     pub fn index_of(&self, device: &DeviceId) -> Option<usize> {
@@ -102,7 +88,7 @@ impl Placement {
 }
 
 /// Returns block `i` of `n` contiguous blocks of `0..world`, larger blocks first.
-fn block(world: u32, n: u32, i: u32) -> std::ops::Range<u32> {
+fn block(world: u32, n: u32, i: u32) -> Range<u32> {
     let (size, larger) = (world / n, world % n);
     let start = i * size + i.min(larger);
     start..start + size + u32::from(i < larger)

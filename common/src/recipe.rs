@@ -24,10 +24,11 @@ mod toml_reader;
 mod validate;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::ids::Step;
 use crate::sampler::{DistributedSampler, ViewCycle};
@@ -38,10 +39,10 @@ pub use error::RecipeError;
 pub use linear_head::LinearHead;
 pub use origin::ValueOrigin;
 pub use resnet::{Arch, BlockKind, BlockShape, ConvShape, ResnetShape};
-pub use resolve::{REPLACED_LIMIT, ResolvedEntry, ResolvedRecipe, load, resolve, resolve_with_origins};
+pub use resolve::{ResolvedEntry, ResolvedRecipe, load, resolve, resolve_with_origins};
 pub use run_config::{
     EvaluationMode, LIGHT_HELD_OUT, LIGHT_MEMORY, LedgerDetail, MAX_SKIPPED_STEPS, MixedArithmetic,
-    OnNotFinite, RunConfig,
+    OnNotFinite, REPLACED_LIMIT, RunConfig,
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -51,10 +52,12 @@ pub struct Recipe {
     pub model: Model,
     pub training: Training,
     pub augment: Augment,
+    #[serde(deserialize_with = "run_config::with_defaults")]
     pub run: RunConfig,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display(rename_all = "lowercase")]
 #[serde(rename_all = "lowercase")]
 pub enum Stem {
     /// 7×7 convolution of stride 2, then 3×3 max pooling of stride 2. As published, for 224 pixels.
@@ -176,21 +179,9 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// BLAKE3 of the parts of a recipe that decide the result, in hex.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display, Debug)]
 #[serde(transparent)]
 pub struct RecipeDigest(pub String);
-
-impl fmt::Display for RecipeDigest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for RecipeDigest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RecipeDigest({})", self.0)
-    }
-}
 
 /// Why a recipe and a data set do not fit together.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -261,12 +252,13 @@ impl Recipe {
                 batch: sampler.global_batch(),
             });
         }
+        let in_steps = |epochs: &u64| epochs.saturating_mul(steps_per_epoch);
         let total_steps = match training.length {
-            Length::Epochs(epochs) => epochs.saturating_mul(steps_per_epoch),
+            Length::Epochs(epochs) => in_steps(&epochs),
             Length::Steps(steps) => steps,
         };
         let warmup_steps = match training.course {
-            LearningRateSchedule::WarmupCosine => training.warmup_epochs.saturating_mul(steps_per_epoch),
+            LearningRateSchedule::WarmupCosine => in_steps(&training.warmup_epochs),
             LearningRateSchedule::Cosine | LearningRateSchedule::Multistep => 0,
         };
         if warmup_steps > total_steps {
@@ -280,11 +272,7 @@ impl Recipe {
             warmup_steps,
             shape: training.course,
             peak_learning_rate: self.peak_learning_rate(),
-            milestones: training
-                .milestone_epochs
-                .iter()
-                .map(|epoch| epoch.saturating_mul(steps_per_epoch))
-                .collect(),
+            milestones: training.milestone_epochs.iter().map(in_steps).collect(),
             parameter_momentum: training.parameter_momentum,
         };
         Ok(TrainingPlan { sampler, schedule })
@@ -310,14 +298,9 @@ impl Recipe {
 
     fn flat(&self) -> BTreeMap<String, String> {
         let mut flat = BTreeMap::new();
-        let parts = [
-            ("model", serde_json::to_value(&self.model)),
-            ("training", serde_json::to_value(&self.training)),
-            ("augment", serde_json::to_value(&self.augment)),
-        ];
-        for (part, value) in parts {
-            flatten(part, &value.expect("a recipe is plain data"), &mut flat);
-        }
+        flatten("model", &json!(self.model), &mut flat);
+        flatten("training", &json!(self.training), &mut flat);
+        flatten("augment", &json!(self.augment), &mut flat);
         flat
     }
 }

@@ -1,8 +1,8 @@
 //! Events that devices report during training, such as committed steps and checkpoints.
 
-use std::fmt;
 use std::time::Duration;
 
+use derive_more::Display;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::evaluation::Evaluation;
@@ -18,10 +18,7 @@ fn number_or_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::
 
 fn numbers_or_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<f64>, D::Error> {
     let numbers = Vec::<Option<f64>>::deserialize(deserializer)?;
-    Ok(numbers
-        .into_iter()
-        .map(|number| number.unwrap_or(f64::NAN))
-        .collect())
+    Ok(numbers.iter().map(|number| number.unwrap_or(f64::NAN)).collect())
 }
 
 /// One device's report of a committed step. All devices report the same losses and the same gradient norm.
@@ -62,7 +59,8 @@ pub struct StepReport {
 pub const DATA_WAIT_THRESHOLD: f64 = 0.01;
 
 /// A stage of a device's data loader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display(rename_all = "lowercase")]
 #[serde(rename_all = "lowercase")]
 pub enum LoaderStage {
     /// Finds and reads the file, at the speed of the storage.
@@ -71,16 +69,6 @@ pub enum LoaderStage {
     Decode,
     /// Makes two views of the image.
     Augment,
-}
-
-impl fmt::Display for LoaderStage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Read => "read",
-            Self::Decode => "decode",
-            Self::Augment => "augment",
-        })
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -226,12 +214,7 @@ pub enum DeviceEvent {
 
 /// Where the devices of a generation connect to each other: `host:port` for Gloo, the 128-byte unique id for
 /// NCCL. Only trainers interpret it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("Rendezvous({:?})", String::from_utf8_lossy(_0))]
 #[serde(transparent)]
 pub struct Rendezvous(pub Vec<u8>);
-
-impl fmt::Debug for Rendezvous {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Rendezvous({:?})", String::from_utf8_lossy(&self.0))
-    }
-}

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
-#[serde(into = "f64", try_from = "Written")]
-struct Seconds(Duration);
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+struct Seconds(#[serde(with = "self")] Duration);
 
 #[derive(Deserialize)]
 #[serde(untagged)]
@@ -16,29 +16,15 @@ enum Written {
     Parts(Duration),
 }
 
-impl From<Seconds> for f64 {
-    fn from(Seconds(duration): Seconds) -> Self {
-        duration.as_secs_f64()
-    }
-}
-
-impl TryFrom<Written> for Seconds {
-    type Error = std::time::TryFromFloatSecsError;
-
-    fn try_from(written: Written) -> Result<Self, Self::Error> {
-        match written {
-            Written::Seconds(seconds) => Duration::try_from_secs_f64(seconds).map(Self),
-            Written::Parts(duration) => Ok(Self(duration)),
-        }
-    }
-}
-
 pub(crate) fn serialize<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
-    Seconds(*duration).serialize(serializer)
+    serializer.serialize_f64(duration.as_secs_f64())
 }
 
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-    Seconds::deserialize(deserializer).map(|Seconds(duration)| duration)
+    match Written::deserialize(deserializer)? {
+        Written::Seconds(seconds) => Duration::try_from_secs_f64(seconds).map_err(serde::de::Error::custom),
+        Written::Parts(duration) => Ok(duration),
+    }
 }
 
 /// For `Option<Duration>`.
@@ -67,10 +53,7 @@ pub(crate) mod named {
         from: D,
     ) -> Result<Vec<(String, Duration)>, D::Error> {
         let all = Vec::<(String, Seconds)>::deserialize(from)?;
-        Ok(all
-            .into_iter()
-            .map(|(name, Seconds(duration))| (name, duration))
-            .collect())
+        Ok(all.into_iter().map(|(name, seconds)| (name, seconds.0)).collect())
     }
 }
 

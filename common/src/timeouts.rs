@@ -7,19 +7,11 @@
 
 use std::time::Duration;
 
+use crate::UsageError;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunTimeouts {
     timeout: Duration,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "with a heartbeat timeout of {timeout:?} the timeout \"{lower}\" is longer than \"{upper}\"; choose another run.heartbeat_timeout"
-)]
-pub struct TimeoutOrderError {
-    pub timeout: Duration,
-    pub lower: &'static str,
-    pub upper: &'static str,
 }
 
 /// The timeouts of a recipe that does not set the heartbeat timeout.
@@ -116,15 +108,14 @@ impl RunTimeouts {
     }
 
     /// Checks that no timeout is shorter than the one before it. Fails with the first two in the wrong order.
-    pub fn check(self) -> Result<(), TimeoutOrderError> {
-        match out_of_order(&self.ascending()) {
-            Some((lower, upper)) => Err(TimeoutOrderError {
-                timeout: self.timeout,
-                lower,
-                upper,
-            }),
-            None => Ok(()),
-        }
+    pub fn check(self) -> Result<(), UsageError> {
+        let Some((lower, upper)) = out_of_order(&self.ascending()) else {
+            return Ok(());
+        };
+        Err(UsageError::new(format!(
+            "with a heartbeat timeout of {:?} the timeout \"{lower}\" is longer than \"{upper}\"; choose another run.heartbeat_timeout",
+            self.timeout
+        )))
     }
 }
 

@@ -1,5 +1,7 @@
 //! Errors of libtorch, Gloo and NCCL as people can read them: without source paths and stack frames.
 
+use itertools::Itertools;
+
 /// What a user can change so that a trainer needs less memory.
 pub const LESS_MEMORY: &str = "use fewer devices (-d), a smaller batch (-b), or a smaller run.loader_ahead";
 
@@ -13,10 +15,7 @@ pub fn plain_message(text: &str) -> String {
     let text = text.split_once("Torch(\"").map_or(text, |(_, quoted)| quoted);
     let end = TRACES.iter().filter_map(|trace| text.find(trace)).min();
     let message = without_sources(&text[..end.unwrap_or(text.len())]);
-    let is_about_memory = ["can't allocate memory", "out of memory"]
-        .iter()
-        .any(|words| message.contains(words));
-    if is_about_memory {
+    if message.contains("can't allocate memory") || message.contains("out of memory") {
         format!("memory ran out ({message}); {LESS_MEMORY}")
     } else {
         message
@@ -36,9 +35,8 @@ fn without_sources(text: &str) -> String {
     let names_source = |text: &str| SOURCES.iter().any(|source| text.contains(source));
     let mut kept = String::new();
     let mut rest = text;
-    while let Some((before, (inside, behind))) = rest
-        .split_once('[')
-        .and_then(|(before, after)| Some((before, after.split_once(']')?)))
+    while let Some((before, after)) = rest.split_once('[')
+        && let Some((inside, behind)) = after.split_once(']')
     {
         kept.push_str(before);
         if !names_source(inside) {
@@ -47,10 +45,7 @@ fn without_sources(text: &str) -> String {
         rest = behind;
     }
     kept.push_str(rest);
-    let words: Vec<&str> = kept
-        .split_whitespace()
-        .filter(|word| !names_source(word))
-        .collect();
+    let mut words = kept.split_whitespace().filter(|word| !names_source(word));
     words.join(" ").trim_start_matches(['.', ' ']).to_owned()
 }
 

@@ -80,10 +80,13 @@ const PURE: &[(&str, &[&str])] = &[
         "m2t-common",
         &[
             "blake3",
+            "derive_more",
+            "itertools",
             "rand_chacha",
             "rand_core",
             "serde",
             "serde_json",
+            "serde_path_to_error",
             "strsim",
             "thiserror",
             "toml",

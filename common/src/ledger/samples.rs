@@ -7,6 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::LedgerError;
 use crate::ids::{Rank, Step};
 use crate::sampler::{DistributedSampler, Sample};
 
@@ -30,37 +31,6 @@ pub struct SampleAuditReport {
     pub missing: u64,
 }
 
-/// The first difference between the lines and the plan.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SampleLedgerError {
-    #[error("the samples of step {step} are missing")]
-    Missing { step: Step },
-    #[error("the samples of step {step} are recorded twice")]
-    Doubled { step: Step },
-    #[error("step {step} belongs to epoch {expected}, but its samples are recorded for epoch {found}")]
-    Epoch { step: Step, found: u64, expected: u64 },
-    #[error("step {step} has samples of {found} ranks instead of {world}")]
-    Ranks { step: Step, found: usize, world: u32 },
-    #[error("in step {step} rank {rank} consumed {found} samples instead of {expected}")]
-    Count {
-        step: Step,
-        rank: Rank,
-        found: usize,
-        expected: usize,
-    },
-    #[error(
-        "in step {step} rank {rank} consumed sample {} at position {position} of its batch, but the plan has sample {}",
-        .found.0, .expected.0
-    )]
-    Sample {
-        step: Step,
-        rank: Rank,
-        position: usize,
-        found: Sample,
-        expected: Sample,
-    },
-}
-
 /// Compares lines, in the order of the file, with the plan. Each step must occur once, with the planned
 /// samples.
 #[derive(Debug)]
@@ -78,26 +48,9 @@ impl<'a> SampleCheck<'a> {
     }
 
     /// Compares the next line. Fails with the first difference.
-    pub fn check_line(&mut self, line: &SampleLine) -> Result<(), SampleLedgerError> {
-        let (step, before) = (line.step, Step(self.audit.steps));
-        if step <= before {
-            return Err(SampleLedgerError::Doubled { step });
-        }
-        if step > before.next() {
-            return Err(SampleLedgerError::Missing { step: before.next() });
-        }
-        let (found, world) = (line.ranks.len(), self.sampler.world);
-        if found != world as usize {
-            return Err(SampleLedgerError::Ranks { step, found, world });
-        }
-        let (found, expected) = (line.epoch, self.sampler.epoch(before));
-        if found != expected {
-            return Err(SampleLedgerError::Epoch {
-                step,
-                found,
-                expected,
-            });
-        }
+    pub fn check_line(&mut self, line: &SampleLine) -> Result<(), LedgerError> {
+        let step = line.step;
+        self.check_step(line)?;
         for (rank, samples) in (0..).map(Rank).zip(&line.ranks) {
             match samples {
                 Some(samples) => self.of_rank(step, rank, samples)?,
@@ -109,36 +62,48 @@ impl<'a> SampleCheck<'a> {
     }
 
     /// Checks that no step up to `upto` is missing, and returns the result.
-    pub fn finish(self, upto: Step) -> Result<SampleAuditReport, SampleLedgerError> {
+    pub fn finish(self, upto: Step) -> Result<SampleAuditReport, LedgerError> {
         let step = Step(self.audit.steps);
         if step < upto {
-            return Err(SampleLedgerError::Missing { step: step.next() });
+            return Err(missing(step.next()));
         }
         Ok(self.audit)
     }
 
-    fn of_rank(&self, step: Step, rank: Rank, samples: &[Sample]) -> Result<(), SampleLedgerError> {
-        let (_, plan) = self.sampler.samples(Step(step.0 - 1), rank);
-        if samples.len() != plan.len() {
-            return Err(SampleLedgerError::Count {
-                step,
-                rank,
-                found: samples.len(),
-                expected: plan.len(),
-            });
-        }
-        let mut pairs = samples.iter().zip(&plan).enumerate();
-        match pairs.find(|(_, (found, expected))| found != expected) {
-            None => Ok(()),
-            Some((position, (&found, &expected))) => Err(SampleLedgerError::Sample {
-                step,
-                rank,
-                position,
-                found,
-                expected,
-            }),
-        }
+    fn check_step(&self, line: &SampleLine) -> Result<(), LedgerError> {
+        let (SampleLine { step, epoch, ranks }, before) = (line, Step(self.audit.steps));
+        let (n_ranks, world) = (ranks.len(), self.sampler.world);
+        let planned = self.sampler.epoch(before);
+        let problem = if *step <= before {
+            format!("the samples of step {step} are recorded twice")
+        } else if *step > before.next() {
+            return Err(missing(before.next()));
+        } else if n_ranks != world as usize {
+            format!("step {step} has samples of {n_ranks} ranks instead of {world}")
+        } else if *epoch != planned {
+            format!("step {step} belongs to epoch {planned}, but its samples are recorded for epoch {epoch}")
+        } else {
+            return Ok(());
+        };
+        Err(LedgerError(problem))
     }
+
+    fn of_rank(&self, step: Step, rank: Rank, samples: &[Sample]) -> Result<(), LedgerError> {
+        let (_, plan) = self.sampler.samples(Step(step.0 - 1), rank);
+        let what = if samples.len() != plan.len() {
+            format!("{} samples instead of {}", samples.len(), plan.len())
+        } else if let Some(position) = (0..plan.len()).find(|&i| samples[i] != plan[i]) {
+            let (Sample(found), Sample(planned)) = (samples[position], plan[position]);
+            format!("sample {found} at position {position} of its batch, but the plan has sample {planned}")
+        } else {
+            return Ok(());
+        };
+        Err(LedgerError(format!("in step {step} rank {rank} consumed {what}")))
+    }
+}
+
+fn missing(step: Step) -> LedgerError {
+    LedgerError(format!("the samples of step {step} are missing"))
 }
 
 #[cfg(test)]
@@ -165,7 +130,7 @@ mod tests {
         (0..5).map(line).collect()
     }
 
-    fn check(lines: &[SampleLine]) -> Result<SampleAuditReport, SampleLedgerError> {
+    fn check(lines: &[SampleLine]) -> Result<SampleAuditReport, LedgerError> {
         let mut check = SampleCheck::new(&SHARDS);
         for line in lines {
             check.check_line(line)?;

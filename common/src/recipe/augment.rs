@@ -81,9 +81,7 @@ fn is_imagenet_std(std: &[f64; 3]) -> bool {
 impl Augment {
     /// Returns the built-in defaults, which are as published.
     pub fn published() -> Self {
-        let views = presets::defaults().remove("augment");
-        views
-            .and_then(|views| views.try_into().ok())
-            .expect("the built-in defaults have every key of the two views")
+        let views = presets::defaults()["augment"].clone().try_into();
+        views.expect("the built-in defaults have every key of the two views")
     }
 }

@@ -2,85 +2,86 @@
 //!
 //! The default of a key shows what the key accepts, so a new key needs no code here.
 
-use toml::{Table, Value};
+use itertools::Itertools;
+use serde::de::DeserializeOwned;
+use serde_path_to_error::Segment;
+use toml::Value;
 
-use super::duration;
-use super::error::RecipeError;
 use super::layers::{Layers, leaves, lookup};
-use super::nearest::nearest;
-use super::presets;
-use super::toml_reader::{ReadError, ReadErrorKind};
+use super::nearest::{choices, nearest};
+use super::toml_reader::{ReadError, TomlReader};
+use super::{RecipeError, duration, presets};
 
-impl Layers {
-    pub(super) fn diagnose(&self, misread: ReadError) -> RecipeError {
-        let ReadError { key, fault } = misread;
-        let defaults = presets::defaults();
-        let origin = self.origin(&key);
-        let written = self
-            .value(&key)
-            .cloned()
-            .unwrap_or_else(|| Value::String(String::new()));
-        let default = lookup(&defaults, &key);
-        match fault {
-            ReadErrorKind::UnknownKey => self.unknown(key, &defaults),
-            ReadErrorKind::UnknownName(known) => RecipeError::UnknownName {
-                nearest: written
-                    .as_str()
-                    .and_then(|name| nearest(name, known.iter().copied())),
+pub(super) fn read<T: DeserializeOwned>(layers: &Layers) -> Result<T, RecipeError> {
+    let table = Value::Table(layers.table.clone());
+    serde_path_to_error::deserialize(TomlReader(&table)).map_err(|error| {
+        let is_key = |segment: &&Segment| matches!(segment, Segment::Map { .. });
+        diagnose(
+            layers,
+            &error.path().iter().filter(is_key).join("."),
+            error.inner(),
+        )
+    })
+}
+
+fn diagnose(layers: &Layers, key: &str, error: &ReadError) -> RecipeError {
+    let origin = layers.origin(key);
+    let written = layers.value(key).cloned().unwrap_or_else(|| Value::from(""));
+    let default = lookup(presets::defaults(), key);
+    let is_duration = default
+        .and_then(Value::as_str)
+        .and_then(duration::parse)
+        .is_some();
+    let problem = match error {
+        ReadError::UnknownKey => unknown_key(key, layers.value(key)),
+        ReadError::UnknownName(known) => {
+            let choices = choices(written.as_str().unwrap_or_default(), known);
+            let problem = format!("{key} = {written} is not known; {choices}");
+            return RecipeError::UnknownName {
+                origin,
+                problem,
                 known,
-                origin,
-                key,
-                value: written.to_string(),
-            },
-            ReadErrorKind::Type | ReadErrorKind::Other(_) if is_duration(default) => RecipeError::Duration {
-                problem: if duration::has_no_unit(&written) {
-                    "has no unit"
-                } else {
-                    "is not a duration"
-                },
-                meant: duration::suggest(&written),
-                origin,
-                key,
-                value: written.to_string(),
-            },
-            ReadErrorKind::Type => RecipeError::Type {
-                expected: expected(default, &written),
-                origin,
-                key,
-                value: written.to_string(),
-            },
-            ReadErrorKind::Other(message) => RecipeError::Other { origin, key, message },
-        }
-    }
-
-    fn unknown(&self, key: String, defaults: &Table) -> RecipeError {
-        let origin = self.origin(&key);
-        let known = known_keys(defaults);
-        let last = |key: &str| key.rsplit('.').next().map(str::to_owned);
-        let is_value = self.value(&key).is_some_and(|value| !value.is_table());
-        if let Some(belongs) = known.iter().find(|other| is_value && last(other) == last(&key)) {
-            return RecipeError::WrongTable {
-                origin,
-                belongs: belongs.clone(),
-                key,
             };
         }
-        let tables = defaults.iter().filter(|(_, value)| value.is_table());
-        let found = if is_value {
-            nearest(&key, known.iter().map(String::as_str))
-        } else {
-            nearest(&key, tables.map(|(table, _)| table.as_str()))
+        _ if is_duration => wrong_duration(key, &written),
+        ReadError::Type => format!("{key} = {written} must be {}", expected(default, &written)),
+        ReadError::Other(message) => format!("{key}: {message}"),
+    };
+    RecipeError::at(origin, problem)
+}
+
+fn unknown_key(key: &str, written: Option<&Value>) -> String {
+    let known = known_keys();
+    let has_same_name = |other: &&String| other.rsplit('.').next() == key.rsplit('.').next();
+    let meant = if written.is_none_or(Value::is_table) {
+        nearest(key, known.iter().filter_map(|key| Some(key.split_once('.')?.0)))
+    } else if let Some(meant) = known.iter().find(has_same_name) {
+        return match meant.split_once('.') {
+            Some((table, _)) => format!("`{key}` is in the wrong table; it belongs in [{table}]: {meant}"),
+            None => format!("`{key}` is in the wrong table; it belongs above the first table: {meant}"),
         };
-        RecipeError::UnknownKey {
-            origin,
-            nearest: found.map(str::to_owned),
-            key,
-        }
+    } else {
+        nearest(key, known.iter().map(String::as_str))
+    };
+    match meant {
+        Some(meant) => format!("there is no key `{key}`; did you mean `{meant}`?"),
+        None => format!("there is no key `{key}`; `m2t recipe 8x_v100_100e` prints all keys"),
     }
 }
 
-fn known_keys(defaults: &Table) -> Vec<String> {
-    let keys = leaves(defaults).into_iter().map(|(key, _)| key);
+fn wrong_duration(key: &str, written: &Value) -> String {
+    let meant = match duration::suggest(written) {
+        Some(meant) => format!("{meant:?}"),
+        None => "\"10s\", or another whole number of ms, s, m or h".to_owned(),
+    };
+    if duration::has_no_unit(written) {
+        return format!("{key} = {written} has no unit; write {key} = {meant}");
+    }
+    format!("{key} = {written} is not a duration; write {key} = {meant}")
+}
+
+fn known_keys() -> Vec<String> {
+    let keys = leaves(presets::defaults()).into_iter().map(|(key, _)| key);
     // `steps` has no default, because it replaces `epochs`.
     keys.chain(["steps".to_owned()]).collect()
 }
@@ -93,29 +94,17 @@ pub fn key_of_option(option: &str) -> Option<String> {
         let last = key.rsplit('.').next().unwrap_or_default();
         [key, last, last.trim_end_matches(|c: char| c.is_ascii_digit())].contains(&name.as_str())
     };
-    known_keys(&presets::defaults()).into_iter().find(is_named)
-}
-
-fn is_duration(default: Option<&Value>) -> bool {
-    default
-        .and_then(Value::as_str)
-        .is_some_and(|text| duration::parse(text).is_some())
+    known_keys().into_iter().find(is_named)
 }
 
 /// Describes the values that a key with this default accepts.
 fn expected(default: Option<&Value>, written: &Value) -> String {
     match default {
         Some(Value::Table(_)) => "a table, with its keys below its name in brackets".to_owned(),
-        Some(Value::Float(number)) => format!("a number, such as {}", Value::Float(*number)),
-        Some(Value::Array(pair)) if pair.len() == 2 => {
-            format!("a pair of numbers, such as {}", Value::Array(pair.clone()))
-        }
-        Some(Value::Array(numbers)) if numbers.iter().any(Value::is_float) => {
-            format!(
-                "a list of {} numbers, such as {}",
-                numbers.len(),
-                Value::Array(numbers.clone())
-            )
+        Some(number @ Value::Float(_)) => format!("a number, such as {number}"),
+        Some(pair @ Value::Array(items)) if items.len() == 2 => format!("a pair of numbers, such as {pair}"),
+        Some(list @ Value::Array(items)) if items.iter().any(Value::is_float) => {
+            format!("a list of {} numbers, such as {list}", items.len())
         }
         Some(Value::Array(_)) => "a list of whole numbers, such as [60, 80]".to_owned(),
         Some(Value::Boolean(_)) => "true or false".to_owned(),

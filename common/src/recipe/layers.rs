@@ -5,17 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use toml::de::{DeTable, DeValue};
+use itertools::Itertools;
+use toml::de::DeTable;
 use toml::{Table, Value};
 
-use super::error::RecipeError;
-use super::nearest::nearest;
-use super::origin::ValueOrigin;
-use super::presets;
+use super::nearest::choices;
+use super::{RecipeError, ValueOrigin, presets};
 
-/// Keys of tables that `--set` also accepts without their table: `--set ledger=full`.
-const SHORTHAND_KEYS: [(&str, &str); 1] = [("run", "ledger")];
-
+#[derive(Default)]
 pub(super) struct Layers {
     /// Every key, with its value in the highest layer that has it.
     pub(super) table: Table,
@@ -24,24 +21,19 @@ pub(super) struct Layers {
 }
 
 impl Layers {
-    pub(super) fn new() -> Self {
-        let mut layers = Self {
-            table: Table::new(),
-            origins: BTreeMap::new(),
-        };
-        layers.lay(presets::defaults(), |_| ValueOrigin::Default);
+    pub(super) fn of_defaults() -> Self {
+        let mut layers = Self::default();
+        layers.lay(presets::defaults().clone(), |_| ValueOrigin::Default);
         layers
     }
 
-    /// Adds a preset on top. `named_by` is where an experiment file names it as its base.
-    pub(super) fn preset(&mut self, name: &str, named_by: Option<ValueOrigin>) -> Result<(), RecipeError> {
+    /// Adds a preset on top.
+    pub(super) fn preset(&mut self, name: &str) -> Result<(), RecipeError> {
         let Some(table) = presets::find(name) else {
-            let names = presets::complete_recipes();
-            return Err(RecipeError::UnknownPreset {
-                origin: named_by,
-                name: name.to_owned(),
-                nearest: nearest(name, names.iter().map(String::as_str)).map(str::to_owned),
-            });
+            let choices = choices(name, &presets::complete_recipes());
+            return Err(RecipeError::Argument(format!(
+                "no preset is called {name:?}; {choices} (`m2t recipe` lists them; an experiment file's name ends in .toml)"
+            )));
         };
         self.lay(table, |_| ValueOrigin::Preset(name.to_owned()));
         Ok(())
@@ -49,58 +41,46 @@ impl Layers {
 
     /// Adds an experiment file on top, after the preset that it names as its base.
     pub(super) fn experiment(&mut self, name: &str, toml: &str) -> Result<(), RecipeError> {
-        let file = format!("{name}.toml");
-        let at = |line| ValueOrigin::File {
-            name: file.clone(),
-            line,
+        let at = |position: usize| ValueOrigin::File {
+            name: format!("{name}.toml"),
+            line: 1 + toml.bytes().take(position).filter(|&byte| byte == b'\n').count(),
         };
-        let refuse = |error: &toml::de::Error| RecipeError::Parse {
-            origin: at(error.span().map_or(1, |span| line_of(toml, span.start))),
-            message: error.message().lines().collect::<Vec<_>>().join(", "),
+        let refuse = |error: toml::de::Error| {
+            let cause = error.message().lines().join(", ");
+            let advice = "write one key and its value per line, as in batch = 1024";
+            let origin = at(error.span().unwrap_or_default().start);
+            RecipeError::at(origin, format!("this is not TOML: {cause}; {advice}"))
         };
-        let mut lines = BTreeMap::new();
-        let document = DeTable::parse(toml).map_err(|e| refuse(&e))?;
-        find_lines(document.get_ref(), "", toml, &mut lines);
-        let mut own: Table = toml.parse().map_err(|e| refuse(&e))?;
-        let origin = |key: &str| at(lines.get(key).copied().unwrap_or(1));
-        match own.remove("base") {
-            None => {}
-            Some(Value::String(base)) => self.preset(&base, Some(origin("base")))?,
-            Some(other) => {
-                return Err(RecipeError::BadBase {
-                    origin: origin("base"),
-                    value: other.to_string(),
-                });
-            }
+        let document = DeTable::parse(toml).map_err(refuse)?;
+        let mut own: Table = toml.parse().map_err(refuse)?;
+        let origin = |key: &str| at(position(document.get_ref(), key).unwrap_or(0));
+        if let Some(base) = own.remove("base") {
+            let refuse = |problem| RecipeError::at(origin("base"), problem);
+            let problem =
+                format!("base = {base} must be the name of a preset, as in base = \"8x_v100_100e\"");
+            let base = base.as_str().ok_or_else(|| refuse(problem))?;
+            self.preset(base).map_err(|error| refuse(error.to_string()))?;
         }
-        check_length(own.get("steps"), own.get("epochs"), &origin("steps"))?;
+        check_length(own.get("steps").zip(own.get("epochs")), origin("steps"))?;
         self.lay(own, origin);
         Ok(())
     }
 
     pub(super) fn set(&mut self, text: &str) -> Result<(), RecipeError> {
-        let mut table = parse_set(text)?;
-        for (within, key) in SHORTHAND_KEYS {
-            if let Some(value) = table.remove(key) {
-                let inner = Table::from_iter([(key.to_owned(), value)]);
-                table.insert(within.to_owned(), Value::Table(inner));
-            }
-        }
-        if table.contains_key("base") {
-            return Err(RecipeError::BaseInSet {
-                text: text.to_owned(),
-            });
-        }
-        let by_set = |key: &str| {
-            let value = self.value(key);
-            value.filter(|_| matches!(self.origin(key), ValueOrigin::Set(_)))
+        let Some(table) = parse_set(text) else {
+            return Err(RecipeError::Argument(format!(
+                "--set {text:?} is not of the form key=value, as in --set batch=1024 or --set augment.hue=0.05"
+            )));
         };
-        check_length(
-            table.get("steps").or_else(|| by_set("steps")),
-            table.get("epochs").or_else(|| by_set("epochs")),
-            &ValueOrigin::Set(text.trim().to_owned()),
-        )?;
-        self.lay(table, |_| ValueOrigin::Set(text.trim().to_owned()));
+        if table.contains_key("base") {
+            let problem = "only an experiment file can have a base; name the preset itself, and set the keys that differ with --set";
+            return Err(RecipeError::at(ValueOrigin::Set(text.to_owned()), problem));
+        }
+        let origin = ValueOrigin::Set(text.trim().to_owned());
+        let was_set = |key| matches!(self.origin(key), ValueOrigin::Set(_));
+        let length = |key| table.get(key).or(self.value(key).filter(|_| was_set(key)));
+        check_length(length("steps").zip(length("epochs")), origin.clone())?;
+        self.lay(table, |_| origin.clone());
         Ok(())
     }
 
@@ -112,13 +92,9 @@ impl Layers {
     /// Returns the origin of `key`, or of the first key in the table of that name.
     pub(super) fn origin(&self, key: &str) -> ValueOrigin {
         let within = format!("{key}.");
-        let mut at_or_below = self
-            .origins
-            .iter()
-            .filter(|(other, _)| *other == key || other.starts_with(&within));
-        at_or_below
-            .next()
-            .map_or(ValueOrigin::Default, |(_, origin)| origin.clone())
+        let is_within = |other: &&String| *other == key || other.starts_with(&within);
+        let first = self.origins.keys().find(is_within);
+        first.map_or(ValueOrigin::Default, |key| self.origins[key].clone())
     }
 
     pub(super) fn value(&self, key: &str) -> Option<&Value> {
@@ -141,19 +117,13 @@ impl Layers {
 }
 
 /// Refuses two lengths of a run in one layer. A length in a higher layer replaces that of a lower one.
-fn check_length(
-    steps: Option<&Value>,
-    epochs: Option<&Value>,
-    origin: &ValueOrigin,
-) -> Result<(), RecipeError> {
-    let (Some(steps), Some(epochs)) = (steps, epochs) else {
+fn check_length(both: Option<(&Value, &Value)>, origin: ValueOrigin) -> Result<(), RecipeError> {
+    let Some((steps, epochs)) = both else {
         return Ok(());
     };
-    Err(RecipeError::TwoLengths {
-        origin: origin.clone(),
-        steps: steps.to_string(),
-        epochs: epochs.to_string(),
-    })
+    let problem =
+        format!("steps = {steps} and epochs = {epochs} both say how long the run is; write one of the two");
+    Err(RecipeError::at(origin, problem))
 }
 
 /// Returns the value of a key in which dots separate tables.
@@ -171,7 +141,7 @@ pub(super) fn leaves(table: &Table) -> Vec<(String, Value)> {
         match value {
             Value::Table(inner) => {
                 let inner = leaves(inner).into_iter();
-                found.extend(inner.map(|(rest, value)| (join(key, &rest), value)));
+                found.extend(inner.map(|(rest, value)| (format!("{key}.{rest}"), value)));
             }
             value => found.push((key.clone(), value.clone())),
         }
@@ -179,61 +149,41 @@ pub(super) fn leaves(table: &Table) -> Vec<(String, Value)> {
     found
 }
 
-pub(super) fn join(prefix: &str, key: &str) -> String {
-    if prefix.is_empty() {
-        key.to_owned()
-    } else {
-        format!("{prefix}.{key}")
-    }
-}
-
 fn lay_over(below: &mut Table, above: Table, prefix: &str, wrote: &mut impl FnMut(&str)) {
     for (key, value) in above {
-        let path = join(prefix, &key);
-        match (below.get_mut(&key), value) {
-            (Some(Value::Table(below)), Value::Table(above)) => lay_over(below, above, &path, wrote),
-            (_, Value::Table(above)) => {
-                wrote(&path);
-                let mut fresh = Table::new();
-                lay_over(&mut fresh, above, &path, wrote);
-                below.insert(key, Value::Table(fresh));
-            }
-            (_, value) => {
-                wrote(&path);
-                below.insert(key, value);
-            }
+        let path = format!("{prefix}{key}");
+        // Two tables are merged. Anything else is replaced.
+        if !(value.is_table() && below.get(&key).is_some_and(Value::is_table)) {
+            wrote(&path);
+            below.insert(key.clone(), Value::Table(Table::new()));
+        }
+        match (&mut below[&key], value) {
+            (Value::Table(below), Value::Table(above)) => lay_over(below, above, &format!("{path}."), wrote),
+            (old, value) => *old = value,
         }
     }
 }
 
 /// Parses `a.b=value` into a table. A value that is not TOML is taken as text, so quotes may be left out.
-fn parse_set(text: &str) -> Result<Table, RecipeError> {
-    let bad = || RecipeError::BadSet {
-        text: text.to_owned(),
-    };
-    let (key, value) = text.split_once('=').ok_or_else(bad)?;
+fn parse_set(text: &str) -> Option<Table> {
+    let (key, value) = text.split_once('=')?;
     let (key, value) = (key.trim(), value.trim());
     let is_bare =
         |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     if !key.split('.').all(is_bare) || value.is_empty() || value.contains('\n') {
-        return Err(bad());
+        return None;
     }
-    let parse = |value: &str| format!("{key} = {value}").parse::<Table>();
-    parse(value)
-        .or_else(|_| parse(&Value::String(value.to_owned()).to_string()))
-        .map_err(|_| bad())
+    // This key is also accepted without its table.
+    let key = if key == "ledger" { "run.ledger" } else { key };
+    let parse = |value: &str| format!("{key} = {value}").parse().ok();
+    parse(value).or_else(|| parse(&Value::from(value).to_string()))
 }
 
-fn find_lines(table: &DeTable<'_>, prefix: &str, toml: &str, lines: &mut BTreeMap<String, usize>) {
-    for (key, value) in table {
-        let path = join(prefix, key.get_ref());
-        if let DeValue::Table(inner) = value.get_ref() {
-            find_lines(inner, &path, toml, lines);
-        }
-        lines.insert(path, line_of(toml, key.span().start));
+/// Returns the byte at which a document has `key`. Dots separate tables, unless the document quotes them.
+fn position(table: &DeTable<'_>, key: &str) -> Option<usize> {
+    if let Some((key, _)) = table.get_key_value(key) {
+        return Some(key.span().start);
     }
-}
-
-fn line_of(toml: &str, at: usize) -> usize {
-    1 + toml.bytes().take(at).filter(|&byte| byte == b'\n').count()
+    let (first, rest) = key.split_once('.')?;
+    position(table.get(first)?.get_ref().as_table()?, rest)
 }

@@ -5,8 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::RecipeError;
-use super::validate::Validator;
+use super::validate::{Checked, Validator};
 use crate::evaluation::EncoderKind;
 
 /// The table `[linear]`. The encoder's path is in `run.encoder` instead, because only the digest of the
@@ -33,13 +32,11 @@ fn is_published(draws: &u32) -> bool {
 }
 
 impl LinearHead {
-    pub(super) fn check(&self, check: &Validator<'_>) -> Result<(), RecipeError> {
+    pub(super) fn check(&self, check: &Validator<'_>) -> Checked {
         if self.classes == 0 && self.digest.is_empty() {
             let problem = "is a key of linear evaluations; use this recipe with m2t eval";
             return check.refuse("linear.side", &[], problem);
         }
-        check.within("linear.classes", self.classes, 2, 1 << 20)?;
-        check.within("linear.draws", self.draws, 0, 1 << 20)?;
         if self.digest.is_empty() {
             let problem = "must be the digest of the encoder's checkpoint (m2t checkpoint digest RUN); m2t eval fills it in";
             return check.refuse("linear.digest", &[], problem);

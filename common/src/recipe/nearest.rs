@@ -1,7 +1,19 @@
 //! "Did you mean": the known word nearest to an unknown one.
 
+use itertools::Itertools;
+
 /// Lowest similarity (Jaro-Winkler, 1 is equal) for a suggestion. A wrong suggestion is worse than none.
 const MIN_SIMILARITY: f64 = 0.8;
+
+/// Lists the known words, and suggests the nearest one.
+pub(super) fn choices(unknown: &str, known: &[impl AsRef<str>]) -> String {
+    let known = known.iter().map(AsRef::as_ref);
+    let all = known.clone().map(|name| format!("{name:?}")).join(", ");
+    match nearest(unknown, known) {
+        Some(nearest) => format!("did you mean {nearest:?}? The choices are {all}"),
+        None => format!("the choices are {all}"),
+    }
+}
 
 /// Returns the similar known word that needs the fewest changes, or the first of several. For keys with
 /// tables, a similar last part is enough.

@@ -1,17 +1,21 @@
 //! Where a value of a recipe was written.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// The layer that set a key, lowest first.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "lowercase")]
 pub enum ValueOrigin {
+    #[display("default")]
     Default,
+    #[display("preset {_0}")]
     Preset(String),
+    #[display("{name}, line {line}")]
     File { name: String, line: usize },
+    #[display("--set {_0}")]
     Set(String),
+    #[display("--world {_0}")]
     World(u32),
 }
 
@@ -24,18 +28,6 @@ impl ValueOrigin {
             Self::File { .. } => 2,
             Self::Set(_) => 3,
             Self::World(_) => 4,
-        }
-    }
-}
-
-impl fmt::Display for ValueOrigin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Default => f.write_str("default"),
-            Self::Preset(name) => write!(f, "preset {name}"),
-            Self::File { name, line } => write!(f, "{name}, line {line}"),
-            Self::Set(text) => write!(f, "--set {text}"),
-            Self::World(world) => write!(f, "--world {world}"),
         }
     }
 }

@@ -2,7 +2,9 @@
 //! published experiment files, and a run for trying m2t.
 
 use std::path::Path;
+use std::sync::LazyLock;
 
+use itertools::Itertools;
 use toml::Table;
 
 use super::error::RecipeError;
@@ -15,7 +17,7 @@ const DEMONSTRATIONS: &str = include_str!("demonstrations.toml");
 
 /// Returns the names of the published runs, in the order of the published tables.
 pub fn names() -> Vec<String> {
-    presets().keys().cloned().collect()
+    parsed(PRESETS).keys().cloned().collect()
 }
 
 pub fn demonstrations() -> Vec<String> {
@@ -28,21 +30,18 @@ pub fn complete_recipes() -> Vec<String> {
 
 /// Returns the keys that a preset sets on top of the defaults.
 pub fn find(name: &str) -> Option<Table> {
-    let mut tables = [presets(), parsed(OTHER_FILES), parsed(DEMONSTRATIONS)].into_iter();
+    let mut tables = [parsed(PRESETS), parsed(OTHER_FILES), parsed(DEMONSTRATIONS)].into_iter();
     let found = tables.find_map(|mut table| table.remove(name));
     found.and_then(|value| value.try_into().ok())
 }
 
-pub(super) fn defaults() -> Table {
-    DEFAULTS.parse().expect("the built-in defaults are valid TOML")
-}
-
-fn presets() -> Table {
-    parsed(PRESETS)
+pub(super) fn defaults() -> &'static Table {
+    static PARSED: LazyLock<Table> = LazyLock::new(|| parsed(DEFAULTS));
+    &PARSED
 }
 
 fn parsed(built_in: &str) -> Table {
-    built_in.parse().expect("the built-in presets are valid TOML")
+    built_in.parse().expect("the built-in tables are valid TOML")
 }
 
 /// Published experiment files and their presets; `#` stands for the number of epochs.
@@ -89,22 +88,25 @@ pub fn published(path: &str) -> Vec<String> {
 /// file was published with several numbers of devices, `n_devices` decides.
 pub fn choose(named: &str, n_devices: Option<u32>) -> Result<String, RecipeError> {
     let presets = published(named);
-    let fits = |preset: &&String| n_devices.is_some() && n_ranks(preset) == n_devices;
-    match &presets[..] {
-        [] => Ok(named.to_owned()),
-        [preset] => Ok(preset.clone()),
-        several => several
-            .iter()
-            .find(fits)
-            .cloned()
-            .ok_or_else(|| RecipeError::SeveralPresets {
-                file: named.to_owned(),
-                presets: several.to_vec(),
-                n_devices,
-            }),
+    let fits = |preset: &&String| presets.len() == 1 || (n_devices.is_some() && n_ranks(preset) == n_devices);
+    if presets.is_empty() {
+        return Ok(named.to_owned());
     }
+    if let Some(preset) = presets.iter().find(fits) {
+        return Ok(preset.clone());
+    }
+    let devices = |preset: &String| format!("{} devices (preset {preset})", n_ranks(preset).unwrap_or(0));
+    let published = presets.iter().map(devices).join(" and with ");
+    let here = match n_devices {
+        Some(1) => "there is 1 device here".to_owned(),
+        Some(n) => format!("there are {n} devices here"),
+        None => "the number of devices here is unknown".to_owned(),
+    };
+    Err(RecipeError::Argument(format!(
+        "{named} was published with {published}, but {here}; name one of these presets instead: each runs on any number of devices, with equal results"
+    )))
 }
 
-pub(super) fn n_ranks(preset: &str) -> Option<u32> {
+fn n_ranks(preset: &str) -> Option<u32> {
     find(preset)?.get("world")?.as_integer()?.try_into().ok()
 }

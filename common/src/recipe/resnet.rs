@@ -3,8 +3,7 @@
 //! They are ResNets v1.5 ("Deep Residual Learning for Image Recognition", arXiv 1512.03385). As in torchvision,
 //! the stride of a bottleneck is in its 3×3 convolution.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use super::{Model, Stem};
@@ -12,7 +11,8 @@ use super::{Model, Stem};
 macro_rules! table_of_resnets {
     ($($name:ident: $block:ident $depths:expr;)*) => {
         /// ResNet variants, as torchvision names them.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+        #[display(rename_all = "lowercase")]
         #[serde(rename_all = "lowercase")]
         pub enum Arch {
             $($name,)*
@@ -37,12 +37,6 @@ table_of_resnets! {
     Resnet50: Bottleneck [3, 4, 6, 3];
     Resnet101: Bottleneck [3, 4, 23, 3];
     Resnet152: Bottleneck [3, 8, 36, 3];
-}
-
-impl fmt::Display for Arch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&format!("{self:?}").to_lowercase())
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

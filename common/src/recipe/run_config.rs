@@ -3,26 +3,25 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
+use serde_json::{Map, Value, json};
 
-use super::{duration, resolve};
+use super::{duration, presets};
 use crate::evaluation::KnnSettings;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LedgerDetail {
     /// Which generation did which steps. The samples follow from the plan.
-    #[default]
     Brief,
     /// Also the samples of each rank and step, in `samples.jsonl`.
     Full,
 }
 
 /// On how many images the encoders are evaluated during the run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EvaluationMode {
-    #[default]
     Off,
     /// A fixed sample: at most [`LIGHT_MEMORY`] training images and [`LIGHT_HELD_OUT`] held-out images.
     Light,
@@ -33,27 +32,28 @@ pub const LIGHT_MEMORY: u64 = 10_000;
 pub const LIGHT_HELD_OUT: u64 = 2_000;
 
 /// Whether machines may compute with different instruction sets or GPU models.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MixedArithmetic {
-    #[default]
     Refuse,
     /// The result then depends on which machine computed which rank.
     Allow,
 }
 
 /// What follows a step whose loss, gradient or statistics are not finite. The step never changes the state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnNotFinite {
     /// The run pauses, with a checkpoint of the step before.
-    #[default]
     Pause,
     /// Training continues with the next step, after at most [`MAX_SKIPPED_STEPS`] in a row.
     Skip,
     /// The run stops, with a checkpoint of the step before.
     Stop,
 }
+
+/// Default of `replaced_limit`.
+pub const REPLACED_LIMIT: f64 = 0.001;
 
 /// After more steps in a row that are not finite, the run pauses.
 pub const MAX_SKIPPED_STEPS: u32 = 10;
@@ -70,49 +70,37 @@ pub struct RunConfig {
     /// Batches to load in advance.
     pub loader_ahead: u32,
     /// Time to read a file before the read is repeated.
-    #[serde(with = "duration", default = "resolve::read_timeout")]
+    #[serde(with = "duration")]
     pub read_timeout: Duration,
     /// How long a group waits for data that cannot be read, before the run pauses.
-    #[serde(with = "duration", default = "data_wait")]
+    #[serde(with = "duration")]
     pub data_wait: Duration,
     /// What follows a machine with other instructions or GPUs than those that trained before.
-    #[serde(default)]
     pub mixed_arithmetic: MixedArithmetic,
     /// Whether GPUs keep to algorithms that repeat their bits.
-    #[serde(default)]
     pub deterministic: bool,
     /// What follows a step that is not finite. Only `skip` can change the result.
-    #[serde(default)]
     pub on_not_finite: OnNotFinite,
     /// Share of the data set's files that may be damaged and replaced, 0 to 1. Above it, the run stops.
-    #[serde(default = "resolve::replaced_limit")]
     pub replaced_limit: f64,
     /// Trainer failures of a device within `restart_window`. After more, its machine is set aside.
-    #[serde(default = "resolve::restarts")]
     pub restarts: u32,
     /// Period in which trainer failures are counted.
-    #[serde(with = "duration", default = "resolve::restart_window")]
+    #[serde(with = "duration")]
     pub restart_window: Duration,
     /// Steps between comparisons of all devices' states. Never if 0 or `teacher_statistics = "local"`.
-    #[serde(default = "resolve::replica_check")]
     pub replica_check: u64,
     /// How much the ledger records.
-    #[serde(default)]
     pub ledger: LedgerDetail,
     /// On how many images the encoders are evaluated.
-    #[serde(default)]
     pub evaluate: EvaluationMode,
     /// Epochs between evaluations. The last step is always followed by one.
-    #[serde(default = "evaluate_every")]
     pub evaluate_every: u64,
     /// Held-out images, a folder per class. Relative to each machine's data folder.
-    #[serde(default = "evaluate_on")]
     pub evaluate_on: PathBuf,
     /// Number of neighbours that vote.
-    #[serde(default = "knn_k")]
     pub knn_k: u32,
     /// T: a neighbour's weight is exp(cosine / T).
-    #[serde(default = "knn_temperature")]
     pub knn_temperature: f64,
     /// For a linear evaluation: folder of the checkpoint with the encoder, on every machine.
     #[serde(default, skip_serializing_if = "is_nowhere")]
@@ -135,22 +123,20 @@ fn is_nowhere(path: &std::path::Path) -> bool {
     path.as_os_str().is_empty()
 }
 
-fn data_wait() -> Duration {
-    Duration::from_secs(3600)
-}
-
-fn evaluate_every() -> u64 {
-    1
-}
-
-fn evaluate_on() -> PathBuf {
-    PathBuf::from("../val")
-}
-
-fn knn_k() -> u32 {
-    20
-}
-
-fn knn_temperature() -> f64 {
-    0.07
+/// Reads the keys as a manifest or journal has them. Those that are newer than the file get their defaults.
+pub(super) fn with_defaults<'de, D: Deserializer<'de>>(deserializer: D) -> Result<RunConfig, D::Error> {
+    const IN_EVERY_FILE: [&str; 5] = [
+        "checkpoint_every",
+        "keep_checkpoints",
+        "loader_threads",
+        "loader_ahead",
+        "heartbeat_timeout",
+    ];
+    let mut keys = Map::<String, Value>::deserialize(deserializer)?;
+    for (key, default) in presets::defaults()["run"].as_table().into_iter().flatten() {
+        if !IN_EVERY_FILE.contains(&key.as_str()) {
+            keys.entry(key).or_insert_with(|| json!(default));
+        }
+    }
+    RunConfig::deserialize(keys).map_err(de::Error::custom)
 }

@@ -125,8 +125,12 @@ fn states_are_compared_at_every_so_many_steps_where_devices_hold_the_whole_state
 #[test]
 fn a_manifest_from_before_some_keys_of_the_run_means_the_defaults() {
     let recipe = meant("", &[]).unwrap();
+    assert_eq!(recipe.run.replaced_limit, super::REPLACED_LIMIT);
     let mut json = serde_json::to_value(&recipe).unwrap();
     for key in [
+        "read_timeout",
+        "evaluate",
+        "knn_k",
         "data_wait",
         "deterministic",
         "on_not_finite",

@@ -1,78 +1,88 @@
 //! Checks of a recipe whose types are right. Errors name the layer.
 
-use std::fmt::Display;
-
 use toml::Value;
 
-use super::error::RecipeError;
 use super::layers::Layers;
+use super::{RecipeError, ResolvedEntry};
 
-pub(super) struct Validator<'a> {
-    pub(super) layers: &'a Layers,
+pub(super) type Checked = Result<(), RecipeError>;
+
+/// Keys whose values are a minimum and a maximum.
+const RANGES: [&str; 3] = ["augment.crop_area", "augment.crop_ratio", "augment.blur_sigma"];
+
+/// Returns the lowest and the highest number that a key may hold.
+fn bounds(key: &str) -> Option<[f64; 2]> {
+    Some(match key {
+        "epochs" | "run.evaluate_every" | "run.keep_checkpoints" => [1.0, 1e6],
+        "steps" => [1.0, 1e9],
+        // oneDNN's AVX2 convolutions write vectors of eight channels, past the end of narrower weights.
+        "channels" => [8.0, 1024.0],
+        "hidden_dim" | "low_dim" | "world" => [1.0, 65_536.0],
+        "pixels" => [8.0, 4096.0],
+        "threads_per_device" | "run.loader_threads" | "run.loader_ahead" => [1.0, 1024.0],
+        "lr256" | "trust_coefficient" | "run.restarts" => [0.0, 1e6],
+        "momentum" | "weight_decay" | "parameter_momentum" | "run.replaced_limit" => [0.0, 1.0],
+        "linear.classes" => [2.0, 1_048_576.0],
+        "linear.draws" => [0.0, 1_048_576.0],
+        "augment.brightness" | "augment.contrast" | "augment.saturation" | "augment.mean" => [0.0, 1.0],
+        "augment.hue" => [0.0, 0.5],
+        "augment.std" | "augment.crop_area" => [1e-3, 1.0],
+        "augment.crop_ratio" => [0.1, 10.0],
+        "augment.blur_sigma" => [0.0, 100.0],
+        "run.knn_k" => [1.0, 1e4],
+        "run.knn_temperature" => [1e-3, 1e3],
+        "run.replica_check" => [0.0, 1e9],
+        probability if probability.ends_with("_p") => [0.0, 1.0],
+        _ => return None,
+    })
 }
 
-impl Validator<'_> {
-    /// Checks that `value`, which is the value of `key` or a number in its list, lies between the bounds.
-    pub(super) fn within<T: PartialOrd + Copy + Display>(
-        &self,
-        key: &'static str,
-        value: T,
-        low: T,
-        high: T,
-    ) -> Result<(), RecipeError> {
-        // NaN fails both comparisons.
-        if value >= low && value <= high {
-            return Ok(());
-        }
-        let is_list = self.layers.value(key).is_some_and(Value::is_array);
-        let must = if is_list { "must hold numbers" } else { "must lie" };
-        self.refuse(key, &[], format!("{must} between {low} and {high}"))
-    }
+pub(super) struct Validator<'a>(pub(super) &'a Layers);
 
-    pub(super) fn ordered(&self, key: &'static str, [from, to]: [f64; 2]) -> Result<(), RecipeError> {
-        if from <= to {
+impl Validator<'_> {
+    /// Checks that the value, or each number in its list, lies between the bounds of its key.
+    pub(super) fn within_bounds(&self, ResolvedEntry { key, value, .. }: &ResolvedEntry) -> Checked {
+        let Some([low, high]) = bounds(key) else {
             return Ok(());
+        };
+        let (values, must) = match value {
+            Value::Array(values) => (values.as_slice(), "must hold numbers"),
+            value => (std::slice::from_ref(value), "must lie"),
+        };
+        let number = |value: &Value| value.as_float().or(value.as_integer().map(|n| n as f64));
+        let numbers: Vec<f64> = values.iter().filter_map(number).collect();
+        // No range contains NaN.
+        if !numbers.iter().all(|number| (low..=high).contains(number)) {
+            return self.refuse(key, &[], format!("{must} between {low} and {high}"));
         }
-        let problem = format!("runs backwards; write the smaller number first, as in [{to}, {from}]");
-        self.refuse(key, &[], problem)
+        match numbers[..] {
+            [from, to] if from > to && RANGES.contains(&key.as_str()) => {
+                let problem = format!("runs backwards; write the smaller number first, as in [{to}, {from}]");
+                self.refuse(key, &[], problem)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Refuses the value of `key`, which conflicts with the values of `others`. The error names the highest
     /// layer that wrote one of them, because it can correct the conflict.
-    pub(super) fn refuse<T>(
-        &self,
-        key: &'static str,
-        others: &[&str],
-        problem: impl Into<String>,
-    ) -> Result<T, RecipeError> {
-        let own = self.layers.origin(key);
-        let others = others.iter().map(|other| self.layers.origin(other));
-        let blamed = others.fold(own, |highest, other| {
-            if other.precedence() > highest.precedence() {
-                other
-            } else {
-                highest
-            }
-        });
+    pub(super) fn refuse(&self, key: &str, others: &[&str], problem: impl Into<String>) -> Checked {
+        let keys = std::iter::once(&key).chain(others);
+        let blamed = keys.rev().max_by_key(|key| self.0.origin(key).precedence());
         Err(RecipeError::Value {
-            origin: blamed,
-            key,
-            value: self
-                .layers
-                .value(key)
-                .map(ToString::to_string)
-                .unwrap_or_default(),
+            origin: self.0.origin(blamed.unwrap_or(&key)),
+            setting: self.setting(key),
             problem: problem.into(),
         })
     }
 
     /// Returns the value of a key with its origin: `world = 8 (default)`.
     pub(super) fn cite(&self, key: &str) -> String {
-        let value = self
-            .layers
-            .value(key)
-            .map(ToString::to_string)
-            .unwrap_or_default();
-        format!("{key} = {value} ({})", self.layers.origin(key))
+        format!("{} ({})", self.setting(key), self.0.origin(key))
+    }
+
+    fn setting(&self, key: &str) -> String {
+        let value = self.0.value(key).map(ToString::to_string);
+        format!("{key} = {}", value.unwrap_or_default())
     }
 }
