@@ -56,11 +56,7 @@ fn commit(root: &Path, sources: &[&str]) -> Option<String> {
             .args(sources)
             .args(["Cargo.toml", "Cargo.lock"]),
     )?;
-    Some(if status.is_empty() {
-        commit
-    } else {
-        format!("{commit} (modified)")
-    })
+    Some(commit + if status.is_empty() { "" } else { " (modified)" })
 }
 
 /// Returns the files of git that change with the checked-out commit: the log of HEAD, or else HEAD and what
@@ -68,16 +64,12 @@ fn commit(root: &Path, sources: &[&str]) -> Option<String> {
 fn heads(root: &Path) -> Vec<PathBuf> {
     let path =
         |name: &str| said(git(root).args(["rev-parse", "--git-path", name])).map(|path| root.join(path));
-    let log: Vec<PathBuf> = path("logs/HEAD").into_iter().filter(|log| log.exists()).collect();
-    if !log.is_empty() {
-        return log;
+    if let Some(log) = path("logs/HEAD").filter(|log| log.exists()) {
+        return vec![log];
     }
     let branch = said(git(root).args(["symbolic-ref", "HEAD"]));
-    let refers = branch.as_deref().and_then(path);
-    [path("HEAD"), refers, path("packed-refs")]
-        .into_iter()
-        .flatten()
-        .collect()
+    let names = [Some("HEAD"), branch.as_deref(), Some("packed-refs")];
+    names.into_iter().flatten().filter_map(path).collect()
 }
 
 /// Prepares a git command in `root`. It ignores the repository that a git hook may have set, and takes no

@@ -10,9 +10,7 @@
 //! Fields belong to the process, not to tracing spans, because a process is in one run, one generation and
 //! one step at a time, whichever thread or task logs the event.
 
-mod context;
 mod json;
-mod relay;
 mod streams;
 
 use std::fmt::Debug;
@@ -20,15 +18,15 @@ use std::io::IsTerminal;
 use std::sync::OnceLock;
 
 use clap::{Args, ValueEnum};
+use serde_json::Map;
 use tracing::field::Field;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
-use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-pub use context::set_context;
 use json::JsonLines;
-pub use relay::{RelayedLine, relay_line};
+pub use json::{RelayedLine, relay_line, set_context};
 use streams::LogStream;
 pub use streams::{Messages, Results, write_stderr};
 
@@ -79,23 +77,20 @@ pub fn start(program: &'static str, options: LogOptions, reader: Audience) {
         return;
     }
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
-    let registry = tracing_subscriber::registry().with(filter);
     let lines = tracing_subscriber::fmt::layer()
         // It would report them with `eprintln!`, which may panic.
         .log_internal_errors(false)
         .with_writer(|| LogStream)
         .with_target(false)
         .fmt_fields(debug_fn(write_field));
-    // Fails only if a test has installed its own log.
-    let _ = match (options.log, reader) {
-        (LogFormat::Json, _) => registry.with(JsonLines::new(program, write_stderr)).try_init(),
-        (LogFormat::Human, Audience::Person) => registry
-            .with(lines.with_ansi(std::io::stderr().is_terminal()))
-            .try_init(),
-        (LogFormat::Human, Audience::Daemon) => {
-            registry.with(lines.with_ansi(false).without_time()).try_init()
-        }
+    let write = write_stderr;
+    let layer = match (options.log, reader) {
+        (LogFormat::Json, _) => JsonLines { program, write }.boxed(),
+        (LogFormat::Human, Audience::Person) => lines.with_ansi(std::io::stderr().is_terminal()).boxed(),
+        (LogFormat::Human, Audience::Daemon) => lines.with_ansi(false).without_time().boxed(),
     };
+    // Fails only if a test has installed its own log.
+    let _ = tracing_subscriber::registry().with(filter).with(layer).try_init();
 }
 
 pub fn format() -> LogFormat {
@@ -107,14 +102,14 @@ pub fn format() -> LogFormat {
 pub fn log_exit_reason(program: &str, reason: &str) {
     match format() {
         LogFormat::Human => write_stderr(&format!("{program}: {reason}")),
-        LogFormat::Json => write_stderr(&json::line("error", program, reason, Vec::new())),
+        LogFormat::Json => write_stderr(&json::line("error", program, reason, Map::new())),
     }
 }
 
 /// Formats a warning of this program as a line of its log.
 fn warning(message: &str) -> String {
     match LOG.get() {
-        Some((program, LogFormat::Json)) => format!("{}\n", json::line("warn", program, message, Vec::new())),
+        Some((program, LogFormat::Json)) => format!("{}\n", json::line("warn", program, message, Map::new())),
         _ => format!(" WARN {message}\n"),
     }
 }

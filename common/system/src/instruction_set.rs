@@ -9,21 +9,13 @@ pub fn instruction_set() -> String {
 fn of(cpuinfo: &str) -> String {
     let line = cpuinfo.lines().find(|line| line.starts_with("flags"));
     let has = |flag: &str| line.is_some_and(|line| line.split_whitespace().any(|word| word == flag));
-    let widest = if ["avx512f", "avx512bw", "avx512dq", "avx512vl"]
-        .into_iter()
-        .all(has)
-    {
-        if has("amx_bf16") {
-            "AVX-512+AMX"
-        } else if has("avx512_bf16") {
-            "AVX-512+bfloat16"
-        } else {
-            "AVX-512"
-        }
-    } else if has("avx2") {
-        "AVX2"
-    } else {
-        std::env::consts::ARCH
+    let avx512 = ["avx512f", "avx512bw", "avx512dq", "avx512vl"];
+    let widest = match avx512.into_iter().all(has) {
+        true if has("amx_bf16") => "AVX-512+AMX",
+        true if has("avx512_bf16") => "AVX-512+bfloat16",
+        true => "AVX-512",
+        false if has("avx2") => "AVX2",
+        false => std::env::consts::ARCH,
     };
     let vendor = cpuinfo
         .lines()

@@ -7,20 +7,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket}
 /// because clients use them by default. If other machines [cannot reach](means_loopback_here) what the name means
 /// here, it stands for all addresses.
 pub fn listen_address(typed: &str) -> Result<SocketAddr, String> {
-    let found = typed.to_socket_addrs().map_err(|error| error.to_string());
-    let found = found.and_then(|found| {
-        found
-            .min_by_key(SocketAddr::is_ipv6)
-            .ok_or_else(|| "the name has no address".to_owned())
-    });
-    let mut address = found
-        .map_err(|error| format!("{error}; write HOST:PORT, for example 10.0.0.1:7117 or node-1:7117"))?;
+    let refuse = |cause: &str| format!("{cause}; write HOST:PORT, for example 10.0.0.1:7117 or node-1:7117");
+    let found = typed.to_socket_addrs().map_err(|e| refuse(&e.to_string()))?;
+    let first = found.min_by_key(SocketAddr::is_ipv6);
+    let mut address = first.ok_or_else(|| refuse("the name has no address"))?;
     let host = typed.rsplit_once(':').map_or(typed, |(host, _)| host);
     if means_loopback_here(host, address.ip()) {
-        address.set_ip(match address {
-            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-        });
+        address.set_ip(unspecified(address));
     }
     Ok(address)
 }
@@ -46,13 +39,17 @@ pub fn address_of_route() -> Option<IpAddr> {
 /// Returns the local address from which `address` is reached. Connecting a UDP socket sends nothing; the kernel
 /// only chooses the route.
 pub fn local_address_to(address: SocketAddr) -> io::Result<IpAddr> {
-    let any: IpAddr = match address {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let socket = UdpSocket::bind((any, 0))?;
+    let socket = UdpSocket::bind((unspecified(address), 0))?;
     socket.connect(address)?;
     Ok(socket.local_addr()?.ip())
+}
+
+/// Returns the address that stands for all of the same family.
+fn unspecified(address: SocketAddr) -> IpAddr {
+    match address {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use tempfile::NamedTempFile;
+
 /// Permission bits of the group and of others.
 const OTHERS_MODE_BITS: u32 = 0o077;
 
@@ -29,12 +31,9 @@ pub fn privacy(path: &Path) -> io::Result<Privacy> {
     let folder = if found.is_dir() { Some(path) } else { path.parent() };
     // The new file is created with mode 600. If that is impossible, the permissions are taken as they are.
     let probe = folder.map(|folder| {
-        let folder = if folder.as_os_str().is_empty() {
-            Path::new(".")
-        } else {
-            folder
-        };
-        tempfile::NamedTempFile::new_in(folder)?.as_file().metadata()
+        NamedTempFile::new_in(Path::new(".").join(folder))?
+            .as_file()
+            .metadata()
     });
     match probe {
         Some(Ok(probe)) if probe.permissions().mode() & OTHERS_MODE_BITS != 0 => Ok(Privacy::NotKept),

@@ -20,14 +20,9 @@ const WARNINGS: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
 /// Returns the signals that ask this process to stop. Must be called before handlers are installed.
 pub fn stop_signals() -> Vec<Signal> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    REQUESTS
-        .into_iter()
-        .chain(
-            WARNINGS
-                .into_iter()
-                .filter(|signal| !is_ignored(&status, *signal)),
-        )
-        .collect()
+    let mut warnings = WARNINGS.to_vec();
+    warnings.retain(|signal| !is_ignored(&status, *signal));
+    [&REQUESTS[..], &warnings].concat()
 }
 
 /// Whether `status`, the text of `/proc/PID/status`, lists the signal as ignored.

@@ -2,8 +2,9 @@
 
 use std::fmt::Write;
 
-use clap::builder::StyledStr;
+use clap::builder::{PossibleValue, StyledStr};
 use clap::{Arg, Command};
+use itertools::Itertools;
 
 /// The deepest level of headings.
 const DEEPEST: usize = 4;
@@ -28,24 +29,18 @@ fn append(text: &mut String, command: &mut Command, level: usize) {
         let _ = writeln!(text, "{}\n", sentence(about));
     }
     let _ = writeln!(text, "```text\n{}\n```\n", usage.trim());
-    let shown: Vec<&Arg> = command.get_arguments().filter(|arg| is_shown(arg)).collect();
-    for arg in &shown {
-        text.push_str(&item(arg));
-    }
-    if !shown.is_empty() {
-        text.push('\n');
+    let shown = command.get_arguments().filter(|arg| is_shown(arg));
+    let items: String = shown.map(item).collect();
+    if !items.is_empty() {
+        let _ = writeln!(text, "{items}");
     }
     if let Some(after) = command.get_after_long_help().or(command.get_after_help()) {
         let _ = writeln!(text, "```text\n{}\n```\n", after.to_string().trim());
     }
-    let names: Vec<String> = command
-        .get_subcommands()
-        .filter(|below| !below.is_hide_set() && below.get_name() != "help")
-        .map(|below| below.get_name().to_owned())
-        .collect();
-    for name in names {
-        let below = command.find_subcommand_mut(&name).expect("it was just listed");
-        append(text, below, level + 1);
+    for below in command.get_subcommands_mut() {
+        if !below.is_hide_set() && below.get_name() != "help" {
+            append(text, below, level + 1);
+        }
     }
     text.truncate(text.trim_end().len());
     text.push_str(if level == 1 { "\n" } else { "\n\n" });
@@ -61,29 +56,13 @@ fn item(arg: &Arg) -> String {
     if let Some(help) = arg.get_long_help().or(arg.get_help()) {
         let _ = write!(text, ": {}", sentence(help));
     }
-    let values: Vec<String> = arg
-        .get_possible_values()
-        .iter()
-        .filter(|value| !value.is_hide_set())
-        .map(|value| match value.get_help() {
-            Some(help) => format!(
-                "`{}` ({})",
-                value.get_name(),
-                sentence(help).trim_end_matches('.')
-            ),
-            None => format!("`{}`", value.get_name()),
-        })
-        .collect();
+    let values = arg.get_possible_values().iter().filter_map(choice).join(", ");
     if takes_values(arg) && !values.is_empty() {
-        let _ = write!(text, " One of {}.", values.join(", "));
+        let _ = write!(text, " One of {values}.");
     }
-    let defaults: Vec<String> = arg
-        .get_default_values()
-        .iter()
-        .map(|value| value.to_string_lossy().into_owned())
-        .collect();
-    if takes_values(arg) && !defaults.is_empty() {
-        let _ = write!(text, " Default: `{}`.", defaults.join(" "));
+    if takes_values(arg) && !arg.get_default_values().is_empty() {
+        let defaults = arg.get_default_values().iter().map(|value| value.display());
+        let _ = write!(text, " Default: `{}`.", defaults.format(" "));
     }
     if let Some(variable) = arg.get_env() {
         let _ = write!(text, " Environment variable: `{}`.", variable.to_string_lossy());
@@ -92,26 +71,24 @@ fn item(arg: &Arg) -> String {
     text
 }
 
+fn choice(value: &PossibleValue) -> Option<String> {
+    (!value.is_hide_set()).then(|| match value.get_help().map(sentence) {
+        Some(help) => format!("`{}` ({})", value.get_name(), help.trim_end_matches('.')),
+        None => format!("`{}`", value.get_name()),
+    })
+}
+
 /// Returns an option as users type it: `-d, --devices <cpu:N|LIST>`.
 fn typed(arg: &Arg) -> String {
     let short = arg.get_short().map(|short| format!("-{short}"));
     let long = arg.get_long().map(|long| format!("--{long}"));
-    let flags: Vec<String> = short.into_iter().chain(long).collect();
-    let mut text = flags.join(", ");
-    if takes_values(arg) {
-        let names = arg.get_value_names().unwrap_or_default();
-        let names: Vec<String> = names.iter().map(|name| format!("<{name}>")).collect();
-        let names = if names.is_empty() {
-            format!("<{}>", arg.get_id().as_str().to_uppercase())
-        } else {
-            names.join(" ")
-        };
-        if !text.is_empty() {
-            text.push(' ');
-        }
-        text.push_str(&names);
-    }
-    text
+    let flags = short.into_iter().chain(long).join(", ");
+    let values = match arg.get_value_names().unwrap_or_default() {
+        _ if !takes_values(arg) => return flags,
+        [] => arg.get_id().as_str().to_uppercase(),
+        names => names.iter().join("> <"),
+    };
+    format!("{flags} <{values}>").trim_start().to_owned()
 }
 
 fn takes_values(arg: &Arg) -> bool {
@@ -120,8 +97,7 @@ fn takes_values(arg: &Arg) -> bool {
 
 /// Returns a help text on one line, with a full stop at its end.
 fn sentence(help: &StyledStr) -> String {
-    let text = help.to_string();
-    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let text = help.to_string().split_whitespace().join(" ");
     if text.ends_with(['.', ']', ')', '!', '?']) || text.is_empty() {
         text
     } else {

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Command, Error, Parser};
+use clap::{Command, Parser};
 
 /// Parses the command line, or exits with clap's message. `key_of` returns the recipe key that an option names.
 pub fn parse<P: Parser>(
@@ -11,9 +11,15 @@ pub fn parse<P: Parser>(
     key_of: impl Fn(&str) -> Option<String>,
 ) -> P {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    P::try_parse_from(&arguments).unwrap_or_else(|error| {
-        if takes_recipe_keys(&P::command(), &arguments) {
-            explain(error, key_of).exit()
+    P::try_parse_from(&arguments).unwrap_or_else(|mut error| {
+        if error.kind() == ErrorKind::UnknownArgument
+            && takes_recipe_keys(&P::command(), &arguments)
+            && let Some(ContextValue::String(option)) = error.get(ContextKind::InvalidArg)
+            && let Some(key) = key_of(option)
+        {
+            let tip = format!("{key} is a key of the recipe; use --set {key}=…");
+            error.remove(ContextKind::SuggestedArg);
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
         }
         error.exit()
     })
@@ -21,28 +27,8 @@ pub fn parse<P: Parser>(
 
 /// Whether the subcommand that `arguments` begin with has the option `--set`.
 fn takes_recipe_keys(command: &Command, arguments: &[OsString]) -> bool {
-    let words = arguments.iter().skip(1).map_while(|word| word.to_str());
-    let mut called = command;
-    for word in words {
-        match called.find_subcommand(word) {
-            Some(subcommand) => called = subcommand,
-            None => break,
-        }
+    match arguments.get(1).and_then(|word| command.find_subcommand(word)) {
+        Some(subcommand) => takes_recipe_keys(subcommand, &arguments[1..]),
+        None => command.get_arguments().any(|arg| arg.get_long() == Some("set")),
     }
-    called
-        .get_arguments()
-        .any(|argument| argument.get_long() == Some("set"))
-}
-
-fn explain(mut error: Error, key_of: impl Fn(&str) -> Option<String>) -> Error {
-    let key = match error.get(ContextKind::InvalidArg) {
-        Some(ContextValue::String(option)) if error.kind() == ErrorKind::UnknownArgument => key_of(option),
-        _ => None,
-    };
-    if let Some(key) = key {
-        let tip = format!("{key} is a key of the recipe; use --set {key}=…");
-        error.remove(ContextKind::SuggestedArg);
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
-    }
-    error
 }

@@ -1,65 +1,93 @@
-//! A tracing layer that formats each event as a JSON object on one line.
+//! Log lines as JSON objects: the events of this process, and the lines that a daemon relays for its trainers.
 
-use std::fmt::{Debug, Write};
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::{PoisonError, RwLock};
 
-use serde_json::{Map, Value};
+use itertools::Itertools;
+use serde_json::{Map, Value, json};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::{Context, Layer};
 
-use crate::log::context::current_context;
+/// Fields of the whole process, such as the current generation and step.
+static CONTEXT: RwLock<BTreeMap<&'static str, Value>> = RwLock::new(BTreeMap::new());
 
-pub(crate) struct JsonLines<W> {
-    program: &'static str,
-    write: W,
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RelayedLine {
+    pub message: String,
+    pub json: String,
 }
 
-impl<W: Fn(&str)> JsonLines<W> {
-    pub(crate) fn new(program: &'static str, write: W) -> Self {
-        Self { program, write }
+/// Sets the field `name` in all later JSON lines of this process. Cheap enough to call in every step.
+pub fn set_context(name: &'static str, value: impl Into<Value>) {
+    let mut context = CONTEXT.write().unwrap_or_else(PoisonError::into_inner);
+    context.insert(name, value.into());
+}
+
+/// Relays `text`, a line that `program` wrote, and adds the fields `more`.
+///
+/// A JSON log line keeps its own fields, even where `more` has the same names. Other text, such as the output
+/// of a library, becomes the message of a line of level info. The fields of this process are added last and
+/// override none.
+pub fn relay_line(text: &str, program: &str, more: &[(&str, Value)]) -> RelayedLine {
+    let is_log = |fields: &Map<String, Value>| text.starts_with('{') && fields.contains_key("message");
+    let mut fields = serde_json::from_str(text).ok().filter(is_log).unwrap_or_default();
+    let head = head("info", program, text).map(|(name, default)| match fields.remove(name) {
+        Some(Value::String(own)) => (name, own),
+        _ => (name, default),
+    });
+    for (name, value) in more {
+        fields.entry(*name).or_insert_with(|| value.clone());
     }
+    let json = object(&head, fields);
+    let [.., (_, message)] = head;
+    RelayedLine { message, json }
+}
+
+/// A tracing layer that passes each event to `write`.
+pub(crate) struct JsonLines<W> {
+    pub(crate) program: &'static str,
+    pub(crate) write: W,
 }
 
 impl<S: Subscriber, W: Fn(&str) + 'static> Layer<S> for JsonLines<W> {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let mut said = EventFields::default();
-        event.record(&mut said);
+        let mut fields = EventFields(Map::new());
+        event.record(&mut fields);
         let level = event.metadata().level().as_str().to_lowercase();
-        (self.write)(&line(&level, self.program, &said.message, said.fields));
+        let message = fields.0.remove("message").unwrap_or_default();
+        let message = message.as_str().unwrap_or_default();
+        (self.write)(&line(&level, self.program, message, fields.0));
     }
 }
 
-/// Formats one line without its line feed: four standard fields, then the fields of the process and `fields`.
-/// `fields` override the fields of the process, and nothing overrides a standard field.
-pub(crate) fn line(level: &str, program: &str, message: &str, fields: Vec<(String, Value)>) -> String {
-    let head = [
+/// Formats one line without its line feed.
+pub(crate) fn line(level: &str, program: &str, message: &str, fields: Map<String, Value>) -> String {
+    object(&head(level, program, message), fields)
+}
+
+/// Returns the standard fields, with which every line begins.
+fn head(level: &str, program: &str, message: &str) -> [(&'static str, String); 4] {
+    [
         ("time", now()),
         ("level", level.to_owned()),
         ("program", program.to_owned()),
         ("message", message.to_owned()),
-    ];
-    let mut text = String::new();
-    for (name, value) in head {
-        append(&mut text, name, &Value::String(value));
-    }
-    // A map, because an object must not repeat a name.
-    let mut rest: Map<String, Value> = current_context().into_iter().chain(fields).collect();
-    for name in ["time", "level", "program", "message"] {
-        rest.remove(name);
-    }
-    for (name, value) in &rest {
-        append(&mut text, name, value);
-    }
-    text.push('}');
-    text
+    ]
 }
 
-fn append(text: &mut String, name: &str, value: &Value) {
-    text.push(if text.is_empty() { '{' } else { ',' });
-    // Writing to a String cannot fail.
-    let _ = write!(text, "{}:{value}", Value::from(name));
+/// `fields` override the fields of the process, and nothing overrides `head`.
+fn object(head: &[(&str, String)], mut fields: Map<String, Value>) -> String {
+    for (name, value) in CONTEXT.read().unwrap_or_else(PoisonError::into_inner).iter() {
+        fields.entry(*name).or_insert_with(|| value.clone());
+    }
+    fields.retain(|name, _| head.iter().all(|(standard, _)| standard != name));
+    let head = head.iter().map(|(name, text)| (name.to_string(), json!(text)));
+    let member = |(name, value)| format!("{}:{value}", json!(name));
+    format!("{{{}}}", head.chain(fields).map(member).format(","))
 }
 
 /// Returns the time in UTC (RFC 3339), with microseconds.
@@ -70,33 +98,21 @@ fn now() -> String {
     text
 }
 
-#[derive(Default)]
-struct EventFields {
-    message: String,
-    fields: Vec<(String, Value)>,
-}
+struct EventFields(Map<String, Value>);
 
 impl EventFields {
     fn add(&mut self, field: &Field, value: impl Into<Value>) {
-        self.fields.push((field.name().to_owned(), value.into()));
+        self.0.insert(field.name().to_owned(), value.into());
     }
 }
 
 impl Visit for EventFields {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        if field.name() == "message" {
-            self.message = format!("{value:?}");
-        } else {
-            self.add(field, format!("{value:?}"));
-        }
+        self.add(field, format!("{value:?}"));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        if field.name() == "message" {
-            value.clone_into(&mut self.message);
-        } else {
-            self.add(field, value);
-        }
+        self.add(field, value);
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {

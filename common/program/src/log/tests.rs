@@ -12,7 +12,10 @@ fn lines_of(events: impl FnOnce()) -> Vec<Value> {
     let lines = Arc::new(Mutex::new(Vec::new()));
     let kept = Arc::clone(&lines);
     let write = move |line: &str| kept.lock().unwrap().push(line.to_owned());
-    let subscriber = tracing_subscriber::registry().with(JsonLines::new("m2t-test", write));
+    let subscriber = tracing_subscriber::registry().with(JsonLines {
+        program: "m2t-test",
+        write,
+    });
     tracing::subscriber::with_default(subscriber, events);
     let lines = lines.lock().unwrap();
     for line in lines.iter() {
