@@ -7,7 +7,7 @@ pub mod file;
 pub mod read;
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -48,16 +48,14 @@ pub fn write(
     let name = CheckpointName::new(tensors.step);
     let beside = folder.join(format!(".{name}.tmp"));
     let target = folder.join(name.as_str());
-    let written = make_folder(folder)
+    // The output folder around `folder` is not made: it may be on a disk which is not mounted.
+    let written = tolerate(ErrorKind::AlreadyExists, fs::create_dir(folder))
         .and_then(|()| write_folder(&beside, tensors, metadata, worked))
         .and_then(|written| put_in_place(&beside, &target, folder).map(|()| written))
         .map_err(|cause| {
             // A partial checkpoint would keep a full disk full.
             let _ = fs::remove_dir_all(&beside);
-            CheckpointError::Write {
-                path: target.clone(),
-                cause,
-            }
+            CheckpointError::Write { path: target, cause }
         })?;
     Ok(CheckpointReport {
         name,
@@ -71,12 +69,9 @@ pub fn write(
     })
 }
 
-/// Makes the run's `checkpoints/`, but not the output folder around it: that may be on a disk which is not mounted.
-fn make_folder(folder: &Path) -> io::Result<()> {
-    match fs::create_dir(folder) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        made => made,
-    }
+/// Treats one kind of error as success.
+fn tolerate(kind: ErrorKind, result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == kind { Ok(()) } else { Err(error) })
 }
 
 fn write_folder(
@@ -86,10 +81,7 @@ fn write_folder(
     worked: fn(),
 ) -> io::Result<WrittenFile> {
     // An earlier attempt may have left this folder.
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    tolerate(ErrorKind::NotFound, fs::remove_dir_all(folder))?;
     fs::create_dir(folder)?;
     let written = file::write(&folder.join(STATE_FILE), tensors, worked)?;
     let manifest = Manifest {
@@ -114,10 +106,7 @@ fn put_in_place(beside: &Path, target: &Path, folder: &Path) -> io::Result<()> {
     // That folder is renamed, not emptied in place, because the coordinator may be adding to its manifest.
     let earlier = beside.with_extension("earlier");
     let _ = fs::remove_dir_all(&earlier);
-    match fs::rename(target, &earlier) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    tolerate(ErrorKind::NotFound, fs::rename(target, &earlier))?;
     fs::rename(beside, target)?;
     let _ = fs::remove_dir_all(&earlier);
     sync_folder(folder)

@@ -10,19 +10,20 @@
 mod about;
 mod format;
 mod help;
-mod latest_records;
 mod model_card;
-mod tensors;
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use m2t_common::manifest::{MANIFEST_FILE, Manifest};
 use m2t_common::recipe::Recipe;
+use safetensors::Dtype;
 
 use crate::checkpoint::{self, CheckpointError};
 use crate::layout::StateSpec;
 use crate::output_path::{self, OutputPathError};
-use crate::snapshot::NamedBytes;
+use crate::snapshot::{NamedBytes, Snapshot};
+use crate::{tensor_table, values};
 use about::{metadata, misfit};
 pub use format::ExportFormat;
 pub use help::EXPORT as LOADING;
@@ -35,7 +36,8 @@ pub enum ExportEncoder {
     Teacher,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum NamingScheme {
     /// `torchvision.models`
     Torchvision,
@@ -88,15 +90,12 @@ pub enum ExportError {
     NoCheckpoint { run: PathBuf },
     #[error("cannot export this checkpoint; try another one of the run")]
     Checkpoint(#[from] CheckpointError),
-    #[error("the checkpoint {} was written by another version of m2t; export it with that version", checkpoint.display())]
-    Foreign {
-        checkpoint: PathBuf,
-        source: MissingTensor,
-    },
+    #[error("the checkpoint {} was written by another version of m2t; export it with that version", folder.display())]
+    Foreign { folder: PathBuf, source: MissingTensor },
     #[error("{} has a linear head and no encoder; give the run whose encoder it evaluates, or use --what all", checkpoint.display())]
     LinearHead { checkpoint: PathBuf },
-    #[error("the format is not clear from the name {}; end it in .safetensors or .pth, or add --format", to.display())]
-    Format { to: PathBuf },
+    #[error("the format is not clear from the name {}; end it in .safetensors or .pth, or add --format", .0.display())]
+    Format(PathBuf),
     #[error("--what all exports both networks under the checkpoint's names; leave out --side and --names")]
     AllHasNoSide,
     #[error(transparent)]
@@ -121,15 +120,6 @@ impl ExportEncoder {
     }
 }
 
-impl NamingScheme {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Torchvision => "torchvision",
-            Self::Timm => "timm",
-        }
-    }
-}
-
 impl Export {
     fn side(&self) -> ExportEncoder {
         self.side.unwrap_or(ExportEncoder::Teacher)
@@ -147,42 +137,29 @@ pub fn export(export: &Export, spec: impl Fn(&Recipe) -> StateSpec) -> Result<Ex
         return Err(ExportError::AllHasNoSide);
     }
     let format = export.format.or_else(|| ExportFormat::by_ending(&export.to));
-    let format = format.ok_or_else(|| ExportError::Format {
-        to: export.to.clone(),
-    })?;
+    let format = format.ok_or_else(|| ExportError::Format(export.to.clone()))?;
     let card = (!export.no_card)
         .then(|| model_card::place(&export.to))
         .transpose()?;
-    let folder = find(&export.run)?;
-    let (manifest, mut snapshot) = checkpoint::read(&folder)?;
-    if export.what == ExportScope::Encoder && manifest.recipe.training.linear.is_some() {
-        return Err(ExportError::LinearHead { checkpoint: folder });
+    let folder = checkpoint::find(&export.run);
+    if !folder.join(MANIFEST_FILE).is_file() && folder == export.run {
+        return Err(ExportError::NoCheckpoint { run: folder });
     }
+    let (manifest, snapshot) = checkpoint::read(&folder)?;
+    let recipe = &manifest.recipe;
     let tensors = match export.what {
-        ExportScope::All => tensors::all(snapshot),
-        ExportScope::Encoder => {
-            let taken = tensors::encoder(
-                &manifest.recipe,
-                &spec(&manifest.recipe),
-                &mut snapshot,
-                export.side(),
-            );
-            taken.map_err(|source| ExportError::Foreign {
-                checkpoint: folder.clone(),
-                source,
-            })?
-        }
+        ExportScope::All => snapshot.tensors.into_iter().collect(),
+        _ if recipe.training.linear.is_some() => return Err(ExportError::LinearHead { checkpoint: folder }),
+        ExportScope::Encoder => match encoder(recipe, &spec(recipe), snapshot, export.side()) {
+            Ok(tensors) => tensors,
+            Err(source) => return Err(ExportError::Foreign { folder, source }),
+        },
     };
     let about = metadata(&manifest, export);
     output_path::write_atomically(&export.to, |file| format.write(&tensors, &about, file))?;
     if let Some(place) = &card {
-        let text = model_card::write(
-            export,
-            format,
-            &manifest,
-            &latest_records::of(&folder, manifest.step),
-        );
-        output_path::write_atomically(place, |file| std::io::Write::write_all(file, text.as_bytes()))?;
+        let text = model_card::write(export, format, &manifest, &folder);
+        output_path::write_atomically(place, |file| file.write_all(text.as_bytes()))?;
     }
     Ok(Exported {
         summary: summary(export, &manifest, &tensors, card.as_deref()),
@@ -190,19 +167,41 @@ pub fn export(export: &Export, spec: impl Fn(&Recipe) -> StateSpec) -> Result<Ex
     })
 }
 
+/// Returns the encoder's tensors as float32, with torchvision's names and order.
+fn encoder(
+    recipe: &Recipe,
+    spec: &StateSpec,
+    mut snapshot: Snapshot,
+    side: ExportEncoder,
+) -> Result<Vec<NamedTensor>, MissingTensor> {
+    // torchvision's `num_batches_tracked`, a scalar that evaluation does not use.
+    let n_batches = NamedBytes {
+        dtype: Dtype::I64,
+        shape: Vec::new(),
+        bytes: snapshot.step.0.to_le_bytes().to_vec(),
+    };
+    let mut tensors = Vec::new();
+    for (exported, shape) in tensor_table::of_network(&spec.layout, spec.encoder) {
+        let mut names = tensor_table::state_names(recipe, side.name(), &exported);
+        let name = names.next().unwrap_or_default();
+        let found = snapshot
+            .tensors
+            .remove(&name)
+            .filter(|found| found.shape == shape);
+        let found = found.and_then(|found| values::converted(&found, Dtype::F32));
+        tensors.push((exported.clone(), found.ok_or(MissingTensor { name, shape })?));
+        if let Some(layer) = exported.strip_suffix(".running_var") {
+            tensors.push((format!("{layer}.num_batches_tracked"), n_batches.clone()));
+        }
+    }
+    Ok(tensors)
+}
+
 fn misfit_of(export: &Export, manifest: &Manifest) -> Option<String> {
     match export.what {
         ExportScope::All => None,
         ExportScope::Encoder => misfit(&manifest.recipe.model, export.names()),
     }
-}
-
-fn find(run: &Path) -> Result<PathBuf, ExportError> {
-    let folder = checkpoint::find(run);
-    if !folder.join(MANIFEST_FILE).is_file() && folder == run {
-        return Err(ExportError::NoCheckpoint { run: folder });
-    }
-    Ok(folder)
 }
 
 fn summary(export: &Export, manifest: &Manifest, tensors: &[NamedTensor], card: Option<&Path>) -> String {

@@ -15,27 +15,26 @@ mod help;
 mod layers;
 mod source;
 mod tensor_mapping;
-mod values;
 
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use itertools::Itertools;
 use m2t_common::Step;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::recipe::{Arch, Recipe, RecipeError, load, resolve};
 use m2t_data::{Cache, Index, IndexError};
 
 use crate::checkpoint::{self, CheckpointError, CheckpointMetadata};
-use crate::import_record::ImportRecord;
+use crate::import_record::{self, ImportRecord};
 use crate::layout::StateSpec;
 use crate::output_path::{self, OutputPathError};
-use crate::pth::PthError;
+use crate::pth::PthProblem;
 use crate::snapshot::Snapshot;
 pub use help::IMPORT as HELP;
 use source::{ImportSource, SourceKind};
-pub use tensor_mapping::TensorMismatch;
-use tensor_mapping::{AllowedMismatches, TensorMapping};
+use tensor_mapping::TensorMapping;
 
 /// Default preset of the recipe.
 const USUAL: &str = "8x_v100_100e";
@@ -94,46 +93,28 @@ pub enum ImportError {
     Place(#[from] OutputPathError),
     #[error("cannot read {}", file.display())]
     Read { file: PathBuf, source: io::Error },
-    #[error(transparent)]
-    Pth(#[from] PthError),
-    #[error("{} is neither a file of torch.save nor safetensors: {problem}", file.display())]
-    Unknown { file: PathBuf, problem: String },
-    #[error("{} holds {found}, not a dict of tensors; load it with the program that wrote it, and save its state_dict() with torch.save", file.display())]
-    NoDict { file: PathBuf, found: String },
-    #[error("{} holds no state dict under {asked}: it has {found}; name one of them with --key", file.display())]
-    NoStateDict {
-        file: PathBuf,
-        asked: String,
-        found: String,
-    },
-    #[error("no tensor of {} has a name that begins with {prefix}; the first is {first}", file.display())]
-    NoPrefix {
-        file: PathBuf,
-        prefix: String,
-        first: String,
-    },
-    #[error("{} has none of the networks {} with torchvision's names: {problem}; --prefix selects a part of the file", file.display(), known_networks())]
-    NoResnet { file: PathBuf, problem: String },
+    #[error("{} cannot be loaded", file.display())]
+    Pth { file: PathBuf, source: PthProblem },
+    /// The file can be read, but holds no weights that fit.
+    #[error("{0}")]
+    Content(String),
     #[error("the recipe {recipe} trains a linear head; name the recipe of an encoder with -f")]
     LinearHead { recipe: String },
     #[error(transparent)]
     Recipe(#[from] RecipeError),
     #[error("cannot use --data")]
     Data(#[from] IndexError),
-    #[error("{} does not fit the network: {mismatch}", file.display())]
-    Misfit { file: PathBuf, mismatch: TensorMismatch },
     #[error("cannot create the checkpoint")]
     State(#[source] BoxedError),
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
 }
 
-fn known_networks() -> String {
-    Arch::ALL
-        .iter()
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(", ")
+impl Import {
+    /// Refuses the file's content. `problem` follows its name.
+    fn refuse(&self, problem: &str) -> ImportError {
+        ImportError::Content(format!("{} {problem}", self.file.display()))
+    }
 }
 
 /// Reads the file, and writes the checkpoint completely or not at all.
@@ -154,15 +135,8 @@ pub fn import(
         Some(data) => Index::open(data, &Cache::usual())?.n_samples(),
         None => source.exported_run.as_ref().map_or(0, |own| own.n_samples),
     };
-    let allowed = AllowedMismatches {
-        missing: import.allow_missing,
-        extra: import.allow_extra,
-    };
-    let misfit = |mismatch| ImportError::Misfit {
-        file: import.file.clone(),
-        mismatch,
-    };
-    let mapping = TensorMapping::new(&source, &recipe, &spec(&recipe), allowed).map_err(misfit)?;
+    let misfit = |mismatch| import.refuse(&format!("does not fit the network: {mismatch}"));
+    let mapping = TensorMapping::new(&source, &recipe, &spec(&recipe), import).map_err(misfit)?;
     // The file's tensors overwrite it.
     let mut snapshot = initial(&recipe).map_err(ImportError::State)?;
     mapping.copy(&source, &mut snapshot).map_err(misfit)?;
@@ -174,8 +148,7 @@ pub fn import(
     // Written first, so that no checkpoint is without it.
     record(import, &source, &summary)?;
     // Reports and audits read it, as in every run.
-    let recipe = serde_json::to_vec_pretty(&metadata.recipe);
-    output_path::write_atomically(&import.to.join("recipe.json"), |file| file.write_all(&recipe?))?;
+    write_json(&import.to.join("recipe.json"), &metadata.recipe)?;
     checkpoint::write(&folder, &snapshot.tensor_refs(), &metadata, || ())?;
     Ok(Imported { checkpoint, summary })
 }
@@ -185,7 +158,7 @@ fn record(import: &Import, source: &ImportSource, summary: &[String]) -> Result<
     let record = ImportRecord {
         file: name.to_string_lossy().into_owned(),
         blake3: source.blake3.clone(),
-        held: source.kind.phrase().to_owned(),
+        held: source.kind.to_string(),
         // The first line has the path of the checkpoint.
         summary: summary[1..].to_vec(),
     };
@@ -193,9 +166,11 @@ fn record(import: &Import, source: &ImportSource, summary: &[String]) -> Result<
         to: import.to.clone(),
         source,
     })?;
-    let json = record.json();
-    output_path::write_atomically(&ImportRecord::path(&import.to), |file| file.write_all(&json?))?;
-    Ok(())
+    Ok(write_json(&import.to.join(import_record::FILE), &record)?)
+}
+
+fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<(), OutputPathError> {
+    output_path::write_atomically(path, |file| file.write_all(&serde_json::to_vec_pretty(value)?))
 }
 
 fn require_new(to: &Path) -> Result<(), ImportError> {
@@ -219,9 +194,11 @@ fn recipe(import: &Import, source: &ImportSource) -> Result<(Recipe, Step), Impo
     {
         return Ok((own.recipe.clone(), own.step));
     }
-    let inferred = layers::network(source).map_err(|problem| ImportError::NoResnet {
-        file: import.file.clone(),
-        problem,
+    let inferred = layers::network(source).map_err(|problem| {
+        import.refuse(&format!(
+            "has none of the networks {} with torchvision's names: {problem}; --prefix selects a part of the file",
+            Arch::ALL.iter().format(", ")
+        ))
     })?;
     let sets: Vec<String> = inferred.into_iter().chain(import.sets.iter().cloned()).collect();
     let recipe = resolve(resolve::RecipeSource::Preset(USUAL), &sets, import.world)?;
@@ -242,26 +219,22 @@ fn summary(
         checkpoint.display(),
         mapping.taken.len(),
         recipe.model.arch,
-        source.kind.phrase()
+        source.kind
     )];
-    match source.kind {
-        SourceKind::Encoder => lines.push(format!(
+    lines.push(match source.kind {
+        SourceKind::Encoder => format!(
             "student and teacher both have this encoder; their heads are initialised from seed {seed}, and the momentum is zero"
-        )),
+        ),
         SourceKind::Published => {
             let epoch = source.epoch.map_or_else(String::new, |epoch| format!(" after epoch {epoch}"));
-            lines.push(format!(
-                "student and teacher are as they were saved{epoch}; the momentum is zero, and a run continues from step {step}"
-            ));
+            format!("student and teacher are as they were saved{epoch}; the momentum is zero, and a run continues from step {step}")
         }
         SourceKind::Whole => {
             let own = source.exported_run.as_ref().filter(|own| own.recipe == *recipe && own.step == step);
             let whose = own.map_or("a recipe other than that of", |_| "the recipe of");
-            lines.push(format!(
-                "the whole state is as it was saved; with {whose} the exported run, a run continues from step {step}"
-            ));
+            format!("the whole state is as it was saved; with {whose} the exported run, a run continues from step {step}")
         }
-    }
+    });
     for (what, names) in [
         ("initialised, because the file lacks them", &mapping.missing),
         ("left out, because the network does not know them", &mapping.extra),

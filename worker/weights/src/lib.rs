@@ -9,3 +9,4 @@ pub mod output_path;
 pub mod pth;
 pub mod snapshot;
 pub mod tensor_table;
+mod values;

@@ -21,14 +21,11 @@ mod unpickler;
 mod write;
 
 use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 pub use graph::{Node, ObjectId};
 pub use problem::PthProblem;
 pub use write::write;
 
-use container::{Parsed, Storages};
 use graph::Graph;
 
 /// A `.pth` file in memory, parsed and checked.
@@ -36,48 +33,13 @@ use graph::Graph;
 pub struct Archive {
     bytes: Vec<u8>,
     graph: Graph,
-    storages: Storages,
+    /// Range of the record `m2t.json`.
     about: Option<Range<usize>>,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub enum PthError {
-    #[error("cannot read {}", path.display())]
-    Read { path: PathBuf, source: io::Error },
-    #[error("{} cannot be loaded", path.display())]
-    Refused { path: PathBuf, source: PthProblem },
-}
-
-/// Whether bytes begin like a PyTorch file, or like a pickle or tar that could be mistaken for one.
-pub fn is_like_pth(bytes: &[u8]) -> bool {
-    container::recognise(bytes).is_some()
-}
-
 impl Archive {
-    /// Reads a file.
-    pub fn open(path: &Path) -> Result<Self, PthError> {
-        let bytes = fs::read(path).map_err(|source| PthError::Read {
-            path: path.to_owned(),
-            source,
-        })?;
-        Self::parse(bytes).map_err(|source| PthError::Refused {
-            path: path.to_owned(),
-            source,
-        })
-    }
-
     pub fn parse(bytes: Vec<u8>) -> Result<Self, PthProblem> {
-        let Parsed {
-            graph,
-            storages,
-            about,
-        } = container::parse(&bytes)?;
-        Ok(Self {
-            bytes,
-            graph,
-            storages,
-            about,
-        })
+        container::parse(bytes)
     }
 
     /// Returns the metadata of a file exported by m2t: its record `m2t.json`.
@@ -92,7 +54,7 @@ impl Archive {
 
     /// Returns an object of this archive.
     pub fn node(&self, id: ObjectId) -> Node<'_> {
-        Node { archive: self, id }
+        self.graph.node(&self.bytes, id)
     }
 }
 

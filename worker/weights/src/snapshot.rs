@@ -20,6 +20,17 @@ pub struct NamedBytes {
     pub bytes: Vec<u8>,
 }
 
+impl NamedBytes {
+    pub(crate) fn named<'a>(&'a self, name: &'a str) -> TensorRef<'a> {
+        TensorRef {
+            name,
+            dtype: self.dtype,
+            shape: &self.shape,
+            bytes: &self.bytes,
+        }
+    }
+}
+
 impl From<TensorView<'_>> for NamedBytes {
     fn from(view: TensorView<'_>) -> Self {
         Self {
@@ -60,12 +71,7 @@ pub struct TensorRef<'a> {
 
 impl Snapshot {
     pub fn tensor_refs(&self) -> TensorRefs<'_> {
-        let tensors = self.tensors.iter().map(|(name, tensor)| TensorRef {
-            name,
-            dtype: tensor.dtype,
-            shape: &tensor.shape,
-            bytes: &tensor.bytes,
-        });
+        let tensors = self.tensors.iter().map(|(name, tensor)| tensor.named(name));
         TensorRefs {
             step: self.step,
             tensors: tensors.collect(),

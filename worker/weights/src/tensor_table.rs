@@ -6,7 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::layout::{Parameter, ParameterLayout, StateSpec};
+use itertools::iproduct;
+use m2t_common::recipe::{Recipe, TeacherStatistics};
+
+use crate::layout::{LayoutPrefix, ParameterLayout, StateSpec};
+
+/// Names of the statistics of a normalisation layer.
+const STATISTICS: [&str; 2] = ["running_mean", "running_var"];
 
 /// Statistics by the prefix of their names, "" if shared, otherwise "rank3.": mean and variance of the
 /// student, then of the teacher.
@@ -38,45 +44,60 @@ pub fn rows<V>(
     statistics: StatisticsVectors<V>,
 ) -> Vec<TensorRow<V>> {
     let (all, teachers) = (spec.layout.prefix(), spec.teacher);
-    let row = |prefix: String, holds, vector| TensorRow {
-        prefix,
-        holds,
-        vector,
+    let mut rows = Vec::new();
+    let mut add = |prefix: &str, holds, vector| {
+        rows.push(TensorRow {
+            prefix: prefix.to_owned(),
+            holds,
+            vector,
+        });
     };
-    let mut rows = vec![
-        row("student".to_owned(), Holds::Parameters(all.n_parameters), student),
-        row(
-            "teacher".to_owned(),
-            Holds::Parameters(teachers.n_parameters),
-            teacher,
-        ),
-    ];
-    rows.extend(
-        buffers.map(|(name, vector)| row(name.to_owned(), Holds::Parameters(all.n_parameters), vector)),
-    );
+    add("student", Holds::Parameters(all.n_parameters), student);
+    add("teacher", Holds::Parameters(teachers.n_parameters), teacher);
+    for (name, vector) in buffers {
+        add(name, Holds::Parameters(all.n_parameters), vector);
+    }
+    let sides = [("student", all.n_norms), ("teacher", teachers.n_norms)];
     for (rank, vectors) in statistics {
-        let [student, teacher] = ["student", "teacher"].map(|side| format!("{rank}{side}"));
-        let holds = [
-            (&student, Holds::Channels(all.n_norms, "running_mean")),
-            (&student, Holds::Channels(all.n_norms, "running_var")),
-            (&teacher, Holds::Channels(teachers.n_norms, "running_mean")),
-            (&teacher, Holds::Channels(teachers.n_norms, "running_var")),
-        ];
-        rows.extend(
-            holds
-                .into_iter()
-                .zip(vectors)
-                .map(|((side, holds), vector)| row(side.clone(), holds, vector)),
-        );
+        for (((side, n_norms), what), vector) in iproduct!(sides, STATISTICS).zip(vectors) {
+            add(&format!("{rank}{side}"), Holds::Channels(n_norms, what), vector);
+        }
     }
     rows
 }
 
-/// Returns the tensors of a state whose statistics have these prefixes, without a state in memory.
-pub fn of_spec(spec: &StateSpec, prefixes: Vec<String>) -> Vec<TensorEntry> {
+/// Returns the tensors of a recipe's state, without a state in memory.
+pub(crate) fn of_spec(spec: &StateSpec, recipe: &Recipe) -> Vec<TensorEntry> {
     let buffers = spec.buffers.iter().map(|name| (*name, ()));
-    let statistics = prefixes.into_iter().map(|prefix| (prefix, [(); 4]));
+    let statistics = rank_prefixes(recipe).map(|prefix| (prefix, [(); 4]));
     entries(&spec.layout, &rows(spec, (), (), buffers, statistics.collect()))
+}
+
+/// Returns the shapes of the tensors in the first part of a network, by their names without a prefix: parameters,
+/// then statistics.
+pub(crate) fn of_network(layout: &ParameterLayout, part: LayoutPrefix) -> Vec<(String, Vec<usize>)> {
+    let parameters = layout.parameters[..part.n_parameters].iter();
+    let parameters = parameters.map(|parameter| (parameter.name.clone(), sides(&parameter.shape)));
+    let statistics = iproduct!(&layout.norms[..part.n_norms], STATISTICS)
+        .map(|(layer, what)| (format!("{}.{what}", layer.name), sides(&[layer.channels])));
+    parameters.chain(statistics).collect()
+}
+
+/// Returns the names in a state of a tensor of the network `side`. Statistics may have one for each rank.
+pub(crate) fn state_names(recipe: &Recipe, side: &str, name: &str) -> Box<dyn Iterator<Item = String>> {
+    let name = format!("{side}.{name}");
+    if STATISTICS.iter().any(|what| name.ends_with(what)) {
+        return Box::new(rank_prefixes(recipe).map(move |rank| rank + &name));
+    }
+    Box::new(std::iter::once(name))
+}
+
+/// Returns what precedes the names of statistics: nothing, or each rank if every rank has its own.
+fn rank_prefixes(recipe: &Recipe) -> Box<dyn Iterator<Item = String>> {
+    match recipe.training.teacher_statistics {
+        TeacherStatistics::Global => Box::new(std::iter::once(String::new())),
+        TeacherStatistics::Local => Box::new((0..recipe.training.world).map(|rank| format!("rank{rank}."))),
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -92,30 +113,21 @@ pub struct TensorEntry {
 pub fn entries<V>(layout: &ParameterLayout, rows: &[TensorRow<V>]) -> Vec<TensorEntry> {
     let mut entries = Vec::new();
     for (row, TensorRow { prefix, holds, .. }) in rows.iter().enumerate() {
-        let mut add = |name: String, offset: i64, shape: Vec<i64>| {
-            entries.push(TensorEntry {
-                name,
-                row,
-                offset,
-                shape,
-            });
+        let entry = |name: &str, offset: i64, shape: &[i64]| TensorEntry {
+            name: format!("{prefix}.{name}"),
+            row,
+            offset,
+            shape: shape.to_vec(),
         };
         match *holds {
             Holds::Parameters(n) => {
-                for Parameter {
-                    name, offset, shape, ..
-                } in &layout.parameters[..n]
-                {
-                    add(format!("{prefix}.{name}"), *offset, shape.clone());
-                }
+                let parameters = layout.parameters[..n].iter();
+                entries.extend(parameters.map(|p| entry(&p.name, p.offset, &p.shape)));
             }
             Holds::Channels(n, what) => {
                 for layer in &layout.norms[..n] {
-                    add(
-                        format!("{prefix}.{}.{what}", layer.name),
-                        layer.offset,
-                        vec![layer.channels],
-                    );
+                    let name = format!("{}.{what}", layer.name);
+                    entries.push(entry(&name, layer.offset, &[layer.channels]));
                 }
             }
         }
@@ -130,10 +142,7 @@ impl TensorEntry {
     }
 
     pub fn sides(&self) -> Vec<usize> {
-        self.shape
-            .iter()
-            .map(|side| side.unsigned_abs() as usize)
-            .collect()
+        sides(&self.shape)
     }
 
     pub fn memory_order(&self) -> MemoryOrder {
@@ -145,6 +154,10 @@ impl TensorEntry {
             _ => MemoryOrder::RowMajor,
         }
     }
+}
+
+fn sides(shape: &[i64]) -> Vec<usize> {
+    shape.iter().map(|side| side.unsigned_abs() as usize).collect()
 }
 
 /// Order of a tensor's elements in a flat vector.

@@ -32,10 +32,8 @@ pub struct WrittenFile {
 }
 
 pub fn write(path: &Path, pieces: &TensorRefs<'_>, worked: fn()) -> io::Result<WrittenFile> {
-    // Sorts like the safetensors library.
-    let mut tensors: Vec<&TensorRef<'_>> = pieces.tensors.iter().collect();
-    tensors.sort_by(|one, other| other.dtype.cmp(&one.dtype).then(one.name.cmp(other.name)));
-    let header = header(pieces.step, infos(&tensors)).map_err(io::Error::other)?;
+    let mut tensors = pieces.tensors.clone();
+    let header = header(pieces.step, arrange(&mut tensors)).map_err(io::Error::other)?;
     let file = File::create_new(path)?;
     thread::scope(|scope| {
         let state_digest = scope.spawn(|| pieces.digest());
@@ -56,9 +54,11 @@ pub fn write(path: &Path, pieces: &TensorRefs<'_>, worked: fn()) -> io::Result<W
 
 const NO_PANIC: &str = "hashing bytes in memory does not panic";
 
-fn infos(tensors: &[&TensorRef<'_>]) -> Vec<(String, TensorInfo)> {
+/// Sorts tensors like the safetensors library, and returns their positions.
+pub(crate) fn arrange(tensors: &mut [TensorRef<'_>]) -> Vec<(String, TensorInfo)> {
+    tensors.sort_by(|one, other| other.dtype.cmp(&one.dtype).then(one.name.cmp(other.name)));
     let mut end = 0;
-    let info = |tensor: &&TensorRef<'_>| {
+    let info = |tensor: &TensorRef<'_>| {
         let begin = end;
         end += tensor.bytes.len();
         let info = TensorInfo {
@@ -74,14 +74,16 @@ fn infos(tensors: &[&TensorRef<'_>]) -> Vec<(String, TensorInfo)> {
 /// Returns the file's header: its length, then JSON with the step and each tensor's type, shape and position.
 pub fn header(step: Step, infos: Vec<(String, TensorInfo)>) -> Result<Vec<u8>, SafeTensorError> {
     let about = HashMap::from([("step".to_owned(), step.to_string())]);
-    let mut json = serde_json::to_vec(&Metadata::new(Some(about), infos)?)?;
-    json.resize(json.len().next_multiple_of(ALIGNMENT), b' ');
-    let mut header = (json.len() as u64).to_le_bytes().to_vec();
-    header.extend(json);
-    Ok(header)
+    Ok(framed(serde_json::to_vec(&Metadata::new(Some(about), infos)?)?))
 }
 
-fn digest(header: &[u8], tensors: &[&TensorRef<'_>]) -> String {
+/// Pads the JSON of a header, and puts its length first.
+pub(crate) fn framed(mut json: Vec<u8>) -> Vec<u8> {
+    json.resize(json.len().next_multiple_of(ALIGNMENT), b' ');
+    [&(json.len() as u64).to_le_bytes()[..], &json].concat()
+}
+
+fn digest(header: &[u8], tensors: &[TensorRef<'_>]) -> String {
     let mut hasher = blake3::Hasher::new();
     hasher.update(header);
     for tensor in tensors {
@@ -90,7 +92,7 @@ fn digest(header: &[u8], tensors: &[&TensorRef<'_>]) -> String {
     hasher.finalize().to_hex().to_string()
 }
 
-fn stream(file: &File, header: &[u8], tensors: &[&TensorRef<'_>], worked: fn()) -> io::Result<u64> {
+fn stream(file: &File, header: &[u8], tensors: &[TensorRef<'_>], worked: fn()) -> io::Result<u64> {
     let mut into = BufWriter::with_capacity(AT_ONCE, file);
     into.write_all(header)?;
     let (mut end, mut begun) = (header.len() as u64, 0);

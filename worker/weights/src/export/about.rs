@@ -8,26 +8,20 @@ use m2t_common::recipe::{Model, Stem};
 use super::{Export, ExportScope, NamingScheme};
 
 /// Returns the metadata. Numbers and lists are JSON.
-pub(super) fn metadata(manifest: &Manifest, export: &Export) -> BTreeMap<String, String> {
+pub(super) fn metadata(manifest: &Manifest, export: &Export) -> BTreeMap<&'static str, String> {
     let recipe = &manifest.recipe;
-    let stem = match recipe.model.stem {
-        Stem::Imagenet => "imagenet",
-        Stem::Small => "small",
-    };
+    let json = serde_json::to_string(recipe).expect("a recipe is plain data");
     let of = match export.what {
         ExportScope::Encoder => vec![
             ("what", "encoder".to_owned()),
             ("side", export.side().name().to_owned()),
-            ("names", export.names().name().to_owned()),
+            ("names", export.names().to_string()),
         ],
         // Everything that `m2t import` needs to continue the run elsewhere.
         ExportScope::All => vec![
             ("what", "all".to_owned()),
             ("n_samples", manifest.n_samples.to_string()),
-            (
-                "recipe_json",
-                serde_json::to_string(recipe).expect("a recipe is plain data"),
-            ),
+            ("recipe_json", json),
         ],
     };
     let common = [
@@ -36,7 +30,7 @@ pub(super) fn metadata(manifest: &Manifest, export: &Export) -> BTreeMap<String,
         ("m2t_version", env!("CARGO_PKG_VERSION").to_owned()),
         ("arch", recipe.model.arch.to_string()),
         ("channels", recipe.model.channels.to_string()),
-        ("stem", stem.to_owned()),
+        ("stem", recipe.model.stem.to_string()),
         ("step", manifest.step.to_string()),
         ("recipe", recipe.name.clone()),
         ("recipe_digest", manifest.recipe_digest.to_string()),
@@ -45,17 +39,13 @@ pub(super) fn metadata(manifest: &Manifest, export: &Export) -> BTreeMap<String,
         ("mean", format!("{:?}", recipe.augment.mean)),
         ("std", format!("{:?}", recipe.augment.std)),
     ];
-    common
-        .into_iter()
-        .chain(of)
-        .map(|(key, value)| (key.to_owned(), value))
-        .collect()
+    common.into_iter().chain(of).collect()
 }
 
 /// Returns the reason, if no class of the library can load the file as it is.
-pub(super) fn misfit(model: &Model, names: NamingScheme) -> Option<String> {
+pub(super) fn misfit(model: &Model, library: NamingScheme) -> Option<String> {
     const PUBLISHED_CHANNELS: u32 = 64;
-    let (arch, library) = (model.arch, names.name());
+    let arch = model.arch;
     if model.channels != PUBLISHED_CHANNELS {
         return Some(format!(
             "{library}'s {arch} cannot take this file: the recipe has channels = {}, and that class has {PUBLISHED_CHANNELS}; \

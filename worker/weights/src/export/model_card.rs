@@ -1,15 +1,15 @@
 //! The model card of an exported file, for people who have only the file. The front matter is for model hubs.
 
-use std::fmt::Write;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use m2t_common::Step;
-use m2t_common::evaluation::EvaluationLine;
 use m2t_common::manifest::Manifest;
-use m2t_common::recipe::{Arch, Length};
+use m2t_common::recipe::{Arch, Augment, Length};
+use m2t_run_files::{MetricsLine, Warnings, evaluations};
 
-use super::latest_records::LatestRecords;
+use super::format::ENDINGS;
 use super::{Export, ExportFormat, ExportScope};
 use crate::import_record::ImportRecord;
 use crate::output_path::{self, OutputPathError};
@@ -21,15 +21,11 @@ const BEGINNING: &str = "---\ntags: [self-supervised, resnet, momentum2-teacher]
 /// extension if another file has the shorter name's card. Fails if both names belong to something else.
 pub(super) fn place(file: &Path) -> Result<PathBuf, OutputPathError> {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
-    let endings = [".pth.tar", ".safetensors", ".pth", ".pt"];
-    let stem = endings.iter().find_map(|ending| name.strip_suffix(ending));
+    let stem = ENDINGS.iter().find_map(|(ending, _)| name.strip_suffix(ending));
     let card = |stem: &str| file.with_file_name(format!("{stem}.md"));
     let short = card(stem.unwrap_or(&name));
     match card_owner(&short)? {
-        Some(owner) if owner != name => {
-            let long = card(&name);
-            card_owner(&long).map(|_| long)
-        }
+        Some(owner) if owner != name => card_owner(&card(&name)).map(|_| card(&name)),
         _ => Ok(short),
     }
 }
@@ -41,22 +37,19 @@ fn card_owner(card: &Path) -> Result<Option<String>, OutputPathError> {
         return Ok(None);
     };
     let text = String::from_utf8_lossy(&text);
-    let body = text
-        .strip_prefix(BEGINNING)
-        .ok_or_else(|| OutputPathError::NoCard {
-            card: card.to_owned(),
-        })?;
+    let Some(body) = text.strip_prefix(BEGINNING) else {
+        return Err(OutputPathError::NoCard { card: card.into() });
+    };
     let title = body.lines().find_map(|line| line.strip_prefix("# "));
     Ok(title.map(str::to_owned))
 }
 
-pub(super) fn write(
-    export: &Export,
-    format: ExportFormat,
-    manifest: &Manifest,
-    latest: &LatestRecords,
-) -> String {
-    let mut text = BEGINNING.to_owned();
+/// Returns the card. The run's files may be missing, because a checkpoint may have been copied away from them.
+pub(super) fn write(export: &Export, format: ExportFormat, manifest: &Manifest, checkpoint: &Path) -> String {
+    let checkpoints = checkpoint
+        .parent()
+        .filter(|folder| folder.ends_with("checkpoints"));
+    let run = checkpoints.and_then(Path::parent);
     let file = export.to.file_name().unwrap_or_default().to_string_lossy();
     let arch = manifest.recipe.model.arch;
     let what = match export.what {
@@ -69,121 +62,85 @@ pub(super) fn write(
         "pretrained without labels by Momentum² Teacher (arXiv 2101.07525) with m2t {}",
         env!("CARGO_PKG_VERSION")
     );
-    let made = match &latest.imported {
+    let made = match &run.and_then(ImportRecord::of) {
         None => trained,
         Some(from) if manifest.step == Step(0) => began(from),
         Some(from) => format!("{trained}, {}", began(from)),
     };
-    // Writing to a String does not fail.
-    let _ = write!(text, "\n# {file}\n\nThis is {what}, {made}.\n");
-    for (title, rows) in [("Origin", origin(manifest)), ("Results", worth(latest))] {
-        let _ = write!(text, "\n## {title}\n\n{rows}");
-    }
-    let _ = write!(
-        text,
-        "\n## How to load it\n\n{}",
-        loading(export, format, &file, arch)
-    );
-    if let Some(misfit) = super::misfit_of(export, manifest) {
-        let _ = write!(text, "\nNote: {misfit}.\n");
-    }
-    let _ = write!(
-        text,
-        "\nThe network expects RGB images between 0 and 1, minus the mean {:?}, divided by the standard deviation {:?}, at {} × {2} pixels.\n",
-        manifest.recipe.augment.mean, manifest.recipe.augment.std, manifest.recipe.training.pixels
-    );
-    let _ = write!(text, "\n## Recipe\n\n```json\n{}\n```\n", recipe(manifest));
-    text
+    let (origin, loading) = (origin(manifest), loading(export, format, &file, arch));
+    let results = run.and_then(|run| results(run, manifest.step));
+    let results = results.unwrap_or_else(|| "The run's metrics were not beside the checkpoint.\n".to_owned());
+    let note = super::misfit_of(export, manifest).map_or_else(String::new, |why| format!("\nNote: {why}.\n"));
+    let Augment { mean, std, .. } = manifest.recipe.augment;
+    let pixels = manifest.recipe.training.pixels;
+    let recipe = serde_json::to_string_pretty(&manifest.recipe).expect("a recipe is plain data");
+    format!(
+        "{BEGINNING}\n# {file}\n\nThis is {what}, {made}.\n\n\
+         ## Origin\n\n{origin}\n\
+         ## Results\n\n{results}\n\
+         ## How to load it\n\n{loading}{note}\n\
+         The network expects RGB images between 0 and 1, minus the mean {mean:?}, divided by the standard deviation \
+         {std:?}, at {pixels} × {pixels} pixels.\n\n\
+         ## Recipe\n\n```json\n{recipe}\n```\n"
+    )
 }
 
 fn began(from: &ImportRecord) -> String {
-    let ImportRecord {
-        file, held, blake3, ..
-    } = from;
+    let (held, file, blake3) = (&from.held, &from.file, &from.blake3);
     format!("from imported weights: {held}, from `{file}` (BLAKE3 `{blake3}`)")
 }
 
-fn row(rows: &mut String, name: &str, value: &str) {
-    let _ = writeln!(rows, "| {name} | {value} |");
-}
-
 fn origin(manifest: &Manifest) -> String {
-    let (recipe, training) = (&manifest.recipe, &manifest.recipe.training);
+    let Manifest { recipe, step, .. } = manifest;
     let mut rows = "| | |\n| --- | --- |\n".to_owned();
-    row(&mut rows, "recipe", &recipe.name);
-    let batch = recipe.global_batch();
-    let length = match training.length {
-        Length::Epochs(epochs) => format!("{epochs} epochs"),
-        Length::Steps(steps) => format!("{steps} steps"),
-    };
-    row(&mut rows, "step", &format!("{} of {length}", manifest.step));
-    let per_epoch = manifest.n_samples.checked_div(batch).filter(|&n| n > 0);
-    if let Some(per_epoch) = per_epoch {
-        let epochs = manifest.step.0 as f64 / per_epoch as f64;
-        row(
-            &mut rows,
-            "epochs",
-            &format!("{epochs:.2}, of {per_epoch} steps each"),
-        );
+    let mut row = |name: &str, value: &str| rows += &format!("| {name} | {value} |\n");
+    row("recipe", &recipe.name);
+    match recipe.training.length {
+        Length::Epochs(epochs) => row("step", &format!("{step} of {epochs} epochs")),
+        Length::Steps(steps) => row("step", &format!("{step} of {steps} steps")),
     }
-    row(
-        &mut rows,
-        "batch",
-        &format!(
-            "{batch} images: {} ranks of {}",
-            training.world, training.batch_per_rank
-        ),
-    );
-    let images = match manifest.n_samples {
-        0 => "not known".to_owned(),
-        n => n.to_string(),
-    };
-    row(&mut rows, "images in the data set", &images);
-    row(
-        &mut rows,
-        "digest of the recipe",
-        &format!("`{}`", manifest.recipe_digest),
-    );
-    row(
-        &mut rows,
-        "digest of the state",
-        &format!("`{}`", manifest.state_digest),
-    );
+    let batch = recipe.global_batch();
+    if let Some(per_epoch @ 1..) = manifest.n_samples.checked_div(batch) {
+        let epochs = step.0 as f64 / per_epoch as f64;
+        row("epochs", &format!("{epochs:.2}, of {per_epoch} steps each"));
+    }
+    let (world, per_rank) = (recipe.training.world, recipe.training.batch_per_rank);
+    row("batch", &format!("{batch} images: {world} ranks of {per_rank}"));
+    match manifest.n_samples {
+        0 => row("images in the data set", "not known"),
+        n => row("images in the data set", &n.to_string()),
+    }
+    row("digest of the recipe", &format!("`{}`", manifest.recipe_digest));
+    row("digest of the state", &format!("`{}`", manifest.state_digest));
     rows
 }
 
-fn worth(latest: &LatestRecords) -> String {
+/// Returns a table of the run's newest metrics and evaluations up to a step; `None` if there are none.
+fn results(run: &Path, upto: Step) -> Option<String> {
+    let (mut metrics, mut skipped) = (None, Warnings::default());
+    let _ = MetricsLine::each(run, &mut skipped, |line| {
+        if line.step <= upto.0 {
+            metrics = Some((line.step, line.loss, line.learning_rate));
+        }
+    });
     let mut rows = "| measured | at step | value |\n| --- | --- | --- |\n".to_owned();
-    if let Some(line) = &latest.metrics {
-        for (name, value) in [("loss", line.loss), ("learning rate", line.learning_rate)] {
-            if let Some(value) = value {
-                let _ = writeln!(rows, "| {name} | {} | {value:.6} |", line.step);
-            }
-        }
+    if let Some((step, loss, rate)) = metrics {
+        rows.extend(loss.map(|loss| format!("| loss | {step} | {loss:.6} |\n")));
+        rows.extend(rate.map(|rate| format!("| learning rate | {step} | {rate:.6} |\n")));
     }
-    for line in latest.evaluations.values() {
-        let EvaluationLine {
-            encoder,
-            method,
-            n_images,
-            ..
-        } = line;
+    let lines = evaluations(run, &mut skipped).unwrap_or_default();
+    let lines = lines.iter().filter(|line| line.step <= upto);
+    let newest: BTreeMap<_, _> = lines.map(|line| ((line.encoder, line.method), line)).collect();
+    if newest.is_empty() {
+        return metrics.map(|_| rows + "\nThe run has no evaluations; `m2t knn` evaluates a checkpoint.\n");
+    }
+    for ((encoder, method), line) in newest {
         for (name, share) in [("top-1", line.top1), ("top-5", line.top5)] {
-            let percent = 100.0 * share;
-            let _ = writeln!(
-                rows,
-                "| {encoder}, {method}, {name} | {} | {percent:.2} % of {n_images} images |",
-                line.step
-            );
+            let value = format!("{:.2} % of {} images", 100.0 * share, line.n_images);
+            rows += &format!("| {encoder}, {method}, {name} | {} | {value} |\n", line.step);
         }
     }
-    if latest.metrics.is_none() && latest.evaluations.is_empty() {
-        return "The run's metrics were not beside the checkpoint.\n".to_owned();
-    }
-    if latest.evaluations.is_empty() {
-        rows.push_str("\nThe run has no evaluations; `m2t knn` evaluates a checkpoint.\n");
-    }
-    rows
+    Some(rows)
 }
 
 fn loading(export: &Export, format: ExportFormat, file: &str, arch: Arch) -> String {
@@ -203,8 +160,4 @@ fn loading(export: &Export, format: ExportFormat, file: &str, arch: Arch) -> Str
         ExportScope::All => String::new(),
     };
     format!("```python\n{load}{network}\n```\n")
-}
-
-fn recipe(manifest: &Manifest) -> String {
-    serde_json::to_string_pretty(&manifest.recipe).expect("a recipe is plain data")
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use itertools::Itertools;
 use m2t_common::recipe::{Arch, BlockKind, ResnetShape};
 
 use super::source::{ImportSource, PUBLISHED, SourceKind};
@@ -13,23 +14,17 @@ pub(super) fn network(source: &ImportSource) -> Result<Vec<String>, String> {
         SourceKind::Published => PUBLISHED[0],
         SourceKind::Whole => "student.",
     };
-    let shape = |name: &str| {
-        let tensor = source.tensors.get(&format!("{prefix}{name}"));
-        tensor.map(|tensor| tensor.shape.as_slice())
-    };
+    let shape = |name: &str| Some(source.tensors.get(&format!("{prefix}{name}"))?.shape.as_slice());
     let Some(&[channels, 3, kernel, _]) = shape("conv1.weight") else {
-        let names: Vec<&str> = source.tensors.keys().take(3).map(String::as_str).collect();
         return Err(format!(
             "there is no {prefix}conv1.weight of shape [C, 3, k, k]; the first names are {}",
-            names.join(", ")
+            source.tensors.keys().take(3).join(", ")
         ));
     };
     let stem = match kernel {
         7 => "imagenet",
         3 => "small",
-        other => {
-            return Err(format!("{prefix}conv1.weight is {other} wide instead of 7 or 3"));
-        }
+        other => return Err(format!("{prefix}conv1.weight is {other} wide instead of 7 or 3")),
     };
     let depths = [1, 2, 3, 4].map(|stage| n_blocks(source, &format!("{prefix}layer{stage}.")));
     let block = match shape("layer1.0.conv3.weight") {
@@ -47,11 +42,9 @@ pub(super) fn network(source: &ImportSource) -> Result<Vec<String>, String> {
     ];
     if source.kind != SourceKind::Encoder {
         for (key, name) in [("hidden_dim", "fc.0.weight"), ("low_dim", "fc.3.weight")] {
-            sets.extend(
-                shape(name)
-                    .and_then(<[usize]>::first)
-                    .map(|width| format!("{key}={width}")),
-            );
+            if let Some([width, ..]) = shape(name) {
+                sets.push(format!("{key}={width}"));
+            }
         }
     }
     Ok(sets)

@@ -1,17 +1,17 @@
 //! Reads a file's named tensors, and recognises which program named them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
-use std::path::Path;
 use std::rc::Rc;
 
+use itertools::Itertools;
 use m2t_common::Step;
 use m2t_common::recipe::Recipe;
 use safetensors::SafeTensors;
-use safetensors::tensor::TensorView;
+use safetensors::tensor::Metadata;
 
 use super::{Import, ImportError};
-use crate::pth::{self, Archive, Node};
+use crate::pth::{Archive, Node, PthProblem};
 use crate::snapshot::NamedBytes;
 
 const KEYS: [&str; 2] = ["model", "state_dict"];
@@ -27,13 +27,17 @@ const OWN: [&str; 2] = ["student.", "teacher."];
 /// Parts of a ResNet that have tensors, in their order. The last may be missing.
 const PARTS: [&str; 7] = ["conv1", "bn1", "layer1", "layer2", "layer3", "layer4", "fc"];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, derive_more::Display)]
 pub(super) enum SourceKind {
     /// An encoder with the names of torchvision and timm.
+    #[default]
+    #[display("an encoder alone")]
     Encoder,
     /// Student and teacher with their heads, from the published implementation.
+    #[display("student and teacher of the published implementation")]
     Published,
     /// A whole state of m2t, from `m2t export --what all`.
+    #[display("the whole state of a run of m2t")]
     Whole,
 }
 
@@ -45,6 +49,9 @@ pub(super) struct ExportedRun {
     pub(super) n_samples: u64,
 }
 
+/// The metadata of a file.
+type About = HashMap<String, String>;
+
 /// Tensors by name.
 pub(super) type SourceTensors = BTreeMap<String, SourceTensor>;
 
@@ -55,6 +62,7 @@ pub(super) struct SourceTensor {
     pub(super) read: Box<dyn Fn() -> NamedBytes>,
 }
 
+#[derive(Default)]
 pub(super) struct ImportSource {
     pub(super) kind: SourceKind,
     pub(super) tensors: SourceTensors,
@@ -67,168 +75,110 @@ pub(super) struct ImportSource {
     pub(super) blake3: String,
 }
 
-impl SourceKind {
-    pub(super) fn phrase(self) -> &'static str {
-        match self {
-            Self::Encoder => "an encoder alone",
-            Self::Published => "student and teacher of the published implementation",
-            Self::Whole => "the whole state of a run of m2t",
-        }
-    }
-
-    fn of(tensors: &SourceTensors) -> Self {
-        let has = |prefixes: [&str; 2]| {
-            prefixes
-                .iter()
-                .all(|prefix| tensors.keys().any(|name| name.starts_with(prefix)))
-        };
-        match () {
-            () if has(PUBLISHED) => Self::Published,
-            () if has(OWN) => Self::Whole,
-            () => Self::Encoder,
-        }
-    }
-}
-
 impl ImportSource {
     pub(super) fn read(import: &Import) -> Result<Self, ImportError> {
-        let file = &import.file;
-        let bytes = fs::read(file).map_err(|source| ImportError::Read {
-            file: file.clone(),
-            source,
-        })?;
-        let blake3 = blake3::hash(&bytes).to_hex().to_string();
-        let mut source = if pth::is_like_pth(&bytes) {
-            let archive = Archive::parse(bytes).map_err(|source| pth::PthError::Refused {
-                path: file.clone(),
-                source,
-            })?;
-            Self::of_pth(import, &Rc::new(archive))?
-        } else {
-            Self::of_safetensors(file, bytes)?
+        let file = || import.file.clone();
+        let bytes = fs::read(file()).map_err(|source| ImportError::Read { file: file(), source })?;
+        let mut source = Self {
+            blake3: blake3::hash(&bytes).to_string(),
+            ..Self::default()
+        };
+        // Safetensors come first, because the length of their header may look like the beginning of a pickle.
+        let about = match SafeTensors::read_metadata(&bytes) {
+            Ok((_, header)) => source.add_safetensors(&header, &Rc::new(bytes)),
+            Err(error) => match Archive::parse(bytes) {
+                Ok(archive) => source.add_pth(import, &Rc::new(archive))?,
+                Err(PthProblem::NotPyTorch) => {
+                    let problem = format!("is neither a file of torch.save nor safetensors: {error}");
+                    return Err(import.refuse(&problem));
+                }
+                Err(source) => return Err(ImportError::Pth { file: file(), source }),
+            },
         };
         if let Some(prefix) = &import.prefix {
-            source.take_part(file, prefix)?;
+            if !source.has(prefix) {
+                return Err(ImportError::Content(format!(
+                    "no tensor of {} has a name that begins with {prefix}; the first is {}",
+                    import.file.display(),
+                    source.tensors.into_keys().next().unwrap_or_default()
+                )));
+            }
+            source.take_part(prefix);
         } else if source.tensors.keys().all(|name| name.starts_with(WRAPPED)) {
-            source.tensors = stripped(source.tensors, WRAPPED);
+            source.take_part(WRAPPED);
         }
         source.tensors = name_parts(source.tensors);
-        source.kind = SourceKind::of(&source.tensors);
-        source.blake3 = blake3;
-        if source.kind != SourceKind::Whole {
-            source.exported_run = None;
+        if PUBLISHED.iter().all(|prefix| source.has(prefix)) {
+            source.kind = SourceKind::Published;
+        } else if OWN.iter().all(|prefix| source.has(prefix)) {
+            source.kind = SourceKind::Whole;
+            source.exported_run = about.as_ref().and_then(ExportedRun::from_metadata);
         }
         Ok(source)
     }
 
-    fn of_safetensors(file: &Path, bytes: Vec<u8>) -> Result<Self, ImportError> {
-        let unknown = |error: safetensors::SafeTensorError| ImportError::Unknown {
-            file: file.to_owned(),
-            problem: error.to_string(),
-        };
-        let (_, header) = SafeTensors::read_metadata(&bytes).map_err(unknown)?;
-        let about = header.metadata().clone().unwrap_or_default();
-        let bytes = Rc::new(bytes);
-        let named = |(name, view): (String, TensorView<'_>)| {
-            let (file, key) = (Rc::clone(&bytes), name.clone());
-            let read = move || {
-                let tensors = SafeTensors::deserialize(&file).expect("the file was read before");
-                NamedBytes::from(tensors.tensor(&key).expect("the tensor was found before"))
-            };
-            let (shape, read) = (view.shape().to_vec(), Box::new(read));
-            (name, SourceTensor { shape, read })
-        };
-        let tensors = SafeTensors::deserialize(&bytes).map_err(unknown)?.tensors();
-        let tensors = tensors.into_iter().map(named).collect();
-        Ok(Self::new(
-            tensors,
-            ExportedRun::from_metadata(|key| about.get(key).map(String::as_str)),
-        ))
+    /// Adds the tensors of a file whose header is verified, and returns its metadata.
+    fn add_safetensors(&mut self, header: &Metadata, file: &Rc<Vec<u8>>) -> Option<About> {
+        let data = file.len() - header.data_len();
+        for (name, info) in header.tensors() {
+            let (file, info, shape) = (Rc::clone(file), info.clone(), info.shape.clone());
+            let read = Box::new(move || NamedBytes {
+                dtype: info.dtype,
+                shape: info.shape.clone(),
+                bytes: file[data..][info.data_offsets.0..info.data_offsets.1].to_vec(),
+            });
+            self.tensors.insert(name, SourceTensor { shape, read });
+        }
+        header.metadata().clone()
     }
 
-    fn of_pth(import: &Import, archive: &Rc<Archive>) -> Result<Self, ImportError> {
+    /// Adds the tensors of an archive's state dict, and returns its metadata.
+    fn add_pth(&mut self, import: &Import, archive: &Rc<Archive>) -> Result<Option<About>, ImportError> {
         let root = archive.root();
-        let (key, dict) = state_dict(import, root)?;
-        let mut tensors = BTreeMap::new();
-        let mut beside = Vec::new();
-        let name = |node: Node<'_>| match (node.text(), node.number()) {
-            (Some(text), _) => text.to_owned(),
-            (None, Some(number)) => number.to_string(),
-            (None, None) => node.kind(),
-        };
-        for (found, value) in dict.entries().into_iter().flatten() {
-            match value.shape() {
-                Some(shape) => {
-                    let (archive, id) = (Rc::clone(archive), value.id());
-                    let read = Box::new(move || archive.node(id).tensor().expect("it has a shape"));
-                    tensors.insert(name(found), SourceTensor { shape, read });
-                }
-                None => beside.push(format!("{} ({})", name(found), value.kind())),
+        let (key, dict) =
+            state_dict(root, import.key.as_deref()).map_err(|problem| import.refuse(&problem))?;
+        for (name, value) in entries(dict) {
+            if let Some(shape) = value.shape() {
+                let (archive, id) = (Rc::clone(archive), value.id);
+                let read = Box::new(move || archive.node(id).tensor().expect("it has a shape"));
+                self.tensors.insert(key_name(name), SourceTensor { shape, read });
+            } else {
+                self.beside.push(describe(name, value));
             }
         }
-        if let Some(key) = &key {
-            let others = root.entries().into_iter().flatten();
-            let others = others.filter(|(found, _)| found.text() != Some(key));
-            beside.extend(others.map(|(found, value)| format!("{} ({})", name(found), value.kind())));
+        if key.is_some() {
+            let others = entries(root).filter(|(name, _)| name.text() != key);
+            self.beside
+                .extend(others.map(|(name, value)| describe(name, value)));
+            self.epoch = EPOCHS.iter().find_map(|epoch| root.get(epoch)?.number());
         }
-        let epoch = key.and_then(|_| EPOCHS.iter().find_map(|epoch| root.get(epoch)?.number()));
-        let about: BTreeMap<String, String> = archive
-            .about()
-            .and_then(|about| serde_json::from_slice(about).ok())
-            .unwrap_or_default();
-        let own = ExportedRun::from_metadata(|key| about.get(key).map(String::as_str));
-        Ok(Self {
-            beside,
-            epoch,
-            ..Self::new(tensors, own)
-        })
+        Ok(archive.about().and_then(|json| serde_json::from_slice(json).ok()))
     }
 
-    fn new(tensors: SourceTensors, exported_run: Option<ExportedRun>) -> Self {
-        Self {
-            kind: SourceKind::Encoder,
-            tensors,
-            beside: Vec::new(),
-            epoch: None,
-            exported_run,
-            blake3: String::new(),
-        }
+    fn has(&self, prefix: &str) -> bool {
+        self.tensors.keys().any(|name| name.starts_with(prefix))
     }
 
     /// Keeps the tensors whose names begin with `prefix`, and removes it from the names.
-    fn take_part(&mut self, file: &Path, prefix: &str) -> Result<(), ImportError> {
-        let n = self.tensors.len();
-        let first = self.tensors.keys().next().cloned().unwrap_or_default();
-        self.tensors.retain(|name, _| name.starts_with(prefix));
-        if self.tensors.is_empty() {
-            return Err(ImportError::NoPrefix {
-                file: file.to_owned(),
-                prefix: prefix.to_owned(),
-                first,
-            });
-        }
-        let n_others = n - self.tensors.len();
-        if n_others > 0 {
+    fn take_part(&mut self, prefix: &str) {
+        let all = std::mem::take(&mut self.tensors);
+        let n_all = all.len();
+        let strip = |(name, tensor): (String, _)| Some((name.strip_prefix(prefix)?.to_owned(), tensor));
+        self.tensors = all.into_iter().filter_map(strip).collect();
+        if let n_others @ 1.. = n_all - self.tensors.len() {
             self.beside.push(format!("{n_others} tensors without {prefix}"));
         }
-        self.tensors = stripped(std::mem::take(&mut self.tensors), prefix);
-        Ok(())
     }
 }
 
 impl ExportedRun {
-    fn from_metadata<'a>(about: impl Fn(&str) -> Option<&'a str>) -> Option<Self> {
+    fn from_metadata(about: &About) -> Option<Self> {
         Some(Self {
-            recipe: serde_json::from_str(about("recipe_json")?).ok()?,
-            step: Step(about("step")?.parse().ok()?),
-            n_samples: about("n_samples")?.parse().ok()?,
+            recipe: serde_json::from_str(about.get("recipe_json")?).ok()?,
+            step: Step(about.get("step")?.parse().ok()?),
+            n_samples: about.get("n_samples")?.parse().ok()?,
         })
     }
-}
-
-fn stripped(tensors: SourceTensors, prefix: &str) -> SourceTensors {
-    let strip = |(name, tensor): (String, SourceTensor)| (name[prefix.len()..].to_owned(), tensor);
-    tensors.into_iter().map(strip).collect()
 }
 
 /// Names the parts of an encoder that was saved as `torch.nn.Sequential(*resnet.children())`, where each has
@@ -236,70 +186,61 @@ fn stripped(tensors: SourceTensors, prefix: &str) -> SourceTensors {
 /// have no tensors.
 fn name_parts(tensors: SourceTensors) -> SourceTensors {
     let number = |name: &str| name.split_once('.')?.0.parse::<u32>().ok();
-    let Some(numbers) = tensors
-        .keys()
-        .map(|name| number(name))
-        .collect::<Option<BTreeSet<u32>>>()
-    else {
-        return tensors;
-    };
-    if !(PARTS.len() - 1..=PARTS.len()).contains(&numbers.len()) {
+    let numbers: BTreeSet<_> = tensors.keys().map(|name| number(name)).collect();
+    if numbers.contains(&None) || !(PARTS.len() - 1..=PARTS.len()).contains(&numbers.len()) {
         return tensors;
     }
-    let numbers: Vec<u32> = numbers.into_iter().collect();
+    let parts: BTreeMap<_, _> = numbers.into_iter().zip(PARTS).collect();
     let named = |(name, tensor): (String, SourceTensor)| {
-        let part = number(&name).and_then(|number| numbers.binary_search(&number).ok());
         let (_, rest) = name.split_once('.').unwrap_or_default();
-        let name = part.map_or_else(|| name.clone(), |part| format!("{}.{rest}", PARTS[part]));
-        (name, tensor)
+        (format!("{}.{rest}", parts[&number(&name)]), tensor)
     };
     tensors.into_iter().map(named).collect()
 }
 
-/// Finds the dict of tensors, and the key under which it is stored, if any.
-fn state_dict<'a>(import: &Import, root: Node<'a>) -> Result<(Option<String>, Node<'a>), ImportError> {
-    let Some(entries) = root.entries() else {
-        return Err(ImportError::NoDict {
-            file: import.file.clone(),
-            found: root.kind(),
-        });
-    };
-    let has_tensors = |node: Node<'a>| {
-        node.entries()
-            .is_some_and(|mut all| all.any(|(_, value)| value.is_tensor()))
-    };
-    let dicts: Vec<(&str, Node<'a>)> = entries
-        .filter_map(|(key, value)| Some((key.text()?, value)))
-        .filter(|(_, value)| has_tensors(*value))
+/// Finds the dict of tensors, and the key under which it is stored, if any. The error follows the file's name.
+fn state_dict<'a>(root: Node<'a>, key: Option<&str>) -> Result<(Option<&'a str>, Node<'a>), String> {
+    if root.entries().is_none() {
+        return Err(format!(
+            "holds {}, not a dict of tensors; load it with the program that wrote it, and save its state_dict() with torch.save",
+            root.kind()
+        ));
+    }
+    let has_tensors = |dict| entries(dict).any(|(_, value)| value.shape().is_some());
+    let dicts: Vec<_> = entries(root)
+        .map(|(name, value)| (name.text(), value))
+        .filter(|&(name, value)| name.is_some() && has_tensors(value))
         .collect();
-    let asked = match &import.key {
-        Some(key) => vec![key.as_str()],
-        None => KEYS.to_vec(),
-    };
-    let under = |key: &&str| dicts.iter().rfind(|(found, _)| found == key).copied();
-    let mut found = asked.iter().find_map(under);
-    if found.is_none() && import.key.is_none() {
-        if has_tensors(root) {
-            return Ok((None, root));
-        }
+    let asked = if key.is_some() { key.as_slice() } else { &KEYS };
+    let under = |&key| dicts.iter().rfind(|(name, _)| *name == Some(key));
+    match (asked.iter().find_map(under), key) {
+        (Some(&found), _) => Ok(found),
+        (None, None) if has_tensors(root) => Ok((None, root)),
         // A single dict of tensors needs no known name.
-        found = dicts.first().copied().filter(|_| dicts.len() == 1);
+        (None, None) if dicts.len() == 1 => Ok(dicts[0]),
+        (None, _) => {
+            let found = entries(root).map(|(key, value)| describe(key, value)).join(", ");
+            Err(format!(
+                "holds no state dict under {}: it has {}; name one of them with --key",
+                asked.join(" or "),
+                if found.is_empty() { "nothing" } else { &found }
+            ))
+        }
     }
-    if let Some((key, dict)) = found {
-        return Ok((Some(key.to_owned()), dict));
-    }
-    let describe = |(key, value): (Node<'a>, Node<'a>)| {
-        let key = key.text().map_or_else(|| key.kind(), str::to_owned);
-        format!("{key} ({})", value.kind())
-    };
-    let found: Vec<String> = root.entries().into_iter().flatten().map(describe).collect();
-    Err(ImportError::NoStateDict {
-        file: import.file.clone(),
-        asked: asked.join(" or "),
-        found: if found.is_empty() {
-            "nothing".to_owned()
-        } else {
-            found.join(", ")
-        },
-    })
+}
+
+fn entries(dict: Node<'_>) -> impl Iterator<Item = (Node<'_>, Node<'_>)> {
+    dict.entries().into_iter().flatten()
+}
+
+fn describe(key: Node<'_>, value: Node<'_>) -> String {
+    format!("{} ({})", key_name(key), value.kind())
+}
+
+fn key_name(key: Node<'_>) -> String {
+    let number = key.number().map(|number| number.to_string());
+    key.text()
+        .map(str::to_owned)
+        .or(number)
+        .unwrap_or_else(|| key.kind())
 }

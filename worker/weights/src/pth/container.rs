@@ -9,23 +9,13 @@ use std::collections::BTreeMap;
 use std::io::{self, Cursor};
 use std::ops::Range;
 
+use zip::result::ZipError;
 use zip::{CompressionMethod, ZipArchive};
 
-use super::graph::{Graph, Object};
-use super::problem::PthProblem;
-use super::strided_tensor::Storage;
-use super::unpickler;
+use super::graph::Object;
+use super::problem::{Parsed, PthProblem, PthProblem::Nonsense};
 use super::write::ABOUT;
-
-/// Byte range of each storage, by its index in [`Graph::storages`].
-pub(super) type Storages = Vec<Range<usize>>;
-
-pub(super) struct Parsed {
-    pub(super) graph: Graph,
-    pub(super) storages: Storages,
-    /// Range of the record `m2t.json`.
-    pub(super) about: Option<Range<usize>>,
-}
+use super::{Archive, unpickler};
 
 const ZIP: &[u8] = b"PK\x03\x04";
 /// Pickle of the magic number 0x1950a86a20f9469cfc6c.
@@ -35,47 +25,34 @@ const STREAM_VERSION: i64 = 1001;
 const PICKLE: &[u8] = b"\x80";
 const TAR: (usize, &[u8]) = (257, b"ustar");
 
-/// Recognised formats. Only `Zip` and `Stream` can be read; the others have errors of their own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ContainerFormat {
-    Zip,
-    Stream,
-    Pickle,
-    Tar,
-}
-
-pub(super) fn recognise(bytes: &[u8]) -> Option<ContainerFormat> {
-    let is_tar = bytes.get(TAR.0..).is_some_and(|rest| rest.starts_with(TAR.1));
-    [
-        (ZIP, ContainerFormat::Zip),
-        (STREAM, ContainerFormat::Stream),
-        (PICKLE, ContainerFormat::Pickle),
-    ]
-    .into_iter()
-    .find(|(beginning, _)| bytes.starts_with(beginning))
-    .map(|(_, form)| form)
-    .or(is_tar.then_some(ContainerFormat::Tar))
-}
-
-pub(super) fn parse(bytes: &[u8]) -> Result<Parsed, PthProblem> {
-    match recognise(bytes) {
-        Some(ContainerFormat::Zip) => zip(bytes),
-        Some(ContainerFormat::Stream) => stream(bytes),
-        Some(ContainerFormat::Pickle) => Err(PthProblem::PlainPickle),
-        Some(ContainerFormat::Tar) => Err(PthProblem::Tar),
-        None => Err(PthProblem::NotPyTorch),
+pub(super) fn parse(bytes: Vec<u8>) -> Parsed<Archive> {
+    if bytes.starts_with(ZIP) {
+        zip(bytes)
+    } else if bytes.starts_with(STREAM) {
+        stream(bytes)
+    } else if bytes.starts_with(PICKLE) {
+        Err(PthProblem::PlainPickle)
+    } else if bytes.get(TAR.0..).is_some_and(|rest| rest.starts_with(TAR.1)) {
+        Err(PthProblem::Tar)
+    } else {
+        Err(PthProblem::NotPyTorch)
     }
 }
 
-fn zip(bytes: &[u8]) -> Result<Parsed, PthProblem> {
-    let mut archive =
-        ZipArchive::new(Cursor::new(bytes)).map_err(|error| PthProblem::Zip(error.to_string()))?;
+impl From<ZipError> for PthProblem {
+    fn from(error: ZipError) -> Self {
+        Self::Zip(error.to_string())
+    }
+}
+
+fn zip(bytes: Vec<u8>) -> Parsed<Archive> {
+    let missing = |what: &str| PthProblem::NoRecord(what.to_owned());
+    let mut archive = ZipArchive::new(Cursor::new(bytes.as_slice()))?;
     let numbers: BTreeMap<String, usize> = (0..archive.len())
         .filter_map(|i| Some((archive.name_for_index(i)?.ok()?.into_owned(), i)))
         .collect();
     let is_whole = |name: &&String| name.ends_with("/data.pkl") && name.matches('/').count() == 1;
-    let pickle = numbers.keys().find(is_whole);
-    let pickle = pickle.ok_or_else(|| PthProblem::NoRecord("data.pkl".to_owned()))?;
+    let pickle = numbers.keys().find(is_whole).ok_or(missing("data.pkl"))?;
     let name = pickle.trim_end_matches("data.pkl");
     if numbers.contains_key(&format!("{name}constants.pkl")) {
         return Err(PthProblem::TorchScript);
@@ -85,141 +62,86 @@ fn zip(bytes: &[u8]) -> Result<Parsed, PthProblem> {
         let found = number.map(|&i| record(&mut archive, i, what, bytes.len()));
         found.transpose()
     };
-    if let Some(order) = record("byteorder")?
-        && &bytes[order] != b"little"
-    {
+    if record("byteorder")?.is_some_and(|order| &bytes[order] != b"little") {
         return Err(PthProblem::ByteOrder);
     }
-    let missing = |what: &str| PthProblem::NoRecord(what.to_owned());
     let pickle = record("data.pkl")?.ok_or_else(|| missing("data.pkl"))?;
-    let (graph, _) = unpickler::run(&bytes[..pickle.end], pickle.start)?;
+    let (mut graph, _) = unpickler::run(&bytes[..pickle.end], pickle.start)?;
     let mut n_left = bytes.len();
-    let mut storages = Storages::new();
-    for storage in &graph.storages {
+    for storage in &mut graph.storages {
         let what = format!("data/{}", storage.key);
-        let range = record(&what)?.ok_or_else(|| missing(&what))?;
-        require_size(&storage.key, storage.n_bytes(), range.len())?;
+        storage.range = record(&what)?.ok_or_else(|| missing(&what))?;
+        let (key, found, expected) = (storage.key.clone(), storage.range.len(), storage.n_bytes());
+        if found != expected {
+            return Err(PthProblem::StorageSize { key, found, expected });
+        }
         // Each range is read once to verify it. If their total length exceeds the file's, they overlap.
-        n_left = n_left.checked_sub(range.len()).ok_or(PthProblem::Overlap)?;
-        storages.push(range);
+        n_left = n_left.checked_sub(found).ok_or(PthProblem::Overlap)?;
     }
     let about = record(ABOUT)?;
-    Ok(Parsed {
-        graph,
-        storages,
-        about,
-    })
+    Ok(Archive { bytes, graph, about })
 }
 
-/// Verifies a record's checksum, and returns the range of its bytes.
-fn record(
-    archive: &mut ZipArchive<Cursor<&[u8]>>,
-    i: usize,
-    what: &str,
-    length: usize,
-) -> Result<Range<usize>, PthProblem> {
+/// Verifies a record's checksum, and returns the range of its bytes in a file of this length.
+fn record(zip: &mut ZipArchive<Cursor<&[u8]>>, i: usize, what: &str, length: usize) -> Parsed<Range<usize>> {
     let damaged = || PthProblem::Damaged(what.to_owned());
-    let file = archive
-        .by_index_raw(i)
-        .map_err(|error| PthProblem::Zip(error.to_string()))?;
-    if file.compression() != CompressionMethod::Stored
-        || file.encrypted()
-        || file.size() != file.compressed_size()
-    {
+    let file = zip.by_index_raw(i)?;
+    let size = file.size();
+    if file.compression() != CompressionMethod::Stored || file.encrypted() || size != file.compressed_size() {
         return Err(PthProblem::NotStored(what.to_owned()));
     }
-    let begin = file.data_start().and_then(|begin| usize::try_from(begin).ok());
-    let size = usize::try_from(file.size()).ok();
-    let range = begin
-        .zip(size)
-        .and_then(|(begin, size)| Some(begin..begin.checked_add(size)?));
-    let range = range.filter(|range| range.end <= length).ok_or_else(damaged)?;
+    let fits = |begin: &u64| begin.saturating_add(size) <= length as u64;
+    let begin = file.data_start().filter(fits).ok_or_else(damaged)?;
     drop(file);
-    let mut file = archive
-        .by_index(i)
-        .map_err(|error| PthProblem::Zip(error.to_string()))?;
     // The reader compares the checksum at the end.
-    match io::copy(&mut file, &mut io::sink()) {
-        Ok(n) if n == range.len() as u64 => Ok(range),
+    match io::copy(&mut zip.by_index(i)?, &mut io::sink()) {
+        Ok(n) if n == size => Ok(begin as usize..(begin + size) as usize),
         _ => Err(damaged()),
     }
 }
 
-fn stream(bytes: &[u8]) -> Result<Parsed, PthProblem> {
-    let (version, at) = unpickler::run(bytes, STREAM.len())?;
-    if *version.object(version.root) != Object::Int(STREAM_VERSION) {
-        return Err(PthProblem::Nonsense("an unknown version of the older format"));
-    }
-    let (facts, at) = unpickler::run(bytes, at)?;
-    require_little_endian(bytes, &facts)?;
-    let (graph, at) = unpickler::run(bytes, at)?;
-    let (keys, mut at) = unpickler::run(bytes, at)?;
-    let known: BTreeMap<&str, &Storage> = graph.storages.iter().map(|s| (s.key.as_str(), s)).collect();
-    let mut places = BTreeMap::new();
-    for key in texts(bytes, &keys)? {
-        let storage = known
-            .get(key)
-            .ok_or(PthProblem::Nonsense("a storage without a tensor"))?;
-        let (counted, rest) = bytes[at..].split_first_chunk().ok_or(PthProblem::Cut)?;
-        if u64::from_le_bytes(*counted) != storage.n_elements {
-            return Err(PthProblem::Nonsense(
-                "a storage whose length is not that of its pickle",
-            ));
-        }
-        let n_bytes = storage.n_bytes().and_then(|n| usize::try_from(n).ok());
-        let n_bytes = n_bytes.filter(|&n| n <= rest.len()).ok_or(PthProblem::Cut)?;
-        let begin = at + counted.len();
-        at = begin + n_bytes;
-        places.insert(key, begin..at);
-    }
-    let place = |storage: &Storage| {
-        let place = places.get(storage.key.as_str()).cloned();
-        place.ok_or_else(|| PthProblem::NoRecord(format!("storage {}", storage.key)))
+fn stream(bytes: Vec<u8>) -> Parsed<Archive> {
+    const NO_KEYS: PthProblem = Nonsense("no list of storages");
+    let (mut graph, at) = unpickler::run(&bytes, skip_preamble(&bytes)?)?;
+    let (list, mut at) = unpickler::run(&bytes, at)?;
+    let Object::List(keys) = list.node(&bytes, list.root).object() else {
+        return Err(NO_KEYS);
     };
-    let storages = graph.storages.iter().map(place).collect::<Result<_, _>>()?;
-    Ok(Parsed {
+    let known: BTreeMap<_, _> = graph.storages.iter().map(|s| (s.key.as_str(), s)).collect();
+    let mut ranges = BTreeMap::new();
+    for &key in keys {
+        let key = list.node(&bytes, key).text().ok_or(NO_KEYS)?;
+        let storage = known.get(key).ok_or(Nonsense("a storage without a tensor"))?;
+        let (counted, rest) = bytes[at..].split_first_chunk().ok_or(PthProblem::Cut)?;
+        if u64::from_le_bytes(*counted) != storage.n_elements as u64 {
+            return Err(Nonsense("a storage whose length is not that of its pickle"));
+        }
+        let begin = at + counted.len();
+        at = begin + rest.get(..storage.n_bytes()).ok_or(PthProblem::Cut)?.len();
+        ranges.insert(key, begin..at);
+    }
+    for storage in &mut graph.storages {
+        let range = ranges.remove(storage.key.as_str());
+        storage.range = range.ok_or_else(|| PthProblem::NoRecord(format!("storage {}", storage.key)))?;
+    }
+    Ok(Archive {
+        bytes,
         graph,
-        storages,
         about: None,
     })
 }
 
-/// The facts are a dict such as {"protocol_version": 1001, "little_endian": True, …}.
-fn require_little_endian(bytes: &[u8], facts: &Graph) -> Result<(), PthProblem> {
-    let Object::Dict(entries) = facts.object(facts.root) else {
-        return Err(PthProblem::Nonsense(
-            "no facts on the machine that wrote the file",
-        ));
-    };
-    let is_order = |key| match facts.object(key) {
-        Object::Text(range) => &bytes[range.clone()] == b"little_endian",
-        _ => false,
-    };
-    match entries.iter().find(|(key, _)| is_order(*key)) {
-        Some(&(_, value)) if *facts.object(value) == Object::Bool(true) => Ok(()),
-        _ => Err(PthProblem::ByteOrder),
+/// Checks a stream's version and its facts, a dict such as {"little_endian": True, …}. Returns their end.
+fn skip_preamble(bytes: &[u8]) -> Parsed<usize> {
+    let (version, at) = unpickler::run(bytes, STREAM.len())?;
+    if version.node(bytes, version.root).number() != Some(STREAM_VERSION) {
+        return Err(Nonsense("an unknown version of the older format"));
     }
-}
-
-fn texts<'b>(bytes: &'b [u8], list: &Graph) -> Result<Vec<&'b str>, PthProblem> {
-    const NO_KEYS: PthProblem = PthProblem::Nonsense("no list of storages");
-    let Object::List(items) = list.object(list.root) else {
-        return Err(NO_KEYS);
-    };
-    let text = |&id| match list.object(id) {
-        Object::Text(range) => std::str::from_utf8(&bytes[range.clone()]).map_err(|_| NO_KEYS),
-        _ => Err(NO_KEYS),
-    };
-    items.iter().map(text).collect()
-}
-
-fn require_size(key: &str, expected: Option<u64>, found: usize) -> Result<(), PthProblem> {
-    if expected == Some(found as u64) {
-        return Ok(());
+    let (facts, at) = unpickler::run(bytes, at)?;
+    let facts = facts.node(bytes, facts.root);
+    match facts.get("little_endian") {
+        Some(value) if *value.object() == Object::Bool(true) => Ok(at),
+        _ if facts.entries().is_some() => Err(PthProblem::ByteOrder),
+        _ => Err(Nonsense("no facts on the machine that wrote the file")),
     }
-    Err(PthProblem::StorageSize {
-        key: key.to_owned(),
-        found: found as u64,
-        expected: expected.unwrap_or(u64::MAX),
-    })
 }

@@ -7,12 +7,11 @@ use std::ops::Range;
 
 use safetensors::Dtype;
 
-use super::Archive;
 use super::strided_tensor::{Storage, StridedTensor};
 use crate::snapshot::NamedBytes;
 
 /// Number of an object in its archive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct ObjectId(pub(super) u32);
 
 #[derive(Clone, Debug, PartialEq)]
@@ -26,7 +25,7 @@ pub(super) enum Object {
     Tuple(Vec<ObjectId>),
     List(Vec<ObjectId>),
     /// Keys and values. The last of equal keys counts.
-    Dict(Vec<(ObjectId, ObjectId)>),
+    Dict(Vec<[ObjectId; 2]>),
     Global(Global),
     /// Index in [`Graph::storages`].
     Storage(usize),
@@ -44,10 +43,8 @@ pub(super) enum Global {
     OrderedDict,
     /// `torch.Size`, a tuple
     Size,
-    /// `torch._utils._rebuild_tensor`: storage, offset, shape, stride
+    /// `torch._utils._rebuild_tensor` and its `_v2`: storage, offset, shape, stride, …
     RebuildTensor,
-    /// `torch._utils._rebuild_tensor_v2`: storage, offset, shape, stride, `requires_grad`
-    RebuildTensor2,
     /// `torch._utils._rebuild_parameter`: tensor, `requires_grad`
     RebuildParameter,
     /// A storage class such as `torch.FloatStorage`
@@ -57,36 +54,27 @@ pub(super) enum Global {
 impl Object {
     /// Returns the object with this module and name, which are at `place` in the file.
     pub(super) fn named(module: &str, name: &str, place: Range<usize>) -> Self {
-        let known = match (module, name) {
-            ("collections", "OrderedDict") => Some(Global::OrderedDict),
-            ("torch", "Size") => Some(Global::Size),
-            ("torch._utils", "_rebuild_tensor") => Some(Global::RebuildTensor),
-            ("torch._utils", "_rebuild_tensor_v2") => Some(Global::RebuildTensor2),
-            ("torch._utils", "_rebuild_parameter") => Some(Global::RebuildParameter),
-            ("torch", class) => storage_class(class).map(Global::Storage),
-            _ => None,
-        };
-        known.map_or(Self::Opaque(place), Self::Global)
+        Self::Global(match (module, name) {
+            ("collections", "OrderedDict") => Global::OrderedDict,
+            ("torch", "Size") => Global::Size,
+            ("torch._utils", "_rebuild_tensor" | "_rebuild_tensor_v2") => Global::RebuildTensor,
+            ("torch._utils", "_rebuild_parameter") => Global::RebuildParameter,
+            ("torch", "DoubleStorage") => Global::Storage(Dtype::F64),
+            ("torch", "FloatStorage") => Global::Storage(Dtype::F32),
+            ("torch", "HalfStorage") => Global::Storage(Dtype::F16),
+            ("torch", "BFloat16Storage") => Global::Storage(Dtype::BF16),
+            ("torch", "LongStorage") => Global::Storage(Dtype::I64),
+            ("torch", "IntStorage") => Global::Storage(Dtype::I32),
+            ("torch", "ShortStorage") => Global::Storage(Dtype::I16),
+            ("torch", "CharStorage") => Global::Storage(Dtype::I8),
+            ("torch", "ByteStorage") => Global::Storage(Dtype::U8),
+            ("torch", "BoolStorage") => Global::Storage(Dtype::BOOL),
+            _ => return Self::Opaque(place),
+        })
     }
 }
 
-fn storage_class(name: &str) -> Option<Dtype> {
-    Some(match name {
-        "DoubleStorage" => Dtype::F64,
-        "FloatStorage" => Dtype::F32,
-        "HalfStorage" => Dtype::F16,
-        "BFloat16Storage" => Dtype::BF16,
-        "LongStorage" => Dtype::I64,
-        "IntStorage" => Dtype::I32,
-        "ShortStorage" => Dtype::I16,
-        "CharStorage" => Dtype::I8,
-        "ByteStorage" => Dtype::U8,
-        "BoolStorage" => Dtype::BOOL,
-        _ => return None,
-    })
-}
-
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Graph {
     pub(super) objects: Vec<Object>,
     pub(super) storages: Vec<Storage>,
@@ -94,25 +82,26 @@ pub(super) struct Graph {
 }
 
 impl Graph {
-    pub(super) fn object(&self, id: ObjectId) -> &Object {
-        &self.objects[id.0 as usize]
+    pub(super) fn node<'a>(&'a self, file: &'a [u8], id: ObjectId) -> Node<'a> {
+        Node {
+            graph: self,
+            file,
+            id,
+        }
     }
 }
 
-/// A reference to an object of an archive.
+/// A reference to an object of a file.
 #[derive(Clone, Copy, Debug)]
 pub struct Node<'a> {
-    pub(super) archive: &'a Archive,
-    pub(super) id: ObjectId,
+    graph: &'a Graph,
+    file: &'a [u8],
+    pub(crate) id: ObjectId,
 }
 
 impl<'a> Node<'a> {
-    pub fn id(self) -> ObjectId {
-        self.id
-    }
-
-    fn object(self) -> &'a Object {
-        self.archive.graph.object(self.id)
+    pub(super) fn object(self) -> &'a Object {
+        &self.graph.objects[self.id.0 as usize]
     }
 
     fn at(self, id: ObjectId) -> Self {
@@ -120,41 +109,30 @@ impl<'a> Node<'a> {
     }
 
     /// Returns the keys and values of a dict in their order. The last of equal keys counts.
-    pub fn entries(self) -> Option<impl Iterator<Item = (Self, Self)>> {
+    pub fn entries(self) -> Option<impl DoubleEndedIterator<Item = (Self, Self)>> {
+        let entry = move |&[key, value]: &[ObjectId; 2]| (self.at(key), self.at(value));
         match self.object() {
-            Object::Dict(entries) => {
-                let entry = move |&(key, value): &(ObjectId, ObjectId)| (self.at(key), self.at(value));
-                Some(entries.iter().map(entry))
-            }
+            Object::Dict(entries) => Some(entries.iter().map(entry)),
             _ => None,
         }
     }
 
     pub fn get(self, key: &str) -> Option<Self> {
-        self.entries()?
-            .filter(|(found, _)| found.text() == Some(key))
-            .last()
-            .map(|(_, value)| value)
-    }
-
-    pub fn get_number(self, key: i64) -> Option<Self> {
-        self.entries()?
-            .filter(|(found, _)| found.number() == Some(key))
-            .last()
-            .map(|(_, value)| value)
+        let (_, value) = self.entries()?.rfind(|(found, _)| found.text() == Some(key))?;
+        Some(value)
     }
 
     /// Returns the elements of a list or tuple.
-    pub fn items(self) -> Option<impl Iterator<Item = Self>> {
+    pub(super) fn items(self) -> Option<&'a [ObjectId]> {
         match self.object() {
-            Object::Tuple(items) | Object::List(items) => Some(items.iter().map(move |&id| self.at(id))),
+            Object::Tuple(items) | Object::List(items) => Some(items),
             _ => None,
         }
     }
 
     pub fn text(self) -> Option<&'a str> {
         match self.object() {
-            Object::Text(range) => std::str::from_utf8(&self.archive.bytes[range.clone()]).ok(),
+            Object::Text(range) => std::str::from_utf8(&self.file[range.clone()]).ok(),
             _ => None,
         }
     }
@@ -166,23 +144,17 @@ impl<'a> Node<'a> {
         }
     }
 
-    pub fn is_tensor(self) -> bool {
-        matches!(self.object(), Object::Tensor(_))
-    }
-
     /// Copies the elements of a tensor in row-major order.
     pub fn tensor(self) -> Option<NamedBytes> {
-        let Object::Tensor(place) = self.object() else {
-            return None;
-        };
-        let storage = &self.archive.graph.storages[place.storage];
-        let range = self.archive.storages[place.storage].clone();
-        Some(place.gather(storage.dtype, &self.archive.bytes[range]))
+        match self.object() {
+            Object::Tensor(tensor) => Some(tensor.gather(&self.graph.storages[tensor.storage], self.file)),
+            _ => None,
+        }
     }
 
     pub fn shape(self) -> Option<Vec<usize>> {
         match self.object() {
-            Object::Tensor(place) => Some(place.shape()),
+            Object::Tensor(tensor) => Some(tensor.shape.clone()),
             _ => None,
         }
     }
@@ -198,9 +170,7 @@ impl<'a> Node<'a> {
             Object::Dict(_) => "a dict",
             Object::Tensor(_) => "a tensor",
             Object::Global(_) | Object::Storage(_) => "a class",
-            Object::Opaque(name) => {
-                return String::from_utf8_lossy(&self.archive.bytes[name.clone()]).replace('\n', ".");
-            }
+            Object::Opaque(name) => &String::from_utf8_lossy(&self.file[name.clone()]).replace('\n', "."),
         };
         kind.to_owned()
     }

@@ -1,5 +1,7 @@
 //! Why a `.pth` file cannot be loaded. Each message is a clause that follows the file's name.
 
+pub(super) type Parsed<T> = Result<T, PthProblem>;
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PthProblem {
     #[error("it is not a PyTorch file: neither the zip of torch.save nor the older format")]
@@ -37,7 +39,15 @@ pub enum PthProblem {
     #[error("its pickle is larger than any state dict's: more than {limit} {what}")]
     TooMuch { what: &'static str, limit: usize },
     #[error("the storage {key} has {found} bytes, but its pickle says {expected}")]
-    StorageSize { key: String, found: u64, expected: u64 },
+    StorageSize {
+        key: String,
+        found: usize,
+        expected: usize,
+    },
     #[error("a tensor of shape {shape:?} reaches beyond its storage {key} of {n} elements")]
-    Beyond { shape: Vec<u64>, key: String, n: u64 },
+    Beyond {
+        shape: Vec<usize>,
+        key: String,
+        n: usize,
+    },
 }

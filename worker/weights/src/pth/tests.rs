@@ -61,7 +61,12 @@ fn what_is_written_is_read_and_equal_tensors_make_equal_files() {
 #[test]
 fn the_bytes_of_each_tensor_begin_at_a_multiple_of_64() {
     let archive = Archive::parse(written()).unwrap();
-    let begins: Vec<usize> = archive.storages.iter().map(|range| range.start % 64).collect();
+    let begins: Vec<usize> = archive
+        .graph
+        .storages
+        .iter()
+        .map(|storage| storage.range.start % 64)
+        .collect();
     assert_eq!(begins, vec![0; tensors().len()]);
 }
 
@@ -86,14 +91,16 @@ fn the_stream_of_before_torch_1_6_is_read_with_strides_and_what_is_beside_the_te
     let part = model.get("part").unwrap().tensor().unwrap();
     assert_eq!((part.shape, part.bytes), (vec![2], expected(&[2.0, 5.0])));
     assert!(model.get("none").is_none());
-    let buffer = root
+    let (_, buffer) = root
         .get("optimizer")
         .unwrap()
         .get("state")
         .unwrap()
-        .get_number(0)
+        .entries()
+        .unwrap()
+        .find(|(key, _)| key.number() == Some(0))
         .unwrap();
-    assert!(buffer.get("momentum_buffer").unwrap().is_tensor());
+    assert!(buffer.get("momentum_buffer").unwrap().shape().is_some());
     assert_eq!(buffer.get("momentum_buffer").unwrap().shape(), Some(vec![2, 3]));
 }
 
@@ -125,7 +132,8 @@ fn other_objects_beside_the_weights_only_have_a_name_and_are_never_run() {
                 .unwrap()
                 .get("plain")
                 .unwrap()
-                .is_tensor()
+                .shape()
+                .is_some()
         );
     }
     assert!(!mark.exists());

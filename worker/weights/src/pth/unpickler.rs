@@ -7,11 +7,13 @@
 mod stack;
 
 use std::collections::HashMap;
+use std::ops::Range;
 
-use super::graph::{Global, Graph, Object, ObjectId};
+use super::graph::{Global, Graph, Node, Object, ObjectId};
 use super::opcode as op;
-use super::problem::PthProblem;
+use super::problem::{Parsed, PthProblem, PthProblem::Nonsense};
 use super::strided_tensor::{Storage, StridedTensor};
+use stack::Stack;
 
 /// The pickle of a ResNet-152's whole training state has 0.4 MB.
 const MAX_PICKLE_BYTES: usize = 64 << 20;
@@ -25,364 +27,308 @@ const MAX_MARKS: usize = 1000;
 const LONGEST_NAME: usize = 256;
 const HIGHEST_PROTOCOL: u8 = 5;
 
-pub(super) struct Unpickler<'b> {
+#[derive(Default)]
+struct Unpickler<'b> {
     bytes: &'b [u8],
-    begin: usize,
     at: usize,
-    stack: Vec<ObjectId>,
-    marks: Vec<usize>,
-    memory: HashMap<u32, ObjectId>,
-    objects: Vec<Object>,
-    storages: Vec<Storage>,
+    stack: Stack,
+    memo: HashMap<usize, ObjectId>,
+    graph: Graph,
     /// Indices of the storages by key.
     keys: HashMap<String, usize>,
     /// Number of dict entries that were copied from lists.
     n_copied: usize,
 }
 
-type Done = Result<(), PthProblem>;
-
 /// Runs the pickle that begins at `at`. Returns its objects, and the position after its end.
-pub(super) fn run(bytes: &[u8], at: usize) -> Result<(Graph, usize), PthProblem> {
+pub(super) fn run(bytes: &[u8], at: usize) -> Parsed<(Graph, usize)> {
     let mut machine = Unpickler {
         bytes,
-        begin: at,
         at,
-        stack: Vec::new(),
-        marks: Vec::new(),
-        memory: HashMap::new(),
-        objects: Vec::new(),
-        storages: Vec::new(),
-        keys: HashMap::new(),
-        n_copied: 0,
+        ..Unpickler::default()
     };
     loop {
-        let opcode = machine.byte()?;
-        if opcode == op::STOP {
-            break;
+        match machine.array()? {
+            [op::STOP] => break,
+            [opcode] => machine.step(opcode)?,
         }
-        machine.step(opcode)?;
-        machine.require_bounds()?;
+        machine.require_bounds(at)?;
     }
-    let root = machine.pop()?;
-    let Unpickler {
-        objects,
-        storages,
-        at,
-        ..
-    } = machine;
-    let graph = Graph {
-        objects,
-        storages,
-        root,
-    };
-    Ok((graph, at))
+    [machine.graph.root] = machine.stack.pop()?;
+    Ok((machine.graph, machine.at))
 }
 
 impl<'b> Unpickler<'b> {
-    fn step(&mut self, opcode: u8) -> Done {
+    fn step(&mut self, opcode: u8) -> Parsed<()> {
         match opcode {
             // A frame only tells how much to read ahead.
-            op::FRAME => self.array::<8>().map(drop),
-            op::PROTO => match self.byte()? {
-                0..=HIGHEST_PROTOCOL => Ok(()),
-                other => Err(PthProblem::Protocol(other)),
+            op::FRAME => self.take(8).map(drop),
+            op::PROTO => match self.array()? {
+                [0..=HIGHEST_PROTOCOL] => Ok(()),
+                [other] => Err(PthProblem::Protocol(other)),
             },
             op::MARK => {
-                self.marks.push(self.stack.len());
+                self.stack.marks.push(self.stack.objects.len());
                 Ok(())
             }
-            op::BIN_PUT | op::LONG_BIN_PUT | op::BIN_GET | op::LONG_BIN_GET => self.remember(opcode),
-            op::MEMOIZE => {
-                let next = u32::try_from(self.memory.len()).expect("the memo is bounded");
-                self.memory.insert(next, self.top()?);
-                Ok(())
-            }
-            op::GLOBAL => self.global(),
-            op::STACK_GLOBAL => self.stack_global(),
-            op::REDUCE | op::NEW_OBJECT => self.call(),
-            op::NEW_OBJECT_EX => {
-                let _keywords = self.pop()?;
-                self.call()
-            }
-            op::BUILD => self.build(),
-            op::BIN_PERSISTENT_ID => self.persistent(),
-            op::EMPTY_TUPLE | op::TUPLE_1 | op::TUPLE_2 | op::TUPLE_3 | op::TUPLE | op::FROZEN_SET => {
-                self.tuple(opcode)
-            }
-            op::EMPTY_LIST | op::EMPTY_SET | op::EMPTY_DICT => self.empty(opcode),
-            op::APPEND | op::APPENDS | op::ADD_ITEMS => self.append(opcode),
-            op::POP => self.pop().map(drop),
-            op::SET_ITEM | op::SET_ITEMS => self.set(opcode),
-            other => self.constant(other),
+            op::POP => self.stack.pop::<1>().map(drop),
+            op::MEMOIZE => self.remember(self.memo.len()),
+            op::BIN_PUT => self.unsigned(1).and_then(|index| self.remember(index)),
+            op::LONG_BIN_PUT => self.unsigned(4).and_then(|index| self.remember(index)),
+            // Attributes are ignored. A state dict has only `_metadata`, the versions of its modules.
+            op::BUILD => self.stack.pop::<1>().and_then(|_| self.stack.top()).map(drop),
+            op::APPEND => self.stack.pop::<1>().and_then(|items| self.append(&items)),
+            op::APPENDS | op::ADD_ITEMS => self.stack.since_mark().and_then(|items| self.append(&items)),
+            op::SET_ITEM => self.stack.pop::<2>().and_then(|items| self.set(&items)),
+            op::SET_ITEMS => self.stack.since_mark().and_then(|items| self.set(&items)),
+            other => self.evaluate(other).map(|id| self.stack.objects.push(id)),
         }
     }
 
-    /// Limits everything that a pickle can make grow.
-    fn require_bounds(&self) -> Done {
-        let bounds = [
-            ("bytes", self.at - self.begin, MAX_PICKLE_BYTES),
-            ("objects", self.objects.len(), MAX_OBJECTS),
-            ("copied entries", self.n_copied, MAX_OBJECTS),
-            ("objects on its stack", self.stack.len(), MAX_OBJECTS),
-            ("remembered objects", self.memory.len(), MAX_OBJECTS),
-            ("nested objects", self.marks.len(), MAX_MARKS),
-        ];
-        let over = bounds.iter().find(|(_, n, limit)| n > limit);
-        over.map_or(Ok(()), |&(what, _, limit)| {
-            Err(PthProblem::TooMuch { what, limit })
-        })
-    }
-
-    fn constant(&mut self, opcode: u8) -> Done {
+    /// Returns the object that an opcode pushes.
+    fn evaluate(&mut self, opcode: u8) -> Parsed<ObjectId> {
         let object = match opcode {
             op::NONE => Object::None,
             op::NEW_TRUE => Object::Bool(true),
             op::NEW_FALSE => Object::Bool(false),
             op::BIN_INT => Object::Int(i32::from_le_bytes(self.array()?).into()),
-            op::BIN_INT_1 => Object::Int(self.byte()?.into()),
+            op::BIN_INT_1 => Object::Int(u8::from_le_bytes(self.array()?).into()),
             op::BIN_INT_2 => Object::Int(u16::from_le_bytes(self.array()?).into()),
-            op::LONG_1 => self.long()?,
+            op::LONG_1 => long(&self.bytes[self.counted(1)?]),
             op::BIN_FLOAT => Object::Float(f64::from_be_bytes(self.array()?)),
-            op::BIN_UNICODE | op::BIN_STRING | op::BIN_BYTES => {
-                let n = u32::from_le_bytes(self.array()?);
-                Object::Text(self.take(n as usize)?)
-            }
             op::SHORT_BIN_STRING | op::SHORT_BIN_UNICODE | op::SHORT_BIN_BYTES => {
-                let n = self.byte()?;
-                Object::Text(self.take(n.into())?)
+                Object::Text(self.counted(1)?)
             }
-            op::BIN_UNICODE_8 | op::BIN_BYTES_8 | op::BYTE_ARRAY_8 => {
-                let n = u64::from_le_bytes(self.array()?);
-                Object::Text(self.take(usize::try_from(n).map_err(|_| PthProblem::Cut)?)?)
+            op::BIN_UNICODE | op::BIN_STRING | op::BIN_BYTES => Object::Text(self.counted(4)?),
+            op::BIN_UNICODE_8 | op::BIN_BYTES_8 | op::BYTE_ARRAY_8 => Object::Text(self.counted(8)?),
+            op::EMPTY_TUPLE => Object::Tuple(Vec::new()),
+            op::TUPLE_1 => Object::Tuple(self.stack.pop::<1>()?.into()),
+            op::TUPLE_2 => Object::Tuple(self.stack.pop::<2>()?.into()),
+            op::TUPLE_3 => Object::Tuple(self.stack.pop::<3>()?.into()),
+            op::TUPLE | op::FROZEN_SET => Object::Tuple(self.stack.since_mark()?),
+            op::EMPTY_LIST | op::EMPTY_SET => Object::List(Vec::new()),
+            op::EMPTY_DICT => Object::Dict(Vec::new()),
+            op::GLOBAL => {
+                let begin = self.at;
+                Object::named(self.line()?, self.line()?, begin..self.at - 1)
             }
+            op::STACK_GLOBAL => self.stack_global()?,
+            op::BIN_GET => return self.recall(1),
+            op::LONG_BIN_GET => return self.recall(4),
+            op::REDUCE | op::NEW_OBJECT => return self.call(),
+            op::NEW_OBJECT_EX => return self.stack.pop().and_then(|[_keywords]| self.call()),
+            op::BIN_PERSISTENT_ID => return self.persistent(),
             other => return Err(PthProblem::Opcode(other)),
         };
-        self.push(object);
+        Ok(self.add(object))
+    }
+
+    /// Limits everything that a pickle can make grow.
+    fn require_bounds(&self, begin: usize) -> Parsed<()> {
+        let bounds = [
+            ("bytes", self.at - begin, MAX_PICKLE_BYTES),
+            ("objects", self.graph.objects.len(), MAX_OBJECTS),
+            ("copied entries", self.n_copied, MAX_OBJECTS),
+            ("objects on its stack", self.stack.objects.len(), MAX_OBJECTS),
+            ("remembered objects", self.memo.len(), MAX_OBJECTS),
+            ("nested objects", self.stack.marks.len(), MAX_MARKS),
+        ];
+        match bounds.into_iter().find(|(_, n, limit)| n > limit) {
+            Some((what, _, limit)) => Err(PthProblem::TooMuch { what, limit }),
+            None => Ok(()),
+        }
+    }
+
+    fn remember(&mut self, index: usize) -> Parsed<()> {
+        self.memo.insert(index, self.stack.top()?);
         Ok(())
     }
 
-    /// Reads a signed integer. One of more than 64 bits, such as a random seed, only counts as a number.
-    fn long(&mut self) -> Result<Object, PthProblem> {
-        let n = usize::from(self.byte()?);
-        let range = self.take(n)?;
-        let bytes = &self.bytes[range];
-        let filler = bytes
-            .last()
-            .map_or(0, |last| if last & 0x80 == 0 { 0 } else { 0xff });
-        let mut whole = [filler; 8];
-        let Some(part) = whole.get_mut(..n) else {
-            return Ok(Object::Float(f64::INFINITY));
-        };
-        part.copy_from_slice(bytes);
-        Ok(Object::Int(i64::from_le_bytes(whole)))
+    /// Returns an object of the memo, whose index follows in `width` bytes.
+    fn recall(&mut self, width: usize) -> Parsed<ObjectId> {
+        let index = self.unsigned(width)?;
+        let found = self.memo.get(&index).copied();
+        found.ok_or(Nonsense("it reads an unused index of its memo"))
     }
 
-    fn remember(&mut self, opcode: u8) -> Done {
-        let number = match opcode {
-            op::BIN_PUT | op::BIN_GET => self.byte()?.into(),
-            _ => u32::from_le_bytes(self.array()?),
-        };
-        if matches!(opcode, op::BIN_PUT | op::LONG_BIN_PUT) {
-            let topmost = self.top()?;
-            self.memory.insert(number, topmost);
-        } else {
-            let remembered = self.memory.get(&number).copied();
-            self.stack
-                .push(remembered.ok_or(PthProblem::Nonsense("it reads an unused index of its memo"))?);
+    fn append(&mut self, items: &[ObjectId]) -> Parsed<()> {
+        match &mut self.graph.objects[self.stack.top()?.0 as usize] {
+            Object::List(list) => list.extend(items),
+            Object::Opaque(_) => {}
+            _ => return Err(Nonsense("elements for an object that is not a list")),
         }
         Ok(())
     }
 
-    fn global(&mut self) -> Done {
-        let begin = self.at;
-        let (module, name) = (self.line()?, self.line()?);
-        self.push(Object::named(module, name, begin..self.at - 1));
+    fn set(&mut self, items: &[ObjectId]) -> Parsed<()> {
+        let (entries, []) = items.as_chunks() else {
+            return Err(Nonsense("a key without a value"));
+        };
+        match &mut self.graph.objects[self.stack.top()?.0 as usize] {
+            Object::Dict(dict) => dict.extend(entries),
+            Object::Opaque(_) => {}
+            _ => return Err(Nonsense("entries for an object that is not a dict")),
+        }
         Ok(())
     }
 
-    /// Pushes an object whose module and name are on the stack.
-    fn stack_global(&mut self) -> Done {
-        let (name, module) = (self.pop()?, self.pop()?);
-        let (Object::Text(range), Some(module_text), Some(text)) =
-            (self.object(name), self.text_of(module), self.text_of(name))
-        else {
-            return Err(PthProblem::Nonsense("a name that is not a text"));
-        };
-        let object = Object::named(module_text, text, range.clone());
-        self.push(object);
-        Ok(())
+    fn stack_global(&mut self) -> Parsed<Object> {
+        let [module, name] = self.stack.pop()?.map(|id| self.node(id));
+        match (module.text(), name.text(), name.object()) {
+            (Some(module), Some(name), Object::Text(range)) => Ok(Object::named(module, name, range.clone())),
+            _ => Err(Nonsense("a name that is not a text")),
+        }
     }
 
-    fn line(&mut self) -> Result<&'b str, PthProblem> {
-        let bytes: &'b [u8] = self.bytes;
-        let rest = &bytes[self.at..];
-        let n = rest.iter().take(LONGEST_NAME).position(|&byte| byte == b'\n');
-        let n = match n {
-            Some(n) => n,
-            None if rest.len() <= LONGEST_NAME => return Err(PthProblem::Cut),
-            None => return Err(PthProblem::Nonsense("a name without an end")),
-        };
-        self.at += n + 1;
-        let name = Some(&rest[..n]).filter(|name| name.iter().all(u8::is_ascii_graphic));
-        name.and_then(|name| std::str::from_utf8(name).ok())
-            .ok_or(PthProblem::Nonsense("a name with invalid characters"))
-    }
-
-    /// Pushes what a known name makes of its arguments.
-    fn call(&mut self) -> Done {
-        let (arguments, callable) = (self.pop()?, self.pop()?);
-        let global = match self.object(callable) {
+    /// Returns what a known name makes of its arguments.
+    fn call(&mut self) -> Parsed<ObjectId> {
+        let [callable, arguments] = self.stack.pop()?;
+        let global = match self.node(callable).object() {
             Object::Global(global) => *global,
-            Object::Opaque(name) => {
-                let made = Object::Opaque(name.clone());
-                self.push(made);
-                return Ok(());
-            }
-            _ => return Err(PthProblem::Nonsense("a call of an object that is not a function")),
+            opaque @ Object::Opaque(_) => return Ok(self.add(opaque.clone())),
+            _ => return Err(Nonsense("a call of an object that is not a function")),
         };
-        let arguments = self.parts(arguments)?;
-        let made = match (global, arguments.as_slice()) {
+        let made = match (global, self.parts(arguments)?.as_slice()) {
             (Global::OrderedDict, []) => Object::Dict(Vec::new()),
-            (Global::OrderedDict, [pairs]) => {
-                let entries = self.pairs(*pairs)?;
-                self.n_copied += entries.len();
-                Object::Dict(entries)
-            }
-            (Global::Size, [sides]) | (Global::RebuildParameter, [sides, ..]) => {
-                self.stack.push(*sides);
-                return Ok(());
-            }
-            (Global::RebuildTensor | Global::RebuildTensor2, &[storage, offset, shape, stride, ..]) => {
-                match self.object(storage) {
-                    Object::Opaque(name) => Object::Opaque(name.clone()),
-                    _ => Object::Tensor(Box::new(self.tensor(storage, offset, shape, stride)?)),
+            (Global::OrderedDict, [pairs]) => self.dict_of_pairs(pairs.id)?,
+            (Global::Size, [inner]) | (Global::RebuildParameter, [inner, ..]) => return Ok(inner.id),
+            (Global::RebuildTensor, &[storage, offset, shape, stride, ..]) => match storage.object() {
+                opaque @ Object::Opaque(_) => opaque.clone(),
+                &Object::Storage(storage) => {
+                    let tensor = StridedTensor {
+                        storage,
+                        offset: count(offset)?,
+                        shape: self.counts(shape.id)?,
+                        stride: self.counts(stride.id)?,
+                    };
+                    Object::Tensor(Box::new(tensor.checked(&self.graph.storages[storage])?))
                 }
-            }
-            _ => {
-                return Err(PthProblem::Nonsense(
-                    "a call with arguments that PyTorch does not use",
-                ));
-            }
-        };
-        self.push(made);
-        Ok(())
-    }
-
-    /// Returns the entries of a dict that is built from a list of pairs, as Python 2 did.
-    fn pairs(&self, list: ObjectId) -> Result<Vec<(ObjectId, ObjectId)>, PthProblem> {
-        let pair = |id: &ObjectId| match self.object(*id) {
-            Object::Tuple(pair) | Object::List(pair) => match pair[..] {
-                [key, value] => Ok((key, value)),
-                _ => Err(PthProblem::Nonsense("a dict entry that is not a pair")),
+                _ => return Err(Nonsense("a tensor without a storage")),
             },
-            _ => Err(PthProblem::Nonsense("a dict entry that is not a pair")),
+            _ => return Err(Nonsense("a call with arguments that PyTorch does not use")),
         };
-        match self.object(list) {
-            Object::List(pairs) | Object::Tuple(pairs) => pairs.iter().map(pair).collect(),
-            _ => Err(PthProblem::Nonsense(
-                "a dict built from an object that is not a list",
-            )),
-        }
+        Ok(self.add(made))
     }
 
-    fn tensor(
-        &self,
-        storage: ObjectId,
-        offset: ObjectId,
-        shape: ObjectId,
-        stride: ObjectId,
-    ) -> Result<StridedTensor, PthProblem> {
-        let Object::Storage(storage) = *self.object(storage) else {
-            return Err(PthProblem::Nonsense("a tensor without a storage"));
+    /// Builds a dict from a list of pairs, as Python 2 did.
+    fn dict_of_pairs(&mut self, list: ObjectId) -> Parsed<Object> {
+        let Some(pairs) = self.node(list).items() else {
+            return Err(Nonsense("a dict built from an object that is not a list"));
         };
-        let offset = self.count(offset)?;
-        let (shape, stride) = (self.counts(shape)?, self.counts(stride)?);
-        StridedTensor::new(storage, &self.storages[storage], offset, shape, stride)
+        let pair = |&id| self.node(id).items()?.try_into().ok();
+        let entries: Option<Vec<_>> = pairs.iter().map(pair).collect();
+        let entries = entries.ok_or(Nonsense("a dict entry that is not a pair"))?;
+        self.n_copied += entries.len();
+        Ok(Object::Dict(entries))
     }
 
-    fn count(&self, id: ObjectId) -> Result<u64, PthProblem> {
-        match *self.object(id) {
-            Object::Int(value) => u64::try_from(value).ok(),
-            _ => None,
-        }
-        .ok_or(PthProblem::Nonsense(
-            "a tensor with an invalid offset, shape or stride",
-        ))
-    }
-
-    fn counts(&self, id: ObjectId) -> Result<Vec<u64>, PthProblem> {
-        self.parts(id)?.into_iter().map(|id| self.count(id)).collect()
-    }
-
-    fn parts(&self, id: ObjectId) -> Result<Vec<ObjectId>, PthProblem> {
-        match self.object(id) {
-            Object::Tuple(parts) if parts.len() <= MAX_PARTS => Ok(parts.clone()),
-            _ => Err(PthProblem::Nonsense(
-                "arguments, a shape or a stride that is not a short tuple",
-            )),
-        }
-    }
-
-    /// Ignores attributes. A state dict has only `_metadata`, the versions of its modules.
-    fn build(&mut self) -> Done {
-        let _attributes = self.pop()?;
-        self.top().map(drop)
-    }
-
-    /// Pushes a storage. Its persistent id is ("storage", class, key, device, number of elements).
-    fn persistent(&mut self) -> Done {
-        const OTHER: PthProblem = PthProblem::Nonsense("a persistent id that is not that of a storage");
-        let id = self.pop()?;
+    /// Returns a storage. Its persistent id is ("storage", class, key, device, number of elements).
+    fn persistent(&mut self) -> Parsed<ObjectId> {
+        const OTHER: PthProblem = Nonsense("a persistent id that is not that of a storage");
+        let [id] = self.stack.pop()?;
         let parts = self.parts(id)?;
-        if let [what, class, ..] = parts[..]
-            && (self.text_of(what) == Some("module") || matches!(self.object(class), Object::Opaque(_)))
-        {
+        let ([what, class], rest) = parts.split_first_chunk().ok_or(OTHER)?;
+        if what.text() == Some("module") || matches!(class.object(), Object::Opaque(_)) {
             // A class with its source code, or a storage of a type that no network here has.
-            self.stack.push(class);
-            return Ok(());
+            return Ok(class.id);
         }
-        let [what, class, key, _place, n_elements, rest @ ..] = parts.as_slice() else {
+        let (Some("storage"), [key, _device, n_elements, views @ ..]) = (what.text(), rest) else {
             return Err(OTHER);
         };
-        if self.text_of(*what) != Some("storage") {
-            return Err(OTHER);
-        }
-        if rest.iter().any(|&view| *self.object(view) != Object::None) {
-            return Err(PthProblem::Nonsense(
+        if views.iter().any(|view| *view.object() != Object::None) {
+            return Err(Nonsense(
                 "a storage that is a view of another, as PyTorch wrote before 0.4",
             ));
         }
-        let key = self.text_of(*key).filter(|key| key.len() <= LONGEST_NAME);
-        let (&Object::Global(Global::Storage(dtype)), Some(key)) = (self.object(*class), key) else {
+        let key = key.text().filter(|key| key.len() <= LONGEST_NAME);
+        let (&Object::Global(Global::Storage(dtype)), Some(key)) = (class.object(), key) else {
             return Err(OTHER);
         };
         let storage = Storage {
             key: key.to_owned(),
             dtype,
-            n_elements: self.count(*n_elements)?,
+            n_elements: count(*n_elements)?,
+            range: 0..0,
         };
-        let place = self.place_of(storage)?;
-        self.push(Object::Storage(place));
-        Ok(())
+        let storages = &mut self.graph.storages;
+        let index = *self.keys.entry(storage.key.clone()).or_insert(storages.len());
+        match storages.get(index) {
+            None => storages.push(storage),
+            Some(known) if *known == storage => {}
+            Some(_) => return Err(Nonsense("two storages with the same key")),
+        }
+        Ok(self.add(Object::Storage(index)))
     }
 
-    fn place_of(&mut self, storage: Storage) -> Result<usize, PthProblem> {
-        match self.keys.get(&storage.key) {
-            Some(&known) if self.storages[known] == storage => Ok(known),
-            Some(_) => Err(PthProblem::Nonsense("two storages with the same key")),
-            None => {
-                self.keys.insert(storage.key.clone(), self.storages.len());
-                self.storages.push(storage);
-                Ok(self.storages.len() - 1)
-            }
+    fn counts(&self, id: ObjectId) -> Parsed<Vec<usize>> {
+        self.parts(id)?.iter().copied().map(count).collect()
+    }
+
+    fn parts(&self, id: ObjectId) -> Parsed<Vec<Node<'_>>> {
+        match self.node(id).object() {
+            Object::Tuple(ids) if ids.len() <= MAX_PARTS => Ok(ids.iter().map(|&id| self.node(id)).collect()),
+            _ => Err(Nonsense(
+                "arguments, a shape or a stride that is not a short tuple",
+            )),
         }
     }
 
-    fn text_of(&self, id: ObjectId) -> Option<&str> {
-        match self.object(id) {
-            Object::Text(range) => std::str::from_utf8(&self.bytes[range.clone()]).ok(),
-            _ => None,
-        }
+    fn node(&self, id: ObjectId) -> Node<'_> {
+        self.graph.node(self.bytes, id)
     }
+
+    fn add(&mut self, object: Object) -> ObjectId {
+        let id = u32::try_from(self.graph.objects.len()).expect("the objects are bounded");
+        self.graph.objects.push(object);
+        ObjectId(id)
+    }
+
+    fn line(&mut self) -> Parsed<&'b str> {
+        let rest = &self.bytes[self.at..];
+        let n = match rest.iter().take(LONGEST_NAME).position(|&byte| byte == b'\n') {
+            Some(n) => n,
+            None if rest.len() <= LONGEST_NAME => return Err(PthProblem::Cut),
+            None => return Err(Nonsense("a name without an end")),
+        };
+        self.at += n + 1;
+        let name = str::from_utf8(&rest[..n]).ok();
+        name.filter(|name| name.bytes().all(|byte| byte.is_ascii_graphic()))
+            .ok_or(Nonsense("a name with invalid characters"))
+    }
+
+    /// Reads a length of `width` bytes, skips as many bytes, and returns their range.
+    fn counted(&mut self, width: usize) -> Parsed<Range<usize>> {
+        let n = self.unsigned(width)?;
+        self.take(n).map(|_| self.at - n..self.at)
+    }
+
+    /// Reads an integer of `width` bytes, little-endian.
+    fn unsigned(&mut self, width: usize) -> Parsed<usize> {
+        let bytes = self.take(width)?.iter();
+        usize::try_from(bytes.rfold(0, |n, &byte| n << 8 | u64::from(byte))).map_err(|_| PthProblem::Cut)
+    }
+
+    fn array<const N: usize>(&mut self) -> Parsed<[u8; N]> {
+        self.take(N)?.try_into().map_err(|_| PthProblem::Cut)
+    }
+
+    fn take(&mut self, n: usize) -> Parsed<&'b [u8]> {
+        let taken = self.bytes[self.at..].get(..n).ok_or(PthProblem::Cut)?;
+        self.at += n;
+        Ok(taken)
+    }
+}
+
+/// Reads a signed integer. One of more than 64 bits, such as a random seed, only counts as a number.
+fn long(bytes: &[u8]) -> Object {
+    if bytes.len() > 8 {
+        return Object::Float(f64::INFINITY);
+    }
+    let sign = bytes.last().map_or(0, |last| -i64::from(last >> 7));
+    Object::Int(bytes.iter().rfold(sign, |n, &byte| n << 8 | i64::from(byte)))
+}
+
+fn count(node: Node<'_>) -> Parsed<usize> {
+    let count = node.number().and_then(|number| number.try_into().ok());
+    count.ok_or(Nonsense("a tensor with an invalid offset, shape or stride"))
 }

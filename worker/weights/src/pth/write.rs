@@ -31,50 +31,33 @@ pub fn write(
     tensors: &[(String, NamedBytes)],
     about: &str,
 ) -> io::Result<()> {
-    let mut file = Records {
-        zip: ZipWriter::new(into),
-        name,
-        hasher: blake3::Hasher::new(),
-    };
-    file.record("data.pkl", &pickle(tensors))?;
-    file.record(".format_version", FORMAT_VERSION)?;
-    file.record(".storage_alignment", ALIGNMENT.to_string().as_bytes())?;
-    file.record("byteorder", b"little")?;
-    for (i, (_, tensor)) in tensors.iter().enumerate() {
-        file.record(&format!("data/{i}"), &tensor.bytes)?;
-    }
-    file.record(ABOUT, about.as_bytes())?;
-    file.record("version", CONTAINER_VERSION)?;
-    let id = id(&file.hasher);
-    file.record(".data/serialization_id", id.as_bytes())?;
-    file.zip.finish().map_err(io::Error::other)?.flush()
-}
-
-struct Records<'n, W: Write + Seek> {
-    zip: ZipWriter<W>,
-    name: &'n str,
-    /// Covers all records so far.
-    hasher: blake3::Hasher,
-}
-
-impl<W: Write + Seek> Records<'_, W> {
-    fn record(&mut self, what: &str, bytes: &[u8]) -> io::Result<()> {
+    let mut zip = ZipWriter::new(into);
+    let mut hasher = blake3::Hasher::new();
+    // Returns the hash of all records so far.
+    let mut record = |what: &str, bytes: &[u8]| {
         let options = SimpleFileOptions::default()
             .compression_method(CompressionMethod::Stored)
             .with_alignment_and_header_id(ALIGNMENT, PADDING)
             .large_file(u32::try_from(bytes.len()).is_err());
-        let path = format!("{}/{what}", self.name);
-        self.zip.start_file(path, options).map_err(io::Error::other)?;
-        self.hasher.update(what.as_bytes()).update(bytes);
-        self.zip.write_all(bytes)
+        let path = format!("{name}/{what}");
+        zip.start_file(path, options).map_err(io::Error::other)?;
+        zip.write_all(bytes)?;
+        io::Result::Ok(hasher.update(what.as_bytes()).update(bytes).finalize_xof())
+    };
+    record("data.pkl", &pickle(tensors))?;
+    record(".format_version", FORMAT_VERSION)?;
+    record(".storage_alignment", ALIGNMENT.to_string().as_bytes())?;
+    record("byteorder", b"little")?;
+    for (i, (_, tensor)) in tensors.iter().enumerate() {
+        record(&format!("data/{i}"), &tensor.bytes)?;
     }
-}
-
-/// Returns decimal digits like those of PyTorch, derived from the content.
-fn id(hasher: &blake3::Hasher) -> String {
-    let mut digits = vec![0; ID_DIGITS];
-    hasher.finalize_xof().fill(&mut digits);
-    digits.iter().map(|byte| char::from(b'0' + byte % 10)).collect()
+    record(ABOUT, about.as_bytes())?;
+    let mut hash = record("version", CONTAINER_VERSION)?;
+    // Decimal digits like those of PyTorch, derived from the content.
+    let mut id = [0; ID_DIGITS];
+    hash.fill(&mut id);
+    record(".data/serialization_id", &id.map(|byte| b'0' + byte % 10))?;
+    zip.finish().map_err(io::Error::other)?.flush()
 }
 
 /// Pickles an `OrderedDict` of tensors. Tensor i is the whole storage with the key i.
@@ -103,24 +86,18 @@ impl Pickle {
 
     /// Writes a signed integer of four bytes, or of eight if the count needs it.
     fn count(&mut self, count: usize) {
-        match i32::try_from(count) {
-            Ok(count) => {
-                self.0.push(op::BIN_INT);
-                self.0.extend(count.to_le_bytes());
-            }
-            Err(_) => {
-                self.0.extend([op::LONG_1, 8]);
-                self.0.extend((count as u64).to_le_bytes());
-            }
+        if let Ok(count) = i32::try_from(count) {
+            self.0.push(op::BIN_INT);
+            self.0.extend(count.to_le_bytes());
+        } else {
+            self.0.extend([op::LONG_1, 8]);
+            self.0.extend((count as u64).to_le_bytes());
         }
     }
 
     fn global(&mut self, module: &str, name: &str) {
         self.0.push(op::GLOBAL);
-        for line in [module, name] {
-            self.0.extend(line.as_bytes());
-            self.0.push(b'\n');
-        }
+        self.0.extend(format!("{module}\n{name}\n").bytes());
     }
 
     fn empty_ordered_dict(&mut self) {
@@ -157,15 +134,8 @@ impl Pickle {
 }
 
 fn strides(shape: &[usize]) -> Vec<usize> {
-    let mut strides: Vec<usize> = shape
-        .iter()
-        .rev()
-        .scan(1, |stride, &side| {
-            Some(std::mem::replace(stride, *stride * side.max(1)))
-        })
-        .collect();
-    strides.reverse();
-    strides
+    let stride = |i: usize| shape[i + 1..].iter().map(|&side| side.max(1)).product();
+    (0..shape.len()).map(stride).collect()
 }
 
 fn storage_class(dtype: Dtype) -> &'static str {

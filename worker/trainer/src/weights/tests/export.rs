@@ -246,7 +246,7 @@ fn what_is_no_sound_checkpoint_is_refused_and_the_older_file_stays() {
 }
 
 fn read_pth(file: &Path) -> BTreeMap<String, NamedBytes> {
-    let archive = Archive::open(file).unwrap();
+    let archive = Archive::parse(std::fs::read(file).unwrap()).unwrap();
     let entries = archive.root().entries().unwrap();
     entries
         .map(|(name, tensor)| (name.text().unwrap().to_owned(), tensor.tensor().unwrap()))

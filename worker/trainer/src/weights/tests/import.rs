@@ -242,7 +242,7 @@ fn encoder(recipe: &Recipe) -> Vec<(String, NamedBytes)> {
     let (output, _) = run(recipe);
     let file = output.path().join("encoder.pth");
     exported(output.path(), &file, ExportScope::Encoder);
-    let archive = pth::Archive::open(&file).unwrap();
+    let archive = pth::Archive::parse(std::fs::read(&file).unwrap()).unwrap();
     let entries = archive.root().entries().unwrap();
     entries
         .map(|(name, tensor)| (name.text().unwrap().to_owned(), tensor.tensor().unwrap()))
@@ -454,4 +454,18 @@ fn a_card_says_from_which_file_the_weights_were_imported() {
     );
     let record = ImportRecord::of(&to).unwrap();
     assert!(record.summary[0].contains("heads are initialised"), "{record:?}");
+}
+
+#[test]
+fn safetensors_whose_first_byte_is_that_of_a_pickle_are_imported() {
+    let (output, _) = run(&small(""));
+    let file = output.path().join("encoder.safetensors");
+    exported(output.path(), &file, ExportScope::Encoder);
+    let bytes = fs::read(&file).unwrap();
+    let (length, rest) = bytes.split_first_chunk().unwrap();
+    let (header, data) = rest.split_at(usize::from_le_bytes(*length));
+    let mut header = header.to_vec();
+    header.resize(header.len().next_multiple_of(256) + 0x80, b' ');
+    fs::write(&file, [&header.len().to_le_bytes()[..], &header, data].concat()).unwrap();
+    import(&order(&file, &output.path().join("imported"))).unwrap();
 }

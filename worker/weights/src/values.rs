@@ -1,4 +1,4 @@
-//! Converts the elements of a file's tensors to the type of the state.
+//! Converts the elements of tensors between the types of files and of states.
 
 use half::{bf16, f16};
 use safetensors::Dtype;
@@ -6,23 +6,14 @@ use safetensors::Dtype;
 use crate::snapshot::NamedBytes;
 
 /// Converts to float32 or float64; `None` if the elements are not floats. Only float64 to float32 rounds.
-pub(super) fn converted(tensor: &NamedBytes, to: Dtype) -> Option<NamedBytes> {
+pub(crate) fn converted(tensor: &NamedBytes, to: Dtype) -> Option<NamedBytes> {
     if tensor.dtype == to {
         return Some(tensor.clone());
     }
-    let values: Vec<f64> = match tensor.dtype {
-        Dtype::F64 => read(&tensor.bytes, f64::from_le_bytes),
-        Dtype::F32 => read(&tensor.bytes, |bytes| f32::from_le_bytes(bytes).into()),
-        Dtype::F16 => read(&tensor.bytes, |bytes| f16::from_le_bytes(bytes).into()),
-        Dtype::BF16 => read(&tensor.bytes, |bytes| bf16::from_le_bytes(bytes).into()),
-        _ => return None,
-    };
+    let values = floats(tensor)?.into_iter();
     let bytes = match to {
-        Dtype::F64 => values.iter().flat_map(|value| value.to_le_bytes()).collect(),
-        Dtype::F32 => values
-            .iter()
-            .flat_map(|&value| (value as f32).to_le_bytes())
-            .collect(),
+        Dtype::F64 => values.flat_map(f64::to_le_bytes).collect(),
+        Dtype::F32 => values.flat_map(|value| (value as f32).to_le_bytes()).collect(),
         _ => return None,
     };
     Some(NamedBytes {
@@ -32,16 +23,15 @@ pub(super) fn converted(tensor: &NamedBytes, to: Dtype) -> Option<NamedBytes> {
     })
 }
 
-/// Whether all elements of a state's tensor are finite.
-pub(super) fn is_finite(tensor: &NamedBytes) -> bool {
-    match tensor.dtype {
-        Dtype::F64 => read(&tensor.bytes, f64::from_le_bytes)
-            .iter()
-            .all(|value| value.is_finite()),
-        _ => read(&tensor.bytes, |bytes| f32::from_le_bytes(bytes).into())
-            .iter()
-            .all(|value| value.is_finite()),
-    }
+/// Returns the elements, if they are floats.
+pub(crate) fn floats(tensor: &NamedBytes) -> Option<Vec<f64>> {
+    Some(match tensor.dtype {
+        Dtype::F64 => read(&tensor.bytes, f64::from_le_bytes),
+        Dtype::F32 => read(&tensor.bytes, |bytes| f32::from_le_bytes(bytes).into()),
+        Dtype::F16 => read(&tensor.bytes, |bytes| f16::from_le_bytes(bytes).into()),
+        Dtype::BF16 => read(&tensor.bytes, |bytes| bf16::from_le_bytes(bytes).into()),
+        _ => return None,
+    })
 }
 
 fn read<const N: usize>(bytes: &[u8], of: impl Fn([u8; N]) -> f64) -> Vec<f64> {
