@@ -11,4 +11,4 @@ mod table;
 mod tests;
 
 use field::Field;
-use table::{enumeration, message, one_of, wrapper};
+use table::{enumeration, message, name, one_of, value, wrapper};

@@ -15,10 +15,7 @@ pub(crate) fn required<T>(value: Option<T>, field: &'static str) -> Result<T, Wi
     value.ok_or(WireError::Missing { field })
 }
 
-/// Returns a constructor of errors about `field`.
-pub(crate) fn invalid(field: &'static str) -> impl Fn(&dyn Display) -> WireError {
-    move |problem| WireError::Invalid {
-        field,
-        problem: problem.to_string(),
-    }
+pub(crate) fn invalid(field: &'static str, problem: impl Display) -> WireError {
+    let problem = problem.to_string();
+    WireError::Invalid { field, problem }
 }

@@ -9,6 +9,7 @@ use m2t_common::manifest::CheckpointName;
 use m2t_common::sampler::Sample;
 use m2t_common::{DeviceIndex, Generation, MachineName, Rank, Recipe, Step, Timestamp};
 
+use super::value;
 use crate::error::{WireError, invalid, required};
 
 /// A value that is sent as a `W`. `field` is its name for errors, such as `Hello.machine`.
@@ -17,102 +18,31 @@ pub(super) trait Field<W>: Sized {
     fn from_wire(wire: W, field: &'static str) -> Result<Self, WireError>;
 }
 
-macro_rules! equal {
-    ($($type:ty),*) => {
-        $(impl Field<$type> for $type {
-            fn into_wire(self) -> $type {
-                self
-            }
+value!(String, bool, u32, u64, f64 => Self; |ours| ours, |wire, _| Ok(wire));
+value!(Step, Generation, Timestamp, Sample => u64; |ours| ours.0, |wire, _| Ok(Self(wire)));
+value!(Rank, DeviceIndex => u32; |ours| ours.0, |wire, _| Ok(Self(wire)));
+value!(u16 => u32; Into::into, |wire, field| wire.try_into().map_err(|e| invalid(field, e)));
 
-            fn from_wire(wire: $type, _: &'static str) -> Result<Self, WireError> {
-                Ok(wire)
-            }
-        })*
-    };
-}
-
-equal!(String, bool, u32, u64, f64);
-
-macro_rules! number {
-    ($($type:ident = $wire:ty),*) => {
-        $(impl Field<$wire> for $type {
-            fn into_wire(self) -> $wire {
-                self.0
-            }
-
-            fn from_wire(wire: $wire, _: &'static str) -> Result<Self, WireError> {
-                Ok(Self(wire))
-            }
-        })*
-    };
-}
-
-number!(
-    Step = u64,
-    Generation = u64,
-    Timestamp = u64,
-    Sample = u64,
-    Rank = u32,
-    DeviceIndex = u32
+value!(MachineName, IpAddr, SocketAddr => String;
+    |ours| ours.to_string(),
+    |text, field| text.parse().map_err(|e| invalid(field, e))
 );
 
-impl Field<u32> for u16 {
-    fn into_wire(self) -> u32 {
-        self.into()
+// Only the canonical form is accepted, because names become paths.
+value!(CheckpointName => String;
+    |name| name.to_string(),
+    |text, field| {
+        Self::parse(&text).ok_or_else(|| invalid(field, format!("{text:?} is not the name of a checkpoint")))
     }
+);
 
-    fn from_wire(wire: u32, field: &'static str) -> Result<Self, WireError> {
-        wire.try_into().map_err(|e| invalid(field)(&e))
-    }
-}
+// Coordinator and daemon refuse paths that are not UTF-8 when they read them.
+value!(PathBuf => String; |path| path.to_string_lossy().into_owned(), |text, _| Ok(text.into()));
 
-macro_rules! text {
-    ($($type:ty),*) => {
-        $(impl Field<String> for $type {
-            fn into_wire(self) -> String {
-                self.to_string()
-            }
-
-            fn from_wire(wire: String, field: &'static str) -> Result<Self, WireError> {
-                wire.parse().map_err(|e| invalid(field)(&e))
-            }
-        })*
-    };
-}
-
-text!(MachineName, IpAddr, SocketAddr);
-
-/// Only the canonical form is accepted, because names become paths.
-impl Field<String> for CheckpointName {
-    fn into_wire(self) -> String {
-        self.to_string()
-    }
-
-    fn from_wire(wire: String, field: &'static str) -> Result<Self, WireError> {
-        Self::parse(&wire).ok_or_else(|| invalid(field)(&format!("{wire:?} is not the name of a checkpoint")))
-    }
-}
-
-/// Coordinator and daemon refuse paths that are not UTF-8 when they read them.
-impl Field<String> for PathBuf {
-    fn into_wire(self) -> String {
-        self.to_string_lossy().into_owned()
-    }
-
-    fn from_wire(wire: String, _: &'static str) -> Result<Self, WireError> {
-        Ok(wire.into())
-    }
-}
-
-impl Field<String> for Recipe {
-    fn into_wire(self) -> String {
-        serde_json::to_string(&self).expect("a recipe is plain data")
-    }
-
-    fn from_wire(wire: String, field: &'static str) -> Result<Self, WireError> {
-        serde_json::from_str(&wire).map_err(|e| invalid(field)(&e))
-    }
-}
+value!(Recipe => String;
+    |recipe| serde_json::to_string(&recipe).expect("a recipe is plain data"),
+    |json, field| serde_json::from_str(&json).map_err(|e| invalid(field, e))
+);
 
 impl Field<prost_types::Duration> for Duration {
     /// Saturates beyond 292 billion years.
@@ -124,25 +54,20 @@ impl Field<prost_types::Duration> for Duration {
     }
 
     fn from_wire(wire: prost_types::Duration, field: &'static str) -> Result<Self, WireError> {
-        let negative = || invalid(field)(&"a negative duration");
+        let negative = || invalid(field, "a negative duration");
         let seconds = u64::try_from(wire.seconds).map_err(|_| negative())?;
         let nanos = u32::try_from(wire.nanos).map_err(|_| negative())?;
         if nanos >= 1_000_000_000 {
-            return Err(invalid(field)(&"a billion nanoseconds or more"));
+            return Err(invalid(field, "a billion nanoseconds or more"));
         }
         Ok(Self::new(seconds, nanos))
     }
 }
 
-impl Field<Option<prost_types::Duration>> for Duration {
-    fn into_wire(self) -> Option<prost_types::Duration> {
-        Some(self.into_wire())
-    }
-
-    fn from_wire(wire: Option<prost_types::Duration>, field: &'static str) -> Result<Self, WireError> {
-        Self::from_wire(required(wire, field)?, field)
-    }
-}
+value!(Duration => Option<prost_types::Duration>;
+    |duration| Some(duration.into_wire()),
+    |wire, field| Self::from_wire(required(wire, field)?, field)
+);
 
 impl<T: Field<W>, W> Field<Option<W>> for Option<T> {
     fn into_wire(self) -> Option<W> {
@@ -164,43 +89,24 @@ impl<T: Field<W>, W> Field<W> for Box<T> {
     }
 }
 
-fn list<T: Field<W>, W>(items: impl IntoIterator<Item = T>) -> Vec<W> {
-    items.into_iter().map(Field::into_wire).collect()
+/// Collections are sent as repeated fields.
+macro_rules! repeated {
+    ($collection:ident<$($parameter:ident $(: $bound:ident)?),+> of $item:ty) => {
+        impl<$($parameter $(: $bound)?,)+ W> Field<Vec<W>> for $collection<$($parameter),+>
+        where
+            $item: Field<W>,
+        {
+            fn into_wire(self) -> Vec<W> {
+                self.into_iter().map(Field::into_wire).collect()
+            }
+
+            fn from_wire(wire: Vec<W>, field: &'static str) -> Result<Self, WireError> {
+                wire.into_iter().map(|item| <$item>::from_wire(item, field)).collect()
+            }
+        }
+    };
 }
 
-fn collect<T: Field<W>, W, C: FromIterator<T>>(wire: Vec<W>, field: &'static str) -> Result<C, WireError> {
-    wire.into_iter().map(|wire| T::from_wire(wire, field)).collect()
-}
-
-impl<T: Field<W>, W> Field<Vec<W>> for Vec<T> {
-    fn into_wire(self) -> Vec<W> {
-        list(self)
-    }
-
-    fn from_wire(wire: Vec<W>, field: &'static str) -> Result<Self, WireError> {
-        collect(wire, field)
-    }
-}
-
-impl<T: Field<W> + Ord, W> Field<Vec<W>> for BTreeSet<T> {
-    fn into_wire(self) -> Vec<W> {
-        list(self)
-    }
-
-    fn from_wire(wire: Vec<W>, field: &'static str) -> Result<Self, WireError> {
-        collect(wire, field)
-    }
-}
-
-impl<K: Ord, V, W> Field<Vec<W>> for BTreeMap<K, V>
-where
-    (K, V): Field<W>,
-{
-    fn into_wire(self) -> Vec<W> {
-        list(self)
-    }
-
-    fn from_wire(wire: Vec<W>, field: &'static str) -> Result<Self, WireError> {
-        collect(wire, field)
-    }
-}
+repeated!(Vec<T> of T);
+repeated!(BTreeSet<T: Ord> of T);
+repeated!(BTreeMap<K: Ord, V> of (K, V));

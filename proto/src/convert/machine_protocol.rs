@@ -6,7 +6,7 @@ use m2t_common::machine_protocol::{
 };
 use m2t_common::{DeviceIndex, Generation};
 
-use super::{Field, enumeration, message, one_of, wrapper};
+use super::{Field, enumeration, message, name, one_of, value, wrapper};
 use crate::error::WireError;
 use crate::wire;
 
@@ -36,18 +36,10 @@ message!(
     }
 );
 
-impl Field<wire::LivingTrainer> for (DeviceIndex, Generation) {
-    fn into_wire(self) -> wire::LivingTrainer {
-        wire::LivingTrainer {
-            device: self.0.into_wire(),
-            generation: self.1.into_wire(),
-        }
-    }
-
-    fn from_wire(wire: wire::LivingTrainer, _: &'static str) -> Result<Self, WireError> {
-        Ok((DeviceIndex(wire.device), Generation(wire.generation)))
-    }
-}
+value!((DeviceIndex, Generation) => wire::LivingTrainer;
+    |(DeviceIndex(device), Generation(generation))| wire::LivingTrainer { device, generation },
+    |wire, _| Ok((DeviceIndex(wire.device), Generation(wire.generation)))
+);
 
 message!(Peer = Peer { machine, address });
 message!(DeviceInfo = DeviceFacts { index, kind });

@@ -12,7 +12,7 @@ use m2t_common::report::{
 };
 use m2t_common::status::{DeviceStatus, MachineStatus, PhaseName, RunEvent, RunProgress, Status};
 
-use super::{Field, enumeration, message, one_of, wrapper};
+use super::{Field, enumeration, message, name, one_of, value, wrapper};
 use crate::error::{WireError, invalid};
 use crate::wire;
 
@@ -72,47 +72,27 @@ enumeration!(
     }
 );
 
-impl Field<i32> for Option<LoaderStage> {
-    fn into_wire(self) -> i32 {
-        self.map_or(wire::LoaderStage::Unspecified.into(), Field::into_wire)
-    }
+value!(Option<LoaderStage> => i32;
+    |stage| stage.map_or(wire::LoaderStage::Unspecified.into(), Field::into_wire),
+    |wire, field| Ok(LoaderStage::from_wire(wire, field).ok())
+);
 
-    fn from_wire(wire: i32, field: &'static str) -> Result<Self, WireError> {
-        Ok(LoaderStage::from_wire(wire, field).ok())
-    }
-}
+value!(Rendezvous => wire::Rendezvous; |Self(blob)| wire::Rendezvous { blob }, |wire, _| Ok(Self(wire.blob)));
 
-impl Field<wire::Rendezvous> for Rendezvous {
-    fn into_wire(self) -> wire::Rendezvous {
-        wire::Rendezvous { blob: self.0 }
-    }
-
-    fn from_wire(wire: wire::Rendezvous, _: &'static str) -> Result<Self, WireError> {
-        Ok(Self(wire.blob))
-    }
-}
-
-impl From<CheckpointReport> for wire::CheckpointReport {
-    fn from(report: CheckpointReport) -> Self {
-        Self {
-            name: report.name.into_wire(),
-            step: report.step.into_wire(),
-            state_digest: report.state_digest,
-            stall: report.cost.stall.into_wire(),
-            writing: report.cost.writing.into_wire(),
-            n_bytes: report.cost.n_bytes,
-        }
-    }
-}
-
-impl TryFrom<wire::CheckpointReport> for CheckpointReport {
-    type Error = WireError;
-
-    fn try_from(report: wire::CheckpointReport) -> Result<Self, WireError> {
+wrapper!(CheckpointReport = CheckpointReport;
+    |report| Self {
+        name: report.name.into_wire(),
+        step: report.step.into_wire(),
+        state_digest: report.state_digest,
+        stall: report.cost.stall.into_wire(),
+        writing: report.cost.writing.into_wire(),
+        n_bytes: report.cost.n_bytes,
+    },
+    |report| {
         let name = CheckpointName::from_wire(report.name, "CheckpointReport.name")?;
         if name.step() != Step(report.step) {
             let problem = format!("{} is not the step of {name}", report.step);
-            return Err(invalid("CheckpointReport.step")(&problem));
+            return Err(invalid("CheckpointReport.step", problem));
         }
         // Older daemons do not send these durations.
         let cost = |duration, field| {
@@ -130,9 +110,7 @@ impl TryFrom<wire::CheckpointReport> for CheckpointReport {
             },
         })
     }
-}
-
-wrapper!(CheckpointReport = CheckpointReport);
+);
 
 enumeration!(
     EncoderKind = Side {
@@ -147,16 +125,11 @@ message!(Evaluation = Evaluation {
     step, encoder, method, n_images, n_correct, n_correct5, n_memory, duration
 } check_counts);
 
-fn check_counts(evaluation: &wire::Evaluation) -> Result<(), WireError> {
-    let wire::Evaluation {
-        n_images,
-        n_correct,
-        n_correct5,
-        ..
-    } = evaluation;
+fn check_counts(sent: &wire::Evaluation) -> Result<(), WireError> {
+    let (n_images, n_correct, n_correct5) = (sent.n_images, sent.n_correct, sent.n_correct5);
     if n_correct5 > n_images || n_correct > n_correct5 {
         let counts = format!("{n_correct} and {n_correct5} correct of {n_images}");
-        return Err(invalid("Evaluation.n_correct")(&counts));
+        return Err(invalid("Evaluation.n_correct", counts));
     }
     Ok(())
 }
@@ -166,16 +139,10 @@ message!(EvaluationLine = EvaluationFigure {
     | settings = (k, temperature)
 });
 
-impl Field<(Option<u32>, Option<f64>)> for Option<KnnSettings> {
-    fn into_wire(self) -> (Option<u32>, Option<f64>) {
-        self.map(|settings| (settings.k, settings.temperature)).unzip()
-    }
-
-    fn from_wire((k, temperature): (Option<u32>, Option<f64>), _: &'static str) -> Result<Self, WireError> {
-        let settings = k.zip(temperature);
-        Ok(settings.map(|(k, temperature)| KnnSettings { k, temperature }))
-    }
-}
+value!(Option<KnnSettings> => (Option<u32>, Option<f64>);
+    |settings| settings.map(|settings| (settings.k, settings.temperature)).unzip(),
+    |(k, temperature), _| Ok(k.zip(temperature).map(|(k, temperature)| KnnSettings { k, temperature }))
+);
 
 message!(Status = RunStatus {
     experiment, phase, reason, generation, world, batch_per_rank, min_devices, waits, machines, progress, checkpoint,
@@ -233,25 +200,9 @@ message!(
 
 message!(RunEvent = Event { kind, text; at = at_unix_ms });
 
-impl Field<(u64, u64)> for Range<u64> {
-    fn into_wire(self) -> (u64, u64) {
-        (self.start, self.end)
-    }
+value!(Range<u64> => (u64, u64); |range| (range.start, range.end), |(start, end), _| Ok(start..end));
 
-    fn from_wire((start, end): (u64, u64), _: &'static str) -> Result<Self, WireError> {
-        Ok(start..end)
-    }
-}
-
-impl Field<wire::Wait> for (String, Duration) {
-    fn into_wire(self) -> wire::Wait {
-        wire::Wait {
-            name: self.0,
-            duration: self.1.into_wire(),
-        }
-    }
-
-    fn from_wire(wire: wire::Wait, _: &'static str) -> Result<Self, WireError> {
-        Ok((wire.name, Field::from_wire(wire.duration, "Wait.duration")?))
-    }
-}
+value!((String, Duration) => wire::Wait;
+    |(name, duration)| wire::Wait { name, duration: duration.into_wire() },
+    |wire, _| Ok((wire.name, Field::from_wire(wire.duration, "Wait.duration")?))
+);

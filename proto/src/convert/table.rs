@@ -1,5 +1,22 @@
 //! Macros for tables of fields and variants. Names on the wire follow `=`; equal names are written once.
 
+/// `value!(Ours, … => Theirs; to_wire, from_wire)` implements `Field` with two functions.
+macro_rules! value {
+    ($($ours:ty),+ => $wire:ty; $to_wire:expr, $from_wire:expr) => {
+        $(impl Field<$wire> for $ours {
+            fn into_wire(self) -> $wire {
+                let convert: fn(Self) -> $wire = $to_wire;
+                convert(self)
+            }
+
+            fn from_wire(wire: $wire, field: &'static str) -> Result<Self, WireError> {
+                let convert: fn($wire, &'static str) -> Result<Self, WireError> = $from_wire;
+                convert(wire, field)
+            }
+        })+
+    };
+}
+
 /// `message!(Ours = Theirs { field, …; ours = theirs, … | ours = (theirs, theirs) } check)`. The last form is for a value
 /// that is sent as two fields. `check` is optional, and refuses impossible values.
 macro_rules! message {
@@ -8,57 +25,41 @@ macro_rules! message {
         $(; $($own:ident = $their:ident),*)?
         $(| $pair:ident = ($first:ident, $second:ident))?
     } $($check:ident)?) => {
-        impl From<$ours> for $crate::wire::$wire {
-            fn from(ours: $ours) -> Self {
+        wrapper!($ours = $wire;
+            |ours| {
                 $(let ($first, $second) = Field::into_wire(ours.$pair);)?
                 Self {
                     $($first, $second,)?
                     $($field: Field::into_wire(ours.$field),)*
                     $($($their: Field::into_wire(ours.$own),)*)?
                 }
-            }
-        }
-
-        impl TryFrom<$crate::wire::$wire> for $ours {
-            type Error = $crate::error::WireError;
-
-            fn try_from(wire: $crate::wire::$wire) -> Result<Self, Self::Error> {
+            },
+            |wire| {
                 $($check(&wire)?;)?
                 Ok(Self {
-                    $($($own: Field::from_wire(wire.$their, concat!(stringify!($wire), ".", stringify!($their)))?,)*)?
-                    $($field: Field::from_wire(wire.$field, concat!(stringify!($wire), ".", stringify!($field)))?,)*
-                    $($pair: Field::from_wire(
-                        (wire.$first, wire.$second),
-                        concat!(stringify!($wire), ".", stringify!($first)),
-                    )?,)?
+                    $($($own: Field::from_wire(wire.$their, name!($wire.$their))?,)*)?
+                    $($field: Field::from_wire(wire.$field, name!($wire.$field))?,)*
+                    $($pair: Field::from_wire((wire.$first, wire.$second), name!($wire.$first))?,)?
                 })
             }
-        }
-
-        wrapper!($ours = $wire);
+        );
     };
 }
 
 /// `enumeration!(Ours = Theirs { Variant, …; Ours = Theirs, … })`
 macro_rules! enumeration {
     ($ours:ident = $wire:ident { $($name:ident),* $(,)? $(; $($own:ident = $their:ident),* $(,)?)? }) => {
-        impl Field<i32> for $ours {
-            fn into_wire(self) -> i32 {
-                let wire = match self {
-                    $(Self::$name => $crate::wire::$wire::$name,)*
-                    $($(Self::$own => $crate::wire::$wire::$their,)*)?
-                };
-                wire.into()
+        value!($ours => i32;
+            |ours| match ours {
+                $(Self::$name => wire::$wire::$name.into(),)*
+                $($(Self::$own => wire::$wire::$their.into(),)*)?
+            },
+            |number, field| match wire::$wire::try_from(number) {
+                $(Ok(wire::$wire::$name) => Ok(Self::$name),)*
+                $($(Ok(wire::$wire::$their) => Ok(Self::$own),)*)?
+                _ => Err($crate::error::invalid(field, "a value that this version does not know")),
             }
-
-            fn from_wire(wire: i32, field: &'static str) -> Result<Self, $crate::error::WireError> {
-                match $crate::wire::$wire::try_from(wire) {
-                    $(Ok($crate::wire::$wire::$name) => Ok(Self::$name),)*
-                    $($(Ok($crate::wire::$wire::$their) => Ok(Self::$own),)*)?
-                    _ => Err($crate::error::invalid(field)(&"a value that this version does not know")),
-                }
-            }
-        }
+        );
     };
 }
 
@@ -69,88 +70,63 @@ macro_rules! one_of {
         $($name:ident $({ $($field:ident),* })? $(($value:ident))? $([$only:ident])? = $their:ident $(: $message:ident)?),*
         $(,)?
     }) => {
-        impl Field<Option<$crate::wire::$module::$wire>> for $ours {
-            fn into_wire(self) -> Option<$crate::wire::$module::$wire> {
-                Some(match self {
-                    $(Self::$name $({ $($field),* })? $(($value))? $({ $only })? => $crate::wire::$module::$wire::$their(
-                        $($crate::wire::$message { $($field: Field::into_wire($field)),* })?
-                        $(Field::into_wire($value))?
-                        $(Field::into_wire($only))?
-                    ),)*
-                })
-            }
-
-            fn from_wire(
-                wire: Option<$crate::wire::$module::$wire>,
-                field: &'static str,
-            ) -> Result<Self, $crate::error::WireError> {
-                Ok(match $crate::error::required(wire, field)? {
-                    $($crate::wire::$module::$wire::$their(
-                        $($crate::wire::$message { $($field),* })? $($value)? $($only)?
-                    ) => Self::$name
-                        $({ $($field: Field::from_wire(
-                            $field,
-                            concat!(stringify!($message), ".", stringify!($field)),
-                        )?),* })?
-                        $((Field::from_wire($value, field)?))?
-                        $({ $only: Field::from_wire($only, field)? })?,)*
-                })
-            }
-        }
+        value!($ours => Option<wire::$module::$wire>;
+            |ours| Some(match ours {
+                $(Self::$name $({ $($field),* })? $(($value))? $({ $only })? => wire::$module::$wire::$their(
+                    $(wire::$message { $($field: Field::into_wire($field)),* })?
+                    $(Field::into_wire($value))?
+                    $(Field::into_wire($only))?
+                ),)*
+            }),
+            |sent, field| Ok(match $crate::error::required(sent, field)? {
+                $(wire::$module::$wire::$their(
+                    $(wire::$message { $($field),* })? $($value)? $($only)?
+                ) => Self::$name
+                    $({ $($field: Field::from_wire($field, name!($message.$field))?),* })?
+                    $((Field::from_wire($value, field)?))?
+                    $({ $only: Field::from_wire($only, field)? })?,)*
+            })
+        );
     };
 }
 
-/// Makes messages values of fields. With `Ours = Theirs.field`, also converts a message that has only this field.
+/// `wrapper!(Ours = Theirs; |ours| …, |theirs| …)` converts a message, alone and as the value of a field.
+/// `wrapper!(Ours = Theirs.field)` is for a message that has only this field.
 macro_rules! wrapper {
     ($ours:ident = $wire:ident.$field:ident) => {
-        impl From<$ours> for $crate::wire::$wire {
-            fn from(ours: $ours) -> Self {
-                Self {
-                    $field: Field::into_wire(ours),
-                }
-            }
-        }
-
-        impl TryFrom<$crate::wire::$wire> for $ours {
-            type Error = $crate::error::WireError;
-
-            fn try_from(wire: $crate::wire::$wire) -> Result<Self, Self::Error> {
-                Field::from_wire(
-                    wire.$field,
-                    concat!(stringify!($wire), ".", stringify!($field)),
-                )
-            }
-        }
-
-        wrapper!($ours = $wire);
+        wrapper!($ours = $wire;
+            |ours| Self { $field: Field::into_wire(ours) },
+            |wire| Field::from_wire(wire.$field, name!($wire.$field))
+        );
     };
-    ($ours:ident = $wire:ident) => {
-        impl Field<$crate::wire::$wire> for $ours {
-            fn into_wire(self) -> $crate::wire::$wire {
-                self.into()
-            }
-
-            fn from_wire(
-                wire: $crate::wire::$wire,
-                _: &'static str,
-            ) -> Result<Self, $crate::error::WireError> {
-                wire.try_into()
+    ($ours:ident = $wire:ident; |$own:ident| $to_wire:expr, |$their:ident| $from_wire:expr) => {
+        impl From<$ours> for wire::$wire {
+            fn from($own: $ours) -> Self {
+                $to_wire
             }
         }
 
-        impl Field<Option<$crate::wire::$wire>> for $ours {
-            fn into_wire(self) -> Option<$crate::wire::$wire> {
-                Some(self.into())
-            }
+        impl TryFrom<wire::$wire> for $ours {
+            type Error = WireError;
 
-            fn from_wire(
-                wire: Option<$crate::wire::$wire>,
-                field: &'static str,
-            ) -> Result<Self, $crate::error::WireError> {
-                $crate::error::required(wire, field)?.try_into()
+            fn try_from($their: wire::$wire) -> Result<Self, WireError> {
+                $from_wire
             }
         }
+
+        value!($ours => wire::$wire; Into::into, |wire, _| wire.try_into());
+        value!($ours => Option<wire::$wire>;
+            |ours| Some(ours.into()),
+            |wire, field| $crate::error::required(wire, field)?.try_into()
+        );
     };
 }
 
-pub(super) use {enumeration, message, one_of, wrapper};
+/// The name of a field in errors.
+macro_rules! name {
+    ($message:ident.$field:ident) => {
+        concat!(stringify!($message), ".", stringify!($field))
+    };
+}
+
+pub(super) use {enumeration, message, name, one_of, value, wrapper};
