@@ -11,10 +11,9 @@
 //!   so a changed role or date would need another secret.
 //! - Over gRPC, the secret never leaves the client. A [`Proof`] is a keyed hash over the [`ChannelBinding`]
 //!   of one TLS connection, so a recorded proof is worthless on any other connection.
-//! - A [`Role::Viewer`] token may also be sent whole ([`Bearer`]), for browsers, Prometheus and scripts. It
+//! - A [`Role::Viewer`] token may also be sent whole ([`Token::from_bearer`]), for browsers, Prometheus and scripts. It
 //!   cannot change anything.
 
-mod bearer;
 mod grant;
 mod keyring;
 mod keys;
@@ -23,7 +22,6 @@ mod token;
 
 use std::time::Duration;
 
-pub use bearer::Bearer;
 pub use grant::{BadGrant, Grant, Permission, Role, TokenId};
 pub use keyring::{KEYRING_ENV_VAR, keyring_file, keyring_folder};
 pub use keys::{AccessDenied, Keys};

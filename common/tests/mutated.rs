@@ -14,7 +14,7 @@ mod mutated {
 
 use std::time::Duration;
 
-use m2t_common::access::{Bearer, ChannelBinding, Credential, Fingerprint, Keys, Role, Token, TokenId};
+use m2t_common::access::{ChannelBinding, Credential, Fingerprint, Keys, Role, Token, TokenId};
 use m2t_common::machine_protocol::{StateSource, StopRequest};
 use m2t_common::manifest::{CheckpointName, FORMAT, FileEntry, Manifest, STATE_FILE};
 use m2t_common::placement::{DevicePlacement, Placement};
@@ -223,11 +223,11 @@ fn read_access(text: &str) -> bool {
         is_something = true;
         assert_eq!(read.expose(), text.trim(), "there is one way to write a token");
     }
-    if let Ok(bearer) = text.parse::<Bearer>() {
+    if let Ok(bearer) = Token::from_bearer(text) {
         is_something = true;
         let Token { grant, secret, .. } = token();
-        let is_honest = bearer.0.grant == grant && bearer.0.secret == secret;
-        assert_eq!(keys.check_bearer(&bearer, NOW).is_ok(), is_honest, "{text}");
+        let is_honest = bearer.grant == grant && bearer.secret == secret;
+        assert_eq!(keys.check_token(&bearer, NOW).is_ok(), is_honest, "{text}");
     }
     if let Ok(from_trainers) = text.parse::<Credential>() {
         is_something = true;

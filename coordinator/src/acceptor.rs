@@ -13,19 +13,17 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use m2t_common::access::{ChannelBinding, Role};
+use m2t_common::access::ChannelBinding;
+use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
-use tokio::time::{Sleep, sleep, timeout};
+use tokio::time::{error::Elapsed, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 
 use crate::connections::{Connection, Connections};
-use crate::peer::Peer;
-use crate::security::Security;
 
 /// Time limit for the TLS handshake, and again for the first credential after it.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,255 +34,157 @@ const ACCEPT_DELAY_WHEN_FULL: Duration = Duration::from_millis(2);
 /// Pause after an error that an immediate retry would only repeat, such as too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-#[derive(Clone)]
-pub(crate) struct TlsServer {
-    acceptor: TlsAcceptor,
-    security: Arc<Security>,
-}
+/// A TCP stream, with or without TLS.
+pub(crate) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl TlsServer {
-    /// Creates an acceptor for one ALPN protocol, such as `h2`. Fails if the certificates cannot be used.
-    pub(crate) fn new(security: Arc<Security>, protocol: &str) -> anyhow::Result<Self> {
-        let config = security.server_config(protocol)?;
-        Ok(Self {
-            acceptor: TlsAcceptor::from(Arc::new(config)),
-            security,
-        })
-    }
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
-    async fn accept(&self, stream: TcpStream) -> io::Result<(PeerStream, PeerIdentity)> {
-        let tls = timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream)).await??;
-        let (_, session) = tls.get_ref();
-        let binding = session
-            .export_keying_material([0; 32], ChannelBinding::LABEL, None)
-            .map_err(io::Error::other)?;
-        let shown = session.peer_certificates().and_then(|chain| chain.first());
-        let role = shown.and_then(|certificate| self.security.role_of(certificate));
-        let identity = PeerIdentity {
-            binding: Some(ChannelBinding(binding)),
-            role,
-        };
-        Ok((PeerStream::Tls(Box::new(tls)), identity))
-    }
-}
-
-/// Identity of a peer as established by the TLS handshake; empty without TLS.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct PeerIdentity {
-    /// Secret that only the two ends of the connection know; credentials are bound to it.
+/// The other end of a connection.
+pub(crate) struct Peer {
+    pub(crate) connection: Arc<Connection>,
+    pub(crate) address: SocketAddr,
+    /// Secret that only the two ends of a TLS connection know; credentials are bound to it.
     pub(crate) binding: Option<ChannelBinding>,
-    /// Role granted by the client certificate.
-    pub(crate) role: Option<Role>,
+    /// Client certificate, which the handshake has verified.
+    pub(crate) certificate: Option<CertificateDer<'static>>,
 }
 
-pub(crate) enum PeerStream {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
-
-/// Accepts connections forever and serves each with `attend` in a task. `who` names the listener in logs.
-pub(crate) async fn accept_loop<Attended>(
+/// Accepts connections forever, and serves each in a task: first the handshake, then `attend`. `who` names the
+/// listener in logs.
+pub(crate) async fn accept_loop<Attended: Future<Output = ()> + Send>(
     listener: TcpListener,
-    connections: Connections,
+    tls: Option<TlsAcceptor>,
+    connections: Arc<Connections>,
     who: &str,
-    attend: impl Fn(TcpStream, SocketAddr, Connection) -> Attended,
-) where
-    Attended: Future<Output = ()> + Send + 'static,
-{
+    attend: impl FnOnce(Box<dyn Transport>, Peer) -> Attended + Clone + Send + 'static,
+) {
     let mut was_told = false;
     loop {
-        match listener.accept().await {
-            Ok((stream, from)) => {
-                if connections.is_full() {
-                    // A flood of connections must not slow the run down, so everybody waits a moment.
-                    tokio::time::sleep(ACCEPT_DELAY_WHEN_FULL).await;
-                }
-                // Dropping the stream of a connection that is not admitted closes it.
-                if let Some(connection) = connections.admit() {
-                    tokio::spawn(attend(stream, from, connection));
-                }
+        let accepted = listener.accept().await.inspect_err(|error| {
+            if !std::mem::replace(&mut was_told, true) {
+                tracing::warn!(
+                    "{who} could not accept a connection: {error}; further failures are not logged"
+                );
             }
-            Err(error) => {
-                if !was_told {
-                    tracing::warn!(
-                        "{who} could not accept a connection: {error}; further failures are not logged"
-                    );
-                    was_told = true;
-                }
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-            }
+        });
+        let Ok((stream, address)) = accepted else {
+            sleep(ACCEPT_RETRY_DELAY).await;
+            continue;
+        };
+        if connections.is_full() {
+            // A flood of connections must not slow the run down, so everybody waits a moment.
+            sleep(ACCEPT_DELAY_WHEN_FULL).await;
         }
+        // Dropping the stream of a connection that is not admitted closes it.
+        let Some(connection) = connections.admit() else {
+            continue;
+        };
+        let mut peer = Peer {
+            connection,
+            address,
+            binding: None,
+            certificate: None,
+        };
+        let (tls, attend) = (tls.clone(), attend.clone());
+        tokio::spawn(async move {
+            match handshake(stream, tls, &mut peer).await {
+                Ok(stream) => attend(stream, peer).await,
+                Err(error) => tracing::debug!("handshake with {address} failed: {error}"),
+            }
+        });
     }
 }
 
-/// Performs the TLS handshake, if any. Returns `None` if it fails or the connection is evicted meanwhile.
-pub(crate) async fn handshake(
-    stream: TcpStream,
-    from: SocketAddr,
-    tls: Option<&TlsServer>,
-    connection: &Connection,
-) -> Option<(PeerStream, PeerIdentity)> {
+/// Performs the TLS handshake, if any, and notes what it tells about `peer`.
+async fn handshake(
+    tcp: TcpStream,
+    tls: Option<TlsAcceptor>,
+    peer: &mut Peer,
+) -> anyhow::Result<Box<dyn Transport>> {
     // Otherwise a small message waits until the previous one is acknowledged.
-    let _ = stream.set_nodelay(true);
+    let _ = tcp.set_nodelay(true);
     let Some(tls) = tls else {
-        return Some((PeerStream::Plain(stream), PeerIdentity::default()));
+        return Ok(Box::new(tcp));
     };
-    let opened = tokio::select! {
-        opened = tls.accept(stream) => opened,
-        () = connection.evicted() => return None,
+    let stream = tokio::select! {
+        opened = timeout(HANDSHAKE_TIMEOUT, tls.accept(tcp)) => opened??,
+        () = peer.connection.evicted() => anyhow::bail!("a newer connection took its place"),
     };
-    opened
-        .inspect_err(|error| tracing::debug!("handshake with {from} failed: {error}"))
-        .ok()
+    let (_, session) = stream.get_ref();
+    let binding = session.export_keying_material([0; 32], ChannelBinding::LABEL, None)?;
+    peer.binding = Some(ChannelBinding(binding));
+    peer.certificate = session.peer_certificates().unwrap_or_default().first().cloned();
+    Ok(Box::new(stream))
 }
 
 /// Returns gRPC connections after their handshake. Stops accepting when the stream is dropped.
 pub(crate) fn incoming(
     listener: TcpListener,
-    tls: Option<TlsServer>,
-) -> ReceiverStream<io::Result<AcceptedConnection>> {
-    let (done, guests) = mpsc::channel(MAX_PENDING_CONNECTIONS);
-    let over = done.clone();
-    let receive =
-        move |stream, from, connection| accept(stream, from, connection, (tls.clone(), done.clone()));
+    tls: Option<TlsAcceptor>,
+) -> ReceiverStream<io::Result<GrpcStream>> {
+    let (server, accepted) = mpsc::channel(MAX_PENDING_CONNECTIONS);
+    let over = server.clone();
+    let attend = move |stream, peer: Peer| async move {
+        let connection = Arc::clone(&peer.connection);
+        let evicted = async move { connection.evicted().await };
+        let stream = GrpcStream {
+            stream,
+            peer: Arc::new(peer),
+            deadline: Some(Box::pin(timeout(HANDSHAKE_TIMEOUT, evicted))),
+        };
+        // The receiver is gone if the server has ended.
+        let _ = server.send(Ok(stream)).await;
+    };
     tokio::spawn(async move {
         tokio::select! {
-            () = accept_loop(listener, Connections::for_grpc(), "gRPC", receive) => {}
+            () = accept_loop(listener, tls, Connections::for_grpc(), "gRPC", attend) => {}
             () = over.closed() => {}
         }
     });
-    ReceiverStream::new(guests)
+    ReceiverStream::new(accepted)
 }
 
-async fn accept(
-    stream: TcpStream,
-    from: SocketAddr,
-    connection: Connection,
-    (tls, done): (Option<TlsServer>, mpsc::Sender<io::Result<AcceptedConnection>>),
-) {
-    if let Some((wire, identity)) = handshake(stream, from, tls.as_ref(), &connection).await {
-        let peer = Peer::new(connection, identity, from);
-        // The receiver is gone if the server has ended.
-        let _ = done.send(Ok(AcceptedConnection::new(wire, peer))).await;
+/// gRPC connection that fails unless its peer authenticates within [`HANDSHAKE_TIMEOUT`] and before an eviction.
+pub(crate) struct GrpcStream {
+    stream: Box<dyn Transport>,
+    peer: Arc<Peer>,
+    /// `None` once it has passed.
+    deadline: Option<Deadline>,
+}
+
+type Deadline = Pin<Box<dyn Future<Output = Result<(), Elapsed>> + Send>>;
+
+impl Connected for GrpcStream {
+    type ConnectInfo = Arc<Peer>;
+
+    fn connect_info(&self) -> Arc<Peer> {
+        Arc::clone(&self.peer)
     }
 }
 
-/// gRPC connection that is closed unless its peer authenticates within [`HANDSHAKE_TIMEOUT`].
-pub(crate) struct AcceptedConnection {
-    stream: PeerStream,
-    peer: Peer,
-    /// `None` once the peer has authenticated.
-    deadline: Option<CredentialDeadline>,
-}
-
-struct CredentialDeadline {
-    patience: Pin<Box<Sleep>>,
-    gives_way: Pin<Box<dyn Future<Output = ()> + Send>>,
-}
-
-impl AcceptedConnection {
-    fn new(stream: PeerStream, peer: Peer) -> Self {
-        let connection = peer.connection().clone();
-        let deadline = CredentialDeadline {
-            patience: Box::pin(sleep(HANDSHAKE_TIMEOUT)),
-            gives_way: Box::pin(async move { connection.evicted().await }),
-        };
-        Self {
-            stream,
-            peer,
-            deadline: Some(deadline),
+impl AsyncRead for GrpcStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context, buffer: &mut ReadBuf) -> Poll<io::Result<()>> {
+        if !self.peer.connection.has_place() {
+            self.deadline
+                .take_if(|deadline| deadline.as_mut().poll(cx).is_ready());
+            if self.deadline.is_none() {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
         }
-    }
-
-    /// Fails if the peer did not authenticate in time, or the connection was evicted.
-    fn poll_deadline(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        if self.peer.connection().has_place() {
-            self.deadline = None;
-        }
-        let Some(deadline) = &mut self.deadline else {
-            return Ok(());
-        };
-        let is_late = deadline.patience.as_mut().poll(context).is_ready();
-        if is_late || deadline.gives_way.as_mut().poll(context).is_ready() {
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        Ok(())
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
 
-impl Connected for AcceptedConnection {
-    type ConnectInfo = Peer;
-
-    fn connect_info(&self) -> Peer {
-        self.peer.clone()
-    }
-}
-
-impl AsyncRead for AcceptedConnection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        self.poll_deadline(context)?;
-        Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for AcceptedConnection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+impl AsyncWrite for GrpcStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
-}
-
-impl AsyncRead for PeerStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        match &mut *self {
-            Self::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            Self::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
-        }
-    }
-}
-
-impl AsyncWrite for PeerStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        match &mut *self {
-            Self::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Self::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
-        }
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut *self {
-            Self::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Self::Tls(stream) => Pin::new(stream).poll_flush(context),
-        }
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut *self {
-            Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Self::Tls(stream) => Pin::new(stream).poll_shutdown(context),
-        }
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

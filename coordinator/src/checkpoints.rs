@@ -8,6 +8,7 @@ use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
 use m2t_common::report::{CheckpointCost, CheckpointReport};
 use m2t_coordinator_core::{DiskState, FoundCheckpoint, ResumeError, check_extension};
 use m2t_run_files::checkpoints::{CheckpointDamage, CheckpointFolder, VerifyDepth};
+use m2t_run_files::if_found;
 
 use crate::output::{DiskError, replace};
 
@@ -18,9 +19,8 @@ pub(crate) struct Checkpoints {
 
 impl Checkpoints {
     pub(crate) fn of(output: &Path) -> Self {
-        Self {
-            folder: CheckpointFolder::of(output),
-        }
+        let folder = CheckpointFolder::of(output);
+        Self { folder }
     }
 
     /// Verifies all checkpoints, the newest complete one by checksum. The inner error refuses another recipe.
@@ -50,11 +50,10 @@ impl Checkpoints {
     /// Verifies a reported checkpoint byte by byte, and that its state digest is the reported one.
     pub(crate) fn verify(&self, report: &CheckpointReport, recipe: &Recipe) -> Result<(), CheckpointDamage> {
         let manifest = self.folder.inspect(&report.name, recipe, VerifyDepth::Bytes)?;
-        if manifest.state_digest != report.state_digest {
-            return Err(CheckpointDamage::OtherState {
-                found: manifest.state_digest,
-                reported: report.state_digest.clone(),
-            });
+        let (found, reported) = (&manifest.state_digest, &report.state_digest);
+        if found != reported {
+            let problem = format!("its state digest is {found}, but {reported} was reported");
+            return Err(CheckpointDamage(problem));
         }
         Ok(())
     }
@@ -95,10 +94,8 @@ impl Checkpoints {
     /// Deletes a checkpoint, manifest first, so that a half-deleted folder does not count as complete.
     pub(crate) fn delete(&self, name: &CheckpointName) -> io::Result<()> {
         let folder = self.folder.path(name);
-        match fs::remove_file(folder.join(MANIFEST_FILE)).and_then(|()| fs::remove_dir_all(&folder)) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-            done => done,
-        }
+        let done = fs::remove_file(folder.join(MANIFEST_FILE)).and_then(|()| fs::remove_dir_all(&folder));
+        if_found(done).map(drop)
     }
 
     /// Renames a damaged checkpoint to `NAME.damaged`, which replaces an earlier one.
@@ -107,10 +104,7 @@ impl Checkpoints {
         if aside.exists() {
             fs::remove_dir_all(&aside)?;
         }
-        match fs::rename(self.folder.path(name), aside) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-            done => done,
-        }
+        if_found(fs::rename(self.folder.path(name), aside)).map(drop)
     }
 }
 

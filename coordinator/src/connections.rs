@@ -4,109 +4,98 @@
 //! Machines, commands and watchers have their own places, so that any number of one kind leaves room for the
 //! others, and for those who have not said yet what they want.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::time::{Duration, Instant};
 
 use m2t_common::access::{Permission, Role};
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::Notify;
+
+use crate::lock;
 
 const MAX_PAGE_CONNECTIONS: usize = 256;
 /// Upper limit for daemons and operators; `for_grpc` lowers it if the process may open fewer files.
 const MAX_GRPC_CONNECTIONS: usize = 4096;
 /// Open files reserved for everything except connections.
 const RESERVED_FILES: usize = 128;
+/// Limit per connection. A daemon makes one call in its lifetime, an operator a few.
+const MAX_CALLS_PER_SECOND: u32 = 100;
 
-/// Registry of open connections. Clones share it.
-#[derive(Clone, Debug)]
-pub(crate) struct Connections(Arc<Mutex<OpenConnections>>);
-
-#[derive(Debug)]
-struct OpenConnections {
+/// Registry of open connections.
+pub(crate) struct Connections {
     most: usize,
     /// In order of arrival.
-    by_number: BTreeMap<u64, Arc<ConnectionLoad>>,
-    next: u64,
+    admitted: Mutex<Vec<Weak<Connection>>>,
 }
 
-#[derive(Debug, Default)]
-struct ConnectionLoad {
+/// Open connection. It counts against the limit until it is dropped or evicted.
+pub(crate) struct Connection {
+    all: Arc<Connections>,
     /// What the first accepted call was for.
     purpose: OnceLock<Permission>,
-    n_requests: AtomicUsize,
+    /// Every request in progress holds a clone.
+    requests: ActiveRequest,
+    calls: Mutex<CallRate>,
     evicted: Notify,
 }
 
-/// Open connection. It counts against the limit until all its clones are dropped.
-#[derive(Clone, Debug)]
-pub(crate) struct Connection(Arc<ConnectionSlot>);
+/// Request in progress. It protects its connection from eviction until it is dropped.
+#[derive(Clone, Default)]
+pub(crate) struct ActiveRequest(Arc<()>);
 
-#[derive(Debug)]
-struct ConnectionSlot {
-    number: u64,
-    load: Arc<ConnectionLoad>,
-    all: Connections,
+#[derive(Default)]
+struct CallRate {
+    until: Option<Instant>,
+    n: u32,
 }
 
-/// Request in progress. It protects its connection from eviction until it is dropped.
-#[derive(Debug)]
-pub(crate) struct ActiveRequest(Arc<ConnectionLoad>);
-
 impl Connections {
-    pub(crate) fn for_page() -> Self {
+    pub(crate) fn for_page() -> Arc<Self> {
         Self::at_most(MAX_PAGE_CONNECTIONS)
     }
 
     /// Creates the registry for gRPC. Its limit depends on how many files this process may open.
-    pub(crate) fn for_grpc() -> Self {
-        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        Self::at_most(
-            limit
-                .saturating_sub(MAX_PAGE_CONNECTIONS + RESERVED_FILES)
-                .clamp(64, MAX_GRPC_CONNECTIONS),
-        )
+    pub(crate) fn for_grpc() -> Arc<Self> {
+        let n_files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let n_files = usize::try_from(n_files).unwrap_or(usize::MAX);
+        let n_left = n_files.saturating_sub(MAX_PAGE_CONNECTIONS + RESERVED_FILES);
+        Self::at_most(n_left.clamp(64, MAX_GRPC_CONNECTIONS))
     }
 
-    fn at_most(most: usize) -> Self {
-        Self(Arc::new(Mutex::new(OpenConnections {
-            most,
-            by_number: BTreeMap::new(),
-            next: 0,
-        })))
+    fn at_most(most: usize) -> Arc<Self> {
+        let admitted = Mutex::default();
+        Arc::new(Self { most, admitted })
     }
 
     /// Admits a connection; at the limit, evicts the oldest idle one. Returns `None` if all are busy.
-    pub(crate) fn admit(&self) -> Option<Connection> {
+    pub(crate) fn admit(self: &Arc<Self>) -> Option<Arc<Connection>> {
         let mut open = self.open();
-        if open.by_number.len() >= open.most {
-            let oldest = open.by_number.iter().find(|(_, load)| load.is_idle());
-            let number = oldest.map(|(number, _)| *number)?;
-            if let Some(load) = open.by_number.remove(&number) {
-                load.evicted.notify_one();
+        if open.len() >= self.most {
+            let gives_way = |other: &Weak<Connection>| other.upgrade().is_none_or(|other| other.is_idle());
+            let oldest = open.iter().position(gives_way)?;
+            if let Some(oldest) = open.remove(oldest).upgrade() {
+                oldest.evicted.notify_one();
             }
         }
-        let (number, load) = (open.next, Arc::new(ConnectionLoad::default()));
-        open.next += 1;
-        open.by_number.insert(number, Arc::clone(&load));
-        let all = self.clone();
-        Some(Connection(Arc::new(ConnectionSlot { number, load, all })))
+        let connection = Arc::new(Connection {
+            all: Arc::clone(self),
+            purpose: OnceLock::new(),
+            requests: ActiveRequest::default(),
+            calls: Mutex::default(),
+            evicted: Notify::new(),
+        });
+        open.push(Arc::downgrade(&connection));
+        Some(connection)
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        let open = self.open();
-        open.by_number.len() >= open.most
+        self.open().len() >= self.most
     }
 
-    fn open(&self) -> MutexGuard<'_, OpenConnections> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl ConnectionLoad {
-    fn is_idle(&self) -> bool {
-        self.purpose.get().is_none() && self.n_requests.load(Ordering::Acquire) == 0
+    fn open(&self) -> MutexGuard<'_, Vec<Weak<Connection>>> {
+        let mut open = lock(&self.admitted);
+        open.retain(|connection| connection.strong_count() > 0);
+        open
     }
 }
 
@@ -125,40 +114,43 @@ impl Connection {
     /// Takes a place for a client whose first call was accepted, which protects the connection from eviction.
     /// Returns `false` if others with the same purpose have taken all places of theirs.
     pub(crate) fn take_place(&self, purpose: Permission, role: Option<Role>) -> bool {
-        let ConnectionSlot { load, all, .. } = &*self.0;
-        let open = all.open();
-        let others = open.by_number.values();
-        let n_taken = others.filter(|load| load.purpose.get() == Some(&purpose)).count();
-        let may_stay = load.purpose.get().is_some() || n_taken < open.most * sixteenths(purpose, role) / 16;
-        if may_stay {
-            load.purpose.get_or_init(|| purpose);
+        if self.has_place() {
+            return true;
         }
-        may_stay
+        let open = self.all.open();
+        let others = open.iter().filter_map(Weak::upgrade);
+        let alike = others.filter(|other| other.purpose.get() == Some(&purpose));
+        if alike.count() < self.all.most * sixteenths(purpose, role) / 16 {
+            self.purpose.get_or_init(|| purpose);
+        }
+        self.has_place()
     }
 
     pub(crate) fn has_place(&self) -> bool {
-        self.0.load.purpose.get().is_some()
+        self.purpose.get().is_some()
+    }
+
+    /// Counts a call and returns whether it exceeds the limit.
+    pub(crate) fn exceeds_rate_limit(&self) -> bool {
+        let mut calls = lock(&self.calls);
+        if calls.until.is_none_or(|until| until <= Instant::now()) {
+            let until = Some(Instant::now() + Duration::from_secs(1));
+            *calls = CallRate { until, n: 0 };
+        }
+        calls.n = calls.n.saturating_add(1);
+        calls.n > MAX_CALLS_PER_SECOND
     }
 
     pub(crate) fn request(&self) -> ActiveRequest {
-        self.0.load.n_requests.fetch_add(1, Ordering::AcqRel);
-        ActiveRequest(Arc::clone(&self.0.load))
+        self.requests.clone()
     }
 
     pub(crate) async fn evicted(&self) {
-        self.0.load.evicted.notified().await;
+        self.evicted.notified().await;
     }
-}
 
-impl Drop for ConnectionSlot {
-    fn drop(&mut self) {
-        self.all.open().by_number.remove(&self.number);
-    }
-}
-
-impl Drop for ActiveRequest {
-    fn drop(&mut self) {
-        self.0.n_requests.fetch_sub(1, Ordering::AcqRel);
+    fn is_idle(&self) -> bool {
+        !self.has_place() && Arc::strong_count(&self.requests.0) == 1
     }
 }
 
@@ -169,18 +161,18 @@ mod tests {
     #[tokio::test]
     async fn the_oldest_that_waits_for_nothing_gives_way() {
         let all = Connections::at_most(8);
-        let mut connections: Vec<Connection> = (0..8).map(|_| all.admit().unwrap()).collect();
+        let mut connections: Vec<_> = (0..8).map(|_| all.admit().unwrap()).collect();
         let at_work = connections[0].request();
         let newcomer = all.admit().unwrap();
         connections[1].evicted().await;
-        let requests: Vec<ActiveRequest> = connections[2..].iter().map(Connection::request).collect();
+        let requests: Vec<ActiveRequest> = connections[2..].iter().map(|one| one.request()).collect();
         let other = newcomer.request();
         assert!(all.admit().is_none(), "all are at work");
         drop(requests);
         drop(connections.remove(1));
         assert!(all.admit().is_some());
         drop((connections, at_work, newcomer, other));
-        assert!(all.open().by_number.is_empty());
+        assert!(all.open().is_empty());
     }
     #[test]
     fn whoever_watches_leaves_places_to_machines_and_operators() {

@@ -10,20 +10,17 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
 use m2t_common::Step;
 use m2t_common::coordinator_file::CoordinatorFile;
 use m2t_common::ledger::RunLedger;
 use m2t_common::machine_protocol::RunOutcome;
-use m2t_common::manifest::{CheckpointName, Manifest};
+use m2t_common::manifest::CheckpointName;
 use m2t_coordinator_core::{Backlog, Effect, Input, JournalRecord};
-use tokio::sync::mpsc;
 
 use crate::checkpoints::Checkpoints;
-use crate::driver::DriverCommand;
+use crate::driver::{DriverCommand, DriverHandle};
 use crate::journal::Journal;
-use crate::output::OutputFolder;
-use crate::run_history::logged_event;
+use crate::output::{OutputFolder, logged_event};
 
 /// Pause after the first failed attempt. Each further one doubles it, up to the limit.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -32,75 +29,17 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// While the journal takes longer than this, digests wait: their writes would delay the record of a regroup.
 const SLOW_WRITE: Duration = Duration::from_secs(1);
 
-/// Passes work to the thread.
-pub(crate) struct DiskWriter(Sender<DiskTask>);
-
-enum DiskTask {
-    /// An effect that changes journal, output folder or checkpoints.
+pub(crate) enum DiskTask {
+    /// An effect that changes journal, output folder or checkpoints. [`Effect::Exit`] is the last task.
     Effect(Effect),
     Ledger(Box<RunLedger>),
-    /// The last task.
-    Finish(RunOutcome),
 }
 
-impl DiskWriter {
-    /// Starts the thread. It reports to `driver` which records are durable, what waits, and when it is done.
-    pub(crate) fn start(
-        journal: Box<dyn Journal>,
-        output: OutputFolder,
-        checkpoints: Checkpoints,
-        driver: mpsc::WeakSender<DriverCommand>,
-    ) -> anyhow::Result<Self> {
-        let (tasks, received) = channel();
-        let writing = Writing {
-            journal,
-            output,
-            checkpoints,
-            driver,
-            records: Vec::new(),
-            n_durable: 0,
-            unchained: None,
-            is_slow: false,
-            outcome: None,
-            failure: None,
-        };
-        let work = move || {
-            let driver = writing.driver.clone();
-            // This closes journal and folder, so that the next coordinator can open them.
-            writing.run(&received);
-            report(&driver, DriverCommand::Written);
-        };
-        std::thread::Builder::new()
-            .name("disk".to_owned())
-            .spawn(work)
-            .context("could not start a thread")?;
-        Ok(Self(tasks))
-    }
-
-    pub(crate) fn write(&self, effect: Effect) {
-        self.send(DiskTask::Effect(effect));
-    }
-
-    pub(crate) fn write_ledger(&self, ledger: RunLedger) {
-        self.send(DiskTask::Ledger(Box::new(ledger)));
-    }
-
-    /// Writes everything that is left. The driver gets [`DriverCommand::Written`] at the end.
-    pub(crate) fn finish(&self, outcome: RunOutcome) {
-        self.send(DiskTask::Finish(outcome));
-    }
-
-    fn send(&self, task: DiskTask) {
-        // After the last task, only the log tells that a failed disk has recovered.
-        let _ = self.0.send(task);
-    }
-}
-
-struct Writing {
+pub(crate) struct DiskWriter {
     journal: Box<dyn Journal>,
     output: OutputFolder,
     checkpoints: Checkpoints,
-    driver: mpsc::WeakSender<DriverCommand>,
+    driver: DriverHandle,
     /// Records that are not durable yet.
     records: Vec<JournalRecord>,
     n_durable: u64,
@@ -113,43 +52,72 @@ struct Writing {
 }
 
 /// A disk that did not take everything.
+#[derive(Clone, Copy)]
 struct Failure {
     next_attempt: Instant,
     pause: Duration,
 }
 
-impl Writing {
-    fn run(mut self, tasks: &Receiver<DiskTask>) {
-        loop {
-            let next = match &self.failure {
-                None => tasks.recv().map_err(|_| RecvTimeoutError::Disconnected),
-                Some(failure) => {
-                    let left = failure.next_attempt.saturating_duration_since(Instant::now());
-                    tasks.recv_timeout(left)
-                }
-            };
-            if matches!(next, Err(RecvTimeoutError::Disconnected)) {
-                return;
+impl DiskWriter {
+    /// Starts the thread. It reports to `driver` which records are durable, what waits, and when it is done.
+    pub(crate) fn start(
+        journal: Box<dyn Journal>,
+        output: OutputFolder,
+        driver: DriverHandle,
+    ) -> std::io::Result<Sender<DiskTask>> {
+        let (tasks, received) = channel();
+        let writer = Self {
+            journal,
+            checkpoints: Checkpoints::of(&output.folder),
+            output,
+            driver: driver.clone(),
+            records: Vec::new(),
+            n_durable: 0,
+            unchained: None,
+            is_slow: false,
+            outcome: None,
+            failure: None,
+        };
+        let work = move || {
+            // This closes journal and folder, so that the next coordinator can open them.
+            if let Some(outcome) = writer.run(&received) {
+                driver.report(DriverCommand::Written(outcome));
             }
-            for task in next.into_iter().chain(tasks.try_iter()) {
-                self.accept(task);
-            }
-            let is_due = |failure: &Failure| failure.next_attempt <= Instant::now();
-            if self.failure.as_ref().is_none_or(is_due) {
-                self.write();
-            }
-            if self.is_done() {
-                return;
-            }
-        }
+        };
+        std::thread::Builder::new().name("disk".to_owned()).spawn(work)?;
+        Ok(tasks)
     }
 
-    fn accept(&mut self, task: DiskTask) {
-        let effect = match task {
-            DiskTask::Effect(effect) => effect,
-            DiskTask::Ledger(ledger) => return self.output.set_ledger(*ledger),
-            DiskTask::Finish(outcome) => return self.outcome = Some(outcome),
+    /// Works until the run is over and nothing waits. Returns `None` if the driver ends before that.
+    fn run(mut self, tasks: &Receiver<DiskTask>) -> Option<RunOutcome> {
+        let left = |failure: Failure| failure.next_attempt.saturating_duration_since(Instant::now());
+        let announcement = loop {
+            let next = match tasks.recv_timeout(self.failure.map_or(Duration::MAX, left)) {
+                Err(RecvTimeoutError::Disconnected) => return None,
+                next => next.ok(),
+            };
+            for task in next.into_iter().chain(tasks.try_iter()) {
+                match task {
+                    DiskTask::Effect(effect) => self.accept(effect),
+                    DiskTask::Ledger(ledger) => self.output.ledger = Some(*ledger),
+                }
+            }
+            if self.failure.is_none_or(|failure| left(failure).is_zero()) {
+                self.write();
+            }
+            match (self.outcome, self.failure) {
+                (Some(RunOutcome::Finished), None) => break Some(&CoordinatorFile::Finished),
+                (Some(RunOutcome::Stopped), None) => break Some(&CoordinatorFile::Stopped),
+                // A run that failed does not wait for its last lines.
+                (Some(RunOutcome::Failed | RunOutcome::Refused), _) => break None,
+                _ => {}
+            }
         };
+        self.output.announce(announcement);
+        self.outcome
+    }
+
+    fn accept(&mut self, effect: Effect) {
         match effect {
             Effect::Persist(record) => {
                 if let JournalRecord::Checkpoint(report) = &record {
@@ -159,28 +127,20 @@ impl Writing {
             }
             Effect::WriteMetrics(step) => self.output.add_step(&step),
             Effect::WriteSamples(line) => self.output.add_samples(&line),
-            Effect::WriteEvaluation(line) => self.output.add_evaluation(&line),
+            Effect::WriteEvaluation(line) => self.output.evaluations.add_json(&line),
             Effect::TruncateAfter { after } => self.output.truncate_after(after),
-            Effect::Notify { at, notice } => self.output.add_event(&logged_event(at, &notice)),
-            Effect::DeleteCheckpoint(name) => self.delete(&name),
-            Effect::SetAsideCheckpoint(name) => self.set_aside(&name),
+            Effect::Notify { at, notice } => self.output.events.add_json(&logged_event(at, &notice)),
+            Effect::DeleteCheckpoint(name) => self.checkpoints.delete(&name).unwrap_or_else(|error| {
+                tracing::warn!("could not delete checkpoint {name}: {error}; delete it by hand");
+            }),
+            Effect::SetAsideCheckpoint(name) => self.checkpoints.set_aside(&name).unwrap_or_else(|error| {
+                tracing::warn!("could not rename the damaged checkpoint {name}: {error}; rename it by hand");
+            }),
+            Effect::Exit(outcome) => self.outcome = Some(outcome),
             Effect::Send { .. }
             | Effect::Close { .. }
             | Effect::VerifyCheckpoint(_)
-            | Effect::Reply { .. }
-            | Effect::Exit(_) => {}
-        }
-    }
-
-    fn delete(&self, name: &CheckpointName) {
-        if let Err(error) = self.checkpoints.delete(name) {
-            tracing::warn!("could not delete checkpoint {name}: {error}; delete it by hand");
-        }
-    }
-
-    fn set_aside(&self, name: &CheckpointName) {
-        if let Err(error) = self.checkpoints.set_aside(name) {
-            tracing::warn!("could not rename the damaged checkpoint {name}: {error}; rename it by hand");
+            | Effect::Reply { .. } => {}
         }
     }
 
@@ -188,28 +148,18 @@ impl Writing {
     fn write(&mut self) {
         let journal = self.write_records();
         let output = self.output.write().map_err(anyhow::Error::from);
-        match journal.and(output).and_then(|()| self.write_digests()) {
-            Ok(()) => {
-                if self.failure.take().is_some() {
-                    self.report(Input::Backlog(None));
-                }
-            }
-            Err(error) => {
-                let pause = self
-                    .failure
-                    .as_ref()
-                    .map_or(FIRST_PAUSE, |failure| failure.pause * 2);
-                let pause = pause.min(LONGEST_PAUSE);
-                let next_attempt = Instant::now() + pause;
-                self.failure = Some(Failure { next_attempt, pause });
-                let (n_lines, n_lost) = self.output.n_waiting_and_lost();
-                let backlog = Backlog {
-                    n_waiting: n_lines + self.records.len() as u64,
-                    n_lost,
-                    reason: format!("{error:#}"),
-                };
-                self.report(Input::Backlog(Some(backlog)));
-            }
+        if let Err(error) = journal.and(output).and_then(|()| self.write_digests()) {
+            let pause = LONGEST_PAUSE.min(self.failure.map_or(FIRST_PAUSE, |last| last.pause * 2));
+            let next_attempt = Instant::now() + pause;
+            self.failure = Some(Failure { next_attempt, pause });
+            let n_lines: u64 = self.output.files().map(|file| file.n_waiting()).sum();
+            self.driver.report(Input::Backlog(Some(Backlog {
+                n_waiting: n_lines + self.records.len() as u64,
+                n_lost: self.output.files().map(|file| file.n_lost).sum(),
+                reason: format!("{error:#}"),
+            })));
+        } else if self.failure.take().is_some() {
+            self.driver.report(Input::Backlog(None));
         }
     }
 
@@ -221,7 +171,7 @@ impl Writing {
             self.n_durable += self.records.len() as u64;
             self.records.clear();
             let n_records = self.n_durable;
-            self.report(Input::Persisted { n_records });
+            self.driver.report(Input::Persisted { n_records });
         }
         Ok(())
     }
@@ -233,7 +183,7 @@ impl Writing {
             self.write_heads(Step(u64::MAX))?;
         } else if let Some(step) = self.unchained
             && !self.is_slow
-            && self.output.last_written()? >= Some(step)
+            && self.output.metrics.last_step()? >= Some(step)
         {
             self.write_heads(step)?;
         }
@@ -250,15 +200,13 @@ impl Writing {
     /// Copies the heads of the hash chain to the journal and to the manifests of the checkpoints up to `upto`.
     fn write_heads(&mut self, upto: Step) -> anyhow::Result<()> {
         let (mut records, mut manifests) = (Vec::new(), Vec::new());
-        for manifest in self.checkpoints.unchained() {
+        for mut manifest in self.checkpoints.unchained() {
             let step = manifest.step;
             if step <= upto
-                && let Some(head) = self.output.head_at(step)?
+                && let Some(head) = self.output.metrics.head_at(step)?
             {
-                manifests.push(Manifest {
-                    chain: Some(head.clone()),
-                    ..manifest
-                });
+                manifest.chain = Some(head.clone());
+                manifests.push(manifest);
                 records.push(JournalRecord::Chained { step, head });
             }
         }
@@ -268,42 +216,12 @@ impl Writing {
         }
         for manifest in manifests {
             // The journal has the head, so no run waits for a checkpoint that another user owns.
-            if let Err(error) = self
-                .checkpoints
-                .replace_manifest(&CheckpointName::new(manifest.step), &manifest)
-            {
+            let name = CheckpointName::new(manifest.step);
+            if let Err(error) = self.checkpoints.replace_manifest(&name, &manifest) {
                 tracing::warn!("{error}");
             }
         }
         self.unchained = None;
         Ok(())
-    }
-
-    /// Whether the run is over and nothing waits. A run that failed does not wait for its last lines.
-    fn is_done(&self) -> bool {
-        let Some(outcome) = self.outcome else {
-            return false;
-        };
-        let is_continued = matches!(outcome, RunOutcome::Finished | RunOutcome::Stopped);
-        if is_continued && self.failure.is_some() {
-            return false;
-        }
-        self.output.announce(match outcome {
-            RunOutcome::Finished => Some(&CoordinatorFile::Finished),
-            RunOutcome::Stopped => Some(&CoordinatorFile::Stopped),
-            RunOutcome::Failed | RunOutcome::Refused => None,
-        });
-        true
-    }
-
-    fn report(&self, input: Input) {
-        report(&self.driver, DriverCommand::Input(input));
-    }
-}
-
-fn report(driver: &mpsc::WeakSender<DriverCommand>, command: DriverCommand) {
-    if let Some(driver) = driver.upgrade() {
-        // The receiver is gone if the server has failed.
-        let _ = driver.blocking_send(command);
     }
 }

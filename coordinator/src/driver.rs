@@ -3,48 +3,42 @@
 //! It never waits for a disk: `disk_writer` writes journal and output folder on another thread.
 
 use std::collections::BTreeMap;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use m2t_common::Recipe;
 use m2t_common::machine_protocol::{RunOutcome, ToMachine};
 use m2t_common::operator_command::{CommandReply, OperatorCommand};
 use m2t_common::report::CheckpointReport;
 use m2t_common::status::{PhaseName, Status};
-use m2t_coordinator_core::{
-    Core, DiskState, Effect, Input, JournalRecord, Notice, RequestId, Severity, StreamId,
-};
+use m2t_coordinator_core::{Core, CoreSettings, Effect, Input, JournalRecord, RequestId, Severity, StreamId};
+use m2t_program::log::set_context;
 use m2t_proto::WireError;
 use m2t_system::Clock;
+use tokio::runtime;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::checkpoints::Checkpoints;
-use crate::disk_writer::DiskWriter;
+use crate::disk_writer::{DiskTask, DiskWriter};
 use crate::open::OpenedRun;
 use crate::run_history::RunHistory;
 
 pub(crate) enum DriverCommand {
-    Attached {
-        stream: StreamId,
-        /// Queue of messages to the daemon. Dropping it ends the stream after the last message.
-        outbox: Outbox,
-    },
+    /// A daemon opened a stream.
+    Attached { stream: StreamId, outbox: Outbox },
     /// A stream carried a message that could not be decoded.
-    Broken {
-        stream: StreamId,
-        error: WireError,
-    },
+    Broken { stream: StreamId, error: WireError },
+    /// An input for the core.
     Input(Input),
-    Control {
-        command: OperatorCommand,
-        answer: oneshot::Sender<CommandReply>,
-    },
+    /// A command of an operator, who waits for the reply.
+    Control(OperatorCommand, oneshot::Sender<CommandReply>),
+    /// Somebody waits for the current status.
     Status(oneshot::Sender<Status>),
     /// The run is over, and everything is written.
-    Written,
+    Written(RunOutcome),
 }
 
-/// Queue of messages to one daemon. An error ends its stream.
+/// Queue of messages to one daemon. An error ends its stream, and so does dropping it, after the last message.
 pub(crate) type Outbox = mpsc::Sender<Result<ToMachine, WireError>>;
 
 /// Commands handled before the clock is read again, so that a flood of messages cannot delay timeouts.
@@ -52,93 +46,113 @@ const BATCH: usize = 256;
 /// Time after which a wait for devices is logged, and between two such lines.
 const LOGGED_WAIT: Duration = Duration::from_secs(10);
 
+/// The driver's queue, for other tasks and threads.
+#[derive(Clone)]
+pub(crate) struct DriverHandle(pub(crate) mpsc::WeakSender<DriverCommand>);
+
+#[derive(Debug, thiserror::Error)]
+#[error("the coordinator is shutting down; the same command starts it again")]
+pub(crate) struct ShuttingDown;
+
+impl From<Input> for DriverCommand {
+    fn from(input: Input) -> Self {
+        Self::Input(input)
+    }
+}
+
+impl DriverHandle {
+    pub(crate) async fn send(&self, command: impl Into<DriverCommand>) -> Result<(), ShuttingDown> {
+        let queue = self.0.upgrade().ok_or(ShuttingDown)?;
+        queue.send(command.into()).await.map_err(|_| ShuttingDown)
+    }
+
+    /// Sends the result of a thread that may block, unless the driver has ended.
+    pub(crate) fn report(&self, command: impl Into<DriverCommand>) {
+        if let Some(queue) = self.0.upgrade() {
+            let _ = queue.blocking_send(command.into());
+        }
+    }
+
+    pub(crate) async fn status(&self) -> Result<Status, ShuttingDown> {
+        let (answer, status) = oneshot::channel();
+        self.send(DriverCommand::Status(answer)).await?;
+        status.await.map_err(|_| ShuttingDown)
+    }
+
+    pub(crate) async fn control(&self, command: OperatorCommand) -> Result<CommandReply, ShuttingDown> {
+        let (answer, reply) = oneshot::channel();
+        self.send(DriverCommand::Control(command, answer)).await?;
+        reply.await.map_err(|_| ShuttingDown)
+    }
+}
+
 pub(crate) struct Driver {
     core: Core,
-    recipe: Recipe,
-    heartbeat_timeout: Duration,
+    settings: CoreSettings,
     clock: Clock,
-    /// When the driver last began to wait.
-    awake: Instant,
-    disk: DiskWriter,
-    checkpoints: Checkpoints,
+    disk: std::sync::mpsc::Sender<DiskTask>,
     history: RunHistory,
     outboxes: BTreeMap<StreamId, Outbox>,
     answers: BTreeMap<RequestId, oneshot::Sender<CommandReply>>,
     next_ticket: u64,
     status: watch::Sender<Status>,
-    /// `None` until the run is over.
-    outcome: Option<RunOutcome>,
     /// Since when the run gathers devices, or what was logged of it then.
     logged_wait: Option<(Instant, String)>,
-    /// For results of threads that the driver starts. Weak, so that the queue closes with its other senders.
-    own_queue: mpsc::WeakSender<DriverCommand>,
+    /// For results of threads that the driver starts.
+    handle: DriverHandle,
 }
 
 impl Driver {
-    pub(crate) fn new(
+    /// Starts the threads of driver and disk writer. `handle` leads to `queue`, which closes when the driver ends.
+    pub(crate) fn start(
         opened: OpenedRun,
-        own_queue: mpsc::WeakSender<DriverCommand>,
-    ) -> anyhow::Result<(Self, DiskState, watch::Receiver<Status>)> {
+        handle: DriverHandle,
+        queue: mpsc::Receiver<DriverCommand>,
+        status: watch::Sender<Status>,
+    ) -> std::io::Result<JoinHandle<anyhow::Result<RunOutcome>>> {
         let now = opened.core.status();
-        m2t_program::log::set_context("run", &*now.experiment);
-        m2t_program::log::set_context("generation", now.generation.0);
-        m2t_program::log::set_context(
-            "step",
-            now.progress.as_ref().map_or(0, |progress| progress.step.0),
-        );
-        let (status, published) = watch::channel(now);
-        let checkpoints = opened.checkpoints;
-        let disk = DiskWriter::start(
-            opened.journal,
-            opened.output,
-            checkpoints.clone(),
-            own_queue.clone(),
-        )?;
-        let driver = Self {
+        set_context("run", now.experiment);
+        set_context("generation", now.generation.0);
+        set_context("step", now.progress.map_or(0, |progress| progress.step.0));
+        let mut driver = Self {
             core: opened.core,
-            heartbeat_timeout: opened.settings.heartbeat_timeout(),
-            recipe: opened.settings.recipe,
+            settings: opened.settings,
             clock: Clock::start(),
-            awake: Instant::now(),
-            disk,
-            checkpoints,
+            disk: DiskWriter::start(opened.journal, opened.output, handle.clone())?,
             history: opened.history,
             outboxes: BTreeMap::new(),
             answers: BTreeMap::new(),
             next_ticket: 0,
             status,
-            outcome: None,
             logged_wait: None,
-            own_queue,
+            handle,
         };
-        Ok((driver, opened.disk, published))
+        thread::Builder::new().name("driver".to_owned()).spawn(move || {
+            let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(async move {
+                driver.handle_input(Input::Started(opened.disk));
+                driver.run(queue).await
+            })
+        })
     }
 
-    pub(crate) async fn run(
-        mut self,
-        disk: DiskState,
-        mut queue: mpsc::Receiver<DriverCommand>,
-    ) -> anyhow::Result<RunOutcome> {
+    async fn run(mut self, mut queue: mpsc::Receiver<DriverCommand>) -> anyhow::Result<RunOutcome> {
         let mut batch = Vec::with_capacity(BATCH);
-        self.handle_input(Input::Started(disk));
         loop {
             let status = self.core.status();
             self.log_wait(&status);
             self.status.send_replace(status);
-            let wait = self
-                .core
-                .next_deadline()
-                .map(|deadline| self.clock.until(deadline));
+            let wait = self.core.next_deadline().map(|due| self.clock.until(due));
             // Wakes up regularly, to notice when this process stood still.
-            let wait = wait.unwrap_or(Duration::MAX).min(self.heartbeat_timeout / 4);
-            self.awake = Instant::now();
+            let wait = (self.settings.heartbeat_timeout() / 4).min(wait.unwrap_or(Duration::MAX));
+            let awake = Instant::now();
             tokio::select! {
                 biased;
                 n = queue.recv_many(&mut batch, BATCH) => anyhow::ensure!(n > 0, "the gRPC service ended"),
                 () = tokio::time::sleep(wait) => {}
             }
-            self.forgive_standstill();
-            for command in batch.drain(..).chain([DriverCommand::Input(Input::Tick)]) {
+            self.forgive_standstill(awake.elapsed());
+            for command in batch.drain(..).chain([Input::Tick.into()]) {
                 if let Some(outcome) = self.handle_command(command) {
                     self.status.send_replace(self.core.status());
                     return Ok(outcome);
@@ -153,9 +167,7 @@ impl Driver {
             self.logged_wait = None;
             return;
         }
-        let (since, logged) = self
-            .logged_wait
-            .get_or_insert_with(|| (Instant::now(), String::new()));
+        let (since, logged) = self.logged_wait.get_or_insert((Instant::now(), String::new()));
         if since.elapsed() > LOGGED_WAIT && *logged != status.reason {
             tracing::info!("the run waits: {}", status.reason);
             (*since, *logged) = (Instant::now(), status.reason.clone());
@@ -164,22 +176,20 @@ impl Driver {
 
     /// Stops the core's clock for the time in which this process was suspended or starved of CPU time. Messages
     /// that were sent meanwhile are still arriving, so no machine may count as silent for it.
-    fn forgive_standstill(&mut self) {
-        let asleep = self.awake.elapsed();
-        if asleep > self.heartbeat_timeout / 2 {
+    fn forgive_standstill(&mut self, asleep: Duration) {
+        if asleep > self.settings.heartbeat_timeout() / 2 {
             tracing::warn!(
                 "the coordinator stood still for {asleep:?}, which does not count against any machine"
             );
-            self.core.stand_still(asleep + self.heartbeat_timeout / 3);
+            self.core
+                .stand_still(asleep + self.settings.heartbeat_timeout() / 3);
         }
     }
 
     /// Handles a command. Returns the run's outcome once nothing is left to do.
     fn handle_command(&mut self, command: DriverCommand) -> Option<RunOutcome> {
         match command {
-            DriverCommand::Attached { stream, outbox } => {
-                self.outboxes.insert(stream, outbox);
-            }
+            DriverCommand::Attached { stream, outbox } => drop(self.outboxes.insert(stream, outbox)),
             DriverCommand::Broken { stream, error } => {
                 tracing::warn!("closing a daemon's stream: it sent an invalid message: {error}");
                 if let Some(outbox) = self.outboxes.remove(&stream) {
@@ -196,24 +206,18 @@ impl Driver {
                 }
                 self.handle_input(input);
             }
-            DriverCommand::Control {
-                command: order,
-                answer,
-            } => {
-                let ticket = RequestId(self.next_ticket);
+            DriverCommand::Control(command, answer) => {
+                let request = RequestId(self.next_ticket);
                 self.next_ticket += 1;
-                self.answers.insert(ticket, answer);
-                self.handle_input(Input::Command {
-                    request: ticket,
-                    command: order,
-                });
+                self.answers.insert(request, answer);
+                self.handle_input(Input::Command { request, command });
             }
             DriverCommand::Status(answer) => {
                 self.handle_input(Input::Tick);
                 // The requester may be gone.
                 let _ = answer.send(self.core.status());
             }
-            DriverCommand::Written => return self.outcome,
+            DriverCommand::Written(outcome) => return Some(outcome),
         }
         None
     }
@@ -222,7 +226,7 @@ impl Driver {
         let mut effects = Vec::new();
         self.core.handle(self.clock.now(), input, &mut effects);
         if effects.iter().any(changes_ledger) {
-            self.disk.write_ledger(self.core.run_ledger());
+            self.write(DiskTask::Ledger(Box::new(self.core.run_ledger())));
         }
         for effect in effects {
             self.execute(effect);
@@ -231,89 +235,65 @@ impl Driver {
 
     fn execute(&mut self, effect: Effect) {
         self.history.observe(&effect);
-        update_log_context(&effect);
+        log(&effect);
         match effect {
             Effect::Send { stream, message } => self.send(stream, message),
             Effect::Close { stream } => drop(self.outboxes.remove(&stream)),
             Effect::VerifyCheckpoint(report) => self.verify(report),
-            Effect::Reply {
-                request: ticket,
-                reply: answer,
-            } => {
-                if let Some(waiting) = self.answers.remove(&ticket) {
+            Effect::Reply { request, reply } => {
+                if let Some(waiting) = self.answers.remove(&request) {
                     // The operator may be gone.
-                    let _ = waiting.send(answer);
+                    let _ = waiting.send(reply);
                 }
             }
-            Effect::Notify { ref notice, .. } => {
-                log(notice);
-                self.disk.write(effect);
-            }
-            Effect::Persist(_)
-            | Effect::WriteMetrics(_)
-            | Effect::WriteSamples(_)
-            | Effect::WriteEvaluation(_)
-            | Effect::TruncateAfter { .. }
-            | Effect::DeleteCheckpoint(_)
-            | Effect::SetAsideCheckpoint(_) => self.disk.write(effect),
-            Effect::Exit(outcome) => {
-                self.outcome = Some(outcome);
-                self.disk.finish(outcome);
-            }
+            for_disk => self.write(DiskTask::Effect(for_disk)),
         }
+    }
+
+    fn write(&self, task: DiskTask) {
+        // After the last task, only the log tells that a failed disk has recovered.
+        let _ = self.disk.send(task);
     }
 
     /// Disconnects a daemon whose queue is full. It then reconnects and receives its whole assignment.
     fn send(&mut self, stream: StreamId, message: ToMachine) {
-        let Some(outbox) = self.outboxes.get(&stream) else {
-            return;
-        };
-        if outbox.try_send(Ok(message)).is_err() {
+        let outbox = self.outboxes.get(&stream);
+        if outbox.is_some_and(|outbox| outbox.try_send(Ok(message)).is_err()) {
             self.outboxes.remove(&stream);
         }
     }
 
     /// Verifies a checkpoint on another thread, because every byte of it is read.
     fn verify(&self, report: CheckpointReport) {
-        let (checkpoints, recipe, queue) = (
-            self.checkpoints.clone(),
-            self.recipe.clone(),
-            self.own_queue.clone(),
-        );
-        tokio::task::spawn_blocking(move || {
-            let input = match checkpoints.verify(&report, &recipe) {
-                Ok(()) => Input::CheckpointVerified(report),
-                Err(damage) => Input::CheckpointBroken {
-                    name: report.name,
-                    problem: damage.to_string(),
-                },
-            };
-            if let Some(queue) = queue.upgrade() {
-                // The receiver is gone if the run is over.
-                let _ = queue.blocking_send(DriverCommand::Input(input));
-            }
+        let checkpoints = Checkpoints::of(&self.settings.output);
+        let (recipe, driver) = (self.settings.recipe.clone(), self.handle.clone());
+        tokio::task::spawn_blocking(move || match checkpoints.verify(&report, &recipe) {
+            Ok(()) => driver.report(Input::CheckpointVerified(report)),
+            Err(damage) => driver.report(Input::CheckpointBroken {
+                name: report.name,
+                problem: damage.to_string(),
+            }),
         });
     }
 }
 
-/// Updates the generation and the step that every log line carries.
-fn update_log_context(effect: &Effect) {
+/// Logs notices, and updates the generation and the step that every log line carries.
+fn log(effect: &Effect) {
     match effect {
         Effect::Persist(JournalRecord::Generation { generation, .. }) => {
-            m2t_program::log::set_context("generation", generation.0);
+            set_context("generation", generation.0);
         }
-        Effect::WriteMetrics(step) => m2t_program::log::set_context("step", step.report.step.0),
-        Effect::TruncateAfter { after } => m2t_program::log::set_context("step", after.0),
+        Effect::WriteMetrics(step) => set_context("step", step.report.step.0),
+        Effect::TruncateAfter { after } => set_context("step", after.0),
+        Effect::Notify { notice, .. } => {
+            let (kind, generation) = (notice.kind(), notice.generation().map(|generation| generation.0));
+            match notice.severity() {
+                Severity::Info => tracing::info!(kind, generation, "{notice}"),
+                Severity::Warning => tracing::warn!(kind, generation, "{notice}"),
+                Severity::Fatal => tracing::error!(kind, generation, "{notice}"),
+            }
+        }
         _ => {}
-    }
-}
-
-fn log(notice: &Notice) {
-    let (kind, generation) = (notice.kind(), notice.generation().map(|generation| generation.0));
-    match notice.severity() {
-        Severity::Info => tracing::info!(kind, generation, "{notice}"),
-        Severity::Warning => tracing::warn!(kind, generation, "{notice}"),
-        Severity::Fatal => tracing::error!(kind, generation, "{notice}"),
     }
 }
 

@@ -1,7 +1,6 @@
 //! The journal: records that must survive a restart of the coordinator. [`Journal`] is a trait so that a
 //! replicated store, such as etcd, can replace the local file.
 
-use std::fs::OpenOptions;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -11,7 +10,7 @@ use m2t_run_files::journal::{JOURNAL, RECORDS, records};
 use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, StorageBackend, StorageError};
 
-use crate::output::DiskError;
+use crate::output;
 use crate::security::make_private_folder;
 
 pub(crate) trait Journal: Send {
@@ -80,15 +79,8 @@ fn is_without_locks(error: &io::Error) -> bool {
 }
 
 fn open_unlocked(path: &Path) -> Result<Database, DatabaseError> {
-    let mut options = OpenOptions::new();
-    let file = options
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(path);
-    let backend = UnlockedFile(FileBackend::new(file.map_err(StorageError::Io)?)?);
-    Database::builder().create_with_backend(backend)
+    let file = output::open(path).map_err(|error| StorageError::Io(error.cause))?;
+    Database::builder().create_with_backend(UnlockedFile(FileBackend::new(file)?))
 }
 
 /// A file without the methods that lock it.
@@ -121,7 +113,7 @@ impl Journal for RedbJournal {
     fn append(&mut self, records: &[JournalRecord]) -> anyhow::Result<()> {
         let records: Result<Vec<_>, _> = records.iter().map(serde_json::to_vec).collect();
         match self.put(&records.context("records are plain data")?) {
-            Err(redb::Error::Io(cause)) => Err(DiskError::write(&self.path, cause).into()),
+            Err(redb::Error::Io(cause)) => Err(output::failed("write", &self.path)(cause).into()),
             put => put.with_context(|| format!("could not write {}", self.path.display())),
         }
     }

@@ -1,6 +1,5 @@
 //! Sockets of the coordinator: gRPC for daemons and operators, HTTP for the page and `/metrics`.
 
-use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 
@@ -8,7 +7,7 @@ use anyhow::Context;
 use m2t_common::UsageError;
 use tokio::net::TcpListener;
 
-use crate::args::Args;
+use crate::{Args, usage};
 
 /// Port of the coordinator, which `m2t` uses by default.
 const USUAL_PORT: u16 = 7117;
@@ -32,15 +31,6 @@ impl FromStr for PageAddress {
     }
 }
 
-impl fmt::Display for PageAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Off => f.write_str("off"),
-            Self::At(address) => address.fmt(f),
-        }
-    }
-}
-
 #[derive(Debug)]
 pub struct Listeners {
     pub grpc: TcpListener,
@@ -53,57 +43,44 @@ impl Listeners {
     pub async fn bind(args: &Args) -> anyhow::Result<Self> {
         let grpc = match args.listen {
             Some(address) => bind("--listen", address).await?,
-            None => usual_or_free().await?,
+            None => on_loopback(USUAL_PORT).await?,
         };
+        let address = grpc
+            .local_addr()
+            .context("could not read the listening address")?;
         let page = match args.http {
             Some(PageAddress::Off) => None,
             Some(PageAddress::At(address)) => Some(bind("--http", address).await?),
-            None => {
-                page_listener(
-                    grpc.local_addr()
-                        .context("could not read the listening address")?,
-                )
-                .await
-            }
+            None => page_listener(address).await,
         };
         Ok(Self { grpc, page })
     }
 }
 
-/// Listens on the usual port of loopback. If another run has it, takes a free one.
-async fn usual_or_free() -> anyhow::Result<TcpListener> {
-    let usual = SocketAddr::from((Ipv4Addr::LOCALHOST, USUAL_PORT));
-    match TcpListener::bind(usual).await {
-        Ok(listener) => Ok(listener),
-        Err(error) => {
-            tracing::debug!("could not listen on {usual}: {error}; choosing a free port");
-            bind("--listen", (Ipv4Addr::LOCALHOST, 0).into()).await
-        }
+/// Listens on loopback. If another program has the preferred port, takes a free one.
+async fn on_loopback(preferred: u16) -> Result<TcpListener, UsageError> {
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, preferred));
+    match TcpListener::bind(address).await {
+        Ok(listener) => return Ok(listener),
+        Err(error) => tracing::debug!("could not listen on {address}: {error}; choosing a free port"),
     }
+    bind("--listen", (Ipv4Addr::LOCALHOST, 0).into()).await
 }
 
-async fn bind(flag: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
+async fn bind(flag: &str, address: SocketAddr) -> Result<TcpListener, UsageError> {
     let bound = TcpListener::bind(address).await;
-    Ok(bound.map_err(|e| {
-        UsageError::new(format!(
-            "could not listen on {address}: {e}; choose another address with {flag}"
-        ))
-    })?)
+    bound.map_err(|e| usage!("could not listen on {address}: {e}; choose another address with {flag}"))
 }
 
 /// Listens on loopback, preferably on the port after gRPC's. Only logs a failure, as the page is optional.
 async fn page_listener(grpc: SocketAddr) -> Option<TcpListener> {
-    let next = grpc.port().checked_add(1).unwrap_or_default();
-    for port in [next, 0] {
-        match TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
-            Ok(listener) => return Some(listener),
-            Err(error) => tracing::debug!("could not serve the page on port {port}: {error}"),
-        }
+    let listener = on_loopback(grpc.port().wrapping_add(1)).await.ok();
+    if listener.is_none() {
+        tracing::warn!(
+            "the page is not served: no port of 127.0.0.1 is free; choose another address with --http"
+        );
     }
-    tracing::warn!(
-        "the page is not served: no port of 127.0.0.1 is free; choose another address with --http"
-    );
-    None
+    listener
 }
 
 #[cfg(test)]
@@ -112,8 +89,9 @@ mod tests {
 
     #[test]
     fn an_address_and_off_are_read_and_nothing_else() {
-        for good in ["off", "127.0.0.1:7118", "[::1]:80"] {
-            assert_eq!(good.parse::<PageAddress>().unwrap().to_string(), good);
+        assert_eq!("off".parse(), Ok(PageAddress::Off));
+        for good in ["127.0.0.1:7118", "[::1]:80"] {
+            assert_eq!(good.parse(), Ok(PageAddress::At(good.parse().unwrap())));
         }
         let refusal = "here".parse::<PageAddress>().unwrap_err();
         assert!(refusal.contains("or `off`"), "{refusal}");

@@ -7,15 +7,16 @@ use std::path::Path;
 use m2t_common::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
 use m2t_common::ledger::{LEDGER_FILE, LedgerSpan, RunLedger};
 use m2t_common::machine_protocol::{DatasetInfo, StateSource};
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
+use m2t_common::manifest::CheckpointName;
 use m2t_common::{Generation, Recipe, Step};
 use m2t_coordinator_core::JournalRecord;
 use m2t_run_files::RECIPE;
+use m2t_run_files::checkpoints::CheckpointFolder;
 use serde::de::DeserializeOwned;
 
 /// Returns the records that are missing after `known`.
 pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<JournalRecord> {
-    let Some(ledger) = read::<RunLedger>(output, LEDGER_FILE) else {
+    let Some(mut ledger) = read::<RunLedger>(output, LEDGER_FILE) else {
         return Vec::new();
     };
     let end = ledger.ledger.end();
@@ -23,24 +24,21 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     let known = KnownHistory::of(known);
     let mut missing = Vec::new();
     if known.generation.is_none() && end > Step(0) {
-        let recipe = recipe.clone();
-        missing.extend(recipe.map(|recipe| JournalRecord::Run { recipe }));
-        let (n_samples, fingerprint) = (ledger.n_samples, ledger.fingerprint);
-        let data = (!fingerprint.is_empty()).then_some(DatasetInfo {
-            n_samples,
-            fingerprint,
-        });
-        missing.extend(data.map(JournalRecord::Data));
-        let set = ledger
-            .instruction_set
-            .map(|name| JournalRecord::InstructionSet { name });
-        missing.extend(set);
+        missing.extend(recipe.clone().map(|recipe| JournalRecord::Run { recipe }));
+        if !ledger.fingerprint.is_empty() {
+            missing.push(JournalRecord::Data(DatasetInfo {
+                n_samples: ledger.n_samples,
+                fingerprint: ledger.fingerprint,
+            }));
+        }
+        if let Some(name) = ledger.instruction_set {
+            missing.push(JournalRecord::InstructionSet { name });
+        }
         missing.extend(ledger.replaced.into_iter().map(JournalRecord::Replaced));
     }
     let extension = |from| {
-        recipe
-            .clone()
-            .map(|recipe| JournalRecord::Extended { from, recipe })
+        let recipe = recipe.clone()?;
+        Some(JournalRecord::Extended { from, recipe })
     };
     let mut extended = ledger.extended.into_iter().skip(known.n_extended).peekable();
     for span in ledger.ledger.spans {
@@ -49,16 +47,14 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
             missing.extend(extension(step));
         }
         if Some(span.generation) > known.generation {
-            missing.extend(records_of(span));
+            missing.extend([generation_of(span), JournalRecord::Committed { upto }]);
         } else if Some(span.generation) == known.generation && upto > known.committed {
             missing.push(JournalRecord::Committed { upto });
         }
     }
     missing.extend(extended.filter_map(extension));
-    let skipped = ledger
-        .skipped
-        .into_iter()
-        .filter(|step| !known.skipped.contains(step));
+    ledger.skipped.retain(|step| !known.skipped.contains(step));
+    let skipped = ledger.skipped.into_iter();
     missing.extend(skipped.map(|step| JournalRecord::Skipped { step }));
     if !known.is_finished {
         missing.extend(finished(output, end));
@@ -103,30 +99,23 @@ impl KnownHistory {
 /// Returns the record of the run's end if its last coordinator announced it.
 fn finished(output: &Path, step: Step) -> Option<JournalRecord> {
     let announced = read::<CoordinatorFile>(output, COORDINATOR_FILE)?;
-    let last = output
-        .join("checkpoints")
-        .join(CheckpointName::new(step).as_str());
-    let Manifest { state_digest, .. } = read(&last, MANIFEST_FILE)?;
+    let last = CheckpointFolder::of(output).manifest(&CheckpointName::new(step));
+    let state_digest = last.ok()?.state_digest;
     (announced == CoordinatorFile::Finished).then_some(JournalRecord::Finished { step, state_digest })
 }
 
-fn records_of(span: LedgerSpan) -> [JournalRecord; 2] {
-    let (step, upto) = (span.from, span.upto);
-    let first = span.placement.devices.first().filter(|_| step.0 > 0);
+fn generation_of(span: LedgerSpan) -> JournalRecord {
+    let first = span.placement.devices.first().filter(|_| span.from.0 > 0);
     let start_from = first.map_or(StateSource::Initial, |first| StateSource::Peer {
         device: first.device.clone(),
-        step,
+        step: span.from,
         desynced: Default::default(),
     });
-    let (generation, placement) = (span.generation, span.placement);
-    [
-        JournalRecord::Generation {
-            generation,
-            placement,
-            start_from,
-        },
-        JournalRecord::Committed { upto },
-    ]
+    JournalRecord::Generation {
+        generation: span.generation,
+        placement: span.placement,
+        start_from,
+    }
 }
 
 fn read<T: DeserializeOwned>(output: &Path, name: &str) -> Option<T> {

@@ -42,10 +42,7 @@ fn run(args: &Args) -> anyhow::Result<RunOutcome> {
         let _ = writeln!(m2t_program::log::Results, "{message}");
         return Ok(RunOutcome::Finished);
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .context("could not start the runtime")?;
+    let runtime = tokio::runtime::Runtime::new().context("could not start the runtime")?;
     runtime.block_on(listen(opened, args))
 }
 
@@ -62,13 +59,10 @@ async fn listen(opened: OpenedRun, args: &Args) -> anyhow::Result<RunOutcome> {
 
 /// Raises the limit of open files to its maximum, because each daemon and each watcher needs one.
 fn raise_limit() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: maximum,
-        maximum,
-    };
-    if let Err(error) = setrlimit(Resource::Nofile, raised) {
+    use rustix::process::{Resource, getrlimit, setrlimit};
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
         tracing::debug!("could not raise the limit of open files: {error}");
     }
 }

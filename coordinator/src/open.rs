@@ -1,12 +1,11 @@
 //! Prepares a run: recipe, output folder, journal, checkpoints. Refuses invalid input before the run starts.
 
-use std::fmt::Write;
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use m2t_common::access::Role;
 use m2t_common::coordinator_file::CoordinatorFile;
 use m2t_common::recipe::load;
@@ -16,7 +15,6 @@ use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord, extend}
 use m2t_run_files::journal::{JOURNAL, STATE};
 use m2t_system::address_of_route;
 
-use crate::args::Args;
 use crate::checkpoints::Checkpoints;
 use crate::journal::{Journal, RedbJournal};
 use crate::listeners::{Listeners, PageAddress};
@@ -24,6 +22,7 @@ use crate::lost_journal::missing_records;
 use crate::output::OutputFolder;
 use crate::run_history::RunHistory;
 use crate::security::{self, Security};
+use crate::{Args, usage};
 
 pub struct OpenedRun {
     pub(crate) core: Core,
@@ -31,7 +30,6 @@ pub struct OpenedRun {
     pub(crate) settings: CoreSettings,
     pub(crate) journal: Box<dyn Journal>,
     pub(crate) output: OutputFolder,
-    pub(crate) checkpoints: Checkpoints,
     pub(crate) history: RunHistory,
     pub(crate) security: Option<Arc<Security>>,
 }
@@ -40,38 +38,26 @@ pub struct OpenedRun {
 pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
     let recipe = recipe(args)?;
     let world = recipe.training.world;
-    let start_devices = args.start_devices.unwrap_or(world);
-    for (option, n) in [
-        ("--start-devices", start_devices),
-        ("--min-devices", args.min_devices),
-    ] {
-        if n > world {
-            let problem =
-                format!("{option} {n} is more than the world of {world} ranks; give at most {world}");
-            return Err(UsageError::new(problem).into());
-        }
-    }
-    RunTimeouts::of(recipe.run.heartbeat_timeout)
-        .check()
-        .map_err(|e| UsageError::new(e.to_string()))?;
-    let output_folder = args
-        .output
-        .clone()
-        .unwrap_or_else(|| Path::new("outputs").join(&recipe.name));
-    let output_folder = absolute("--output", &output_folder)?;
-    let data = args
-        .data
-        .as_deref()
-        .map(|data| absolute("--data", data))
-        .transpose()?;
+    let devices = |option: &str, n: u32| {
+        let refuse = || usage!("{option} {n} is more than the world of {world} ranks; give at most {world}");
+        (n <= world).then_some(n).ok_or_else(refuse)
+    };
+    let start_devices = devices("--start-devices", args.start_devices.unwrap_or(world))?;
+    let min_devices = devices("--min-devices", args.min_devices)?;
+    let timeouts = RunTimeouts::of(recipe.run.heartbeat_timeout);
+    timeouts.check().map_err(UsageError::of)?;
+    let usual_output = Path::new("outputs").join(&recipe.name);
+    let output_folder = absolute("--output", args.output.as_ref().unwrap_or(&usual_output))?;
+    let data = args.data.as_ref().map(|data| absolute("--data", data));
+    let data = data.transpose()?.unwrap_or_default();
     let output = OutputFolder::open(&output_folder)?;
     let settings = CoreSettings {
-        start_devices: start_devices.max(args.min_devices),
-        min_devices: args.min_devices,
+        start_devices: start_devices.max(min_devices),
+        min_devices,
         replace_wait: args.replace_wait,
-        data: data.unwrap_or_default(),
+        data,
         output: output_folder,
-        probe: output.probe().to_owned(),
+        probe: output.probe.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         recipe,
     };
@@ -80,7 +66,6 @@ pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
 
 /// Returns the names and addresses of this host, for its certificate.
 fn names_of(args: &Args) -> Vec<String> {
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let page = match args.http {
         Some(PageAddress::At(address)) => Some(address),
         Some(PageAddress::Off) | None => None,
@@ -88,12 +73,7 @@ fn names_of(args: &Args) -> Vec<String> {
     let given = [args.listen, page].into_iter().flatten();
     let given = given.filter(|address| !address.ip().is_unspecified());
     let mut names: Vec<String> = given.map(|address| address.ip().to_string()).collect();
-    names.extend([
-        "localhost".to_owned(),
-        "127.0.0.1".to_owned(),
-        "::1".to_owned(),
-        host,
-    ]);
+    names.extend(["localhost", "127.0.0.1", "::1", &host_name()].map(str::to_owned));
     names.sort_unstable();
     names.dedup();
     names
@@ -106,21 +86,18 @@ fn resume_or_begin(
     settings: CoreSettings,
     mut output: OutputFolder,
 ) -> anyhow::Result<OpenedRun> {
-    let default = output.folder().join(STATE);
+    let default = output.folder.join(STATE);
     let state = args.state.clone().unwrap_or_else(|| default.clone());
-    let security = if args.insecure {
-        None
-    } else {
-        Some(Arc::new(Security::open(&state, args, names_of(args))?))
-    };
+    let security = (!args.insecure).then(|| Security::open(&state, args, names_of(args)));
+    let security = security.transpose()?.map(Arc::new);
     let is_elsewhere = || std::fs::canonicalize(&default).ok() != std::fs::canonicalize(&state).ok();
     if security.is_none() || is_elsewhere() {
         security::remove_tokens(&default);
     }
-    let (mut journal, mut records) = open_journal(&state, output.folder())?;
-    let checkpoints = Checkpoints::of(output.folder());
+    let (mut journal, mut records) = open_journal(&state, &output.folder)?;
+    let checkpoints = Checkpoints::of(&output.folder);
     if args.extend {
-        let extension = extend(&records, &settings.recipe).map_err(|e| UsageError::new(e.to_string()))?;
+        let extension = extend(&records, &settings.recipe).map_err(UsageError::of)?;
         if let Some(extension) = extension {
             journal.append(std::slice::from_ref(&extension))?;
             records.push(extension);
@@ -132,7 +109,7 @@ fn resume_or_begin(
         // The last generation may not have ended, for example after a crash.
         records.push(JournalRecord::Ended);
     }
-    let core = Core::new(settings.clone(), records).map_err(|e| UsageError::new(e.to_string()))?;
+    let core = Core::new(settings.clone(), records).map_err(UsageError::of)?;
     if core.finished().is_none() {
         // Other machines must neither take an extended run for finished, nor look for a killed coordinator.
         output.announce(None);
@@ -142,13 +119,13 @@ fn resume_or_begin(
     }
     let mut disk = checkpoints
         .scan(&settings.recipe)
-        .with_context(|| format!("could not look for checkpoints in {}", output.folder().display()))?
-        .map_err(|e| UsageError::new(e.to_string()))?;
+        .with_context(|| format!("could not look for checkpoints in {}", output.folder.display()))?
+        .map_err(UsageError::of)?;
     if is_begun_anew {
         journal.append(&[JournalRecord::Ended])?;
     }
     disk.metrics = last_step;
-    disk.evaluations = output.evaluations()?;
+    disk.evaluations = output.evaluations.all(|line| serde_json::from_str(line).ok())?;
     // The files of a finished run stay as they were sealed.
     if core.finished().is_none() {
         output.remove_seal()?;
@@ -160,25 +137,24 @@ fn resume_or_begin(
         output.write_recipe(&settings.recipe)?;
     }
     if args.extend && core.finished().is_none() {
-        output.set_ledger(core.run_ledger());
+        output.ledger = Some(core.run_ledger());
         output.write()?;
     }
     Ok(OpenedRun {
-        history: RunHistory::new(output.folder(), &disk),
+        history: RunHistory::new(&output.folder, &disk),
         core,
         disk,
         settings,
         journal: Box::new(journal),
         output,
-        checkpoints,
         security,
     })
 }
 
 /// Opens the journal, and completes it from the output folder if it lacks a part of the run.
 fn open_journal(state: &Path, output: &Path) -> anyhow::Result<(RedbJournal, Vec<JournalRecord>)> {
-    let (mut journal, mut records) = RedbJournal::open(state)
-        .map_err(|e| UsageError::new(format!("{e:#}; choose another folder with --state")))?;
+    let (mut journal, mut records) =
+        RedbJournal::open(state).map_err(|e| usage!("{e:#}; choose another folder with --state"))?;
     let missing = missing_records(&records, output);
     if !missing.is_empty() {
         tracing::warn!(
@@ -210,16 +186,15 @@ fn recipe(args: &Args) -> anyhow::Result<Recipe> {
     let experiment = args.experiment.as_deref().unwrap_or_default();
     let read = |path: &Path| std::fs::read_to_string(path);
     let resolved = load(experiment, &args.set, args.world, read);
-    Ok(resolved.map_err(|e| UsageError::new(e.to_string()))?.recipe)
+    Ok(resolved.map_err(|e| usage!("{e}"))?.recipe)
 }
 
 /// Makes a path absolute, because other machines receive it as text. Refuses a path that is not UTF-8.
 fn absolute(flag: &str, path: &Path) -> anyhow::Result<PathBuf> {
-    let absolute = std::path::absolute(path)
-        .map_err(|e| UsageError::new(format!("{flag} {} is not a path: {e}", path.display())))?;
+    let shown = path.display();
+    let absolute = std::path::absolute(path).map_err(|e| usage!("{flag} {shown} is not a path: {e}"))?;
     if absolute.to_str().is_none() {
-        let problem = format!("{flag} {} is not UTF-8; choose another path", path.display());
-        return Err(UsageError::new(problem).into());
+        bail!(usage!("{flag} {shown} is not UTF-8; choose another path"));
     }
     Ok(absolute)
 }
@@ -248,29 +223,14 @@ impl OpenedRun {
     pub fn startup_message(&self, listeners: &Listeners) -> io::Result<String> {
         let address = listeners.grpc.local_addr()?;
         let (recipe, settings) = (&self.settings.recipe, &self.settings);
-        let training = &recipe.training;
+        let (world, per_rank) = (recipe.training.world, recipe.training.batch_per_rank);
+        let batch = recipe.global_batch();
+        let (start, min) = (settings.start_devices, settings.min_devices);
         let data = if settings.data.as_os_str().is_empty() {
             "each worker's own --data".to_owned()
         } else {
             settings.data.display().to_string()
         };
-        let mut text = String::new();
-        // Writing to a String does not fail.
-        let _ = writeln!(text, "experiment {}", recipe.name);
-        let _ = writeln!(
-            text,
-            "world {} ranks, batch {} images, batch_per_rank {}",
-            training.world,
-            recipe.global_batch(),
-            training.batch_per_rank
-        );
-        let _ = writeln!(
-            text,
-            "devices {} to begin, at least {} to continue",
-            settings.start_devices, settings.min_devices
-        );
-        let _ = writeln!(text, "data {data}");
-        let _ = writeln!(text, "output {}", settings.output.display());
         let grpc = reachable(address);
         let access = |role| match &self.security {
             Some(security) => {
@@ -280,39 +240,41 @@ impl OpenedRun {
             }
             None => "--insecure".to_owned(),
         };
-        let _ = writeln!(
-            text,
-            "join with: m2t-worker --coordinator {grpc} {}",
-            access(Role::Worker)
-        );
-        let watch = access(Role::Operator);
-        let _ = writeln!(
-            text,
-            "watch with: m2t status --coordinator {grpc} {watch} --watch"
-        );
+        let (join, watch) = (access(Role::Worker), access(Role::Operator));
+        let mut lines = vec![
+            format!("experiment {}", recipe.name),
+            format!("world {world} ranks, batch {batch} images, batch_per_rank {per_rank}"),
+            format!("devices {start} to begin, at least {min} to continue"),
+            format!("data {data}"),
+            format!("output {}", settings.output.display()),
+            format!("join with: m2t-worker --coordinator {grpc} {join}"),
+            format!("watch with: m2t status --coordinator {grpc} {watch} --watch"),
+        ];
         if let Some(security) = &self.security {
-            let _ = writeln!(text, "certificate {}", security.fingerprint().short());
+            lines.push(format!("certificate {}", security.fingerprint().short()));
         }
         if let Some(page) = &listeners.page {
-            let page = page.local_addr()?;
-            let is_sealed = self.security.is_some() && !page.ip().is_loopback();
-            let scheme = if is_sealed { "https" } else { "http" };
-            // Logs must not hold credentials.
-            let security = self.security.as_ref().filter(|_| io::stdout().is_terminal());
-            let token = security.and_then(|security| security.token_text(Role::Viewer));
-            let token = token.map_or_else(String::new, |token| format!("#token={token}"));
-            let _ = writeln!(text, "page at {scheme}://{}/{token}", reachable(page));
-            if let Some(security) = &self.security {
-                let viewer = security.token_file(Role::Viewer);
-                let _ = writeln!(
-                    text,
-                    "the page asks for the token in {}, or for the operator's to control the run",
-                    viewer.display()
-                );
-            }
+            lines.push(self.describe_page(page.local_addr()?));
         }
-        let _ = write!(text, "listening on {address}");
-        Ok(text)
+        Ok(format!("{}\nlistening on {address}", lines.join("\n")))
+    }
+
+    fn describe_page(&self, page: SocketAddr) -> String {
+        let host = reachable(page);
+        let Some(security) = &self.security else {
+            return format!("page at http://{host}/");
+        };
+        let scheme = if page.ip().is_loopback() { "http" } else { "https" };
+        let viewer = security.token_file(Role::Viewer);
+        let token = match std::fs::read_to_string(&viewer) {
+            // Logs must not hold credentials.
+            Ok(token) if io::stdout().is_terminal() => format!("#token={}", token.trim()),
+            _ => String::new(),
+        };
+        format!(
+            "page at {scheme}://{host}/{token}\nthe page asks for the token in {}, or for the operator's to control the run",
+            viewer.display()
+        )
     }
 }
 
@@ -321,8 +283,11 @@ fn reachable(address: SocketAddr) -> String {
     if !address.ip().is_unspecified() {
         return address.to_string();
     }
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    format!("{host}:{}", address.port())
+    format!("{}:{}", host_name(), address.port())
+}
+
+fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The output folder: recipe, metrics, log, events, evaluations, ledger. Only the coordinator writes it.
 
 mod append_file;
+mod events;
 pub(crate) mod metrics;
 mod samples;
 mod train_log;
@@ -9,31 +10,31 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
 use m2t_common::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
-use m2t_common::evaluation::EvaluationLine;
 use m2t_common::ledger::{LEDGER_FILE, RunLedger, SampleLine};
 use m2t_common::recipe::LedgerDetail;
 use m2t_common::{Recipe, Step, UsageError};
 use m2t_coordinator_core::CommittedStep;
 use m2t_run_files::seal::{SEAL, Seal};
-use m2t_run_files::{EVALUATIONS, EVENTS, LogLine, LoggedEvent, METRICS, RECIPE, TRAIN_LOG};
+use m2t_run_files::{EVALUATIONS, EVENTS, LogLine, METRICS, RECIPE, TRAIN_LOG, if_found};
 use m2t_system::{LockOutcome, disk_advice};
 
+use crate::usage;
 use append_file::AppendFile;
+pub(crate) use events::logged_event;
 use samples::SamplesFile;
 
 pub(crate) struct OutputFolder {
-    folder: PathBuf,
-    probe: String,
-    metrics: AppendFile,
+    pub(crate) folder: PathBuf,
+    pub(crate) probe: String,
+    pub(crate) metrics: AppendFile,
     train_log: AppendFile,
-    events: AppendFile,
-    evaluations: AppendFile,
+    pub(crate) events: AppendFile,
+    pub(crate) evaluations: AppendFile,
     /// `None` if the samples of each step are not recorded.
     samples: Option<SamplesFile>,
     /// The newest ledger, unless it is written.
-    ledger: Option<RunLedger>,
+    pub(crate) ledger: Option<RunLedger>,
     /// Holds the lock on the folder. The kernel releases it when the process ends, however it ends.
     _lock: File,
 }
@@ -41,15 +42,11 @@ pub(crate) struct OutputFolder {
 impl OutputFolder {
     /// Creates the folder if necessary, and locks it against a second coordinator.
     pub(crate) fn open(folder: &Path) -> anyhow::Result<Self> {
-        fs::create_dir_all(folder).map_err(|e| {
-            UsageError::new(format!(
-                "could not create the output folder {}: {e}; choose another with --output or --experiment-name",
-                folder.display()
-            ))
-        })?;
-        let unusable = |error: DiskError| UsageError::new(error.to_string());
-        let lock = open(&folder.join(".lock")).map_err(unusable)?;
         let shown = folder.display();
+        fs::create_dir_all(folder).map_err(|e| {
+            usage!("could not create the output folder {shown}: {e}; choose another with --output or --experiment-name")
+        })?;
+        let lock = open(&folder.join(".lock")).map_err(UsageError::of)?;
         match m2t_system::lock(&lock) {
             LockOutcome::Locked => {}
             LockOutcome::LockedByFcntl => tracing::info!(
@@ -58,16 +55,13 @@ impl OutputFolder {
             LockOutcome::Unsupported => tracing::warn!(
                 "the file system of {shown} has no locks; never start a second coordinator with this folder"
             ),
-            LockOutcome::Taken => {
-                let problem = format!(
-                    "another coordinator works in the output folder {shown}; stop it, or choose another folder with --output or --experiment-name"
-                );
-                return Err(UsageError::new(problem).into());
-            }
+            LockOutcome::Taken => anyhow::bail!(usage!(
+                "another coordinator works in the output folder {shown}; stop it, or choose another folder with --output or --experiment-name"
+            )),
         }
-        let lines = |name: &str, step_of| AppendFile::open(&folder.join(name), step_of).map_err(unusable);
+        let lines = |name, step_of| AppendFile::open(&folder.join(name), step_of).map_err(UsageError::of);
         Ok(Self {
-            probe: write_probe(folder).map_err(unusable)?,
+            probe: write_probe(folder).map_err(UsageError::of)?,
             metrics: lines(METRICS, metrics::step_of)?.chained(),
             train_log: lines(TRAIN_LOG, |line| LogLine::parse(line).map(|line| line.step))?,
             events: lines(EVENTS, |_| None)?,
@@ -79,22 +73,9 @@ impl OutputFolder {
         })
     }
 
-    pub(crate) fn folder(&self) -> &Path {
-        &self.folder
-    }
-
-    pub(crate) fn probe(&self) -> &str {
-        &self.probe
-    }
-
-    pub(crate) fn write_recipe(&self, recipe: &Recipe) -> anyhow::Result<()> {
-        let mut json = serde_json::to_vec_pretty(recipe).context("a recipe is plain data")?;
-        json.push(b'\n');
-        Ok(replace(&self.folder.join(RECIPE), &json)?)
-    }
-
-    pub(crate) fn set_ledger(&mut self, ledger: RunLedger) {
-        self.ledger = Some(ledger);
+    pub(crate) fn write_recipe(&self, recipe: &Recipe) -> Result<(), DiskError> {
+        let json = serde_json::to_string_pretty(recipe).expect("a recipe is plain data") + "\n";
+        replace(&self.folder.join(RECIPE), json.as_bytes())
     }
 
     /// Tells machines that share the folder where the coordinator listens, or that the run is finished; `None` if
@@ -111,7 +92,7 @@ impl OutputFolder {
     }
 
     pub(crate) fn add_step(&mut self, step: &CommittedStep) {
-        self.metrics.add(&json_line(&metrics::line(step)));
+        self.metrics.add_json(&metrics::line(step));
         self.train_log.add(&train_log::line(step));
     }
 
@@ -119,22 +100,13 @@ impl OutputFolder {
     /// metrics and log. Returns the last recorded step, or `upto` if samples are not recorded.
     pub(crate) fn keep_samples(&mut self, detail: LedgerDetail, upto: Step) -> anyhow::Result<Step> {
         self.samples = SamplesFile::open(&self.folder, detail, upto)?;
-        Ok(self.samples.as_ref().map_or(upto, SamplesFile::last))
+        Ok(self.samples.as_ref().map_or(upto, |samples| samples.last))
     }
 
     pub(crate) fn add_samples(&mut self, line: &SampleLine) {
         if let Some(samples) = &mut self.samples {
             samples.add(line);
         }
-    }
-
-    pub(crate) fn add_evaluation(&mut self, evaluation: &EvaluationLine) {
-        self.evaluations.add(&json_line(evaluation));
-    }
-
-    /// Returns all evaluations, oldest first.
-    pub(crate) fn evaluations(&self) -> Result<Vec<EvaluationLine>, DiskError> {
-        self.evaluations.all(|line| serde_json::from_str(line).ok())
     }
 
     /// Removes all steps after `after` from metrics, log, evaluations and samples.
@@ -169,14 +141,10 @@ impl OutputFolder {
         Ok(both)
     }
 
-    pub(crate) fn add_event(&mut self, event: &LoggedEvent) {
-        self.events.add(&json_line(event));
-    }
-
     /// Writes everything that was added. What could not be written waits for the next call. Tries every file, and
     /// returns the first problem.
     pub(crate) fn write(&mut self) -> Result<(), DiskError> {
-        let written: Vec<Result<(), DiskError>> = self.files_mut().map(AppendFile::write).collect();
+        let written: Vec<Result<(), DiskError>> = self.files().map(AppendFile::write).collect();
         written.into_iter().collect::<Result<(), DiskError>>()?;
         if let Some(ledger) = &self.ledger {
             let json = serde_json::to_vec(ledger).expect("a ledger is plain data");
@@ -186,16 +154,6 @@ impl OutputFolder {
         Ok(())
     }
 
-    /// Returns the last step in the metrics file.
-    pub(crate) fn last_written(&self) -> Result<Option<Step>, DiskError> {
-        self.metrics.last_step()
-    }
-
-    /// Returns the head of the hash chain at `step`; `None` unless the metrics of that step are written.
-    pub(crate) fn head_at(&self, step: Step) -> Result<Option<String>, DiskError> {
-        self.metrics.head_at(step)
-    }
-
     /// Makes the written steps survive a power failure.
     pub(crate) fn sync_steps(&self) -> Result<(), DiskError> {
         self.metrics.sync().and_then(|()| self.train_log.sync())
@@ -203,10 +161,10 @@ impl OutputFolder {
 
     /// Writes the seal of a finished run, and returns its digest.
     pub(crate) fn seal(&mut self) -> Result<String, DiskError> {
-        self.files_mut().try_for_each(|file| file.sync())?;
-        let seal = Seal::compute(&self.folder).map_err(|cause| DiskError::read(&self.folder, cause))?;
+        self.files().try_for_each(|file| file.sync())?;
+        let seal = Seal::compute(&self.folder).map_err(failed("read", &self.folder))?;
         replace(&self.folder.join(SEAL), seal.0.as_bytes())?;
-        m2t_system::sync_folder(&self.folder).map_err(|cause| DiskError::write(&self.folder, cause))?;
+        m2t_system::sync_folder(&self.folder).map_err(failed("write", &self.folder))?;
         Ok(seal.digest())
     }
 
@@ -214,14 +172,8 @@ impl OutputFolder {
         remove(&self.folder.join(SEAL))
     }
 
-    /// Returns the number of lines that wait in memory, and of those that no longer fitted.
-    pub(crate) fn n_waiting_and_lost(&mut self) -> (u64, u64) {
-        let counts = self.files_mut().map(|file| (file.n_waiting(), file.n_lost()));
-        counts.fold((0, 0), |sum, file| (sum.0 + file.0, sum.1 + file.1))
-    }
-
-    fn files_mut(&mut self) -> impl Iterator<Item = &mut AppendFile> {
-        let samples = self.samples.as_mut().map(SamplesFile::lines_mut);
+    pub(crate) fn files(&mut self) -> impl Iterator<Item = &mut AppendFile> {
+        let samples = self.samples.as_mut().map(|samples| &mut samples.lines);
         let files = [
             &mut self.metrics,
             &mut self.train_log,
@@ -232,12 +184,6 @@ impl OutputFolder {
     }
 }
 
-fn json_line(content: &impl serde::Serialize) -> String {
-    let mut line = serde_json::to_string(content).expect("lines of the output folder are plain data");
-    line.push('\n');
-    line
-}
-
 /// Returns the unique text of `.probe`, and writes the file if necessary. A machine that reads this text in
 /// its output folder shares the folder. The text survives restarts, so that machines need not check again.
 fn write_probe(folder: &Path) -> Result<String, DiskError> {
@@ -246,37 +192,23 @@ fn write_probe(folder: &Path) -> Result<String, DiskError> {
     {
         return Ok(probe);
     }
-    let moment = std::time::SystemTime::now()
-        .duration_since(std::time::UNIX_EPOCH)
-        .unwrap_or_default();
-    let seed = format!(
-        "{} {} {}",
-        folder.display(),
-        std::process::id(),
-        moment.as_nanos()
-    );
+    let (process, now) = (std::process::id(), std::time::SystemTime::now());
+    let seed = format!("{} {process} {now:?}", folder.display());
     let probe = blake3::hash(seed.as_bytes()).to_hex().to_string();
     replace(&folder.join(".probe"), probe.as_bytes())?;
     Ok(probe)
 }
 
 /// Opens or creates a file for reading and writing.
-fn open(path: &Path) -> Result<File, DiskError> {
+pub(crate) fn open(path: &Path) -> Result<File, DiskError> {
     let mut options = OpenOptions::new();
-    let opened = options
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(path);
-    opened.map_err(|cause| DiskError::write(path, cause))
+    options.read(true).write(true).create(true).truncate(false);
+    options.open(path).map_err(failed("write", path))
 }
 
 fn remove(path: &Path) -> Result<(), DiskError> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DiskError::write(path, error)),
-        _ => Ok(()),
-    }
+    if_found(fs::remove_file(path)).map_err(failed("write", path))?;
+    Ok(())
 }
 
 /// Replaces a file atomically: readers see the old content or the new.
@@ -293,7 +225,7 @@ fn replace_by(path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> R
         file.sync_all()?;
         fs::rename(&beside, path)
     };
-    put_there().map_err(|cause| DiskError::write(path, cause))
+    put_there().map_err(failed("write", path))
 }
 
 /// A file of the run that could not be read or written.
@@ -302,24 +234,14 @@ fn replace_by(path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> R
 pub(crate) struct DiskError {
     access: &'static str,
     path: PathBuf,
-    cause: io::Error,
+    pub(crate) cause: io::Error,
 }
 
-impl DiskError {
-    pub(crate) fn read(path: &Path, cause: io::Error) -> Self {
-        Self {
-            access: "read",
-            path: path.to_owned(),
-            cause,
-        }
-    }
-
-    pub(crate) fn write(path: &Path, cause: io::Error) -> Self {
-        Self {
-            access: "write",
-            path: path.to_owned(),
-            cause,
-        }
+/// Returns a constructor of errors about `path`. `access` is the verb of the message: "read" or "write".
+pub(crate) fn failed(access: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
+    move |cause| {
+        let path = path.to_owned();
+        DiskError { access, path, cause }
     }
 }
 

@@ -15,7 +15,6 @@
 
 mod answers;
 mod assets;
-mod commands;
 mod guard;
 mod listener;
 mod login;
@@ -27,16 +26,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use m2t_common::status::Status;
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::task::JoinHandle;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 
-use crate::acceptor::TlsServer;
-use crate::authorizer::RefusalLog;
-use crate::driver::DriverCommand;
-use crate::run_history::RunHistory;
-use crate::security::Security;
+use crate::acceptor::accept_loop;
+use crate::connections::Connections;
+use crate::driver::ShuttingDown;
+use crate::server::ServedRun;
 use guard::Guard;
 
 /// Concurrent clients of `/api/stream`. Others must poll `/api/status`.
@@ -46,52 +46,46 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Page {
     state: Arc<AppState>,
-    serving: JoinHandle<()>,
+    /// Accepts connections until it is dropped.
+    _serving: JoinSet<()>,
 }
 
 struct AppState {
-    /// Weak, so that the driver's queue closes with the gRPC service.
-    queue: mpsc::WeakSender<DriverCommand>,
-    published: watch::Receiver<Status>,
-    history: RunHistory,
+    run: Arc<ServedRun>,
     guard: Guard,
-    refusals: Arc<RefusalLog>,
-    /// Port of the gRPC service.
-    coordinator_port: u16,
     /// One permit per watcher.
     watchers: Arc<Semaphore>,
 }
 
+type App = axum::extract::State<Arc<AppState>>;
+type Answer<T = Response> = Result<T, Refusal>;
+
+/// The answer to a request that is not carried out.
+struct Refusal {
+    status: StatusCode,
+    reason: String,
+}
+
 impl Page {
-    pub(crate) fn serve(
-        listener: TcpListener,
-        queue: mpsc::WeakSender<DriverCommand>,
-        published: watch::Receiver<Status>,
-        sees: (RunHistory, Option<Arc<Security>>, Arc<RefusalLog>),
-        coordinator_port: u16,
-    ) -> anyhow::Result<Self> {
-        let (history, security, refusals) = sees;
+    pub(crate) fn serve(listener: TcpListener, run: &Arc<ServedRun>) -> anyhow::Result<Self> {
         let address = listener
             .local_addr()
             .context("could not read the page's address")?;
+        let guard = Guard::of(address, run.security.clone()).context("could not create the page's token")?;
+        let security = run.security.as_ref().filter(|_| guard.scheme() == "https");
+        let tls = security
+            .map(|security| security.acceptor("http/1.1"))
+            .transpose()?;
         let state = Arc::new(AppState {
-            queue,
-            published,
-            history,
-            guard: Guard::of(address, security.clone()).context("could not create the page's token")?,
-            refusals,
-            coordinator_port,
+            run: Arc::clone(run),
+            guard,
             watchers: Arc::new(Semaphore::new(MAX_WATCHERS as usize)),
         });
-        let tls = match security {
-            Some(security) if state.guard.scheme() == "https" => Some(TlsServer::new(security, "http/1.1")?),
-            _ => None,
-        };
         let router = routes::router(Arc::clone(&state));
-        Ok(Self {
-            state,
-            serving: tokio::spawn(listener::serve(listener, tls, router)),
-        })
+        let attend = move |stream, peer| listener::serve(stream, peer, router);
+        let serving = accept_loop(listener, tls, Connections::for_page(), "the page", attend);
+        let _serving = JoinSet::from_iter([serving]);
+        Ok(Self { state, _serving })
     }
 
     /// Stops serving once all watchers have received the last status, or the time limit is over.
@@ -101,8 +95,19 @@ impl Page {
     }
 }
 
-impl Drop for Page {
-    fn drop(&mut self) {
-        self.serving.abort();
+fn refuse(status: StatusCode, reason: impl std::fmt::Display) -> Refusal {
+    let reason = reason.to_string();
+    Refusal { status, reason }
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        (self.status, Json(serde_json::json!({ "refused": self.reason }))).into_response()
+    }
+}
+
+impl From<ShuttingDown> for Refusal {
+    fn from(error: ShuttingDown) -> Self {
+        refuse(StatusCode::SERVICE_UNAVAILABLE, error)
     }
 }

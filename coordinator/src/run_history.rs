@@ -12,31 +12,28 @@
 mod backfill;
 mod counters;
 mod evaluations;
-mod logged_event;
 mod timeline;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::UNIX_EPOCH;
 
 use m2t_common::evaluation::EvaluationLine;
 use m2t_common::manifest::{CheckpointName, MANIFEST_FILE};
-use m2t_common::report::{CheckpointCost, CheckpointReport};
+use m2t_common::report::CheckpointReport;
 use m2t_common::{Step, Timestamp};
 use m2t_coordinator_core::{Backlog, DiskState, Effect, JournalRecord, Notice};
 use m2t_run_files::LoggedEvent;
-use m2t_run_files::MetricsLine;
 use m2t_run_files::series::{Series, SeriesColumns};
 use serde::Serialize;
 
-pub(crate) use backfill::PastFiles;
+use backfill::PastFiles;
 pub(crate) use counters::{RECOVERY_BOUNDS, RunCounters};
-pub(crate) use logged_event::logged_event;
-pub(crate) use timeline::GenerationSpan;
 
-use crate::output::metrics;
-use timeline::Timeline;
+use crate::lock;
+use crate::output::{logged_event, metrics};
+use timeline::{GenerationSpan, Timeline};
 
 const MAX_LOG_EVENTS: usize = 300;
 
@@ -49,36 +46,28 @@ pub(crate) struct RunHistory {
 
 #[derive(Debug, Default)]
 struct HistoryState {
+    course: Course,
+    checkpoints: BTreeMap<CheckpointName, CheckpointEntry>,
+    counters: RunCounters,
+    /// Effects that wait until the backfill is done; `None` after it.
+    queued: Option<Vec<Effect>>,
+}
+
+/// Steps and events, of earlier starts as well.
+#[derive(Debug, Default)]
+struct Course {
     series: Series,
     timeline: Timeline,
     log: VecDeque<LoggedEvent>,
-    checkpoints: BTreeMap<CheckpointName, CheckpointEntry>,
-    counters: RunCounters,
-    /// Changes that wait until the backfill is done; `None` after it.
-    queued: Option<Vec<HistoryChange>>,
 }
 
-#[derive(Debug)]
-enum HistoryChange {
-    Step(Box<MetricsLine>),
-    TruncateAfter(Step),
-    Event(LoggedEvent),
-}
-
-/// Checkpoint that a generation can start from.
+/// Checkpoint that a generation can start from. Durations and size are zero if its cost is not known.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct CheckpointEntry {
     pub(crate) step: Step,
     pub(crate) state_digest: String,
     /// Time of verification. For a checkpoint from before this start, the time when its manifest was written.
     pub(crate) at: Option<Timestamp>,
-    /// Zeros if the cost is not known.
-    #[serde(flatten)]
-    pub(crate) cost: CheckpointCostEntry,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct CheckpointCostEntry {
     /// Time that training paused for it.
     pub(crate) stall_seconds: f64,
     /// Time to write it while training continued.
@@ -92,23 +81,18 @@ pub(crate) struct CheckpointCostEntry {
 pub(crate) struct HistorySnapshot {
     /// Whether the backfill is still running.
     reading: bool,
-    generations: Vec<GenerationSpan>,
+    generations: VecDeque<GenerationSpan>,
     checkpoints: Vec<CheckpointEntry>,
-    log: Vec<LoggedEvent>,
+    log: VecDeque<LoggedEvent>,
     evaluations: Vec<EvaluationLine>,
 }
 
 impl RunHistory {
     pub(crate) fn new(folder: &Path, disk: &DiskState) -> Self {
-        let checkpoints = disk.found.iter().map(|found| {
-            let (name, entry) = checkpoint_entry(&found.report);
-            let at = completed(folder, &name);
-            (name, CheckpointEntry { at, ..entry })
-        });
-        let state = HistoryState {
-            checkpoints: checkpoints.collect(),
-            ..HistoryState::default()
-        };
+        let mut state = HistoryState::default();
+        for found in &disk.found {
+            state.add_checkpoint(&found.report, completed(folder, &found.report.name));
+        }
         Self {
             folder: folder.to_owned(),
             state: Arc::new(Mutex::new(state)),
@@ -117,7 +101,7 @@ impl RunHistory {
 
     pub(crate) fn start_backfill(&self) {
         let past = PastFiles::of(&self.folder);
-        self.lock().queued = Some(Vec::new());
+        lock(&self.state).queued = Some(Vec::new());
         let history = self.clone();
         let reading = std::thread::Builder::new()
             .name("history".to_owned())
@@ -130,26 +114,19 @@ impl RunHistory {
 
     /// Inserts the past before the changes that were queued while it was read.
     fn finish_backfill(&self, past: PastFiles) {
-        let (points, event) = past.read();
-        let mut state = self.lock();
-        let queued = state.queued.take().unwrap_or_default();
-        state.series = points;
-        for event in event {
-            state.apply(HistoryChange::Event(event));
-        }
-        for change in queued {
-            state.apply(change);
+        let course = past.read();
+        let mut state = lock(&self.state);
+        state.course = course;
+        for effect in state.queued.take().unwrap_or_default() {
+            state.course.observe(&effect);
         }
     }
 
     pub(crate) fn observe(&self, effect: &Effect) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         match effect {
-            Effect::WriteMetrics(step) => {
-                state.counters.step();
-                state.push(HistoryChange::Step(Box::new(metrics::line(step))));
-            }
-            Effect::TruncateAfter { after } => state.push(HistoryChange::TruncateAfter(*after)),
+            Effect::WriteMetrics(_) => state.counters.n_steps += 1,
+            Effect::TruncateAfter { .. } => {}
             Effect::Notify { at, notice } => {
                 state.counters.notice(notice);
                 if let Notice::Checkpoint { name, .. } = notice
@@ -157,25 +134,25 @@ impl RunHistory {
                 {
                     checkpoint.at = Some(*at);
                 }
-                state.push(HistoryChange::Event(logged_event(*at, notice)));
             }
-            Effect::Persist(JournalRecord::Checkpoint(report)) => {
-                let (name, checkpoint) = checkpoint_entry(report);
-                state.checkpoints.insert(name, checkpoint);
-            }
+            Effect::Persist(JournalRecord::Checkpoint(report)) => state.add_checkpoint(report, None),
             Effect::Persist(JournalRecord::CheckpointDropped { name, .. }) => {
                 state.checkpoints.remove(name);
             }
-            _ => {}
+            _ => return,
+        }
+        match &mut state.queued {
+            Some(queued) => queued.push(effect.clone()),
+            None => state.course.observe(effect),
         }
     }
 
     pub(crate) fn set_backlog(&self, backlog: Option<&Backlog>) {
-        self.lock().counters.n_unwritten = backlog.map_or(0, |backlog| backlog.n_waiting);
+        lock(&self.state).counters.n_unwritten = backlog.map_or(0, |backlog| backlog.n_waiting);
     }
 
     pub(crate) fn series(&self, from: Step) -> SeriesColumns {
-        let mut columns = self.lock().series.columns(from);
+        let mut columns = lock(&self.state).course.series.columns(from);
         let drawn = ["learning_rate", "images_per_second", "data_wait"];
         columns
             .values
@@ -184,11 +161,11 @@ impl RunHistory {
     }
 
     pub(crate) fn counters(&self) -> RunCounters {
-        self.lock().counters.clone()
+        lock(&self.state).counters.clone()
     }
 
     pub(crate) fn newest_checkpoint(&self) -> Option<CheckpointEntry> {
-        self.lock().checkpoints.values().next_back().cloned()
+        lock(&self.state).checkpoints.values().next_back().cloned()
     }
 
     /// Returns all evaluations, oldest first. Reads a file, so it can block.
@@ -198,53 +175,48 @@ impl RunHistory {
 
     pub(crate) fn snapshot(&self) -> HistorySnapshot {
         let evaluations = self.evaluations();
-        let state = self.lock();
+        let state = lock(&self.state);
         HistorySnapshot {
             reading: state.queued.is_some(),
-            generations: state.timeline.spans().cloned().collect(),
+            generations: state.course.timeline.spans.clone(),
             checkpoints: state.checkpoints.values().cloned().collect(),
-            log: state.log.iter().cloned().collect(),
+            log: state.course.log.clone(),
             evaluations,
         }
-    }
-
-    /// Ignores a poisoned lock, because a panic elsewhere must not end the run for the sake of its history.
-    fn lock(&self) -> MutexGuard<'_, HistoryState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl HistoryState {
-    fn push(&mut self, change: HistoryChange) {
-        match &mut self.queued {
-            Some(queued) => queued.push(change),
-            None => self.apply(change),
-        }
-    }
-
-    fn apply(&mut self, change: HistoryChange) {
-        match change {
-            HistoryChange::Step(point) => self.series.add(&point),
-            HistoryChange::TruncateAfter(after) => self.series.truncate_after(after),
-            HistoryChange::Event(event) => {
-                self.timeline.observe(&event);
-                if self.log.len() == MAX_LOG_EVENTS {
-                    self.log.pop_front();
-                }
-                self.log.push_back(event);
-            }
-        }
+    fn add_checkpoint(&mut self, report: &CheckpointReport, at: Option<Timestamp>) {
+        let entry = CheckpointEntry {
+            step: report.step,
+            state_digest: report.state_digest.clone(),
+            at,
+            stall_seconds: report.cost.stall.as_secs_f64(),
+            write_seconds: report.cost.writing.as_secs_f64(),
+            bytes: report.cost.n_bytes,
+        };
+        self.checkpoints.insert(report.name.clone(), entry);
     }
 }
 
-fn checkpoint_entry(report: &CheckpointReport) -> (CheckpointName, CheckpointEntry) {
-    let entry = CheckpointEntry {
-        step: report.step,
-        state_digest: report.state_digest.clone(),
-        at: None,
-        cost: report.cost.into(),
-    };
-    (report.name.clone(), entry)
+impl Course {
+    fn observe(&mut self, effect: &Effect) {
+        match effect {
+            Effect::WriteMetrics(step) => self.series.add(&metrics::line(step)),
+            Effect::TruncateAfter { after } => self.series.truncate_after(*after),
+            Effect::Notify { at, notice } => self.add_event(logged_event(*at, notice)),
+            _ => {}
+        }
+    }
+
+    fn add_event(&mut self, event: LoggedEvent) {
+        self.timeline.observe(&event);
+        if self.log.len() == MAX_LOG_EVENTS {
+            self.log.pop_front();
+        }
+        self.log.push_back(event);
+    }
 }
 
 /// Returns when a checkpoint was completed: its manifest is written last.
@@ -253,16 +225,6 @@ fn completed(output: &Path, name: &CheckpointName) -> Option<Timestamp> {
     let modified = std::fs::metadata(manifest).ok()?.modified().ok()?;
     let since = modified.duration_since(UNIX_EPOCH).ok()?;
     Some(Timestamp(0).after(since))
-}
-
-impl From<CheckpointCost> for CheckpointCostEntry {
-    fn from(cost: CheckpointCost) -> Self {
-        Self {
-            stall_seconds: cost.stall.as_secs_f64(),
-            write_seconds: cost.writing.as_secs_f64(),
-            bytes: cost.n_bytes,
-        }
-    }
 }
 
 #[cfg(test)]

@@ -24,24 +24,22 @@ use std::time::Duration;
 
 use anyhow::Context;
 use m2t_common::Timestamp;
-use m2t_common::access::{
-    AccessDenied, Bearer, ChannelBinding, Credential, Fingerprint, Keys, Role, Token, TokenId,
-};
+use m2t_common::access::{AccessDenied, ChannelBinding, Credential, Fingerprint, Role, Token};
 use m2t_system::Clock;
 use rustix::rand::{GetRandomFlags, getrandom};
 use rustls::ServerConfig;
 use rustls::crypto::ring;
-use rustls::pki_types::CertificateDer;
-use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::ResolvesServerCert;
+use tokio_rustls::TlsAcceptor;
 
 pub use cli::{TlsArgs, TokenCommand};
 pub(crate) use folder::{make as make_private_folder, remove_tokens};
 
 use crate::args::Args;
-use client_certificates::{OperatorNames, authority};
+use client_certificates::ClientCertificates;
 use folder::SecurityFolder;
 use identity::ServerIdentity;
-use keyfile::KeyFile;
+use tokens::TokenStore;
 use user_certificate::UserCertificate;
 
 /// Interval between two checks whether token files must be renewed. A renewed certificate may need new tokens.
@@ -53,21 +51,11 @@ trait ServerCertificate: ResolvesServerCert {
     fn fingerprint(&self) -> Fingerprint;
 }
 
-#[derive(Debug)]
 pub(crate) struct Security {
-    folder: SecurityFolder,
-    keys: KeyFile,
-    /// Folder that receives copies of the tokens.
-    keyring: Option<PathBuf>,
+    tokens: TokenStore,
     certificate: Arc<dyn ServerCertificate>,
     /// `None` unless clients may authenticate with certificates of the user's own authority.
-    clients: Option<ClientCertificates>,
-}
-
-#[derive(Debug)]
-struct ClientCertificates {
-    authority: Arc<rustls::RootCertStore>,
-    operators: OperatorNames,
+    pub(crate) clients: Option<ClientCertificates>,
 }
 
 impl Security {
@@ -79,22 +67,13 @@ impl Security {
             (Some(cert), Some(key)) => Arc::new(UserCertificate::read(cert, key)?),
             _ => Arc::new(ServerIdentity::open(&folder, names)?),
         };
-        let clients = match &tls.client_ca {
-            Some(path) => Some(ClientCertificates {
-                authority: Arc::new(authority(path)?),
-                operators: OperatorNames::new(tls.operator.clone()),
-            }),
-            None => None,
-        };
-        let keys = KeyFile::open(&folder)?;
+        let read_clients = |authority| ClientCertificates::read(authority, &tls.operator);
         let security = Self {
-            folder,
-            keys,
-            keyring: args.keyring.clone().or_else(tokens::usual_keyring),
             certificate,
-            clients,
+            clients: tls.client_ca.as_deref().map(read_clients).transpose()?,
+            tokens: TokenStore::open(folder, args.keyring.clone())?,
         };
-        security.renew()?;
+        security.tokens.renew(security.fingerprint())?;
         Ok(security)
     }
 
@@ -104,82 +83,61 @@ impl Security {
     }
 
     pub(crate) fn token_file(&self, role: Role) -> PathBuf {
-        self.folder.token_file(role)
+        self.tokens.folder.token_file(role)
     }
 
-    /// Returns the token of a role as its file has it.
-    pub(crate) fn token_text(&self, role: Role) -> Option<String> {
-        let text = std::fs::read_to_string(self.token_file(role)).ok()?;
-        Some(text.trim().to_owned())
-    }
-
-    /// Returns the configuration of a TLS 1.3 server for one ALPN protocol.
-    pub(crate) fn server_config(&self, protocol: &str) -> anyhow::Result<ServerConfig> {
-        let provider = Arc::new(ring::default_provider());
-        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
+    /// Returns a TLS 1.3 server for one ALPN protocol, such as `h2`.
+    pub(crate) fn acceptor(&self, protocol: &str) -> anyhow::Result<TlsAcceptor> {
+        let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .context("TLS 1.3 is not available")?;
         let builder = match &self.clients {
             None => builder.with_no_client_auth(),
-            Some(clients) => {
-                let verifier =
-                    WebPkiClientVerifier::builder_with_provider(Arc::clone(&clients.authority), provider)
-                        .allow_unauthenticated()
-                        .build()
-                        .context("--tls-client-ca contains no usable authority")?;
-                builder.with_client_cert_verifier(verifier)
-            }
+            Some(clients) => builder.with_client_cert_verifier(Arc::clone(&clients.verifier)),
         };
-        let mut config = builder.with_cert_resolver(Arc::<dyn ServerCertificate>::clone(&self.certificate));
+        let mut config = builder.with_cert_resolver(self.certificate.clone());
         config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
         // A connection lasts as long as the run, so session tickets are of no use.
         config.send_tls13_tickets = 0;
-        Ok(config)
+        Ok(Arc::new(config).into())
     }
 
     pub(crate) fn token(&self, role: Role, lives: Duration) -> anyhow::Result<Token> {
-        tokens::make(&self.keys.current(), role, self.fingerprint(), now().after(lives))
+        self.tokens.make(role, self.fingerprint(), now().after(lives))
     }
 
     /// Ends a session, so that a copy of its token is worth nothing.
-    pub(crate) fn end_session(&self, session: &Token) -> anyhow::Result<()> {
-        self.keys.change(|keys| keys.end_session(&session.grant, now()))
-    }
-
-    /// Returns the role of a client certificate, which the user's authority has signed.
-    pub(crate) fn role_of(&self, certificate: &CertificateDer<'_>) -> Option<Role> {
-        let clients = self.clients.as_ref()?;
-        Some(clients.operators.role_of(certificate))
+    pub(crate) fn end_session(&self, session: &Token) {
+        let keys = &self.tokens.keys;
+        if self.check_token(session).is_ok()
+            && let Err(error) = keys.change(|keys| keys.end_session(&session.grant, now()))
+        {
+            tracing::warn!("a session that ended on the page is valid again after a restart: {error:#}");
+        }
     }
 
     /// Returns the role of a client that proves on this connection that it has a token.
-    pub(crate) fn check_proof(
-        &self,
-        said: &Credential,
-        binding: &ChannelBinding,
-    ) -> Result<Role, AccessDenied> {
-        self.keys.current().check_proof(said, binding, now())
+    pub(crate) fn check_proof(&self, said: &Credential, here: &ChannelBinding) -> Result<Role, AccessDenied> {
+        self.tokens.keys.current().check_proof(said, here, now())
     }
 
     /// Returns the role of a token that a client sent whole.
-    pub(crate) fn check_bearer(&self, sent: &Bearer) -> Result<Role, AccessDenied> {
-        self.keys.current().check_bearer(sent, now())
+    pub(crate) fn check_token(&self, token: &Token) -> Result<Role, AccessDenied> {
+        self.tokens.keys.current().check_token(token, now())
     }
 
-    /// Renews token files that expire soon, and copies all tokens to the user's keyring.
-    fn renew(&self) -> anyhow::Result<()> {
-        tokens::renew(
-            &self.folder,
-            &self.keys.current(),
-            self.fingerprint(),
-            self.keyring.as_deref(),
-        )
+    /// Returns the role of a bearer token. Accepts only viewer tokens, because dashboards store them.
+    pub(crate) fn check_bearer(&self, authorization: &str) -> Result<Role, AccessDenied> {
+        match self.check_token(&Token::from_bearer(authorization)?)? {
+            Role::Viewer => Ok(Role::Viewer),
+            other => Err(AccessDenied::BearerNotAllowed(other)),
+        }
     }
 
     pub(crate) async fn renew_periodically(self: Arc<Self>) {
         loop {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
-            if let Err(error) = self.renew() {
+            if let Err(error) = self.tokens.renew(self.fingerprint()) {
                 tracing::warn!("could not renew the token files: {error:#}; retrying every minute");
             }
         }
@@ -191,24 +149,12 @@ fn now() -> Timestamp {
     Clock::start().now()
 }
 
-pub(crate) fn random() -> std::io::Result<[u8; 32]> {
-    let mut bytes = [0; 32];
-    let n_bytes = getrandom(&mut bytes, GetRandomFlags::empty())?;
-    if n_bytes < bytes.len() {
-        return Err(std::io::Error::other("the kernel returned too few random bytes"));
-    }
+pub(crate) fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    let n_bytes =
+        getrandom(&mut bytes, GetRandomFlags::empty()).context("the kernel gave no random number")?;
+    anyhow::ensure!(n_bytes == N, "the kernel returned too few random bytes");
     Ok(bytes)
-}
-
-fn random_id() -> std::io::Result<TokenId> {
-    let bytes = random()?;
-    Ok(TokenId(u64::from_le_bytes(std::array::from_fn(|i| bytes[i]))))
-}
-
-fn first_keys() -> std::io::Result<Keys> {
-    let mut keys = Keys::default();
-    keys.rotate(random()?, now());
-    Ok(keys)
 }
 
 #[cfg(test)]

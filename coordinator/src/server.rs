@@ -1,28 +1,26 @@
 //! Serves a run over gRPC and on the page, and sends the last messages when it ends.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
-use m2t_common::access::Permission;
+use m2t_common::access::Permission::{Control, Join, Watch};
 use m2t_common::machine_protocol::RunOutcome;
+use m2t_common::status::Status;
 use m2t_coordinator_core::Input;
 use m2t_proto::wire::control_server::ControlServer;
 use m2t_proto::wire::coordinator_server::CoordinatorServer;
 use m2t_proto::wire::status_server::StatusServer;
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, oneshot};
-use tonic::service::interceptor::InterceptedService;
+use tokio::sync::{mpsc, watch};
 use tonic::transport::Server;
 
-use crate::acceptor::{self, TlsServer};
-use crate::authorizer::{Authorizer, RefusalLog};
-use crate::driver::{Driver, DriverCommand};
-use crate::listeners::Listeners;
-use crate::open::OpenedRun;
+use crate::authorizer::RefusalLog;
+use crate::driver::{Driver, DriverHandle};
 use crate::page::Page;
+use crate::run_history::RunHistory;
 use crate::security::Security;
-use crate::service::Service;
+use crate::{Listeners, OpenedRun, acceptor};
 
 /// Capacity of the driver's queue. Senders wait while it is full.
 const QUEUE: usize = 1024;
@@ -38,99 +36,79 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::fro
 /// Time limit for sending the last messages.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// What the gRPC services and the page share.
+pub(crate) struct ServedRun {
+    pub(crate) driver: DriverHandle,
+    pub(crate) published: watch::Receiver<Status>,
+    pub(crate) history: RunHistory,
+    /// `None` without access control.
+    pub(crate) security: Option<Arc<Security>>,
+    pub(crate) refusals: Mutex<RefusalLog>,
+    pub(crate) grpc_port: u16,
+}
+
 /// Serves a run until it ends and everything is written. A message on `stop` is a stop request.
 pub async fn serve(
     opened: OpenedRun,
     listeners: Listeners,
     mut stop: mpsc::Receiver<()>,
 ) -> anyhow::Result<RunOutcome> {
-    let (queue, commands) = mpsc::channel(QUEUE);
-    let history = opened.history.clone();
-    let security = opened.security.clone();
-    let refusals = RefusalLog::new();
     let address = listeners.grpc.local_addr();
-    opened.announce(address.context("could not read the listening address")?);
-    if let Some(security) = &security {
+    let address = address.context("could not read the listening address")?;
+    opened.announce(address);
+    // Handles are weak, so the driver ends with this function at the latest.
+    let (queue, commands) = mpsc::channel(QUEUE);
+    let handle = DriverHandle(queue.downgrade());
+    let (status, published) = watch::channel(opened.core.status());
+    let run = Arc::new(ServedRun {
+        driver: handle.clone(),
+        published,
+        history: opened.history.clone(),
+        security: opened.security.clone(),
+        refusals: Mutex::default(),
+        grpc_port: address.port(),
+    });
+    if let Some(security) = &run.security {
         tokio::spawn(Arc::clone(security).renew_periodically());
     }
     // Must come before the driver starts to append to the files that the backfill reads.
-    history.start_backfill();
-    let (driver, disk, published) = Driver::new(opened, queue.downgrade())?;
-    let address = listeners
-        .grpc
-        .local_addr()
-        .context("could not read the listening address")?;
-    let page = match listeners.page {
-        Some(listener) => Some(Page::serve(
-            listener,
-            queue.downgrade(),
-            published.clone(),
-            (history.clone(), security.clone(), Arc::clone(&refusals)),
-            address.port(),
-        )?),
-        None => None,
-    };
-    let service = Arc::new(Service::new(queue.clone(), published, history));
-    let (over, ended) = oneshot::channel();
-    let driver = std::thread::Builder::new()
-        .name("driver".to_owned())
-        .spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?;
-            let outcome = runtime.block_on(driver.run(disk, commands));
-            // The receiver is gone if the server has failed.
-            let _ = over.send(());
-            outcome
-        })
-        .context("could not start a thread")?;
-    let stopper = queue.downgrade();
-    drop(queue);
+    run.history.start_backfill();
+    let page = listeners.page.map(|page| Page::serve(page, &run)).transpose()?;
+    let driver =
+        Driver::start(opened, handle.clone(), commands, status).context("could not start a thread")?;
     tokio::spawn(async move {
-        if stop.recv().await.is_some()
-            && let Some(queue) = stopper.upgrade()
-        {
+        if stop.recv().await.is_some() {
             // The driver may have ended.
-            let _ = queue.send(DriverCommand::Input(Input::Stop)).await;
+            let _ = handle.send(Input::Stop).await;
         }
     });
-    serve_grpc(
-        service,
-        listeners.grpc,
-        ended,
-        GrpcSecurity { security, refusals },
-    )
-    .await?;
-    let joined = tokio::task::spawn_blocking(move || driver.join())
-        .await
-        .context("could not wait for the driver")?;
+    let hurry = async {
+        queue.closed().await;
+        tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
+    };
+    tokio::select! {
+        served = serve_grpc(run, listeners.grpc, queue.closed()) => served?,
+        () = hurry => {}
+    }
+    drop(queue);
+    let joined = tokio::task::spawn_blocking(move || driver.join()).await;
     if let Some(page) = page {
         page.end().await;
     }
+    let joined = joined.context("could not wait for the driver")?;
     joined.unwrap_or_else(|_| anyhow::bail!("the driver panicked; its message is above"))
 }
 
-struct GrpcSecurity {
-    security: Option<Arc<Security>>,
-    refusals: Arc<RefusalLog>,
-}
-
 async fn serve_grpc(
-    service: Arc<Service>,
+    run: Arc<ServedRun>,
     listener: TcpListener,
-    ended: oneshot::Receiver<()>,
-    entrance: GrpcSecurity,
+    over: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
-    let tls = entrance
-        .security
-        .clone()
-        .map(|security| TlsServer::new(security, "h2"))
-        .transpose()?;
-    let gate = |right| Authorizer::new(entrance.security.clone(), right, Arc::clone(&entrance.refusals));
+    let tls = run.security.as_ref().map(|security| security.acceptor("h2"));
     let (health, health_service) = tonic_health::server::health_reporter();
-    health.set_serving::<CoordinatorServer<Service>>().await;
-    health.set_serving::<StatusServer<Service>>().await;
-    health.set_serving::<ControlServer<Service>>().await;
+    health.set_serving::<CoordinatorServer<ServedRun>>().await;
+    health.set_serving::<StatusServer<ServedRun>>().await;
+    health.set_serving::<ControlServer<ServedRun>>().await;
     // Each version of reflection lists all services, including the other version.
     let reflection = || {
         tonic_reflection::server::Builder::configure()
@@ -139,42 +117,22 @@ async fn serve_grpc(
             .register_encoded_file_descriptor_set(m2t_proto::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    let (said, mut farewell) = tokio::sync::watch::channel(());
-    let over = async move {
-        // An error means that the driver panicked, which ends the run as well.
-        let _ = ended.await;
-        drop(said);
-    };
     let not_valid = "the descriptors of m2t.v1 are not valid";
-    let coordinator =
-        CoordinatorServer::from_arc(Arc::clone(&service)).max_decoding_message_size(MAX_MESSAGE_BYTES);
-    let status = StatusServer::from_arc(Arc::clone(&service)).max_decoding_message_size(MAX_REQUEST);
-    let control = ControlServer::from_arc(service).max_decoding_message_size(MAX_REQUEST);
-    let server = Server::builder()
+    let coordinator = CoordinatorServer::from_arc(run.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+    let status = StatusServer::from_arc(run.clone()).max_decoding_message_size(MAX_REQUEST);
+    let control = ControlServer::from_arc(run.clone()).max_decoding_message_size(MAX_REQUEST);
+    Server::builder()
         .http2_keepalive_interval(Some(KEEP_ALIVE.0))
         .http2_keepalive_timeout(Some(KEEP_ALIVE.1))
         .http2_max_header_list_size(MAX_HEADER_BYTES)
         .max_concurrent_streams(MAX_STREAMS)
-        .add_service(InterceptedService::new(coordinator, gate(Permission::Join)))
-        .add_service(InterceptedService::new(status, gate(Permission::Watch)))
-        .add_service(InterceptedService::new(control, gate(Permission::Control)))
-        .add_service(InterceptedService::new(health_service, gate(Permission::Watch)))
-        .add_service(InterceptedService::new(
-            reflection().build_v1().context(not_valid)?,
-            gate(Permission::Watch),
-        ))
-        .add_service(InterceptedService::new(
-            reflection().build_v1alpha().context(not_valid)?,
-            gate(Permission::Watch),
-        ))
-        .serve_with_incoming_shutdown(acceptor::incoming(listener, tls), over);
-    let hurry = async move {
-        // An error means that the sender was dropped, because the run is over.
-        while farewell.changed().await.is_ok() {}
-        tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
-    };
-    tokio::select! {
-        served = server => served.context("could not serve gRPC"),
-        () = hurry => Ok(()),
-    }
+        .add_service(run.require(Join, coordinator))
+        .add_service(run.require(Watch, status))
+        .add_service(run.require(Control, control))
+        .add_service(run.require(Watch, health_service))
+        .add_service(run.require(Watch, reflection().build_v1().context(not_valid)?))
+        .add_service(run.require(Watch, reflection().build_v1alpha().context(not_valid)?))
+        .serve_with_incoming_shutdown(acceptor::incoming(listener, tls.transpose()?), over)
+        .await
+        .context("could not serve gRPC")
 }

@@ -1,94 +1,68 @@
 //! The gRPC services. They translate between wire messages and the driver's commands.
 
-use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use m2t_common::Step;
-use m2t_common::machine_protocol::{FromMachine, ToMachine};
+use m2t_common::machine_protocol::FromMachine;
 use m2t_common::operator_command::{CommandReply, OperatorCommand};
-use m2t_common::status::Status as RunStatus;
+use m2t_common::{MachineName, Step};
 use m2t_coordinator_core::{Input, StreamId};
-use m2t_proto::{WireError, wire};
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio_stream::{Stream, StreamExt, wrappers::ReceiverStream};
+use m2t_proto::wire;
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::{ReceiverStream, WatchStream};
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::driver::DriverCommand;
-use crate::run_history::RunHistory;
+use crate::driver::{DriverCommand, DriverHandle, ShuttingDown};
+use crate::server::ServedRun;
 
 /// Messages that may wait for one daemon. A daemon that falls further behind is disconnected.
 const OUTBOX: usize = 256;
 const MIN_SEND_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(crate) struct Service {
-    queue: mpsc::Sender<DriverCommand>,
-    published: watch::Receiver<RunStatus>,
-    history: RunHistory,
-    next_stream: AtomicU64,
-}
+type Answer<T> = Result<Response<T>, Status>;
 
-impl Service {
-    pub(crate) fn new(
-        queue: mpsc::Sender<DriverCommand>,
-        published: watch::Receiver<RunStatus>,
-        history: RunHistory,
-    ) -> Self {
-        Self {
-            queue,
-            published,
-            history,
-            next_stream: AtomicU64::new(0),
-        }
-    }
-}
+/// Numbers the streams of daemons.
+static N_STREAMS: AtomicU64 = AtomicU64::new(0);
 
 #[tonic::async_trait]
-impl wire::coordinator_server::Coordinator for Service {
-    type AttachStream = Outgoing;
+impl wire::coordinator_server::Coordinator for ServedRun {
+    type AttachStream = BoxStream<wire::ToMachine>;
 
-    async fn attach(
-        &self,
-        request: Request<Streaming<wire::FromMachine>>,
-    ) -> Result<Response<Outgoing>, Status> {
-        let stream = StreamId(self.next_stream.fetch_add(1, Ordering::Relaxed));
+    async fn attach(&self, request: Request<Streaming<wire::FromMachine>>) -> Answer<Self::AttachStream> {
+        let stream = StreamId(N_STREAMS.fetch_add(1, Ordering::Relaxed));
         let (outbox, messages) = mpsc::channel(OUTBOX);
         let (alive, gone) = oneshot::channel();
-        let queue = self.queue.clone();
-        queue
-            .send(DriverCommand::Attached { stream, outbox })
-            .await
-            .map_err(|_| over())?;
-        tokio::spawn(receive_messages(stream, request.into_inner(), queue, gone));
-        Ok(Response::new(Outgoing {
-            messages: ReceiverStream::new(messages),
-            _alive: alive,
-        }))
+        let driver = self.driver.clone();
+        driver.send(DriverCommand::Attached { stream, outbox }).await?;
+        tokio::spawn(receive_messages(stream, request.into_inner(), driver, gone));
+        let outgoing = ReceiverStream::new(messages).map(move |message| {
+            // Dropped with the stream, which signals that the daemon or its connection is gone.
+            let _held = &alive;
+            message
+                .map(Into::into)
+                .map_err(|error| Status::invalid_argument(error.to_string()))
+        });
+        Ok(Response::new(Box::pin(outgoing)))
     }
 }
 
 #[tonic::async_trait]
-impl wire::status_server::Status for Service {
-    type WatchStream = ReceiverStream<Result<wire::RunStatus, Status>>;
+impl wire::status_server::Status for ServedRun {
+    type WatchStream = BoxStream<wire::RunStatus>;
 
-    async fn get(&self, _: Request<wire::GetRequest>) -> Result<Response<wire::RunStatus>, Status> {
-        let (answer, status) = oneshot::channel();
-        self.queue
-            .send(DriverCommand::Status(answer))
-            .await
-            .map_err(|_| over())?;
-        let status = status.await.map_err(|_| over())?;
-        Ok(Response::new(status.into()))
+    async fn get(&self, _: Request<wire::GetRequest>) -> Answer<wire::RunStatus> {
+        Ok(Response::new(self.driver.status().await?.into()))
     }
 
-    async fn watch(&self, _: Request<wire::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let (to_watcher, stream) = mpsc::channel(1);
-        tokio::spawn(send_statuses(self.published.clone(), to_watcher));
-        Ok(Response::new(ReceiverStream::new(stream)))
+    /// Sends the status now, on each change, and once more at the end of the run.
+    async fn watch(&self, _: Request<wire::WatchRequest>) -> Answer<Self::WatchStream> {
+        let statuses = WatchStream::new(self.published.clone()).throttle(MIN_SEND_INTERVAL);
+        Ok(Response::new(Box::pin(statuses.map(|status| Ok(status.into())))))
     }
 
-    async fn losses(&self, _: Request<wire::LossesRequest>) -> Result<Response<wire::LossHistory>, Status> {
+    async fn losses(&self, _: Request<wire::LossesRequest>) -> Answer<wire::LossHistory> {
         let series = self.history.series(Step(0));
         Ok(Response::new(wire::LossHistory {
             steps: series.last,
@@ -98,125 +72,67 @@ impl wire::status_server::Status for Service {
 }
 
 #[tonic::async_trait]
-impl wire::control_server::Control for Service {
-    async fn pause(&self, _: Request<wire::PauseRequest>) -> Result<Response<wire::Accepted>, Status> {
+impl wire::control_server::Control for ServedRun {
+    async fn pause(&self, _: Request<wire::PauseRequest>) -> Answer<wire::Accepted> {
         self.send_command(OperatorCommand::Pause).await
     }
 
-    async fn resume(&self, _: Request<wire::ResumeRequest>) -> Result<Response<wire::Accepted>, Status> {
+    async fn resume(&self, _: Request<wire::ResumeRequest>) -> Answer<wire::Accepted> {
         self.send_command(OperatorCommand::Resume).await
     }
 
-    async fn stop(&self, _: Request<wire::StopRequest>) -> Result<Response<wire::Accepted>, Status> {
+    async fn stop(&self, _: Request<wire::StopRequest>) -> Answer<wire::Accepted> {
         self.send_command(OperatorCommand::Stop).await
     }
 
-    async fn drain(&self, request: Request<wire::DrainRequest>) -> Result<Response<wire::Accepted>, Status> {
-        let machine = request.into_inner().machine;
-        let machine = machine
-            .parse()
-            .map_err(|error| Status::invalid_argument(format!("DrainRequest.machine: {error}")))?;
+    async fn drain(&self, request: Request<wire::DrainRequest>) -> Answer<wire::Accepted> {
+        let machine = machine("DrainRequest", &request.get_ref().machine)?;
         self.send_command(OperatorCommand::Drain(machine)).await
     }
 
-    async fn readmit(
-        &self,
-        request: Request<wire::ReadmitRequest>,
-    ) -> Result<Response<wire::Accepted>, Status> {
-        let machine = request.into_inner().machine;
-        let machine = machine
-            .parse()
-            .map_err(|error| Status::invalid_argument(format!("ReadmitRequest.machine: {error}")))?;
+    async fn readmit(&self, request: Request<wire::ReadmitRequest>) -> Answer<wire::Accepted> {
+        let machine = machine("ReadmitRequest", &request.get_ref().machine)?;
         self.send_command(OperatorCommand::Readmit(machine)).await
     }
 }
 
-impl Service {
-    async fn send_command(&self, order: OperatorCommand) -> Result<Response<wire::Accepted>, Status> {
-        let (answer, answered) = oneshot::channel();
-        let command = DriverCommand::Control {
-            command: order,
-            answer,
+impl ServedRun {
+    async fn send_command(&self, command: OperatorCommand) -> Answer<wire::Accepted> {
+        let sentence = match self.driver.control(command).await? {
+            CommandReply::Accepted(accepted) => accepted.to_string(),
+            CommandReply::Refused(refused) => return Err(Status::failed_precondition(refused.to_string())),
         };
-        self.queue.send(command).await.map_err(|_| over())?;
-        match answered.await.map_err(|_| over())? {
-            CommandReply::Accepted(accepted) => {
-                let sentence = accepted.to_string();
-                Ok(Response::new(wire::Accepted { sentence }))
-            }
-            CommandReply::Refused(refused) => Err(Status::failed_precondition(refused.to_string())),
-        }
+        Ok(Response::new(wire::Accepted { sentence }))
     }
+}
+
+fn machine(request: &str, name: &str) -> Result<MachineName, Status> {
+    name.parse()
+        .map_err(|error| Status::invalid_argument(format!("{request}.machine: {error}")))
 }
 
 /// Passes a daemon's messages to the driver until either side ends the stream.
 async fn receive_messages(
     stream: StreamId,
     mut incoming: Streaming<wire::FromMachine>,
-    queue: mpsc::Sender<DriverCommand>,
+    driver: DriverHandle,
     mut gone: oneshot::Receiver<()>,
-) {
+) -> Result<(), ShuttingDown> {
     loop {
         let message = tokio::select! {
-            message = incoming.next() => message,
+            message = incoming.next() => message.and_then(Result::ok),
             _ = &mut gone => None,
         };
-        let Some(Ok(message)) = message else {
-            break;
-        };
-        let command = match FromMachine::try_from(message) {
-            Ok(message) => DriverCommand::Input(Input::Message { stream, message }),
-            Err(error) => DriverCommand::Broken { stream, error },
-        };
-        if queue.send(command).await.is_err() {
-            return;
+        match message.map(FromMachine::try_from) {
+            Some(Ok(message)) => driver.send(Input::Message { stream, message }).await?,
+            Some(Err(error)) => driver.send(DriverCommand::Broken { stream, error }).await?,
+            None => return driver.send(Input::StreamEnded { stream }).await,
         }
     }
-    // The driver may have ended.
-    let _ = queue
-        .send(DriverCommand::Input(Input::StreamEnded { stream }))
-        .await;
 }
 
-/// Sends the status now, on each change, and once more at the end of the run.
-async fn send_statuses(
-    mut published: watch::Receiver<RunStatus>,
-    watcher: mpsc::Sender<Result<wire::RunStatus, Status>>,
-) {
-    loop {
-        let status = published.borrow_and_update().clone();
-        if watcher.send(Ok(status.into())).await.is_err() {
-            return;
-        }
-        tokio::select! {
-            changed = published.changed() => if changed.is_err() {
-                return;
-            },
-            () = watcher.closed() => return,
-        }
-        tokio::time::sleep(MIN_SEND_INTERVAL).await;
+impl From<ShuttingDown> for Status {
+    fn from(error: ShuttingDown) -> Self {
+        Self::unavailable(error.to_string())
     }
-}
-
-/// Messages to one daemon. Dropping this signals that the daemon or its connection is gone.
-pub(crate) struct Outgoing {
-    messages: ReceiverStream<Result<ToMachine, WireError>>,
-    _alive: oneshot::Sender<()>,
-}
-
-impl Stream for Outgoing {
-    type Item = Result<wire::ToMachine, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let next = Pin::new(&mut self.messages).poll_next(context);
-        next.map(|message| message.map(|message| message.map(Into::into).map_err(|error| refused(&error))))
-    }
-}
-
-fn refused(error: &WireError) -> Status {
-    Status::invalid_argument(error.to_string())
-}
-
-fn over() -> Status {
-    Status::unavailable("the coordinator is shutting down; the same command starts it again")
 }

@@ -20,11 +20,8 @@ pub fn split(line: &str) -> Option<(&str, &str)> {
 /// Returns the head that follows `head` for the hashed part of a line.
 pub fn next(head: &str, hashed: &str) -> String {
     let mut hasher = blake3::Hasher::new();
-    let hash = hasher
-        .update(head.as_bytes())
-        .update(hashed.as_bytes())
-        .finalize();
-    hash.to_hex()[..START.len()].to_owned()
+    hasher.update(head.as_bytes()).update(hashed.as_bytes());
+    hasher.finalize().to_hex()[..START.len()].to_owned()
 }
 
 /// Returns `lines` with the heads that they have after the line `previous`.

@@ -6,44 +6,14 @@ use std::{fs, io};
 use m2t_common::Recipe;
 use m2t_common::manifest::{CheckpointName, FORMAT, FileEntry, MANIFEST_FILE, Manifest, STATE_FILE};
 
+use crate::if_found;
+
 pub const CHECKPOINTS: &str = "checkpoints";
 
 /// Why a folder is not a complete checkpoint.
 #[derive(Debug, thiserror::Error)]
-pub enum CheckpointDamage {
-    /// The manifest is written last, so the checkpoint was never complete.
-    #[error("{MANIFEST_FILE} cannot be read: {source}")]
-    NoManifest {
-        #[source]
-        source: io::Error,
-    },
-    #[error("{MANIFEST_FILE} is not a manifest: {source}")]
-    BadManifest {
-        #[source]
-        source: serde_json::Error,
-    },
-    #[error("its format is {found}, but this version reads only {FORMAT}")]
-    OtherFormat { found: u32 },
-    /// The folder was renamed.
-    #[error("its manifest is of step {found}")]
-    OtherStep { found: u64 },
-    #[error("it was made with another recipe")]
-    OtherRecipe,
-    #[error("its state digest is {found}, but {reported} was reported")]
-    OtherState { found: String, reported: String },
-    #[error("its manifest lists no {STATE_FILE}, or a file outside the folder")]
-    BadList,
-    #[error("{file} cannot be read: {source}")]
-    NoFile {
-        file: String,
-        #[source]
-        source: io::Error,
-    },
-    #[error("{file} has {found} bytes, but its manifest says {expected}")]
-    Size { file: String, found: u64, expected: u64 },
-    #[error("the bytes of {file} do not match the checksum in its manifest")]
-    Bytes { file: String },
-}
+#[error("{0}")]
+pub struct CheckpointDamage(pub String);
 
 /// How closely a checkpoint is verified: by the sizes of its files, or by their checksums as well.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,20 +29,14 @@ pub struct CheckpointFolder {
 
 impl CheckpointFolder {
     pub fn of(output: &Path) -> Self {
-        Self {
-            folder: output.join(CHECKPOINTS),
-        }
+        let folder = output.join(CHECKPOINTS);
+        Self { folder }
     }
 
     /// Returns the names of all checkpoints, oldest first.
     pub fn names(&self) -> io::Result<Vec<CheckpointName>> {
-        let entries = match fs::read_dir(&self.folder) {
-            Ok(entries) => entries,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(e) => return Err(e),
-        };
         let mut names = Vec::new();
-        for entry in entries {
+        for entry in if_found(fs::read_dir(&self.folder))?.into_iter().flatten() {
             names.extend(entry?.file_name().to_str().and_then(CheckpointName::parse));
         }
         names.sort();
@@ -83,10 +47,13 @@ impl CheckpointFolder {
         self.folder.join(name.as_str())
     }
 
+    /// Reads the manifest. It is written last, so a checkpoint without one was never complete.
     pub fn manifest(&self, name: &CheckpointName) -> Result<Manifest, CheckpointDamage> {
         let path = self.path(name).join(MANIFEST_FILE);
-        let json = fs::read(path).map_err(|source| CheckpointDamage::NoManifest { source })?;
-        serde_json::from_slice(&json).map_err(|source| CheckpointDamage::BadManifest { source })
+        let json =
+            fs::read(path).map_err(|e| CheckpointDamage(format!("{MANIFEST_FILE} cannot be read: {e}")))?;
+        serde_json::from_slice(&json)
+            .map_err(|e| CheckpointDamage(format!("{MANIFEST_FILE} is not a manifest: {e}")))
     }
 
     /// Returns the manifest of a checkpoint that is complete and was made with `recipe`.
@@ -97,52 +64,39 @@ impl CheckpointFolder {
         depth: VerifyDepth,
     ) -> Result<Manifest, CheckpointDamage> {
         let manifest = self.manifest(name)?;
-        if manifest.format != FORMAT {
-            return Err(CheckpointDamage::OtherFormat {
-                found: manifest.format,
-            });
-        }
-        if manifest.step != name.step() {
-            return Err(CheckpointDamage::OtherStep {
-                found: manifest.step.0,
-            });
-        }
-        if manifest.recipe_digest != recipe.digest() {
-            return Err(CheckpointDamage::OtherRecipe);
-        }
+        let (format, files) = (manifest.format, &manifest.files);
         let within = |file: &str| Path::new(file).components().count() == 1 && file != ".." && file != ".";
-        let listed = manifest.files.iter().any(|file| file.name == STATE_FILE);
-        if !listed || !manifest.files.iter().all(|file| within(&file.name)) {
-            return Err(CheckpointDamage::BadList);
-        }
-        for file in &manifest.files {
-            let path = self.path(name).join(&file.name);
-            check_file(&path, file, depth)?;
-        }
-        Ok(manifest)
+        let has_state = files.iter().any(|file| file.name == STATE_FILE);
+        let problem = if format != FORMAT {
+            format!("its format is {format}, but this version reads only {FORMAT}")
+        } else if manifest.step != name.step() {
+            // The folder was renamed.
+            format!("its manifest is of step {}", manifest.step.0)
+        } else if manifest.recipe_digest != recipe.digest() {
+            "it was made with another recipe".to_owned()
+        } else if !has_state || !files.iter().all(|file| within(&file.name)) {
+            format!("its manifest lists no {STATE_FILE}, or a file outside the folder")
+        } else {
+            for file in files {
+                check_file(&self.path(name).join(&file.name), file, depth).map_err(CheckpointDamage)?;
+            }
+            return Ok(manifest);
+        };
+        Err(CheckpointDamage(problem))
     }
 }
 
-fn check_file(path: &Path, entry: &FileEntry, depth: VerifyDepth) -> Result<(), CheckpointDamage> {
-    let unreadable = |source| CheckpointDamage::NoFile {
-        file: entry.name.clone(),
-        source,
-    };
+fn check_file(path: &Path, entry: &FileEntry, depth: VerifyDepth) -> Result<(), String> {
+    let FileEntry { name, size, blake3 } = entry;
+    let unreadable = |error| format!("{name} cannot be read: {error}");
     let found = fs::metadata(path).map_err(unreadable)?.len();
-    if found != entry.size {
-        return Err(CheckpointDamage::Size {
-            file: entry.name.clone(),
-            found,
-            expected: entry.size,
-        });
+    if found != *size {
+        return Err(format!("{name} has {found} bytes, but its manifest says {size}"));
     }
-    if depth == VerifyDepth::Sizes {
-        return Ok(());
-    }
-    if checksum(path).map_err(unreadable)? != entry.blake3 {
-        return Err(CheckpointDamage::Bytes {
-            file: entry.name.clone(),
-        });
+    if depth == VerifyDepth::Bytes && checksum(path).map_err(unreadable)? != *blake3 {
+        return Err(format!(
+            "the bytes of {name} do not match the checksum in its manifest"
+        ));
     }
     Ok(())
 }

@@ -94,14 +94,9 @@ impl EventSummary {
         self.span = Some((first.min(at), at.max(first)));
         match event.kind.as_str() {
             "draining" => *draining = event.drain_reason(),
-            "generation_ended" => {
-                if let Some((generation, cause)) = ended(text) {
-                    let why = draining
-                        .take()
-                        .filter(|_| event.completes_drain())
-                        .unwrap_or(cause);
-                    self.ends.insert(generation, why);
-                }
+            "generation_ended" if let Some((generation, cause)) = ended(text) => {
+                let of_drain = draining.take().filter(|_| event.completes_drain());
+                self.ends.insert(generation, of_drain.unwrap_or(cause));
             }
             "generation_training" => {
                 self.ending = None;
@@ -117,10 +112,9 @@ impl EventSummary {
                     self.ends.entry(*last).or_insert(why);
                 }
                 self.ending = Some((kind.to_owned(), text.to_owned()));
-                self.state_digest = text
-                    .split_once("digest is ")
-                    .map(|(_, digest)| digest.to_owned())
-                    .or(self.state_digest.take());
+                if let Some((_, digest)) = text.split_once("digest is ") {
+                    self.state_digest = Some(digest.to_owned());
+                }
             }
             _ => {}
         }

@@ -12,7 +12,6 @@ pub const MAX_LINE_BYTES: u64 = 16 << 20;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LineStats {
-    pub n_read: u64,
     pub n_damaged: u64,
     /// Number of the first damaged line, from 1.
     pub first_damaged: Option<u64>,
@@ -65,23 +64,22 @@ pub struct JsonlReader<T> {
 impl<T: DeserializeOwned> JsonlReader<T> {
     /// Opens the file; `None` if it does not exist.
     pub fn open(path: &Path) -> io::Result<Option<Self>> {
-        match File::open(path) {
-            Ok(file) => Ok(Some(Self {
-                file: BufReader::with_capacity(1 << 16, file),
-                line: Vec::new(),
-                stats: LineStats::default(),
-                number: 0,
-                of: PhantomData,
-            })),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(crate::if_found(File::open(path))?.map(|file| Self {
+            file: BufReader::with_capacity(1 << 16, file),
+            line: Vec::new(),
+            stats: LineStats::default(),
+            number: 0,
+            of: PhantomData,
+        }))
     }
 
     /// Returns the next object, or `None` at the end. A later call continues with what was written since.
     pub fn read(&mut self) -> io::Result<Option<T>> {
         loop {
-            let is_whole = self.read_line()?;
+            // The part of an incomplete line is kept for the next call.
+            let room = MAX_LINE_BYTES.saturating_sub(self.line.len() as u64);
+            self.file.by_ref().take(room).read_until(b'\n', &mut self.line)?;
+            let is_whole = self.line.ends_with(b"\n");
             if self.line.is_empty() {
                 self.stats.is_cut = false;
                 return Ok(None);
@@ -99,10 +97,7 @@ impl<T: DeserializeOwned> JsonlReader<T> {
                 self.file.skip_until(b'\n')?;
             }
             match parsed {
-                Ok(object) => {
-                    self.stats.n_read += 1;
-                    return Ok(Some(object));
-                }
+                Ok(object) => return Ok(Some(object)),
                 Err(_) if is_blank => {}
                 Err(_) => {
                     self.stats.n_damaged += 1;
@@ -110,13 +105,5 @@ impl<T: DeserializeOwned> JsonlReader<T> {
                 }
             }
         }
-    }
-
-    /// Reads to the end of the line and returns whether it is complete. The part of an incomplete line is
-    /// kept.
-    fn read_line(&mut self) -> io::Result<bool> {
-        let room = MAX_LINE_BYTES.saturating_sub(self.line.len() as u64);
-        self.file.by_ref().take(room).read_until(b'\n', &mut self.line)?;
-        Ok(self.line.ends_with(b"\n"))
     }
 }

@@ -22,6 +22,7 @@ pub mod series;
 mod train_log;
 
 use std::fmt::Display;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use m2t_common::UsageError;
@@ -57,36 +58,35 @@ impl Warnings {
 /// Refuses a folder that holds no run.
 pub fn require_run(folder: &Path) -> Result<(), UsageError> {
     let shown = folder.display();
-    if !folder.is_dir() {
-        return Err(UsageError::new(format!(
-            "{shown} is not a folder; give the output folder of a run"
-        )));
-    }
-    let holds = |file: &str| folder.join(file).is_file();
-    if holds(METRICS) || holds(RECIPE) {
+    let problem = if !folder.is_dir() {
+        format!("{shown} is not a folder; give the output folder of a run")
+    } else if !folder.join(METRICS).is_file() && !folder.join(RECIPE).is_file() {
+        format!("{shown} is not the output folder of a run: it holds neither {METRICS} nor {RECIPE}")
+    } else {
         return Ok(());
+    };
+    Err(UsageError::new(problem))
+}
+
+/// Turns the error of a missing file into `None`.
+pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
     }
-    Err(UsageError::new(format!(
-        "{shown} is not the output folder of a run: it holds neither {METRICS} nor {RECIPE}"
-    )))
 }
 
 /// Reads a run's recipe. If that fails, adds a warning and returns `None`.
 pub fn recipe(folder: &Path, warnings: &mut Warnings) -> Option<RecipeRecord> {
-    let read = std::fs::read(folder.join(RECIPE)).map_err(|error| error.to_string());
-    let parsed = read.and_then(|bytes| RecipeRecord::parse(&bytes).map_err(|error| error.to_string()));
-    parsed
-        .map_err(|error| warnings.add(format_args!("{RECIPE} was skipped: {error}")))
+    let read = std::fs::read(folder.join(RECIPE)).and_then(|bytes| Ok(RecipeRecord::parse(&bytes)?));
+    read.map_err(|e| warnings.add(format!("{RECIPE} was skipped: {e}")))
         .ok()
 }
 
 /// Reads a run's ledger. If that fails, adds a warning and returns `None`.
 pub fn account(folder: &Path, warnings: &mut Warnings) -> Option<RunLedger> {
-    let read = std::fs::read(folder.join(LEDGER_FILE)).map_err(|error| error.to_string());
-    let parsed =
-        read.and_then(|bytes| serde_json::from_slice::<RunLedger>(&bytes).map_err(|error| error.to_string()));
-    parsed
-        .map_err(|error| warnings.add(format_args!("{LEDGER_FILE} was skipped: {error}")))
+    let read = std::fs::read(folder.join(LEDGER_FILE)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    read.map_err(|e| warnings.add(format!("{LEDGER_FILE} was skipped: {e}")))
         .ok()
 }
 
@@ -98,17 +98,12 @@ pub fn names(folders: &[PathBuf]) -> Vec<String> {
         name.to_string_lossy().into_owned()
     };
     let shorts: Vec<String> = folders.iter().map(short).collect();
-    let is_alone = |name: &String| shorts.iter().filter(|other| *other == name).count() == 1;
-    let whole = |folder: &PathBuf| folder.display().to_string();
-    let each = folders.iter().zip(&shorts);
-    each.map(|(folder, name)| {
-        if is_alone(name) {
-            name.clone()
-        } else {
-            whole(folder)
-        }
-    })
-    .collect()
+    let n_named = |name: &String| shorts.iter().filter(|other| *other == name).count();
+    let name = |(folder, short): (&PathBuf, &String)| match n_named(short) {
+        1 => short.clone(),
+        _ => folder.display().to_string(),
+    };
+    folders.iter().zip(&shorts).map(name).collect()
 }
 
 #[cfg(test)]

@@ -79,9 +79,7 @@ impl MetricsLine {
     /// in `warnings`.
     pub fn each(folder: &Path, warnings: &mut Warnings, mut take: impl FnMut(&Self)) -> io::Result<()> {
         let Some(mut lines) = JsonlReader::<Self>::open(&folder.join(METRICS))? else {
-            warnings.add(format_args!(
-                "{METRICS} is missing: the run has not done a step yet."
-            ));
+            warnings.add(format!("{METRICS} is missing: the run has not done a step yet."));
             return Ok(());
         };
         let mut order = StepOrder::default();
@@ -91,7 +89,7 @@ impl MetricsLine {
             }
         }
         if order.last == 0 {
-            warnings.add(format_args!("{METRICS} contains no step yet."));
+            warnings.add(format!("{METRICS} contains no step yet."));
         }
         warnings.add_line_stats(METRICS, &lines.stats);
         Ok(())
@@ -99,16 +97,8 @@ impl MetricsLine {
 
     /// Duration of the regroup before this step, in seconds.
     pub fn regroup_seconds(&self) -> Option<f64> {
-        let phases = self.recovery.as_ref()?;
-        let RegroupPhases {
-            noticed,
-            aborted,
-            placed,
-            met,
-            state,
-            first_step,
-        } = phases;
-        Some(noticed + aborted + placed + met + state + first_step)
+        let took = self.recovery.as_ref()?;
+        Some(took.noticed + took.aborted + took.placed + took.met + took.state + took.first_step)
     }
 
     /// Duration of the step in seconds. `batch` counts the images of all ranks.

@@ -3,11 +3,9 @@
 //! The keys are taken from the file as it is, so that a recipe of another version can be shown too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
 use std::path::Path;
 
-use m2t_common::recipe::resolve;
-use m2t_common::recipe::resolve::RecipeSource;
+use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::{Recipe, UsageError};
 use serde_json::Value;
 
@@ -58,10 +56,7 @@ impl RecipeRecord {
         let each = keys.into_iter().map(|key| KeyDifference {
             key: key.clone(),
             default: defaults.get(key).cloned(),
-            values: records
-                .iter()
-                .map(|record| record.keys.get(key).cloned())
-                .collect(),
+            values: records.iter().map(|one| one.keys.get(key).cloned()).collect(),
         });
         let mut differences: Vec<KeyDifference> = each
             .filter(|difference| difference.values.iter().any(|value| *value != difference.default))
@@ -86,10 +81,8 @@ fn defaults() -> BTreeMap<String, String> {
 /// Reads a run's recipe as an experiment file.
 pub fn experiment(folder: &Path) -> Result<String, UsageError> {
     let path = folder.join(RECIPE);
-    let refuse = |error: &dyn Display| UsageError::new(format!("cannot read {}: {error}", path.display()));
-    let text = std::fs::read(&path).map_err(|error| refuse(&error))?;
-    let object: serde_json::Map<String, Value> =
-        serde_json::from_slice(&text).map_err(|error| refuse(&error))?;
+    let read = std::fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
+    let object = read.map_err(|error| UsageError::new(format!("cannot read {}: {error}", path.display())))?;
     // Numbers, lists and texts have the same form in JSON and in TOML.
     let set = keys(&object).into_iter().filter(|(_, value)| !value.is_null());
     Ok(set.map(|(key, value)| format!("{key} = {value}\n")).collect())
@@ -126,21 +119,17 @@ fn flatten(key: &str, value: &Value, keys: &mut BTreeMap<String, Value>) {
         }
         return;
     }
-    keys.insert(as_written(key), value.clone());
+    keys.insert(as_written(key).to_owned(), value.clone());
 }
 
 /// Returns the name of a key in an experiment file, such as `epochs` for `training.length.epochs`.
-fn as_written(key: &str) -> String {
-    let key = key
-        .strip_prefix("model.")
-        .or_else(|| key.strip_prefix("training."))
-        .unwrap_or(key);
-    match key {
+fn as_written(key: &str) -> &str {
+    let below = key.strip_prefix("model.").or(key.strip_prefix("training."));
+    match below.unwrap_or(key) {
         "course" => "lr_schedule",
         "milestone_epochs" => "milestones",
         "length.epochs" => "epochs",
         "length.steps" => "steps",
         other => other,
     }
-    .to_owned()
 }

@@ -10,7 +10,7 @@ use m2t_common::ledger::{LEDGER_FILE, SAMPLES_FILE};
 use m2t_common::manifest::MANIFEST_FILE;
 
 use crate::checkpoints::{CHECKPOINTS, CheckpointFolder, checksum};
-use crate::{EVALUATIONS, EVENTS, METRICS, RECIPE, TRAIN_LOG};
+use crate::{EVALUATIONS, EVENTS, METRICS, RECIPE, TRAIN_LOG, if_found};
 
 pub const SEAL: &str = "seal.b3";
 
@@ -37,9 +37,8 @@ impl Seal {
             .map(|name| format!("{CHECKPOINTS}/{name}/{MANIFEST_FILE}"));
         let mut text = String::new();
         for file in RECORDS.map(str::to_owned).into_iter().chain(manifests) {
-            match checksum(&run.join(&file)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                checksum => text += &format!("{}  {file}\n", checksum?),
+            if let Some(checksum) = if_found(checksum(&run.join(&file)))? {
+                text += &format!("{checksum}  {file}\n");
             }
         }
         Ok(Self(text))
@@ -47,10 +46,7 @@ impl Seal {
 
     /// Reads the seal of `run`; `None` if the run has none.
     pub fn read(run: &Path) -> io::Result<Option<Self>> {
-        match std::fs::read_to_string(run.join(SEAL)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            text => Ok(Some(Self(text?))),
-        }
+        Ok(if_found(std::fs::read_to_string(run.join(SEAL)))?.map(Self))
     }
 
     pub fn digest(&self) -> String {
@@ -62,9 +58,8 @@ impl Seal {
         let of_file = |(_, file): (&str, &str)| match (self.checksum(file), found.checksum(file)) {
             (None, _) => Some(format!("{file} is not listed in {SEAL}")),
             (_, None) => Some(format!("{file} is listed in {SEAL}, but is missing")),
-            (sealed, found) => {
-                (sealed != found).then(|| format!("{file} does not match its checksum in {SEAL}"))
-            }
+            (sealed, found) if sealed == found => None,
+            _ => Some(format!("{file} does not match its checksum in {SEAL}")),
         };
         let first = found.entries().chain(self.entries()).find_map(of_file);
         first.or_else(|| (self != found).then(|| format!("{SEAL} was changed")))

@@ -72,8 +72,12 @@ impl SeriesBucket {
         }
     }
 
-    /// Merges the bucket that follows.
-    fn join(&mut self, next: &Self) {
+    /// Merges the bucket that follows if both lie in the same stride, and returns whether they do.
+    fn join(&mut self, next: &Self, level: u32) -> bool {
+        // Steps count from 1.
+        if self.first.saturating_sub(1) >> level != next.first.saturating_sub(1) >> level {
+            return false;
+        }
         self.last = next.last;
         for (values, next) in self.values.iter_mut().zip(next.values) {
             values.n += next.n;
@@ -82,22 +86,15 @@ impl SeriesBucket {
             values.highest = values.highest.max(next.highest);
             values.last = next.last;
         }
+        true
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Series {
-    stride: u64,
+    /// How often the stride has doubled.
+    level: u32,
     buckets: Vec<SeriesBucket>,
-}
-
-impl Default for Series {
-    fn default() -> Self {
-        Self {
-            stride: 1,
-            buckets: Vec::new(),
-        }
-    }
 }
 
 /// One column per quantity, one row per bucket, oldest first. Values are means unless named otherwise.
@@ -116,12 +113,13 @@ impl Series {
     /// Adds a step, which must be later than all before.
     pub fn add(&mut self, line: &MetricsLine) {
         let next = SeriesBucket::of(line);
-        match self.buckets.last_mut() {
-            Some(last) if slot(last.first, self.stride) == slot(next.first, self.stride) => last.join(&next),
-            _ => self.buckets.push(next),
+        let last = self.buckets.last_mut();
+        if !last.is_some_and(|last| last.join(&next, self.level)) {
+            self.buckets.push(next);
         }
         while self.buckets.len() > MAX_BUCKETS {
-            self.coarsen();
+            self.level += 1;
+            self.buckets.dedup_by(|next, kept| kept.join(next, self.level));
         }
     }
 
@@ -152,29 +150,12 @@ impl Series {
         }
         let (first, last) = buckets.iter().map(|bucket| (bucket.first, bucket.last)).unzip();
         SeriesColumns {
-            stride: self.stride,
+            stride: 1 << self.level,
             first,
             last,
             values,
         }
     }
-
-    fn coarsen(&mut self) {
-        self.stride *= 2;
-        let stride = self.stride;
-        self.buckets.dedup_by(|next, kept| {
-            let same = slot(next.first, stride) == slot(kept.first, stride);
-            if same {
-                kept.join(next);
-            }
-            same
-        });
-    }
-}
-
-/// Returns the index of a step's bucket. Steps count from 1.
-fn slot(step: u64, stride: u64) -> u64 {
-    step.saturating_sub(1) / stride
 }
 
 #[cfg(test)]

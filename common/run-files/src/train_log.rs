@@ -25,13 +25,9 @@ impl<'a> LogLine<'a> {
             Some((value.parse::<u64>().ok()?, of.parse::<u64>().ok()?))
         };
         let ((epoch, _), (iteration, per_epoch)) = (counter("epoch:")?, counter("iteration:")?);
+        let before = epoch.checked_sub(1)?.checked_mul(per_epoch)?;
         Some(Self {
-            step: Step(
-                epoch
-                    .checked_sub(1)?
-                    .checked_mul(per_epoch)?
-                    .checked_add(iteration)?,
-            ),
+            step: Step(before.checked_add(iteration)?),
             learning_rate: field("lr:")?,
             loss: field("loss:")?,
         })

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::keys::AccessDenied;
 use crate::Timestamp;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -42,6 +43,12 @@ impl Role {
             Self::Operator => "an operator",
             Self::Viewer => "a viewer",
         }
+    }
+
+    /// Returns this role, unless it lacks `right`.
+    pub fn require(self, right: Permission) -> Result<Self, AccessDenied> {
+        let denied = AccessDenied::NotAllowed { role: self, right };
+        if self.may(right) { Ok(self) } else { Err(denied) }
     }
 
     /// Returns whether the role has `right`. No role may both join and steer, so a stolen worker token cannot
@@ -159,13 +166,7 @@ impl Grant {
 
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            role,
-            key,
-            id,
-            expires,
-        } = self;
-        write!(f, "{role}.{key}.{id}.{expires}")
+        write!(f, "{}.{}.{}.{}", self.role, self.key, self.id, self.expires)
     }
 }
 
@@ -173,18 +174,15 @@ impl FromStr for Grant {
     type Err = BadGrant;
 
     fn from_str(text: &str) -> Result<Self, BadGrant> {
-        let mut parts = text.split('.');
-        let mut part = || parts.next().ok_or(BadGrant::Parts);
-        let grant = Self {
-            role: part()?.parse()?,
-            key: number(part()?).ok_or(BadGrant::Key)?,
-            id: part()?.parse()?,
-            expires: number(part()?).ok_or(BadGrant::Expires)?,
-        };
-        if parts.next().is_some() {
+        let [role, key, id, expires] = text.splitn(5, '.').collect::<Vec<_>>()[..] else {
             return Err(BadGrant::Parts);
-        }
-        Ok(grant)
+        };
+        Ok(Self {
+            role: role.parse()?,
+            key: number(key).ok_or(BadGrant::Key)?,
+            id: id.parse()?,
+            expires: number(expires).ok_or(BadGrant::Expires)?,
+        })
     }
 }
 

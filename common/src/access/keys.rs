@@ -1,13 +1,10 @@
 //! The coordinator's keys, from which it derives the secret of every token.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::time::Duration;
 
-use blake3::Hash;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::bearer::Bearer;
 use super::grant::{Grant, Permission, Role, TokenId};
 use super::proof::{ChannelBinding, Credential, Proof};
 use super::token::{Fingerprint, Secret, Token};
@@ -33,35 +30,11 @@ pub struct Keys {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Key {
-    key: KeyBytes,
+    #[serde(serialize_with = "write_key", deserialize_with = "read_key")]
+    key: Secret,
     /// When the tokens of this key become invalid. Set by a rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     until: Option<Timestamp>,
-}
-
-#[derive(Clone, PartialEq, Eq)]
-struct KeyBytes(Hash);
-
-impl fmt::Debug for KeyBytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("KeyBytes(…)")
-    }
-}
-
-impl Serialize for KeyBytes {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.0.to_hex())
-    }
-}
-
-impl<'de> Deserialize<'de> for KeyBytes {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        let hash = super::token::hash(&text);
-        // The error must not contain the text, which may be most of a key.
-        hash.map(Self)
-            .ok_or_else(|| serde::de::Error::custom("a key must be 64 lower-case hexadecimal digits"))
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -98,7 +71,7 @@ impl Keys {
             old.until = Some(old.until.map_or(others_end, |until| until.min(others_end)));
         }
         let number = self.keys.keys().last().map_or(1, |last| last.saturating_add(1));
-        let key = KeyBytes(Hash::from_bytes(key));
+        let key = Secret(key.into());
         self.keys.insert(number, Key { key, until: None });
     }
 
@@ -121,11 +94,10 @@ impl Keys {
         expires: Timestamp,
         fingerprint: Fingerprint,
     ) -> Option<Token> {
-        let (number, key) = self.keys.last_key_value()?;
-        let grant = Grant::new(role, *number, id, expires);
+        let grant = Grant::new(role, *self.keys.keys().last()?, id, expires);
         Some(Token {
             grant,
-            secret: key.secret(&grant),
+            secret: self.secret(&grant).ok()?,
             fingerprint,
         })
     }
@@ -145,8 +117,7 @@ impl Keys {
     }
 
     /// Returns the role of the client that sent its token whole.
-    pub fn check_bearer(&self, sent: &Bearer, now: Timestamp) -> Result<Role, AccessDenied> {
-        let Bearer(token) = sent;
+    pub fn check_token(&self, token: &Token, now: Timestamp) -> Result<Role, AccessDenied> {
         if self.secret(&token.grant)? != token.secret {
             return Err(AccessDenied::Unknown);
         }
@@ -154,8 +125,8 @@ impl Keys {
     }
 
     fn secret(&self, grant: &Grant) -> Result<Secret, AccessDenied> {
-        let key = self.keys.get(&grant.key).ok_or(AccessDenied::Unknown)?;
-        Ok(key.secret(grant))
+        let Key { key, .. } = self.keys.get(&grant.key).ok_or(AccessDenied::Unknown)?;
+        Ok(Secret(key.sign(CONTEXT, grant.to_string().as_bytes())))
     }
 
     /// Checks revocation and expiry, but only after the proof: other clients must learn nothing about tokens.
@@ -173,10 +144,12 @@ impl Keys {
     }
 }
 
-impl Key {
-    fn secret(&self, grant: &Grant) -> Secret {
-        let mut hasher = blake3::Hasher::new_keyed(self.key.0.as_bytes());
-        hasher.update(CONTEXT).update(grant.to_string().as_bytes());
-        Secret::from_bytes(*hasher.finalize().as_bytes())
-    }
+fn write_key<S: Serializer>(key: &Secret, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&key.0.to_hex())
+}
+
+fn read_key<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Secret, D::Error> {
+    let key = super::token::hash(&String::deserialize(deserializer)?).map(Secret);
+    // The error must not contain the text, which may be most of a key.
+    key.ok_or_else(|| serde::de::Error::custom("a key must be 64 lower-case hexadecimal digits"))
 }

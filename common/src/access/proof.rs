@@ -29,9 +29,7 @@ pub struct Proof(Hash);
 
 impl Proof {
     pub fn of(secret: &Secret, binding: &ChannelBinding) -> Self {
-        let mut hasher = blake3::Hasher::new_keyed(secret.bytes());
-        hasher.update(CONTEXT).update(&binding.0);
-        Self(hasher.finalize())
+        Self(secret.sign(CONTEXT, &binding.0))
     }
 }
 

@@ -31,8 +31,8 @@ fn a_token_is_read_as_it_was_written_and_proves_its_role() {
         assert_eq!(read, token);
         let said: Credential = Credential::of(&read, &HERE).to_string().parse().unwrap();
         assert_eq!(keys.check_proof(&said, &HERE, NOW), Ok(role));
-        let sent: Bearer = format!("Bearer {}", token.expose()).parse().unwrap();
-        assert_eq!(keys.check_bearer(&sent, NOW), Ok(role));
+        let sent = Token::from_bearer(&format!("Bearer {}", token.expose())).unwrap();
+        assert_eq!(keys.check_token(&sent, NOW), Ok(role));
     }
 }
 
@@ -70,7 +70,7 @@ fn a_changed_grant_is_another_and_has_another_secret() {
             "{grant}"
         );
         assert_eq!(
-            keys.check_bearer(&Bearer(forged), NOW),
+            keys.check_token(&forged, NOW),
             Err(AccessDenied::Unknown),
             "{grant}"
         );
@@ -100,7 +100,7 @@ fn time_ends_a_token_and_so_does_a_revocation() {
         Err(AccessDenied::Revoked { role, id })
     );
     assert_eq!(
-        keys.check_bearer(&Bearer(token), NOW),
+        keys.check_token(&token, NOW),
         Err(AccessDenied::Revoked { role, id })
     );
 }
@@ -112,7 +112,7 @@ fn an_ended_session_is_over_and_is_forgotten_when_it_would_have_expired() {
     keys.end_session(&first.grant, NOW);
     let (role, id) = (Role::Viewer, ID);
     let denied = Err(AccessDenied::Revoked { role, id });
-    assert_eq!(keys.check_bearer(&Bearer(first), NOW), denied);
+    assert_eq!(keys.check_token(&first, NOW), denied);
     let json = serde_json::to_string(&keys).unwrap();
     assert!(json.contains(&ID.to_string()), "{json}");
     assert_eq!(serde_json::from_str::<Keys>(&json).unwrap(), keys);
@@ -201,7 +201,7 @@ fn what_is_no_token_is_refused_in_words_that_tell_nothing() {
     }
     for bad in ["", "M2T", "M2T worker.1.0.0", "Bearer x", "Basic YTpi"] {
         assert_eq!(bad.parse::<Credential>(), Err(AccessDenied::Malformed));
-        assert_eq!(bad.parse::<Bearer>(), Err(AccessDenied::Malformed));
+        assert_eq!(Token::from_bearer(bad), Err(AccessDenied::Malformed));
     }
 }
 

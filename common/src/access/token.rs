@@ -6,12 +6,13 @@ use std::str::FromStr;
 use blake3::Hash;
 
 use super::grant::{BadGrant, Grant};
+use super::keys::AccessDenied;
 
-const TOKEN_PREFIX: &str = "m2t";
+const TOKEN_PREFIX: &str = "m2t.";
 
 /// BLAKE3 of what identifies a coordinator: the root certificate with which it signs its own, or the public key
 /// of a certificate that its user gave it (both DER).
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fingerprint(Hash);
 
 impl Fingerprint {
@@ -31,31 +32,15 @@ impl fmt::Display for Fingerprint {
     }
 }
 
-impl fmt::Debug for Fingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Fingerprint({self})")
-    }
-}
-
-impl FromStr for Fingerprint {
-    type Err = BadToken;
-
-    fn from_str(text: &str) -> Result<Self, BadToken> {
-        hash(text).map(Self).ok_or(BadToken::Fingerprint)
-    }
-}
-
-/// The secret part of a token. It compares in constant time, and `Debug` does not print it.
+/// The secret part of a token, or a key. It compares in constant time, and `Debug` does not print it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Secret(Hash);
+pub struct Secret(pub(super) Hash);
 
 impl Secret {
-    pub(super) fn from_bytes(bytes: [u8; 32]) -> Self {
-        Self(Hash::from_bytes(bytes))
-    }
-
-    pub(super) fn bytes(&self) -> &[u8; 32] {
-        self.0.as_bytes()
+    /// Returns the keyed hash of `message`. `context` separates it from other uses of this secret.
+    pub(super) fn sign(&self, context: &[u8], message: &[u8]) -> Hash {
+        let mut hasher = blake3::Hasher::new_keyed(self.0.as_bytes());
+        hasher.update(context).update(message).finalize()
     }
 }
 
@@ -89,10 +74,16 @@ pub enum BadToken {
 }
 
 impl Token {
+    /// Parses the `authorization` header (RFC 6750) of a client that cannot compute a proof.
+    pub fn from_bearer(header: &str) -> Result<Self, AccessDenied> {
+        let token = header.strip_prefix("Bearer ").ok_or(AccessDenied::Malformed)?;
+        token.parse().map_err(|_| AccessDenied::Malformed)
+    }
+
     /// Returns the text of the token, including its secret.
     pub fn expose(&self) -> String {
         let secret = self.secret.0.to_hex();
-        format!("{TOKEN_PREFIX}.{}.{secret}.{}", self.grant, self.fingerprint)
+        format!("{TOKEN_PREFIX}{}.{secret}.{}", self.grant, self.fingerprint)
     }
 }
 
@@ -100,11 +91,7 @@ impl FromStr for Token {
     type Err = BadToken;
 
     fn from_str(text: &str) -> Result<Self, BadToken> {
-        let rest = text
-            .trim()
-            .strip_prefix(TOKEN_PREFIX)
-            .and_then(|rest| rest.strip_prefix('.'));
-        let rest = rest.ok_or(BadToken::Prefix)?;
+        let rest = text.trim().strip_prefix(TOKEN_PREFIX).ok_or(BadToken::Prefix)?;
         let (rest, fingerprint) = rest.rsplit_once('.').ok_or(BadToken::Parts)?;
         let (grant, secret) = rest.rsplit_once('.').ok_or(BadToken::Parts)?;
         if grant.split('.').count() != 4 {
@@ -113,7 +100,7 @@ impl FromStr for Token {
         Ok(Self {
             grant: grant.parse()?,
             secret: Secret(hash(secret).ok_or(BadToken::Secret)?),
-            fingerprint: fingerprint.parse()?,
+            fingerprint: Fingerprint(hash(fingerprint).ok_or(BadToken::Fingerprint)?),
         })
     }
 }

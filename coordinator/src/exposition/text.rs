@@ -1,15 +1,10 @@
 //! Writer for Prometheus' text format 0.0.4: metric families with help and type, samples with escaped labels.
 
-use std::fmt::Write;
-
 #[derive(Debug, Default)]
 pub(super) struct MetricsText {
-    out: String,
-}
-
-pub(super) struct Family<'a> {
-    out: &'a mut String,
-    name: &'a str,
+    pub(super) out: String,
+    /// Name of the family that samples are added to.
+    family: &'static str,
 }
 
 pub(super) struct Histogram<'a> {
@@ -21,86 +16,56 @@ pub(super) struct Histogram<'a> {
 }
 
 impl MetricsText {
-    pub(super) fn gauge<'a>(&'a mut self, name: &'a str, help: &str) -> Family<'a> {
+    /// Writes a gauge without labels, unless its value is unknown.
+    pub(super) fn gauge(&mut self, name: &'static str, help: &str, value: impl Into<Option<f64>>) {
+        if let Some(value) = value.into() {
+            self.gauges(name, help).sample(&[], value);
+        }
+    }
+
+    /// Starts a family of gauges, whose samples follow.
+    pub(super) fn gauges(&mut self, name: &'static str, help: &str) -> &mut Self {
         self.family(name, help, "gauge")
     }
 
-    /// Starts a family whose values only rise. Its name must end with `_total`.
-    pub(super) fn counter<'a>(&'a mut self, name: &'a str, help: &str) -> Family<'a> {
-        self.family(name, help, "counter")
+    /// Writes a number that only rises. Its name must end with `_total`.
+    pub(super) fn counter(&mut self, name: &'static str, help: &str, n: u64) {
+        self.family(name, help, "counter").sample(&[], n as f64);
     }
 
-    pub(super) fn histogram(&mut self, name: &str, help: &str, of: &Histogram<'_>) {
+    pub(super) fn histogram(&mut self, name: &'static str, help: &str, of: &Histogram<'_>) {
         self.family(name, help, "histogram");
         let mut n = 0;
         let upper = of.bounds.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
         for (bound, count) in upper.zip(of.counts) {
             n += count;
-            self.line(format_args!("{name}_bucket{{le=\"{bound}\"}} {n}"));
+            self.out += &format!("{name}_bucket{{le=\"{bound}\"}} {n}\n");
         }
-        self.line(format_args!("{name}_sum {}", of.sum));
-        self.line(format_args!("{name}_count {n}"));
-    }
-
-    pub(super) fn finish(self) -> String {
-        self.out
-    }
-
-    fn family<'a>(&'a mut self, name: &'a str, help: &str, kind: &str) -> Family<'a> {
-        let help = help.replace('\\', "\\\\").replace('\n', "\\n");
-        self.line(format_args!("# HELP {name} {help}"));
-        self.line(format_args!("# TYPE {name} {kind}"));
-        Family {
-            out: &mut self.out,
-            name,
-        }
-    }
-
-    fn line(&mut self, line: std::fmt::Arguments<'_>) {
-        // Writing to a String does not fail.
-        let _ = writeln!(self.out, "{line}");
-    }
-}
-
-impl Family<'_> {
-    /// Writes the only sample of a family without labels.
-    pub(super) fn value(&mut self, value: f64) {
-        self.sample(&[], value);
+        self.out += &format!("{name}_sum {}\n{name}_count {n}\n", of.sum);
     }
 
     pub(super) fn sample(&mut self, labels: &[(&str, &str)], value: f64) {
-        let labels: Vec<String> = labels
-            .iter()
-            .map(|(name, value)| format!("{name}=\"{}\"", escaped(value)))
-            .collect();
-        let labels = if labels.is_empty() {
-            String::new()
-        } else {
-            format!("{{{}}}", labels.join(","))
-        };
-        // Writing to a String does not fail.
-        let _ = writeln!(self.out, "{}{labels} {}", self.name, Number(value));
-    }
-}
-
-struct Number(f64);
-
-impl std::fmt::Display for Number {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.0 {
-            value if value.is_nan() => f.write_str("NaN"),
-            f64::INFINITY => f.write_str("+Inf"),
-            f64::NEG_INFINITY => f.write_str("-Inf"),
-            value => value.fmt(f),
+        self.out += self.family;
+        if !labels.is_empty() {
+            let label = |&(name, value)| format!("{name}=\"{}\"", escaped(value).replace('"', "\\\""));
+            self.out += &format!("{{{}}}", labels.iter().map(label).collect::<Vec<_>>().join(","));
+        }
+        match value {
+            f64::INFINITY => self.out += " +Inf\n",
+            f64::NEG_INFINITY => self.out += " -Inf\n",
+            _ => self.out += &format!(" {value}\n"),
         }
     }
+
+    fn family(&mut self, name: &'static str, help: &str, kind: &str) -> &mut Self {
+        self.out += &format!("# HELP {name} {}\n# TYPE {name} {kind}\n", escaped(help));
+        self.family = name;
+        self
+    }
 }
 
-fn escaped(value: &str) -> String {
-    value
-        .replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n")
+fn escaped(text: &str) -> String {
+    text.replace('\\', "\\\\").replace('\n', "\\n")
 }
 
 #[cfg(test)]
@@ -110,10 +75,10 @@ mod tests {
     #[test]
     fn families_are_written_as_the_format_says() {
         let mut text = MetricsText::default();
-        text.gauge("a_ratio", "A share.\nOf what.").value(0.25);
-        text.gauge("b", "B.")
+        text.gauge("a_ratio", "A share.\nOf what.", 0.25);
+        text.gauges("b", "B.")
             .sample(&[("x", "a\"b\\c\nd"), ("y", "é")], f64::NAN);
-        text.counter("c_total", "C.").value(3e9);
+        text.counter("c_total", "C.", 3_000_000_000);
         let of = Histogram {
             bounds: &[0.5, 1.0],
             counts: &[2, 0, 1],
@@ -138,6 +103,6 @@ d_seconds_bucket{le=\"+Inf\"} 3
 d_seconds_sum 7.5
 d_seconds_count 3
 ";
-        assert_eq!(text.finish(), expected);
+        assert_eq!(text.out, expected);
     }
 }

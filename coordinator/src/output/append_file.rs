@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use m2t_common::Step;
 use m2t_run_files::chain;
 
-use super::DiskError;
+use super::{DiskError, failed};
 
 /// Limit for lines in memory: more than a day of steps.
 const MAX_UNWRITTEN_BYTES: usize = 64 << 20;
@@ -22,7 +22,7 @@ const BLOCK: u64 = 64 << 10;
 /// Returns the step of a line, or `None` if the line is not valid.
 pub(super) type StepOf = fn(&str) -> Option<Step>;
 
-pub(super) struct AppendFile {
+pub(crate) struct AppendFile {
     path: PathBuf,
     file: File,
     step_of: StepOf,
@@ -32,7 +32,8 @@ pub(super) struct AppendFile {
     end: u64,
     /// Complete lines. They follow `end`, where a failed write may have left a part of them.
     unwritten: Vec<u8>,
-    n_lost: u64,
+    /// Lines that no longer fitted into memory.
+    pub(crate) n_lost: u64,
     is_chained: bool,
 }
 
@@ -40,14 +41,11 @@ impl AppendFile {
     /// Opens or creates a file, and removes a last line that a crash cut short.
     pub(super) fn open(path: &Path, step_of: StepOf) -> Result<Self, DiskError> {
         let file = super::open(path)?;
-        let look = || -> io::Result<u64> {
-            let end = last_line(&file, |_| Some(()))?.map_or(0, |(_, end)| end);
-            if file.metadata()?.len() > end {
-                file.set_len(end)?;
-            }
-            Ok(end)
-        };
-        let end = look().map_err(|cause| DiskError::read(path, cause))?;
+        let last = last_line(&file, |_| Some(())).map_err(failed("read", path))?;
+        let end = last.map_or(0, |(_, end)| end);
+        if file.metadata().map_err(failed("read", path))?.len() > end {
+            file.set_len(end).map_err(failed("read", path))?;
+        }
         Ok(Self {
             path: path.to_owned(),
             file,
@@ -61,11 +59,13 @@ impl AppendFile {
     }
 
     /// Links the lines to a hash chain as they are written. Only then is the line before them known.
-    pub(super) fn chained(self) -> Self {
-        Self {
-            is_chained: true,
-            ..self
-        }
+    pub(super) fn chained(mut self) -> Self {
+        self.is_chained = true;
+        self
+    }
+
+    pub(crate) fn add_json(&mut self, content: &impl serde::Serialize) {
+        self.add(&(serde_json::to_string(content).expect("lines are plain data") + "\n"));
     }
 
     /// Appends a line, which must end with a newline. Drops it if too many lines are in memory.
@@ -78,13 +78,8 @@ impl AppendFile {
     }
 
     /// Returns the number of lines that wait in memory.
-    pub(super) fn n_waiting(&self) -> u64 {
+    pub(crate) fn n_waiting(&self) -> u64 {
         self.unwritten.iter().filter(|byte| **byte == b'\n').count() as u64
-    }
-
-    /// Returns the number of lines that no longer fitted into memory.
-    pub(super) fn n_lost(&self) -> u64 {
-        self.n_lost
     }
 
     /// Writes everything that waits in memory. What could not be written waits for the next call.
@@ -93,8 +88,7 @@ impl AppendFile {
             self.cut_file(after)?;
             self.cut = None;
         }
-        let written = self.write_lines();
-        written.map_err(|cause| DiskError::write(&self.path, cause))
+        self.write_lines().map_err(failed("write", &self.path))
     }
 
     fn write_lines(&mut self) -> io::Result<()> {
@@ -125,35 +119,30 @@ impl AppendFile {
     }
 
     /// Returns the step of the last valid line. Reads only the end of the file.
-    pub(super) fn last_step(&self) -> Result<Option<Step>, DiskError> {
+    pub(crate) fn last_step(&self) -> Result<Option<Step>, DiskError> {
         let found = File::open(&self.path).and_then(|file| last_line(&file, self.step_of));
-        let found = found.map_err(|cause| DiskError::read(&self.path, cause))?;
+        let found = found.map_err(failed("read", &self.path))?;
         Ok(found.map(|(step, _)| step))
     }
 
     /// Returns the head of the hash chain at `step`; `None` unless the file has one for that step.
-    pub(super) fn head_at(&self, step: Step) -> Result<Option<String>, DiskError> {
+    pub(crate) fn head_at(&self, step: Step) -> Result<Option<String>, DiskError> {
         let head = |line: &str| {
             let found = (self.step_of)(line).filter(|found| *found <= step)?;
-            Some(
-                chain::split(line)
-                    .filter(|_| found == step)
-                    .map(|(_, head)| head.to_owned()),
-            )
+            let split = chain::split(line).filter(|_| found == step);
+            Some(split.map(|(_, head)| head.to_owned()))
         };
-        let found = last_line(&self.file, head).map_err(|cause| DiskError::read(&self.path, cause))?;
+        let found = last_line(&self.file, head).map_err(failed("read", &self.path))?;
         Ok(found.and_then(|(head, _)| head))
     }
 
     pub(super) fn sync(&self) -> Result<(), DiskError> {
-        self.file
-            .sync_data()
-            .map_err(|cause| DiskError::write(&self.path, cause))
+        self.file.sync_data().map_err(failed("write", &self.path))
     }
 
     /// Applies `of` to all lines, oldest first, and returns its results.
-    pub(super) fn all<T>(&self, of: impl Fn(&str) -> Option<T>) -> Result<Vec<T>, DiskError> {
-        let text = std::fs::read_to_string(&self.path).map_err(|cause| DiskError::read(&self.path, cause))?;
+    pub(crate) fn all<T>(&self, of: impl Fn(&str) -> Option<T>) -> Result<Vec<T>, DiskError> {
+        let text = std::fs::read_to_string(&self.path).map_err(failed("read", &self.path))?;
         Ok(text.lines().filter_map(of).collect())
     }
 
@@ -180,7 +169,7 @@ impl AppendFile {
             let end = last_line(&file, is_kept)?.map_or(0, |(_, end)| end);
             Ok((end, end == file.metadata()?.len(), file))
         };
-        let (end, is_all, file) = look().map_err(|cause| DiskError::read(&self.path, cause))?;
+        let (end, is_all, file) = look().map_err(failed("read", &self.path))?;
         if !is_all {
             super::replace_by(&self.path, |anew| io::copy(&mut file.take(end), anew).map(drop))?;
             self.file = super::open(&self.path)?;
@@ -252,7 +241,7 @@ mod tests {
             problem.contains("lines: No space left on device") && problem.contains("make room"),
             "{problem}"
         );
-        assert_eq!((lines.n_waiting(), lines.n_lost()), (2, 0));
+        assert_eq!((lines.n_waiting(), lines.n_lost), (2, 0));
         lines.file = file;
         lines.add("4\n");
         lines.write().unwrap();
@@ -275,7 +264,7 @@ mod tests {
         lines.add(&long);
         lines.add(&long);
         lines.add("2\n");
-        assert_eq!((lines.n_waiting(), lines.n_lost()), (2, 1));
+        assert_eq!((lines.n_waiting(), lines.n_lost), (2, 1));
     }
 
     #[test]

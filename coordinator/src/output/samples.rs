@@ -15,8 +15,8 @@ use super::append_file::AppendFile;
 use super::metrics::step_of;
 
 pub(super) struct SamplesFile {
-    lines: AppendFile,
-    last: Step,
+    pub(super) lines: AppendFile,
+    pub(super) last: Step,
 }
 
 impl SamplesFile {
@@ -49,17 +49,9 @@ impl SamplesFile {
         Ok(Some(Self { lines, last }))
     }
 
-    pub(super) fn last(&self) -> Step {
-        self.last
-    }
-
-    pub(super) fn lines_mut(&mut self) -> &mut AppendFile {
-        &mut self.lines
-    }
-
     pub(super) fn add(&mut self, line: &SampleLine) {
         self.last = line.step;
-        self.lines.add(&super::json_line(line));
+        self.lines.add_json(line);
     }
 
     /// Removes all steps after `after`. The file is large, so it is read only if it has such steps.

@@ -40,7 +40,7 @@ fn step(step: u64) -> CommittedStep {
 
 fn text(output: &mut OutputFolder, file: &str) -> String {
     output.write().unwrap();
-    fs::read_to_string(output.folder().join(file)).unwrap()
+    fs::read_to_string(output.folder.join(file)).unwrap()
 }
 
 fn steps(output: &mut OutputFolder) -> (Vec<u64>, usize) {
@@ -136,7 +136,7 @@ fn a_line_that_a_crash_left_in_one_of_the_two_is_taken_out() {
         for i in 1..n {
             output.add_step(&step(i));
         }
-        output.metrics.add(&json_line(&metrics::line(&step(n))));
+        output.metrics.add_json(&metrics::line(&step(n)));
         output.write().unwrap();
         drop(output);
         let mut output = OutputFolder::open(folder.path()).unwrap();
@@ -156,14 +156,14 @@ fn a_second_coordinator_is_refused_until_the_first_is_gone() {
         refusal.is::<UsageError>() && refusal.to_string().contains("another coordinator works"),
         "{refusal}"
     );
-    let probe = first.probe().to_owned();
+    let probe = first.probe.clone();
     assert_eq!(text(&mut first, ".probe"), probe);
     drop(first);
     let again = OutputFolder::open(folder.path()).unwrap();
-    assert_eq!(again.probe(), probe, "machines need not check the folder again");
+    assert_eq!(again.probe, probe, "machines need not check the folder again");
     drop(again);
     std::fs::write(folder.path().join(".probe"), "").unwrap();
-    assert_ne!(OutputFolder::open(folder.path()).unwrap().probe(), "");
+    assert_ne!(OutputFolder::open(folder.path()).unwrap().probe, "");
 }
 
 #[test]

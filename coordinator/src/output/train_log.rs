@@ -19,14 +19,8 @@ pub(super) fn line(step: &CommittedStep) -> String {
 
 /// Formats a duration, such as `1d 02:03:04`.
 fn remaining(seconds: f64) -> String {
-    let seconds = std::time::Duration::try_from_secs_f64(seconds)
-        .unwrap_or_default()
-        .as_secs();
-    let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
-    format!(
-        "{days}d {:02}:{:02}:{:02}",
-        hours % 24,
-        minutes % 60,
-        seconds % 60
-    )
+    let time = std::time::Duration::try_from_secs_f64(seconds);
+    let seconds = time.unwrap_or_default().as_secs();
+    let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
+    format!("{days}d {hours:02}:{minutes:02}:{:02}", seconds % 60)
 }

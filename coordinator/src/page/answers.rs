@@ -1,23 +1,19 @@
-//! Requests that only read: status, series, history, metrics.
-
-use std::sync::Arc;
+//! Requests about the run: status, series, history, metrics and commands.
 
 use axum::Json;
-use axum::extract::{Query, State};
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::extract::Query;
+use axum::extract::rejection::JsonRejection;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::IntoResponse;
 use m2t_common::Step;
 use m2t_common::access::PORT_HEADER;
-use m2t_common::status::Status;
-use serde::Deserialize;
-use tokio::sync::oneshot;
+use m2t_common::operator_command::{CommandReply, OperatorCommand};
+use serde_json::json;
 
-use super::AppState;
-use super::routes::refuse;
-use crate::driver::DriverCommand;
+use super::{Answer, App, refuse};
 use crate::exposition;
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, serde::Deserialize)]
 pub(super) struct HistoryQuery {
     /// Only buckets with steps after this one are returned.
     #[serde(default)]
@@ -26,59 +22,44 @@ pub(super) struct HistoryQuery {
 
 /// Answers health probes, and programs that take the page for the coordinator. The response reveals nothing
 /// about the run, so it needs no token.
-pub(super) async fn health(State(state): State<Arc<AppState>>) -> Response {
-    match state.status().await {
-        Some(_) => ([(PORT_HEADER, state.coordinator_port.to_string())], "ok\n").into_response(),
-        None => over(),
+pub(super) async fn health(app: App) -> Answer<impl IntoResponse> {
+    app.run.driver.status().await?;
+    Ok(([(PORT_HEADER, app.run.grpc_port)], "ok\n"))
+}
+
+pub(super) async fn status(app: App) -> Answer<impl IntoResponse> {
+    Ok(Json(app.run.driver.status().await?))
+}
+
+pub(super) async fn history(app: App, asked: Query<HistoryQuery>) -> impl IntoResponse {
+    Json(app.run.history.series(asked.from))
+}
+
+pub(super) async fn events(app: App) -> Answer<impl IntoResponse> {
+    blocking(move || Json(app.run.history.snapshot())).await
+}
+
+pub(super) async fn metrics(app: App) -> Answer<impl IntoResponse> {
+    let status = app.run.driver.status().await?;
+    let text = blocking(move || exposition::render(&status, &app.run.history)).await?;
+    Ok(([(header::CONTENT_TYPE, exposition::CONTENT_TYPE)], text))
+}
+
+/// Carries out the same commands as `m2t pause`, `resume`, `stop`, `drain` and `readmit`.
+pub(super) async fn command(
+    app: App,
+    headers: HeaderMap,
+    asked: Result<Json<OperatorCommand>, JsonRejection>,
+) -> Answer<impl IntoResponse> {
+    app.guard.may_order(&headers)?;
+    let Json(command) = asked.map_err(|rejection| refuse(rejection.status(), rejection.body_text()))?;
+    match app.run.driver.control(command).await? {
+        CommandReply::Accepted(accepted) => Ok(Json(json!({ "accepted": accepted.to_string() }))),
+        CommandReply::Refused(refused) => Err(refuse(StatusCode::CONFLICT, refused)),
     }
 }
 
-pub(super) async fn status(State(state): State<Arc<AppState>>) -> Response {
-    match state.status().await {
-        Some(status) => Json(status).into_response(),
-        None => over(),
-    }
-}
-
-pub(super) async fn history(
-    State(state): State<Arc<AppState>>,
-    Query(asked): Query<HistoryQuery>,
-) -> Response {
-    Json(state.history.series(asked.from)).into_response()
-}
-
-pub(super) async fn events(State(state): State<Arc<AppState>>) -> Response {
-    let history = state.history.clone();
-    match tokio::task::spawn_blocking(move || history.snapshot()).await {
-        Ok(annals) => Json(annals).into_response(),
-        Err(error) => refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
-    }
-}
-
-pub(super) async fn metrics(State(state): State<Arc<AppState>>) -> Response {
-    let Some(status) = state.status().await else {
-        return over();
-    };
-    let history = state.history.clone();
-    match tokio::task::spawn_blocking(move || exposition::render(&status, &history)).await {
-        Ok(text) => ([(header::CONTENT_TYPE, exposition::CONTENT_TYPE)], text).into_response(),
-        Err(error) => refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
-    }
-}
-
-pub(super) fn over() -> Response {
-    refuse(
-        StatusCode::SERVICE_UNAVAILABLE,
-        "the coordinator is shutting down; the same command starts it again",
-    )
-}
-
-impl AppState {
-    /// Returns the current status, or `None` if the driver has ended.
-    async fn status(&self) -> Option<Status> {
-        let (answer, status) = oneshot::channel();
-        let queue = self.queue.upgrade()?;
-        queue.send(DriverCommand::Status(answer)).await.ok()?;
-        status.await.ok()
-    }
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Answer<T> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error))
 }

@@ -1,14 +1,11 @@
 //! Files of the page, compiled into the program: no build step, no framework, no external resources.
 
-use std::sync::Arc;
-
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::{Html, IntoResponse};
 use m2t_run_files::charts;
 
-use super::AppState;
-use super::routes::refuse;
+use super::{Answer, App, refuse};
 
 const INDEX: &str = include_str!("assets/index.html");
 /// Placeholder for the page's token.
@@ -34,16 +31,17 @@ const FILES: &[(&str, &str, &str)] = &[
 ];
 
 /// Returns the page, with its token if it may send commands.
-pub(super) async fn index(State(state): State<Arc<AppState>>) -> Response {
-    let page = INDEX.replace(TOKEN, state.guard.token().unwrap_or_default());
-    ([(header::CONTENT_TYPE, "text/html; charset=utf-8")], page).into_response()
+pub(super) async fn index(app: App) -> Html<String> {
+    Html(INDEX.replace(TOKEN, app.guard.token().unwrap_or_default()))
 }
 
-pub(super) async fn asset(Path(name): Path<String>) -> Response {
-    match FILES.iter().find(|(known, ..)| *known == name) {
-        Some((_, kind, content)) => ([(header::CONTENT_TYPE, *kind)], *content).into_response(),
-        None => refuse(StatusCode::NOT_FOUND, format!("the page has no file {name:?}")),
-    }
+pub(super) async fn asset(Path(name): Path<String>) -> Answer<impl IntoResponse> {
+    let missing = || refuse(StatusCode::NOT_FOUND, format!("the page has no file {name:?}"));
+    let (_, kind, content) = FILES
+        .iter()
+        .find(|(known, ..)| *known == name)
+        .ok_or_else(missing)?;
+    Ok(([(header::CONTENT_TYPE, *kind)], *content))
 }
 
 #[cfg(test)]

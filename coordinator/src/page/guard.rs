@@ -14,10 +14,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
-use m2t_common::access::{self, Permission, Role};
+use m2t_common::access::{AccessDenied, Permission, Role};
 
-use super::session;
-use crate::authorizer::role_of_bearer;
+use super::{Refusal, refuse, session};
 use crate::security::{Security, random};
 
 pub(super) const TOKEN: HeaderName = HeaderName::from_static("m2t-token");
@@ -38,138 +37,102 @@ pub(super) enum RequestDenied {
     )]
     NotOnLoopback,
     #[error(transparent)]
-    Access(#[from] access::AccessDenied),
+    Access(#[from] AccessDenied),
 }
 
-impl RequestDenied {
-    pub(super) fn code(&self) -> StatusCode {
-        match self {
-            Self::Access(
-                access::AccessDenied::NotAllowed { .. } | access::AccessDenied::BearerNotAllowed(_),
-            ) => StatusCode::FORBIDDEN,
-            Self::Access(_) => StatusCode::UNAUTHORIZED,
-            Self::Host | Self::Origin | Self::Token | Self::NotOnLoopback => StatusCode::FORBIDDEN,
+impl From<RequestDenied> for Refusal {
+    fn from(denied: RequestDenied) -> Self {
+        use AccessDenied::{BearerNotAllowed, NotAllowed};
+        match denied {
+            RequestDenied::Access(NotAllowed { .. } | BearerNotAllowed(_)) => {
+                refuse(StatusCode::FORBIDDEN, denied)
+            }
+            RequestDenied::Access(_) => refuse(StatusCode::UNAUTHORIZED, denied),
+            _ => refuse(StatusCode::FORBIDDEN, denied),
         }
     }
 }
 
-#[derive(Debug)]
 pub(super) struct Guard {
-    entry: AccessMode,
-    reach: Exposure,
+    mode: AccessMode,
+    /// Whether only this machine can reach the page.
+    is_local: bool,
 }
 
-#[derive(Debug)]
 enum AccessMode {
     Token(Arc<Security>),
-    /// Everybody may watch. Commands need this token, which only the page knows.
+    /// Everybody on this machine may watch. Commands need this token, which only the page knows.
     Open(String),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Exposure {
-    /// Only this machine, over plain HTTP.
-    Loopback,
-    /// Other machines as well, over HTTPS if tokens are needed.
-    Network,
+    /// Everybody in the network may watch, and nobody may send commands.
+    ReadOnly,
 }
 
 impl Guard {
-    pub(super) fn of(address: SocketAddr, security: Option<Arc<Security>>) -> std::io::Result<Self> {
-        let entry = match security {
+    pub(super) fn of(address: SocketAddr, security: Option<Arc<Security>>) -> anyhow::Result<Self> {
+        let is_local = address.ip().is_loopback();
+        let mode = match security {
             Some(security) => AccessMode::Token(security),
-            None => AccessMode::Open(blake3::Hash::from_bytes(random()?).to_hex().to_string()),
+            None if is_local => AccessMode::Open(blake3::Hash::from_bytes(random()?).to_string()),
+            None => AccessMode::ReadOnly,
         };
-        let reach = if address.ip().is_loopback() {
-            Exposure::Loopback
-        } else {
-            Exposure::Network
-        };
-        Ok(Self { entry, reach })
-    }
-
-    /// Returns what checks tokens, or `None` if everybody may watch.
-    pub(super) fn security(&self) -> Option<&Security> {
-        match &self.entry {
-            AccessMode::Token(security) => Some(security),
-            AccessMode::Open(_) => None,
-        }
+        Ok(Self { mode, is_local })
     }
 
     /// Returns the URL scheme: HTTPS where a token could otherwise be read in transit.
     pub(super) fn scheme(&self) -> &'static str {
-        match (&self.entry, self.reach) {
-            (AccessMode::Token(_), Exposure::Network) => "https",
+        match self.mode {
+            AccessMode::Token(_) if !self.is_local => "https",
             _ => "http",
         }
     }
 
     /// Returns the page's token for commands. `None` if it may send none, or uses a session instead.
     pub(super) fn token(&self) -> Option<&str> {
-        match (&self.entry, self.reach) {
-            (AccessMode::Open(token), Exposure::Loopback) => Some(token),
+        match &self.mode {
+            AccessMode::Open(token) => Some(token),
             _ => None,
         }
     }
 
     /// Refuses requests for a foreign `Host` on loopback.
     pub(super) fn may_ask(&self, headers: &HeaderMap) -> Result<(), RequestDenied> {
-        match self.reach {
-            Exposure::Loopback if !is_loopback(text(headers, &header::HOST)) => Err(RequestDenied::Host),
-            _ => Ok(()),
+        if self.is_local && !is_loopback(text(headers, &header::HOST)) {
+            return Err(RequestDenied::Host);
         }
-    }
-
-    pub(super) fn may_watch(&self, headers: &HeaderMap) -> Result<(), RequestDenied> {
-        self.role(headers, Permission::Watch).map(|_| ())
+        Ok(())
     }
 
     /// Returns the caller's role, or `None` without access control. Fails if the role lacks `right`.
     pub(super) fn role(&self, headers: &HeaderMap, right: Permission) -> Result<Option<Role>, RequestDenied> {
-        let AccessMode::Token(security) = &self.entry else {
+        let AccessMode::Token(security) = &self.mode else {
             return Ok(None);
         };
+        let authorization = text(headers, &header::AUTHORIZATION);
         let role = match session::of(headers, security) {
-            Some(token) => security.check_bearer(&access::Bearer(token))?,
-            None => match text(headers, &header::AUTHORIZATION) {
-                "" => return Err(access::AccessDenied::MissingCredential(right).into()),
-                said => role_of_bearer(security, said)?,
-            },
+            Some(token) => security.check_token(&token),
+            None if authorization.is_empty() => Err(AccessDenied::MissingCredential(right)),
+            None => security.check_bearer(authorization),
         };
-        if role.may(right) {
-            Ok(Some(role))
-        } else {
-            Err(access::AccessDenied::NotAllowed { role, right }.into())
-        }
+        Ok(Some(role?.require(right)?))
     }
 
     pub(super) fn may_order(&self, headers: &HeaderMap) -> Result<(), RequestDenied> {
-        if matches!(&self.entry, AccessMode::Open(_)) && self.reach == Exposure::Network {
-            return Err(RequestDenied::NotOnLoopback);
-        }
-        self.is_own(headers)?;
-        match &self.entry {
-            AccessMode::Token(_) => self.role(headers, Permission::Control).map(|_| ()),
-            AccessMode::Open(token) => {
-                // Hashes are compared in constant time.
-                let said = blake3::hash(text(headers, &TOKEN).as_bytes());
-                if said == blake3::hash(token.as_bytes()) {
-                    Ok(())
-                } else {
-                    Err(RequestDenied::Token)
-                }
-            }
-        }
+        // Hashes are compared in constant time.
+        let said = blake3::hash(text(headers, &TOKEN).as_bytes());
+        let may_control = match &self.mode {
+            AccessMode::Token(_) => self.role(headers, Permission::Control).map(drop),
+            AccessMode::Open(token) if said == blake3::hash(token.as_bytes()) => Ok(()),
+            AccessMode::Open(_) => Err(RequestDenied::Token),
+            AccessMode::ReadOnly => return Err(RequestDenied::NotOnLoopback),
+        };
+        self.is_own(headers).and(may_control)
     }
 
     /// Whether the page itself sent the request.
     pub(super) fn is_own(&self, headers: &HeaderMap) -> Result<(), RequestDenied> {
         let own = format!("{}://{}", self.scheme(), text(headers, &header::HOST));
-        if text(headers, &header::ORIGIN) == own {
-            Ok(())
-        } else {
-            Err(RequestDenied::Origin)
-        }
+        let is_own = text(headers, &header::ORIGIN) == own;
+        is_own.then_some(()).ok_or(RequestDenied::Origin)
     }
 }
 

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use axum::extract::{DefaultBodyLimit, Request, State};
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
-use axum::middleware::{self, Next};
-use axum::response::{IntoResponse, Response};
+use axum::Router;
+use axum::extract::{DefaultBodyLimit, Request};
+use axum::http::{HeaderName, StatusCode, header};
+use axum::middleware::{map_request_with_state, map_response};
+use axum::response::Response;
 use axum::routing::{get, post};
-use axum::{Json, Router};
-use serde::Serialize;
+use m2t_common::access::Permission;
 
-use super::{AppState, answers, assets, commands, login, stream};
+use super::{Answer, App, AppState, answers, assets, login, refuse, stream};
 
 /// Commands and tokens are much shorter.
 const MAX_BODY_BYTES: usize = 4 << 10;
@@ -31,16 +31,6 @@ const HEADERS: [(HeaderName, &str); 6] = [
     (header::CACHE_CONTROL, "no-store"),
 ];
 
-#[derive(Debug, Serialize)]
-struct ErrorBody {
-    refused: String,
-}
-
-pub(super) fn refuse(status: StatusCode, reason: impl Into<String>) -> Response {
-    let refused = reason.into();
-    (status, Json(ErrorBody { refused })).into_response()
-}
-
 pub(super) fn router(state: Arc<AppState>) -> Router {
     let of_the_run = Router::new()
         .route("/api/status", get(answers::status))
@@ -48,7 +38,7 @@ pub(super) fn router(state: Arc<AppState>) -> Router {
         .route("/api/history", get(answers::history))
         .route("/api/events", get(answers::events))
         .route("/metrics", get(answers::metrics))
-        .route_layer(middleware::from_fn_with_state(Arc::clone(&state), require_viewer));
+        .route_layer(map_request_with_state(Arc::clone(&state), require_viewer));
     Router::new()
         .route("/", get(assets::index))
         .route("/assets/{name}", get(assets::asset))
@@ -56,34 +46,21 @@ pub(super) fn router(state: Arc<AppState>) -> Router {
         .route("/api/me", get(login::me))
         .route("/api/login", post(login::login))
         .route("/api/logout", post(login::logout))
-        .route("/api/orders", post(commands::post_command))
+        .route("/api/orders", post(answers::command))
         .merge(of_the_run)
-        .fallback(not_found)
+        .fallback(async || refuse(StatusCode::NOT_FOUND, "not found; the page is at /"))
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
-        .layer(middleware::from_fn_with_state(Arc::clone(&state), guard_request))
+        .layer(map_request_with_state(Arc::clone(&state), check_host))
+        .layer(map_response(async |response: Response| (HEADERS, response)))
         .with_state(state)
 }
 
-async fn not_found() -> Response {
-    refuse(StatusCode::NOT_FOUND, "not found; the page is at /")
+async fn require_viewer(app: App, request: Request) -> Answer<Request> {
+    app.guard.role(request.headers(), Permission::Watch)?;
+    Ok(request)
 }
 
-async fn require_viewer(State(state): State<Arc<AppState>>, request: Request, next: Next) -> Response {
-    match state.guard.may_watch(request.headers()) {
-        Ok(()) => next.run(request).await,
-        Err(denied) => refuse(denied.code(), denied.to_string()),
-    }
-}
-
-/// Checks every request with the guard, and adds the headers to every response.
-async fn guard_request(State(state): State<Arc<AppState>>, request: Request, next: Next) -> Response {
-    let mut response = match state.guard.may_ask(request.headers()) {
-        Ok(()) => next.run(request).await,
-        Err(denied) => refuse(denied.code(), denied.to_string()),
-    };
-    let headers = response.headers_mut();
-    for (name, value) in HEADERS {
-        headers.insert(name, HeaderValue::from_static(value));
-    }
-    response
+async fn check_host(app: App, request: Request) -> Answer<Request> {
+    app.guard.may_ask(request.headers())?;
+    Ok(request)
 }

@@ -13,16 +13,10 @@ use crate::security::Security;
 const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
 pub(super) fn of(headers: &HeaderMap, security: &Security) -> Option<Token> {
-    let name = name(security);
-    let cookies = headers
-        .get_all(header::COOKIE)
-        .into_iter()
-        .filter_map(|line| line.to_str().ok());
-    let mut parts = cookies.flat_map(|line| line.split(';'));
-    parts.find_map(|part| {
-        let (found, value) = part.trim().split_once('=')?;
-        (found == name).then(|| value.parse().ok()).flatten()
-    })
+    let prefix = format!("{}=", name(security));
+    let lines = headers.get_all(header::COOKIE).into_iter();
+    let mut cookies = lines.flat_map(|line| line.to_str().unwrap_or_default().split(';'));
+    cookies.find_map(|cookie| cookie.trim().strip_prefix(&prefix)?.parse().ok())
 }
 
 /// Returns the `Set-Cookie` header that starts a session.
@@ -37,12 +31,9 @@ pub(super) fn end(security: &Security, scheme: &str) -> String {
 }
 
 fn line(security: &Security, scheme: &str, value: &str, lives: Duration) -> String {
-    let seconds = lives.as_secs();
+    let (name, seconds) = (name(security), lives.as_secs());
     let secure = if scheme == "https" { "; Secure" } else { "" };
-    format!(
-        "{}={value}; Path=/; HttpOnly; SameSite=Strict; Max-Age={seconds}{secure}",
-        name(security)
-    )
+    format!("{name}={value}; Path=/; HttpOnly; SameSite=Strict; Max-Age={seconds}{secure}")
 }
 
 /// Returns a name that is unique to this coordinator, because browsers send cookies to every port of a host.

@@ -25,10 +25,6 @@ pub(crate) struct RunCounters {
 }
 
 impl RunCounters {
-    pub(super) fn step(&mut self) {
-        self.n_steps += 1;
-    }
-
     pub(super) fn notice(&mut self, notice: &Notice) {
         match notice {
             Notice::Ended { .. } => self.n_regroups += 1,

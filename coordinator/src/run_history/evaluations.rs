@@ -12,13 +12,9 @@ const MAX_BYTES: u64 = 1 << 20;
 
 /// Returns all evaluations in `folder`, oldest first. Skips invalid lines; a missing file counts as empty.
 pub(super) fn read(folder: &Path) -> Vec<EvaluationLine> {
-    let Ok(text) = tail(&folder.join(EVALUATIONS)) else {
-        return Vec::new();
-    };
-    let text = String::from_utf8_lossy(&text);
-    text.lines()
-        .filter_map(|line| serde_json::from_str(line).ok())
-        .collect()
+    let text = tail(&folder.join(EVALUATIONS)).unwrap_or_default();
+    let parse = |line| serde_json::from_slice(line).ok();
+    text.split(|byte| *byte == b'\n').filter_map(parse).collect()
 }
 
 fn tail(path: &Path) -> std::io::Result<Vec<u8>> {

@@ -1,5 +1,7 @@
 //! Backfill from the output folder, and the checkpoints of the history.
 
+use m2t_common::report::CheckpointCost;
+
 use super::*;
 
 fn metrics_line(step: u64, loss: f64) -> String {
@@ -21,7 +23,7 @@ fn what_happens_while_the_past_is_read_follows_it() {
     std::fs::write(folder.path().join("events.jsonl"), old).unwrap();
     let history = RunHistory::new(folder.path(), &DiskState::default());
     let past = PastFiles::of(folder.path());
-    history.lock().queued = Some(Vec::new());
+    lock(&history.state).queued = Some(Vec::new());
     // Later events are observed directly, so the backfill must not read them as well.
     let mut more = std::fs::File::options()
         .append(true)

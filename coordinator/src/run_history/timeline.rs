@@ -36,43 +36,40 @@ pub(crate) struct RegroupSummary {
 /// Newest generations, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
-    spans: VecDeque<GenerationSpan>,
+    pub(super) spans: VecDeque<GenerationSpan>,
     /// Time when a generation last ended.
     last_end: Option<Timestamp>,
 }
 
 impl Timeline {
     pub(super) fn observe(&mut self, event: &LoggedEvent) {
-        match (event.kind.as_str(), event.generation) {
-            ("generation_formed", Some(generation)) => self.formed(generation, event),
-            ("generation_training", Some(generation)) => {
-                if let Some(span) = self.span(generation) {
-                    span.trains.get_or_insert(event.at);
-                }
+        let is_named = |span: &GenerationSpan| Some(span.generation) == event.generation;
+        let span = match event.kind.as_str() {
+            "draining" | "run_finished" | "run_stopped" | "run_failed" => self.spans.back_mut(),
+            _ => self.spans.iter_mut().rfind(|span| is_named(span)),
+        };
+        match (event.kind.as_str(), span) {
+            ("generation_formed", _) if let Some(generation) = event.generation => {
+                self.formed(generation, event);
             }
-            ("draining", _) => {
-                if let Some(span) = self.spans.back_mut() {
-                    span.why = event.drain_reason();
-                }
+            ("generation_training", Some(span)) => span.trains = span.trains.or(Some(event.at)),
+            ("draining", Some(span)) => span.why = event.drain_reason(),
+            ("recovered", Some(span)) => {
+                span.trains.get_or_insert(event.at);
+                span.regroup = Some(RegroupSummary {
+                    seconds: event.at.since(self.last_end.unwrap_or(span.formed)).as_secs_f64(),
+                    text: event.text.clone(),
+                });
             }
-            ("recovered", Some(generation)) => self.recovered(generation, event),
-            ("generation_ended", Some(generation)) => {
-                if let Some(span) = self.span(generation) {
-                    end(span, event);
-                    self.last_end = Some(event.at);
-                }
+            ("generation_ended", Some(span)) => {
+                end(span, event);
+                self.last_end = Some(event.at);
             }
-            ("run_finished" | "run_stopped" | "run_failed", _) => {
-                if let Some(span) = self.spans.back_mut().filter(|span| span.ended.is_none()) {
-                    end(span, event);
-                }
+            ("run_finished" | "run_stopped" | "run_failed", Some(span)) if span.ended.is_none() => {
+                end(span, event);
             }
             _ => {}
         }
-    }
-
-    pub(super) fn spans(&self) -> impl Iterator<Item = &GenerationSpan> {
-        self.spans.iter()
     }
 
     fn formed(&mut self, generation: Generation, event: &LoggedEvent) {
@@ -89,24 +86,6 @@ impl Timeline {
             why: None,
             weight: Severity::Usual,
         });
-    }
-
-    fn recovered(&mut self, generation: Generation, event: &LoggedEvent) {
-        let since = self.last_end;
-        if let Some(span) = self.span(generation) {
-            span.trains.get_or_insert(event.at);
-            span.regroup = Some(RegroupSummary {
-                seconds: event.at.since(since.unwrap_or(span.formed)).as_secs_f64(),
-                text: event.text.clone(),
-            });
-        }
-    }
-
-    fn span(&mut self, generation: Generation) -> Option<&mut GenerationSpan> {
-        self.spans
-            .iter_mut()
-            .rev()
-            .find(|span| span.generation == generation)
     }
 }
 
@@ -162,7 +141,7 @@ mod tests {
         ] {
             timeline.observe(&logged(at, kind, generation));
         }
-        let spans: Vec<&GenerationSpan> = timeline.spans().collect();
+        let spans: Vec<&GenerationSpan> = timeline.spans.iter().collect();
         assert_eq!(spans.len(), 2);
         assert_eq!(
             (spans[0].trains, spans[0].ended),
@@ -183,9 +162,9 @@ mod tests {
         for generation in 1..=MAX_GENERATIONS as u64 + 5 {
             timeline.observe(&logged(generation, "generation_formed", generation));
         }
-        assert_eq!(timeline.spans().count(), MAX_GENERATIONS);
+        assert_eq!(timeline.spans.len(), MAX_GENERATIONS);
         assert_eq!(
-            timeline.spans().next().map(|span| span.generation),
+            timeline.spans.front().map(|span| span.generation),
             Some(Generation(6))
         );
     }

@@ -1,17 +1,14 @@
 //! Command line of access control: flags of a run, and `m2t-coordinator token`.
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context;
 use clap::{Args, Subcommand};
-use m2t_common::UsageError;
-use m2t_common::access::{Fingerprint, Role, TokenId};
+use m2t_common::access::{Role, TokenId};
 
-use super::folder::SecurityFolder;
-use super::keyfile::KeyFile;
-use super::{now, random, tokens};
+use super::{SecurityFolder, TokenStore, now, random};
+use crate::usage;
 
 /// TLS certificates of the user's own
 #[derive(Args, Clone, Debug, Default)]
@@ -67,64 +64,33 @@ pub enum TokenCommand {
 impl TokenCommand {
     /// Runs the command and writes its result to `out`.
     pub fn run(&self, out: &mut impl Write) -> anyhow::Result<()> {
-        match self {
-            Self::New { role, days, state } => {
-                let found = StateFolder::in_state(state)?;
-                let expires = now().after(Duration::from_secs(u64::from(*days) * 24 * 3600));
-                let token = tokens::make(&found.keys.current(), *role, found.fingerprint, expires)?;
-                writeln!(out, "{}", token.expose())?;
+        let (Self::New { state, .. } | Self::Revoke { state, .. } | Self::Rotate { state, .. }) = self;
+        let missing = usage!(
+            "{} has no tokens in security/; pass the coordinator's state folder with --state, by default OUTPUT/state; the coordinator creates the tokens at its first start",
+            state.display()
+        );
+        // A mistyped path must not become a new folder.
+        anyhow::ensure!(state.join("security").is_dir(), missing);
+        let folder = SecurityFolder::open(state)?;
+        let any_token = Role::ALL.iter().find_map(|role| folder.token(*role).transpose());
+        let fingerprint = any_token.ok_or(missing)??.fingerprint;
+        let tokens = TokenStore::open(folder, None)?;
+        match *self {
+            Self::New { role, days, .. } => {
+                let expires = now().after(Duration::from_hours(24) * days);
+                writeln!(out, "{}", tokens.make(role, fingerprint, expires)?.expose())?;
             }
-            Self::Revoke { id, state } => {
-                StateFolder::in_state(state)?
-                    .keys
-                    .change(|keys| keys.revoke(*id))?;
+            Self::Revoke { id, .. } => {
+                tokens.keys.change(|keys| keys.revoke(id))?;
                 writeln!(out, "revoked {id}")?;
             }
-            Self::Rotate { grace_hours, state } => {
-                let found = StateFolder::in_state(state)?;
-                let key = random().context("the kernel gave no random number")?;
-                let end = now().after(Duration::from_secs(u64::from(*grace_hours) * 3600));
-                found.keys.change(|keys| keys.rotate(key, end))?;
-                let keyring = tokens::usual_keyring();
-                tokens::renew(
-                    &found.folder,
-                    &found.keys.current(),
-                    found.fingerprint,
-                    keyring.as_deref(),
-                )?;
-                writeln!(out, "new tokens are in {}", found.folder.path().display())?;
+            Self::Rotate { grace_hours, .. } => {
+                let (key, end) = (random()?, now().after(Duration::from_hours(grace_hours.into())));
+                tokens.keys.change(|keys| keys.rotate(key, end))?;
+                tokens.renew(fingerprint)?;
+                writeln!(out, "new tokens are in {}", tokens.folder.0.display())?;
             }
         }
         Ok(())
-    }
-}
-
-/// Access control files that a coordinator left in its state folder.
-struct StateFolder {
-    folder: SecurityFolder,
-    keys: KeyFile,
-    /// Fingerprint of the coordinator's certificate, as its tokens contain it.
-    fingerprint: Fingerprint,
-}
-
-impl StateFolder {
-    /// Opens the folder only if a coordinator has used it, so that a mistyped path does not become a new one.
-    fn in_state(state: &Path) -> anyhow::Result<Self> {
-        let missing = || {
-            UsageError::new(format!(
-                "{} has no tokens in security/; pass the coordinator's state folder with --state, by default OUTPUT/state; the coordinator creates the tokens at its first start",
-                state.display()
-            ))
-        };
-        if !state.join("security").is_dir() {
-            return Err(missing().into());
-        }
-        let folder = SecurityFolder::open(state)?;
-        let token = tokens::any(&folder)?.ok_or_else(missing)?;
-        Ok(Self {
-            keys: KeyFile::open(&folder)?,
-            fingerprint: token.fingerprint,
-            folder,
-        })
     }
 }

@@ -1,44 +1,46 @@
 //! Client certificates: every holder may join, and those named with `--operator` may control the run.
 
 use std::path::Path;
+use std::sync::Arc;
 
-use m2t_common::UsageError;
 use m2t_common::access::Role;
-use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use rustls::server::{WebPkiClientVerifier, danger::ClientCertVerifier};
 
-/// DNS names (subjectAltName) whose certificates may control the run.
-#[derive(Clone, Debug)]
-pub(super) struct OperatorNames(Vec<String>);
+use super::user_certificate::read_certificates;
+use crate::usage;
 
-impl OperatorNames {
-    pub(super) fn new(names: Vec<String>) -> Self {
-        Self(names)
+pub(crate) struct ClientCertificates {
+    pub(super) verifier: Arc<dyn ClientCertVerifier>,
+    /// DNS names (subjectAltName) whose certificates may control the run.
+    operators: Vec<String>,
+}
+
+impl ClientCertificates {
+    /// Reads the certificates of an authority from a PEM file.
+    pub(super) fn read(authority: &Path, operators: &[String]) -> anyhow::Result<Self> {
+        let verifier =
+            verifier(authority).map_err(|e| usage!("--tls-client-ca {}: {e}", authority.display()))?;
+        let operators = operators.to_vec();
+        Ok(Self { verifier, operators })
     }
 
-    pub(super) fn role_of(&self, certificate: &CertificateDer<'_>) -> Role {
-        let parsed = webpki::EndEntityCert::try_from(certificate);
-        let is_operator = parsed.is_ok_and(|parsed| {
-            parsed
-                .valid_dns_names()
-                .any(|name| self.0.iter().any(|operator| operator.eq_ignore_ascii_case(name)))
-        });
-        if is_operator { Role::Operator } else { Role::Worker }
+    /// Returns the role of a certificate that the authority has signed.
+    pub(crate) fn role_of(&self, certificate: &CertificateDer<'_>) -> Role {
+        let is_operator = |name: &str| self.operators.iter().any(|one| one.eq_ignore_ascii_case(name));
+        match webpki::EndEntityCert::try_from(certificate) {
+            Ok(parsed) if parsed.valid_dns_names().any(is_operator) => Role::Operator,
+            _ => Role::Worker,
+        }
     }
 }
 
-/// Reads the certificates of an authority from a PEM file.
-pub(super) fn authority(path: &Path) -> Result<RootCertStore, UsageError> {
-    let refuse = |why: String| UsageError::new(format!("--tls-client-ca {}: {why}", path.display()));
-    let mut roots = RootCertStore::empty();
-    let certificates = CertificateDer::pem_file_iter(path).map_err(|e| refuse(e.to_string()))?;
-    for certificate in certificates {
-        let certificate = certificate.map_err(|e| refuse(e.to_string()))?;
-        roots.add(certificate).map_err(|e| refuse(e.to_string()))?;
+fn verifier(authority: &Path) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {
+    let mut roots = rustls::RootCertStore::empty();
+    for certificate in read_certificates(authority)? {
+        roots.add(certificate)?;
     }
-    if roots.is_empty() {
-        return Err(refuse("the file contains no PEM certificate".to_owned()));
-    }
-    Ok(roots)
+    let provider = rustls::crypto::ring::default_provider();
+    let builder = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.into());
+    Ok(builder.allow_unauthenticated().build()?)
 }

@@ -5,22 +5,26 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use anyhow::Context;
 use m2t_common::UsageError;
-use m2t_common::access::Role;
+use m2t_common::access::{Role, Token};
+use m2t_run_files::if_found;
 use m2t_system::{Privacy, privacy};
+
+use crate::usage;
 
 /// Every file here is shorter; this limits the cost of reading a wrong one.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Debug)]
-pub(super) struct SecurityFolder(PathBuf);
+pub(super) struct SecurityFolder(pub(super) PathBuf);
 
 impl SecurityFolder {
     /// Opens or creates the folder. Refuses one that others can access.
     pub(super) fn open(state: &Path) -> Result<Self, UsageError> {
         let folder = state.join("security");
         let made = make(state).and_then(|()| make(&folder));
-        made.map_err(|e| UsageError::new(format!("could not create {}: {e}", folder.display())))?;
+        made.map_err(|e| usage!("could not create {}: {e}", folder.display()))?;
         if refuse_others(&folder, "700")? == Privacy::NotKept {
             tracing::warn!(
                 "the file system of {0} ignores permissions: whoever can read {0} can control this run; on a machine with other users, put it on another disk with m2t-coordinator --state",
@@ -30,16 +34,17 @@ impl SecurityFolder {
         Ok(Self(folder))
     }
 
-    pub(super) fn path(&self) -> &Path {
-        &self.0
-    }
-
     pub(super) fn file(&self, name: &str) -> PathBuf {
         self.0.join(name)
     }
 
     pub(super) fn token_file(&self, role: Role) -> PathBuf {
         self.file(&format!("{role}.token"))
+    }
+
+    /// Returns the token in the file of `role`, valid or not.
+    pub(super) fn token(&self, role: Role) -> Result<Option<Token>, UsageError> {
+        Ok(read(&self.token_file(role))?.and_then(|text| text.parse().ok()))
     }
 }
 
@@ -65,45 +70,35 @@ pub(crate) fn make(folder: &Path) -> io::Result<()> {
 
 /// Reads a secret file, or returns `None` if it does not exist. Refuses a file that others can access.
 pub(super) fn read(path: &Path) -> Result<Option<String>, UsageError> {
-    let refuse = |e: io::Error| UsageError::new(format!("could not read {}: {e}", path.display()));
-    let file = match File::open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(refuse(error)),
+    let refuse = |e: io::Error| usage!("could not read {}: {e}", path.display());
+    let Some(file) = if_found(File::open(path)).map_err(refuse)? else {
+        return Ok(None);
     };
     refuse_others(path, "600")?;
-    let mut text = String::new();
-    file.take(MAX_FILE_BYTES)
-        .read_to_string(&mut text)
-        .map_err(refuse)?;
-    Ok(Some(text))
+    let text = io::read_to_string(file.take(MAX_FILE_BYTES));
+    text.map(Some).map_err(refuse)
 }
 
 /// Writes a secret file under another name and then renames it, so that nobody reads half of it.
-pub(super) fn write(path: &Path, text: &str) -> io::Result<()> {
+pub(super) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     let beside = path.with_extension(format!("new{}", std::process::id()));
     // A killed process may have left this file behind, with other permissions.
     let _ = fs::remove_file(&beside);
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&beside)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&beside, path)
+    let mut options = OpenOptions::new();
+    let file = options.write(true).create_new(true).mode(0o600).open(&beside);
+    file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
+        .and_then(|()| fs::rename(&beside, path))
+        .with_context(|| format!("could not write {}", path.display()))
 }
 
 /// Fails if other users can access `path`. The error recommends `mode`.
 pub(super) fn refuse_others(path: &Path, mode: &str) -> Result<Privacy, UsageError> {
     let shown = path.display();
     match privacy(path) {
-        Ok(Privacy::Open { mode: found }) => Err(UsageError::new(format!(
+        Ok(Privacy::Open { mode: found }) => Err(usage!(
             "other users can access {shown} (mode {found:03o}); run chmod {mode} {shown}, and m2t-coordinator token rotate if somebody may have read it"
-        ))),
+        )),
         Ok(private) => Ok(private),
-        Err(error) => Err(UsageError::new(format!(
-            "could not read the permissions of {shown}: {error}"
-        ))),
+        Err(error) => Err(usage!("could not read the permissions of {shown}: {error}")),
     }
 }

@@ -2,25 +2,25 @@
 //!
 //! Tokens live for weeks and contain the root's fingerprint. The server certificate follows the host's names.
 
-use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
-use m2t_common::UsageError;
 use m2t_common::access::{CERTIFICATE_LIFETIME, CERTIFICATE_NAME, Fingerprint};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
 use rustls::crypto::ring::sign::any_ecdsa_type;
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use super::ServerCertificate;
 use super::folder::{self, SecurityFolder};
+use crate::{lock, usage};
 
 const CERTIFICATE: &str = "root.pem";
 const KEY: &str = "root.key";
@@ -30,6 +30,7 @@ const REISSUE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Validity before the time of issue, because clocks differ.
 const VALID_BEFORE: Duration = Duration::from_secs(24 * 3600);
 
+#[derive(Debug)]
 pub(super) struct ServerIdentity {
     root: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
@@ -37,60 +38,37 @@ pub(super) struct ServerIdentity {
     today: Mutex<Option<(SystemTime, Arc<CertifiedKey>)>>,
 }
 
-impl fmt::Debug for ServerIdentity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ServerIdentity")
-            .field("names", &self.names)
-            .finish_non_exhaustive()
-    }
-}
-
 impl ServerIdentity {
     /// Reads or creates the root. `names` are the names and addresses of this host.
-    pub(super) fn open(folder: &SecurityFolder, names: Vec<String>) -> anyhow::Result<Self> {
+    pub(super) fn open(folder: &SecurityFolder, mut names: Vec<String>) -> anyhow::Result<Self> {
         let (certificate, key) = (folder.file(CERTIFICATE), folder.file(KEY));
-        let (root, key) = match (folder::read(&certificate)?, folder::read(&key)?) {
-            (Some(pem), Some(key_pem)) => {
-                let root = CertificateDer::from_pem_slice(pem.as_bytes());
-                let root = root.map_err(|e| {
-                    UsageError::new(format!("{} is not a certificate: {e}", certificate.display()))
-                })?;
-                let key_pair = KeyPair::from_pem(&key_pem);
-                let key_pair =
-                    key_pair.map_err(|e| UsageError::new(format!("{} is not a key: {e}", key.display())))?;
-                (root, key_pair)
-            }
+        let incomplete = |there: &Path, missing: &Path| {
+            let (there, missing) = (there.display(), missing.display());
+            usage!(
+                "{there} exists, but {missing} is missing; restore it, or delete the other file as well to get a new certificate, which needs new tokens"
+            )
+        };
+        let (root_pem, key_pem) = match (folder::read(&certificate)?, folder::read(&key)?) {
+            (Some(root_pem), Some(key_pem)) => (root_pem, key_pem),
+            (Some(_), None) => anyhow::bail!(incomplete(&certificate, &key)),
+            (None, Some(_)) => anyhow::bail!(incomplete(&key, &certificate)),
             (None, None) => {
                 let key_pair = KeyPair::generate().context("could not create a key")?;
-                let root = root_params()?
-                    .self_signed(&key_pair)
-                    .context("could not create a certificate")?;
-                let write = |path, text: &str| {
-                    folder::write(path, text).with_context(|| format!("could not write {}", path.display()))
-                };
+                let root = root_params().self_signed(&key_pair);
+                let root_pem = root.context("could not create a certificate")?.pem();
                 // The key comes first, because a certificate without its key is useless.
-                write(&key, &key_pair.serialize_pem())?;
-                write(&certificate, &root.pem())?;
-                (root.der().clone(), key_pair)
-            }
-            (found, _) => {
-                let (there, missing) = if found.is_some() {
-                    (certificate, key)
-                } else {
-                    (key, certificate)
-                };
-                let problem = format!(
-                    "{} exists, but {} is missing; restore it, or delete the other file as well to get a new certificate, which needs new tokens",
-                    there.display(),
-                    missing.display()
-                );
-                return Err(UsageError::new(problem).into());
+                folder::write(&key, &key_pair.serialize_pem())?;
+                folder::write(&certificate, &root_pem)?;
+                (root_pem, key_pair.serialize_pem())
             }
         };
-        let issuer = Issuer::new(root_params()?, key);
+        let root = CertificateDer::from_pem_slice(root_pem.as_bytes())
+            .map_err(|e| usage!("{} is not a certificate: {e}", certificate.display()))?;
+        let key = KeyPair::from_pem(&key_pem).map_err(|e| usage!("{} is not a key: {e}", key.display()))?;
+        names.push(CERTIFICATE_NAME.to_owned());
         let identity = Self {
             root,
-            issuer,
+            issuer: Issuer::new(root_params(), key),
             names,
             today: Mutex::new(None),
         };
@@ -100,7 +78,7 @@ impl ServerIdentity {
 
     /// Returns the current server certificate. Issues a new one every day.
     pub(super) fn certified(&self, now: SystemTime) -> anyhow::Result<Arc<CertifiedKey>> {
-        let mut today = self.today.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut today = lock(&self.today);
         if let Some((made, certified)) = &*today
             && now.duration_since(*made).is_ok_and(|age| age < REISSUE_INTERVAL)
         {
@@ -112,14 +90,8 @@ impl ServerIdentity {
     }
 
     fn issue(&self, now: SystemTime) -> anyhow::Result<CertifiedKey> {
-        let names: Vec<String> = self
-            .names
-            .iter()
-            .cloned()
-            .chain([CERTIFICATE_NAME.to_owned()])
-            .collect();
-        let mut params =
-            CertificateParams::new(names).context("a name of this host is not valid in a certificate")?;
+        let mut params = CertificateParams::new(self.names.clone())
+            .context("a name of this host is not valid in a certificate")?;
         params
             .distinguished_name
             .push(DnType::CommonName, CERTIFICATE_NAME);
@@ -130,15 +102,10 @@ impl ServerIdentity {
         params.not_before = epoch + since.saturating_sub(VALID_BEFORE);
         params.not_after = epoch + since + CERTIFICATE_LIFETIME;
         let key = KeyPair::generate().context("could not create a key")?;
-        let leaf = params
-            .signed_by(&key, &self.issuer)
-            .context("could not create a certificate")?;
-        let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
-        let key = any_ecdsa_type(&key).context("could not use the new key")?;
-        Ok(CertifiedKey::new(
-            vec![leaf.der().clone(), self.root.clone()],
-            key,
-        ))
+        let leaf = params.signed_by(&key, &self.issuer);
+        let leaf = leaf.context("could not create a certificate")?;
+        let key = any_ecdsa_type(&key.into()).context("could not use the new key")?;
+        Ok(CertifiedKey::new(vec![leaf.into(), self.root.clone()], key))
     }
 }
 
@@ -150,21 +117,19 @@ impl ServerCertificate for ServerIdentity {
 
 impl ResolvesServerCert for ServerIdentity {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let certified = self.certified(SystemTime::now());
-        certified
+        self.certified(SystemTime::now())
             .inspect_err(|error| tracing::warn!("no server certificate is available: {error:#}"))
             .ok()
     }
 }
 
 /// Must never change, because server certificates name the root as their issuer.
-fn root_params() -> anyhow::Result<CertificateParams> {
-    let mut params =
-        CertificateParams::new(Vec::new()).context("could not set the parameters of a certificate")?;
+fn root_params() -> CertificateParams {
+    let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, ROOT_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
     params.not_before = date_time_ymd(2000, 1, 1);
     params.not_after = date_time_ymd(2200, 1, 1);
-    Ok(params)
+    params
 }

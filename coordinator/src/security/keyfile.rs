@@ -1,15 +1,15 @@
 //! `keys.json`. It is reloaded when it changes, so that a revocation needs no restart.
 
-use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-use anyhow::Context;
 use m2t_common::UsageError;
 use m2t_common::access::Keys;
 
 use super::folder::{self, SecurityFolder};
+use crate::{lock, usage};
 
 const NAME: &str = "keys.json";
 
@@ -33,26 +33,20 @@ impl KeyFile {
     /// Reads the file, or creates it with a first key.
     pub(super) fn open(folder: &SecurityFolder) -> anyhow::Result<Self> {
         let path = folder.file(NAME);
-        let stamp = stamp(&path);
-        let (keys, stamp) = match read(&path)? {
-            Some(keys) => (keys, stamp),
-            None => {
-                let keys = super::first_keys().context("the kernel gave no random number")?;
-                store(&path, &keys)?;
-                (keys, self::stamp(&path))
-            }
-        };
-        let read = Mutex::new(CachedKeys {
-            keys: Arc::new(keys),
-            stamp,
-        });
-        let writing = Mutex::default();
-        Ok(Self { path, read, writing })
+        let (stamp, found) = (stamp(&path), read(&path)?);
+        let keys = Arc::new(found.clone().unwrap_or_default());
+        let (read, writing) = (Mutex::new(CachedKeys { keys, stamp }), Mutex::default());
+        let file = Self { path, read, writing };
+        if found.is_none() {
+            let key = super::random()?;
+            file.change(|keys| keys.rotate(key, super::now()))?;
+        }
+        Ok(file)
     }
 
     /// Returns the current keys. If the file cannot be read, the previous keys stay valid.
     pub(super) fn current(&self) -> Arc<Keys> {
-        let mut last = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.read);
         let stamp = stamp(&self.path);
         if stamp != last.stamp {
             last.stamp = stamp;
@@ -78,34 +72,21 @@ impl KeyFile {
         let _one_at_a_time = self.writing.lock();
         let mut keys = (*self.current()).clone();
         change(&mut keys);
-        let keys = Arc::new(keys);
         // Clients are checked while the file is written.
-        let read = || self.read.lock().unwrap_or_else(PoisonError::into_inner);
-        read().keys = Arc::clone(&keys);
-        store(&self.path, &keys)?;
-        read().stamp = stamp(&self.path);
+        lock(&self.read).keys = Arc::new(keys.clone());
+        folder::write(&self.path, &serde_json::to_string_pretty(&keys)?)?;
+        lock(&self.read).stamp = stamp(&self.path);
         Ok(())
     }
 }
 
 fn stamp(path: &Path) -> Option<Stamp> {
-    let found = fs::metadata(path).ok()?;
-    Some((
-        found.modified().ok()?,
-        std::os::unix::fs::MetadataExt::ino(&found),
-    ))
+    let found = path.metadata().ok()?;
+    Some((found.modified().ok()?, found.ino()))
 }
 
 fn read(path: &Path) -> Result<Option<Keys>, UsageError> {
-    let Some(text) = folder::read(path)? else {
-        return Ok(None);
-    };
-    let keys = serde_json::from_str(&text);
-    keys.map(Some)
-        .map_err(|e| UsageError::new(format!("{} is not a valid key file: {e}", path.display())))
-}
-
-fn store(path: &Path, keys: &Keys) -> anyhow::Result<()> {
-    let json = serde_json::to_string_pretty(keys).context("keys are plain data")?;
-    folder::write(path, &json).with_context(|| format!("could not write {}", path.display()))
+    let keys = folder::read(path)?.map(|text| serde_json::from_str(&text));
+    keys.transpose()
+        .map_err(|e| usage!("{} is not a valid key file: {e}", path.display()))
 }

@@ -4,12 +4,12 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, SystemTime};
 
-use m2t_common::access::{Bearer, Role, Token, TokenId};
+use m2t_common::access::{Role, Token, TokenId};
 
 use super::folder::SecurityFolder;
 use super::identity::ServerIdentity;
 use super::keyfile::KeyFile;
-use super::{ServerCertificate, now, tokens};
+use super::{ServerCertificate, TokenStore, now};
 
 fn folder() -> (tempfile::TempDir, SecurityFolder) {
     let state = tempfile::tempdir().unwrap();
@@ -68,25 +68,24 @@ fn token_files_are_made_again_long_before_they_expire_and_what_expired_leaves_th
     let identity = ServerIdentity::open(&folder, Vec::new()).unwrap();
     let keys = KeyFile::open(&folder).unwrap().current();
     let keyring = state.path().join("tokens");
-    let renew = || tokens::renew(&folder, &keys, identity.fingerprint(), Some(&keyring)).unwrap();
+    let tokens = TokenStore::open(folder.clone(), Some(keyring.clone())).unwrap();
+    let renew = || tokens.renew(identity.fingerprint()).unwrap();
     let token = || fs::read_to_string(folder.token_file(Role::Worker)).unwrap();
     renew();
     let first = token();
     renew();
     assert_eq!(token(), first, "a token that is valid for weeks is not renewed");
     let read: Token = first.parse().unwrap();
-    assert_eq!(keys.check_bearer(&Bearer(read), now()), Ok(Role::Worker));
+    assert_eq!(keys.check_token(&read, now()), Ok(Role::Worker));
 
     let days = |n: u64| Duration::from_secs(n * 24 * 3600);
-    let soon = tokens::make(&keys, Role::Worker, identity.fingerprint(), now().after(days(14))).unwrap();
+    let soon = tokens
+        .make(Role::Worker, identity.fingerprint(), now().after(days(14)))
+        .unwrap();
     super::folder::write(&folder.token_file(Role::Worker), &soon.expose()).unwrap();
-    let over = tokens::make(
-        &keys,
-        Role::Worker,
-        identity.fingerprint(),
-        m2t_common::Timestamp(0),
-    )
-    .unwrap();
+    let over = tokens
+        .make(Role::Worker, identity.fingerprint(), m2t_common::Timestamp(0))
+        .unwrap();
     super::folder::write(&keyring.join("0.worker.token"), &over.expose()).unwrap();
     renew();
     assert_ne!(token(), soon.expose() + "\n");

@@ -1,7 +1,7 @@
 //! A certificate of the user's own. It is reloaded every minute, so that a renewal needs no restart.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use m2t_common::UsageError;
@@ -15,6 +15,7 @@ use webpki::EndEntityCert;
 
 use super::ServerCertificate;
 use super::folder::refuse_others;
+use crate::{lock, usage};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -38,7 +39,7 @@ impl UserCertificate {
 
     /// Returns the certificate, which is read again if it may have been renewed.
     fn current(&self) -> Arc<CertifiedKey> {
-        let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut read = lock(&self.read);
         if read.0.elapsed() > RELOAD_INTERVAL {
             read.0 = Instant::now();
             match certified(&self.certificate, &self.key) {
@@ -71,20 +72,16 @@ impl ResolvesServerCert for UserCertificate {
 }
 
 fn certified(certificate: &Path, key: &Path) -> Result<CertifiedKey, UsageError> {
-    let refuse = |flag: &str, path: &Path, why: &dyn std::fmt::Display| {
-        UsageError::new(format!("{flag} {}: {why}", path.display()))
-    };
     refuse_others(key, "600")?;
-    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let chain: Vec<CertificateDer<'static>> = chain.map_err(|e| refuse("--tls-cert", certificate, &e))?;
-    if chain.is_empty() {
-        return Err(refuse(
-            "--tls-cert",
-            certificate,
-            &"the file contains no PEM certificate",
-        ));
-    }
-    let private = PrivateKeyDer::from_pem_file(key).map_err(|e| refuse("--tls-key", key, &e))?;
-    CertifiedKey::from_der(chain, private, &ring::default_provider())
-        .map_err(|e| refuse("--tls-key", key, &e))
+    let chain =
+        read_certificates(certificate).map_err(|e| usage!("--tls-cert {}: {e}", certificate.display()))?;
+    let refuse = |why: &dyn std::fmt::Display| usage!("--tls-key {}: {why}", key.display());
+    let private = PrivateKeyDer::from_pem_file(key).map_err(|e| refuse(&e))?;
+    CertifiedKey::from_der(chain, private, &ring::default_provider()).map_err(|e| refuse(&e))
+}
+
+pub(super) fn read_certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+    let certificates = CertificateDer::pem_file_iter(path)?.collect::<Result<Vec<_>, _>>()?;
+    anyhow::ensure!(!certificates.is_empty(), "the file contains no PEM certificate");
+    Ok(certificates)
 }
