@@ -9,11 +9,7 @@ use tokio::process::Child;
 /// Sends a signal to a child, unless the child was already waited for and its process id may belong to
 /// another process.
 pub fn send_signal(child: &Child, signal: Signal) {
-    let pid = child
-        .id()
-        .and_then(|id| i32::try_from(id).ok())
-        .and_then(Pid::from_raw);
-    if let Some(pid) = pid {
+    if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
         // Fails only if the process has exited, which its owner learns by waiting for it.
         let _ = kill_process(pid, signal);
     }

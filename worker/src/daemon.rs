@@ -22,18 +22,21 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{Context, ensure};
 use m2t_common::machine_protocol::{FromMachine, Probe, ToMachine, Work};
 use m2t_common::report::DeviceEvent;
 use m2t_common::{DeviceIndex, GpuName, Timestamp, error_chain};
+use m2t_program::log::set_context;
 use m2t_system::Clock;
 use tokio::sync::mpsc;
 
-use kept_steps::{KeptReports, KeptSteps};
+use kept_steps::KeptSteps;
 use trainers::Trainers;
 
 use crate::endpoint::CoordinatorEndpoint;
-use crate::exit_reason::ExitReason;
-use crate::supervisor::{Effect, Input, MachineIdentity, Notice, Supervisor, TrainerEvent};
+use crate::supervisor::{
+    Effect, ExitReason, Input, Level, MachineIdentity, Supervisor, TrainerEvent, forwarded,
+};
 
 #[derive(Clone, Debug)]
 pub struct DaemonSettings {
@@ -44,20 +47,6 @@ pub struct DaemonSettings {
     pub trainer: PathBuf,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub enum DaemonError {
-    #[error(
-        "there is no trainer program at {0}; build it (cargo build --release -p m2t-trainer) or name it with --trainer"
-    )]
-    NoTrainer(PathBuf),
-    #[error("cannot create a folder for the trainers' sockets in TMPDIR or /tmp; make one of them writable")]
-    SocketFolder(#[source] std::io::Error),
-    #[error("cannot open a port for the probes of other machines")]
-    Probes(#[source] std::io::Error),
-    #[error("cannot listen for signals")]
-    Signals(#[source] std::io::Error),
-}
-
 #[derive(Debug)]
 enum DaemonEvent {
     /// A stream to the coordinator is open. `outbox` takes the messages for this stream only.
@@ -65,46 +54,50 @@ enum DaemonEvent {
         address: std::net::IpAddr,
         outbox: mpsc::UnboundedSender<Outgoing>,
     },
-    Message(ToMachine),
-    Down,
     Input(Input),
 }
 
-/// What a stream sends, in order.
-#[derive(Debug)]
-enum Outgoing {
-    Message(FromMachine),
-    /// Reports of a device's steps, which are read from the disk one by one.
-    Kept(DeviceIndex, KeptReports),
-}
+/// Messages for a stream. Kept reports are read from the disk only as the stream takes them.
+type Outgoing = Box<dyn Iterator<Item = FromMachine> + Send>;
 
 /// Environment variable that `m2t train` sets for a daemon whose coordinator logs to the same terminal.
 pub const SHARED_LOG: &str = "M2T_SHARED_LOG";
 
-type Events = mpsc::UnboundedSender<DaemonEvent>;
+/// The way into the task that owns the supervisor. Sending fails only if the daemon is exiting.
+#[derive(Clone)]
+struct Events(mpsc::UnboundedSender<DaemonEvent>);
+
+impl Events {
+    fn send(&self, input: Input) {
+        let _ = self.0.send(DaemonEvent::Input(input));
+    }
+}
 
 /// Runs the daemon until the run ends or the daemon is stopped. Must be called on the main thread, in a
 /// current-thread runtime.
-pub async fn run(settings: DaemonSettings) -> Result<ExitReason, DaemonError> {
-    if !settings.trainer.is_file() {
-        return Err(DaemonError::NoTrainer(settings.trainer));
-    }
-    let (events, mut inbox) = mpsc::unbounded_channel();
-    listen_for_signals(&events)?;
-    let probed = probes::listen().await.map_err(DaemonError::Probes)?;
-    let probe_port = probed.local_addr().map_err(DaemonError::Probes)?.port();
+pub async fn run(settings: DaemonSettings) -> anyhow::Result<ExitReason> {
+    ensure!(
+        settings.trainer.is_file(),
+        "there is no trainer program at {}; build it (cargo build --release -p m2t-trainer) or name it with --trainer",
+        settings.trainer.display()
+    );
+    let (sender, mut inbox) = mpsc::unbounded_channel();
+    let (events, signals) = (Events(sender.clone()), Events(sender));
+    m2t_system::on_stop_request(move |_| signals.send(Input::StopRequested))
+        .context("cannot listen for signals")?;
+    let no_port = "cannot open a port for the probes of other machines";
+    let probed = probes::listen().await.context(no_port)?;
+    let probe_port = probed.local_addr().context(no_port)?.port();
     tokio::spawn(probes::answer(probed));
-    let trainers = Trainers::new((settings.trainer, settings.gpus), events.clone())?;
-    tokio::spawn(coordinator_stream::maintain(
-        settings.coordinator,
-        settings.identity.instance,
-        events.clone(),
-    ));
+    let trainers = Trainers::new(settings.trainer, settings.gpus, events.clone())?;
+    let seed = settings.identity.instance;
+    let stream = coordinator_stream::maintain(settings.coordinator, seed, events.clone());
+    tokio::spawn(stream);
     let mut shell = DaemonShell {
         clock: Clock::start(),
         events,
         outbox: None,
-        kept: KeptSteps::new(trainers.folder().to_owned()),
+        kept: KeptSteps::new(trainers.sockets.path().to_owned()),
         probe_port,
         trainers,
     };
@@ -125,15 +118,6 @@ pub async fn run(settings: DaemonSettings) -> Result<ExitReason, DaemonError> {
     }
 }
 
-fn listen_for_signals(events: &Events) -> Result<(), DaemonError> {
-    let events = events.clone();
-    let request_stop = move |_| {
-        // Fails only if the daemon is exiting.
-        let _ = events.send(DaemonEvent::Input(Input::StopRequested));
-    };
-    m2t_system::on_stop_request(request_stop).map_err(DaemonError::Signals)
-}
-
 struct DaemonShell {
     clock: Clock,
     events: Events,
@@ -145,42 +129,37 @@ struct DaemonShell {
 
 impl DaemonShell {
     fn input(&mut self, event: DaemonEvent) -> Input {
-        update_log_context(&event);
-        match event {
+        let input = match event {
             DaemonEvent::Up { address, outbox } => {
                 self.outbox = Some(outbox);
                 self.trainers.address = Some(address);
                 let address = SocketAddr::new(address, self.probe_port);
                 Input::Connected { address }
             }
-            DaemonEvent::Message(message) => Input::Message(message),
-            DaemonEvent::Down => {
-                self.outbox = None;
-                Input::Disconnected
-            }
-            DaemonEvent::Input(input) => {
-                if let Input::Trainer(key, TrainerEvent::Exited { .. }) = &input {
-                    self.trainers.forget(*key);
-                }
-                input
-            }
+            DaemonEvent::Input(input) => input,
+        };
+        match &input {
+            Input::Disconnected => self.outbox = None,
+            Input::Trainer(key, TrainerEvent::Exited { .. }) => self.trainers.forget(*key),
+            other => update_log_context(other),
         }
+        input
     }
 
-    fn send(&self, message: Outgoing) {
+    fn send(&self, messages: impl Iterator<Item = FromMachine> + Send + 'static) {
         if let Some(outbox) = &self.outbox {
-            // Fails only if the stream has just ended. `Down` is then on its way, and the supervisor repeats its
+            // Fails only if the stream has just ended. `Disconnected` is then on its way, and the supervisor repeats its
             // messages after the reconnection.
-            let _ = outbox.send(message);
+            let _ = outbox.send(Box::new(messages));
         }
     }
 
     fn execute(&mut self, effect: Effect) -> Option<ExitReason> {
         match effect {
-            Effect::Send(message) => self.send(Outgoing::Message(message)),
+            Effect::Send(message) => self.send(std::iter::once(message)),
             Effect::Keep(device, report) => self.kept.add(device, &report),
             Effect::SendKept(device) => match self.kept.read(device) {
-                Ok(reports) => self.send(Outgoing::Kept(device, reports)),
+                Ok(reports) => self.send(reports.map(move |report| forwarded(device, report))),
                 Err(error) => tracing::warn!("cannot read the kept reports of device {device}: {error}"),
             },
             Effect::ForgetKept(device) => self.kept.forget(device),
@@ -192,21 +171,24 @@ impl DaemonShell {
                 let events = self.events.clone();
                 tokio::spawn(async move {
                     let unreachable = probes::unreachable(peers).await;
-                    let _ = events.send(DaemonEvent::Input(Input::Probed { number, unreachable }));
+                    events.send(Input::Probed { number, unreachable });
                 });
             }
             Effect::Preflight(folders) => {
                 let events = self.events.clone();
                 tokio::task::spawn_blocking(move || {
-                    let result = preflight::run_preflight(&folders).map_err(|error| error_chain(&error));
-                    let _ = events.send(DaemonEvent::Input(Input::PreflightDone(folders, result)));
+                    let result = preflight::run_preflight(&folders).map_err(|error| error_chain(&*error));
+                    events.send(Input::PreflightDone(folders, result));
                 });
             }
             Effect::Spawn(key, first) => self.trainers.spawn(key, first),
             Effect::SendToTrainer(key, line) => self.trainers.send(key, line),
             Effect::End(key) => self.trainers.end(key),
             Effect::Kill(key) => self.trainers.kill(key),
-            Effect::Notify(notice) => log(&notice),
+            Effect::Log(Level::Info, text) => tracing::info!("{text}"),
+            Effect::Log(Level::Warning, text) => tracing::warn!("{text}"),
+            Effect::Log(Level::Reported, text) if shares_log() => tracing::debug!("{text}"),
+            Effect::Log(Level::Reported | Level::Error, text) => tracing::error!("{text}"),
             Effect::Exit(ending) => return Some(ending),
         }
         None
@@ -214,56 +196,19 @@ impl DaemonShell {
 }
 
 /// Updates the run, the generation and the step that every log line carries.
-fn update_log_context(event: &DaemonEvent) {
-    match event {
-        DaemonEvent::Message(ToMachine::Welcome(welcome)) => {
-            m2t_program::log::set_context("run", &*welcome.recipe.name);
-        }
-        DaemonEvent::Message(ToMachine::Assign(assignment)) => {
-            m2t_program::log::set_context("generation", assignment.generation.0);
+fn update_log_context(input: &Input) {
+    match input {
+        Input::Message(ToMachine::Welcome(welcome)) => set_context("run", &*welcome.recipe.name),
+        Input::Message(ToMachine::Assign(assignment)) => {
+            set_context("generation", assignment.generation.0);
             if let Work::Train(group) = &assignment.work {
-                m2t_program::log::set_context("step", group.start_from.step().0);
+                set_context("step", group.start_from.step().0);
             }
         }
-        DaemonEvent::Input(Input::Trainer(_, TrainerEvent::Message(message))) => {
-            if let DeviceEvent::Stepped(report) = &message.event {
-                m2t_program::log::set_context("step", report.step.0);
-            }
+        Input::Trainer(_, TrainerEvent::Message(said)) if let DeviceEvent::Stepped(report) = &said.event => {
+            set_context("step", report.step.0);
         }
-        DaemonEvent::Up { .. } | DaemonEvent::Message(_) | DaemonEvent::Down | DaemonEvent::Input(_) => {}
-    }
-}
-
-fn log(notice: &Notice) {
-    match notice {
-        Notice::PreflightFailed { .. } | Notice::DatasetMismatch { .. } | Notice::TrainerFailed { .. }
-            if shares_log() =>
-        {
-            tracing::debug!("{notice}");
-        }
-        Notice::PreflightFailed { .. }
-        | Notice::DatasetMismatch { .. }
-        | Notice::TrainerFailed { .. }
-        | Notice::OldGeneration { .. } => {
-            tracing::error!("{notice}");
-        }
-        Notice::Killed { .. }
-        | Notice::LeftWithoutDrain
-        | Notice::FinishedUnheard { .. }
-        | Notice::NotWelcomed
-        | Notice::AnotherRun
-        | Notice::StartsAgain { .. } => {
-            tracing::warn!("{notice}");
-        }
-        Notice::Welcomed { .. }
-        | Notice::PreflightPassed { .. }
-        | Notice::Generation { .. }
-        | Notice::StandingBy { .. }
-        | Notice::Quiescing { .. }
-        | Notice::Quiesced { .. }
-        | Notice::Leaving => {
-            tracing::info!("{notice}");
-        }
+        _ => {}
     }
 }
 

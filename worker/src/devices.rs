@@ -45,13 +45,10 @@ impl FromStr for Devices {
 }
 
 fn count(n: &str, whole: &str) -> Result<u32, DevicesError> {
-    let n: u32 = n
-        .parse()
-        .map_err(|_| DevicesError::Unreadable(whole.to_owned()))?;
-    if (1..=MAX_DEVICES).contains(&n) {
-        Ok(n)
-    } else {
-        Err(DevicesError::BadNumber(whole.to_owned()))
+    match n.parse() {
+        Ok(n @ 1..=MAX_DEVICES) => Ok(n),
+        Ok(_) => Err(DevicesError::BadNumber(whole.to_owned())),
+        Err(_) => Err(DevicesError::Unreadable(whole.to_owned())),
     }
 }
 
@@ -77,11 +74,8 @@ fn listed(list: &str, whole: &str) -> Result<Vec<GpuName>, DevicesError> {
     }
     gpus.sort_unstable();
     gpus.dedup();
-    let n_numbers = gpus
-        .iter()
-        .filter(|gpu| matches!(gpu, GpuName::Number(_)))
-        .count();
-    if n_numbers != 0 && n_numbers != gpus.len() {
+    let is_number = |gpu| matches!(gpu, &GpuName::Number(_));
+    if gpus.iter().any(is_number) && !gpus.iter().all(is_number) {
         return Err(unreadable());
     }
     Ok(gpus)

@@ -15,11 +15,10 @@ mod tokens;
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use m2t_common::access::{Credential, Fingerprint, Role};
+use m2t_common::access::Role;
 use m2t_common::counted;
 use m2t_system::{address_of_route, local_address_to, means_loopback_here};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -32,13 +31,11 @@ use tonic::transport::{Endpoint, Uri};
 use tonic::{Request, Status};
 use tower::service_fn;
 
-pub use address::SECURITY;
-pub use address::{BadCoordinator, CoordinatorAddress, HostPort};
+pub use address::{BadCoordinator, CoordinatorAddress, HostPort, SECURITY};
 pub use connection_security::AccessArgs;
 pub use tokens::TokenError;
 
-use connection_security::ConnectionSecurity;
-use tls::TlsConnection;
+use tls::TlsSettings;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Long enough for busy machines, because both sides compute during a handshake.
@@ -52,7 +49,8 @@ pub type Channel = InterceptedService<tonic::transport::Channel, Authorize>;
 #[derive(Clone, Debug)]
 pub struct CoordinatorEndpoint {
     address: CoordinatorAddress,
-    security: ConnectionSecurity,
+    /// `None` with `--insecure`.
+    tls: Option<TlsSettings>,
 }
 
 impl fmt::Display for CoordinatorEndpoint {
@@ -137,34 +135,29 @@ impl ConnectError {
         )
     }
 
-    /// Whether the token file is missing. A coordinator that is just starting will write it.
-    fn is_temporary(&self) -> bool {
-        matches!(self, Self::Token(TokenError::Read { why, .. }) if why.kind() == std::io::ErrorKind::NotFound)
-    }
-
     /// Whether retrying is useless until somebody changes the configuration.
     pub fn is_refusal(&self) -> bool {
-        (self.is_of_stranger() || matches!(self, Self::Token(_))) && !self.is_temporary()
+        match self {
+            // A coordinator that is just starting will write the token file.
+            Self::Token(TokenError::Read { why, .. }) => why.kind() != std::io::ErrorKind::NotFound,
+            Self::Token(_) => true,
+            _ => self.is_of_stranger(),
+        }
     }
 }
 
 impl CoordinatorEndpoint {
     /// Combines the command line with the environment. Fails if a named token or certificate cannot be used.
     pub fn new(address: CoordinatorAddress, typed: &AccessArgs) -> Result<Self, TokenError> {
-        let access = ConnectionSecurity::of(typed, address.security(), |name| std::env::var_os(name))?;
-        Ok(Self {
-            address,
-            security: access,
-        })
+        let tls = typed.tls(address.security())?;
+        Ok(Self { address, tls })
     }
 
     /// Suggests a cause for a call that fails without a specific reason.
     pub fn hint(&self) -> &'static str {
-        match self.security {
-            ConnectionSecurity::Plaintext => {
-                "; if it was started without --insecure, omit --insecure here too"
-            }
-            ConnectionSecurity::Tls(_) => "",
+        match self.tls {
+            None => "; if it was started without --insecure, omit --insecure here too",
+            Some(_) => "",
         }
     }
 
@@ -181,17 +174,14 @@ impl CoordinatorEndpoint {
                 }
             };
             for address in addresses {
-                match self.connect_to(&name, address, roles).await {
+                failure = match self.connect_to(&name, address, roles).await {
                     Ok(contacted) => return Ok(contacted),
-                    Err(error) => {
-                        let port = match error {
-                            ConnectError::NotTls | ConnectError::Http(_) => {
-                                page::coordinator_port(address).await
-                            }
-                            _ => None,
-                        };
-                        failure = port.map_or(error, |port| ConnectError::Page { port });
-                    }
+                    Err(error) => error,
+                };
+                if matches!(failure, ConnectError::NotTls | ConnectError::Http(_))
+                    && let Some(port) = page::coordinator_port(address).await
+                {
+                    failure = ConnectError::Page { port };
                 }
             }
         }
@@ -220,19 +210,15 @@ impl CoordinatorEndpoint {
         };
         // Otherwise a small message waits until the previous one is acknowledged.
         let _ = tcp.set_nodelay(true);
-        let (channel, authorize) = match &self.security {
-            ConnectionSecurity::Plaintext => (http(name, tcp).await?, Authorize(None)),
-            ConnectionSecurity::Tls(checks) => {
-                let shaken = timeout(HANDSHAKE_TIMEOUT, checks.handshake(tcp, name, roles)).await;
-                let TlsConnection { stream, credential } =
-                    shaken.unwrap_or(Err(ConnectError::Silent(HANDSHAKE_TIMEOUT)))?;
-                (http(name, stream).await?, Authorize::of(credential.as_ref()))
+        let channel = match &self.tls {
+            None => InterceptedService::new(http(name, tcp).await?, Authorize(None)),
+            Some(tls) => {
+                let shaken = timeout(HANDSHAKE_TIMEOUT, tls.handshake(tcp, name, roles)).await;
+                let secured = shaken.map_err(|_| ConnectError::Silent(HANDSHAKE_TIMEOUT))??;
+                InterceptedService::new(http(name, secured.stream).await?, Authorize(secured.credential))
             }
         };
-        Ok(CoordinatorConnection {
-            channel: InterceptedService::new(channel, authorize),
-            local,
-        })
+        Ok(CoordinatorConnection { channel, local })
     }
 }
 
@@ -241,11 +227,9 @@ async fn http<S>(name: &HostPort, stream: S) -> Result<tonic::transport::Channel
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let once = Arc::new(Mutex::new(Some(TokioIo::new(stream))));
-    let connector = service_fn(move |_: Uri| {
-        let stream = once.lock().unwrap_or_else(PoisonError::into_inner).take();
-        async move { stream.ok_or_else(|| std::io::Error::from(std::io::ErrorKind::NotConnected)) }
-    });
+    let mut once = Some(TokioIo::new(stream));
+    let broken = || std::io::Error::from(std::io::ErrorKind::NotConnected);
+    let connector = service_fn(move |_: Uri| std::future::ready(once.take().ok_or_else(broken)));
     Endpoint::from_shared(format!("http://{}", name.as_str()))
         .map_err(ConnectError::Http)?
         .http2_keep_alive_interval(KEEP_ALIVE.0)
@@ -259,17 +243,6 @@ where
 #[derive(Clone, Debug)]
 pub struct Authorize(Option<AsciiMetadataValue>);
 
-impl Authorize {
-    fn of(credential: Option<&Credential>) -> Self {
-        let value = credential.and_then(|credential| credential.to_string().parse().ok());
-        Self(value.map(|mut value: AsciiMetadataValue| {
-            // Hides the credential in logs of the headers.
-            value.set_sensitive(true);
-            value
-        }))
-    }
-}
-
 impl Interceptor for Authorize {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(value) = &self.0 {
@@ -277,11 +250,4 @@ impl Interceptor for Authorize {
         }
         Ok(request)
     }
-}
-
-fn shown(fingerprint: Option<Fingerprint>) -> String {
-    fingerprint.map_or_else(
-        || "(none was shown)".to_owned(),
-        |fingerprint| fingerprint.short(),
-    )
 }

@@ -5,12 +5,14 @@
 //! training.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
+use anyhow::{Context, bail};
 use m2t_common::gpu::GpuInfo;
 use m2t_common::machine_protocol::DeviceInfo;
 use m2t_common::{DeviceIndex, GpuName};
+use m2t_program::log::{ENV_VAR, LogFormat};
 
 use crate::devices::Devices;
 
@@ -22,59 +24,31 @@ pub struct AvailableDevices {
     pub gpus: BTreeMap<DeviceIndex, GpuName>,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub enum GpusError {
-    #[error("cannot ask {program} for this machine's GPUs")]
-    NotAsked {
-        program: PathBuf,
-        #[source]
-        source: std::io::Error,
-    },
-    #[error("--devices {devices}: {reason}")]
-    NotThere { devices: String, reason: String },
-    /// The program is not `m2t-trainer`, or has another version.
-    #[error(
-        "{program} did not list this machine's GPUs (it printed {said:?}); rebuild it or correct --trainer"
-    )]
-    NoAnswer { program: PathBuf, said: String },
-    #[error("--devices {devices} names GPU {number} twice; name each once")]
-    Twice { devices: String, number: u32 },
-}
-
 /// Returns the machine's devices. Fails if a GPU is missing, or if the program `trainer` cannot train on it.
-pub fn probe_devices(devices: &Devices, trainer: &Path) -> Result<AvailableDevices, GpusError> {
+pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<AvailableDevices> {
+    let (mut kinds, mut gpus) = (BTreeMap::new(), BTreeMap::new());
     match devices {
-        Devices::Cpu(n_shares) => Ok(AvailableDevices {
-            facts: (0..*n_shares).map(cpu).collect(),
-            gpus: BTreeMap::new(),
-        }),
+        Devices::Cpu(n_shares) => kinds.extend((0..*n_shares).map(|i| (DeviceIndex(i), "cpu".to_owned()))),
         Devices::Gpus(names) => {
-            let found = query_trainer(devices, names, trainer)?;
-            let named: BTreeMap<DeviceIndex, GpuName> = found
-                .iter()
-                .map(|gpu| (DeviceIndex(gpu.number), GpuName::Uuid(gpu.uuid.clone())))
-                .collect();
-            if named.len() < names.len() {
-                return Err(GpusError::Twice {
-                    devices: devices.to_string(),
-                    number: found.first().map_or(0, |gpu| gpu.number),
-                });
+            for gpu in query_trainer(devices, names, trainer)? {
+                let index = DeviceIndex(gpu.number);
+                if kinds.insert(index, gpu.name).is_some() {
+                    bail!("--devices {devices} names GPU {index} twice; name each once");
+                }
+                gpus.insert(index, GpuName::Uuid(gpu.uuid));
             }
-            let mut facts: Vec<DeviceInfo> = found.into_iter().map(gpu).collect();
-            facts.sort_by_key(|facts| facts.index);
-            Ok(AvailableDevices { facts, gpus: named })
         }
     }
+    let facts = Vec::from_iter(kinds.into_iter().map(|(index, kind)| DeviceInfo { index, kind }));
+    Ok(AvailableDevices { facts, gpus })
 }
 
 /// Returns the devices of a user who names none: all GPUs that the program `trainer` can use or, without any, one
 /// CPU share.
 pub fn default_devices(trainer: &Path) -> Devices {
     let answer = Command::new(trainer).arg("gpus").stdin(Stdio::null()).output();
-    let found: Vec<GpuInfo> = answer
-        .ok()
-        .and_then(|answer| serde_json::from_slice(&answer.stdout).ok())
-        .unwrap_or_default();
+    let said = answer.map(|answer| answer.stdout).unwrap_or_default();
+    let found: Vec<GpuInfo> = serde_json::from_slice(&said).unwrap_or_default();
     if found.is_empty() {
         Devices::Cpu(1)
     } else {
@@ -82,51 +56,30 @@ pub fn default_devices(trainer: &Path) -> Devices {
     }
 }
 
-fn query_trainer(devices: &Devices, names: &[GpuName], trainer: &Path) -> Result<Vec<GpuInfo>, GpusError> {
-    let program = || trainer.to_owned();
+fn query_trainer(devices: &Devices, names: &[GpuName], trainer: &Path) -> anyhow::Result<Vec<GpuInfo>> {
+    let program = trainer.display();
     let answer = Command::new(trainer)
         .arg("gpus")
         .args(names.iter().map(ToString::to_string))
         // The error is read below as a plain sentence.
-        .env(
-            m2t_program::log::ENV_VAR,
-            m2t_program::log::LogFormat::Human.name(),
-        )
+        .env(ENV_VAR, LogFormat::Human.name())
         .stdin(Stdio::null())
         .output()
-        .map_err(|source| GpusError::NotAsked {
-            program: program(),
-            source,
-        })?;
+        .with_context(|| format!("cannot ask {program} for this machine's GPUs"))?;
     if !answer.status.success() {
         let said = String::from_utf8_lossy(&answer.stderr);
         let last = said.lines().last().unwrap_or("it exited without a message");
-        return Err(GpusError::NotThere {
-            devices: devices.to_string(),
-            reason: last.trim_start_matches("m2t-trainer: ").to_owned(),
-        });
+        let reason = last.trim_start_matches("m2t-trainer: ");
+        bail!("--devices {devices}: {reason}");
     }
     let said = String::from_utf8_lossy(&answer.stdout);
-    let found: Option<Vec<GpuInfo>> = serde_json::from_str(said.trim()).ok();
-    found
-        .filter(|found| found.len() == names.len())
-        .ok_or_else(|| GpusError::NoAnswer {
-            program: program(),
-            said: said.trim().chars().take(200).collect(),
-        })
-}
-
-fn cpu(index: u32) -> DeviceInfo {
-    DeviceInfo {
-        index: DeviceIndex(index),
-        kind: "cpu".to_owned(),
-    }
-}
-
-fn gpu(found: GpuInfo) -> DeviceInfo {
-    DeviceInfo {
-        index: DeviceIndex(found.number),
-        kind: found.name,
+    match serde_json::from_str::<Vec<GpuInfo>>(said.trim()) {
+        Ok(found) if found.len() == names.len() => Ok(found),
+        // The program is not `m2t-trainer`, or has another version.
+        _ => bail!(
+            "{program} did not list this machine's GPUs (it printed {:?}); rebuild it or correct --trainer",
+            String::from_iter(said.trim().chars().take(200))
+        ),
     }
 }
 
@@ -134,6 +87,7 @@ fn gpu(found: GpuInfo) -> DeviceInfo {
 mod tests {
     use std::fs::{self, Permissions};
     use std::os::unix::fs::PermissionsExt;
+    use std::path::PathBuf;
 
     use super::*;
 

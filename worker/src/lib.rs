@@ -8,6 +8,5 @@ pub mod child;
 pub mod daemon;
 pub mod devices;
 pub mod endpoint;
-pub mod exit_reason;
 pub mod gpus;
 pub mod supervisor;

@@ -5,14 +5,23 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser};
-use m2t_common::{MachineName, error_chain};
+use m2t_common::MachineName;
+use m2t_common::machine_protocol::RunOutcome;
 use m2t_program::log::{Audience, LogOptions};
 use m2t_worker::daemon::{self, DaemonSettings};
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
-use m2t_worker::exit_reason::{EXIT_CODES, ExitReason};
-use m2t_worker::supervisor::MachineIdentity;
+use m2t_worker::gpus::{default_devices, probe_devices};
+use m2t_worker::supervisor::{ExitReason, MachineIdentity};
 use rustix::rand::{GetRandomFlags, getrandom};
+
+/// The coordinator uses the same codes.
+const EXIT_CODES: &str = "\
+Exit codes:
+  0  the run finished
+  2  refused: invalid option, recipe or data, another version, or machine name already in use
+  3  the run failed and cannot continue; the coordinator's log gives the reason
+  4  stopped by a person or a signal";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -62,52 +71,35 @@ fn main() -> ExitCode {
     }
     let options = Cli::parse();
     m2t_program::log::start("m2t-worker", options.log, Audience::Person);
-    let ending = run(options).unwrap_or_else(|error| ExitReason::Refused {
-        reason: format!("{error:#}"),
+    let outcome = run(options).unwrap_or_else(|error| {
+        tracing::error!("refused: {error:#}");
+        RunOutcome::Refused
     });
-    match &ending {
-        ExitReason::Finished => tracing::info!("the run finished"),
-        ExitReason::Refused { reason } => tracing::error!("refused: {reason}"),
-        ExitReason::Lost | ExitReason::RunRefused if daemon::shares_log() => {}
-        ExitReason::Lost | ExitReason::RunRefused => {
-            tracing::error!("the run failed; see the coordinator's log");
-        }
-        ExitReason::Stopped => tracing::info!("stopped; the same command continues the run"),
-    }
-    ExitCode::from(ending.exit_code())
+    ExitCode::from(outcome.exit_code())
 }
 
-fn run(options: Cli) -> anyhow::Result<ExitReason> {
+fn run(options: Cli) -> anyhow::Result<RunOutcome> {
     m2t_system::follow_parent()?;
-    let coordinator = CoordinatorEndpoint::new(options.coordinator, &options.access)
-        .map_err(|error| anyhow::anyhow!(error_chain(&error)))?;
+    let coordinator = CoordinatorEndpoint::new(options.coordinator, &options.access)?;
     let trainer = match options.trainer {
         Some(trainer) => trainer,
         None => m2t_worker::child::sibling_program("m2t-trainer")?,
     };
-    let devices = options
-        .devices
-        .unwrap_or_else(|| m2t_worker::gpus::default_devices(&trainer));
-    let present = m2t_worker::gpus::probe_devices(&devices, &trainer)?;
+    let devices = options.devices.unwrap_or_else(|| default_devices(&trainer));
+    let present = probe_devices(&devices, &trainer)?;
+    let data = options.data.map(std::path::absolute).transpose();
     let identity = MachineIdentity {
         machine: options.name.map_or_else(host_name, Ok)?,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         instance: draw_instance()?,
         instruction_set: m2t_system::instruction_set(),
         devices: present.facts,
-        data: options
-            .data
-            .map(std::path::absolute)
-            .transpose()
-            .context("cannot turn --data into an absolute path")?,
+        data: data.context("cannot turn --data into an absolute path")?,
     };
-    m2t_program::log::set_context("machine", identity.machine.to_string());
-    tracing::info!(
-        "machine {} with {}; coordinator at {}",
-        identity.machine,
-        m2t_common::counted(identity.devices.len() as u64, "device"),
-        coordinator
-    );
+    let machine = &identity.machine;
+    let devices = m2t_common::counted(identity.devices.len() as u64, "device");
+    m2t_program::log::set_context("machine", machine.to_string());
+    tracing::info!("machine {machine} with {devices}; coordinator at {coordinator}");
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -120,7 +112,17 @@ fn run(options: Cli) -> anyhow::Result<ExitReason> {
     }))?;
     // A preflight check on a slow disk may still be running. It must not delay the exit.
     runtime.shutdown_background();
-    Ok(ending)
+    let outcome = match ending {
+        ExitReason::Run(outcome) => outcome,
+        ExitReason::Refused { reason } => anyhow::bail!(reason),
+    };
+    match outcome {
+        RunOutcome::Finished => tracing::info!("the run finished"),
+        RunOutcome::Stopped => tracing::info!("stopped; the same command continues the run"),
+        _ if daemon::shares_log() => {}
+        _ => tracing::error!("the run failed; see the coordinator's log"),
+    }
+    Ok(outcome)
 }
 
 fn host_name() -> anyhow::Result<MachineName> {

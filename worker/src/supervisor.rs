@@ -9,7 +9,7 @@
 //!  link       Down ── Connected: Hello ──► HelloSent ── answer to Welcome ──► Admitted
 //!              ▲                              │                                  │
 //!              └───────── Disconnected ───────┴──────────────────────────────────┘
-//!  admission  NotWelcomed ── Welcome ──► Preflight ── PreflightDone ──► Checked
+//!  admission  none ── Welcome ──► checking ── PreflightDone ──► checked
 //!  lifecycle  Running ── StopRequested ──► Leaving ── Dismiss, deadline ──► Ending ── all exited ──► Exit
 //!               │                                                             ▲
 //!               └────────────────────── Dismiss, Refuse ──────────────────────┘
@@ -20,29 +20,30 @@
 //! repeated message does no harm. Trainers continue while the connection is lost.
 
 mod contract;
-mod desired_state;
 mod device_slot;
 mod event_log;
 mod lifecycle;
-mod notice;
+mod output;
 mod process_state;
 mod restarts;
 mod trainers;
 
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use m2t_common::machine_protocol::{Assignment, FromMachine, Hello, ToMachine, Welcome, Work};
+use m2t_common::timeouts::RunTimeouts;
 use m2t_common::{DeviceIndex, Generation, Timestamp};
 
 pub use contract::{
-    Effect, ExitKind, Input, MachineIdentity, PreflightResult, RunFolders, TrainerEvent, TrainerKey,
+    Effect, ExitKind, ExitReason, Input, Level, MachineIdentity, PreflightResult, RunFolders, TrainerEvent,
+    TrainerKey,
 };
 use device_slot::DeviceSlot;
-pub use notice::Notice;
-
-use crate::exit_reason::ExitReason;
+use output::Output;
+pub(crate) use trainers::forwarded;
 
 /// Interval between two checks of folders that a machine cannot use.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -53,17 +54,21 @@ pub struct Supervisor {
     /// Local address of the last connection to the coordinator.
     address: SocketAddr,
     link: CoordinatorLink,
-    admission: Admission,
+    /// `None` before the first welcome.
+    admission: Option<Admission>,
+    timeouts: RunTimeouts,
     lifecycle: Lifecycle,
-    assignment: Assignment,
+    /// Generation of the newest assignment, to which `work` belongs.
+    generation: Generation,
+    work: Work,
     slots: BTreeMap<DeviceIndex, DeviceSlot>,
     /// The last reason why this machine cannot train.
     problem: Option<String>,
     /// When to look again whether it still applies. A disk or a mount may only be late.
     recheck: Option<Timestamp>,
-    last_sent: Timestamp,
     /// When the coordinator was last known to be connected.
     last_heard: Timestamp,
+    out: Output,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -73,14 +78,12 @@ enum CoordinatorLink {
     Admitted,
 }
 
+/// The folders of the newest welcome, and what they contain.
 #[derive(Debug)]
-enum Admission {
-    NotWelcomed,
-    Preflight(Box<Welcome>),
-    Checked {
-        welcome: Box<Welcome>,
-        found: Result<PreflightResult, String>,
-    },
+struct Admission {
+    folders: RunFolders,
+    /// `None` while the preflight check runs.
+    found: Option<Result<PreflightResult, String>>,
 }
 
 #[derive(Debug)]
@@ -92,276 +95,240 @@ enum Lifecycle {
 
 impl Supervisor {
     pub fn new(identity: MachineIdentity) -> Self {
-        let slots = identity
-            .devices
-            .iter()
-            .map(|device| (device.index, DeviceSlot::new(device.index)))
-            .collect();
+        let indices = identity.devices.iter().map(|device| device.index);
         Self {
+            slots: indices.map(|index| (index, DeviceSlot::new(index))).collect(),
             identity,
             address: (Ipv4Addr::LOCALHOST, 0).into(),
             link: CoordinatorLink::Down,
-            admission: Admission::NotWelcomed,
+            admission: None,
+            timeouts: RunTimeouts::default(),
             lifecycle: Lifecycle::Running,
-            assignment: Assignment {
-                generation: Generation(0),
-                work: Work::Idle,
-            },
-            slots,
+            generation: Generation(0),
+            work: Work::Idle,
             problem: None,
             recheck: None,
-            last_sent: Timestamp(0),
             last_heard: Timestamp(0),
+            out: Output::default(),
         }
     }
 
     /// Processes an input and appends the resulting effects.
     pub fn handle(&mut self, now: Timestamp, input: Input, effects: &mut Vec<Effect>) {
-        if matches!(input, Input::Message(_)) {
-            self.last_heard = now;
-        }
+        self.out.now = now;
         match input {
-            Input::Connected { address } => self.connected(now, address, effects),
-            Input::Disconnected => self.disconnected(now),
-            Input::Message(ToMachine::Welcome(welcome)) => self.welcomed(now, welcome, effects),
-            Input::Message(ToMachine::Assign(assignment)) => self.assigned(now, assignment, effects),
-            Input::Message(ToMachine::Probe(probe)) => effects.push(Effect::Probe(probe)),
+            Input::Connected { address } => self.connected(address),
+            Input::Disconnected => self.disconnected(),
+            Input::Message(message) => self.message(message),
             Input::Probed { number, unreachable } => {
-                self.send(now, FromMachine::Probed { number, unreachable }, effects);
+                self.out.send(FromMachine::Probed { number, unreachable });
             }
-            Input::Message(ToMachine::Recorded { upto }) => {
-                let slots = self.slots.iter_mut();
-                let useless =
-                    slots.filter_map(|(device, slot)| slot.log_mut().recorded(upto).then_some(*device));
-                effects.extend(useless.map(Effect::ForgetKept));
-            }
-            Input::Message(ToMachine::Refuse { reason }) => {
-                self.end(now, ExitReason::Refused { reason }, effects);
-            }
-            Input::Message(ToMachine::Dismiss(outcome)) => self.end(now, outcome.into(), effects),
-            Input::PreflightDone(folders, result) => self.preflight_done(now, &folders, result, effects),
-            Input::Trainer(key, event) => self.trainer(now, key, event, effects),
-            Input::StopRequested => self.stop_requested(now, effects),
-            Input::Tick => self.tick(now, effects),
+            Input::PreflightDone(folders, result) => self.preflight_done(folders, result),
+            Input::Trainer(key, event) => self.trainer(key, event),
+            Input::StopRequested => self.stop_requested(),
+            Input::Tick => self.tick(),
         }
+        effects.append(&mut self.out.effects);
     }
 
     /// Returns the latest time at which the next tick is due.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        let slots = self.slots.values().filter_map(DeviceSlot::deadline);
-        let leave = match self.lifecycle {
-            Lifecycle::Leaving { until } => Some(until),
-            Lifecycle::Running | Lifecycle::Ending(_) => None,
-        };
-        let others = [
-            leave,
+        let slots = self.slots.values().map(DeviceSlot::deadline);
+        let own = [
+            self.leave_at(),
             self.recheck,
             self.heartbeat_due(),
             self.finished_unheard_at(),
         ];
-        slots.chain(others.into_iter().flatten()).min()
+        slots.chain(own).flatten().min()
     }
 
-    fn connected(&mut self, now: Timestamp, address: SocketAddr, effects: &mut Vec<Effect>) {
+    fn connected(&mut self, address: SocketAddr) {
         self.address = address;
         self.link = CoordinatorLink::HelloSent;
-        let MachineIdentity {
-            machine,
-            version,
-            instance,
-            instruction_set,
-            devices,
-            ..
-        } = self.identity.clone();
         let lived_in = |(&device, slot): (&DeviceIndex, &DeviceSlot)| Some((device, slot.last_generation()?));
-        let trainers = self.slots.iter().filter_map(lived_in).collect();
-        let hello = Hello {
-            machine,
-            version,
-            instance,
-            instruction_set,
-            devices,
+        self.out.send(FromMachine::Hello(Hello {
+            machine: self.identity.machine.clone(),
+            version: self.identity.version.clone(),
+            instance: self.identity.instance,
+            instruction_set: self.identity.instruction_set.clone(),
+            devices: self.identity.devices.clone(),
             address: address.ip(),
             probe_port: address.port(),
-            trainers,
-        };
-        self.send(now, FromMachine::Hello(hello), effects);
+            trainers: self.slots.iter().filter_map(lived_in).collect(),
+        }));
     }
 
-    fn disconnected(&mut self, now: Timestamp) {
+    fn disconnected(&mut self) {
         if self.link == CoordinatorLink::Admitted {
-            self.last_heard = now;
+            self.last_heard = self.out.now;
         }
         self.link = CoordinatorLink::Down;
     }
 
-    fn welcomed(&mut self, now: Timestamp, welcome: Box<Welcome>, effects: &mut Vec<Effect>) {
+    fn message(&mut self, message: ToMachine) {
+        self.last_heard = self.out.now;
+        match message {
+            ToMachine::Welcome(welcome) => self.welcomed(*welcome),
+            ToMachine::Assign(assignment) => self.assigned(assignment),
+            ToMachine::Probe(probe) => self.out.push(Effect::Probe(probe)),
+            ToMachine::Recorded { upto } => {
+                let slots = self.slots.iter_mut();
+                let useless = slots.filter_map(|(device, slot)| slot.log.recorded(upto).then_some(*device));
+                self.out.effects.extend(useless.map(Effect::ForgetKept));
+            }
+            ToMachine::Refuse { reason } => self.end(ExitReason::Refused { reason }),
+            ToMachine::Dismiss(outcome) => self.end(ExitReason::Run(outcome)),
+        }
+    }
+
+    fn welcomed(&mut self, welcome: Welcome) {
+        self.timeouts = RunTimeouts::of(welcome.heartbeat_timeout);
+        let folders = RunFolders {
+            recipe: Box::new(welcome.recipe),
+            data: self.identity.data.clone().unwrap_or(welcome.data),
+            output: welcome.output,
+            probe: welcome.probe,
+            bound: welcome.bound,
+        };
         match &self.admission {
-            Admission::NotWelcomed => effects.push(Effect::Notify(Notice::Welcomed {
-                experiment: welcome.recipe.name.clone(),
-            })),
-            Admission::Preflight(known) | Admission::Checked { welcome: known, .. } => {
-                if !is_same_run(known, &welcome) {
-                    self.forget_run(now, effects);
-                }
+            None => {
+                let experiment = &folders.recipe.name;
+                let text = format!("joined the run {experiment:?}; checking its data and output folders");
+                self.out.log(Level::Info, text);
             }
+            Some(known) if !is_same_run(&known.folders, &folders) => self.forget_run(),
+            Some(_) => {}
         }
+        self.check_folders(folders);
+    }
+
+    /// Owes the coordinator an answer about `folders`. Starts a preflight check unless the last one holds for them.
+    fn check_folders(&mut self, folders: RunFolders) {
         if self.link == CoordinatorLink::Admitted {
-            self.link = CoordinatorLink::HelloSent; // Each welcome expects an answer.
+            self.link = CoordinatorLink::HelloSent;
         }
-        let folders = self.folders(&welcome);
-        self.admission = match std::mem::replace(&mut self.admission, Admission::NotWelcomed) {
-            Admission::Preflight(known) if self.folders(&known) == folders => Admission::Preflight(welcome),
-            Admission::Checked {
-                welcome: known,
-                found: Ok(result),
-            } if result.is_valid_for(&self.folders(&known), &folders) => Admission::Checked {
-                welcome,
-                found: Ok(result),
-            },
-            _ => {
-                effects.push(Effect::Preflight(folders));
-                Admission::Preflight(welcome)
+        let known = self.admission.take().filter(|known| known.holds_for(&folders));
+        if known.is_none() {
+            self.out.push(Effect::Preflight(folders.clone()));
+        }
+        let found = known.and_then(|known| known.found);
+        self.admission = Some(Admission { folders, found });
+        self.answer_welcome();
+    }
+
+    fn preflight_done(&mut self, folders: RunFolders, result: Result<PreflightResult, String>) {
+        let is_awaited = |known: &Admission| known.found.is_none() && known.folders == folders;
+        if !self.admission.as_ref().is_some_and(is_awaited) {
+            return;
+        }
+        match &result {
+            Ok(found) if let Some(difference) = &found.difference => {
+                let text = format!("the data set on this machine is not the run's: {difference}");
+                self.out.log(Level::Reported, text);
             }
-        };
-        self.answer_welcome(now, effects);
+            Ok(PreflightResult { info, .. }) => {
+                let text = format!("ready: {} images; waiting for an assignment", info.n_samples);
+                self.out.log(Level::Info, text);
+            }
+            Err(reason) if self.problem.as_ref() == Some(reason) => {}
+            Err(reason) => self
+                .out
+                .log(Level::Reported, format!("this machine cannot train: {reason}")),
+        }
+        self.problem = result.as_ref().err().cloned();
+        self.recheck = result.is_err().then(|| self.out.now.after(RECHECK_INTERVAL));
+        let found = Some(result);
+        self.admission = Some(Admission { folders, found });
+        self.answer_welcome();
     }
 
-    fn preflight_done(
-        &mut self,
-        now: Timestamp,
-        folders: &RunFolders,
-        result: Result<PreflightResult, String>,
-        effects: &mut Vec<Effect>,
-    ) {
-        let Admission::Preflight(welcome) = &self.admission else {
-            return;
-        };
-        if self.folders(welcome) != *folders {
-            return;
-        }
-        let problem = result.as_ref().err().cloned();
-        self.recheck = problem.is_some().then(|| now.after(RECHECK_INTERVAL));
-        if problem.is_none() || problem != self.problem {
-            effects.push(Effect::Notify(match &result {
-                Ok(PreflightResult {
-                    difference: Some(difference),
-                    ..
-                }) => Notice::DatasetMismatch {
-                    difference: difference.clone(),
-                },
-                Ok(result) => Notice::PreflightPassed {
-                    n_samples: result.info.n_samples,
-                },
-                Err(reason) => Notice::PreflightFailed {
-                    reason: reason.clone(),
-                },
-            }));
-        }
-        self.problem = problem;
-        self.admission = Admission::Checked {
-            welcome: welcome.clone(),
-            found: result,
-        };
-        self.answer_welcome(now, effects);
-    }
-
-    /// Checks the folders again, because the last check failed.
-    fn repeat_preflight(&mut self, effects: &mut Vec<Effect>) {
+    /// Checks the folders again if the last check failed.
+    fn repeat_preflight(&mut self) {
         self.recheck = None;
-        if let Admission::Checked {
-            welcome,
-            found: Err(_),
-        } = &self.admission
-        {
-            effects.push(Effect::Preflight(self.folders(welcome)));
-            self.admission = Admission::Preflight(welcome.clone());
-            if self.link == CoordinatorLink::Admitted {
-                self.link = CoordinatorLink::HelloSent; // The result is reported again.
-            }
+        let has_failed = |known: &mut Admission| matches!(known.found, Some(Err(_)));
+        if let Some(failed) = self.admission.take_if(has_failed) {
+            self.check_folders(failed.folders);
         }
     }
 
     /// Reports the result of the preflight check once it is known, then repeats all events that the
     /// coordinator may have missed.
-    fn answer_welcome(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
-        let (CoordinatorLink::HelloSent, Admission::Checked { found: result, .. }) =
-            (&self.link, &self.admission)
-        else {
+    fn answer_welcome(&mut self) {
+        let found = self.admission.as_ref().and_then(|known| known.found.clone());
+        let (CoordinatorLink::HelloSent, Some(found)) = (&self.link, found) else {
             return;
         };
-        match result.clone() {
-            Ok(PreflightResult {
-                info,
-                difference: Some(difference),
-            }) => self.send(now, FromMachine::DatasetMismatch { info, difference }, effects),
-            Ok(result) => self.send(now, FromMachine::Ready(result.info), effects),
-            Err(reason) => self.send(now, FromMachine::CannotTrain { reason }, effects),
-        }
+        self.out.send(match found {
+            Ok(PreflightResult { info, difference }) => match difference {
+                Some(difference) => FromMachine::DatasetMismatch { info, difference },
+                None => FromMachine::Ready(info),
+            },
+            Err(reason) => FromMachine::CannotTrain { reason },
+        });
         self.link = CoordinatorLink::Admitted;
-        self.repeat_events(effects);
-        for slot in self.slots.values_mut() {
-            slot.log_mut().reported();
-        }
+        self.repeat_events();
         if matches!(self.lifecycle, Lifecycle::Leaving { .. }) {
-            self.request_leave(now, effects);
+            self.request_leave();
         }
     }
 
-    fn assigned(&mut self, now: Timestamp, assignment: Assignment, effects: &mut Vec<Effect>) {
-        if matches!(self.admission, Admission::NotWelcomed) {
-            return effects.push(Effect::Notify(Notice::NotWelcomed));
+    fn assigned(&mut self, Assignment { generation, work }: Assignment) {
+        if self.admission.is_none() {
+            let text = "refused an assignment that arrived before a welcome";
+            return self.out.log(Level::Warning, text);
         }
-        let (offered, seen) = (assignment.generation, self.assignment.generation);
-        if offered < seen {
-            return effects.push(Effect::Notify(Notice::OldGeneration { offered, seen }));
+        let seen = self.generation;
+        if generation < seen {
+            let text = format!(
+                "refused generation {generation}: generation {seen} is newer; if the run was started anew, restart this daemon"
+            );
+            return self.out.log(Level::Error, text);
         }
-        let before = std::mem::replace(&mut self.assignment, assignment);
-        effects.extend(self.notice_of_work(&before).map(Effect::Notify));
-        self.reconcile(now, effects);
+        if let Some(text) = self.describe_change(generation, &work) {
+            self.out.log(Level::Info, text);
+        }
+        (self.generation, self.work) = (generation, work);
+        self.reconcile();
     }
 
-    fn notice_of_work(&self, before: &Assignment) -> Option<Notice> {
-        let Assignment { generation, work } = &self.assignment;
-        let generation = *generation;
-        let is_newer = generation > before.generation;
-        match (work, &before.work) {
-            (Work::Train(group), _) if is_newer => {
+    fn describe_change(&self, generation: Generation, work: &Work) -> Option<String> {
+        let is_newer = generation > self.generation;
+        let is_other = is_newer || discriminant(work) != discriminant(&self.work);
+        Some(match work {
+            Work::Train(group) if is_newer => {
                 let here = group.placement.of_machine(&self.identity.machine);
-                let devices = here.map(|placed| placed.device.index).collect();
-                Some(Notice::Generation { generation, devices })
+                let devices: Vec<String> = here.map(|placed| placed.device.index.to_string()).collect();
+                let task = match devices[..] {
+                    [] => "no device of this machine is needed; its trainers are on standby".to_owned(),
+                    _ => format!("training on device {}", devices.join(", ")),
+                };
+                format!("generation {generation}: {task}")
             }
-            (Work::StandBy, Work::StandBy) if !is_newer => None,
-            (Work::StandBy, _) => Some(Notice::StandingBy { generation }),
-            (Work::Quiesce { .. }, Work::Quiesce { .. }) if !is_newer => None,
-            (Work::Quiesce { .. }, _) => Some(Notice::Quiescing { generation }),
-            (Work::Train(_) | Work::Idle, _) => None,
-        }
-    }
-}
-
-impl PreflightResult {
-    /// Whether the result for the folders `before` also holds for `now`: the folders are equal, and the run
-    /// has no data set yet or this one.
-    fn is_valid_for(&self, before: &RunFolders, now: &RunFolders) -> bool {
-        let is_ours = now.bound.as_ref().is_none_or(|bound| *bound == self.info);
-        let bound = before.bound.clone();
-        let same_folders = *before == RunFolders { bound, ..now.clone() };
-        self.difference.is_none() && is_ours && same_folders
+            Work::StandBy if is_other => format!("generation {generation}: trainers are on standby"),
+            Work::Quiesce { .. } if is_other => {
+                format!("generation {generation} ended; its trainers keep their state in memory")
+            }
+            _ => return None,
+        })
     }
 }
 
 impl Admission {
-    fn welcome(&self) -> Option<&Welcome> {
-        match self {
-            Self::NotWelcomed => None,
-            Self::Preflight(welcome) | Self::Checked { welcome, .. } => Some(welcome),
-        }
+    /// Whether the check, running or passed, also holds for the folders `now`: they are equal, and the run has no
+    /// data set yet or the one that was found.
+    fn holds_for(&self, now: &RunFolders) -> bool {
+        let Some(Ok(found)) = &self.found else {
+            return self.found.is_none() && self.folders == *now;
+        };
+        let is_ours = now.bound.as_ref().is_none_or(|bound| *bound == found.info);
+        let bound = self.folders.bound.clone();
+        found.difference.is_none() && is_ours && self.folders == RunFolders { bound, ..now.clone() }
     }
 }
 
 /// Whether two welcomes belong to one run, that is, to the same mathematics and the same output folder.
-fn is_same_run(one: &Welcome, other: &Welcome) -> bool {
+fn is_same_run(one: &RunFolders, other: &RunFolders) -> bool {
     one.output == other.output && one.recipe.digest() == other.recipe.digest()
 }
 

@@ -9,17 +9,17 @@ use m2t_common::access::Role;
 use m2t_common::error_chain;
 use m2t_common::machine_protocol::{FromMachine, RunOutcome, ToMachine};
 use m2t_common::random::RandomStream;
-use m2t_common::trainer_protocol::FromTrainer;
 use m2t_proto::{WireError, wire};
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use wire::coordinator_client::CoordinatorClient;
 
 use super::{DaemonEvent, Events, Outgoing};
-use crate::endpoint::{ConnectError, CoordinatorAddress, CoordinatorConnection, CoordinatorEndpoint};
+use crate::endpoint::{ConnectError, CoordinatorAddress, CoordinatorEndpoint};
+use crate::supervisor::Input;
 
 /// Shortest and longest delay before a reconnection. Each delay is drawn at random between half of its value
 /// and the whole value, so that the machines of a cluster do not all reconnect at once. The longest is well
@@ -49,24 +49,13 @@ enum LinkError {
     Malformed(#[source] WireError),
 }
 
-impl LinkError {
-    fn broken(status: &tonic::Status) -> Self {
-        match status.code() {
-            Code::Unauthenticated | Code::PermissionDenied => Self::Denied(status.message().to_owned()),
-            _ => {
-                tracing::debug!("the stream of the coordinator broke: {status}");
-                Self::Broken
-            }
+impl From<tonic::Status> for LinkError {
+    fn from(status: tonic::Status) -> Self {
+        if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) {
+            return Self::Denied(status.message().to_owned());
         }
-    }
-
-    /// Whether retrying is useless until somebody changes the configuration.
-    fn is_refusal(&self) -> bool {
-        match self {
-            Self::Contact(error) => error.is_refusal(),
-            Self::Denied(_) => true,
-            Self::Broken | Self::Closed | Self::Malformed(_) => false,
-        }
+        tracing::debug!("the stream of the coordinator broke: {status}");
+        Self::Broken
     }
 }
 
@@ -91,8 +80,10 @@ pub(super) async fn maintain(coordinator: CoordinatorEndpoint, seed: u64, events
     let mut was_let_in = false;
     let mut run = WelcomedRun::default();
     loop {
-        let (heard, error) = attach(&coordinator, &events, &mut run).await;
-        if events.send(DaemonEvent::Down).is_err() {
+        let mut heard = StreamProgress::Nothing;
+        let Err(error) = attach(&coordinator, &events, &mut run, &mut heard).await;
+        events.send(Input::Disconnected);
+        if events.0.is_closed() {
             return;
         }
         match heard {
@@ -110,14 +101,16 @@ pub(super) async fn maintain(coordinator: CoordinatorEndpoint, seed: u64, events
             _ => None,
         };
         if let Some(outcome) = outcome {
-            let _ = events.send(DaemonEvent::Message(ToMachine::Dismiss(outcome)));
-            return;
+            return events.send(Input::Message(ToMachine::Dismiss(outcome)));
         }
         let reason = error_chain(&error);
-        if error.is_refusal() && !was_let_in {
+        let is_refusal = match &error {
+            LinkError::Contact(error) => error.is_refusal(),
+            other => matches!(other, LinkError::Denied(_)),
+        };
+        if is_refusal && !was_let_in {
             let reason = format!("the coordinator at {coordinator}: {reason}");
-            let _ = events.send(DaemonEvent::Message(ToMachine::Refuse { reason }));
-            return;
+            return events.send(Input::Message(ToMachine::Refuse { reason }));
         }
         let is_news = said
             .as_ref()
@@ -136,20 +129,7 @@ fn in_order(mut outbox: mpsc::UnboundedReceiver<Outgoing>) -> ReceiverStream<Fro
     let (sender, messages) = mpsc::channel(MAX_MESSAGES_AHEAD);
     tokio::spawn(async move {
         while let Some(outgoing) = outbox.recv().await {
-            let (one, kept) = match outgoing {
-                Outgoing::Message(message) => (Some(message), None),
-                Outgoing::Kept(device, reports) => (None, Some((device, reports))),
-            };
-            let kept = kept.into_iter().flat_map(|(device, reports)| {
-                reports.map(
-                    move |FromTrainer { generation, event }| FromMachine::DeviceEvent {
-                        generation,
-                        device,
-                        event,
-                    },
-                )
-            });
-            for message in one.into_iter().chain(kept) {
+            for message in outgoing {
                 // Fails if the stream has ended.
                 if sender.send(message).await.is_err() {
                     return;
@@ -179,61 +159,39 @@ impl WelcomedRun {
             let is_shared = !probe.is_empty() && found == probe;
             is_shared.then(|| CoordinatorAddress::OfRun(output).outcome())?
         };
-        let mut reading = self
-            .reading
-            .take()
-            .unwrap_or_else(|| tokio::task::spawn_blocking(read));
-        let Ok(read) = tokio::time::timeout(READ_TIMEOUT, &mut reading).await else {
-            self.reading = Some(reading);
-            return None;
-        };
+        let reading = self.reading.get_or_insert_with(|| spawn_blocking(read));
+        let read = tokio::time::timeout(READ_TIMEOUT, reading).await.ok()?;
+        self.reading = None;
         read.ok().flatten()
     }
 }
 
-/// Runs one stream until it ends. Returns what the coordinator sent on it, and why it ended. Sets `run` when the
-/// coordinator welcomes this machine.
+/// Runs one stream until it ends, and returns why it did. Sets `heard` to what the coordinator sent on it, and `run`
+/// when the coordinator welcomes this machine.
 async fn attach(
     coordinator: &CoordinatorEndpoint,
     events: &Events,
     run: &mut WelcomedRun,
-) -> (StreamProgress, LinkError) {
-    let mut heard = StreamProgress::Nothing;
-    let end = async {
-        let CoordinatorConnection {
-            channel,
-            local: address,
-        } = coordinator.connect(&[Role::Worker]).await?;
-        let (outbox, messages) = mpsc::unbounded_channel();
-        // Must precede the call: the coordinator may wait for the first message before it answers.
-        let _ = events.send(DaemonEvent::Up { address, outbox });
-        let messages = in_order(messages).map(wire::FromMachine::from);
-        let mut said = CoordinatorClient::new(channel)
-            .attach(messages)
-            .await
-            .map_err(|status| LinkError::broken(&status))?
-            .into_inner();
-        while let Some(message) = said
-            .message()
-            .await
-            .map_err(|status| LinkError::broken(&status))?
-        {
-            let message = ToMachine::try_from(message).map_err(LinkError::Malformed)?;
-            if let ToMachine::Welcome(welcome) = &message {
-                run.output.clone_from(&welcome.output);
-                run.probe.clone_from(&welcome.probe);
-            }
-            heard = match message {
-                ToMachine::Refuse { .. } | ToMachine::Dismiss(_) => StreamProgress::Farewell,
-                ToMachine::Welcome(_)
-                | ToMachine::Assign(_)
-                | ToMachine::Probe(_)
-                | ToMachine::Recorded { .. } => StreamProgress::Something,
-            };
-            let _ = events.send(DaemonEvent::Message(message));
+    heard: &mut StreamProgress,
+) -> Result<std::convert::Infallible, LinkError> {
+    let connection = coordinator.connect(&[Role::Worker]).await?;
+    let (mut client, address) = (CoordinatorClient::new(connection.channel), connection.local);
+    let (outbox, messages) = mpsc::unbounded_channel();
+    // Must precede the call: the coordinator may wait for the first message before it answers.
+    let _ = events.0.send(DaemonEvent::Up { address, outbox });
+    let messages = in_order(messages).map(wire::FromMachine::from);
+    let mut said = client.attach(messages).await?.into_inner();
+    while let Some(message) = said.message().await? {
+        let message = ToMachine::try_from(message).map_err(LinkError::Malformed)?;
+        if let ToMachine::Welcome(welcome) = &message {
+            run.output.clone_from(&welcome.output);
+            run.probe.clone_from(&welcome.probe);
         }
-        Err::<(), _>(LinkError::Closed)
-    };
-    let error = end.await.err().unwrap_or(LinkError::Closed);
-    (heard, error)
+        *heard = match message {
+            ToMachine::Refuse { .. } | ToMachine::Dismiss(_) => StreamProgress::Farewell,
+            _ => StreamProgress::Something,
+        };
+        events.send(Input::Message(message));
+    }
+    Err(LinkError::Closed)
 }

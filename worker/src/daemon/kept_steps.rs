@@ -1,7 +1,7 @@
 //! Step reports that wait on this machine's disk for a coordinator, a file of JSON lines for each device.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead, BufReader, Lines, Write};
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Write};
 use std::path::PathBuf;
 
 use m2t_common::DeviceIndex;
@@ -29,10 +29,7 @@ impl KeptSteps {
     pub(super) fn add(&mut self, device: DeviceIndex, report: &FromTrainer) {
         let mut line = serde_json::to_vec(report).expect("reports are plain data");
         line.push(b'\n');
-        let opened = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(self.file(device));
+        let opened = File::options().create(true).append(true).open(self.file(device));
         if let Err(error) = opened.and_then(|mut file| file.write_all(&line))
             && !std::mem::replace(&mut self.has_failed, true)
         {
@@ -43,28 +40,16 @@ impl KeptSteps {
         }
     }
 
-    pub(super) fn read(&self, device: DeviceIndex) -> io::Result<KeptReports> {
+    /// Returns the reports, oldest first. Leaves out lines that a full disk cut off.
+    pub(super) fn read(&self, device: DeviceIndex) -> io::Result<impl Iterator<Item = FromTrainer> + use<>> {
         let file = File::open(self.file(device))?;
-        Ok(KeptReports(BufReader::new(file).lines()))
+        let lines = BufReader::new(file).lines().map_while(Result::ok);
+        Ok(lines.filter_map(|line| serde_json::from_str(&line).ok()))
     }
 
     pub(super) fn forget(&self, device: DeviceIndex) {
         // There is no file if none could be written.
         let _ = fs::remove_file(self.file(device));
-    }
-}
-
-/// The reports that were kept, oldest first.
-#[derive(Debug)]
-pub(super) struct KeptReports(Lines<BufReader<File>>);
-
-impl Iterator for KeptReports {
-    type Item = FromTrainer;
-
-    /// Leaves out lines that a full disk cut off.
-    fn next(&mut self) -> Option<FromTrainer> {
-        let mut lines = self.0.by_ref().map_while(Result::ok);
-        lines.find_map(|line| serde_json::from_str(&line).ok())
     }
 }
 

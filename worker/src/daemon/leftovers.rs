@@ -110,10 +110,7 @@ fn remove_folder(folder: &Path, shared_memory: &Path) -> std::io::Result<Option<
     }
     // Fails for the folder of another user.
     let owner = OpenOptions::new().write(true).open(folder.join(OWNER))?;
-    if matches!(
-        m2t_system::lock(&owner),
-        LockOutcome::Taken | LockOutcome::Unsupported
-    ) {
+    if let LockOutcome::Taken | LockOutcome::Unsupported = m2t_system::lock(&owner) {
         return Ok(None); // The daemon may be running.
     }
     let trainers = fs::read_to_string(folder.join(TRAINERS)).unwrap_or_default();
@@ -135,10 +132,7 @@ fn remove_segments_in(shared_memory: &Path, pid: u32) -> usize {
     let is_of_pid = |name: &str| prefixes.iter().any(|prefix| name.starts_with(prefix));
     let segments = entries(shared_memory, is_of_pid);
     // Removing the segments of other users fails, because the folder has the sticky bit.
-    segments
-        .into_iter()
-        .filter(|path| fs::remove_file(path).is_ok())
-        .count()
+    segments.iter().flat_map(fs::remove_file).count()
 }
 
 /// Whether a process has this id. A number that is not a valid id counts as one in use.
@@ -148,19 +142,9 @@ fn lives(pid: u32) -> bool {
 }
 
 fn entries(folder: &Path, is_looked_for: impl Fn(&str) -> bool) -> Vec<PathBuf> {
-    let Ok(entries) = fs::read_dir(folder) else {
-        return Vec::new();
-    };
-    let named = |path: &PathBuf| {
-        path.file_name()
-            .and_then(|name| name.to_str())
-            .is_some_and(&is_looked_for)
-    };
-    entries
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(named)
-        .collect()
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let found = entries.filter(|entry| entry.file_name().to_str().is_some_and(&is_looked_for));
+    found.map(|entry| entry.path()).collect()
 }
 
 #[cfg(test)]

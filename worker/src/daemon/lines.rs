@@ -6,13 +6,13 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWr
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LineError {
     #[error("cannot read from its socket")]
-    Read(#[source] std::io::Error),
+    Read(#[from] std::io::Error),
     #[error("it sent a line of more than {MAX_LINE} bytes")]
     TooLong,
     #[error("its last line is incomplete")]
     Truncated,
     #[error("it sent a line that is not a valid event")]
-    Malformed(#[source] serde_json::Error),
+    Malformed(#[from] serde_json::Error),
 }
 
 /// Reads the next message; `None` at the end of the stream.
@@ -20,16 +20,10 @@ pub(super) async fn read_message(
     reader: &mut (impl AsyncBufRead + Unpin),
 ) -> Result<Option<FromTrainer>, LineError> {
     let mut line = Vec::new();
-    let n_read = reader
-        .take(MAX_LINE as u64)
-        .read_until(b'\n', &mut line)
-        .await
-        .map_err(LineError::Read)?;
+    let n_read = reader.take(MAX_LINE as u64).read_until(b'\n', &mut line).await?;
     match line.last() {
         None => Ok(None),
-        Some(b'\n') => serde_json::from_slice(&line)
-            .map(Some)
-            .map_err(LineError::Malformed),
+        Some(b'\n') => Ok(Some(serde_json::from_slice(&line)?)),
         Some(_) if n_read == MAX_LINE => Err(LineError::TooLong),
         Some(_) => Err(LineError::Truncated),
     }

@@ -14,14 +14,12 @@ pub(super) async fn forward_output(
     device: DeviceIndex,
     last: Option<Arc<Mutex<String>>>,
 ) {
-    let mut reader = BufReader::new(pipe);
-    let mut line = Vec::new();
-    while let Ok(1..) = reader.read_until(b'\n', &mut line).await {
+    let mut lines = BufReader::new(pipe).split(b'\n');
+    while let Ok(Some(line)) = lines.next_segment().await {
         let text = String::from_utf8_lossy(&line);
         let text = text.trim_end();
         if is_trace(text) {
             tracing::debug!("[device {device}] {text}");
-            line.clear();
             continue;
         }
         let (message, line_of_daemon) = as_own(text, device, m2t_program::log::format());
@@ -32,7 +30,6 @@ pub(super) async fn forward_output(
         {
             *last = message;
         }
-        line.clear();
     }
 }
 

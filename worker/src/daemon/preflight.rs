@@ -6,11 +6,12 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, bail, ensure};
 use m2t_common::error_chain;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::EvaluationMode;
-use m2t_data::held_out::{self, HeldOutError};
-use m2t_data::index::{Cache, Index, IndexError, IndexOrigin};
+use m2t_data::held_out;
+use m2t_data::index::{Cache, Index, IndexOrigin};
 use m2t_data::listing::{self, Listing};
 
 use crate::supervisor::{PreflightResult, RunFolders};
@@ -18,29 +19,11 @@ use crate::supervisor::{PreflightResult, RunFolders};
 /// File in the output folder whose content shows that this machine sees the coordinator's folder.
 const PROBE_FILE: &str = ".probe";
 
-#[derive(Debug, thiserror::Error)]
-pub(super) enum PreflightError {
-    #[error("the output folder {} of the coordinator is not visible here; mount it at the same path on every machine", .folder.display())]
-    OutputNotVisible {
-        folder: PathBuf,
-        #[source]
-        source: std::io::Error,
-    },
-    #[error("the output folder {} here is not the coordinator's; mount the coordinator's at that path on every machine", .0.display())]
-    WrongOutputFolder(PathBuf),
-    #[error("no data folder was named; pass --data to the coordinator or to this daemon")]
-    NoData,
-    #[error(transparent)]
-    Data(#[from] IndexError),
-    #[error(transparent)]
-    HeldOut(#[from] HeldOutError),
-}
-
 /// Checks that the output folder is the coordinator's, and returns what the data folder contains.
-pub(super) fn run_preflight(folders: &RunFolders) -> Result<PreflightResult, PreflightError> {
+pub(super) fn run_preflight(folders: &RunFolders) -> anyhow::Result<PreflightResult> {
     check_probe(&folders.output, &folders.probe)?;
     if folders.data.as_os_str().is_empty() {
-        return Err(PreflightError::NoData);
+        bail!("no data folder was named; pass --data to the coordinator or to this daemon");
     }
     let cache = Cache::usual();
     // A new run uses what is in the folder now. The cached index may not notice files that were overwritten.
@@ -85,11 +68,8 @@ fn report_index(index: &Index, folders: &RunFolders) {
 }
 
 fn listing_of(output: &Path, info: &DatasetInfo) -> PathBuf {
-    let name = format!(
-        "data-{}.listing.gz",
-        &info.fingerprint.get(..16).unwrap_or_default()
-    );
-    output.join(name)
+    let fingerprint = info.fingerprint.get(..16).unwrap_or_default();
+    output.join(format!("data-{fingerprint}.listing.gz"))
 }
 
 /// Describes how `index` differs from the data of the run in `output`.
@@ -103,15 +83,16 @@ pub fn difference(index: &Index, output: &Path, of_run: &DatasetInfo) -> String 
     }
 }
 
-fn check_probe(output: &Path, probe: &str) -> Result<(), PreflightError> {
-    match std::fs::read_to_string(output.join(PROBE_FILE)) {
-        Ok(content) if content == probe => Ok(()),
-        Ok(_) => Err(PreflightError::WrongOutputFolder(output.to_owned())),
-        Err(source) => Err(PreflightError::OutputNotVisible {
-            folder: output.to_owned(),
-            source,
-        }),
-    }
+fn check_probe(output: &Path, probe: &str) -> anyhow::Result<()> {
+    let folder = output.display();
+    let content = std::fs::read_to_string(output.join(PROBE_FILE)).with_context(|| {
+        format!("the output folder {folder} of the coordinator is not visible here; mount it at the same path on every machine")
+    })?;
+    ensure!(
+        content == probe,
+        "the output folder {folder} here is not the coordinator's; mount the coordinator's at that path on every machine"
+    );
+    Ok(())
 }
 
 #[cfg(test)]
@@ -182,7 +163,7 @@ mod tests {
             data: pack.to,
             ..self::place(folder.path())
         };
-        let error = error_chain(&run_preflight(&folders).unwrap_err());
+        let error = error_chain(&*run_preflight(&folders).unwrap_err());
         assert!(
             error.contains("is not finished") && error.contains("/pack"),
             "{error}"
@@ -193,7 +174,7 @@ mod tests {
     fn each_thing_amiss_is_named_with_its_folder() {
         let folder = tempfile::tempdir().unwrap();
         let folders = place(folder.path());
-        let error = error_chain(&run_preflight(&folders).unwrap_err());
+        let error = error_chain(&*run_preflight(&folders).unwrap_err());
         assert!(
             error.contains("not visible here") && error.contains("/out"),
             "{error}"
@@ -206,7 +187,7 @@ mod tests {
             "{error}"
         );
         std::fs::write(folders.output.join(PROBE_FILE), &folders.probe).unwrap();
-        let error = error_chain(&run_preflight(&folders).unwrap_err());
+        let error = error_chain(&*run_preflight(&folders).unwrap_err());
         assert!(error.contains("/data"), "{error}");
     }
 }

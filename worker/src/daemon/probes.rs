@@ -33,10 +33,7 @@ pub(super) async fn listen() -> io::Result<TcpListener> {
 /// Answers probes for ever.
 pub(super) async fn answer(listener: TcpListener) {
     let places = Arc::new(Semaphore::new(MAX_ANSWERED));
-    loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
-            return;
-        };
+    while let Ok(place) = Arc::clone(&places).acquire_owned().await {
         if let Ok((stream, _)) = listener.accept().await {
             tokio::spawn(async move {
                 // The other end reports a failure.

@@ -11,26 +11,27 @@ use std::fs::{self, Permissions};
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use anyhow::Context;
 use m2t_common::torch_message::LESS_MEMORY;
 use m2t_common::trainer_protocol::ToTrainer;
 use m2t_common::{DeviceIndex, GpuName, error_chain};
 use rustix::process::Signal;
 use tokio::io::BufReader;
-use tokio::net::{UnixListener, UnixStream};
-use tokio::process::{Child, Command};
+use tokio::net::{UnixListener, UnixStream, unix};
+use tokio::process::Child;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::Events;
 use super::leftovers::{SocketFolder, remove_segments};
-use super::lines::{read_message, write_line};
+use super::lines::{LineError, read_message, write_line};
 use super::output::forward_output;
-use super::{DaemonError, DaemonEvent, Events};
 use crate::supervisor::{ExitKind, Input, TrainerEvent, TrainerKey};
 use command::{arithmetic_variables, command};
 
@@ -46,7 +47,7 @@ pub(super) struct Trainers {
     gpus: BTreeMap<DeviceIndex, GpuName>,
     /// Address with which the machine joined the run.
     pub(super) address: Option<IpAddr>,
-    sockets: SocketFolder,
+    pub(super) sockets: SocketFolder,
     events: Events,
     running: BTreeMap<TrainerKey, TrainerHandle>,
 }
@@ -60,10 +61,13 @@ struct TrainerHandle {
 impl Trainers {
     /// `gpus` has the GPU of each device that is not a CPU share.
     pub(super) fn new(
-        (program, gpus): (PathBuf, BTreeMap<DeviceIndex, GpuName>),
+        program: PathBuf,
+        gpus: BTreeMap<DeviceIndex, GpuName>,
         events: Events,
-    ) -> Result<Self, DaemonError> {
-        let sockets = SocketFolder::create().map_err(DaemonError::SocketFolder)?;
+    ) -> anyhow::Result<Self> {
+        let sockets = SocketFolder::create().context(
+            "cannot create a folder for the trainers' sockets in TMPDIR or /tmp; make one of them writable",
+        )?;
         let ignored: Vec<String> = arithmetic_variables().collect();
         if !ignored.is_empty() {
             tracing::warn!(
@@ -81,54 +85,40 @@ impl Trainers {
         })
     }
 
-    /// Returns a folder that only this user can enter, and that is deleted when the daemon exits.
-    pub(super) fn folder(&self) -> &Path {
-        self.sockets.path()
+    pub(super) fn spawn(&mut self, key: TrainerKey, first: ToTrainer) {
+        let Err(error) = self.start_process(key) else {
+            return self.send(key, first);
+        };
+        let (device, program) = (key.device, self.program.display());
+        let how = format!("the trainer of device {device} ({program}) could not be started: {error}");
+        let kind = ExitKind::NotStarted;
+        self.events
+            .send(Input::Trainer(key, TrainerEvent::Exited { how, kind }));
     }
 
-    pub(super) fn spawn(&mut self, key: TrainerKey, first: ToTrainer) {
-        let socket = self
-            .sockets
-            .path()
-            .join(format!("device-{}-{}.sock", key.device, key.serial));
-        match start_process(
-            command(&self.program, &socket, self.gpus.get(&key.device), self.address),
-            &socket,
-        ) {
-            Ok((child, listener)) => {
-                let pid = child.id();
-                if let Some(pid) = pid {
-                    self.sockets.register_trainer(pid);
-                }
-                let (lines, outgoing) = mpsc::unbounded_channel();
-                let (signals, signalled) = mpsc::unbounded_channel();
-                let _ = lines.send(first);
-                let trainer = TrainerTask {
-                    key,
-                    pid,
-                    socket,
-                    events: self.events.clone(),
-                };
-                tokio::spawn(trainer.run(child, listener, outgoing, signalled));
-                self.running.insert(
-                    key,
-                    TrainerHandle {
-                        lines: Some(lines),
-                        signals,
-                    },
-                );
-            }
-            Err(error) => {
-                let program = self.program.display();
-                let how = format!(
-                    "the trainer of device {} ({program}) could not be started: {error}",
-                    key.device
-                );
-                let kind = ExitKind::NotStarted;
-                let event = Input::Trainer(key, TrainerEvent::Exited { how, kind });
-                let _ = self.events.send(DaemonEvent::Input(event));
-            }
+    /// Starts a trainer. Its socket listens before the process starts, so that the trainer can connect at once.
+    fn start_process(&mut self, key: TrainerKey) -> std::io::Result<()> {
+        let TrainerKey { device, serial } = key;
+        let socket = self.sockets.path().join(format!("device-{device}-{serial}.sock"));
+        let listener = UnixListener::bind(&socket)?;
+        fs::set_permissions(&socket, Permissions::from_mode(0o600))?;
+        let child = command(&self.program, &socket, self.gpus.get(&device), self.address).spawn()?;
+        if let Some(pid) = child.id() {
+            self.sockets.register_trainer(pid);
         }
+        let (lines, outgoing) = mpsc::unbounded_channel();
+        let (signals, signalled) = mpsc::unbounded_channel();
+        let trainer = TrainerTask {
+            key,
+            socket,
+            outgoing: Some(outgoing),
+            signalled,
+            events: self.events.clone(),
+        };
+        tokio::spawn(trainer.run(child, listener));
+        let lines = Some(lines);
+        self.running.insert(key, TrainerHandle { lines, signals });
+        Ok(())
     }
 
     pub(super) fn send(&mut self, key: TrainerKey, line: ToTrainer) {
@@ -157,96 +147,60 @@ impl Trainers {
     }
 }
 
-/// Starts a trainer. Its socket listens before the process starts, so that the trainer can connect at once.
-fn start_process(mut command: Command, socket: &Path) -> std::io::Result<(Child, UnixListener)> {
-    let listener = UnixListener::bind(socket)?;
-    fs::set_permissions(socket, Permissions::from_mode(0o600))?;
-    let child = command.spawn()?;
-    Ok((child, listener))
-}
-
 struct TrainerTask {
     key: TrainerKey,
-    /// `None` if the process exited at once.
-    pid: Option<u32>,
     socket: PathBuf,
+    /// `None` once the trainer has connected.
+    outgoing: Option<mpsc::UnboundedReceiver<ToTrainer>>,
+    signalled: mpsc::UnboundedReceiver<Signal>,
     events: Events,
 }
 
 impl TrainerTask {
-    async fn run(
-        self,
-        mut child: Child,
-        listener: UnixListener,
-        outgoing: mpsc::UnboundedReceiver<ToTrainer>,
-        mut signals: mpsc::UnboundedReceiver<Signal>,
-    ) {
+    async fn run(mut self, mut child: Child, listener: UnixListener) {
+        let (device, pid) = (self.key.device, child.id());
         let last_words = Arc::new(Mutex::new(String::new()));
-        let output = child
-            .stdout
-            .take()
-            .map(|pipe| tokio::spawn(forward_output(pipe, self.key.device, None)));
-        let errors = child.stderr.take().map(|pipe| {
-            tokio::spawn(forward_output(
-                pipe,
-                self.key.device,
-                Some(Arc::clone(&last_words)),
-            ))
-        });
-        let mut outgoing = Some(outgoing);
-        let mut talk: Option<JoinHandle<()>> = None;
+        let (output, errors) = (child.stdout.take(), child.stderr.take());
+        let output = output.map(|pipe| tokio::spawn(forward_output(pipe, device, None)));
+        let errors = errors.map(|pipe| tokio::spawn(forward_output(pipe, device, Some(last_words.clone()))));
+        let mut talk = None;
         let status = loop {
             tokio::select! {
                 status = child.wait() => break status,
-                Some(signal) = signals.recv() => crate::child::send_signal(&child, signal),
-                accepted = listener.accept(), if outgoing.is_some() => {
-                    if let (Ok((stream, _)), Some(outgoing)) = (accepted, outgoing.take()) {
-                        talk = Some(tokio::spawn(exchange_messages(stream, outgoing, self.key, self.events.clone())));
-                    }
-                }
+                Some(signal) = self.signalled.recv() => crate::child::send_signal(&child, signal),
+                accepted = listener.accept(), if self.outgoing.is_some() => talk = self.talk(accepted),
             }
         };
         // A trainer that fails at once may have connected meanwhile.
-        if let Ok(Ok((stream, _))) = timeout(LAST_CONNECT_TIMEOUT, listener.accept()).await
-            && let Some(outgoing) = outgoing.take()
-        {
-            talk = Some(tokio::spawn(exchange_messages(
-                stream,
-                outgoing,
-                self.key,
-                self.events.clone(),
-            )));
+        if let Ok(accepted @ Ok(_)) = timeout(LAST_CONNECT_TIMEOUT, listener.accept()).await {
+            talk = talk.or_else(|| self.talk(accepted));
         }
         // The trainer's last messages and output must be handled before its exit.
-        for rest in [talk, output, errors].into_iter().flatten() {
-            let abort = rest.abort_handle();
-            if timeout(LAST_OUTPUT_TIMEOUT, rest).await.is_err() {
-                abort.abort();
-            }
+        for mut rest in [talk, output, errors].into_iter().flatten() {
+            let _ = timeout(LAST_OUTPUT_TIMEOUT, &mut rest).await;
+            rest.abort();
         }
         let _ = fs::remove_file(&self.socket);
-        if let Some(n_segments @ 1..) = self.pid.map(remove_segments) {
-            tracing::info!(
-                "removed {n_segments} shared memory segments left by the trainer of device {}",
-                self.key.device
-            );
+        if let Some(n @ 1..) = pid.map(remove_segments) {
+            tracing::info!("removed {n} shared memory segments left by the trainer of device {device}");
         }
         let last_words = last_words.lock().map(|words| words.clone()).unwrap_or_default();
-        let has_connected = outgoing.is_none();
-        let kind = match exit_kind(&status) {
-            ExitKind::Plain | ExitKind::Abnormal if !has_connected && status.as_ref().is_ok_and(is_exit) => {
-                ExitKind::NotStarted
-            }
-            kind => kind,
+        let by_itself = status.as_ref().is_ok_and(|status| status.code().is_some());
+        let (kind, how) = if by_itself && self.outgoing.is_some() {
+            (ExitKind::NotStarted, describe_start(device, &last_words))
+        } else {
+            (exit_kind(&status), describe(device, status, &last_words))
         };
-        let how = match kind {
-            ExitKind::NotStarted => describe_start(self.key.device, &last_words),
-            _ => describe(self.key.device, status, &last_words),
-        };
-        let _ = self.events.send(DaemonEvent::Input(Input::Trainer(
-            self.key,
-            TrainerEvent::Exited { how, kind },
-        )));
+        self.events
+            .send(Input::Trainer(self.key, TrainerEvent::Exited { how, kind }));
+    }
+
+    /// Begins to exchange messages, on the trainer's first connection only.
+    fn talk(&mut self, accepted: std::io::Result<(UnixStream, unix::SocketAddr)>) -> Option<JoinHandle<()>> {
+        let outgoing = self.outgoing.take()?;
+        let (stream, _) = accepted.ok()?;
+        let exchange = exchange_messages(stream, outgoing, self.key, self.events.clone());
+        Some(tokio::spawn(exchange))
     }
 }
 
@@ -265,24 +219,15 @@ async fn exchange_messages(
             }
         }
     });
-    let say = |event| {
-        // Fails only if the daemon is exiting.
-        let _ = events.send(DaemonEvent::Input(Input::Trainer(key, event)));
-    };
+    let say = |event| events.send(Input::Trainer(key, event));
     let mut reader = BufReader::new(reader);
     let last = loop {
         match read_message(&mut reader).await {
             Ok(Some(message)) => say(TrainerEvent::Message(message)),
-            Ok(None) => break TrainerEvent::LinkClosed,
-            Err(super::lines::LineError::Read(_) | super::lines::LineError::Truncated) => {
-                break TrainerEvent::LinkClosed;
-            }
+            Ok(None) | Err(LineError::Read(_) | LineError::Truncated) => break TrainerEvent::LinkClosed,
             Err(error) => {
-                let reason = format!(
-                    "the trainer of device {} broke the protocol: {}",
-                    key.device,
-                    error_chain(&error)
-                );
+                let how = error_chain(&error);
+                let reason = format!("the trainer of device {} broke the protocol: {how}", key.device);
                 break TrainerEvent::ProtocolError { reason };
             }
         }
@@ -293,20 +238,12 @@ async fn exchange_messages(
 
 /// Returns what an exit status reveals about who ended the process.
 fn exit_kind(status: &std::io::Result<ExitStatus>) -> ExitKind {
-    let Ok(status) = status else {
-        return ExitKind::Abnormal;
-    };
-    match (status.code(), status.signal()) {
-        (Some(0 | 1), _) => ExitKind::Plain,
-        (None, Some(signal)) if signal == Signal::TERM.as_raw() => ExitKind::Plain,
-        (None, Some(signal)) if signal == Signal::KILL.as_raw() => ExitKind::Killed,
+    match status {
+        Ok(status) if matches!(status.code(), Some(0 | 1)) => ExitKind::Plain,
+        Ok(status) if status.signal() == Some(Signal::TERM.as_raw()) => ExitKind::Plain,
+        Ok(status) if status.signal() == Some(Signal::KILL.as_raw()) => ExitKind::Killed,
         _ => ExitKind::Abnormal,
     }
-}
-
-/// Whether a process ended by itself, not by a signal.
-fn is_exit(status: &ExitStatus) -> bool {
-    status.code().is_some()
 }
 
 /// Describes a trainer that exited before it connected, which is mostly the dynamic loader's doing.
@@ -319,22 +256,17 @@ fn describe_start(device: DeviceIndex, last_words: &str) -> String {
 }
 
 fn describe(device: DeviceIndex, status: std::io::Result<ExitStatus>, last_words: &str) -> String {
-    let how = match status {
-        Ok(status) => match (status.code(), status.signal()) {
-            (Some(code), _) => format!("ended with exit status {code}"),
-            (None, Some(signal)) if signal == Signal::KILL.as_raw() => {
-                format!("was killed by signal {signal}, as happens when memory runs out; {LESS_MEMORY}")
-            }
-            (None, Some(signal)) => format!("was killed by signal {signal}"),
-            (None, None) => "ended".to_owned(),
-        },
+    let how = match status.map(|status| (status.code(), status.signal())) {
+        Ok((Some(code), _)) => format!("ended with exit status {code}"),
+        Ok((None, Some(signal))) if signal == Signal::KILL.as_raw() => {
+            format!("was killed by signal {signal}, as happens when memory runs out; {LESS_MEMORY}")
+        }
+        Ok((None, Some(signal))) => format!("was killed by signal {signal}"),
+        Ok((None, None)) => "ended".to_owned(),
         Err(error) => format!("ended with an unknown exit status ({error})"),
     };
-    if last_words.is_empty() {
-        format!("the trainer of device {device} {how}")
-    } else {
-        format!("the trainer of device {device} {how}: {last_words}")
-    }
+    let colon = if last_words.is_empty() { "" } else { ": " };
+    format!("the trainer of device {device} {how}{colon}{last_words}")
 }
 
 #[cfg(test)]

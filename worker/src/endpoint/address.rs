@@ -102,10 +102,7 @@ impl CoordinatorAddress {
         let text = std::fs::read_to_string(folder.join(COORDINATOR_FILE)).unwrap_or_default();
         match serde_json::from_str(&text) {
             Ok(CoordinatorFile::Finished) => Err(ConnectError::Finished),
-            Ok(CoordinatorFile::Listening(addresses)) => Ok(addresses
-                .iter()
-                .filter_map(|address| address.parse().ok())
-                .collect()),
+            Ok(CoordinatorFile::Listening(all)) => Ok(all.iter().flat_map(|text| text.parse()).collect()),
             Ok(CoordinatorFile::Stopped) => Err(ConnectError::Stopped),
             Err(_) => Err(ConnectError::NotStarted),
         }

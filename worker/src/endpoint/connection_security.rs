@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use clap::Args;
 use m2t_common::access::keyring_folder;
 
-use super::tls::{TlsSettings, TrustAnchor};
-use super::tokens::{TokenError, TokenSource};
+use super::tls::{TlsSettings, roots};
+use super::tokens::{TokenError, TokenSource, parse};
 
 /// Variable that contains a token. Other processes of the user can read it, so it is not passed on to child
 /// processes.
-pub(super) const TOKEN: &str = "M2T_TOKEN";
+const TOKEN: &str = "M2T_TOKEN";
 /// Variable that names a token file.
-pub(super) const TOKEN_FILE: &str = "M2T_TOKEN_FILE";
+const TOKEN_FILE: &str = "M2T_TOKEN_FILE";
 
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessArgs {
@@ -46,56 +46,33 @@ impl AccessArgs {
             ("--tls-key", &self.tls_key),
         ];
         for (flag, file) in files {
-            if let Some(file) = file {
-                typed.extend([flag.into(), file.into()]);
-            }
+            typed.extend(file.iter().flat_map(|file| [flag.into(), file.into()]));
         }
-        if self.insecure {
-            typed.push("--insecure".into());
-        }
+        typed.extend(self.insecure.then(|| "--insecure".into()));
         typed
     }
-}
 
-#[derive(Clone, Debug)]
-pub(super) enum ConnectionSecurity {
-    Plaintext,
-    Tls(TlsSettings),
-}
-
-impl ConnectionSecurity {
-    /// The command line takes precedence over the environment, which `variable` reads, and that over the tokens
-    /// in the folder `run`.
-    pub(super) fn of(
-        typed: &AccessArgs,
-        run: Option<PathBuf>,
-        variable: impl Fn(&str) -> Option<OsString>,
-    ) -> Result<Self, TokenError> {
-        if typed.insecure {
-            return Ok(Self::Plaintext);
+    /// Returns `None` with `--insecure`. The command line takes precedence over the environment, and that over the
+    /// tokens in the folder `run`.
+    pub(super) fn tls(&self, run: Option<PathBuf>) -> Result<Option<TlsSettings>, TokenError> {
+        if self.insecure {
+            return Ok(None);
         }
-        let named = |name: &str| variable(name).filter(|value| !value.is_empty());
-        let file = typed
-            .token_file
-            .clone()
-            .or_else(|| named(TOKEN_FILE).map(PathBuf::from));
-        let tokens = match (file, named(TOKEN)) {
-            (Some(file), _) => TokenSource::InFile(file),
-            (None, Some(token)) => TokenSource::Given(TokenError::parse_variable(&token)?),
-            (None, None) => TokenSource::Folders(run.into_iter().chain(keyring_folder(variable)).collect()),
+        let variable = |name: &str| std::env::var_os(name);
+        let named = |name| variable(name).filter(|value| !value.is_empty());
+        let tokens = match (&self.token_file, named(TOKEN_FILE), named(TOKEN)) {
+            (Some(file), ..) => TokenSource::InFile(file.clone()),
+            (_, Some(file), _) => TokenSource::InFile(file.into()),
+            (.., Some(token)) => {
+                let text = token.to_str().unwrap_or_default();
+                TokenSource::Given(parse(text, format!("the variable {TOKEN}"))?)
+            }
+            _ => TokenSource::Folders(run.into_iter().chain(keyring_folder(variable)).collect()),
         };
-        let authority = match &typed.tls_ca {
-            Some(path) => TrustAnchor::OfUser(super::tls::roots(path)?),
-            None => TrustAnchor::OfToken,
-        };
-        let shown = match (&typed.tls_cert, &typed.tls_key) {
-            (Some(certificate), Some(key)) => Some((certificate.clone(), key.clone())),
-            _ => None,
-        };
-        Ok(Self::Tls(TlsSettings {
+        Ok(Some(TlsSettings {
             tokens,
-            authority,
-            shown,
+            authority: self.tls_ca.as_deref().map(roots).transpose()?,
+            shown: self.tls_cert.clone().zip(self.tls_key.clone()),
         }))
     }
 }

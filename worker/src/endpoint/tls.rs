@@ -8,9 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use m2t_common::access::{
     CERTIFICATE_LIFETIME, CERTIFICATE_NAME, ChannelBinding, Credential, Fingerprint, Role, Token,
 };
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -22,10 +21,11 @@ use rustls::{
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tonic::metadata::AsciiMetadataValue;
 use webpki::EndEntityCert;
 
 use super::tokens::{TokenError, TokenSource, require_private};
-use super::{ConnectError, HostPort, shown};
+use super::{ConnectError, HostPort};
 
 /// In seconds.
 const DAY: u64 = 24 * 3600;
@@ -33,22 +33,16 @@ const DAY: u64 = 24 * 3600;
 #[derive(Clone, Debug)]
 pub(super) struct TlsSettings {
     pub(super) tokens: TokenSource,
-    pub(super) authority: TrustAnchor,
+    /// The user's certificate authority. Without one, the token identifies the coordinator.
+    pub(super) authority: Option<Arc<RootCertStore>>,
     /// Client certificate and its key.
     pub(super) shown: Option<(PathBuf, PathBuf)>,
-}
-
-/// What identifies the coordinator.
-#[derive(Clone, Debug)]
-pub(super) enum TrustAnchor {
-    OfToken,
-    OfUser(Arc<RootCertStore>),
 }
 
 /// An encrypted connection, and the credential that is valid on it.
 pub(super) struct TlsConnection {
     pub(super) stream: TlsStream<TcpStream>,
-    pub(super) credential: Option<Credential>,
+    pub(super) credential: Option<AsciiMetadataValue>,
 }
 
 impl TlsSettings {
@@ -68,20 +62,19 @@ impl TlsSettings {
         let (_, session) = stream.get_ref();
         let binding = session
             .export_keying_material([0; 32], ChannelBinding::LABEL, None)
-            .map_err(|error| ConnectError::Tls(io::Error::other(error)))?;
-        let is_its = |token: &&Token| self.is_by_user() || Some(token.fingerprint) == met;
+            .map_err(failed)?;
+        let is_its = |token: &&Token| self.authority.is_some() || Some(token.fingerprint) == met;
         let token = tokens.iter().find(is_its);
         if token.is_none() && self.shown.is_none() {
             return Err(self.no_token(&tokens, met, roles));
         }
-        Ok(TlsConnection {
-            credential: token.map(|token| Credential::of(token, &ChannelBinding(binding))),
-            stream,
-        })
-    }
-
-    fn is_by_user(&self) -> bool {
-        matches!(self.authority, TrustAnchor::OfUser(_))
+        let proof = token.map(|token| Credential::of(token, &ChannelBinding(binding)).to_string());
+        let mut credential = proof.and_then(|proof| proof.parse::<AsciiMetadataValue>().ok());
+        if let Some(credential) = &mut credential {
+            // Hides the credential in logs of the headers.
+            credential.set_sensitive(true);
+        }
+        Ok(TlsConnection { stream, credential })
     }
 
     fn config(
@@ -90,19 +83,16 @@ impl TlsSettings {
         address: &HostPort,
         met: &Arc<Mutex<Option<Fingerprint>>>,
     ) -> Result<(ClientConfig, ServerName<'static>), ConnectError> {
-        let failed = |error: Error| ConnectError::Tls(io::Error::other(error));
         let provider = Arc::new(ring::default_provider());
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(failed)?;
         let (verifier, name): (Arc<dyn ServerCertVerifier>, String) = match &self.authority {
-            TrustAnchor::OfUser(roots) => {
-                let verifier =
-                    WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), provider).build();
-                let verifier = verifier.map_err(|error| ConnectError::Tls(io::Error::other(error)))?;
-                (verifier, address.host().to_owned())
+            Some(roots) => {
+                let verifier = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), provider);
+                (verifier.build().map_err(failed)?, address.host().to_owned())
             }
-            TrustAnchor::OfToken => {
+            None => {
                 let known = tokens.iter().map(|token| token.fingerprint).collect();
                 let met = Arc::clone(met);
                 let verifier = PinnedVerifier { known, met, provider };
@@ -113,14 +103,16 @@ impl TlsSettings {
         let mut config = match &self.shown {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
-                let (chain, private) = load_client_certificate(certificate, key)?;
+                require_private(key)?;
+                let chain = certificates("--tls-cert", certificate)?;
+                let private =
+                    PrivateKeyDer::from_pem_file(key).map_err(|why| unusable("--tls-key", key, why))?;
                 builder.with_client_auth_cert(chain, private).map_err(failed)?
             }
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
         config.resumption = rustls::client::Resumption::disabled();
-        let name = ServerName::try_from(name).map_err(|error| ConnectError::Tls(io::Error::other(error)))?;
-        Ok((config, name))
+        Ok((config, ServerName::try_from(name).map_err(failed)?))
     }
 
     fn explain_failure(
@@ -137,58 +129,39 @@ impl TlsSettings {
             Some(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)) => {
                 self.no_token(tokens, met, roles)
             }
-            Some(Error::InvalidCertificate(reason)) => match self.clock_error(reason) {
-                Some(explained) => explained,
-                None => ConnectError::Tls(error),
-            },
+            Some(Error::InvalidCertificate(CertificateError::ExpiredContext { time, not_after })) => {
+                let past = time.as_secs().saturating_sub(not_after.as_secs());
+                match self.authority {
+                    Some(_) => ConnectError::Expired { days: past / DAY },
+                    // The coordinator issued its own certificate at most a day ago.
+                    None => ConnectError::Clock {
+                        days: (past + CERTIFICATE_LIFETIME.as_secs()) / DAY,
+                        side: "ahead of",
+                    },
+                }
+            }
+            Some(Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before })) => {
+                let behind = (not_before.as_secs() + DAY).saturating_sub(time.as_secs());
+                let days = behind.div_ceil(DAY);
+                ConnectError::Clock { days, side: "behind" }
+            }
             _ => ConnectError::Tls(error),
         }
     }
 
-    /// Explains a certificate that is not valid at the time of this machine's clock. The coordinator issued its own
-    /// at most a day ago.
-    fn clock_error(&self, error: &CertificateError) -> Option<ConnectError> {
-        match error {
-            CertificateError::ExpiredContext { time, not_after } => {
-                let past = time.as_secs().saturating_sub(not_after.as_secs());
-                Some(match self.authority {
-                    TrustAnchor::OfUser(_) => ConnectError::Expired { days: past / DAY },
-                    TrustAnchor::OfToken => ConnectError::Clock {
-                        days: (past + CERTIFICATE_LIFETIME.as_secs()) / DAY,
-                        side: "ahead of",
-                    },
-                })
-            }
-            CertificateError::NotValidYetContext { time, not_before } => Some(ConnectError::Clock {
-                days: (not_before.as_secs() + DAY)
-                    .saturating_sub(time.as_secs())
-                    .div_ceil(DAY),
-                side: "behind",
-            }),
-            _ => None,
-        }
-    }
-
     fn no_token(&self, tokens: &[Token], met: Option<Fingerprint>, roles: &[Role]) -> ConnectError {
-        match tokens.first() {
-            Some(token) if self.tokens.is_explicit() => {
-                let (short, wanted) = (shown(met), token.fingerprint);
-                let is_alike = short == wanted.short();
-                let whole = met.filter(|_| is_alike).map(|met| met.to_string());
-                ConnectError::OtherCertificate {
-                    met: whole.unwrap_or(short),
-                    wanted: if is_alike {
-                        wanted.to_string()
-                    } else {
-                        wanted.short()
-                    },
-                }
+        let short = met.map_or("(none was shown)".to_owned(), |met| met.short());
+        let (TokenSource::InFile(_) | TokenSource::Given(_), [named, ..]) = (&self.tokens, tokens) else {
+            let role = roles.first().copied().unwrap_or(Role::Viewer);
+            return ConnectError::NoToken { met: short, role };
+        };
+        let (met, wanted) = match met {
+            Some(met) if short == named.fingerprint.short() => {
+                (met.to_string(), named.fingerprint.to_string())
             }
-            _ => ConnectError::NoToken {
-                met: shown(met),
-                role: roles.first().copied().unwrap_or(Role::Viewer),
-            },
-        }
+            _ => (short, named.fingerprint.short()),
+        };
+        ConnectError::OtherCertificate { met, wanted }
     }
 }
 
@@ -258,35 +231,29 @@ impl ServerCertVerifier for PinnedVerifier {
 }
 
 pub(super) fn roots(path: &Path) -> Result<Arc<RootCertStore>, TokenError> {
-    let refuse = |why: String| TokenError::Certificate {
-        flag: "--tls-ca",
-        path: path.to_owned(),
-        why,
-    };
+    let flag = "--tls-ca";
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(path).map_err(|e| refuse(e.to_string()))? {
-        let certificate = certificate.map_err(|e| refuse(e.to_string()))?;
-        roots.add(certificate).map_err(|e| refuse(e.to_string()))?;
+    for certificate in certificates(flag, path)? {
+        roots.add(certificate).map_err(|why| unusable(flag, path, why))?;
     }
     if roots.is_empty() {
-        return Err(refuse("there is no certificate in it (PEM)".to_owned()));
+        return Err(unusable(flag, path, "there is no certificate in it (PEM)"));
     }
     Ok(Arc::new(roots))
 }
 
-type ClientCertificate = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+fn certificates(flag: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TokenError> {
+    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+    read.map_err(|why| unusable(flag, path, why))
+}
 
-fn load_client_certificate(certificate: &Path, key: &Path) -> Result<ClientCertificate, TokenError> {
-    let refuse = |flag, path: &Path, why: &dyn std::fmt::Display| TokenError::Certificate {
-        flag,
-        path: path.to_owned(),
-        why: why.to_string(),
-    };
-    require_private(key)?;
-    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let chain = chain.map_err(|error| refuse("--tls-cert", certificate, &error))?;
-    let private = PrivateKeyDer::from_pem_file(key).map_err(|error| refuse("--tls-key", key, &error))?;
-    Ok((chain, private))
+fn unusable(flag: &'static str, path: &Path, why: impl std::fmt::Display) -> TokenError {
+    let (path, why) = (path.to_owned(), why.to_string());
+    TokenError::Certificate { flag, path, why }
+}
+
+fn failed(error: impl std::error::Error + Send + Sync + 'static) -> ConnectError {
+    ConnectError::Tls(io::Error::other(error))
 }
 
 #[cfg(test)]

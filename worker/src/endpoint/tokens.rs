@@ -1,6 +1,5 @@
 //! Finds the token for a coordinator: on the command line, in the environment, or in the user's keyring.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,16 +32,6 @@ pub enum TokenError {
     },
 }
 
-impl TokenError {
-    pub(super) fn parse_variable(value: &OsStr) -> Result<Token, Self> {
-        let text = value.to_str().unwrap_or_default();
-        text.parse().map_err(|why| Self::Bad {
-            place: format!("the variable {}", super::connection_security::TOKEN),
-            why,
-        })
-    }
-}
-
 impl TokenSource {
     /// Returns the tokens to try, with those of the first role first. Fails if a named token cannot be used;
     /// unusable tokens in folders are skipped.
@@ -57,35 +46,24 @@ impl TokenSource {
                 };
                 let tokens = folders.iter().map(all).find(|tokens| !tokens.is_empty());
                 let tokens = tokens.unwrap_or_default();
-                let of_role = |role: &Role| {
-                    let role = *role;
-                    tokens
-                        .iter()
-                        .filter(move |token| token.grant.role == role)
-                        .copied()
-                };
-                Ok(roles.iter().flat_map(of_role).collect())
+                let of_role = |role| tokens.iter().filter(move |token| token.grant.role == role);
+                Ok(roles.iter().copied().flat_map(of_role).copied().collect())
             }
         }
-    }
-
-    /// Whether the user named a token, so that no other may be used.
-    pub(super) fn is_explicit(&self) -> bool {
-        !matches!(self, Self::Folders(_))
     }
 }
 
 fn read(path: &Path) -> Result<Token, TokenError> {
-    let refuse = |why| TokenError::Read {
-        path: path.to_owned(),
-        why,
-    };
     require_private(path)?;
-    let text = fs::read_to_string(path).map_err(refuse)?;
-    text.parse().map_err(|why| TokenError::Bad {
-        place: path.display().to_string(),
-        why,
-    })
+    let path = path.to_owned();
+    match fs::read_to_string(&path) {
+        Ok(text) => parse(&text, path.display().to_string()),
+        Err(why) => Err(TokenError::Read { path, why }),
+    }
+}
+
+pub(super) fn parse(text: &str, place: String) -> Result<Token, TokenError> {
+    text.parse().map_err(|why| TokenError::Bad { place, why })
 }
 
 /// Refuses a file with a secret that other users can read.

@@ -3,13 +3,11 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use m2t_common::machine_protocol::{DatasetInfo, DeviceInfo, FromMachine, Peer, Probe, ToMachine};
-use m2t_common::report::DeviceEvent;
+use m2t_common::machine_protocol::{
+    DatasetInfo, DeviceInfo, FromMachine, Peer, Probe, RunOutcome, ToMachine,
+};
 use m2t_common::trainer_protocol::{FromTrainer, ToTrainer};
 use m2t_common::{DeviceIndex, MachineName, Recipe};
-
-use super::Notice;
-use crate::exit_reason::ExitReason;
 
 #[derive(Clone, Debug)]
 pub struct MachineIdentity {
@@ -100,16 +98,6 @@ pub enum ExitKind {
     NotStarted,
 }
 
-impl ExitKind {
-    /// Returns the event for an exit that nobody asked for. A program that cannot start never will.
-    pub(super) fn event(self, reason: String) -> DeviceEvent {
-        match self {
-            Self::NotStarted => DeviceEvent::Refused { reason },
-            Self::Plain | Self::Killed | Self::Abnormal => DeviceEvent::Failed { reason },
-        }
-    }
-}
-
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     Send(FromMachine),
@@ -130,6 +118,24 @@ pub enum Effect {
     /// Close the trainer's connection and send SIGTERM.
     End(TrainerKey),
     Kill(TrainerKey),
-    Notify(Notice),
+    /// No decision depends on what is logged.
+    Log(Level, String),
     Exit(ExitReason),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Level {
+    Info,
+    Warning,
+    Error,
+    /// An error that the coordinator learns of, and logs as well.
+    Reported,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ExitReason {
+    /// The run is over for this machine. If it failed, the coordinator's log gives the reason.
+    Run(RunOutcome),
+    /// An option was invalid, or the coordinator refused the machine.
+    Refused { reason: String },
 }

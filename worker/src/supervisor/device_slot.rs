@@ -8,392 +8,282 @@
 //!    └──────────────────────── Start ────────────────────────┘  └─────── Start ───────┘
 //!
 //!  any stage ── stopped, finished, failed ──► Done
-//!  any stage ── not needed, hung ──► Ending ── exit ──► Absent
+//!  any stage ── not needed, hung ──► Ending, Hung ── exit ──► Absent
 //! ```
+//! Between the request to quiesce and its answer, a process is `Quiescing`.
+//!
 //! A device has at most one process: a new one starts only after its predecessor has exited. A device that
 //! failed in a generation is not restarted in it, because its group stays broken until the next generation. A
-//! process that fails on standby is restarted, with a growing delay (`Delayed`).
+//! process that fails on standby is restarted, with a growing delay.
 //!
 //! A process learns of a newer generation only after it has left the older one, so each message carries the
 //! generation it belongs to. Late messages are forwarded and do not change the slot.
 
+use std::time::Duration;
+
+use m2t_common::machine_protocol::GroupSpec;
 use m2t_common::report::DeviceEvent;
-use m2t_common::trainer_protocol::{FromTrainer, Prepare, ToTrainer};
+use m2t_common::trainer_protocol::{FromTrainer, GenerationConfig, Prepare, ToTrainer};
 use m2t_common::{DeviceIndex, Generation, Timestamp};
 
-use super::desired_state::{DesiredState, StandbyOrder, TrainOrder};
 use super::event_log::EventLog;
-use super::process_state::{
-    EndReason, GroupPart, KILL_GRACE, LiveProcess, ProcessState, STANDBY, SlotEvent, TrainerStage,
-};
+use super::process_state::{Process, Requests, Stage};
 use super::restarts::Restarts;
-use super::{Effect, Notice, TrainerKey};
+use super::{Effect, ExitKind, Level, Output, TrainerKey};
 
-#[derive(Debug)]
-pub(crate) struct DeviceSlot {
+pub(super) const STANDBY: FromTrainer = FromTrainer {
+    generation: Generation(0),
+    event: DeviceEvent::Standby,
+};
+
+/// Methods that return a [`FromTrainer`] return an event to report. Their `assigned` is the machine's generation.
+#[derive(Debug, Default)]
+pub(super) struct DeviceSlot {
     device: DeviceIndex,
     /// Number of the newest process; 0 before the first.
     serial: u64,
-    process: ProcessState,
+    pub(super) process: Option<Process>,
     /// Newest generation in which a process was started.
     started: Generation,
     restarts: Restarts,
-    log: EventLog,
+    /// Earliest start of a process on standby, which is delayed after repeated failures.
+    may_start: Timestamp,
+    /// That time, while such a process is wanted.
+    start_at: Option<Timestamp>,
+    pub(super) log: EventLog,
 }
 
 impl DeviceSlot {
-    pub(crate) fn new(device: DeviceIndex) -> Self {
+    pub(super) fn new(device: DeviceIndex) -> Self {
         Self {
             device,
-            serial: 0,
-            process: ProcessState::default(),
-            started: Generation(0),
-            restarts: Restarts::default(),
-            log: EventLog::default(),
+            ..Self::default()
         }
     }
 
-    pub(crate) fn key(&self) -> Option<TrainerKey> {
-        self.process.key()
+    pub(super) fn key(&self) -> Option<TrainerKey> {
+        Some(self.process.as_ref()?.key)
     }
 
-    pub(crate) fn log(&self) -> &EventLog {
-        &self.log
+    pub(super) fn stage(&self) -> Option<Stage> {
+        Some(self.process.as_ref()?.stage)
     }
 
-    pub(crate) fn log_mut(&mut self) -> &mut EventLog {
-        &mut self.log
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        self.process.as_ref().map_or(self.start_at, Process::deadline)
     }
 
-    pub(crate) fn is_in_group(&self) -> bool {
-        matches!(self.process.at(), Some(TrainerStage::InGroup(_)))
+    pub(super) fn is_in_group(&self) -> bool {
+        self.stage().is_some_and(Stage::is_in_group)
     }
 
     /// Whether the process is in a group or has just left one, so that others may need its state.
-    pub(crate) fn keeps_state(&self) -> bool {
-        matches!(
-            self.process.at(),
-            Some(TrainerStage::InGroup(_) | TrainerStage::Quiesced { .. })
-        )
-    }
-
-    /// Whether the trainer is on standby: started, in no group, without a state of the current generation.
-    pub(crate) fn is_on_standby(&self) -> bool {
-        matches!(self.process.at(), Some(TrainerStage::Standby { .. }))
+    pub(super) fn keeps_state(&self) -> bool {
+        self.is_in_group() || matches!(self.stage(), Some(Stage::Quiesced { .. }))
     }
 
     /// Returns the newest generation of the process, even if the process finished its work and exited.
-    pub(crate) fn last_generation(&self) -> Option<Generation> {
-        let living = self.process.at().map(TrainerStage::generation);
-        let done = self.log.has_done_its_work().then(|| self.log.generation());
-        living.or(done).filter(|generation| *generation > Generation(0))
+    pub(super) fn last_generation(&self) -> Option<Generation> {
+        let last = match &self.process {
+            Some(process) if !process.stage.is_ending() => Some(process.generation),
+            _ => self.log.has_done_its_work().then_some(self.log.generation),
+        };
+        last.filter(|generation| *generation > Generation(0))
     }
 
-    /// Whether the process was asked to exit.
-    pub(crate) fn is_ending(&self) -> bool {
-        matches!(self.process, ProcessState::Ending { .. })
-    }
-
-    /// Whether the exiting process was sent SIGKILL.
-    pub(crate) fn was_killed(&self) -> bool {
-        matches!(self.process, ProcessState::Ending { kill_at: None, .. })
-    }
-
-    /// Discards all generations, because another run has begun.
-    pub(crate) fn forget(&mut self, effects: &mut Vec<Effect>) {
-        self.begin_log(Generation(0), effects);
-        self.started = Generation(0);
-        self.restarts = Restarts::default();
-    }
-
-    /// Reconciles the slot with `desired`. Returns an event to report, if there is one.
-    pub(crate) fn reconcile(
-        &mut self,
-        now: Timestamp,
-        desired: DesiredState,
-        effects: &mut Vec<Effect>,
-    ) -> Option<FromTrainer> {
-        match desired {
-            DesiredState::Nothing => {
-                self.end(now, effects);
-                self.process.clear_delay();
-                None
-            }
-            DesiredState::StandBy(wait) => self.stand_by(now, wait, effects),
-            DesiredState::Train(order) => {
-                self.train(now, *order, effects);
-                None
-            }
+    /// Ends the process, and awaits no other.
+    pub(super) fn end(&mut self, out: &mut Output) {
+        self.start_at = None;
+        if let Some(process) = &mut self.process {
+            process.end(out);
         }
     }
 
-    fn stand_by(
+    /// Discards the process and all generations, because another run has begun.
+    pub(super) fn forget(&mut self, out: &mut Output) {
+        if let Some(process) = &mut self.process {
+            process.end(out);
+        }
+        self.begin(Generation(0), out);
+        self.restarts.reset();
+    }
+
+    /// Keeps a process in no group. One that is still in a group is killed unless it leaves `within` this time.
+    /// `prepare` is `None` if no new process may start.
+    pub(super) fn stand_by(
         &mut self,
-        now: Timestamp,
-        wait: StandbyOrder,
-        effects: &mut Vec<Effect>,
+        generation: Generation,
+        prepare: Option<Prepare>,
+        within: Duration,
+        out: &mut Output,
     ) -> Option<FromTrainer> {
-        match &mut self.process {
-            ProcessState::Absent { may_start } => {
-                let until = *may_start;
-                match wait.prepare {
-                    Some(prepare) if until <= now => self.prepare(prepare, effects),
-                    Some(_) => self.process = ProcessState::Delayed { until },
-                    None => {}
-                }
-                None
+        self.start_at = None;
+        let Some(process) = &mut self.process else {
+            self.prepare(prepare?, out);
+            return None;
+        };
+        process.vacate(within, out);
+        match process.stage {
+            Stage::Quiesced { state: None } if process.generation < generation => {
+                process.stage = Stage::Standby;
+                Some(STANDBY)
             }
-            ProcessState::Delayed { until } => {
-                match wait.prepare {
-                    Some(prepare) if *until <= now => self.prepare(prepare, effects),
-                    Some(_) => {}
-                    None => self.process.clear_delay(),
-                }
-                None
+            // The newer generation never began here, so this may be the newest state of all.
+            Stage::Quiesced { state: Some(step) } if process.generation < generation => {
+                let event = DeviceEvent::Quiesced { step, broken: None };
+                process.generation = generation;
+                self.log = EventLog::new(generation);
+                self.log.push(event.clone());
+                Some(FromTrainer { generation, event })
             }
-            ProcessState::Alive(living) => match &mut living.stage {
-                TrainerStage::InGroup(group) => {
-                    group.quiesce(living.key, now.after(wait.within), wait.within, effects);
-                    None
-                }
-                TrainerStage::Quiesced {
-                    generation: last,
-                    state,
-                } if *last < wait.generation => {
-                    let Some(step) = *state else {
-                        let last = *last;
-                        living.stage = TrainerStage::Standby { last };
-                        return Some(STANDBY);
-                    };
-                    // The newer generation never began here, so this may be the newest state of all.
-                    let (generation, broken) = (wait.generation, None);
-                    let event = DeviceEvent::Quiesced { step, broken };
-                    *last = generation;
-                    self.log = EventLog::new(generation);
-                    self.log.push(event.clone());
-                    Some(FromTrainer { generation, event })
-                }
-                TrainerStage::Done { .. } => {
-                    self.end(now, effects);
-                    None
-                }
-                TrainerStage::Preparing | TrainerStage::Standby { .. } | TrainerStage::Quiesced { .. } => {
-                    None
-                }
-            },
-            ProcessState::Ending { .. } => None,
+            _ => None,
         }
     }
 
-    fn train(&mut self, now: Timestamp, order: TrainOrder, effects: &mut Vec<Effect>) {
-        let generation = order.start.generation;
+    /// Keeps a process in `group`. One that is in an older group is killed unless it leaves `within` this time.
+    pub(super) fn train(
+        &mut self,
+        start: GenerationConfig,
+        group: &GroupSpec,
+        within: Duration,
+        out: &mut Output,
+    ) {
+        self.start_at = None;
+        let generation = start.generation;
         let is_new = self.started < generation;
-        self.process.clear_delay();
-        match &mut self.process {
-            ProcessState::Absent { .. } if is_new => {
-                let key = self.next_key();
-                let start = order.start.clone();
-                effects.push(Effect::Spawn(key, ToTrainer::Start(Box::new(start))));
-                self.begin(key, order, effects);
+        let start = ToTrainer::Start(Box::new(start));
+        let key = match &mut self.process {
+            None if is_new => self.spawn(start, out),
+            None => return,
+            // A preparing process reports `Standby` soon, and is started then.
+            Some(process) if is_new && matches!(process.stage, Stage::Standby | Stage::Quiesced { .. }) => {
+                out.push(Effect::SendToTrainer(process.key, start));
+                process.key
             }
-            ProcessState::Alive(living) => match &mut living.stage {
-                TrainerStage::InGroup(group) if group.generation == generation => {
-                    group.catch_up(living.key, order.rendezvous, order.stop_request, effects);
-                }
-                TrainerStage::InGroup(group) => {
-                    group.quiesce(living.key, now.after(order.within), order.within, effects);
-                }
-                TrainerStage::Standby { .. } | TrainerStage::Quiesced { .. } if is_new => {
-                    let key = living.key;
-                    let start = order.start.clone();
-                    effects.push(Effect::SendToTrainer(key, ToTrainer::Start(Box::new(start))));
-                    self.begin(key, order, effects);
-                }
-                TrainerStage::Done { generation: last } if *last < generation => self.end(now, effects),
-                // A preparing process reports `Standby` soon, and is started then.
-                TrainerStage::Preparing
-                | TrainerStage::Standby { .. }
-                | TrainerStage::Quiesced { .. }
-                | TrainerStage::Done { .. } => {}
-            },
-            ProcessState::Absent { .. } | ProcessState::Delayed { .. } | ProcessState::Ending { .. } => {}
-        }
+            Some(process) if process.generation < generation => return process.vacate(within, out),
+            Some(process) => return process.catch_up(group, out),
+        };
+        let process = Process::new(key, generation, Stage::InGroup(Requests::default()));
+        self.process.insert(process).catch_up(group, out);
+        self.begin(generation, out);
     }
 
-    /// Records that the process `key` was sent the start of a generation.
-    fn begin(&mut self, key: TrainerKey, order: TrainOrder, effects: &mut Vec<Effect>) {
-        let generation = order.start.generation;
-        let mut group = GroupPart::new(generation);
-        group.catch_up(key, order.rendezvous, order.stop_request, effects);
-        self.started = generation;
-        self.begin_log(generation, effects);
-        self.process = ProcessState::Alive(LiveProcess::new(key, TrainerStage::InGroup(group)));
-    }
-
-    fn begin_log(&mut self, generation: Generation, effects: &mut Vec<Effect>) {
+    fn begin(&mut self, generation: Generation, out: &mut Output) {
         if self.log.has_any_on_disk() {
-            effects.push(Effect::ForgetKept(self.device));
+            out.push(Effect::ForgetKept(self.device));
         }
+        self.started = generation;
         self.log = EventLog::new(generation);
     }
 
-    fn prepare(&mut self, prepare: Box<Prepare>, effects: &mut Vec<Effect>) {
-        if self.restarts.is_any() {
-            let device = self.device;
-            effects.push(Effect::Notify(Notice::StartsAgain { device }));
+    fn prepare(&mut self, prepare: Prepare, out: &mut Output) {
+        if out.now < self.may_start {
+            self.start_at = Some(self.may_start);
+            return;
         }
-        let key = self.next_key();
-        effects.push(Effect::Spawn(key, ToTrainer::Prepare(prepare)));
-        self.process = ProcessState::Alive(LiveProcess::new(key, TrainerStage::Preparing));
+        if self.restarts.is_any() {
+            let text = format!("restarting the trainer of device {}", self.device);
+            out.log(Level::Warning, text);
+        }
+        let key = self.spawn(ToTrainer::Prepare(Box::new(prepare)), out);
+        self.process = Some(Process::new(key, Generation(0), Stage::Preparing));
     }
 
-    fn next_key(&mut self) -> TrainerKey {
+    fn spawn(&mut self, first: ToTrainer, out: &mut Output) -> TrainerKey {
         self.serial += 1;
-        TrainerKey {
+        let key = TrainerKey {
             device: self.device,
             serial: self.serial,
-        }
+        };
+        out.push(Effect::Spawn(key, first));
+        key
     }
 
-    /// Handles a message of the running process. `assigned` is the machine's generation.
-    pub(crate) fn receive(
-        &mut self,
-        now: Timestamp,
-        message: FromTrainer,
-        assigned: Generation,
-        effects: &mut Vec<Effect>,
-    ) -> SlotEvent {
-        let ProcessState::Alive(living) = &mut self.process else {
-            return SlotEvent::Nothing;
-        };
-        let own = living.stage.generation();
-        if matches!(
-            message.event,
-            DeviceEvent::Failed { .. } | DeviceEvent::Refused { .. }
-        ) {
-            return self.fail(message.event, assigned);
+    /// Handles a message of the process's generation or an older one, other than a failure.
+    pub(super) fn receive(&mut self, message: FromTrainer, out: &mut Output) -> Option<FromTrainer> {
+        let process = self.working()?;
+        let generation = process.generation;
+        if message.generation < generation {
+            return (message.event != DeviceEvent::Standby).then_some(message);
         }
-        if message.generation > own {
-            return SlotEvent::ProtocolError(format!(
-                "the trainer of device {} broke the protocol: it reported an event of generation {}, in which it was never started",
-                self.device, message.generation
-            ));
-        }
-        if message.generation < own {
-            let is_known =
-                matches!(living.stage, TrainerStage::Done { .. }) || message.event == DeviceEvent::Standby;
-            return if is_known {
-                SlotEvent::Nothing
-            } else {
-                SlotEvent::Event(message)
-            };
-        }
-        if let (TrainerStage::InGroup(group), DeviceEvent::Progress) = (&mut living.stage, &message.event) {
-            group.postpone_quiesce(now);
+        process.stage = process.stage.after(&message.event, out.now)?;
+        match message.event {
             // Says nothing that is worth repeating after a reconnection.
-            return SlotEvent::Event(message);
+            DeviceEvent::Progress => return Some(message),
+            DeviceEvent::Stepped(_) => self.restarts.reset(),
+            _ => {}
         }
-        if !living.stage.follow(&message.event) {
-            return SlotEvent::Nothing;
+        if let Some(event) = self.remember(generation, &message.event) {
+            out.push(Effect::Keep(self.device, FromTrainer { generation, event }));
         }
-        if matches!(message.event, DeviceEvent::Stepped(_)) {
-            self.restarts.reset();
-        }
-        if own > Generation(0)
-            && self.log.generation() == own
-            && let Some(event) = self.log.push(message.event.clone())
-        {
-            let generation = own;
-            effects.push(Effect::Keep(self.device, FromTrainer { generation, event }));
-        }
-        SlotEvent::Event(message)
+        Some(message)
     }
 
-    /// Records the failure or refusal of the running process. Does nothing if it had already stopped, finished
-    /// or failed.
-    pub(crate) fn fail(&mut self, event: DeviceEvent, assigned: Generation) -> SlotEvent {
-        let ProcessState::Alive(living) = &mut self.process else {
-            return SlotEvent::Nothing;
+    /// Records the failure or refusal of the process.
+    pub(super) fn fail(&mut self, event: DeviceEvent, assigned: Generation) -> Option<FromTrainer> {
+        let process = self.working()?;
+        if !process.stage.is_in_group() {
+            process.generation = assigned;
+        }
+        process.stage = Stage::Done;
+        let generation = process.generation;
+        Some(self.count_failure(event, generation))
+    }
+
+    /// Handles the exit of the process. Yields no event if it had finished its work or was asked to exit.
+    pub(super) fn exited(
+        &mut self,
+        reason: String,
+        kind: ExitKind,
+        assigned: Generation,
+        out: &mut Output,
+    ) -> Option<FromTrainer> {
+        let process = self.process.as_ref()?;
+        let by_itself = match kind {
+            ExitKind::Plain => false,
+            ExitKind::Killed => process.kill_at.is_some(),
+            ExitKind::Abnormal | ExitKind::NotStarted => true,
         };
-        let generation = match &living.stage {
-            TrainerStage::Done { .. } => return SlotEvent::Nothing,
-            TrainerStage::InGroup(group) => group.generation,
-            TrainerStage::Preparing | TrainerStage::Standby { .. } | TrainerStage::Quiesced { .. } => {
-                assigned
+        // The trainer may have died before it was asked to exit, because the coordinator can learn of the death
+        // first from a peer.
+        if by_itself && process.stage.is_ending() {
+            out.log(Level::Reported, format!("generation {assigned}: {reason}"));
+        }
+        let failure = match (process.stage, kind) {
+            (Stage::Hung { within }, _) => {
+                let (device, within) = (self.device, within.as_secs_f64());
+                let reason =
+                    format!("the trainer of device {device} did not answer within {within} s and was killed");
+                Some(self.count_failure(DeviceEvent::Failed { reason }, process.generation))
             }
+            // A program that cannot start never will.
+            (_, ExitKind::NotStarted) => self.fail(DeviceEvent::Refused { reason }, assigned),
+            _ => self.fail(DeviceEvent::Failed { reason }, assigned),
         };
-        living.stage = TrainerStage::Done { generation };
-        self.failed(event, generation)
+        self.process = None;
+        self.may_start = out.now.after(self.restarts.delay());
+        failure
     }
 
-    fn failed(&mut self, event: DeviceEvent, generation: Generation) -> SlotEvent {
+    /// Returns the process, unless it has stopped, finished or failed, or was asked to exit.
+    fn working(&mut self) -> Option<&mut Process> {
+        let process = self.process.as_mut()?;
+        (process.stage != Stage::Done && !process.stage.is_ending()).then_some(process)
+    }
+
+    fn count_failure(&mut self, event: DeviceEvent, generation: Generation) -> FromTrainer {
         match event {
             DeviceEvent::Refused { .. } => self.restarts.count_refusal(),
             _ => self.restarts.count(),
         }
-        // A failure on standby is not logged: if it were repeated, the coordinator would count it twice.
-        if self.log.generation() == generation && generation > Generation(0) {
-            self.log.push(event.clone());
-        }
-        SlotEvent::Event(FromTrainer { generation, event })
+        self.remember(generation, &event);
+        FromTrainer { generation, event }
     }
 
-    /// Gives the trainer [`KILL_GRACE`] to exit after it closed its connection.
-    pub(crate) fn link_closed(&mut self, now: Timestamp) {
-        if let ProcessState::Alive(living) = &mut self.process {
-            living.kill_at = Some(now.after(KILL_GRACE));
-        }
-    }
-
-    pub(crate) fn end(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
-        if let ProcessState::Alive(living) = &self.process {
-            let key = living.key;
-            effects.push(Effect::End(key));
-            self.process = ProcessState::Ending {
-                key,
-                generation: living.stage.generation(),
-                kill_at: Some(now.after(KILL_GRACE)),
-                why: EndReason::Asked,
-            };
-        }
-    }
-
-    /// Handles the exit of the process, which `exit` describes in case nobody asked for it.
-    pub(crate) fn process_exited(
-        &mut self,
-        now: Timestamp,
-        exit: DeviceEvent,
-        assigned: Generation,
-    ) -> SlotEvent {
-        let heard = match &self.process {
-            ProcessState::Ending {
-                generation,
-                why: EndReason::Hung { within },
-                ..
-            } => {
-                let (device, generation) = (self.device, *generation);
-                let reason = format!(
-                    "the trainer of device {device} did not answer within {} and was killed",
-                    super::notice::seconds_text(*within)
-                );
-                self.failed(DeviceEvent::Failed { reason }, generation)
-            }
-            ProcessState::Alive(_) => self.fail(exit, assigned),
-            ProcessState::Absent { .. } | ProcessState::Delayed { .. } | ProcessState::Ending { .. } => {
-                SlotEvent::Nothing
-            }
-        };
-        let may_start = now.after(self.restarts.delay());
-        self.process = ProcessState::Absent { may_start };
-        heard
-    }
-
-    pub(crate) fn deadline(&self) -> Option<Timestamp> {
-        self.process.deadline()
-    }
-
-    /// Kills the process if its deadline has passed.
-    pub(crate) fn tick(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
-        self.process.tick(now, self.device, effects);
+    /// Adds an event to the log of its generation. Returns a step report that must move to the disk. A failure on
+    /// standby is not logged: if it were repeated, the coordinator would count it twice.
+    fn remember(&mut self, generation: Generation, event: &DeviceEvent) -> Option<DeviceEvent> {
+        let is_logged = generation > Generation(0) && self.log.generation == generation;
+        is_logged.then(|| self.log.push(event.clone()))?
     }
 }

@@ -16,7 +16,8 @@ pub(crate) const MAX_EVENTS: usize = 4_096;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EventLog {
-    generation: Generation,
+    /// Generation of the events; 0 before the first trainer ran.
+    pub(crate) generation: Generation,
     events: VecDeque<DeviceEvent>,
     /// The newest step that the coordinator has recorded.
     recorded: Step,
@@ -32,11 +33,6 @@ impl EventLog {
             generation,
             ..Self::default()
         }
-    }
-
-    /// Generation of the events; 0 before the first trainer ran.
-    pub(crate) fn generation(&self) -> Generation {
-        self.generation
     }
 
     /// Adds an event. Returns a step report that must move to the disk.
@@ -97,10 +93,8 @@ impl EventLog {
 
     /// Whether the device did the last step of the run.
     pub(crate) fn is_finished(&self) -> bool {
-        self.events
-            .iter()
-            .rev()
-            .any(|event| matches!(event, DeviceEvent::Finished { .. }))
+        let is_last = |event| matches!(event, &DeviceEvent::Finished { .. });
+        self.events.iter().rev().any(is_last)
     }
 
     /// Whether the device stopped as requested or finished the run.

@@ -1,34 +1,31 @@
 //! The daemon's lifecycle: heartbeats, leaving the run, exiting.
 
-use std::time::Duration;
-
-use m2t_common::machine_protocol::{Assignment, FromMachine, Work};
+use m2t_common::machine_protocol::{FromMachine, RunOutcome, Work};
 use m2t_common::{Generation, Timestamp};
 
-use m2t_common::timeouts::RunTimeouts;
-
 use super::device_slot::DeviceSlot;
-use super::{CoordinatorLink, Effect, Lifecycle, Notice, Supervisor};
-use crate::exit_reason::ExitReason;
+use super::{CoordinatorLink, Effect, ExitReason, Level, Lifecycle, Supervisor};
 
 /// Time that a finished daemon waits for its coordinator, in heartbeat timeouts.
 const FINISHED_TIMEOUT_FACTOR: u32 = 40;
 
 impl Supervisor {
     /// Leaves the run at the next step boundary upon the first signal, and exits at once upon the second.
-    pub(super) fn stop_requested(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
+    pub(super) fn stop_requested(&mut self) {
         let is_training = self.slots.values().any(DeviceSlot::keeps_state);
         match &self.lifecycle {
             Lifecycle::Running if self.link == CoordinatorLink::Down && !is_training => {
-                self.end(now, ExitReason::Stopped, effects);
+                self.end(ExitReason::Run(RunOutcome::Stopped));
             }
             Lifecycle::Running => {
-                effects.push(Effect::Notify(Notice::Leaving));
-                self.request_leave(now, effects);
+                let text = "leaving: waiting for the group to stop at a step boundary; a second signal exits at once";
+                self.out.log(Level::Info, text);
+                self.request_leave();
             }
             Lifecycle::Leaving { .. } | Lifecycle::Ending(_) => {
-                effects.extend(self.slots.values().filter_map(DeviceSlot::key).map(Effect::Kill));
-                effects.push(Effect::Exit(ExitReason::Stopped));
+                let keys = self.slots.values().filter_map(DeviceSlot::key);
+                self.out.effects.extend(keys.map(Effect::Kill));
+                self.out.push(Effect::Exit(ExitReason::Run(RunOutcome::Stopped)));
             }
         }
     }
@@ -36,24 +33,24 @@ impl Supervisor {
     /// Asks the coordinator to drain the group. No drain is possible if no trainer is in a group or the
     /// coordinator is disconnected. The daemon then leaves after the heartbeat timeout, unless it reconnects
     /// before.
-    pub(super) fn request_leave(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
+    pub(super) fn request_leave(&mut self) {
         let is_training = self.slots.values().any(DeviceSlot::keeps_state);
         let within = if is_training && self.link == CoordinatorLink::Admitted {
-            self.timeouts().daemon_drain()
+            self.timeouts.daemon_drain()
         } else {
-            self.heartbeat_timeout()
+            self.timeouts.machine_loss()
         };
         self.lifecycle = Lifecycle::Leaving {
-            until: now.after(within),
+            until: self.out.now.after(within),
         };
         if self.link == CoordinatorLink::Admitted {
-            self.send(now, FromMachine::Leaving, effects);
+            self.out.send(FromMachine::Leaving);
         }
     }
 
     /// Waits longer for the drain, because a trainer makes progress towards its step boundary.
-    pub(super) fn postpone_leave(&mut self, now: Timestamp) {
-        let later = now.after(self.timeouts().daemon_drain());
+    pub(super) fn postpone_leave(&mut self) {
+        let later = self.out.now.after(self.timeouts.daemon_drain());
         if let Lifecycle::Leaving { until } = &mut self.lifecycle
             && self.link == CoordinatorLink::Admitted
         {
@@ -62,91 +59,74 @@ impl Supervisor {
     }
 
     /// Ends all trainers, then the daemon. Only the first reason counts.
-    pub(super) fn end(&mut self, now: Timestamp, ending: ExitReason, effects: &mut Vec<Effect>) {
+    pub(super) fn end(&mut self, ending: ExitReason) {
         if !matches!(self.lifecycle, Lifecycle::Ending(_)) {
             self.lifecycle = Lifecycle::Ending(ending);
-            self.reconcile(now, effects);
+            self.reconcile();
         }
     }
 
     /// Discards the previous run, because the coordinator has another one, whose generations start anew.
-    pub(super) fn forget_run(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
-        effects.push(Effect::Notify(Notice::AnotherRun));
-        self.assignment = Assignment {
-            generation: Generation(0),
-            work: Work::Idle,
-        };
+    pub(super) fn forget_run(&mut self) {
+        let text = "the coordinator has another run now; discarding the previous one";
+        self.out.log(Level::Warning, text);
+        (self.generation, self.work) = (Generation(0), Work::Idle);
         for slot in self.slots.values_mut() {
-            slot.end(now, effects);
-            slot.forget(effects);
+            slot.forget(&mut self.out);
         }
     }
 
-    pub(super) fn tick(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
-        let is_due = |slot: &DeviceSlot| slot.deadline().is_some_and(|deadline| deadline <= now);
-        let is_any_due = self.slots.values().any(is_due);
-        for slot in self.slots.values_mut() {
-            slot.tick(now, effects);
+    pub(super) fn tick(&mut self) {
+        if self.slots.values().any(|slot| self.out.is_due(slot.deadline())) {
+            for process in self.slots.values_mut().flat_map(|slot| &mut slot.process) {
+                process.kill_if_overdue(&mut self.out);
+            }
+            self.reconcile();
         }
-        if is_any_due {
-            self.reconcile(now, effects);
+        if self.out.is_due(self.finished_unheard_at()) {
+            let silence = self.out.now.since(self.last_heard).as_secs_f64();
+            let text = format!(
+                "the run finished, but the coordinator has been away for {silence} s; exiting without it"
+            );
+            self.out.log(Level::Warning, text);
+            self.end(ExitReason::Run(RunOutcome::Finished));
         }
-        if self.finished_unheard_at().is_some_and(|deadline| deadline <= now) {
-            let silence = now.since(self.last_heard);
-            effects.push(Effect::Notify(Notice::FinishedUnheard { silence }));
-            self.end(now, ExitReason::Finished, effects);
+        if self.out.is_due(self.leave_at()) {
+            self.out
+                .log(Level::Warning, "leaving now: the group did not stop in time");
+            self.end(ExitReason::Run(RunOutcome::Stopped));
         }
-        if let Lifecycle::Leaving { until } = self.lifecycle
-            && until <= now
-        {
-            effects.push(Effect::Notify(Notice::LeftWithoutDrain));
-            self.end(now, ExitReason::Stopped, effects);
+        if self.out.is_due(self.recheck) {
+            self.repeat_preflight();
         }
-        if self.recheck.is_some_and(|due| due <= now) {
-            self.repeat_preflight(effects);
+        if self.out.is_due(self.heartbeat_due()) {
+            self.out.send(FromMachine::Heartbeat);
         }
-        if self.heartbeat_due().is_some_and(|due| due <= now) {
-            self.send(now, FromMachine::Heartbeat, effects);
+    }
+
+    /// Returns when a daemon that is leaving stops waiting for the drain.
+    pub(super) fn leave_at(&self) -> Option<Timestamp> {
+        match self.lifecycle {
+            Lifecycle::Leaving { until } => Some(until),
+            Lifecycle::Running | Lifecycle::Ending(_) => None,
         }
     }
 
     /// When the daemon exits without a dismissal: its trainers finished the run, but the coordinator has been
     /// away for long. Nothing is lost, because the output folder holds all results.
     pub(super) fn finished_unheard_at(&self) -> Option<Timestamp> {
-        let assigned = self.assignment.generation;
-        let mut logs = self.slots.values().map(DeviceSlot::log);
-        let is_finished = logs.any(|log| log.generation() == assigned && log.is_finished());
+        let mut logs = self.slots.values().map(|slot| &slot.log);
+        let is_finished = logs.any(|log| log.generation == self.generation && log.is_finished());
         let is_training = self.slots.values().any(DeviceSlot::is_in_group);
         let is_unheard =
             self.link != CoordinatorLink::Admitted && !matches!(self.lifecycle, Lifecycle::Ending(_));
-        (is_finished && !is_training && is_unheard).then(|| {
-            self.last_heard
-                .after(self.heartbeat_timeout() * FINISHED_TIMEOUT_FACTOR)
-        })
+        let patience = self.timeouts.machine_loss() * FINISHED_TIMEOUT_FACTOR;
+        (is_finished && !is_training && is_unheard).then(|| self.last_heard.after(patience))
     }
 
     /// Returns when the next heartbeat is due; `None` while disconnected or before the first welcome.
     pub(super) fn heartbeat_due(&self) -> Option<Timestamp> {
-        let welcome = self.admission.welcome()?;
-        (self.link != CoordinatorLink::Down).then(|| {
-            self.last_sent
-                .after(RunTimeouts::of(welcome.heartbeat_timeout).heartbeat())
-        })
-    }
-
-    pub(super) fn send(&mut self, now: Timestamp, message: FromMachine, effects: &mut Vec<Effect>) {
-        self.last_sent = now;
-        effects.push(Effect::Send(message));
-    }
-
-    fn timeouts(&self) -> RunTimeouts {
-        RunTimeouts::of(self.heartbeat_timeout())
-    }
-
-    fn heartbeat_timeout(&self) -> Duration {
-        let welcome = self.admission.welcome();
-        welcome.map_or(RunTimeouts::default().machine_loss(), |welcome| {
-            welcome.heartbeat_timeout
-        })
+        let is_expected = self.admission.is_some() && self.link != CoordinatorLink::Down;
+        is_expected.then(|| self.out.last_sent.after(self.timeouts.heartbeat()))
     }
 }

@@ -1,325 +1,171 @@
-//! The state of a device's process, and its deadlines. The module `device_slot` makes the transitions.
+//! A trainer process: its stage, what it was sent, and its deadlines.
 
 use std::time::Duration;
 
-use m2t_common::machine_protocol::StopRequest;
-use m2t_common::report::{DeviceEvent, Rendezvous};
-use m2t_common::trainer_protocol::{FromTrainer, ToTrainer};
-use m2t_common::{DeviceIndex, Generation, Step, Timestamp};
+use m2t_common::machine_protocol::{GroupSpec, StopRequest};
+use m2t_common::report::DeviceEvent;
+use m2t_common::trainer_protocol::ToTrainer;
+use m2t_common::{Generation, Step, Timestamp};
 
-use super::{Effect, Notice, TrainerKey};
+use super::{Effect, Level, Output, TrainerKey};
 
 /// Time that a trainer has to exit before it is killed. A healthy trainer needs milliseconds; only a hung or
 /// suspended one uses it up.
-pub(crate) const KILL_GRACE: Duration = Duration::from_secs(1);
-
-pub(crate) const STANDBY: FromTrainer = FromTrainer {
-    generation: Generation(0),
-    event: DeviceEvent::Standby,
-};
-
-/// Consequence of a trainer's message or exit.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum SlotEvent {
-    Nothing,
-    Event(FromTrainer),
-    /// The trainer broke the protocol, for this reason.
-    ProtocolError(String),
-}
+pub(super) const KILL_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(super) enum ProcessState {
-    Absent {
-        /// Earliest start of a process on standby, which is delayed after repeated failures.
-        may_start: Timestamp,
-    },
-    /// The next process starts at this time.
-    Delayed {
-        until: Timestamp,
-    },
-    Alive(LiveProcess),
-    Ending {
-        key: TrainerKey,
-        generation: Generation,
-        /// `None` once SIGKILL was sent.
-        kill_at: Option<Timestamp>,
-        why: EndReason,
-    },
-}
-
-#[derive(Debug)]
-pub(super) enum EndReason {
-    Asked,
-    /// The process did not leave its group within this time.
-    Hung {
-        within: Duration,
-    },
-}
-
-#[derive(Debug)]
-pub(super) struct LiveProcess {
+pub(super) struct Process {
     pub(super) key: TrainerKey,
-    pub(super) stage: TrainerStage,
-    /// When the process must have exited, once it has closed its connection.
+    /// Its newest generation; 0 before the first.
+    pub(super) generation: Generation,
+    pub(super) stage: Stage,
+    /// When it must have exited, after its connection was closed. `None` again once SIGKILL was sent.
     pub(super) kill_at: Option<Timestamp>,
 }
 
-#[derive(Debug)]
-pub(super) enum TrainerStage {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
     /// Loading the data index, before standby.
     Preparing,
-    /// In no group. `last` is older than the machine's generation.
-    Standby {
-        last: Generation,
-    },
-    InGroup(GroupPart),
-    /// Left its group, and keeps its state for the next one.
-    Quiesced {
-        generation: Generation,
-        /// `None` if it left before it had a whole state.
-        state: Option<Step>,
-    },
+    /// In no group. Its generation is older than the machine's.
+    Standby,
+    /// Was sent the start of its generation.
+    InGroup(Requests),
+    /// Was asked to leave its group by `until`, which is `within` after the request or its last progress.
+    Quiescing { until: Timestamp, within: Duration },
+    /// Left its group, and keeps its state for the next one. `None` if it left before it had a whole state.
+    Quiesced { state: Option<Step> },
     /// Stopped, finished or failed; the process exits by itself.
-    Done {
-        generation: Generation,
-    },
+    Done,
+    /// Was asked to exit.
+    Ending,
+    /// Was killed, because it did not leave its group within this time.
+    Hung { within: Duration },
 }
 
 /// What a process was sent in a generation after its start. Requests only become stronger, so a repeated or
 /// late assignment revokes nothing.
-#[derive(Debug)]
-pub(super) struct GroupPart {
-    pub(super) generation: Generation,
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Requests {
     has_joined: bool,
     stop_request: StopRequest,
-    quiesce: Option<QuiesceRequest>,
 }
 
-/// A request to leave the group by `until`, which is `within` after the request.
-#[derive(Debug)]
-struct QuiesceRequest {
-    until: Timestamp,
-    within: Duration,
-}
-
-impl Default for ProcessState {
-    fn default() -> Self {
-        Self::Absent {
-            may_start: Timestamp(0),
-        }
-    }
-}
-
-impl ProcessState {
-    pub(super) fn key(&self) -> Option<TrainerKey> {
-        match self {
-            Self::Absent { .. } | Self::Delayed { .. } => None,
-            Self::Alive(living) => Some(living.key),
-            Self::Ending { key, .. } => Some(*key),
-        }
+impl Stage {
+    pub(super) fn is_in_group(self) -> bool {
+        matches!(self, Self::InGroup(_) | Self::Quiescing { .. })
     }
 
-    pub(super) fn at(&self) -> Option<&TrainerStage> {
-        match self {
-            Self::Alive(living) => Some(&living.stage),
-            Self::Absent { .. } | Self::Delayed { .. } | Self::Ending { .. } => None,
-        }
+    /// Whether the daemon ends the process, and no longer listens to it.
+    pub(super) fn is_ending(self) -> bool {
+        matches!(self, Self::Ending | Self::Hung { .. })
     }
 
-    pub(super) fn clear_delay(&mut self) {
-        if let Self::Delayed { until } = *self {
-            *self = Self::Absent { may_start: until };
-        }
-    }
-
-    pub(super) fn deadline(&self) -> Option<Timestamp> {
-        match self {
-            Self::Absent { .. } => None,
-            Self::Delayed { until } => Some(*until),
-            Self::Alive(living) => living.kill_at.into_iter().chain(living.quiesce_deadline()).min(),
-            Self::Ending { kill_at, .. } => *kill_at,
-        }
-    }
-
-    /// Kills the process if its deadline has passed.
-    pub(super) fn tick(&mut self, now: Timestamp, device: DeviceIndex, effects: &mut Vec<Effect>) {
-        let mut kill = |key, generation, within| {
-            effects.push(Effect::Notify(Notice::Killed {
-                device,
-                generation,
+    /// Returns the stage after an event of the process; `None` if the event does not fit this stage.
+    pub(super) fn after(self, event: &DeviceEvent, now: Timestamp) -> Option<Self> {
+        Some(match (self, event) {
+            (Self::Preparing, DeviceEvent::Standby) => Self::Standby,
+            // Checkpoints are written in the background and may complete after the process left its group.
+            (
+                Self::Quiesced { .. } | Self::Standby,
+                DeviceEvent::Checkpointed(_) | DeviceEvent::CheckpointFailed { .. },
+            ) => self,
+            _ if !self.is_in_group() => return None,
+            (_, DeviceEvent::Quiesced { step, .. }) => Self::Quiesced { state: Some(*step) },
+            // A device that left before it had a whole state says that it is on standby.
+            (_, DeviceEvent::Standby) => Self::Quiesced { state: None },
+            (_, DeviceEvent::Stopped { .. } | DeviceEvent::Finished { .. }) => Self::Done,
+            (Self::Quiescing { until, within }, DeviceEvent::Progress) => Self::Quiescing {
+                until: until.max(now.after(within)),
                 within,
-            }));
-            effects.push(Effect::Kill(key));
-        };
-        match self {
-            Self::Alive(living) => {
-                let (key, generation) = (living.key, living.stage.generation());
-                if let Some(within) = living.unanswered(now) {
-                    kill(key, generation, Some(within));
-                    *self = Self::Ending {
-                        key,
-                        generation,
-                        kill_at: None,
-                        why: EndReason::Hung { within },
-                    };
-                } else if living.kill_at.is_some_and(|at| at <= now) {
-                    kill(key, generation, None);
-                    living.kill_at = None;
-                }
-            }
-            Self::Ending {
-                key,
-                generation,
-                kill_at,
-                ..
-            } if kill_at.is_some_and(|at| at <= now) => {
-                kill(*key, *generation, None);
-                *kill_at = None;
-            }
-            Self::Absent { .. } | Self::Delayed { .. } | Self::Ending { .. } => {}
-        }
+            },
+            _ => self,
+        })
     }
 }
 
-impl LiveProcess {
-    pub(super) fn new(key: TrainerKey, stage: TrainerStage) -> Self {
+impl Process {
+    pub(super) fn new(key: TrainerKey, generation: Generation, stage: Stage) -> Self {
         Self {
             key,
+            generation,
             stage,
             kill_at: None,
         }
     }
 
-    fn quiesce_request(&self) -> Option<&QuiesceRequest> {
-        match &self.stage {
-            TrainerStage::InGroup(group) => group.quiesce.as_ref(),
-            TrainerStage::Preparing
-            | TrainerStage::Standby { .. }
-            | TrainerStage::Quiesced { .. }
-            | TrainerStage::Done { .. } => None,
-        }
-    }
-
-    fn quiesce_deadline(&self) -> Option<Timestamp> {
-        self.quiesce_request().map(|asked| asked.until)
-    }
-
-    fn unanswered(&self, now: Timestamp) -> Option<Duration> {
-        self.quiesce_request()
-            .filter(|asked| asked.until <= now)
-            .map(|asked| asked.within)
-    }
-}
-
-impl TrainerStage {
-    /// Newest generation of the process; 0 before the first.
-    pub(super) fn generation(&self) -> Generation {
-        match self {
-            Self::Preparing => Generation(0),
-            Self::Standby { last } => *last,
-            Self::InGroup(group) => group.generation,
-            Self::Quiesced { generation, .. } | Self::Done { generation } => *generation,
-        }
-    }
-
-    /// Follows an event of the process. Returns whether the event fits this stage.
-    pub(super) fn follow(&mut self, event: &DeviceEvent) -> bool {
-        match (&mut *self, event) {
-            (Self::Preparing, DeviceEvent::Standby) => *self = Self::Standby { last: Generation(0) },
-            (Self::InGroup(group), DeviceEvent::Quiesced { .. } | DeviceEvent::Standby) => {
-                let generation = group.generation;
-                // A device that left before it had a whole state says that it is on standby.
-                let state = match event {
-                    DeviceEvent::Quiesced { step, .. } => Some(*step),
-                    _ => None,
-                };
-                *self = Self::Quiesced { generation, state };
-            }
-            (Self::InGroup(group), DeviceEvent::Stopped { .. } | DeviceEvent::Finished { .. }) => {
-                let generation = group.generation;
-                *self = Self::Done { generation };
-            }
-            // Checkpoints are written in the background and may complete after the process left its group.
-            (Self::InGroup(_), _)
-            | (
-                Self::Quiesced { .. } | Self::Standby { .. },
-                DeviceEvent::Checkpointed(_) | DeviceEvent::CheckpointFailed { .. },
-            ) => {}
-            _ => return false,
-        }
-        true
-    }
-}
-
-impl GroupPart {
-    pub(super) fn new(generation: Generation) -> Self {
-        Self {
-            generation,
-            has_joined: false,
-            stop_request: StopRequest::Continue,
-            quiesce: None,
-        }
-    }
-
     /// Sends what the process has not received yet. After a quiesce request, it needs nothing more.
-    pub(super) fn catch_up(
-        &mut self,
-        key: TrainerKey,
-        rendezvous: Option<Rendezvous>,
-        stop_request: StopRequest,
-        effects: &mut Vec<Effect>,
-    ) {
-        let generation = self.generation;
-        if self.quiesce.is_some() {
+    pub(super) fn catch_up(&mut self, group: &GroupSpec, out: &mut Output) {
+        let Stage::InGroup(sent) = &mut self.stage else {
             return;
-        }
-        if let Some(rendezvous) = rendezvous
-            && !self.has_joined
+        };
+        let mut send = |line| out.push(Effect::SendToTrainer(self.key, line));
+        if !sent.has_joined
+            && let Some(rendezvous) = group.rendezvous.clone()
         {
-            self.has_joined = true;
-            effects.push(Effect::SendToTrainer(
-                key,
-                ToTrainer::Join {
-                    generation,
-                    rendezvous,
-                },
-            ));
+            sent.has_joined = true;
+            send(ToTrainer::Join {
+                generation: self.generation,
+                rendezvous,
+            });
         }
-        if stop_request > self.stop_request {
-            self.stop_request = stop_request;
-            effects.push(Effect::SendToTrainer(
-                key,
-                ToTrainer::RequestStop {
-                    generation,
-                    stop_request,
-                },
-            ));
+        if group.stop_request > sent.stop_request {
+            sent.stop_request = group.stop_request;
+            send(ToTrainer::RequestStop {
+                generation: self.generation,
+                stop_request: group.stop_request,
+            });
         }
     }
 
-    /// Gives the process more time to leave its group, because it still makes progress.
-    pub(super) fn postpone_quiesce(&mut self, now: Timestamp) {
-        if let Some(asked) = &mut self.quiesce {
-            asked.until = asked.until.max(now.after(asked.within));
+    /// Frees the device for another generation. Asks a process in a group once to leave it; later calls can only
+    /// shorten the deadline. Ends a process that is done.
+    pub(super) fn vacate(&mut self, within: Duration, out: &mut Output) {
+        let (generation, until) = (self.generation, out.now.after(within));
+        match self.stage {
+            Stage::InGroup(_) => out.push(Effect::SendToTrainer(self.key, ToTrainer::Quiesce { generation })),
+            Stage::Quiescing { until: before, .. } if until < before => {}
+            Stage::Done => return self.end(out),
+            _ => return,
+        }
+        self.stage = Stage::Quiescing { until, within };
+    }
+
+    /// Gives the trainer [`KILL_GRACE`] to exit after its connection was closed.
+    pub(super) fn link_closed(&mut self, now: Timestamp) {
+        if !self.stage.is_ending() {
+            self.kill_at = Some(now.after(KILL_GRACE));
         }
     }
 
-    /// Asks the process once to leave its group. Later calls can only shorten the deadline.
-    pub(super) fn quiesce(
-        &mut self,
-        key: TrainerKey,
-        until: Timestamp,
-        within: Duration,
-        effects: &mut Vec<Effect>,
-    ) {
-        match &mut self.quiesce {
-            Some(asked) if until < asked.until => *asked = QuiesceRequest { until, within },
-            Some(_) => {}
-            None => {
-                self.quiesce = Some(QuiesceRequest { until, within });
-                let generation = self.generation;
-                effects.push(Effect::SendToTrainer(key, ToTrainer::Quiesce { generation }));
+    pub(super) fn end(&mut self, out: &mut Output) {
+        if !self.stage.is_ending() {
+            out.push(Effect::End(self.key));
+            self.link_closed(out.now);
+            self.stage = Stage::Ending;
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        match self.stage {
+            Stage::Quiescing { until, .. } => Some(self.kill_at.map_or(until, |at| at.min(until))),
+            _ => self.kill_at,
+        }
+    }
+
+    pub(super) fn kill_if_overdue(&mut self, out: &mut Output) {
+        let why = match self.stage {
+            Stage::Quiescing { until, within } if until <= out.now => {
+                self.stage = Stage::Hung { within };
+                format!("it did not answer within {} s", within.as_secs_f64())
             }
-        }
+            _ if out.is_due(self.kill_at) => "it did not exit when asked".to_owned(),
+            _ => return,
+        };
+        let (device, generation) = (self.key.device, self.generation);
+        let text = format!("killed the trainer of device {device} (generation {generation}): {why}");
+        out.log(Level::Warning, text);
+        out.push(Effect::Kill(self.key));
+        self.kill_at = None;
     }
 }

@@ -68,7 +68,7 @@ impl Bench {
     /// Returns the effects of `input` without notices.
     fn give(&mut self, input: Input) -> Vec<Effect> {
         let mut effects = self.give_all(input);
-        effects.retain(|effect| !matches!(effect, Effect::Notify(_)));
+        effects.retain(|effect| !matches!(effect, Effect::Log(..)));
         effects
     }
 
@@ -289,7 +289,7 @@ fn acts(effects: &[Effect]) -> Vec<String> {
         | Effect::DeleteCheckpoint(_)
         | Effect::Probe(_)
         | Effect::Preflight(_)
-        | Effect::Notify(_)
+        | Effect::Log(..)
         | Effect::Exit(_) => None,
     };
     effects.iter().filter_map(act).collect()
@@ -411,7 +411,10 @@ fn leaving_is_bounded_and_said_again_after_a_reconnection() {
     let effects = bench.give(Input::Tick);
     assert_eq!(effects[..2], ends(1));
     bench.exit(1, 0);
-    assert_eq!(bench.exit(1, 1), [Effect::Exit(ExitReason::Stopped)]);
+    assert_eq!(
+        bench.exit(1, 1),
+        [Effect::Exit(ExitReason::Run(RunOutcome::Stopped))]
+    );
 }
 
 #[test]
@@ -419,13 +422,13 @@ fn a_daemon_that_nobody_hears_leaves_by_itself() {
     let mut bench = Bench::new();
     assert_eq!(
         bench.give(Input::StopRequested),
-        [Effect::Exit(ExitReason::Stopped)]
+        [Effect::Exit(ExitReason::Run(RunOutcome::Stopped))]
     );
     let mut bench = Bench::admitted();
     bench.give(Input::StopRequested);
     let asked = bench.now;
     bench.give(Input::Disconnected);
-    assert_eq!(bench.tick(), [Effect::Exit(ExitReason::Stopped)]);
+    assert_eq!(bench.tick(), [Effect::Exit(ExitReason::Run(RunOutcome::Stopped))]);
     assert_eq!(bench.now, asked.after(TIMEOUT));
 }
 
@@ -437,7 +440,11 @@ fn a_second_signal_ends_at_once() {
     let effects = bench.give(Input::StopRequested);
     assert_eq!(
         effects,
-        [kills.to_vec(), vec![Effect::Exit(ExitReason::Stopped)]].concat()
+        [
+            kills.to_vec(),
+            vec![Effect::Exit(ExitReason::Run(RunOutcome::Stopped))]
+        ]
+        .concat()
     );
 }
 
@@ -445,9 +452,18 @@ fn a_second_signal_ends_at_once() {
 fn a_dismissed_or_refused_daemon_ends_its_trainers_first() {
     let refusal = "the name a is taken".to_owned();
     for (message, ending) in [
-        (ToMachine::Dismiss(RunOutcome::Finished), ExitReason::Finished),
-        (ToMachine::Dismiss(RunOutcome::Stopped), ExitReason::Stopped),
-        (ToMachine::Dismiss(RunOutcome::Failed), ExitReason::Lost),
+        (
+            ToMachine::Dismiss(RunOutcome::Finished),
+            ExitReason::Run(RunOutcome::Finished),
+        ),
+        (
+            ToMachine::Dismiss(RunOutcome::Stopped),
+            ExitReason::Run(RunOutcome::Stopped),
+        ),
+        (
+            ToMachine::Dismiss(RunOutcome::Failed),
+            ExitReason::Run(RunOutcome::Failed),
+        ),
         (
             ToMachine::Refuse {
                 reason: refusal.clone(),
@@ -477,7 +493,10 @@ fn events_of_the_past_do_nothing() {
     unwelcomed.connect();
     assert_eq!(
         unwelcomed.give_all(Input::Message(idle(1))),
-        [Effect::Notify(Notice::NotWelcomed)]
+        [Effect::Log(
+            Level::Warning,
+            "refused an assignment that arrived before a welcome".to_owned()
+        )]
     );
 }
 

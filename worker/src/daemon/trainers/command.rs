@@ -78,9 +78,6 @@ pub(super) fn command(
 
 fn interface_of(address: IpAddr) -> Option<String> {
     let mut interfaces = if_addrs::get_if_addrs().ok()?.into_iter();
-    Some(
-        interfaces
-            .find(|interface| interface.ip() == address.to_canonical())?
-            .name,
-    )
+    let found = interfaces.find(|interface| interface.ip() == address.to_canonical())?;
+    Some(found.name)
 }

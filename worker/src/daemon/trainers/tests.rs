@@ -1,5 +1,7 @@
 //! How trainers are started, and how their exits are described.
 
+use std::path::Path;
+
 use super::*;
 
 #[tokio::test]

@@ -96,7 +96,7 @@ fn a_clock_that_is_off_is_named_with_the_days() {
     let shown = root.sign(CERTIFICATE_NAME, &KeyPair::generate().unwrap());
     let settings = TlsSettings {
         tokens: TokenSource::Folders(Vec::new()),
-        authority: TrustAnchor::OfToken,
+        authority: None,
         shown: None,
     };
     for (days, expected) in [(40, "40 days ahead of"), (-40, "40 days behind")] {

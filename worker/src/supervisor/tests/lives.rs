@@ -355,13 +355,11 @@ fn one_that_waits_to_be_started_again_is_started_for_a_group_at_once() {
 fn an_older_generation_is_refused() {
     let mut bench = Bench::admitted();
     bench.say(train(5));
-    let refusal = Notice::OldGeneration {
-        offered: Generation(4),
-        seen: Generation(5),
-    };
+    let refusal =
+        "refused generation 4: generation 5 is newer; if the run was started anew, restart this daemon";
     for work in [train(4), hold(4), stand_by(4), idle(4)] {
         let effects = bench.give_all(Input::Message(work));
-        assert_eq!(effects, [Effect::Notify(refusal.clone())]);
+        assert_eq!(effects, [Effect::Log(Level::Error, refusal.to_owned())]);
     }
 }
 
@@ -477,7 +475,7 @@ fn another_run_starts_from_nothing() {
 fn a_trainer_that_was_gone_before_it_was_asked_to_end_is_told_of() {
     let how = || "it ran out of memory".to_owned();
     let reported = |effects: &[Effect]| {
-        let is_cause = |effect: &Effect| matches!(effect, Effect::Notify(Notice::TrainerFailed { reason, .. }) if *reason == how());
+        let is_cause = |effect: &Effect| matches!(effect, Effect::Log(Level::Reported, text) if text.ends_with(&format!(": {}", how())));
         effects.iter().any(is_cause)
     };
     for (kind, expected) in [
@@ -512,7 +510,10 @@ fn a_machine_that_leaves_keeps_its_trainers_until_it_is_dismissed_and_starts_no_
     assert_eq!(acts(&bench.say(hold(1))), [""; 0]);
     let effects = bench.say(ToMachine::Dismiss(RunOutcome::Stopped));
     assert_eq!(acts(&effects), ["end 0#1"]);
-    assert_eq!(bench.exit(1, 0), [Effect::Exit(ExitReason::Stopped)]);
+    assert_eq!(
+        bench.exit(1, 0),
+        [Effect::Exit(ExitReason::Run(RunOutcome::Stopped))]
+    );
 }
 
 #[test]
@@ -528,7 +529,10 @@ fn a_finished_daemon_ends_when_its_coordinator_stays_away() {
     bench.connect();
     bench.give(Input::Disconnected);
     assert_eq!(bench.supervisor.next_deadline(), Some(lost.after(TIMEOUT * 40)));
-    assert_eq!(bench.tick(), [Effect::Exit(ExitReason::Finished)]);
+    assert_eq!(
+        bench.tick(),
+        [Effect::Exit(ExitReason::Run(RunOutcome::Finished))]
+    );
     // A daemon stays while it trains or is connected.
     let mut bench = Bench::training();
     bench.said(0, 1, finished());
