@@ -24,20 +24,15 @@ impl Core {
             return before.map(str::to_owned);
         }
         let mut n_devices: BTreeMap<String, usize> = BTreeMap::new();
-        for machine in self.members.machines().filter(|machine| machine.data().is_some()) {
+        for machine in self.members.with_data() {
             if let Some(set) = self.of_machine(machine) {
-                *n_devices.entry(set).or_default() += machine.hello.devices.len();
+                *n_devices.entry(set).or_default() += machine.n_devices();
             }
         }
         // Without a checkpoint and without such a machine, the run begins anew.
         let before = before.filter(|set| n_devices.contains_key(*set));
-        let most = || {
-            n_devices
-                .iter()
-                .max_by_key(|(_, n)| **n)
-                .map(|(set, _)| set.as_str())
-        };
-        before.or_else(most).map(str::to_owned)
+        let most = n_devices.iter().max_by_key(|(_, n)| **n);
+        before.or(most.map(|(set, _)| set.as_str())).map(str::to_owned)
     }
 
     fn of_machine(&self, machine: &Machine) -> Option<String> {
@@ -48,16 +43,13 @@ impl Core {
 
     /// Records what a new generation computes with.
     pub(crate) fn record_arithmetic(&mut self, placement: &Placement) {
-        let other_set = self
-            .instruction_set()
-            .filter(|set| self.journal.instruction_set.as_ref() != Some(set));
-        if let Some(name) = other_set {
+        if let Some(name) = self.instruction_set()
+            && self.journal.instruction_set.as_ref() != Some(&name)
+        {
             self.persist(JournalRecord::InstructionSet { name });
         }
-        let machines = placement
-            .devices
-            .iter()
-            .filter_map(|placed| self.members.get(&placed.device.machine));
+        let devices = placement.devices.iter();
+        let machines = devices.filter_map(|placed| self.members.get(&placed.device.machine));
         let kinds = machines.map(|machine| machine.hello.arithmetic(self.settings.recipe.training.dtype));
         let kinds: BTreeSet<String> = kinds.chain(self.journal.instruction_set.clone()).collect();
         if kinds.len() > 1 {

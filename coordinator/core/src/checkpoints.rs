@@ -16,26 +16,12 @@ use crate::{Core, Effect, JournalRecord, Notice};
 #[derive(Debug, Default)]
 pub(crate) struct Checkpoints {
     /// Checkpoints that the shell is verifying.
-    verifying: BTreeSet<CheckpointName>,
+    pub(crate) verifying: BTreeSet<CheckpointName>,
     /// Step and reason of the last failed checkpoint; `None` once a later one succeeds.
-    failed: Option<(Step, String)>,
+    pub(crate) failed: Option<(Step, String)>,
     /// Size of the data set that the checkpoints on disk were made with. It binds the run even
     /// without a journal.
-    n_samples_on_disk: Option<u64>,
-}
-
-impl Checkpoints {
-    pub(crate) fn verifying(&self) -> &BTreeSet<CheckpointName> {
-        &self.verifying
-    }
-
-    pub(crate) fn failed(&self) -> Option<&(Step, String)> {
-        self.failed.as_ref()
-    }
-
-    pub(crate) fn n_samples_on_disk(&self) -> Option<u64> {
-        self.n_samples_on_disk
-    }
+    pub(crate) n_samples_on_disk: Option<u64>,
 }
 
 /// Registers checkpoints. Borrows what that may change, and nothing else.
@@ -184,7 +170,7 @@ impl Core {
             if !is_verifying && !self.journal.checkpoints.contains_key(&report.name) {
                 self.checkpoint_handler().set_suspect_aside(report.name);
             }
-        } else if report.step <= self.progress.committed() && self.phase.outcome().is_none() {
+        } else if report.step <= self.progress.committed && self.phase.outcome().is_none() {
             self.checkpoint_handler().verify(report);
         }
     }

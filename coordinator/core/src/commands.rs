@@ -6,7 +6,6 @@
 use m2t_common::Timestamp;
 use m2t_common::operator_command::{CommandAccepted, CommandRefused, CommandReply, OperatorCommand};
 
-use crate::drain::starts_from_memory;
 use crate::input::RequestId;
 use crate::phase::{GroupPhase, Phase};
 use crate::{Core, DrainReason, Effect, EndCause, JournalRecord, Notice};
@@ -15,103 +14,72 @@ impl Core {
     /// Journals a command, answers the operator, then carries the command out. The answer comes first because
     /// the command may end the run. If the command must outlast a restart, the answer waits for its record.
     pub(crate) fn handle_command(&mut self, request: RequestId, command: OperatorCommand) {
-        let answer = self.validate_command(&command);
-        let accepted = matches!(answer, CommandReply::Accepted(_));
-        let record = match &command {
-            OperatorCommand::Pause if !self.journal.paused => Some(JournalRecord::Paused),
-            OperatorCommand::Resume => Some(JournalRecord::Resumed),
-            OperatorCommand::Readmit(machine) => Some(JournalRecord::Readmitted {
-                machine: machine.clone(),
-            }),
-            _ => None,
-        };
-        let reply = Effect::Reply {
-            request,
-            reply: answer,
-        };
-        match record.filter(|_| accepted) {
-            Some(record) => {
-                self.persist(record);
-                self.reply_when_durable(reply);
+        let reply = match self.validate_command(command.clone()) {
+            Ok(accepted) => CommandReply::Accepted(accepted),
+            Err(refused) => {
+                let reply = CommandReply::Refused(refused);
+                return self.out.push(Effect::Reply { request, reply });
             }
-            None => self.out.push(reply),
+        };
+        let reply = Effect::Reply { request, reply };
+        match command.clone() {
+            OperatorCommand::Pause if !self.journal.paused => self.reply_after(JournalRecord::Paused, reply),
+            OperatorCommand::Resume => self.reply_after(JournalRecord::Resumed, reply),
+            OperatorCommand::Readmit(machine) => {
+                self.reply_after(JournalRecord::Readmitted { machine }, reply);
+            }
+            _ => self.out.push(reply),
         }
-        if accepted {
-            self.notify(Notice::CommandAccepted {
-                command: command.clone(),
-            });
-            match command {
-                OperatorCommand::Pause => self.pause(),
-                OperatorCommand::Resume => self.resume(),
-                OperatorCommand::Stop => self.stop(),
-                OperatorCommand::Drain(machine) => self.leaving(&machine),
-                OperatorCommand::Readmit(machine) => self.readmit(&machine),
-            }
+        self.notify(Notice::CommandAccepted {
+            command: command.clone(),
+        });
+        match command {
+            OperatorCommand::Pause => self.pause(),
+            OperatorCommand::Resume => self.resume(),
+            OperatorCommand::Stop => self.stop(),
+            OperatorCommand::Drain(machine) => self.leaving(&machine),
+            OperatorCommand::Readmit(machine) => self.readmit(&machine),
         }
     }
 
-    fn validate_command(&self, command: &OperatorCommand) -> CommandReply {
-        let finishing = matches!(
-            self.phase,
-            Phase::Generation(
-                _,
-                GroupPhase::Draining {
-                    why: DrainReason::LastStep,
-                    ..
-                }
-            )
-        );
-        if self.phase.outcome().is_some() || finishing {
-            return CommandReply::Refused(CommandRefused::Over);
+    fn validate_command(&self, command: OperatorCommand) -> Result<CommandAccepted, CommandRefused> {
+        if self.phase.outcome().is_some() || self.phase.drains_for(DrainReason::LastStep) {
+            return Err(CommandRefused::Over);
         }
-        let trains = self.phase.reporting_group().is_some();
+        let (trains, at) = (self.phase.reporting_group().is_some(), self.journal.start_step());
+        let attached = self.members.names();
+        let set_aside = Vec::from_iter(self.journal.set_aside.keys().cloned());
+        let is_out = |machine: &_| set_aside.contains(machine) || self.members.has_quarantined(machine);
         match command {
-            OperatorCommand::Pause if trains => CommandReply::Accepted(CommandAccepted::WillPause),
-            OperatorCommand::Pause => CommandReply::Accepted(CommandAccepted::Paused {
-                at: self.journal.start_step(),
-            }),
-            OperatorCommand::Resume if self.journal.paused => {
-                CommandReply::Accepted(CommandAccepted::Resumed)
+            OperatorCommand::Pause if trains => Ok(CommandAccepted::WillPause),
+            OperatorCommand::Pause => Ok(CommandAccepted::Paused { at }),
+            OperatorCommand::Resume if self.journal.paused => Ok(CommandAccepted::Resumed),
+            OperatorCommand::Resume => Err(CommandRefused::NotPaused),
+            OperatorCommand::Stop => Ok(CommandAccepted::WillStop),
+            OperatorCommand::Drain(machine) if attached.contains(&machine) => {
+                Ok(CommandAccepted::WillDrain { machine })
             }
-            OperatorCommand::Resume => CommandReply::Refused(CommandRefused::NotPaused),
-            OperatorCommand::Stop => CommandReply::Accepted(CommandAccepted::WillStop),
-            OperatorCommand::Drain(machine) if self.members.get(machine).is_some() => {
-                CommandReply::Accepted(CommandAccepted::WillDrain {
-                    machine: machine.clone(),
-                })
+            OperatorCommand::Drain(machine) => Err(CommandRefused::NoSuchMachine { machine, attached }),
+            OperatorCommand::Readmit(machine) if is_out(&machine) => {
+                Ok(CommandAccepted::Readmitted { machine })
             }
-            OperatorCommand::Readmit(machine)
-                if self.journal.set_aside.contains_key(machine) || self.members.has_quarantined(machine) =>
-            {
-                CommandReply::Accepted(CommandAccepted::Readmitted {
-                    machine: machine.clone(),
-                })
-            }
-            OperatorCommand::Readmit(machine) => CommandReply::Refused(CommandRefused::NotSetAside {
-                machine: machine.clone(),
-                set_aside: self.journal.set_aside.keys().cloned().collect(),
-            }),
-            OperatorCommand::Drain(machine) => CommandReply::Refused(CommandRefused::NoSuchMachine {
-                machine: machine.clone(),
-                attached: self.members.names(),
-            }),
+            OperatorCommand::Readmit(machine) => Err(CommandRefused::NotSetAside { machine, set_aside }),
         }
     }
 
     fn pause(&mut self) {
         match &self.phase {
-            Phase::Generation(_, GroupPhase::Training { .. }) => self.begin_drain(DrainReason::Pause),
-            Phase::Generation(group, GroupPhase::Forming { .. }) if starts_from_memory(group) => {
-                self.begin_drain(DrainReason::Pause);
-            }
             // The group has started from a checkpoint and done no step, so nothing is lost.
-            Phase::Generation(_, GroupPhase::Forming { .. }) => self.end_generation(EndCause::Paused),
-            _ => {}
+            Phase::Generation(group, GroupPhase::Forming { .. }) if !group.starts_from_memory() => {
+                self.end_generation(EndCause::Paused);
+            }
+            _ => self.begin_drain(DrainReason::Pause),
         }
     }
 
     fn resume(&mut self) {
-        self.members.forget_outages();
+        // Devices that cannot read their data get the whole time again.
+        self.members.outages.clear();
         if matches!(self.phase, Phase::Paused) {
             self.phase.gather(Timestamp(0));
             self.assign_all();

@@ -12,24 +12,27 @@ use std::collections::BTreeMap;
 use m2t_common::status::PhaseName;
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName, Recipe, Step};
 
-use crate::group::{LiveGroup, MemberStage};
+use crate::group::LiveGroup;
 use crate::phase::Phase;
 use crate::{Core, DiskState, EndCause, JournalRecord, Notice};
+
+/// The newest generation of each trainer that a machine's `Hello` names.
+type Trainers = BTreeMap<DeviceIndex, Generation>;
 
 impl Core {
     /// Derives the committed step and the training plan from the journal.
     pub(crate) fn restore_progress(&mut self) {
-        self.progress.restore(self.journal.start_step(), self.out.now());
+        self.progress.restore(self.journal.start_step(), self.out.now);
         let data = self.journal.data.as_ref();
         // Cannot fail: the same recipe accepted the data set before it was journalled.
         let plan = data.and_then(|data| self.settings.recipe.plan(data.n_samples).ok());
-        self.progress.set_plan(plan);
+        self.progress.plan = plan;
     }
 
     /// Handles the first input: compares the journal with the output folder.
     pub(crate) fn reconcile_with_disk(&mut self, disk: DiskState) {
-        self.samples.restore(disk.samples);
-        self.evaluations.restore(disk.evaluations);
+        self.samples.written = disk.samples;
+        self.evaluations.lines = disk.evaluations;
         let fresh = self.journal.recipe.is_none();
         let differs = |then: &Recipe| !self.settings.recipe.differences(then).is_empty();
         if self.journal.recipe.as_ref().is_none_or(differs) {
@@ -45,52 +48,35 @@ impl Core {
         for machine in self.journal.set_aside.keys().cloned().collect::<Vec<_>>() {
             self.persist(JournalRecord::Readmitted { machine });
         }
-        self.phase.gather(self.out.now());
-        if !self.journal.ended {
-            self.await_generation(disk.metrics);
+        self.phase.gather(self.out.now);
+        self.await_generation(disk.metrics);
+        if fresh && self.journal.checkpoints.is_empty() {
+            return self.notify(Notice::Begun);
         }
-        let notice = if fresh && self.journal.checkpoints.is_empty() {
-            Notice::Begun
-        } else {
-            Notice::Continued {
-                generation: self.journal.generation,
-                step: self.progress.committed(),
-            }
-        };
-        self.notify(notice);
+        let (generation, step) = (self.journal.generation, self.progress.committed);
+        self.notify(Notice::Continued { generation, step });
     }
 
     /// Returns to the newest generation if a machine comes back that still belongs to it. The coordinator had lost
     /// every machine of that generation, whose trainers went on meanwhile.
-    pub(crate) fn return_to_generation(
-        &mut self,
-        name: &MachineName,
-        trainers: &BTreeMap<DeviceIndex, Generation>,
-    ) {
+    pub(crate) fn return_to_generation(&mut self, name: &MachineName, trainers: &Trainers) {
         let is_given_up = matches!(self.phase, Phase::Gathering { .. } | Phase::Paused);
         let newest = self.journal.generation;
         let mut own = self.journal.placement.of_machine(name);
         let is_member = own.any(|placed| !is_gone(trainers, &placed.device, newest));
         drop(own);
-        if is_given_up && !self.journal.ended && is_member {
-            self.await_generation(self.progress.published());
+        if is_given_up && is_member {
+            self.await_generation(self.progress.published);
         }
     }
 
-    /// Waits for the newest generation, which may still be training. `written` is the last step of the metrics file.
+    /// Waits for the newest generation, if it may still be training. `written` is the last step of the metrics file.
     fn await_generation(&mut self, written: Step) {
-        let Some(data) = self.journal.data.as_ref() else {
+        let Some(group) = LiveGroup::of(&self.journal) else {
             return;
         };
-        let history = &self.journal;
-        let group = LiveGroup::new(
-            history.generation,
-            history.placement.clone(),
-            data.n_samples,
-            history.start_from.clone(),
-        );
         self.progress.resume(group.start(), written);
-        let until = self.out.now().after(self.settings.recovery());
+        let until = self.out.now.after(self.settings.recovery());
         self.phase.recover(group, until);
         let generation = self.journal.generation;
         self.notify(Notice::Recovering { generation });
@@ -98,57 +84,37 @@ impl Core {
 
     /// Ends the generation if a machine reconnects without one of its trainers. A machine without any of them
     /// was restarted, which is no failure. The states are lost, so a regroup does not wait for them.
-    pub(crate) fn check_trainers(
-        &mut self,
-        name: &MachineName,
-        trainers: &BTreeMap<DeviceIndex, Generation>,
-    ) {
+    pub(crate) fn check_trainers(&mut self, name: &MachineName, trainers: &Trainers) {
         let Some(group) = self.phase.reporting_group() else {
             return;
         };
         let generation = group.generation;
-        let mut own = group.placement.of_machine(name).map(|placed| &placed.device);
-        let cause = own
-            .find(|device| is_gone(trainers, device, generation))
-            .map(|device| {
-                if trainers.is_empty() {
-                    return EndCause::MachineRestarted {
-                        machine: name.clone(),
-                    };
-                }
-                EndCause::TrainerFailed {
-                    device: device.clone(),
-                    reason: "its daemon reconnected without it".to_owned(),
-                }
-            });
-        drop(own);
-        if self.phase.name() == PhaseName::Recovering
-            && let Some(cause) = cause
-        {
-            self.end_generation(cause);
-        }
         let is_own = |device: &DeviceId| device.machine == *name;
+        let mut devices = group.placement.devices.iter().map(|placed| placed.device.clone());
+        let gone = devices.find(|device| is_own(device) && is_gone(trainers, device, generation));
+        if let (PhaseName::Recovering, Some(device)) = (self.phase.name(), gone) {
+            self.end_generation(if trainers.is_empty() {
+                let machine = device.machine;
+                EndCause::MachineRestarted { machine }
+            } else {
+                let reason = "its daemon reconnected without it".to_owned();
+                EndCause::TrainerFailed { device, reason }
+            });
+        }
         self.phase
             .drop_survivors(|device| is_own(device) && !trainers.contains_key(&device.index));
-        let (until, desynced) = (
-            self.out.now().after(self.settings.heartbeat_timeout()),
-            &self.journal.desynced,
-        );
+        let until = self.out.now.after(self.settings.heartbeat_timeout());
+        let desynced = &self.journal.desynced;
         self.phase.await_survivors(until, |device| {
             is_own(device) && !is_gone(trainers, device, generation) && !desynced.contains(device)
         });
     }
 
-    /// Ends the generation if a machine did not reconnect. Otherwise, some trainers are still joining it.
-    pub(crate) fn recovering_timed_out(&mut self) {
-        let devices: Vec<DeviceId> = self
-            .phase
-            .group()
-            .map(|group| group.members_before(MemberStage::Running))
-            .unwrap_or_default();
+    /// Ends the generation if a machine of these `devices` did not reconnect. Otherwise, they are still joining it.
+    pub(crate) fn recovering_timed_out(&mut self, devices: Vec<DeviceId>) {
         let is_connected = |device: &DeviceId| self.members.is_connected(&device.machine);
         if devices.iter().all(is_connected) {
-            let until = self.out.now().after(self.settings.patience());
+            let until = self.out.now.after(self.settings.patience());
             return self.phase.form_on(until);
         }
         let after = self.settings.recovery();
@@ -157,6 +123,6 @@ impl Core {
 }
 
 /// Whether a device has no trainer that is in `generation` or can still join it.
-fn is_gone(trainers: &BTreeMap<DeviceIndex, Generation>, device: &DeviceId, generation: Generation) -> bool {
+fn is_gone(trainers: &Trainers, device: &DeviceId, generation: Generation) -> bool {
     trainers.get(&device.index).is_none_or(|last| *last > generation)
 }

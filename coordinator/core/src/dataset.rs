@@ -18,26 +18,26 @@ use crate::{Core, JoinRefusal, JournalRecord, Notice, RunFailure};
 impl Core {
     /// Handles a machine that can train on the data set it found.
     pub(crate) fn ready(&mut self, name: &MachineName, info: DatasetInfo) {
+        let theirs = info.n_samples;
         match self.bound().cloned() {
             Some(bound) if bound != info => return self.request_difference(name, info, bound),
             Some(_) => {}
-            None => {
-                match self.fits_recipe(&info) {
-                    Ok(()) => {}
-                    // Nobody else comes who could have better data.
-                    Err(JoinRefusal::Unsuitable { problem }) if self.is_enough(name) => {
-                        return self.machine_cannot_train(name, problem);
-                    }
-                    Err(refusal) => return self.refuse(name, refusal),
-                }
+            None if let Some(ours) = self.checkpoints.n_samples_on_disk.filter(|&n| n != theirs) => {
+                return self.refuse(name, JoinRefusal::DatasetSizeMismatch { theirs, ours });
             }
+            None if let Err(error) = self.settings.recipe.plan(theirs) => {
+                let problem = error.to_string();
+                // Nobody else comes who could have better data.
+                if self.is_enough(name) {
+                    return self.machine_cannot_train(name, problem);
+                }
+                return self.refuse(name, JoinRefusal::Unsuitable { problem });
+            }
+            None => {}
         }
         let machine = self.members.get(name);
         let has_begun = self.journal.start_step() > Step(0) || self.phase.group().is_some();
-        let refusal = machine
-            .filter(|_| has_begun)
-            .and_then(|machine| self.other_arithmetic(machine));
-        if let Some(refusal) = refusal {
+        if has_begun && let Some(refusal) = machine.and_then(|machine| self.other_arithmetic(machine)) {
             return self.refuse(name, refusal);
         }
         let is_leaving = machine.is_some_and(|machine| machine.state == MachineState::Leaving);
@@ -50,10 +50,8 @@ impl Core {
 
     /// Handles a machine whose data set differs from the one in its last `Welcome`.
     pub(crate) fn dataset_mismatch(&mut self, name: &MachineName, info: DatasetInfo, difference: String) {
-        let compared_with = self
-            .members
-            .get(name)
-            .and_then(|machine| machine.compared_with.as_ref());
+        let machine = self.members.get(name);
+        let compared_with = machine.and_then(|machine| machine.compared_with.as_ref());
         match self.data() {
             Some(data) if *data != info && compared_with == Some(data) => {
                 let refusal = JoinRefusal::DatasetMismatch {
@@ -85,8 +83,7 @@ impl Core {
     /// Compares the data sets of all machines if the run could begin were they equal. Machines that differ from
     /// most are then refused.
     pub(crate) fn refuse_other_data(&mut self) {
-        let ready = self.members.machines().filter(|machine| machine.data().is_some());
-        let n_ready: usize = ready.map(|machine| machine.hello.devices.len()).sum();
+        let n_ready: usize = self.members.with_data().map(Machine::n_devices).sum();
         if n_ready >= self.settings.n_to_judge()
             && let Some(data) = self.data().cloned()
         {
@@ -95,18 +92,12 @@ impl Core {
     }
 
     fn compare_others(&mut self, ours: &DatasetInfo) {
-        let others: Vec<(MachineName, DatasetInfo)> = self
-            .members
-            .machines()
-            .filter_map(|machine| match &machine.state {
-                MachineState::Ready(theirs) if theirs != ours => {
-                    Some((machine.name().clone(), theirs.clone()))
-                }
-                _ => None,
-            })
-            .collect();
-        for (name, theirs) in others {
-            self.request_difference(&name, theirs, ours.clone());
+        for name in self.members.names() {
+            if let Some(MachineState::Ready(theirs)) = self.members.get(&name).map(|machine| &machine.state)
+                && theirs != ours
+            {
+                self.request_difference(&name, theirs.clone(), ours.clone());
+            }
         }
     }
 
@@ -119,28 +110,14 @@ impl Core {
     /// Whether the run can begin with this machine alone.
     fn is_enough(&self, name: &MachineName) -> bool {
         let machine = self.members.get(name);
-        machine.is_some_and(|machine| machine.hello.devices.len() >= self.settings.n_to_judge())
-    }
-
-    fn fits_recipe(&self, info: &DatasetInfo) -> Result<(), JoinRefusal> {
-        let on_disk = self.checkpoints.n_samples_on_disk();
-        if let Some(ours) = on_disk.filter(|&n| n != info.n_samples) {
-            let theirs = info.n_samples;
-            return Err(JoinRefusal::DatasetSizeMismatch { theirs, ours });
-        }
-        match self.settings.recipe.plan(info.n_samples) {
-            Ok(_) => Ok(()),
-            Err(error) => Err(JoinRefusal::Unsuitable {
-                problem: error.to_string(),
-            }),
-        }
+        machine.is_some_and(|machine| machine.n_devices() >= self.settings.n_to_judge())
     }
 
     /// Returns the data set to which the run is bound. Before the first committed step, a run without a group may
     /// still begin with another one.
     pub(crate) fn bound(&self) -> Option<&DatasetInfo> {
         let may_change = matches!(self.phase.name(), PhaseName::Gathering | PhaseName::Regrouping)
-            && self.progress.committed() == Step(0);
+            && self.progress.committed == Step(0);
         self.journal.data.as_ref().filter(|_| !may_change)
     }
 
@@ -150,20 +127,12 @@ impl Core {
         if let Some(bound) = self.bound() {
             return Some(bound);
         }
-        let mut held: BTreeMap<&str, (usize, &DatasetInfo)> = BTreeMap::new();
-        let mut order = Vec::new();
-        for machine in self.members.machines() {
-            if let Some(info) = machine.data() {
-                let n_devices = machine.hello.devices.len();
-                held.entry(&info.fingerprint).or_insert((0, info)).0 += n_devices;
-                order.push(info);
-            }
+        let mut n_devices: BTreeMap<&str, usize> = BTreeMap::new();
+        for machine in self.members.with_data() {
+            *n_devices.entry(&machine.data()?.fingerprint).or_default() += machine.n_devices();
         }
-        let most = held.values().map(|(n_devices, _)| *n_devices).max()?;
-        order.into_iter().find(|info| {
-            held.get(info.fingerprint.as_str())
-                .is_some_and(|(n, _)| *n == most)
-        })
+        let found = self.members.machines().filter_map(Machine::data);
+        found.min_by_key(|info| std::cmp::Reverse(n_devices.get(info.fingerprint.as_str())))
     }
 
     pub(crate) fn available(&self) -> Vec<DeviceId> {
@@ -183,10 +152,7 @@ impl Core {
 
     /// Binds the run to the data set of its first generation. Asks machines with another one to compare.
     pub(crate) fn bind_dataset(&mut self) {
-        if self.bound().is_some() {
-            return;
-        }
-        let Some(info) = self.data().cloned() else {
+        let (None, Some(info)) = (self.bound(), self.data().cloned()) else {
             return;
         };
         // Cannot fail: machines whose data set does not suit the recipe were refused.
@@ -200,7 +166,7 @@ impl Core {
                 total_steps: plan.schedule.total_steps,
             };
             self.persist(JournalRecord::Data(info.clone()));
-            self.progress.set_plan(Some(plan));
+            self.progress.plan = Some(plan);
             self.notify(notice);
         }
         self.compare_others(&info);
@@ -221,22 +187,21 @@ impl Core {
 
     /// Handles a device that cannot read its data, or can read them again. Reports it once for each machine.
     pub(crate) fn data_away(&mut self, device: &DeviceId, reason: Option<String>) {
-        let (now, machine) = (self.out.now(), device.machine.clone());
+        let (now, machine) = (self.out.now, device.machine.clone());
         let outage = |members: &Members| {
             let found = members.outage(|device| device.machine == machine);
             found.map(|(_, outage)| outage.clone())
         };
         let before = outage(&self.members);
         self.members.set_outage(device, reason, now);
-        let notice = match (before, outage(&self.members)) {
-            (None, Some(DataOutage { reason, .. })) => Notice::DataAway { machine, reason },
-            (Some(before), None) => Notice::DataBack {
+        match (before, outage(&self.members)) {
+            (None, Some(DataOutage { reason, .. })) => self.notify(Notice::DataAway { machine, reason }),
+            (Some(before), None) => self.notify(Notice::DataBack {
                 machine,
                 after: now.since(before.since),
-            },
-            _ => return,
-        };
-        self.notify(notice);
+            }),
+            _ => {}
+        }
     }
 
     /// Returns the longest outage of data that the group waits for.
@@ -253,7 +218,7 @@ impl Core {
 
     /// Pauses the run if its data could not be read for too long.
     pub(crate) fn settle_data(&mut self) {
-        let now = self.out.now();
+        let now = self.out.now;
         if self.journal.paused || self.data_deadline().is_none_or(|deadline| deadline > now) {
             return;
         }
@@ -267,10 +232,8 @@ impl Core {
     /// Returns a failure if more files are damaged than `run.replaced_limit` allows.
     pub(crate) fn too_damaged(&self) -> Option<RunFailure> {
         let n_samples = self.journal.data.as_ref()?.n_samples;
-        let (n_damaged, limit) = (
-            self.journal.damaged.len(),
-            self.settings.recipe.run.replaced_limit,
-        );
+        let n_damaged = self.journal.damaged.len();
+        let limit = self.settings.recipe.run.replaced_limit;
         // The share of a small set would be less than one file.
         let few = if limit > 0.0 { (n_samples / 10).min(10) } else { 0 };
         (n_damaged as f64 > (limit * n_samples as f64).max(few as f64)).then(|| RunFailure::TooDamaged {

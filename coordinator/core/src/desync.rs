@@ -32,68 +32,35 @@ pub(crate) struct DigestComparison {
     reported: BTreeMap<Step, BTreeMap<DeviceId, String>>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-enum DesyncVerdict {
-    Agree,
-    /// Most devices agree, except these.
-    Differ(BTreeSet<DeviceId>),
-    /// No state is common to more than half of the devices.
-    NoMajority,
-}
-
-impl DigestComparison {
-    /// Adds a digest. Returns the digests of its step once all `n_members` devices have reported theirs, and
-    /// drops those of older steps.
-    fn add(
-        &mut self,
-        (device, step): (&DeviceId, Step),
-        digest: String,
-        n_members: usize,
-    ) -> Option<BTreeMap<DeviceId, String>> {
-        if step <= self.compared {
-            return None;
-        }
-        let said = self.reported.entry(step).or_default();
-        said.entry(device.clone()).or_insert(digest);
-        if said.len() < n_members {
-            return None;
-        }
-        let said = self.reported.remove(&step);
-        self.reported.retain(|&other, _| other > step);
-        self.compared = step;
-        said
-    }
-}
-
-fn verdict(said: &BTreeMap<DeviceId, String>) -> DesyncVerdict {
-    let mut holders: BTreeMap<&str, usize> = BTreeMap::new();
-    for digest in said.values() {
-        *holders.entry(digest).or_default() += 1;
-    }
-    let most = holders.into_iter().max_by_key(|(_, n)| *n);
-    match most {
-        Some((_, n)) if n == said.len() => DesyncVerdict::Agree,
-        Some((right, n)) if 2 * n > said.len() => {
-            let differ = said.iter().filter(|(_, digest)| *digest != right);
-            DesyncVerdict::Differ(differ.map(|(device, _)| device.clone()).collect())
-        }
-        _ => DesyncVerdict::NoMajority,
-    }
-}
-
 impl Core {
+    /// Compares the digests of a step once all members have reported theirs, and drops those of older steps.
     pub(crate) fn digest_reported(&mut self, device: &DeviceId, step: Step, digest: String) {
-        let Some(group) = self.phase.reporting_group_mut() else {
+        let group = self.phase.reporting_group_mut();
+        let Some(group) = group.filter(|group| step > group.digests.compared) else {
             return;
         };
-        let n_members = group.members.len();
-        let Some(said) = group.digests.add((device, step), digest, n_members) else {
-            return;
-        };
-        match verdict(&said) {
-            DesyncVerdict::Agree => self.persist(JournalRecord::StatesAgreed { step }),
-            DesyncVerdict::Differ(devices) => self.devices_desynced(step, &devices),
-            DesyncVerdict::NoMajority => self.no_majority(step, said.into_keys().collect()),
+        let said = group.digests.reported.entry(step).or_default();
+        said.entry(device.clone()).or_insert(digest);
+        if said.len() >= group.members.len() {
+            let said = std::mem::take(said);
+            group.digests.reported.retain(|&other, _| other > step);
+            group.digests.compared = step;
+            self.compare_digests(step, &said);
+        }
+    }
+
+    fn compare_digests(&mut self, step: Step, said: &BTreeMap<DeviceId, String>) {
+        let mut holders: BTreeMap<&str, usize> = BTreeMap::new();
+        for digest in said.values() {
+            *holders.entry(digest).or_default() += 1;
+        }
+        match holders.into_iter().max_by_key(|(_, n)| *n) {
+            Some((_, n)) if n == said.len() => self.persist(JournalRecord::StatesAgreed { step }),
+            Some((right, n)) if 2 * n > said.len() => {
+                let differ = said.iter().filter(|(_, digest)| *digest != right);
+                self.devices_desynced(step, &differ.map(|(device, _)| device.clone()).collect());
+            }
+            _ => self.no_majority(step, said.keys().cloned().collect()),
         }
     }
 
@@ -135,10 +102,8 @@ impl Core {
     /// Sets aside the checkpoints written since the last agreement whose writer satisfies `is_suspect`.
     fn set_suspect_checkpoints_aside(&mut self, is_suspect: impl Fn(Option<&DeviceId>) -> bool) {
         let agreed = self.journal.last_agreed;
-        let of_now = self
-            .phase
-            .reporting_group()
-            .and_then(|group| group.placement.first());
+        let group = self.phase.reporting_group();
+        let of_now = group.and_then(|group| group.placement.first());
         let spans = &self.journal.ledger.spans;
         let writer = |step: Step| {
             let span = spans.iter().find(|span| span.from < step && step <= span.upto);
@@ -146,7 +111,7 @@ impl Core {
         };
         let suspect = |name: &&CheckpointName| name.step() > agreed && is_suspect(writer(name.step()));
         let registered = self.journal.checkpoints.keys();
-        let names = registered.chain(self.checkpoints.verifying()).filter(suspect);
+        let names = registered.chain(&self.checkpoints.verifying).filter(suspect);
         for name in names.cloned().collect::<Vec<_>>() {
             self.checkpoint_handler().set_suspect_aside(name);
         }

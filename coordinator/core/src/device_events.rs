@@ -33,13 +33,6 @@ impl Core {
         group.is_some_and(|group| group.generation == generation && group.members.contains_key(device))
     }
 
-    /// Whether a device was told to join the newest generation.
-    fn is_placed(&self, device: &DeviceId) -> bool {
-        let group = self.phase.reporting_group();
-        let is_member = group.is_some_and(|group| group.members.contains_key(device));
-        is_member && self.journal.durability().has_generation()
-    }
-
     /// Whether this is the first device of the group, that of rank 0.
     pub(crate) fn is_first(&self, device: &DeviceId) -> bool {
         let group = self.phase.reporting_group();
@@ -80,12 +73,12 @@ impl Core {
             | DeviceEvent::EvaluationFailed { .. }
                 if !self.is_first(device) => {}
             DeviceEvent::Evaluating { step, done, of } => {
-                self.evaluations.advance(EvaluationProgress { step, done, of });
+                self.evaluations.running = (done < of).then_some(EvaluationProgress { step, done, of });
                 self.postpone_deadline();
             }
             DeviceEvent::Evaluated(evaluation) => self.evaluated(evaluation),
             DeviceEvent::EvaluationFailed { step, reason } => {
-                self.evaluations.end();
+                self.evaluations.running = None;
                 self.notify(Notice::EvaluationFailed { step, reason });
             }
             DeviceEvent::Stopped { step } => {
@@ -142,7 +135,7 @@ impl Core {
         if group.rendezvous.is_none() && group.placement.first() == Some(device) {
             group.rendezvous = Some(rendezvous);
             if let Some(timer) = &mut self.regroup.timer {
-                timer.met = self.out.now();
+                timer.met = self.out.now;
             }
             self.assign_all();
         }
@@ -181,7 +174,8 @@ impl Core {
         broken: Option<String>,
     ) {
         // A device reports its state again in each generation, and a member of the newest one may have lost it since.
-        if generation < self.journal.generation && self.is_placed(device) {
+        let is_placed = self.phase.has_member(device) && self.journal.durability.has_generation();
+        if generation < self.journal.generation && is_placed {
             return;
         }
         self.members
@@ -201,15 +195,11 @@ impl Core {
 
     /// Handles a trainer that failed. If it had finished its work, the failure has no effect.
     fn device_failed(&mut self, device: &DeviceId, generation: Generation, reason: String) {
-        let active = self
-            .phase
-            .group()
-            .filter(|group| group.generation == generation || group.needs_state_of(device, generation));
-        let stage = active
-            .and_then(|group| group.members.get(device))
-            .map(|member| member.stage);
-        match stage {
-            Some(stage) if stage >= MemberStage::Stopped => {}
+        let is_affected =
+            |group: &&LiveGroup| group.generation == generation || group.needs_state_of(device, generation);
+        let group = self.phase.group().filter(is_affected);
+        match group.and_then(|group| group.members.get(device)) {
+            Some(member) if member.stage >= MemberStage::Stopped => {}
             Some(_) => {
                 self.members.set_idle(device, IdleTrainer::Failed);
                 self.count_failure(device, &reason);
@@ -225,8 +215,7 @@ impl Core {
     fn device_refused(&mut self, device: &DeviceId, generation: Generation, reason: String) {
         let group = self.phase.reporting_group();
         let is_member = group.is_some_and(|group| group.has_machine(&device.machine));
-        let has_trained =
-            self.progress.has_trained() || self.progress.committed() > self.journal.start_step();
+        let has_trained = self.progress.has_trained || self.progress.committed > self.journal.start_step();
         let mut placed = self.journal.preferred_ranks.keys();
         let took_part = is_member || placed.any(|placed| placed.machine == device.machine);
         if took_part && has_trained {
@@ -246,9 +235,9 @@ impl Core {
     }
 
     fn train_when_ready(&mut self) {
-        if let Some(generation) = self.phase.train_when_ready(self.out.now()) {
+        if let Some(generation) = self.phase.train_when_ready(self.out.now) {
             if let Some(timer) = &mut self.regroup.timer {
-                timer.ready = self.out.now();
+                timer.ready = self.out.now;
             }
             self.notify(Notice::Training { generation });
             self.assign_all();

@@ -1,10 +1,10 @@
 //! Drains, and the ways in which a run ends. In a drain all devices stop after the same step, with a
 //! checkpoint or with their state in memory.
 
-use m2t_common::machine_protocol::{RunOutcome, StateSource, StopRequest, ToMachine};
-use m2t_common::{DeviceId, Step};
+use m2t_common::Step;
+use m2t_common::machine_protocol::{RunOutcome, StopRequest, ToMachine};
 
-use crate::group::{LiveGroup, MemberStage};
+use crate::group::MemberStage;
 use crate::machine::{Machine, MachineState};
 use crate::phase::{GroupPhase, Phase};
 use crate::{Core, DrainReason, Effect, EndCause, JournalRecord, Notice, RunFailure};
@@ -14,36 +14,32 @@ impl Core {
     /// first. A generation that is forming from the disk has nothing to lose.
     pub(crate) fn stop(&mut self) {
         match &mut self.phase {
-            Phase::Generation(_, GroupPhase::Training { .. }) => self.begin_drain(DrainReason::Stop),
-            Phase::Generation(group, GroupPhase::Forming { .. }) if starts_from_memory(group) => {
-                self.begin_drain(DrainReason::Stop);
-            }
-            Phase::Generation(
-                _,
+            Phase::Generation(group, phase) => match phase {
+                GroupPhase::Forming { .. } if !group.starts_from_memory() => self.stopped(),
+                GroupPhase::Forming { .. } | GroupPhase::Training { .. } => {
+                    self.begin_drain(DrainReason::Stop);
+                }
                 GroupPhase::Draining {
                     why, stop_request, ..
-                },
-            ) if !matches!(why, DrainReason::LastStep | DrainReason::Stop) => {
-                (*why, *stop_request) = (DrainReason::Stop, StopRequest::Stop);
-                self.assign_all();
-            }
-            Phase::Generation(_, GroupPhase::Draining { .. }) => self.checkpoint_handler().explain_delay(),
-            Phase::Generation(_, GroupPhase::Recovering { .. } | GroupPhase::Regrouping(_)) => {
-                self.regroup.stopping = true;
-            }
+                } if !matches!(why, DrainReason::LastStep | DrainReason::Stop) => {
+                    (*why, *stop_request) = (DrainReason::Stop, StopRequest::Stop);
+                    self.assign_all();
+                }
+                GroupPhase::Draining { .. } => self.checkpoint_handler().explain_delay(),
+                GroupPhase::Recovering { .. } | GroupPhase::Regrouping(_) => self.regroup.stopping = true,
+            },
             // A device may keep a state that is not on disk.
             Phase::Gathering { .. } | Phase::Paused => {
                 self.regroup.stopping = true;
-                self.phase.gather(self.out.now());
+                self.phase.gather(self.out.now);
             }
-            Phase::Generation(_, GroupPhase::Forming { .. }) => self.stopped(),
             Phase::Finished { .. } | Phase::Stopped { .. } | Phase::Failed(_) => {}
         }
     }
 
     /// Asks a group that forms or trains to stop at the next step boundary, with a time limit.
     pub(crate) fn begin_drain(&mut self, why: DrainReason) {
-        let until = self.out.now().after(self.settings.patience());
+        let until = self.out.now.after(self.settings.patience());
         let stop_request = self.stop_request_for(why);
         if self.phase.drain(why, stop_request, until) {
             self.notify(Notice::Draining { why });
@@ -54,64 +50,42 @@ impl Core {
     /// Returns whether the group writes a checkpoint or keeps its state in memory. It needs a checkpoint if
     /// the run stops, or if too few devices remain to continue.
     fn stop_request_for(&self, why: DrainReason) -> StopRequest {
+        let devices = self.phase.members();
+        let machines = devices.filter_map(|device| self.members.get(&device.machine));
+        let staying = machines.filter(|machine| self.may_train(machine));
+        let goes_on = || self.keeps_state_in_memory() && staying.count() >= self.n_needed();
         match why {
             DrainReason::LastStep => StopRequest::Continue,
             DrainReason::Stop | DrainReason::Pause | DrainReason::TooDamaged => StopRequest::Stop,
-            DrainReason::Leaving | DrainReason::SetAside | DrainReason::Grow => {
-                let n_staying = self.staying().count();
-                let goes_on = self.keeps_state_in_memory() && n_staying >= self.n_needed();
-                if goes_on {
-                    StopRequest::Quiesce
-                } else {
-                    StopRequest::Stop
-                }
-            }
+            _ if goes_on() => StopRequest::Quiesce,
+            _ => StopRequest::Stop,
         }
-    }
-
-    fn staying(&self) -> impl Iterator<Item = &DeviceId> {
-        let members = self
-            .phase
-            .group()
-            .into_iter()
-            .flat_map(|group| group.members.keys());
-        members.filter(|device| {
-            let machine = self.members.get(&device.machine);
-            machine.is_some_and(|machine| self.may_train(machine))
-        })
     }
 
     /// Starts a drain if the run is to stop or pause, or if a machine of the group leaves. Otherwise
     /// lets the group grow.
     pub(crate) fn settle_training(&mut self) {
-        let Some(group) = self.phase.group() else {
-            return;
-        };
         let goes = |machine: &Machine| match machine.state {
+            _ if !self.phase.needs_machine(machine.name()) => None,
             MachineState::Leaving => Some(DrainReason::Leaving),
             _ if self.journal.set_aside.contains_key(machine.name()) => Some(DrainReason::SetAside),
             _ => None,
         };
-        let mut members = self
-            .members
-            .machines()
-            .filter(|machine| group.needs_machine(machine.name()));
         let last = self.progress.last_step();
-        let why = if last.is_some_and(|last| self.progress.committed() >= last) {
-            Some(DrainReason::LastStep)
+        let why = if last.is_some_and(|last| self.progress.committed >= last) {
+            DrainReason::LastStep
         } else if self.regroup.stopping {
-            Some(DrainReason::Stop)
+            DrainReason::Stop
         } else if self.too_damaged().is_some() {
-            Some(DrainReason::TooDamaged)
+            DrainReason::TooDamaged
         } else if self.journal.paused {
-            Some(DrainReason::Pause)
+            DrainReason::Pause
+        } else if let Some(why) = self.members.machines().find_map(goes) {
+            why
         } else {
-            members.find_map(goes)
+            return self.settle_growth();
         };
-        match why {
-            Some(why) => self.begin_drain(why),
-            None => self.settle_growth(),
-        }
+        self.begin_drain(why);
     }
 
     /// Ends a drain once every device has stopped and the checkpoint is verified.
@@ -123,26 +97,16 @@ impl Core {
             return;
         }
         let all_stopped = group.members_before(MemberStage::Stopped).is_empty();
-        if all_stopped && !self.checkpoints.verifying().is_empty() {
+        if all_stopped && !self.checkpoints.verifying.is_empty() {
             return;
         }
         let finished = group.members_before(MemberStage::Finished).is_empty();
-        let (why, step, digest) = (*why, self.progress.committed(), group.final_digest.clone());
+        let (why, step, digest) = (*why, self.progress.committed, group.final_digest.clone());
         match (finished, digest, why) {
             (true, Some(digest), _) => self.finish(step, digest),
             (_, _, DrainReason::Stop) if all_stopped => self.stopped(),
             _ => self.end_generation(EndCause::Drained { step }),
         }
-    }
-
-    pub(crate) fn draining_timed_out(&mut self) {
-        let devices = self
-            .phase
-            .group()
-            .map(|group| group.members_before(MemberStage::Quiesced))
-            .unwrap_or_default();
-        let after = self.settings.patience();
-        self.end_generation(EndCause::NotDrained { devices, after });
     }
 
     pub(crate) fn finish(&mut self, step: Step, state_digest: String) {
@@ -158,7 +122,7 @@ impl Core {
 
     /// Ends the run for this coordinator. The next one does not look for the generation, whose trainers exit.
     pub(crate) fn stopped(&mut self) {
-        if !self.journal.ended {
+        if !self.journal.is_ended() {
             self.persist(JournalRecord::Ended);
         }
         let resume_from = self.journal.start_step();
@@ -173,18 +137,13 @@ impl Core {
 
     /// Announces the end of the run and dismisses every machine.
     fn end(&mut self, notice: Notice) {
-        let committed = self.progress.committed();
+        let committed = self.progress.committed;
         self.samples.close(committed, &self.progress, &mut self.out);
         let outcome = self.phase.outcome().unwrap_or(RunOutcome::Stopped);
         self.notify(notice);
-        for stream in self.members.remove_all() {
+        for stream in std::mem::take(&mut self.members).streams() {
             self.out.send_final(stream, ToMachine::Dismiss(outcome));
         }
         self.out.push(Effect::Exit(outcome));
     }
-}
-
-/// Whether the group starts from a state that exists only in the memory of a device.
-pub(crate) fn starts_from_memory(group: &LiveGroup) -> bool {
-    matches!(group.start_from, StateSource::Peer { .. })
 }

@@ -33,15 +33,16 @@ impl Durability {
 }
 
 impl Core {
-    /// Sends a reply once the newest record is durable.
-    pub(crate) fn reply_when_durable(&mut self, reply: Effect) {
-        let durability = self.journal.durability_mut();
+    /// Writes a record, and sends a reply once it is durable.
+    pub(crate) fn reply_after(&mut self, record: JournalRecord, reply: Effect) {
+        self.persist(record);
+        let durability = &mut self.journal.durability;
         durability.replies.push((durability.n_records, reply));
     }
 
     /// Handles the report that the first `n_records` records of this coordinator are durable.
     pub(crate) fn records_durable(&mut self, n_records: u64) {
-        let durability = self.journal.durability_mut();
+        let durability = &mut self.journal.durability;
         let had_generation = durability.has_generation();
         durability.n_durable = durability.n_durable.max(n_records);
         let is_begun = !had_generation && durability.has_generation();
@@ -53,9 +54,9 @@ impl Core {
 
     /// Tells the machines of the newest generation, which may have ended meanwhile.
     fn begin_generation(&mut self) {
-        if let Some(group) = self.phase.group() {
-            for device in group.members.keys() {
-                self.members.set_placed(device);
+        for device in self.phase.group().iter().flat_map(|group| group.members.keys()) {
+            if let Some(machine) = self.members.get_mut(&device.machine) {
+                machine.idle.remove(&device.index);
             }
         }
         self.assign_all();
@@ -63,7 +64,7 @@ impl Core {
 
     /// Handles a change in what waits for the disk.
     pub(crate) fn backlog_changed(&mut self, backlog: Option<Backlog>) {
-        let now = self.out.now();
+        let now = self.out.now;
         match (self.backlog.take(), backlog) {
             (None, Some(backlog)) => {
                 let reason = backlog.reason.clone();
@@ -84,7 +85,7 @@ impl Core {
     /// because the status says that records are missing.
     fn release_replies(&mut self) {
         let is_failing = self.backlog.is_some();
-        let durability = self.journal.durability_mut();
+        let durability = &mut self.journal.durability;
         let n_durable = durability.n_durable;
         let is_due = |(record, _): &mut (u64, Effect)| is_failing || *record <= n_durable;
         for (_, reply) in durability.replies.extract_if(.., is_due) {

@@ -3,11 +3,11 @@
 use m2t_common::machine_protocol::StateSource;
 use m2t_common::{DeviceId, Placement, Step};
 
-use crate::group::{LiveGroup, MemberStage};
+use crate::group::LiveGroup;
 use crate::machine::{Connection, Machine, MachineState};
 use crate::phase::Phase;
-use crate::reason::{GatherProgress, list};
-use crate::{Core, Effect, EndCause, JournalRecord, Notice};
+use crate::reason::list;
+use crate::{Core, Effect, JournalRecord, Notice};
 
 impl Core {
     /// Forms a generation once there are enough devices. If all wanted devices are available, it forms at
@@ -19,13 +19,12 @@ impl Core {
         }
         if self.is_all_on_disk() {
             self.bind_dataset();
-            let last = self.progress.last_step();
-            if let Some((step, digest)) = last.and_then(|last| self.last_on_disk(last)) {
+            if let Some((step, digest)) = self.last_on_disk(self.progress.last_step()) {
                 return self.finish(step, digest);
             }
         }
-        let (devices, n_needed) = (self.available(), self.n_needed());
-        let now = self.out.now();
+        let (mut devices, n_needed) = (self.available(), self.n_needed());
+        let now = self.out.now;
         let Phase::Gathering { n_available, since } = &mut self.phase else {
             return;
         };
@@ -42,11 +41,10 @@ impl Core {
         let enough = devices.len() >= self.settings.n_wanted()
             || (devices.len() >= n_needed && (nobody_comes || patience_over));
         // The generation may have to start from a checkpoint that is still being verified.
-        if enough && self.checkpoints.verifying().is_empty() && !self.must_wait() {
+        if enough && self.checkpoints.verifying.is_empty() && !self.must_wait() {
             let newest = self.journal.newest_checkpoint().map(|report| report.name.clone());
             let on_disk = newest.map_or(StateSource::Initial, StateSource::Checkpoint);
             if let Some((source, step)) = self.newest_kept_state() {
-                let mut devices = devices;
                 // If there are more devices than ranks, the source must take part.
                 devices.sort_by_key(|device| *device != source);
                 self.start_from_peer(source, step, &devices);
@@ -62,16 +60,14 @@ impl Core {
     /// Returns the newest state that an available device keeps of an earlier generation, if it is newer than every
     /// checkpoint. All members of later generations are lost then.
     fn newest_kept_state(&self) -> Option<(DeviceId, Step)> {
-        let (on_disk, written) = (self.journal.start_step(), self.progress.published());
-        let has_any = self.keeps_state_in_memory() && !self.journal.ended;
-        let machines = self
-            .members
+        let (on_disk, written) = (self.journal.start_step(), self.progress.published);
+        let has_any = self.keeps_state_in_memory() && !self.journal.is_ended();
+        self.members
             .machines()
-            .filter(|machine| has_any && self.may_train(machine));
-        let states = machines.flat_map(Machine::kept_states);
-        let usable =
-            states.filter(|(device, step)| !self.is_desynced(device) && *step > on_disk && *step <= written);
-        usable.max_by_key(|(_, step)| *step)
+            .filter(|machine| has_any && self.may_train(machine))
+            .flat_map(Machine::kept_states)
+            .filter(|(device, step)| !self.is_desynced(device) && *step > on_disk && *step <= written)
+            .max_by_key(|(_, step)| *step)
     }
 
     /// Forms a group on one device that writes its state to disk, before the run stops. Returns whether there is
@@ -98,77 +94,67 @@ impl Core {
     }
 
     fn starting<'a>(&'a self, machine: &'a Machine) -> impl Iterator<Item = DeviceId> + 'a {
-        let is_placed = |device: &DeviceId| {
-            self.phase
-                .reporting_group()
-                .is_some_and(|group| group.members.contains_key(device))
-        };
         machine
             .devices()
-            .filter(move |device| !machine.idle.contains_key(&device.index) && !is_placed(device))
+            .filter(|device| !machine.idle.contains_key(&device.index) && !self.phase.has_member(device))
     }
 
-    pub(crate) fn gather_progress(&self) -> GatherProgress {
-        let data = self.data();
-        let state = |machine: &Machine| {
-            let name = machine.name();
-            match (&machine.state, machine.connection) {
-                (MachineState::Leaving, _) => None,
-                (_, Connection::Down { .. }) => Some(format!("{name} lost its connection")),
-                (MachineState::Checking, _) => Some(format!("{name} is checking its data")),
-                (MachineState::Unable { .. }, _) => Some(format!("{name} cannot train")),
-                (MachineState::Ready(info), _) if Some(info) != data => Some(format!(
-                    "the data set of {name} ({} images) differs from that of most devices",
-                    info.n_samples
-                )),
-                (MachineState::Ready(_), _) if self.journal.set_aside.contains_key(name) => {
-                    Some(format!("{name} is set aside"))
-                }
-                (MachineState::Ready(_), _) if let Some(link) = self.links.failed_link(name) => Some(
-                    format!("{name} is cut off: {link}; open all TCP ports between the machines"),
-                ),
-                (MachineState::Ready(_), _) => {
-                    let starting: Vec<DeviceId> = self.starting(machine).collect();
-                    (!starting.is_empty()).then(|| format!("starting the trainers of {}", list(&starting)))
-                }
-            }
+    /// Describes what the next generation waits for.
+    pub(crate) fn gather_progress(&self) -> String {
+        let (have, needed, wanted) = (self.available().len(), self.n_needed(), self.settings.n_wanted());
+        let next = match wanted.saturating_sub(have) {
+            0 => "about to form a generation".to_owned(),
+            missing if have >= needed => format!("enough to begin, waiting a moment for {missing} more"),
+            _ if needed < wanted => format!("waiting for at least {} more", needed - have),
+            missing => format!("waiting for {missing}"),
         };
-        let mut pending: Vec<String> = self.members.machines().filter_map(state).collect();
-        pending.extend(
-            self.checkpoints
-                .verifying()
-                .iter()
-                .map(|name| format!("verifying checkpoint {name}")),
-        );
-        let pause = self.regroup.not_before.since(self.out.now());
+        let machines = self.members.machines();
+        let mut pending: Vec<String> = machines.filter_map(|machine| self.obstacle(machine)).collect();
+        let verifying = self.checkpoints.verifying.iter();
+        pending.extend(verifying.map(|name| format!("verifying checkpoint {name}")));
+        let pause = self.regroup.not_before.since(self.out.now);
         if !pause.is_zero() {
             let (n, seconds) = (self.regroup.n_fruitless, pause.as_secs() + 1);
             pending.push(format!(
                 "{n} generations ended before a step was done, so the next begins in {seconds} s"
             ));
         }
-        GatherProgress {
-            n_available: self.available().len(),
-            n_wanted: self.settings.n_wanted(),
-            n_needed: self.n_needed(),
-            pending,
+        if pending.is_empty() {
+            return format!("{have} of {wanted} devices; {next}");
         }
+        format!("{have} of {wanted} devices; {next} ({})", pending.join("; "))
+    }
+
+    /// Describes why devices of a machine are not available.
+    fn obstacle(&self, machine: &Machine) -> Option<String> {
+        let (name, starting) = (machine.name(), Vec::from_iter(self.starting(machine)));
+        Some(match &machine.state {
+            MachineState::Leaving => return None,
+            _ if machine.stream().is_none() => format!("{name} lost its connection"),
+            MachineState::Checking => format!("{name} is checking its data"),
+            MachineState::Unable { .. } => format!("{name} cannot train"),
+            MachineState::Ready(info) if Some(info) != self.data() => format!(
+                "the data set of {name} ({} images) differs from that of most devices",
+                info.n_samples
+            ),
+            _ if self.journal.set_aside.contains_key(name) => format!("{name} is set aside"),
+            _ if let Some(link) = self.links.failed_link(name) => {
+                format!("{name} is cut off: {link}; open all TCP ports between the machines")
+            }
+            _ if starting.is_empty() => return None,
+            _ => format!("starting the trainers of {}", list(&starting)),
+        })
     }
 
     pub(crate) fn form_generation(&mut self, devices: &[DeviceId], start_from: StateSource) {
         self.bind_dataset();
         let world = self.settings.recipe.training.world;
-        let (Some(_), Some(data)) = (self.progress.plan(), &self.journal.data) else {
+        let placement = Placement::place(world, devices, &self.journal.preferred_ranks);
+        let (Some(_), Some(placement)) = (&self.progress.plan, placement) else {
             return;
         };
-        let start = start_from.step();
-        let Some(placement) = Placement::place(world, devices, &self.journal.preferred_ranks) else {
-            return;
-        };
-        let generation = self.journal.generation.next();
-        let n_samples = data.n_samples;
+        let (generation, start) = (self.journal.generation.next(), start_from.step());
         let n_devices = placement.devices.len();
-        let group = LiveGroup::new(generation, placement.clone(), n_samples, start_from.clone());
         self.record_arithmetic(&placement);
         self.refuse_other_arithmetic();
         self.persist(JournalRecord::Generation {
@@ -180,10 +166,11 @@ impl Core {
         self.out.push(Effect::TruncateAfter { after: start });
         self.evaluations.truncate_after(start);
         self.progress.rewind(start);
-        let (now, until) = (self.out.now(), self.out.now().after(self.settings.patience()));
+        let (now, until) = (self.out.now, self.out.now.after(self.settings.patience()));
         if let Some(timer) = &mut self.regroup.timer {
             timer.placed = now;
         }
+        let group = LiveGroup::of(&self.journal).expect("a run with a plan has data, and now a generation");
         self.phase.form(group, until);
         self.notify(Notice::Formed {
             generation,
@@ -198,24 +185,14 @@ impl Core {
     fn is_all_on_disk(&self) -> bool {
         let n_samples = self.data().map(|info| info.n_samples);
         let plan = n_samples.and_then(|n_samples| self.settings.recipe.plan(n_samples).ok());
-        plan.is_some_and(|plan| self.last_on_disk(Step(plan.schedule.total_steps)).is_some())
+        let last = plan.map(|plan| Step(plan.schedule.total_steps));
+        self.last_on_disk(last).is_some()
     }
 
     /// Returns the last step and its digest if the checkpoint of that step is verified. Nothing
     /// is left to do then.
-    pub(crate) fn last_on_disk(&self, last: Step) -> Option<(Step, String)> {
-        let newest = self.journal.newest_checkpoint();
-        let newest = newest.filter(|report| report.step >= last);
-        newest.map(|report| (report.step, report.state_digest.clone()))
-    }
-
-    pub(crate) fn forming_timed_out(&mut self) {
-        let devices = self
-            .phase
-            .group()
-            .map(|group| group.members_before(MemberStage::Running))
-            .unwrap_or_default();
-        let after = self.settings.patience();
-        self.end_generation(EndCause::NotReady { devices, after });
+    pub(crate) fn last_on_disk(&self, last: Option<Step>) -> Option<(Step, String)> {
+        let newest = self.journal.newest_checkpoint()?;
+        (newest.step >= last?).then(|| (newest.step, newest.state_digest.clone()))
     }
 }

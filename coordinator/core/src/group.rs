@@ -7,6 +7,7 @@ use m2t_common::report::{Rendezvous, StepReport};
 use m2t_common::{DeviceId, Generation, MachineName, Placement, Step};
 
 use crate::desync::DigestComparison;
+use crate::journal::JournalState;
 
 #[derive(Debug)]
 pub(crate) struct LiveGroup {
@@ -22,7 +23,7 @@ pub(crate) struct LiveGroup {
     pub(crate) members: BTreeMap<DeviceId, Member>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Member {
     pub(crate) stage: MemberStage,
     /// The last step it reported. Initially, the step at which the generation starts.
@@ -36,9 +37,10 @@ pub(crate) struct Member {
 }
 
 /// Progress of a member within its generation. The stage never goes back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum MemberStage {
     /// The trainer starts, loads the state and connects to its peers.
+    #[default]
     Starting,
     /// The trainer is ready to step, or steps.
     Running,
@@ -51,42 +53,33 @@ pub(crate) enum MemberStage {
 }
 
 impl LiveGroup {
-    pub(crate) fn new(
-        generation: Generation,
-        placement: Placement,
-        n_samples: u64,
-        start_from: StateSource,
-    ) -> Self {
-        let start = start_from.step();
-        let member = |device: &DeviceId| {
-            let member = Member {
-                stage: MemberStage::Starting,
-                step: start,
-                newest: StepReport::default(),
-                slow_files: Vec::new(),
-                reports: BTreeMap::new(),
-            };
-            (device.clone(), member)
+    /// Returns the newest generation of the journal, as it starts; `None` if it is over.
+    pub(crate) fn of(journal: &JournalState) -> Option<Self> {
+        let start_from = journal.start_from.clone()?;
+        let member = || Member {
+            step: start_from.step(),
+            ..Member::default()
         };
-        let members = placement
-            .devices
-            .iter()
-            .map(|placed| member(&placed.device))
-            .collect();
-        Self {
-            generation,
-            placement,
-            n_samples,
+        let devices = journal.placement.devices.iter();
+        Some(Self {
+            members: devices.map(|placed| (placed.device.clone(), member())).collect(),
+            generation: journal.generation,
+            placement: journal.placement.clone(),
+            n_samples: journal.data.as_ref()?.n_samples,
             start_from,
             rendezvous: None,
             final_digest: None,
             digests: DigestComparison::default(),
-            members,
-        }
+        })
     }
 
     pub(crate) fn start(&self) -> Step {
         self.start_from.step()
+    }
+
+    /// Whether the group starts from a state that exists only in the memory of a device.
+    pub(crate) fn starts_from_memory(&self) -> bool {
+        matches!(self.start_from, StateSource::Peer { .. })
     }
 
     /// Removes the reports of all steps up to `upto`. The reports of a step come in the order of the ranks.
@@ -123,15 +116,6 @@ impl LiveGroup {
 
     pub(crate) fn has_machine(&self, machine: &MachineName) -> bool {
         self.placement.of_machine(machine).next().is_some()
-    }
-
-    /// Whether a machine hosts a device that has not left the group yet.
-    pub(crate) fn needs_machine(&self, machine: &MachineName) -> bool {
-        let mut own = self
-            .members
-            .iter()
-            .filter(|(device, _)| device.machine == *machine);
-        own.any(|(_, member)| member.stage < MemberStage::Quiesced)
     }
 
     /// Returns the devices that have not reached `stage`.

@@ -3,8 +3,10 @@
 //! Each machine has one running daemon. Another daemon process of the same name is admitted only after the
 //! stream of the first has ended. The trainers of the first are gone by then, too.
 
+use std::collections::BTreeSet;
+
+use m2t_common::MachineName;
 use m2t_common::machine_protocol::{DatasetInfo, FromMachine, Hello, ToMachine, Welcome};
-use m2t_common::{DeviceId, MachineName};
 
 use crate::input::StreamId;
 use crate::machine::{Connection, Machine};
@@ -17,10 +19,11 @@ impl Core {
         if let FromMachine::Hello(hello) = message {
             return self.hello(stream, hello);
         }
-        let Some(name) = self.members.of_stream(stream).cloned() else {
+        let Some(machine) = self.members.of_stream(stream) else {
             return self.out.push(Effect::Close { stream });
         };
-        self.members.heard_from(&name, self.out.now());
+        machine.last_heard = self.out.now;
+        let name = machine.name().clone();
         match message {
             FromMachine::Hello(_) => {}
             FromMachine::Ready(info) => self.ready(&name, info),
@@ -34,10 +37,7 @@ impl Core {
                 device,
                 event,
             } => {
-                let device = DeviceId {
-                    machine: name,
-                    index: device,
-                };
+                let device = machine.device(device);
                 self.device_event(&device, generation, event);
             }
             FromMachine::Leaving => self.leaving(&name),
@@ -51,22 +51,23 @@ impl Core {
         }
         let name = hello.machine.clone();
         if let Err(refusal) = self.admit(stream, &hello) {
-            let reason = refusal.to_string();
-            self.notify(Notice::Refused {
-                machine: name,
-                refusal,
-            });
-            return self.out.send_final(stream, ToMachine::Refuse { reason });
+            return self.turn_away(name, Some(stream), refusal);
         }
         let trainers = hello.trainers.clone();
-        let known = self.members.get(&name).map(|machine| machine.hello.instance);
-        if known == Some(hello.instance) {
-            self.reattach(stream, &name);
-        } else {
-            if known.is_some() {
-                self.lose_machine(&name, LossCause::Restart);
+        let (machine, n_devices) = (name.clone(), hello.devices.len());
+        let known = self.members.get_mut(&name);
+        if let Some(known) = known.filter(|known| known.hello.instance == hello.instance) {
+            // The daemon reconnects on a new stream, or repeats its `Hello`.
+            known.last_heard = self.out.now;
+            match std::mem::replace(&mut known.connection, Connection::Up(stream)) {
+                Connection::Up(old) if old == stream => {}
+                Connection::Up(old) => self.out.push(Effect::Close { stream: old }),
+                Connection::Down { .. } => self.notify(Notice::Reconnected { machine }),
             }
-            self.attach(stream, hello);
+        } else {
+            self.lose_machine(&name, LossCause::Restart);
+            self.members.attach(stream, hello, self.out.now);
+            self.notify(Notice::Attached { machine, n_devices });
         }
         self.return_to_generation(&name, &trainers);
         let bound = self.bound().cloned();
@@ -76,7 +77,7 @@ impl Core {
     }
 
     /// Checks whether a machine may take part, as far as its `Hello` shows.
-    fn admit(&self, stream: StreamId, hello: &Hello) -> Result<(), JoinRefusal> {
+    fn admit(&mut self, stream: StreamId, hello: &Hello) -> Result<(), JoinRefusal> {
         let name = &hello.machine;
         if hello.version != self.settings.version {
             return Err(JoinRefusal::VersionMismatch {
@@ -87,13 +88,12 @@ impl Core {
         if hello.devices.is_empty() {
             return Err(JoinRefusal::NoDevices { name: name.clone() });
         }
-        let mut indices: Vec<_> = hello.devices.iter().map(|device| device.index).collect();
-        indices.sort_unstable();
-        indices.dedup();
+        let indices: BTreeSet<_> = hello.devices.iter().map(|device| device.index).collect();
         if indices.len() < hello.devices.len() {
             return Err(JoinRefusal::DuplicateDevices { name: name.clone() });
         }
-        if let Some(owner) = self.members.of_stream(stream).filter(|owner| *owner != name) {
+        let owner = self.members.of_stream(stream).map(|machine| machine.name());
+        if let Some(owner) = owner.filter(|owner| *owner != name) {
             return Err(JoinRefusal::StreamTaken { name: owner.clone() });
         }
         let living =
@@ -104,28 +104,14 @@ impl Core {
         Ok(())
     }
 
-    fn attach(&mut self, stream: StreamId, hello: Hello) {
-        let (machine, n_devices) = (hello.machine.clone(), hello.devices.len());
-        self.members.attach(stream, hello, self.out.now());
-        self.notify(Notice::Attached { machine, n_devices });
-    }
-
-    /// Handles a known daemon that reconnects on a new stream or repeats its `Hello`.
-    fn reattach(&mut self, stream: StreamId, name: &MachineName) {
-        match self.members.reattach(stream, name, self.out.now()) {
-            Some(Connection::Up(old)) if old != stream => self.out.push(Effect::Close { stream: old }),
-            Some(Connection::Down { .. }) => self.notify(Notice::Reconnected {
-                machine: name.clone(),
-            }),
-            _ => {}
-        }
-    }
-
     /// Sends a machine the recipe and the folders to check. The machine answers with what it found, and how that
     /// differs from `data`.
     pub(crate) fn welcome(&mut self, name: &MachineName, data: Option<DatasetInfo>) {
-        self.members.set_compared_with(name, data.clone());
-        if let Some(stream) = self.members.get(name).and_then(Machine::stream) {
+        let Some(machine) = self.members.get_mut(name) else {
+            return;
+        };
+        machine.compared_with = data.clone();
+        if let Some(stream) = machine.stream() {
             let message = ToMachine::Welcome(Box::new(Welcome {
                 recipe: self.settings.recipe.clone(),
                 data: self.settings.data.clone(),

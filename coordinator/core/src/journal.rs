@@ -117,25 +117,15 @@ pub enum DropReason {
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     state: JournalState,
-    durability: Durability,
+    pub(crate) durability: Durability,
 }
 
 impl Journal {
     pub(crate) fn replay(records: impl IntoIterator<Item = JournalRecord>) -> Self {
         let mut state = JournalState::default();
         records.into_iter().for_each(|record| state.apply(&record));
-        Self {
-            state,
-            durability: Durability::default(),
-        }
-    }
-
-    pub(crate) fn durability(&self) -> &Durability {
-        &self.durability
-    }
-
-    pub(crate) fn durability_mut(&mut self) -> &mut Durability {
-        &mut self.durability
+        let durability = Durability::default();
+        Self { state, durability }
     }
 
     /// Writes a record and applies it with the code that also replays the journal after a restart.
@@ -162,7 +152,7 @@ impl Deref for Journal {
 }
 
 /// The result of applying all records.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Debug, Default)]
 pub(crate) struct JournalState {
     pub(crate) recipe: Option<Recipe>,
     pub(crate) data: Option<DatasetInfo>,
@@ -171,9 +161,8 @@ pub(crate) struct JournalState {
     /// The highest generation ever formed. `placement` and `start_from` belong to it.
     pub(crate) generation: Generation,
     pub(crate) placement: Placement,
-    pub(crate) start_from: StateSource,
-    /// Whether that generation is over and its state is no longer in memory.
-    pub(crate) ended: bool,
+    /// `None` once that generation is over and its state is no longer in memory.
+    pub(crate) start_from: Option<StateSource>,
     /// Which generation did which steps, for the steps that count.
     pub(crate) ledger: Ledger,
     pub(crate) damaged: BTreeMap<Sample, ReplacedFile>,
@@ -195,32 +184,6 @@ pub(crate) struct JournalState {
     pub(crate) finished: Option<(Step, String)>,
     /// Steps at which the run had finished and was extended.
     pub(crate) extended: Vec<Step>,
-}
-
-impl Default for JournalState {
-    fn default() -> Self {
-        Self {
-            recipe: None,
-            data: None,
-            instruction_set: None,
-            generation: Generation(0),
-            placement: Placement::default(),
-            start_from: StateSource::Initial,
-            ended: true,
-            ledger: Ledger::default(),
-            damaged: BTreeMap::new(),
-            skipped: BTreeSet::new(),
-            preferred_ranks: PreferredRanks::new(),
-            checkpoints: BTreeMap::new(),
-            set_aside: BTreeMap::new(),
-            last_agreed: Step(0),
-            desynced: BTreeSet::new(),
-            paused: false,
-            no_majority: None,
-            finished: None,
-            extended: Vec::new(),
-        }
-    }
 }
 
 impl JournalState {
@@ -245,12 +208,11 @@ impl JournalState {
                 // The new generation repeats the steps after its start.
                 self.ledger.truncate_after(start_from.step());
                 self.skipped.retain(|step| *step <= start_from.step());
-                self.start_from = start_from.clone();
+                self.start_from = Some(start_from.clone());
                 if !matches!(start_from, StateSource::Peer { .. }) {
                     // They all load their state from disk.
                     self.trust_members();
                 }
-                self.ended = false;
                 placement.update_preferred_ranks(&mut self.preferred_ranks);
             }
             JournalRecord::Checkpoint(report) => {
@@ -259,7 +221,7 @@ impl JournalState {
             JournalRecord::CheckpointDropped { name, .. } => {
                 self.checkpoints.remove(name);
             }
-            JournalRecord::Ended => self.ended = true,
+            JournalRecord::Ended => self.start_from = None,
             JournalRecord::Committed { upto } => self.ledger.extend(self.generation, &self.placement, *upto),
             JournalRecord::Replaced(file) => {
                 self.damaged.insert(file.sample, file.clone());
@@ -288,7 +250,7 @@ impl JournalState {
                 self.recipe = Some((**recipe).clone());
                 self.extended.push(*from);
                 self.finished = None;
-                self.ended = true;
+                self.start_from = None;
             }
             JournalRecord::Paused => self.paused = true,
             JournalRecord::Resumed => {
@@ -307,6 +269,11 @@ impl JournalState {
         let placement = &self.placement;
         self.desynced
             .retain(|device| placement.index_of(device).is_none());
+    }
+
+    /// Whether the newest generation is over and its state is no longer in memory.
+    pub(crate) fn is_ended(&self) -> bool {
+        self.start_from.is_none()
     }
 
     pub(crate) fn newest_checkpoint(&self) -> Option<&CheckpointReport> {

@@ -114,8 +114,8 @@ use samples::PendingSamples;
 
 /// The state machine. The crate's documentation describes how to drive it.
 ///
-/// Parts with private fields change them in their own file. The handlers of steps and checkpoints borrow only the
-/// parts that they may change. Everything else is decided with the whole `Core`.
+/// Only records change the journal, and only `phase` assigns a phase. The handlers of steps and checkpoints borrow
+/// only the parts that they may change. Everything else is decided with the whole `Core`.
 #[derive(Debug)]
 pub struct Core {
     settings: CoreSettings,
@@ -186,7 +186,7 @@ impl Core {
     /// Handles one input and appends the resulting effects in the order in which they must be carried out.
     pub fn handle(&mut self, now: Timestamp, input: Input, effects: &mut Vec<Effect>) {
         self.out.advance_to(now);
-        if !self.journal.durability().has_generation() {
+        if !self.journal.durability.has_generation() {
             self.postpone_deadline();
         }
         match input {
@@ -204,7 +204,7 @@ impl Core {
             Input::Tick => self.tick(),
         }
         self.settle();
-        effects.append(&mut self.out.take_effects());
+        effects.append(&mut self.out.effects);
     }
 
     /// Stops the clock for `duration`: this process was suspended that long, while messages of machines waited.
@@ -228,8 +228,10 @@ impl Core {
         self.samples.settle(&self.progress, &mut self.out);
         let recorded = self.samples.recorded(&self.progress);
         if self.progress.announces(recorded) {
-            self.members
-                .tell_all(&ToMachine::Recorded { upto: recorded }, &mut self.out);
+            for stream in self.members.streams() {
+                let message = ToMachine::Recorded { upto: recorded };
+                self.out.push(Effect::Send { stream, message });
+            }
         }
         if self.phase.name() == PhaseName::Training {
             self.settle_data();
@@ -237,12 +239,8 @@ impl Core {
         }
         // This includes a drain that has just begun: after a coordinator restart every device may
         // have stopped already.
-        if self.phase.name() == PhaseName::Draining {
-            self.settle_drain();
-        }
-        if self.phase.name() == PhaseName::Regrouping {
-            self.settle_regroup();
-        }
+        self.settle_drain();
+        self.settle_regroup();
         if self.regroup.stopping && self.phase.name() == PhaseName::Gathering && !self.save_kept_state() {
             return self.stopped();
         }

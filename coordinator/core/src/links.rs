@@ -13,13 +13,12 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::time::Duration;
 
 use m2t_common::machine_protocol::{Peer, Probe, ToMachine};
 use m2t_common::{MachineName, Timestamp};
 
-use crate::machine::MachineState;
+use crate::machine::Machine;
 use crate::{Core, Effect, Notice};
 
 /// Machines that each machine probes. Probing all would take too long in a large run.
@@ -36,7 +35,7 @@ pub(crate) struct Links {
     round: Option<ProbeRound>,
     n_rounds: u64,
     /// When the last probes for a group that hangs began.
-    probed_at: Timestamp,
+    pub(crate) probed_at: Timestamp,
     cut_off: BTreeMap<MachineName, CutOff>,
 }
 
@@ -58,7 +57,8 @@ struct ProbeRound {
 }
 
 /// The machine `from` cannot connect to `to`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("machine {from} cannot reach machine {} at {}", to.machine, to.address)]
 pub struct FailedLink {
     pub from: MachineName,
     pub to: Peer,
@@ -71,17 +71,6 @@ struct CutOff {
     retry: Timestamp,
 }
 
-impl fmt::Display for FailedLink {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { from, to } = self;
-        write!(
-            f,
-            "machine {from} cannot reach machine {} at {}",
-            to.machine, to.address
-        )
-    }
-}
-
 impl FailedLink {
     fn is_of(&self, machine: &MachineName) -> bool {
         self.from == *machine || self.to.machine == *machine
@@ -91,13 +80,7 @@ impl FailedLink {
 impl Links {
     /// Whether the next generation must wait for answers.
     pub(crate) fn are_unclear(&self) -> bool {
-        self.round
-            .as_ref()
-            .is_some_and(|round| round.why == ProbeReason::Hang)
-    }
-
-    pub(crate) fn probed_at(&self) -> Timestamp {
-        self.probed_at
+        matches!(&self.round, Some(round) if round.why == ProbeReason::Hang)
     }
 
     /// Returns when the time for answers is over, or the next probes begin.
@@ -122,42 +105,31 @@ fn find_cut_off(
     loop {
         let n_failed = |machine: &MachineName| failed.iter().filter(|link| link.is_of(machine)).count();
         let ends = failed.iter().flat_map(|link| [&link.from, &link.to.machine]);
-        let worst = ends
-            .max_by_key(|end| (n_failed(end), Reverse(n_devices(end)), *end))
-            .cloned();
-        let Some(worst) = worst else {
+        let worst = ends.max_by_key(|end| (n_failed(end), Reverse(n_devices(end)), *end));
+        let Some(worst) = worst.cloned() else {
             return found;
         };
-        let mut own = failed.extract_if(.., |link| link.is_of(&worst));
-        let first = own.next();
-        drop(own);
-        failed.retain(|link| !link.is_of(&worst));
-        found.extend(first.map(|link| (worst, link)));
+        let own: Vec<_> = failed.extract_if(.., |link| link.is_of(&worst)).collect();
+        found.extend(own.into_iter().next().map(|link| (worst, link)));
     }
 }
 
 impl Core {
     /// Asks all machines to probe each other.
     pub(crate) fn probe_links(&mut self, why: ProbeReason) {
-        let ready = self
-            .members
-            .machines()
-            .filter(|machine| matches!(machine.state, MachineState::Ready(_)));
-        let ready: Vec<_> = ready
-            .filter_map(|machine| Some((machine, machine.stream()?)))
-            .collect();
+        let machines = self.members.with_data();
+        let ready = Vec::from_iter(machines.filter_map(|machine| Some((machine, machine.stream()?))));
         let n_probed = N_PROBED.min(ready.len().saturating_sub(1));
         self.links.n_rounds += 1;
-        for (i, (_, stream)) in ready.iter().enumerate() {
+        for (i, &(_, stream)) in ready.iter().enumerate() {
             let peers = ready.iter().cycle().skip(i + 1).take(n_probed);
             let message = ToMachine::Probe(Probe {
                 number: self.links.n_rounds,
                 peers: peers.map(|(peer, _)| peer.hello.as_peer()).collect(),
             });
-            let stream = *stream;
             self.out.push(Effect::Send { stream, message });
         }
-        let now = self.out.now();
+        let now = self.out.now;
         if why == ProbeReason::Hang {
             self.links.probed_at = now;
         }
@@ -186,7 +158,7 @@ impl Core {
     /// Draws the conclusion once all connected machines have answered, and begins the next probes in time. Returns
     /// whether it did something.
     pub(crate) fn settle_links(&mut self) -> bool {
-        let now = self.out.now();
+        let now = self.out.now;
         let is_connected = |name: &MachineName| self.members.is_connected(name);
         if self.phase.outcome().is_some() {
             return false;
@@ -206,20 +178,15 @@ impl Core {
         let Some(ProbeRound { why, mut failed, .. }) = self.links.round.take() else {
             return;
         };
-        let now = self.out.now();
+        let now = self.out.now;
         failed.retain(|link| {
             let ends = [&link.from, &link.to.machine];
             // Machines that train together reach each other, whatever a probe says.
-            let trains =
-                |machine: &&MachineName| self.phase.group().is_some_and(|group| group.has_machine(machine));
+            let trains = |machine: &&MachineName| self.phase.has_machine(machine);
             let is_refuted = why == ProbeReason::Return && ends.iter().all(trains);
             ends.iter().all(|machine| self.members.get(machine).is_some()) && !is_refuted
         });
-        let n_devices = |machine: &MachineName| {
-            self.members
-                .get(machine)
-                .map_or(0, |machine| machine.hello.devices.len())
-        };
+        let n_devices = |machine: &MachineName| self.members.get(machine).map_or(0, Machine::n_devices);
         let found = find_cut_off(failed, n_devices);
         let mut before = std::mem::take(&mut self.links.cut_off);
         for (machine, link) in found {

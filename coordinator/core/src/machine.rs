@@ -77,15 +77,8 @@ impl Machine {
 
     /// Returns the devices that are not in quarantine.
     pub(crate) fn devices(&self) -> impl Iterator<Item = DeviceId> {
-        let usable = self
-            .hello
-            .devices
-            .iter()
-            .filter(|device| !self.quarantined.contains_key(&device.index));
-        usable.map(|device| DeviceId {
-            machine: self.hello.machine.clone(),
-            index: device.index,
-        })
+        let all = self.hello.devices.iter().map(|device| self.device(device.index));
+        all.filter(|device| !self.quarantined.contains_key(&device.index))
     }
 
     pub(crate) fn standby_devices(&self) -> impl Iterator<Item = DeviceId> {
@@ -100,6 +93,16 @@ impl Machine {
                 IdleTrainer::Standby { state } => Some((device, (*state)?)),
                 IdleTrainer::Failed => None,
             })
+    }
+
+    pub(crate) fn device(&self, index: DeviceIndex) -> DeviceId {
+        let machine = self.name().clone();
+        DeviceId { machine, index }
+    }
+
+    /// Counts the devices in quarantine, too.
+    pub(crate) fn n_devices(&self) -> usize {
+        self.hello.devices.len()
     }
 
     pub(crate) fn name(&self) -> &MachineName {

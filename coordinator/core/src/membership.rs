@@ -9,7 +9,7 @@ use m2t_common::machine_protocol::{RunOutcome, ToMachine};
 use m2t_common::status::PhaseName;
 
 use crate::input::StreamId;
-use crate::machine::{Machine, MachineState};
+use crate::machine::{Connection, Machine, MachineState};
 use crate::{Core, DrainReason, Effect, EndCause, JoinRefusal, LossCause, Notice, RunFailure};
 
 impl Core {
@@ -32,7 +32,7 @@ impl Core {
     /// not decide, because the others may be able to train. Neither do those that are left of a run that has
     /// trained, because its other machines may come back.
     pub(crate) fn refusal(&self) -> Option<RunFailure> {
-        if self.progress.has_trained() {
+        if self.progress.has_trained {
             return None;
         }
         let mut n_devices = 0;
@@ -41,13 +41,11 @@ impl Core {
             let MachineState::Unable { reason } = &machine.state else {
                 return None;
             };
-            n_devices += machine.hello.devices.len();
+            n_devices += machine.n_devices();
             first.get_or_insert(reason);
         }
-        let reason = first.filter(|_| n_devices >= self.settings.n_to_judge())?;
-        Some(RunFailure::Refused {
-            reason: reason.clone(),
-        })
+        let reason = first?.clone();
+        (n_devices >= self.settings.n_to_judge()).then_some(RunFailure::Refused { reason })
     }
 
     pub(crate) fn leaving(&mut self, name: &MachineName) {
@@ -57,7 +55,7 @@ impl Core {
         self.notify(Notice::Leaving {
             machine: name.clone(),
         });
-        let is_member = self.phase.group().is_some_and(|group| group.has_machine(name));
+        let is_member = self.phase.has_machine(name);
         match self.phase.name() {
             PhaseName::Training if is_member => self.begin_drain(DrainReason::Leaving),
             PhaseName::Draining | PhaseName::Recovering if is_member => self.assign(name),
@@ -88,29 +86,31 @@ impl Core {
         let Some(machine) = self.remove_machine(name) else {
             return;
         };
-        let reason = refusal.to_string();
-        let machine_name = name.clone();
-        self.notify(Notice::Refused {
-            machine: machine_name,
-            refusal,
-        });
-        if let Some(stream) = machine.stream() {
-            self.out.send_final(stream, ToMachine::Refuse { reason });
-        }
-        if self.phase.group().is_some_and(|group| group.needs_machine(name)) {
+        self.turn_away(name.clone(), machine.stream(), refusal);
+        if self.phase.needs_machine(name) {
             let machine = name.clone();
             self.end_generation(EndCause::MachineLeaves { machine });
         }
     }
 
+    /// Tells people and the machine why it cannot take part.
+    pub(crate) fn turn_away(&mut self, machine: MachineName, stream: Option<StreamId>, refusal: JoinRefusal) {
+        let reason = refusal.to_string();
+        self.notify(Notice::Refused { machine, refusal });
+        if let Some(stream) = stream {
+            self.out.send_final(stream, ToMachine::Refuse { reason });
+        }
+    }
+
     /// Marks a machine as disconnected. It may reconnect, and its trainers continue meanwhile.
     pub(crate) fn stream_ended(&mut self, stream: StreamId) {
-        let until = self.out.now().after(self.settings.heartbeat_timeout());
-        let Some(name) = self.members.disconnect(stream, until) else {
-            return;
-        };
-        self.phase.drop_survivors(|device| device.machine == name);
-        self.notify(Notice::Disconnected { machine: name });
+        let until = self.out.now.after(self.settings.heartbeat_timeout());
+        if let Some(machine) = self.members.of_stream(stream) {
+            machine.connection = Connection::Down { until };
+            let machine = machine.name().clone();
+            self.phase.drop_survivors(|device| device.machine == machine);
+            self.notify(Notice::Disconnected { machine });
+        }
     }
 
     /// Removes a machine. Ends the generation if it needs that machine.
@@ -126,13 +126,9 @@ impl Core {
             by,
         });
         let machine = name.clone();
-        if self.phase.group().is_some_and(|group| group.needs_machine(name)) {
+        if self.phase.needs_machine(name) {
             self.end_generation(EndCause::MachineLost { machine, by });
-        } else if self
-            .phase
-            .reporting_group()
-            .is_some_and(|group| group.has_machine(name))
-        {
+        } else if self.phase.members().any(|device| device.machine == *name) {
             self.announce_end(Some(EndCause::MachineLost { machine, by }));
         }
     }

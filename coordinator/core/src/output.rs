@@ -15,10 +15,12 @@ const EVENTS_SHOWN: usize = 50;
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     /// The time for deadlines: it stops while this coordinator stands still.
-    now: Timestamp,
+    pub(crate) now: Timestamp,
     stood_still: Duration,
-    events: VecDeque<RunEvent>,
-    effects: Vec<Effect>,
+    /// The recent events, oldest first.
+    pub(crate) events: VecDeque<RunEvent>,
+    /// In the order in which they must be carried out.
+    pub(crate) effects: Vec<Effect>,
 }
 
 impl Output {
@@ -35,20 +37,6 @@ impl Output {
     /// Returns the time on the shell's clock for a time of the core.
     pub(crate) fn wall_time(&self, at: Timestamp) -> Timestamp {
         at.after(self.stood_still)
-    }
-
-    pub(crate) fn now(&self) -> Timestamp {
-        self.now
-    }
-
-    /// Returns the recent events, oldest first.
-    pub(crate) fn events(&self) -> Vec<RunEvent> {
-        self.events.iter().cloned().collect()
-    }
-
-    /// Removes and returns the effects since the last call, in the order in which they must be carried out.
-    pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
-        std::mem::take(&mut self.effects)
     }
 
     pub(crate) fn push(&mut self, effect: Effect) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use m2t_common::machine_protocol::{RunOutcome, StopRequest};
 use m2t_common::status::PhaseName;
-use m2t_common::{DeviceId, Generation, Step, Timestamp};
+use m2t_common::{DeviceId, Generation, MachineName, Step, Timestamp};
 
 use crate::group::{LiveGroup, MemberStage};
 use crate::reason::{DrainReason, EndCause, RunFailure};
@@ -123,17 +123,16 @@ impl Phase {
 
     /// Begins a drain if the group forms or trains. Returns whether it does.
     pub(crate) fn drain(&mut self, why: DrainReason, stop_request: StopRequest, until: Timestamp) -> bool {
-        match self {
-            Self::Generation(_, phase @ (GroupPhase::Forming { .. } | GroupPhase::Training { .. })) => {
-                *phase = GroupPhase::Draining {
-                    why,
-                    stop_request,
-                    until,
-                };
-                true
-            }
-            _ => false,
-        }
+        let Self::Generation(_, phase @ (GroupPhase::Forming { .. } | GroupPhase::Training { .. })) = self
+        else {
+            return false;
+        };
+        *phase = GroupPhase::Draining {
+            why,
+            stop_request,
+            until,
+        };
+        true
     }
 
     pub(crate) fn regroup(&mut self, survivors: Survivors) {
@@ -177,6 +176,32 @@ impl Phase {
             Self::Generation(group, _) => Some(group),
             _ => None,
         }
+    }
+
+    /// Returns the devices whose events count.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &DeviceId> {
+        let group = self.reporting_group();
+        group.into_iter().flat_map(|group| group.members.keys())
+    }
+
+    pub(crate) fn has_member(&self, device: &DeviceId) -> bool {
+        self.reporting_group()
+            .is_some_and(|group| group.members.contains_key(device))
+    }
+
+    /// Whether a machine belongs to the active generation.
+    pub(crate) fn has_machine(&self, machine: &MachineName) -> bool {
+        self.group().is_some_and(|group| group.has_machine(machine))
+    }
+
+    /// Whether a machine hosts a device that has not left the active generation yet.
+    pub(crate) fn needs_machine(&self, machine: &MachineName) -> bool {
+        let mut members = self.group().into_iter().flat_map(|group| &group.members);
+        members.any(|(device, member)| device.machine == *machine && member.stage < MemberStage::Quiesced)
+    }
+
+    pub(crate) fn drains_for(&self, reason: DrainReason) -> bool {
+        matches!(self, Self::Generation(_, GroupPhase::Draining { why, .. }) if *why == reason)
     }
 
     /// Returns the members that may have a state during a regroup; `None` at any other time.

@@ -16,60 +16,28 @@ const ANNOUNCED_EVERY: u64 = 1_024;
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     /// Follows from recipe and data set; `None` until the data set is known.
-    plan: Option<TrainingPlan>,
+    pub(crate) plan: Option<TrainingPlan>,
     /// The newest committed step; after a restart, that of the newest checkpoint.
-    committed: Step,
+    pub(crate) committed: Step,
     /// The newest step whose metrics were written.
-    published: Step,
+    pub(crate) published: Step,
     /// The newest step that the daemons know to be recorded.
     announced: Step,
     /// Steps that the current generation dropped, and whether a device told why.
     dropped: BTreeMap<Step, bool>,
-    latest: Option<CommittedStep>,
+    /// The newest step with metrics, unless it is to be repeated.
+    pub(crate) latest: Option<CommittedStep>,
     /// Whether a step was committed since this coordinator started.
-    has_trained: bool,
-    speed: StepDurations,
-    last_step_at: Timestamp,
+    pub(crate) has_trained: bool,
+    pub(crate) speed: StepDurations,
+    /// When the newest step was committed; before the first, when the coordinator started.
+    pub(crate) last_step_at: Timestamp,
 }
 
 impl Progress {
-    pub(crate) fn plan(&self) -> Option<&TrainingPlan> {
-        self.plan.as_ref()
-    }
-
     /// Returns the last step of the run; `None` until the data set is known.
     pub(crate) fn last_step(&self) -> Option<Step> {
         self.plan.as_ref().map(|plan| Step(plan.schedule.total_steps))
-    }
-
-    pub(crate) fn committed(&self) -> Step {
-        self.committed
-    }
-
-    pub(crate) fn published(&self) -> Step {
-        self.published
-    }
-
-    /// Returns the newest step with metrics, unless it is to be repeated.
-    pub(crate) fn latest(&self) -> Option<&CommittedStep> {
-        self.latest.as_ref()
-    }
-
-    pub(crate) fn has_trained(&self) -> bool {
-        self.has_trained
-    }
-
-    pub(crate) fn speed(&self) -> &StepDurations {
-        &self.speed
-    }
-
-    /// Returns when the newest step was committed; before the first, when the coordinator started.
-    pub(crate) fn last_step_at(&self) -> Timestamp {
-        self.last_step_at
-    }
-
-    pub(crate) fn set_plan(&mut self, plan: Option<TrainingPlan>) {
-        self.plan = plan;
     }
 
     /// Begins at the newest checkpoint.
@@ -108,15 +76,6 @@ impl Progress {
             self.announced = recorded;
         }
         is_due
-    }
-
-    /// Commits every step up to `upto`. Returns whether any of them is new.
-    pub(crate) fn commit(&mut self, upto: Step, now: Timestamp) -> bool {
-        let is_new = upto > self.committed;
-        if is_new {
-            (self.committed, self.last_step_at, self.has_trained) = (upto, now, true);
-        }
-        is_new
     }
 
     /// Records a committed step as published and returns its metrics. `reports` come in the order of the ranks.

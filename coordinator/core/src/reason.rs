@@ -1,7 +1,6 @@
 //! Reasons for refusals, endings and waits: enums for the code, sentences for people.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::time::Duration;
 
 use m2t_common::machine_protocol::{RunOutcome, StateSource};
@@ -157,36 +156,6 @@ impl RunFailure {
             Self::Refused { .. } => RunOutcome::Refused,
             Self::AllSetAside { .. } | Self::TooDamaged { .. } => RunOutcome::Failed,
         }
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct GatherProgress {
-    pub(crate) n_available: usize,
-    pub(crate) n_wanted: usize,
-    pub(crate) n_needed: usize,
-    /// What other machines are doing, as phrases.
-    pub(crate) pending: Vec<String>,
-}
-
-impl fmt::Display for GatherProgress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (have, wanted) = (self.n_available, self.n_wanted);
-        let missing = wanted.saturating_sub(have);
-        write!(f, "{have} of {wanted} devices; ")?;
-        if have >= wanted {
-            f.write_str("about to form a generation")?;
-        } else if have >= self.n_needed {
-            write!(f, "enough to begin, waiting a moment for {missing} more")?;
-        } else if self.n_needed < wanted {
-            write!(f, "waiting for at least {} more", self.n_needed - have)?;
-        } else {
-            write!(f, "waiting for {missing}")?;
-        }
-        if !self.pending.is_empty() {
-            write!(f, " ({})", self.pending.join("; "))?;
-        }
-        Ok(())
     }
 }
 

@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use m2t_common::machine_protocol::StateSource;
 use m2t_common::recipe::TeacherStatistics;
+use m2t_common::status::PhaseName;
 use m2t_common::{DeviceId, Generation, MachineName, Step, Timestamp};
 
-use crate::drain::starts_from_memory;
 use crate::group::{LiveGroup, MemberStage};
 use crate::links::ProbeReason;
 use crate::machine::{Connection, Machine, MachineState};
@@ -56,7 +56,7 @@ impl Core {
             EndCause::Paused | EndCause::NoMajority { .. } | EndCause::InputRefused { .. } => true,
             _ => false,
         };
-        let is_unheard_of = !self.journal.durability().has_generation() && !starts_from_memory(group);
+        let is_unheard_of = !self.journal.durability.has_generation() && !group.starts_from_memory();
         let is_on_disk = is_on_disk || is_unheard_of || !self.keeps_state_in_memory();
         let is_fruitless = self.is_fruitless(group, &cause);
         let hangs = matches!(
@@ -64,25 +64,23 @@ impl Core {
             EndCause::Stalled { .. } | EndCause::NotReady { .. } | EndCause::NotDrained { .. }
         );
         // The machines of a group that trains probe each other before its deadline.
-        let is_probed = matches!(
-            &self.phase,
-            Phase::Generation(_, GroupPhase::Training { progressed, .. }) if self.links.probed_at() > *progressed
-        );
+        let is_probed = self.phase.name() == PhaseName::Training && self.probe_deadline().is_none();
         let generation = group.generation;
-        let survivors = (!is_on_disk).then(|| self.survivors(&cause));
+        let survivors = (!is_on_disk).then(|| self.survivors(group, &cause));
         if is_on_disk || !matches!(cause, EndCause::CollectiveFailed { .. }) {
             self.notify(Notice::Ended { generation, cause });
         }
-        if let Phase::Generation(_, GroupPhase::Draining { why, .. }) = &self.phase {
-            self.regroup.stopping |= *why == DrainReason::Stop;
-        }
-        let begun = RegroupTimer::begin(self.progress.last_step_at(), self.out.now());
-        self.regroup.timer.get_or_insert(begun);
+        self.regroup.stopping |= self.phase.drains_for(DrainReason::Stop);
+        self.regroup.timer.get_or_insert(RegroupTimer {
+            last_step: self.progress.last_step_at,
+            ended: self.out.now,
+            ..RegroupTimer::default()
+        });
         if let Some(survivors) = survivors {
             self.phase.regroup(survivors);
         } else {
             self.persist(JournalRecord::Ended);
-            self.phase.gather(self.out.now());
+            self.phase.gather(self.out.now);
         }
         if let Some(failure) = self.too_damaged() {
             return self.fail(failure);
@@ -91,7 +89,7 @@ impl Core {
             // None after the first one, which may have been an accident.
             let pause = Duration::from_secs((1 << self.regroup.n_fruitless.min(16)) / 2);
             self.regroup.n_fruitless += 1;
-            self.regroup.not_before = self.out.now().after(pause.min(MAX_PAUSE));
+            self.regroup.not_before = self.out.now.after(pause.min(MAX_PAUSE));
         }
         if hangs && !is_probed {
             self.probe_links(ProbeReason::Hang);
@@ -107,7 +105,7 @@ impl Core {
 
     /// Returns the devices that may have a state. After a restart of the coordinator, these include machines that
     /// may still reconnect.
-    fn survivors(&self, cause: &EndCause) -> Survivors {
+    fn survivors(&self, group: &LiveGroup, cause: &EndCause) -> Survivors {
         let is_failed = |device: &DeviceId| match cause {
             EndCause::TrainerFailed { device: failed, .. } => failed == device,
             EndCause::MachineRestarted { machine } => *machine == device.machine,
@@ -115,41 +113,28 @@ impl Core {
         };
         let is_awaited = matches!(
             &self.phase,
-            Phase::Generation(_, GroupPhase::Recovering { until }) if *until > self.out.now()
+            Phase::Generation(_, GroupPhase::Recovering { until }) if *until > self.out.now
         );
         let may_answer = |device: &DeviceId| {
             let machine = self.members.get(&device.machine);
             machine.map_or(is_awaited, |machine| machine.stream().is_some())
         };
-        let is_usable =
-            |device: &DeviceId| !is_failed(device) && !self.is_desynced(device) && may_answer(device);
         // Devices outside the group may still have the state of an earlier generation.
-        let machines = self
-            .members
-            .machines()
-            .filter(|machine| machine.stream().is_some());
-        let idle = machines
-            .flat_map(Machine::kept_states)
-            .map(|(device, step)| (device, Some(step)));
-        let mut steps: BTreeMap<DeviceId, Option<Step>> =
-            idle.filter(|(device, _)| is_usable(device)).collect();
-        if self.journal.durability().has_generation() {
-            let members = self.phase.group().into_iter().flat_map(|group| &group.members);
-            steps.extend(
-                members
-                    .filter(|(device, _)| is_usable(device))
-                    .map(|(device, member)| {
-                        let step = (member.stage == MemberStage::Quiesced).then_some(member.step);
-                        (device.clone(), step)
-                    }),
-            );
+        let kept = self.members.machines().flat_map(Machine::kept_states);
+        let mut steps: BTreeMap<_, _> = kept.map(|(device, step)| (device, Some(step))).collect();
+        if self.journal.durability.has_generation() {
+            for (device, member) in &group.members {
+                let step = (member.stage == MemberStage::Quiesced).then_some(member.step);
+                steps.insert(device.clone(), step);
+            }
         }
+        steps.retain(|device, _| !is_failed(device) && !self.is_desynced(device) && may_answer(device));
         let within = self.quiesce_timeout();
         Survivors {
             steps,
-            since: self.out.now(),
+            since: self.out.now,
             within,
-            until: self.out.now().after(within + self.settings.heartbeat_timeout()),
+            until: self.out.now.after(within + self.settings.heartbeat_timeout()),
             unannounced: matches!(cause, EndCause::CollectiveFailed { .. }).then(|| cause.clone()),
         }
     }
@@ -164,18 +149,12 @@ impl Core {
             return false;
         };
         let generation = group.generation;
-        let mut is_unexplained = false;
         let is_gone = |name: &&MachineName| !self.members.is_connected(name);
         let members = group.members.keys().map(|device| &device.machine);
         let machines: BTreeSet<MachineName> = members.filter(is_gone).cloned().collect();
-        let cause = match cause {
-            Some(cause) => cause,
-            None if machines.is_empty() => {
-                is_unexplained = true;
-                reported
-            }
-            None => EndCause::Unreachable { machines },
-        };
+        let better = cause.or((!machines.is_empty()).then_some(EndCause::Unreachable { machines }));
+        let is_unexplained = better.is_none();
+        let cause = better.unwrap_or(reported);
         self.notify(Notice::Ended { generation, cause });
         if is_unexplained {
             self.probe_links(ProbeReason::Hang);
@@ -187,7 +166,7 @@ impl Core {
     /// forward and backward passes of a step.
     fn quiesce_timeout(&self) -> Duration {
         let timeout = self.settings.heartbeat_timeout();
-        let of_step = match self.progress.speed().longest_of_enough() {
+        let of_step = match self.progress.speed.longest_of_enough() {
             Some(longest) => timeout.max(longest * 2),
             None => self.settings.timeouts().quiesce(),
         };
@@ -204,12 +183,12 @@ impl Core {
             cause,
             EndCause::NotReady { .. } | EndCause::Stalled { .. } | EndCause::CollectiveFailed { .. }
         );
-        by_surroundings && self.progress.committed() <= group.start()
+        by_surroundings && self.progress.committed <= group.start()
     }
 
     /// Whether the next generation must wait, although there are devices for it.
     pub(crate) fn must_wait(&self) -> bool {
-        self.links.are_unclear() || self.regroup.not_before > self.out.now()
+        self.links.are_unclear() || self.regroup.not_before > self.out.now
     }
 
     /// Records the step at which a device quiesced after the generation had ended.
@@ -219,7 +198,7 @@ impl Core {
             if let Some(member) = group.members.get_mut(device) {
                 member.step = member.step.max(step);
                 if let Some(timer) = &mut self.regroup.timer {
-                    timer.aborted = self.out.now();
+                    timer.aborted = self.out.now;
                 }
             }
             if is_trusted {
@@ -230,7 +209,7 @@ impl Core {
 
     /// Forms the next generation once every survivor has answered and there are enough devices.
     pub(crate) fn settle_regroup(&mut self) {
-        let now = self.out.now();
+        let now = self.out.now;
         let Phase::Generation(_, GroupPhase::Regrouping(survivors)) = &mut self.phase else {
             return;
         };
@@ -243,40 +222,37 @@ impl Core {
         let (survivors, since) = (survivors.steps.clone(), survivors.since);
         self.announce_end(None);
         let best = survivors.values().max().copied().flatten();
-        let donors: Vec<DeviceId> = survivors
-            .iter()
-            .filter(|(_, step)| **step == best)
-            .map(|(device, _)| device.clone())
-            .collect();
-        let mut verifying = self.checkpoints.verifying().iter();
+        let mut verifying = self.checkpoints.verifying.iter();
         if verifying.any(|name| Some(name.step()) > best) || self.may_return_with_newer(best) {
             return;
         }
+        let is_finished = self.last_on_disk(self.progress.last_step()).is_some();
         // The newest checkpoint is ahead of all survivors if the device that wrote it is gone.
-        let Some(best_step) = best.filter(|best| *best >= self.journal.start_step()) else {
+        let is_useful = !is_finished && best >= Some(self.journal.start_step());
+        let mut devices = self.available();
+        let donors = survivors.into_iter().filter(|(_, step)| *step == best);
+        // Available donors come first.
+        let donor = donors.min_by_key(|(device, _)| !devices.contains(device));
+        let Some((source, Some(step))) = donor.filter(|_| is_useful) else {
             return self.fall_back_to_checkpoint();
         };
-        let last = self.progress.last_step();
-        if last.and_then(|last| self.last_on_disk(last)).is_some() {
-            return self.fall_back_to_checkpoint();
+        if !devices.contains(&source) {
+            // No device with the newest state is available, for example because its machine is leaving. One of them
+            // forms a group to write that state to disk.
+            self.start_from_peer(source.clone(), step, &[source]);
+            return self.begin_drain(DrainReason::Leaving);
         }
-        let devices = self.available();
-        let Some(source) = donors.into_iter().find(|device| devices.contains(device)) else {
-            // No device with the newest state is available, for example because its machine is leaving.
-            return self.save_leaving_state();
-        };
         // The state of a machine that is leaving may have been needed when it asked.
         self.release_leaving();
         // If there are more devices than ranks, those with a state come first, because the
         // source must take part.
-        let mut devices = devices;
         devices.sort_by_key(|device| std::cmp::Reverse(self.survivor_step(device)));
         devices.truncate(self.settings.n_wanted());
         let replaced = now >= since.after(self.settings.replace_wait);
         let enough =
             devices.len() >= self.settings.n_wanted() || (devices.len() >= self.n_needed() && replaced);
         if enough && !self.must_wait() {
-            self.start_from_peer(source, best_step, &devices);
+            self.start_from_peer(source, step, &devices);
         }
     }
 
@@ -286,12 +262,8 @@ impl Core {
             let machine = self.members.get(&device.machine);
             machine.is_some_and(|machine| matches!(machine.connection, Connection::Down { .. }))
         };
-        let mut members = self
-            .phase
-            .reporting_group()
-            .into_iter()
-            .flat_map(|group| group.members.keys());
-        best.max(Some(self.journal.start_step())) < Some(self.progress.committed()) && members.any(is_awaited)
+        let mut members = self.phase.members();
+        best.max(Some(self.journal.start_step())) < Some(self.progress.committed) && members.any(is_awaited)
     }
 
     /// Returns the step of the state that a device keeps in memory between two generations.
@@ -334,44 +306,20 @@ impl Core {
     /// Gathers devices for a start from the newest checkpoint, because no survivor has a newer state. Machines that
     /// were lost may still have one, and may return in time.
     fn fall_back_to_checkpoint(&mut self) {
-        let mut members = self
-            .phase
-            .reporting_group()
-            .into_iter()
-            .flat_map(|group| group.members.keys());
         let is_connected = |device: &DeviceId| self.members.is_connected(&device.machine);
-        if members.all(is_connected) {
+        if self.phase.members().all(is_connected) {
             self.persist(JournalRecord::Ended);
         }
-        self.phase.gather(self.out.now());
+        self.phase.gather(self.out.now);
         self.release_leaving();
         self.assign_all();
     }
 
-    /// Forms a group on a machine that is leaving, to write its state to disk. No other machine
-    /// has a state as new.
-    fn save_leaving_state(&mut self) {
-        let Some(survivors) = self.phase.survivors() else {
-            return;
-        };
-        let best = survivors.iter().rev().max_by_key(|(_, step)| **step);
-        let Some((source, step)) = best.map(|(device, step)| (device.clone(), step.unwrap_or_default()))
-        else {
-            return;
-        };
-        self.start_from_peer(source.clone(), step, &[source]);
-        self.begin_drain(DrainReason::Leaving);
-    }
-
     /// Dismisses every machine that is leaving, except one that has the only remaining state.
     pub(crate) fn release_leaving(&mut self) {
-        let leaving = self
-            .members
-            .machines()
-            .filter(|machine| machine.state == MachineState::Leaving);
-        let names: Vec<MachineName> = leaving.map(|machine| machine.name().clone()).collect();
-        for name in names {
-            if !self.is_needed_to_save(&name) {
+        for name in self.members.names() {
+            let state = self.members.get(&name).map(|machine| &machine.state);
+            if state == Some(&MachineState::Leaving) && !self.is_needed_to_save(&name) {
                 self.release_machine(&name);
             }
         }
@@ -380,13 +328,12 @@ impl Core {
     /// Whether a leaving machine has survivors and no staying machine has any.
     pub(crate) fn is_needed_to_save(&self, name: &MachineName) -> bool {
         let Some(survivors) = self.phase.survivors() else {
-            return self.phase.group().is_some_and(|group| group.needs_machine(name));
+            return self.phase.needs_machine(name);
         };
         let stays = |device: &DeviceId| {
             let machine = self.members.get(&device.machine);
-            machine.is_some_and(|machine| {
-                machine.state != MachineState::Leaving && matches!(machine.connection, Connection::Up(_))
-            })
+            machine
+                .is_some_and(|machine| machine.state != MachineState::Leaving && machine.stream().is_some())
         };
         let has_any = survivors.keys().any(|device| device.machine == *name);
         has_any && !survivors.keys().any(stays)

@@ -49,7 +49,7 @@ impl fmt::Display for RegroupTiming {
 
 /// Times at which the phases of the current regroup ended. If the next generation ends before its first step,
 /// the timer continues.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RegroupTimer {
     pub(crate) last_step: Timestamp,
     pub(crate) ended: Timestamp,
@@ -60,17 +60,6 @@ pub(crate) struct RegroupTimer {
 }
 
 impl RegroupTimer {
-    pub(crate) fn begin(last_step: Timestamp, ended: Timestamp) -> Self {
-        Self {
-            last_step,
-            ended,
-            aborted: ended,
-            placed: ended,
-            met: ended,
-            ready: ended,
-        }
-    }
-
     /// Returns the durations for a first step committed at `now`. A phase that was not observed, such as the
     /// rendezvous of a single device, took no time.
     pub(crate) fn end(&self, now: Timestamp) -> RegroupTiming {

@@ -1,7 +1,6 @@
 //! Which recipes continue a run.
 
-use m2t_common::Recipe;
-use m2t_common::Step;
+use m2t_common::{Recipe, Step};
 
 use crate::JournalRecord;
 use crate::journal::JournalState;
@@ -53,7 +52,10 @@ fn remedy(differences: &[(String, String, String)]) -> String {
 impl ResumeError {
     /// Refuses the recipe `now` if its mathematics differ from the recipe with which the run began.
     pub fn check(now: &Recipe, then: &Recipe) -> Result<(), Self> {
-        let differences = now.differences(then);
+        Self::unless_empty(now.differences(then))
+    }
+
+    fn unless_empty(differences: Vec<(String, String, String)>) -> Result<(), Self> {
         if differences.is_empty() {
             Ok(())
         } else {
@@ -79,11 +81,7 @@ fn is_of_schedule((key, ..): &(String, String, String)) -> bool {
 pub fn check_extension(now: &Recipe, then: &Recipe) -> Result<(), ResumeError> {
     let mut differences = now.differences(then);
     differences.retain(|difference| !is_of_schedule(difference));
-    if differences.is_empty() {
-        Ok(())
-    } else {
-        Err(ResumeError::OtherRecipe { differences })
-    }
+    ResumeError::unless_empty(differences)
 }
 
 /// Returns the record with which a finished run trains on with `recipe`, given the records of its journal. Returns
@@ -119,6 +117,7 @@ impl JournalState {
 
     /// Whether the run has a state beyond its first one, on disk or perhaps in the memory of a device.
     fn has_state(&self) -> bool {
-        !self.ended || !self.checkpoints.is_empty() || self.ledger.end() > Step(0) || self.finished.is_some()
+        let is_on_disk = !self.checkpoints.is_empty() || self.finished.is_some();
+        is_on_disk || !self.is_ended() || self.ledger.end() > Step(0)
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct PendingSamples {
     world: u32,
     /// Whether the recipe asks for the full ledger.
     is_kept: bool,
-    written: Step,
+    pub(crate) written: Step,
     reported: BTreeMap<Step, BTreeMap<Rank, Vec<Sample>>>,
 }
 
@@ -34,10 +34,6 @@ impl PendingSamples {
             written: Step(0),
             reported: BTreeMap::new(),
         }
-    }
-
-    pub(crate) fn restore(&mut self, written: Step) {
-        self.written = written;
     }
 
     /// Records what the ranks of a device consumed in the step that led to `step`.
@@ -55,7 +51,7 @@ impl PendingSamples {
 
     /// Writes the committed steps that every rank has reported.
     pub(crate) fn settle(&mut self, progress: &Progress, out: &mut Output) {
-        while self.written < progress.published() {
+        while self.written < progress.published {
             let said = self.reported.get(&self.written.next());
             let is_whole = said.is_some_and(|said| said.len() >= self.world as usize);
             if !is_whole {
@@ -70,13 +66,13 @@ impl PendingSamples {
         if self.is_kept {
             self.written
         } else {
-            progress.published()
+            progress.published
         }
     }
 
     /// Ends a generation: writes what is known of the steps up to `upto` and forgets later ones.
     pub(crate) fn close(&mut self, upto: Step, progress: &Progress, out: &mut Output) {
-        while self.is_kept && self.written < upto.min(progress.published()) {
+        while self.is_kept && self.written < upto.min(progress.published) {
             self.write_next(progress, out);
         }
         self.written = self.written.min(upto);
@@ -87,7 +83,7 @@ impl PendingSamples {
         let done = self.written;
         self.written = done.next();
         let mut said = self.reported.remove(&self.written).unwrap_or_default();
-        if let Some(plan) = progress.plan() {
+        if let Some(plan) = progress.plan.as_ref() {
             out.push(Effect::WriteSamples(SampleLine {
                 step: self.written,
                 epoch: plan.sampler.epoch(done),

@@ -21,15 +21,11 @@ impl Core {
     /// Handles the failure of a trainer outside the current generation. If its generation has just ended, the
     /// late report may name the cause.
     pub(crate) fn idle_trainer_failed(&mut self, device: &DeviceId, generation: Generation, reason: String) {
-        let was_member = self
-            .phase
-            .reporting_group()
-            .is_some_and(|group| group.members.contains_key(device));
         self.phase.drop_survivors(|gone| gone == device);
         let is_news = self.members.set_idle(device, IdleTrainer::Failed);
         self.count_failure(device, &reason);
         let device = device.clone();
-        if was_member {
+        if self.phase.has_member(&device) {
             let cause = EndCause::TrainerFailed {
                 device: device.clone(),
                 reason: reason.clone(),
@@ -49,35 +45,33 @@ impl Core {
     /// Counts a failure against the restart budget of the device. Sets the machine aside if it
     /// exceeds the budget.
     pub(crate) fn count_failure(&mut self, device: &DeviceId, reason: &str) {
-        if self.members.is_quarantined(device) {
+        let machine = self.members.get(&device.machine);
+        if machine.is_some_and(|machine| machine.quarantined.contains_key(&device.index)) {
             return;
         }
         let run = &self.settings.recipe.run;
         let (window, budget) = (run.restart_window, run.restarts as usize);
-        let n = self.members.count_failure(device, window, self.out.now());
-        let machine = &device.machine;
-        if n > budget && !self.journal.set_aside.contains_key(machine) && self.members.get(machine).is_some()
-        {
-            let within = window.as_secs();
-            let reason = format!(
-                "the trainer of device {device} failed {n} times within {within} s; last failure: {reason}"
-            );
-            if self.members.quarantine(device, &reason) {
-                let device = device.clone();
-                return self.notify(Notice::Quarantined { device, reason });
-            }
-            let machine = machine.clone();
-            let record = JournalRecord::SetAside {
-                machine: machine.clone(),
-                reason: reason.clone(),
-            };
-            self.persist(record);
-            self.notify(Notice::SetAside {
-                machine: machine.clone(),
-                reason,
-            });
-            self.assign(&machine);
+        let n = self.members.count_failure(device, window, self.out.now);
+        let is_over = n > budget && !self.journal.set_aside.contains_key(&device.machine);
+        let Some(machine) = self.members.get_mut(&device.machine).filter(|_| is_over) else {
+            return;
+        };
+        let within = window.as_secs();
+        let reason = format!(
+            "the trainer of device {device} failed {n} times within {within} s; last failure: {reason}"
+        );
+        if machine.hello.has_gpus() && machine.devices().count() > 1 {
+            machine.quarantined.insert(device.index, reason.clone());
+            let device = device.clone();
+            return self.notify(Notice::Quarantined { device, reason });
         }
+        let machine = device.machine.clone();
+        self.persist(JournalRecord::SetAside {
+            machine: machine.clone(),
+            reason: reason.clone(),
+        });
+        self.notify(Notice::SetAside { machine, reason });
+        self.assign(&device.machine);
     }
 
     /// Gives a machine that an operator readmitted its whole budget again.
@@ -89,7 +83,7 @@ impl Core {
     /// Returns a failure if every machine that could train is set aside.
     pub(crate) fn all_set_aside(&self) -> Option<RunFailure> {
         let mut reason = None;
-        for machine in self.members.machines().filter(|machine| machine.data().is_some()) {
+        for machine in self.members.with_data() {
             reason = Some(self.journal.set_aside.get(machine.name())?.clone());
         }
         reason.map(|reason| RunFailure::AllSetAside { reason })

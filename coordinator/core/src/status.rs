@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use m2t_common::machine_protocol::DeviceInfo;
 use m2t_common::recipe::TrainingPlan;
 use m2t_common::status::{DeviceStatus, MachineStatus, PhaseName, RunProgress, Status};
 use m2t_common::{DeviceId, Rank, counted};
@@ -19,9 +20,10 @@ impl Core {
     /// Returns the state after the last input.
     pub fn status(&self) -> Status {
         let training = &self.settings.recipe.training;
+        let machines = self.members.machines();
         Status {
             experiment: self.settings.recipe.name.clone(),
-            at: self.out.wall_time(self.out.now()),
+            at: self.out.wall_time(self.out.now),
             phase: self.phase.name(),
             reason: self.reason(),
             generation: self.journal.generation,
@@ -29,34 +31,21 @@ impl Core {
             batch_per_rank: training.batch_per_rank,
             min_devices: u32::try_from(self.n_needed()).unwrap_or(u32::MAX),
             waits: self.timeouts(),
-            machines: self
-                .members
-                .machines()
-                .map(|machine| self.machine_status(machine))
-                .collect(),
-            progress: self.progress.plan().map(|plan| self.run_progress(plan)),
+            machines: machines.map(|machine| self.machine_status(machine)).collect(),
+            progress: self.progress.plan.as_ref().map(|plan| self.run_progress(plan)),
             checkpoint: self.journal.newest_checkpoint().cloned(),
             evaluations: self.evaluations.newest(),
-            events: self.out.events(),
+            events: self.out.events.clone().into(),
         }
     }
 
     /// Returns all timeouts. That of a step follows the steps measured so far.
     fn timeouts(&self) -> Vec<(String, Duration)> {
-        let now = |(name, wait): (&str, Duration)| {
-            let wait = if name == "step" {
-                self.step_deadline()
-            } else {
-                wait
-            };
-            (name.to_owned(), wait)
+        let now = |(name, wait): (&str, Duration)| match name {
+            "step" => (name.to_owned(), self.step_deadline()),
+            _ => (name.to_owned(), wait),
         };
-        self.settings
-            .timeouts()
-            .ascending()
-            .into_iter()
-            .map(now)
-            .collect()
+        self.settings.timeouts().ascending().map(now).into()
     }
 
     /// Returns why the run is in its phase. Adds the last failed checkpoint until a later one succeeds, and what
@@ -64,32 +53,29 @@ impl Core {
     fn reason(&self) -> String {
         let mut reason = self.phase_reason();
         if let Some((machine, outage)) = self.outage_of_group() {
-            let seconds = self.out.now().since(outage.since).as_secs();
+            let seconds = self.out.now.since(outage.since).as_secs();
             reason += &format!("; machine {machine} cannot read its data for {seconds} s now");
         }
         if let (Some((step, why)), PhaseName::Training | PhaseName::Draining) =
-            (self.checkpoints.failed(), self.phase.name())
+            (self.checkpoints.failed.as_ref(), self.phase.name())
         {
             reason += &format!("; the checkpoint of step {step} could not be written: {why}");
         }
         if let Some((since, backlog)) = &self.backlog {
-            let (n, since) = (backlog.n_waiting, self.out.now().since(*since).as_secs());
-            let waiting = counted(n, "record");
-            reason += &format!(
-                "; {waiting} in memory, waits for the disk since {since} s: {}",
-                backlog.reason
-            );
+            let (n, since) = (backlog.n_waiting, self.out.now.since(*since).as_secs());
+            let (waiting, why) = (counted(n, "record"), &backlog.reason);
+            reason += &format!("; {waiting} in memory, waits for the disk since {since} s: {why}");
         }
         reason
     }
 
     fn phase_reason(&self) -> String {
         match &self.phase {
-            Phase::Gathering { .. } => self.gather_progress().to_string(),
+            Phase::Gathering { .. } => self.gather_progress(),
             Phase::Generation(group, phase) => self.generation_reason(group, phase),
             Phase::Paused => {
                 let ready = self.members.machines().filter(|machine| self.may_train(machine));
-                let n: usize = ready.map(|machine| machine.hello.devices.len()).sum();
+                let n: usize = ready.map(Machine::n_devices).sum();
                 let at = self.journal.start_step();
                 let why = self.journal.no_majority.map_or_else(String::new, |step| {
                     format!(
@@ -111,16 +97,13 @@ impl Core {
         let (generation, n) = (group.generation, group.members.len());
         let start = start_of(generation, &group.start_from);
         match phase {
-            _ if !self.journal.durability().has_generation() => {
+            _ if !self.journal.durability.has_generation() => {
                 format!("{start} begins once the journal has it")
             }
             GroupPhase::Forming { .. } => {
                 let behind = group.members_before(MemberStage::Running);
-                let n_ready = n - behind.len();
-                format!(
-                    "{start}: {n_ready} of {n} devices ready; waiting for {}",
-                    list(&behind)
-                )
+                let (n_ready, behind) = (n - behind.len(), list(&behind));
+                format!("{start}: {n_ready} of {n} devices ready; waiting for {behind}")
             }
             GroupPhase::Recovering { .. } => {
                 let behind = list(&group.members_before(MemberStage::Running));
@@ -137,13 +120,11 @@ impl Core {
                 }
             }
             GroupPhase::Training { .. } => {
-                let evaluating = self.evaluations.running().map_or_else(
-                    String::new,
-                    |EvaluationProgress { step, done, of }| {
-                        format!("; evaluating the state of step {step}: {done} of {of} rounds done")
-                    },
-                );
-                format!("{start} on {}{evaluating}", counted(n as u64, "device"))
+                let mut reason = format!("{start} on {}", counted(n as u64, "device"));
+                if let Some(EvaluationProgress { step, done, of }) = self.evaluations.running {
+                    reason += &format!("; evaluating the state of step {step}: {done} of {of} rounds done");
+                }
+                reason
             }
             GroupPhase::Draining { why, .. } => {
                 let behind = group.members_before(MemberStage::Quiesced);
@@ -159,22 +140,15 @@ impl Core {
     }
 
     fn run_progress(&self, plan: &TrainingPlan) -> RunProgress {
-        let next = self.progress.committed();
+        let next = self.progress.committed;
         let rates = plan.schedule.at(next);
-        let latest = self.progress.latest();
+        let latest = self.progress.latest.as_ref();
         let left = plan.schedule.total_steps.saturating_sub(next.0);
         // A run that waits has no speed, whatever it was before.
         let moving = latest.filter(|_| self.phase.group().is_some());
         // Unknown until the generation has committed a step.
-        let speed = self
-            .progress
-            .speed()
-            .seconds_per_step()
-            .filter(|_| moving.is_some());
-        let remaining = speed.and_then(|seconds| {
-            let seconds = seconds * left as f64;
-            Duration::try_from_secs_f64(seconds).ok()
-        });
+        let speed = moving.and(self.progress.speed.seconds_per_step());
+        let remaining = speed.and_then(|seconds| Duration::try_from_secs_f64(seconds * left as f64).ok());
         RunProgress {
             step: next,
             total_steps: plan.schedule.total_steps,
@@ -194,67 +168,44 @@ impl Core {
     }
 
     fn machine_status(&self, machine: &Machine) -> MachineStatus {
-        let device = |facts: &m2t_common::machine_protocol::DeviceInfo| {
-            let id = DeviceId {
-                machine: machine.name().clone(),
-                index: facts.index,
-            };
-            self.device_status(&id, &facts.kind)
-        };
+        let device = |facts: &DeviceInfo| self.device_status(&machine.device(facts.index), &facts.kind);
+        let mut state = self.machine_state(machine);
+        for (gpu, reason) in &machine.quarantined {
+            state += &format!("; GPU {gpu} is in quarantine: {reason}");
+        }
         MachineStatus {
             name: machine.name().clone(),
             address: machine.hello.address.to_string(),
-            state: machine
-                .quarantined
-                .iter()
-                .fold(self.machine_state(machine), |state, (gpu, reason)| {
-                    format!("{state}; GPU {gpu} is in quarantine: {reason}")
-                }),
-            silent_for: self.out.now().since(machine.last_heard),
+            state,
+            silent_for: self.out.now.since(machine.last_heard),
             devices: machine.hello.devices.iter().map(device).collect(),
         }
     }
 
     fn machine_state(&self, machine: &Machine) -> String {
-        let member = self
-            .phase
-            .group()
-            .is_some_and(|group| group.has_machine(machine.name()));
-        let outage = self.members.outage(|device| device.machine == *machine.name());
-        let cut_off = self.links.failed_link(machine.name()).filter(|_| !member);
-        let outage = outage.filter(|_| member && self.phase.name() == PhaseName::Training);
-        match (&machine.state, machine.connection, self.phase.name()) {
-            (_, Connection::Down { until }, _) => {
-                let left = until.since(self.out.now()).as_secs_f64();
+        let (name, now) = (machine.name(), self.out.now);
+        let is_member = self.phase.has_machine(name);
+        let outage = self.members.outage(|device| device.machine == *name);
+        match (&machine.state, self.phase.name()) {
+            _ if let Connection::Down { until } = machine.connection => {
+                let left = until.since(now).as_secs_f64();
                 format!("connection lost; {left:.1} s left to reconnect")
             }
-            (MachineState::Checking, ..) => "checking data".to_owned(),
-            (MachineState::Unable { reason }, ..) => format!("cannot train: {reason}"),
-            (MachineState::Leaving, ..) => "leaving".to_owned(),
-            (MachineState::Ready(_), ..) if self.journal.set_aside.contains_key(machine.name()) => {
-                let reason = self
-                    .journal
-                    .set_aside
-                    .get(machine.name())
-                    .map_or("", String::as_str);
-                format!("set aside: {reason}")
+            (MachineState::Checking, _) => "checking data".to_owned(),
+            (MachineState::Unable { reason }, _) => format!("cannot train: {reason}"),
+            (MachineState::Leaving, _) => "leaving".to_owned(),
+            _ if let Some(reason) = self.journal.set_aside.get(name) => format!("set aside: {reason}"),
+            _ if !is_member && let Some(link) = self.links.failed_link(name) => format!("cut off: {link}"),
+            _ if let Some(why) = self.other_arithmetic(machine) => format!("cannot take part: {why}"),
+            (_, PhaseName::Gathering | PhaseName::Regrouping | PhaseName::Paused) => "ready".to_owned(),
+            _ if !is_member => "spare".to_owned(),
+            (_, PhaseName::Forming) => "starting".to_owned(),
+            (_, PhaseName::Draining) => "draining".to_owned(),
+            (_, PhaseName::Training) if let Some((_, outage)) = outage => {
+                let seconds = now.since(outage.since).as_secs();
+                format!("waiting for its data for {seconds} s: {}", outage.reason)
             }
-            (MachineState::Ready(_), ..) if let Some(link) = cut_off => format!("cut off: {link}"),
-            (MachineState::Ready(_), ..) if let Some(why) = self.other_arithmetic(machine) => {
-                format!("cannot take part: {why}")
-            }
-            (MachineState::Ready(_), _, PhaseName::Forming) if member => "starting".to_owned(),
-            (MachineState::Ready(_), _, PhaseName::Draining) if member => "draining".to_owned(),
-            (MachineState::Ready(_), _, _) if member => {
-                outage.map_or("training".to_owned(), |(_, outage)| {
-                    let seconds = self.out.now().since(outage.since).as_secs();
-                    format!("waiting for its data for {seconds} s: {}", outage.reason)
-                })
-            }
-            (MachineState::Ready(_), _, PhaseName::Gathering | PhaseName::Regrouping | PhaseName::Paused) => {
-                "ready".to_owned()
-            }
-            (MachineState::Ready(_), ..) => "spare".to_owned(),
+            _ => "training".to_owned(),
         }
     }
 
@@ -263,7 +214,8 @@ impl Core {
         let member = group.and_then(|group| group.members.get(device));
         let newest = member.map(|member| &member.newest);
         let kept = self.survivor_step(device);
-        let ranks = group.map(|group| ranks_of(group, device)).unwrap_or_default();
+        let placed = group.and_then(|group| group.placement.devices.get(group.placement.index_of(device)?));
+        let ranks = placed.map(|placed| placed.ranks.clone()).unwrap_or_default();
         DeviceStatus {
             index: device.index,
             kind: kind.to_owned(),
@@ -278,19 +230,10 @@ impl Core {
 
     /// Returns the positions of each global batch that these ranks compute. They are contiguous.
     fn shard_of(&self, ranks: &[Rank]) -> Range<u64> {
-        let (Some(plan), Some(&first), Some(&last)) = (self.progress.plan(), ranks.first(), ranks.last())
+        let (Some(plan), Some(&first), Some(&last)) = (&self.progress.plan, ranks.first(), ranks.last())
         else {
             return 0..0;
         };
         plan.sampler.positions_in_batch(first).start..plan.sampler.positions_in_batch(last).end
     }
-}
-
-fn ranks_of(group: &LiveGroup, device: &DeviceId) -> Vec<Rank> {
-    let placed = group
-        .placement
-        .devices
-        .iter()
-        .find(|placed| placed.device == *device);
-    placed.map(|placed| placed.ranks.clone()).unwrap_or_default()
 }

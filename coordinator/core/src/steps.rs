@@ -54,13 +54,13 @@ impl StepHandler<'_> {
         if Some(step) > self.progress.last_step() || member.reports.contains_key(&step) {
             return;
         }
-        if step <= self.progress.published() {
+        if step <= self.progress.published {
             member.step = member.step.max(step);
             return;
         }
         member.newest = report.clone();
         // A checkpoint may commit a step before any device has reported its metrics.
-        if step <= self.progress.committed() {
+        if step <= self.progress.committed {
             member.step = member.step.max(step);
             return self.publish(vec![report]);
         }
@@ -83,17 +83,20 @@ impl StepHandler<'_> {
     /// Commits every step up to `upto`. Metrics come from the device of rank 0, or from the next device that
     /// has reported them.
     pub(crate) fn commit(&mut self, upto: Step) {
-        let now = self.out.now();
-        if !self.progress.commit(upto, now) {
+        let now = self.out.now;
+        if upto <= self.progress.committed {
             return;
         }
+        self.progress.committed = upto;
+        self.progress.last_step_at = now;
+        self.progress.has_trained = true;
         if let GroupPhase::Training { progressed, .. } = self.phase {
             *progressed = now;
         }
         self.regroup.n_fruitless = 0;
-        self.evaluations.end();
+        self.evaluations.running = None;
         for (step, reports) in self.group.take_reports(upto) {
-            if step > self.progress.published() {
+            if step > self.progress.published {
                 self.publish(reports);
             }
         }
@@ -112,11 +115,9 @@ impl StepHandler<'_> {
     fn end_regroup(&mut self, step: Step) -> Option<RegroupTiming> {
         let is_over = matches!(self.phase, GroupPhase::Regrouping(_));
         let is_first = !is_over && step > self.group.start();
-        let timing = self.regroup.timer.take_if(|_| is_first)?.end(self.out.now());
-        self.out.notify(Notice::Recovered {
-            generation: self.group.generation,
-            timing,
-        });
+        let timing = self.regroup.timer.take_if(|_| is_first)?.end(self.out.now);
+        let generation = self.group.generation;
+        self.out.notify(Notice::Recovered { generation, timing });
         Some(timing)
     }
 

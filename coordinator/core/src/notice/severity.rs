@@ -15,35 +15,7 @@ pub enum Severity {
 
 impl Notice {
     pub fn severity(&self) -> Severity {
-        match self {
-            Self::Replaced { .. }
-            | Self::SlowFile { .. }
-            | Self::CutOff { .. }
-            | Self::DataAway { .. }
-            | Self::DataGivenUp { .. }
-            | Self::NotFinite { .. }
-            | Self::CheckpointFailed { .. }
-            | Self::CheckpointAwaited { .. }
-            | Self::EvaluationFailed { .. }
-            | Self::Unable { .. }
-            | Self::Refused { .. }
-            | Self::Disconnected { .. }
-            | Self::Lost { .. }
-            | Self::AlsoFailed { .. }
-            | Self::StandByFailed { .. }
-            | Self::SetAside { .. }
-            | Self::Quarantined { .. }
-            | Self::MixedArithmetic { .. }
-            | Self::ReplicaDiffers { .. }
-            | Self::NoMajority { .. }
-            | Self::Suspect { .. }
-            | Self::Damaged { .. }
-            | Self::Missing { .. }
-            | Self::DiskFailed { .. } => Severity::Warning,
-            Self::Ended { cause, .. } if !cause.is_planned() => Severity::Warning,
-            Self::Failed(_) => Severity::Fatal,
-            _ => Severity::Info,
-        }
+        self.kind_and_severity().1
     }
 
     pub fn generation(&self) -> Option<Generation> {
@@ -60,53 +32,59 @@ impl Notice {
 
     /// Returns the stable name of the notice in the event file.
     pub fn kind(&self) -> &'static str {
+        self.kind_and_severity().0
+    }
+
+    fn kind_and_severity(&self) -> (&'static str, Severity) {
+        use Severity::{Fatal, Info, Warning};
         match self {
-            Self::Begun => "run_begun",
-            Self::Continued { .. } => "run_continued",
-            Self::Recovering { .. } => "recovering",
-            Self::StandByFailed { .. } => "trainer_failed",
-            Self::SetAside { .. } => "machine_set_aside",
-            Self::Quarantined { .. } => "gpu_quarantined",
-            Self::MixedArithmetic { .. } => "mixed_arithmetic",
-            Self::DataBound { .. } => "data_bound",
-            Self::CommandAccepted { .. } => "ordered",
-            Self::Paused { .. } => "paused",
-            Self::Replaced { .. } => "file_replaced",
-            Self::SlowFile { .. } => "file_slow",
-            Self::CutOff { .. } => "machine_cut_off",
-            Self::BackInReach { .. } => "machine_back_in_reach",
-            Self::DataAway { .. } | Self::DataGivenUp { .. } => "data_unreadable",
-            Self::NotFinite { .. } => "not_finite",
-            Self::DataBack { .. } => "data_readable",
-            Self::CheckpointFailed { .. } | Self::CheckpointAwaited { .. } => "checkpoint_failed",
-            Self::Evaluated { .. } => "evaluated",
-            Self::EvaluationFailed { .. } => "evaluation_failed",
-            Self::Attached { .. } => "machine_attached",
-            Self::Reconnected { .. } => "machine_reconnected",
-            Self::Ready { .. } => "machine_ready",
-            Self::Unable { .. } => "machine_unable",
-            Self::Refused { .. } => "machine_refused",
-            Self::Disconnected { .. } => "machine_disconnected",
-            Self::Lost { .. } => "machine_lost",
-            Self::Leaving { .. } => "machine_leaving",
-            Self::Left { .. } => "machine_left",
-            Self::Formed { .. } => "generation_formed",
-            Self::Recovered { .. } => "recovered",
-            Self::Training { .. } => "generation_training",
-            Self::Ended { .. } => "generation_ended",
-            Self::AlsoFailed { .. } => "device_failed_too",
-            Self::Draining { .. } => "draining",
-            Self::Checkpoint { .. } => "checkpoint_complete",
-            Self::Damaged { .. } => "checkpoint_damaged",
-            Self::Missing { .. } => "checkpoint_missing",
-            Self::ReplicaDiffers { .. } => "replica_differs",
-            Self::NoMajority { .. } => "replicas_without_majority",
-            Self::Suspect { .. } => "checkpoint_suspect",
-            Self::DiskFailed { .. } => "disk_failed",
-            Self::DiskRecovered { .. } => "disk_recovered",
-            Self::Finished { .. } => "run_finished",
-            Self::Stopped { .. } => "run_stopped",
-            Self::Failed(_) => "run_failed",
+            Self::Begun => ("run_begun", Info),
+            Self::Continued { .. } => ("run_continued", Info),
+            Self::Recovering { .. } => ("recovering", Info),
+            Self::StandByFailed { .. } => ("trainer_failed", Warning),
+            Self::SetAside { .. } => ("machine_set_aside", Warning),
+            Self::Quarantined { .. } => ("gpu_quarantined", Warning),
+            Self::MixedArithmetic { .. } => ("mixed_arithmetic", Warning),
+            Self::DataBound { .. } => ("data_bound", Info),
+            Self::CommandAccepted { .. } => ("ordered", Info),
+            Self::Paused { .. } => ("paused", Info),
+            Self::Replaced { .. } => ("file_replaced", Warning),
+            Self::SlowFile { .. } => ("file_slow", Warning),
+            Self::CutOff { .. } => ("machine_cut_off", Warning),
+            Self::BackInReach { .. } => ("machine_back_in_reach", Info),
+            Self::DataAway { .. } | Self::DataGivenUp { .. } => ("data_unreadable", Warning),
+            Self::NotFinite { .. } => ("not_finite", Warning),
+            Self::DataBack { .. } => ("data_readable", Info),
+            Self::CheckpointFailed { .. } | Self::CheckpointAwaited { .. } => ("checkpoint_failed", Warning),
+            Self::Evaluated { .. } => ("evaluated", Info),
+            Self::EvaluationFailed { .. } => ("evaluation_failed", Warning),
+            Self::Attached { .. } => ("machine_attached", Info),
+            Self::Reconnected { .. } => ("machine_reconnected", Info),
+            Self::Ready { .. } => ("machine_ready", Info),
+            Self::Unable { .. } => ("machine_unable", Warning),
+            Self::Refused { .. } => ("machine_refused", Warning),
+            Self::Disconnected { .. } => ("machine_disconnected", Warning),
+            Self::Lost { .. } => ("machine_lost", Warning),
+            Self::Leaving { .. } => ("machine_leaving", Info),
+            Self::Left { .. } => ("machine_left", Info),
+            Self::Formed { .. } => ("generation_formed", Info),
+            Self::Recovered { .. } => ("recovered", Info),
+            Self::Training { .. } => ("generation_training", Info),
+            Self::Ended { cause, .. } if !cause.is_planned() => ("generation_ended", Warning),
+            Self::Ended { .. } => ("generation_ended", Info),
+            Self::AlsoFailed { .. } => ("device_failed_too", Warning),
+            Self::Draining { .. } => ("draining", Info),
+            Self::Checkpoint { .. } => ("checkpoint_complete", Info),
+            Self::Damaged { .. } => ("checkpoint_damaged", Warning),
+            Self::Missing { .. } => ("checkpoint_missing", Warning),
+            Self::ReplicaDiffers { .. } => ("replica_differs", Warning),
+            Self::NoMajority { .. } => ("replicas_without_majority", Warning),
+            Self::Suspect { .. } => ("checkpoint_suspect", Warning),
+            Self::DiskFailed { .. } => ("disk_failed", Warning),
+            Self::DiskRecovered { .. } => ("disk_recovered", Info),
+            Self::Finished { .. } => ("run_finished", Info),
+            Self::Stopped { .. } => ("run_stopped", Info),
+            Self::Failed(_) => ("run_failed", Fatal),
         }
     }
 }
