@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::events::EventSummary;
 use super::metrics::MetricsLine;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct StepClock {
     training_since: BTreeMap<u64, u64>,
     generation: Option<u64>,

@@ -14,16 +14,15 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::{Context, Result};
 use clap::Args;
-use m2t_common::ledger::{
-    AuditReport, LEDGER_FILE, RunLedger, SAMPLES_FILE, SampleAuditReport, SampleCheck, SampleLine, audit,
-};
-use m2t_common::sampler::DistributedSampler;
-use m2t_common::{Recipe, Step, UsageError};
+use m2t_common::Recipe;
+use m2t_common::ledger::{LEDGER_FILE, RunLedger, SampleAuditReport, audit};
 use m2t_run_files::RECIPE;
 use serde_json::json;
 
-use digests::{DigestReport, Digests};
+use crate::usage::{refuse, usage};
+use digests::Digests;
 use steps::RunAudit;
 
 #[derive(Args, Clone, Debug)]
@@ -52,159 +51,74 @@ Exit codes: 0 clean; 1 a position did not count once or a file was changed, and
 the output names it; 2 the folder holds no run.";
 
 /// Audits the run and writes the result to `out`. A fault of the run gives exit code 1, not an error.
-pub fn run(options: &AuditOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let recipe: Recipe = read(&options.run, RECIPE)?;
-    let account: RunLedger = read(&options.run, LEDGER_FILE)?;
-    let plan = recipe.plan(account.n_samples).map_err(|error| {
-        UsageError::new(format!(
-            "{}: {RECIPE} and {LEDGER_FILE} give no plan: {error}",
-            options.run.display()
-        ))
-    })?;
+pub fn run(options: &AuditOptions, out: &mut impl Write) -> Result<ExitCode> {
+    let (run, shown) = (&options.run, options.run.display());
+    let recipe: Recipe = read(run, RECIPE)?;
+    let account: RunLedger = read(run, LEDGER_FILE)?;
+    let plan = recipe.plan(account.n_samples);
+    let plan = plan.map_err(|error| usage!("{shown}: {RECIPE} and {LEDGER_FILE} give no plan: {error}"))?;
     let audited = RunAudit {
-        run: &options.run,
-        recipe: &recipe,
-        account: &account,
-        plan: &plan,
+        run,
+        recipe,
+        account,
+        plan,
     };
-    let found = Proof::find(&audited, options);
-    match &found {
-        Ok(Proof {
-            ledger,
-            samples,
-            digests,
-        }) if options.json => {
-            let replaced = &account.replaced;
-            let line = json!({
-                "clean": true, "audit": ledger, "samples": samples, "replaced": replaced, "digests": digests
-            });
-            writeln!(out, "{line}")?;
-        }
+    let proof = prove(&audited, options).map_err(|fault| format!("{fault:#}"));
+    match &proof {
+        Ok(proof) => writeln!(out, "{proof}")?,
         Err(fault) if options.json => writeln!(out, "{}", json!({ "clean": false, "fault": fault }))?,
-        Ok(Proof {
-            ledger,
-            samples,
-            digests,
-        }) => {
-            write_report(ledger, &account, plan.schedule.total_steps, out)?;
-            if let Some(samples) = samples {
-                write_sample_report(*samples, out)?;
-            }
-            writeln!(out, "{digests}")?;
-        }
         Err(fault) => writeln!(out, "NOT CLEAN: {fault}")?,
     }
-    Ok(if found.is_ok() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(u8::from(proof.is_err()).into())
 }
 
-struct Proof {
-    ledger: AuditReport,
-    samples: Option<SampleAuditReport>,
-    digests: DigestReport,
-}
-
-impl Proof {
-    /// Returns the first fault as a sentence. The seal comes last, because it can name only a file.
-    fn find(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<Self, String> {
-        let (ledger, sampler) = (&audited.account.ledger, &audited.plan.sampler);
-        let report = audit(ledger, sampler).map_err(|fault| format!("{LEDGER_FILE}: {fault}"))?;
-        let mut digests = Digests::read(audited.run, options.state.as_deref())?;
-        audited.check(&mut digests)?;
-        Ok(Self {
-            ledger: report,
-            samples: compare_samples(&audited.run.join(SAMPLES_FILE), sampler, ledger.end())?,
-            digests: digests.finish(audited.run)?,
-        })
+/// Returns what was proved, as text or JSON, or the first fault. The seal comes last, because it can name only a file.
+fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
+    let RunAudit { account, plan, .. } = audited;
+    let ledger = audit(&account.ledger, &plan.sampler).context(LEDGER_FILE)?;
+    let mut digests = Digests::read(audited.run, options.state.as_deref())?;
+    audited.check(&mut digests)?;
+    let samples = audited.compare_samples()?;
+    digests.finish(audited.run)?;
+    if options.json {
+        let line = json!({
+            "clean": true, "audit": ledger, "samples": samples, "replaced": account.replaced, "digests": digests
+        });
+        return Ok(line.to_string());
     }
-}
-
-fn write_report(
-    proof: &AuditReport,
-    account: &RunLedger,
-    total_steps: u64,
-    out: &mut impl Write,
-) -> std::io::Result<()> {
-    writeln!(out, "clean: {proof}")?;
-    if proof.steps < total_steps {
-        writeln!(
-            out,
-            "the run is not finished: its last step will be {total_steps}"
-        )?;
+    let mut text = format!("clean: {ledger}\n");
+    let last = plan.schedule.total_steps;
+    if ledger.steps < last {
+        text += &format!("the run is not finished: its last step will be {last}\n");
     }
     for span in &account.ledger.spans {
         let n_devices = span.placement.devices.len();
         let (generation, from, upto) = (span.generation, span.from, span.upto);
-        writeln!(
-            out,
-            "generation {generation}: steps {from} to {upto} on {n_devices} devices"
-        )?;
+        text += &format!("generation {generation}: steps {from} to {upto} on {n_devices} devices\n");
     }
     for step in &account.skipped {
-        writeln!(out, "skipped: step {step}, which was not finite")?;
+        text += &format!("skipped: step {step}, which was not finite\n");
     }
     for file in &account.replaced {
-        let (sample, by) = (file.sample.0, file.by.0);
-        writeln!(
-            out,
-            "replaced: {} (sample {sample}) by sample {by}: {}",
-            file.path, file.reason
-        )?;
+        let (path, sample, by, reason) = (&file.path, file.sample.0, file.by.0, &file.reason);
+        text += &format!("replaced: {path} (sample {sample}) by sample {by}: {reason}\n");
     }
-    Ok(())
+    if let Some(SampleAuditReport { steps, missing }) = samples {
+        text += &format!("samples of {steps} steps: each rank consumed the planned ones\n");
+        if missing > 0 {
+            text += &format!(
+                "{missing} reports of a rank's samples are missing, because the device was lost before sending them\n"
+            );
+        }
+    }
+    Ok(format!("{text}{digests}"))
 }
 
-fn write_sample_report(samples: SampleAuditReport, out: &mut impl Write) -> std::io::Result<()> {
-    let SampleAuditReport {
-        steps,
-        missing: untold,
-    } = samples;
-    writeln!(
-        out,
-        "samples of {steps} steps: each rank consumed the planned ones"
-    )?;
-    if untold > 0 {
-        writeln!(
-            out,
-            "{untold} reports of a rank's samples are missing, because the device was lost before sending them"
-        )?;
+fn read<T: serde::de::DeserializeOwned>(run: &Path, file: &str) -> Result<T> {
+    let (path, run) = (run.join(file), run.display());
+    match fs::read(&path).map(|bytes| serde_json::from_slice(&bytes)) {
+        Ok(Ok(content)) => Ok(content),
+        Ok(Err(error)) => refuse!("{} is damaged or of another version: {error}", path.display()),
+        Err(error) => refuse!("{run} is not the output folder of a started run: {file}: {error}"),
     }
-    Ok(())
-}
-
-/// Compares the samples that each rank reported with the plan; `None` if the run did not record them.
-fn compare_samples(
-    path: &Path,
-    sampler: &DistributedSampler,
-    upto: Step,
-) -> Result<Option<SampleAuditReport>, String> {
-    if !path.exists() {
-        return Ok(None);
-    }
-    let mut check = SampleCheck::new(sampler);
-    for (number, line) in (1..).zip(steps::lines(path)?) {
-        let line: SampleLine = serde_json::from_str(&line?)
-            .map_err(|error| format!("{}, line {number}: {error}", path.display()))?;
-        check.check_line(&line).map_err(|fault| fault.to_string())?;
-    }
-    check.finish(upto).map(Some).map_err(|fault| fault.to_string())
-}
-
-fn read<T: serde::de::DeserializeOwned>(run: &Path, file: &str) -> Result<T, UsageError> {
-    let path = run.join(file);
-    let bytes = fs::read(&path).map_err(|error| {
-        UsageError::new(format!(
-            "{} is not the output folder of a started run: {file}: {error}",
-            run.display()
-        ))
-    })?;
-    serde_json::from_slice(&bytes).map_err(|error| {
-        UsageError::new(format!(
-            "{} is damaged or of another version: {error}",
-            path.display()
-        ))
-    })
 }

@@ -1,11 +1,13 @@
 //! `m2t pause`, `resume`, `stop`, `drain` and `readmit`: send a command and print the coordinator's answer.
 
 use std::io::Write;
+use std::process::ExitCode;
 
+use anyhow::Result;
 use clap::{Args, Subcommand};
-use m2t_common::access::Permission;
+use m2t_common::MachineName;
+use m2t_common::access::Role;
 use m2t_common::operator_command::OperatorCommand;
-use m2t_common::{MachineName, UsageError};
 use m2t_proto::wire;
 use m2t_worker::endpoint::CoordinatorEndpoint;
 use tonic::Code;
@@ -13,26 +15,23 @@ use wire::control_client::ControlClient;
 
 use super::CoordinatorArgs;
 use super::status::{channel, did_not_answer};
+use crate::usage::refuse;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum ControlCommand {
     /// Pause the run at the next step boundary, with a checkpoint; its machines wait for m2t resume
-    Pause(CommandTarget),
+    #[command(after_help = EXIT_CODES)]
+    Pause(CoordinatorArgs),
     /// Continue a paused run
-    Resume(CommandTarget),
+    #[command(after_help = EXIT_CODES)]
+    Resume(CoordinatorArgs),
     /// Stop the run at the next step boundary, with a checkpoint; the start commands continue it later
-    Stop(CommandTarget),
+    #[command(after_help = EXIT_CODES)]
+    Stop(CoordinatorArgs),
     /// Remove a machine from the run at the next step boundary, without losing work; the others continue
     Drain(MachineTarget),
     /// Accept a machine again that was set aside because its trainers kept failing
     Readmit(MachineTarget),
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = EXIT_CODES)]
-pub struct CommandTarget {
-    #[command(flatten)]
-    whom: CoordinatorArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -50,24 +49,23 @@ Returns at once; m2t status shows when the command has taken effect.
 Exit codes: 0 accepted; 1 no coordinator answers; 2 the run's state does not
 allow the command.";
 
-/// Sends `command` and writes the answer to `out`. [`UsageError`] if the run's state does not allow it.
-pub async fn send_command(command: ControlCommand, out: &mut impl Write) -> anyhow::Result<()> {
+/// Sends `command` and writes the answer to `out`. Refuses if the run's state does not allow it.
+pub fn run(command: ControlCommand, out: &mut impl Write) -> Result<ExitCode> {
     let (whom, command) = match command {
-        ControlCommand::Pause(to) => (to.whom, OperatorCommand::Pause),
-        ControlCommand::Resume(to) => (to.whom, OperatorCommand::Resume),
-        ControlCommand::Stop(to) => (to.whom, OperatorCommand::Stop),
+        ControlCommand::Pause(whom) => (whom, OperatorCommand::Pause),
+        ControlCommand::Resume(whom) => (whom, OperatorCommand::Resume),
+        ControlCommand::Stop(whom) => (whom, OperatorCommand::Stop),
         ControlCommand::Drain(to) => (to.whom, OperatorCommand::Drain(to.machine)),
         ControlCommand::Readmit(to) => (to.whom, OperatorCommand::Readmit(to.machine)),
     };
-    Ok(writeln!(out, "{}", send(&whom.endpoint()?, command).await?)?)
+    let answer = crate::event_loop()?.block_on(send(&whom.endpoint()?, command))?;
+    writeln!(out, "{answer}")?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Returns the coordinator's answer.
-pub(crate) async fn send(
-    coordinator: &CoordinatorEndpoint,
-    command: OperatorCommand,
-) -> anyhow::Result<String> {
-    let mut client = ControlClient::new(channel(coordinator, Permission::Control).await?);
+pub(crate) async fn send(coordinator: &CoordinatorEndpoint, command: OperatorCommand) -> Result<String> {
+    let mut client = ControlClient::new(channel(coordinator, &[Role::Operator]).await?);
     let answer = match command {
         OperatorCommand::Pause => client.pause(wire::PauseRequest {}).await,
         OperatorCommand::Resume => client.resume(wire::ResumeRequest {}).await,
@@ -83,9 +81,7 @@ pub(crate) async fn send(
     };
     match answer {
         Ok(accepted) => Ok(accepted.into_inner().sentence),
-        Err(refused) if refused.code() == Code::FailedPrecondition => {
-            Err(UsageError::new(refused.message()).into())
-        }
+        Err(refused) if refused.code() == Code::FailedPrecondition => refuse!("{}", refused.message()),
         Err(error) => Err(did_not_answer(coordinator, &error)),
     }
 }

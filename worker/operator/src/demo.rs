@@ -3,7 +3,6 @@
 //! It runs commands of m2t in the present folder and prints them, so that users can repeat them. Each part that is
 //! done is skipped, so a demo that was interrupted continues.
 
-use std::ffi::OsString;
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
@@ -34,12 +33,6 @@ const FEATURES: [(&str, &str); 3] = [
     ("teacher", "the trained encoder"),
 ];
 
-#[derive(Parser)]
-struct TrainCommand {
-    #[command(flatten)]
-    options: TrainOptions,
-}
-
 /// Output of `m2t-trainer knn`.
 #[derive(Deserialize)]
 struct KnnResult {
@@ -55,7 +48,7 @@ pub fn run(messages: &mut impl Write, out: &mut impl Write) -> anyhow::Result<Ex
         make_photographs()?;
     }
     writeln!(messages, "$ {TRAIN}")?;
-    let code = train(&TrainCommand::parse_from(TRAIN.split(' ').skip(1)).options)?;
+    let code = train(&TrainOptions::parse_from(TRAIN.split(' ').skip(1)))?;
     if code != ExitCode::SUCCESS {
         return Ok(code);
     }
@@ -79,9 +72,8 @@ fn make_photographs() -> anyhow::Result<()> {
 }
 
 fn classify(features: &str) -> anyhow::Result<KnnResult> {
-    let arguments = KNN.split(' ').chain([features]).map(OsString::from);
     let output = Command::new(sibling_program("m2t-trainer")?)
-        .args(arguments)
+        .args(KNN.split(' ').chain([features]))
         .stderr(Stdio::inherit())
         .output()
         .context("cannot run m2t-trainer")?;

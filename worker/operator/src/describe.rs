@@ -2,15 +2,14 @@
 //!
 //! Each installed program describes its own command line.
 
+use std::ffi::OsStr;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 use m2t_program::describe::ASK;
-
-use super::sibling_program;
 
 const PROGRAMS: [&str; 4] = ["m2t", "m2t-coordinator", "m2t-worker", "m2t-trainer"];
 
@@ -56,87 +55,46 @@ Example:
 
 Exit codes: 0 success; 1 failure.";
 
-impl Shell {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Bash => "bash",
-            Self::Zsh => "zsh",
-            Self::Fish => "fish",
-        }
-    }
-
-    /// Returns the name of the file in which the shell looks for completions of `program`.
-    fn file_of(self, program: &str) -> String {
-        match self {
-            Self::Bash => program.to_owned(),
-            Self::Zsh => format!("_{program}"),
-            Self::Fish => format!("{program}.fish"),
-        }
-    }
+pub fn completions(options: &CompletionsOptions, out: &mut impl Write) -> Result<ExitCode> {
+    options.to.as_deref().map_or(Ok(()), make)?;
+    let shell = crate::value_name(&options.shell);
+    ask_all("completions", shell.as_ref(), |program, script| {
+        // The names under which the shells look for completions.
+        let path = match (&options.to, options.shell) {
+            (None, _) => return Ok(out.write_all(script)?),
+            (Some(folder), Shell::Bash) => folder.join(program),
+            (Some(folder), Shell::Zsh) => folder.join(format!("_{program}")),
+            (Some(folder), Shell::Fish) => folder.join(format!("{program}.fish")),
+        };
+        std::fs::write(&path, script).with_context(|| format!("cannot write {}", path.display()))
+    })
 }
 
-pub fn completions(options: &CompletionsOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    if let Some(folder) = &options.to {
-        make(folder)?;
-    }
-    for program in installed()? {
-        let script = query_program(&program, &["completions".as_ref(), options.shell.name().as_ref()])?;
-        match &options.to {
-            Some(folder) => {
-                let path = folder.join(options.shell.file_of(&name_of(&program)));
-                std::fs::write(&path, script).with_context(|| format!("cannot write {}", path.display()))?;
-            }
-            None => out.write_all(&script)?,
-        }
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-pub fn man(options: &ManOptions) -> anyhow::Result<ExitCode> {
+pub fn man(options: &ManOptions) -> Result<ExitCode> {
     make(&options.dir)?;
-    for program in installed()? {
-        query_program(&program, &["man".as_ref(), options.dir.as_os_str()])?;
-    }
-    Ok(ExitCode::SUCCESS)
+    ask_all("man", options.dir.as_os_str(), |_, _| Ok(()))
 }
 
-fn make(folder: &Path) -> anyhow::Result<()> {
+fn make(folder: &Path) -> Result<()> {
     std::fs::create_dir_all(folder).with_context(|| format!("cannot create the folder {}", folder.display()))
 }
 
-fn installed() -> anyhow::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
+/// Calls `take` with the name and the answer of each installed program.
+fn ask_all(topic: &str, detail: &OsStr, mut take: impl FnMut(&str, &[u8]) -> Result<()>) -> Result<ExitCode> {
     for program in PROGRAMS {
-        let path = sibling_program(program)?;
-        if path.is_file() {
-            found.push(path);
-        } else {
-            m2t_program::log::write_stderr(&format!("m2t: skipping {}: it is not installed", path.display()));
+        let path = crate::sibling_program(program)?;
+        let shown = path.display();
+        if !path.is_file() {
+            m2t_program::log::write_stderr(&format!("m2t: skipping {shown}: it is not installed"));
+            continue;
         }
+        let answer = Command::new(&path).args([ASK, topic]).arg(detail).output();
+        let answer = answer.with_context(|| format!("cannot run {shown}"))?;
+        if !answer.status.success() {
+            let said = String::from_utf8_lossy(answer.stderr.trim_ascii());
+            bail!("{shown} cannot describe its command line; install the version of this m2t: {said}");
+        }
+        take(program, &answer.stdout)?;
     }
-    Ok(found)
-}
-
-fn name_of(program: &Path) -> String {
-    program
-        .file_name()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .into_owned()
-}
-
-fn query_program(program: &Path, question: &[&std::ffi::OsStr]) -> anyhow::Result<Vec<u8>> {
-    let answer = Command::new(program)
-        .arg(ASK)
-        .args(question)
-        .output()
-        .with_context(|| format!("cannot run {}", program.display()))?;
-    if !answer.status.success() {
-        bail!(
-            "{} cannot describe its command line; install the version of this m2t: {}",
-            program.display(),
-            String::from_utf8_lossy(&answer.stderr).trim()
-        );
-    }
-    Ok(answer.stdout)
+    Ok(ExitCode::SUCCESS)
 }

@@ -6,20 +6,19 @@ mod check;
 mod estimate;
 mod finding;
 mod probe;
-mod system_info;
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use m2t_common::UsageError;
 use m2t_common::recipe::load;
+use m2t_common::{Recipe, UsageError};
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
 
-use self::probe::ProbeTargets;
-use self::system_info::Requirements;
+use estimate::Estimate;
+use finding::Finding;
 
 /// Recipe whose needs are checked if none is given.
 const USUAL_EXPERIMENT: &str = "8x_v100_100e";
@@ -56,39 +55,63 @@ pub struct DoctorOptions {
     json: bool,
 }
 
+/// What the machine is to do.
+pub(crate) struct Requirements {
+    devices: Devices,
+    recipe: Recipe,
+    /// Without a recipe of its own, a data set that does not suit the usual one is no fault.
+    is_recipe_given: bool,
+    estimate: Estimate,
+}
+
 /// Writes the findings to `out`. Problems of the machine are not an error, but exit code 1.
 pub fn run(options: &DoctorOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let experiment = options.experiment.as_deref().unwrap_or(USUAL_EXPERIMENT);
-    let recipe = load(experiment, &options.set, options.world, |path| {
-        std::fs::read_to_string(path)
-    })
-    .map_err(UsageError::of)?
-    .recipe;
-    let requirements = Requirements {
-        devices: options.devices.clone(),
-        recipe,
-        is_recipe_given: options.experiment.is_some(),
-    };
-    let endpoint = |address: &CoordinatorAddress| CoordinatorEndpoint::new(address.clone(), &options.access);
-    let coordinator = options.coordinator.as_ref().map(endpoint).transpose();
-    let coordinator = coordinator.map_err(UsageError::of)?;
-    let info = probe::probe_all(&ProbeTargets {
-        data: options.data.as_deref(),
-        recipe: &requirements.recipe,
-        output: options.output.as_deref(),
-        coordinator: coordinator.as_ref(),
-    });
-    let findings = check::all(&info, &requirements);
+    let findings = examine(options)?;
     if options.json {
         finding::write_json(&findings, out)?;
     } else {
         finding::write_text(&findings, out)?;
     }
-    Ok(if finding::any_bad(&findings) {
-        ExitCode::FAILURE
-    } else {
-        ExitCode::SUCCESS
-    })
+    Ok(u8::from(finding::any_bad(&findings)).into())
+}
+
+/// Runs all checks, in the order of `--help`.
+fn examine(options: &DoctorOptions) -> Result<Vec<Finding>, UsageError> {
+    let experiment = options.experiment.as_deref().unwrap_or(USUAL_EXPERIMENT);
+    let loaded = load(experiment, &options.set, options.world, crate::recipe::read);
+    let recipe = loaded.map_err(UsageError::of)?.recipe;
+    let wanted = &Requirements {
+        devices: options.devices.clone(),
+        estimate: Estimate::of(&recipe),
+        recipe,
+        is_recipe_given: options.experiment.is_some(),
+    };
+    let endpoint = |address| CoordinatorEndpoint::new(address, &options.access).map_err(UsageError::of);
+    let coordinator = options.coordinator.clone().map(endpoint).transpose()?;
+
+    let programs = probe::programs::programs();
+    let resources = probe::machine::room();
+    let shared = probe::machine::shared_memory(Path::new("/dev/shm"), Path::new("/proc"));
+    let processes = probe::machine::processes(Path::new("/proc"));
+    let coordinator = coordinator.as_ref().map(probe::link::link);
+    let probe_data = |folder| probe::folders::data(folder, &wanted.recipe);
+    let data = options.data.as_deref().map(probe_data);
+    let output = options.output.as_deref().map(probe::folders::output);
+    let joins = matches!(coordinator, Some(Ok(_)));
+    let findings = itertools::chain![
+        check::programs::all(&programs),
+        [Finding::ok("devices", &wanted.devices)],
+        check::gpus::all(&programs.tensor, &wanted.devices),
+        check::machine::room(&resources, wanted),
+        check::machine::limits(|limit| rustix::process::getrlimit(limit).current, wanted),
+        check::machine::shared_memory(&shared, wanted),
+        [check::machine::strays(&processes)],
+        check::link::all(coordinator.as_ref()),
+        check::folders::data(data.as_ref(), wanted),
+        check::folders::output(output.as_ref(), wanted),
+        [check::folders::shared(output.as_ref(), joins)],
+    ];
+    Ok(findings.collect())
 }
 
 #[cfg(test)]

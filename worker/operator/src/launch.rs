@@ -38,8 +38,8 @@ pub(crate) use plan::LaunchPlan;
 pub(crate) use protocol::{LISTENING, Program};
 
 use super::{event_loop, until};
+use crate::usage::usage;
 use launcher::{LaunchAction, LaunchInput, Launcher};
-use m2t_common::UsageError;
 use protocol::HostEvent;
 
 /// Hidden subcommand that runs [`serve_launcher`] on a host.
@@ -146,12 +146,10 @@ impl RunArgs {
 pub fn launch(options: &LaunchOptions) -> anyhow::Result<ExitCode> {
     let path = options.hosts.display();
     let text = std::fs::read_to_string(&options.hosts)
-        .map_err(|error| UsageError::new(format!("cannot read the hosts in {path}: {error}")))?;
-    let hosts = hosts::read(&text).map_err(|problem| UsageError::new(format!("{path}: {problem}")))?;
-    event_loop()?.block_on(run(
-        &LaunchPlan::new(options, &hosts)?,
-        m2t_program::log::write_stderr,
-    ))
+        .map_err(|error| usage!("cannot read the hosts in {path}: {error}"))?;
+    let hosts = hosts::read(&text).map_err(|problem| usage!("{path}: {problem}"))?;
+    let plan = LaunchPlan::new(options, &hosts)?;
+    event_loop()?.block_on(run(&plan, m2t_program::log::write_stderr))
 }
 
 /// Runs the programs to their end. Returns the coordinator's exit code, unless a daemon ended the run.

@@ -15,14 +15,15 @@ pub mod report;
 pub mod status;
 pub mod table;
 pub mod train;
+mod usage;
 pub mod watch;
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, ExitStatus};
 
 use anyhow::Context;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use m2t_common::UsageError;
 use m2t_worker::child::sibling_program;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
@@ -59,16 +60,22 @@ async fn until(time: Option<Instant>) {
 }
 
 pub fn run_trainer(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
-    let trainer = sibling_program("m2t-trainer")?;
     // Its help then names the command as it was typed.
-    let mut command = Command::new(&trainer);
-    let status = command.arg0("m2t").args(arguments).status().with_context(|| {
-        format!(
-            "cannot run {}; build it with cargo build --release -p m2t-trainer",
-            trainer.display()
-        )
-    })?;
+    let status = trainer_status(|trainer| trainer.arg0("m2t").args(arguments))?;
     // There is no code if a signal killed the trainer, which is a failure.
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
+}
+
+/// Runs `m2t-trainer` to its end.
+fn trainer_status(prepare: impl FnOnce(&mut Command) -> &mut Command) -> anyhow::Result<ExitStatus> {
+    let trainer = sibling_program("m2t-trainer")?;
+    let (shown, status) = (trainer.display(), prepare(&mut Command::new(&trainer)).status());
+    status.with_context(|| format!("cannot run {shown}; build it with cargo build --release -p m2t-trainer"))
+}
+
+/// Returns the value of an option as it is typed.
+fn value_name(value: &impl ValueEnum) -> String {
+    let value = value.to_possible_value().expect("no variant is skipped");
+    value.get_name().to_owned()
 }

@@ -7,10 +7,7 @@ use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use m2t::commands::{self, ControlCommand};
-use m2t::{
-    CoordinatorArgs, audit, data, demo, describe, doctor, event_loop, help, launch, metrics, recipe, report,
-    run_trainer, status, train, watch,
-};
+use m2t::{audit, data, demo, describe, doctor, help, launch, metrics, recipe, report, status, train};
 use m2t_common::UsageError;
 use m2t_common::recipe::key_of_option;
 use m2t_data::synth::{Synth, SynthError, generate};
@@ -48,7 +45,7 @@ enum Command {
     #[command(name = launch::KEEPER, hide = true)]
     LaunchKeep,
     /// Show the status of a run
-    Status(StatusOptions),
+    Status(status::StatusOptions),
     #[command(flatten)]
     Order(ControlCommand),
     /// Check whether this machine can train, and print how to fix what is wrong
@@ -95,21 +92,8 @@ struct TrainerArgs {
 
 impl TrainerArgs {
     fn run(self, command: &str) -> anyhow::Result<ExitCode> {
-        run_trainer(&[vec![command.into()], self.arguments].concat())
+        m2t::run_trainer(&[vec![command.into()], self.arguments].concat())
     }
-}
-
-#[derive(Args)]
-#[command(after_long_help = help::STATUS)]
-struct StatusOptions {
-    #[command(flatten)]
-    whom: CoordinatorArgs,
-    /// Print one line of JSON instead of a table
-    #[arg(long)]
-    json: bool,
-    /// Show the status again whenever it changes, until the run ends; in a terminal, as an interactive view
-    #[arg(long)]
-    watch: bool,
 }
 
 #[derive(Subcommand)]
@@ -167,10 +151,7 @@ fn main() -> ExitCode {
     let cli: Cli = m2t_program::describe::parse(arguments, key_of_option);
     run(cli.command).unwrap_or_else(|error| {
         m2t_program::log::write_stderr(&format!("m2t: {error:#}"));
-        if error.is::<UsageError>() {
-            return ExitCode::from(2);
-        }
-        ExitCode::FAILURE
+        ExitCode::from(if error.is::<UsageError>() { 2 } else { 1 })
     })
 }
 
@@ -182,8 +163,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Launch(options) => launch::launch(&options),
         Command::LaunchSeat => launch::serve_launcher().map(|()| ExitCode::SUCCESS),
         Command::LaunchKeep => launch::supervise().map(|()| ExitCode::SUCCESS),
-        Command::Status(options) => show_status(&options),
-        Command::Order(order) => send_command(order),
+        Command::Status(options) => status::run(&options, &mut Results),
+        Command::Order(order) => commands::run(order, &mut Messages),
         Command::Doctor(options) => doctor::run(&options, &mut Messages),
         Command::Recipe(options) => recipe::run(&options, &mut Results),
         Command::Report(options) => report::run(&options, &mut Messages),
@@ -196,7 +177,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Data(DataCommand::Arrange(options)) => data::arrange(options, &mut Messages),
         Command::Data(DataCommand::Pack(options)) => data::pack(options, &mut Messages),
         Command::Data(DataCommand::Unpack(options)) => data::unpack(options, &mut Messages),
-        Command::Checkpoint(CheckpointCommand::Digest { path }) => run_trainer(&["digest".into(), path]),
+        Command::Checkpoint(CheckpointCommand::Digest { path }) => m2t::run_trainer(&["digest".into(), path]),
         Command::Knn(arguments) => arguments.run("knn"),
         Command::Probe(arguments) => arguments.run("probe"),
         Command::Export(arguments) => arguments.run("export"),
@@ -215,48 +196,12 @@ fn make_data(options: SynthOptions) -> anyhow::Result<ExitCode> {
         pixels: options.pixels.unwrap_or(usual.pixels),
         dir: usual.dir,
     };
-    match generate(&settings) {
-        Ok(summary) => {
-            let dir = settings.dir.display();
-            let (train, val, n_classes) = (summary.train, summary.val, summary.classes.len());
-            writeln!(
-                Messages,
-                "wrote {train} pictures to {dir}/train and {val} to {dir}/val, of {n_classes} classes"
-            )?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Err(refused @ (SynthError::Setting { .. } | SynthError::NotEmpty { .. })) => {
-            Err(UsageError::of(refused).into())
-        }
-        Err(error) => Err(error.into()),
-    }
-}
-
-fn send_command(command: ControlCommand) -> anyhow::Result<ExitCode> {
-    event_loop()?.block_on(commands::send_command(command, &mut Messages))?;
-    Ok(ExitCode::SUCCESS)
-}
-
-fn show_status(options: &StatusOptions) -> anyhow::Result<ExitCode> {
-    let format = if options.json {
-        status::StatusFormat::Json
-    } else {
-        status::StatusFormat::Table
-    };
-    let runtime = event_loop()?;
-    let coordinator = options.whom.endpoint()?;
-    if options.watch && !options.json && watch::has_terminal() {
-        let code = runtime.block_on(watch::watch(&coordinator));
-        // An attempt to reconnect may still wait for a name server.
-        runtime.shutdown_background();
-        return code;
-    }
-    runtime.block_on(async {
-        if options.watch {
-            status::watch(&coordinator, format, &mut Results).await
-        } else {
-            status::show(&coordinator, format, &mut Results).await
-        }
+    let summary = generate(&settings).map_err(|error| match error {
+        SynthError::Setting { .. } | SynthError::NotEmpty { .. } => UsageError::of(error).into(),
+        _ => anyhow::Error::new(error),
     })?;
+    let (dir, train, val) = (settings.dir.display(), summary.train, summary.val);
+    let pictures = format!("{train} pictures to {dir}/train and {val} to {dir}/val");
+    writeln!(Messages, "wrote {pictures}, of {} classes", summary.classes.len())?;
     Ok(ExitCode::SUCCESS)
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use itertools::Itertools;
 use m2t_common::UsageError;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{ResolvedEntry, ResolvedRecipe, load, presets, resolve_with_origins};
@@ -12,7 +13,9 @@ use m2t_run_files::RECIPE;
 use m2t_worker::devices::Devices;
 use serde_json::json;
 
+use super::table::widest;
 use super::train::MachinePosition;
+use crate::usage::usage;
 
 #[derive(Args)]
 #[command(args_conflicts_with_subcommands = true, after_long_help = EXAMPLES)]
@@ -72,71 +75,47 @@ of [run]; 1 they compute different results; 2 a recipe is invalid.";
 
 /// Runs the command and writes its result to `out`. Fails with [`UsageError`] if a recipe is invalid.
 pub fn run(options: &RecipeOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let resolved = match (&options.command, &options.name) {
+    match (&options.command, &options.name) {
         (Some(Command::Diff { one, other }), _) => return diff([one, other], out),
-        (None, Some(name)) => {
-            let position = MachinePosition::of_environment()?;
-            let n_devices = options
-                .devices
-                .as_ref()
-                .map(|devices| position.n_devices(devices));
-            let name = presets::choose(name, options.world.or(n_devices))
-                .map_err(|error| UsageError::new(error.to_string()))?;
-            find(&name, &options.set, options.world)?
-        }
-        (None, None) if options.json => {
-            writeln!(out, "{}", json!(presets::names()))?;
-            return Ok(ExitCode::SUCCESS);
-        }
-        (None, None) => {
-            write!(out, "{}", list())?;
-            return Ok(ExitCode::SUCCESS);
-        }
-    };
-    if options.json {
-        writeln!(out, "{}", as_json(&resolved))?;
-    } else {
-        write!(out, "{}", as_toml(&resolved))?;
+        (None, Some(name)) if options.json => writeln!(out, "{}", as_json(&choose(name, options)?))?,
+        (None, Some(name)) => write!(out, "{}", as_toml(&choose(name, options)?))?,
+        (None, None) if options.json => writeln!(out, "{}", json!(presets::names()))?,
+        (None, None) => write!(out, "{}", list())?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn choose(name: &str, options: &RecipeOptions) -> Result<ResolvedRecipe, UsageError> {
+    let position = MachinePosition::of_environment()?;
+    let n_devices = options.devices.as_ref().map(|here| position.n_devices(here));
+    let name = presets::choose(name, options.world.or(n_devices)).map_err(|error| usage!("{error}"))?;
+    find(&name, &options.set, options.world)
 }
 
 /// Loads a recipe by name, from an experiment file, or from the output folder of a run.
 fn find(name: &str, sets: &[String], world: Option<u32>) -> Result<ResolvedRecipe, UsageError> {
     let run = Path::new(name);
     let found = if run.join(RECIPE).is_file() {
-        let toml = m2t_run_files::experiment(run)?;
-        let name = run.file_name().unwrap_or_default().to_string_lossy();
-        let source = RecipeSource::Experiment {
-            name: &name,
-            toml: &toml,
-        };
-        resolve_with_origins(source, sets, world)
+        let toml = &m2t_run_files::experiment(run)?;
+        let name = &run.file_name().unwrap_or_default().to_string_lossy();
+        resolve_with_origins(RecipeSource::Experiment { name, toml }, sets, world)
     } else {
         load(name, sets, world, read)
     };
-    found.map_err(|error| UsageError::new(error.to_string()))
+    found.map_err(|error| usage!("{error}"))
 }
 
-fn read(path: &Path) -> std::io::Result<String> {
+pub(crate) fn read(path: &Path) -> std::io::Result<String> {
     std::fs::read_to_string(path)
 }
 
 /// Formats a recipe as an experiment file with aligned comments.
-fn as_toml(resolved: &ResolvedRecipe) -> String {
-    let recipe = &resolved.recipe;
-    let lines: Vec<(String, &ResolvedEntry)> = resolved
-        .entries
-        .iter()
-        .map(|entry| (line(entry), entry))
-        .collect();
-    let width = lines.iter().map(|(line, _)| line.len()).max().unwrap_or_default();
-    let mut text = format!(
-        "# {}: all keys, each with the origin of its value\n\n",
-        recipe.name
-    );
+fn as_toml(ResolvedRecipe { recipe, entries }: &ResolvedRecipe) -> String {
+    let lines = entries.iter().map(line).collect_vec();
+    let (name, width) = (&recipe.name, widest(lines.iter()));
+    let mut text = format!("# {name}: all keys, each with the origin of its value\n\n");
     let mut table = "";
-    for (line, entry) in &lines {
+    for (line, entry) in lines.iter().zip(entries) {
         let own_table = entry.key.split_once('.').map_or("", |(table, _)| table);
         if own_table != table {
             table = own_table;
@@ -147,7 +126,7 @@ fn as_toml(resolved: &ResolvedRecipe) -> String {
         text += &format!("{line:width$}  # {origin}\n");
     }
     let (training, batch) = (&recipe.training, recipe.global_batch());
-    text += &format!(
+    text + &format!(
         "\n# batch per rank      {} images: {batch} over {} ranks\n\
          # peak learning rate  {}: lr256 * {batch} / 256\n\
          # digest              {} (of all keys outside [run])\n",
@@ -155,28 +134,24 @@ fn as_toml(resolved: &ResolvedRecipe) -> String {
         training.world,
         rounded(recipe.peak_learning_rate()),
         recipe.digest(),
-    );
-    text
+    )
 }
 
 fn line(entry: &ResolvedEntry) -> String {
-    let key = entry
-        .key
-        .split_once('.')
-        .map_or(entry.key.as_str(), |(_, key)| key);
+    let (_, key) = entry.key.split_once('.').unwrap_or(("", &entry.key));
     format!("{key} = {}", entry.value_text())
 }
 
-fn as_json(resolved: &ResolvedRecipe) -> serde_json::Value {
-    let recipe = &resolved.recipe;
-    let keys: serde_json::Map<String, serde_json::Value> = resolved
-        .entries
-        .iter()
-        .map(|entry| {
-            let shown = json!({"value": entry.value, "origin": entry.origin});
-            (entry.key.clone(), shown)
-        })
-        .collect();
+fn value_of(resolved: &ResolvedRecipe, key: &str) -> String {
+    let entry = resolved.entries.iter().find(|entry| entry.key == key);
+    entry.map_or_else(|| "not set".to_owned(), ResolvedEntry::value_text)
+}
+
+fn as_json(ResolvedRecipe { recipe, entries }: &ResolvedRecipe) -> serde_json::Value {
+    let mut keys = json!({});
+    for entry in entries {
+        keys[&entry.key] = json!({"value": entry.value, "origin": entry.origin});
+    }
     json!({
         "name": recipe.name,
         "keys": keys,
@@ -207,10 +182,7 @@ fn list() -> String {
                 "preset", "batch", "/rank", "optimizer", "peak lr", "weight decay", "epochs"
             );
         }
-        let value = |key: &str| {
-            let entry = resolved.entries.iter().find(|entry| entry.key == key);
-            entry.map_or_else(String::new, |entry| entry.value_text().replace('"', ""))
-        };
+        let value = |key| value_of(&resolved, key).replace('"', "");
         text += &format!(
             "  {name:<18}{:>8}{:>8}{:>11}{:>9}{:>14}{:>8}\n",
             value("batch"),
@@ -234,67 +206,35 @@ fn rounded(number: f64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-fn diff(names: [&String; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
+fn diff(names: [&str; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let (one, other) = (find(names[0], &[], None)?, find(names[1], &[], None)?);
-    let is_same = one.recipe.digest() == other.recipe.digest();
-    write!(out, "{}", differences(names, &one, &other))?;
-    for (name, recipe) in names.into_iter().zip([&one.recipe, &other.recipe]) {
-        writeln!(out, "digest {}  {name}", recipe.digest())?;
+    // The keys that differ, in the order of the defaults.
+    let is_shared = |key: &String| one.entries.iter().any(|entry| entry.key == *key);
+    let added = other.entries.iter().filter(|entry| !is_shared(&entry.key));
+    let keys = one.entries.iter().chain(added).map(|entry| &entry.key);
+    let all = keys.map(|key| [key.clone(), value_of(&one, key), value_of(&other, key)]);
+    let mut rows = all.filter(|[_, mine, theirs]| mine != theirs).collect_vec();
+    if !rows.is_empty() {
+        rows.insert(0, ["key", names[0], names[1]].map(str::to_owned));
     }
-    if is_same {
-        writeln!(
-            out,
-            "equal digests: both recipes compute the same result, to the bit"
-        )?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    writeln!(
-        out,
-        "different digests: neither recipe can resume checkpoints of the other"
-    )?;
-    Ok(ExitCode::from(1))
-}
-
-/// Returns a line for each key that differs, in the order of the defaults.
-fn differences(names: [&String; 2], one: &ResolvedRecipe, other: &ResolvedRecipe) -> String {
-    let value = |resolved: &ResolvedRecipe, key: &str| {
-        let entry = resolved.entries.iter().find(|entry| entry.key == key);
-        entry.map_or_else(|| "not set".to_owned(), ResolvedEntry::value_text)
-    };
-    let mut keys: Vec<&str> = one.entries.iter().map(|entry| entry.key.as_str()).collect();
-    for entry in &other.entries {
-        if !keys.contains(&entry.key.as_str()) {
-            keys.push(&entry.key);
-        }
-    }
-    let mut rows = vec![["key".to_owned(), names[0].clone(), names[1].clone()]];
-    let all = keys
-        .into_iter()
-        .map(|key| [key.to_owned(), value(one, key), value(other, key)]);
-    rows.extend(all.filter(|[_, mine, theirs]| mine != theirs));
-    if rows.len() == 1 {
-        return String::new();
-    }
-    let width = |column: usize| {
-        rows.iter()
-            .map(|row| row[column].chars().count())
-            .max()
-            .unwrap_or_default()
-    };
-    let widths = [width(0), width(1), width(2)];
-    let mut text = String::new();
+    let [first, second, third] = [0, 1, 2].map(|column| widest(rows.iter().map(|row| &row[column])));
     for [key, mine, theirs] in &rows {
-        let note = if key.starts_with("run.") {
-            "  (does not change the result)"
-        } else {
-            ""
-        };
-        let [first, second, third] = widths;
-        let line = format!("{key:first$}  {mine:second$}  {theirs:third$}{note}");
-        text += line.trim_end();
-        text.push('\n');
+        let mut line = format!("{key:first$}  {mine:second$}  {theirs:third$}");
+        if key.starts_with("run.") {
+            line += "  (does not change the result)";
+        }
+        writeln!(out, "{}", line.trim_end())?;
     }
-    text
+    let [one, other] = [one.recipe.digest(), other.recipe.digest()];
+    writeln!(out, "digest {one}  {}", names[0])?;
+    writeln!(out, "digest {other}  {}", names[1])?;
+    let verdict = if one == other {
+        "equal digests: both recipes compute the same result, to the bit"
+    } else {
+        "different digests: neither recipe can resume checkpoints of the other"
+    };
+    writeln!(out, "{verdict}")?;
+    Ok(u8::from(one != other).into())
 }
 
 #[cfg(test)]

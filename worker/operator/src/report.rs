@@ -11,15 +11,15 @@ mod pca;
 mod run;
 mod thumbnail;
 
-use std::fs;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Args;
-use m2t_common::UsageError;
+use itertools::Itertools;
 
+use crate::usage::{head_of_replaced, refuse};
 use run::RunReport;
 
 /// Number of runs whose lines can still be distinguished.
@@ -50,30 +50,27 @@ pub struct ReportOptions {
 }
 
 pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    if options.runs.len() > MAX_RUNS {
-        let n = options.runs.len();
-        return Err(UsageError::new(format!(
-            "{n} runs are too many to tell apart in a plot; give at most {MAX_RUNS}"
-        ))
-        .into());
+    let (n, to) = (options.runs.len(), options.to.display());
+    if n > MAX_RUNS {
+        refuse!("{n} runs are too many to tell apart in a plot; give at most {MAX_RUNS}");
     }
-    if options.features.is_some() && options.runs.len() > 1 {
-        let n = options.runs.len();
-        return Err(UsageError::new(format!(
+    if options.features.is_some() && n > 1 {
+        refuse!(
             "--features belongs to one run, but {n} runs are given; give one run, or leave out --features and give --data"
-        ))
-        .into());
+        );
     }
-    require_replaceable(&options.to)?;
-    let names = m2t_run_files::names(&options.runs);
-    let each = options.runs.iter().zip(names);
-    let runs: Vec<RunReport> = each
-        .map(|(folder, name)| RunReport::read(folder, name))
-        .collect::<anyhow::Result<_>>()?;
-    let page = page::page(&runs, &views(options, &runs)?);
-    replace(&options.to, page.as_bytes())?;
-    let (to, kilobytes) = (options.to.display(), page.len().div_ceil(1000));
-    writeln!(out, "wrote {to}, {kilobytes} kB")?;
+    if head_of_replaced("--to", &options.to)?.is_some_and(|head| !head.contains(page::GENERATOR)) {
+        refuse!("--to {to} exists and is not a report; name another file, or delete it");
+    }
+    let named = options.runs.iter().zip(m2t_run_files::names(&options.runs));
+    let runs: Vec<_> = named
+        .map(|(run, name)| RunReport::read(run, name))
+        .try_collect()?;
+    let views = runs.iter().map(|run| feature_map::view(run, options));
+    let views: Vec<_> = views.flatten_ok().try_collect()?;
+    let page = page::page(&runs, &views);
+    replace(&options.to, page.as_bytes()).with_context(|| format!("could not write {to}"))?;
+    writeln!(out, "wrote {to}, {} kB", page.len().div_ceil(1000))?;
     for run in &runs {
         for sentence in run.warnings.sentences() {
             m2t_program::log::write_stderr(&format!("m2t: {}: {sentence}", run.name));
@@ -82,56 +79,15 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
     Ok(ExitCode::SUCCESS)
 }
 
-/// Refuses to replace a file that is not a report.
-fn require_replaceable(path: &Path) -> Result<(), UsageError> {
-    let shown = path.display();
-    if path.is_dir() {
-        return Err(UsageError::new(format!(
-            "--to {shown} is a folder; name a file in it"
-        )));
-    }
-    let Ok(file) = fs::File::open(path) else {
-        return Ok(());
-    };
-    let mut head = Vec::new();
-    let is_report = file.take(1024).read_to_end(&mut head).is_ok()
-        && String::from_utf8_lossy(&head).contains(page::GENERATOR);
-    if is_report {
-        return Ok(());
-    }
-    Err(UsageError::new(format!(
-        "--to {shown} exists and is not a report; name another file, or delete it"
-    )))
-}
-
-fn views(options: &ReportOptions, runs: &[RunReport]) -> anyhow::Result<Vec<serde_json::Value>> {
-    let source = feature_map::FeatureSource {
-        features: options.features.as_deref(),
-        data: options.data.as_deref(),
-    };
-    if source.features.is_none() && source.data.is_none() {
-        return Ok(Vec::new());
-    }
-    let each = runs.iter();
-    each.map(|run| feature_map::view(&run.folder, &run.name, source))
-        .collect()
-}
-
 /// Replaces a file atomically.
-fn replace(path: &Path, content: &[u8]) -> anyhow::Result<()> {
-    let folder = path
-        .parent()
-        .filter(|folder| !folder.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
-    let write = || -> std::io::Result<()> {
-        // The permissions are set on creation, because some file systems refuse to change them.
-        let usual = std::os::unix::fs::PermissionsExt::from_mode(0o666);
-        let mut file = tempfile::Builder::new().permissions(usual).tempfile_in(folder)?;
-        file.write_all(content)?;
-        file.persist(path)?;
-        Ok(())
-    };
-    write().with_context(|| format!("could not write {}", path.display()))
+fn replace(path: &Path, content: &[u8]) -> std::io::Result<()> {
+    let folder = path.parent().unwrap_or(Path::new("."));
+    // The permissions are set on creation, because some file systems refuse to change them.
+    let usual = std::os::unix::fs::PermissionsExt::from_mode(0o666);
+    let mut file = tempfile::Builder::new().permissions(usual).tempfile_in(folder)?;
+    file.write_all(content)?;
+    file.persist(path)?;
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! `m2t status`: prints the run's status, once or on every change.
 
 use std::io::Write;
+use std::process::ExitCode;
 
-use anyhow::{Context, anyhow};
-use m2t_common::access::{Permission, Role};
+use anyhow::{Context, anyhow, bail};
+use clap::Args;
+use m2t_common::access::Role;
 use m2t_common::error_chain;
 use m2t_common::status::Status;
 use m2t_proto::wire;
@@ -11,21 +13,52 @@ use m2t_worker::endpoint::{Channel, ConnectError, CoordinatorEndpoint};
 use tonic::Code;
 use wire::status_client::StatusClient;
 
-use super::table;
+use super::{CoordinatorArgs, event_loop, help, table, watch};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StatusFormat {
-    Table,
-    Json,
+#[derive(Args)]
+#[command(after_long_help = help::STATUS)]
+pub struct StatusOptions {
+    #[command(flatten)]
+    whom: CoordinatorArgs,
+    /// Print one line of JSON instead of a table
+    #[arg(long)]
+    json: bool,
+    /// Show the status again whenever it changes, until the run ends; in a terminal, as an interactive view
+    #[arg(long)]
+    watch: bool,
 }
 
-pub async fn show(
-    coordinator: &CoordinatorEndpoint,
-    format: StatusFormat,
-    out: &mut impl Write,
-) -> anyhow::Result<()> {
-    let status = fetch(coordinator).await?;
-    Ok(write(&status, format, out)?)
+pub fn run(options: &StatusOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let runtime = event_loop()?;
+    let code = runtime.block_on(show(options, out));
+    // An attempt to reconnect may still wait for a name server.
+    runtime.shutdown_background();
+    code
+}
+
+async fn show(options: &StatusOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let coordinator = &options.whom.endpoint()?;
+    let mut print = |status: Status| {
+        match (options.json, options.watch) {
+            (true, _) => writeln!(out, "{}", serde_json::to_string(&status)?)?,
+            (false, true) => writeln!(out, "\n{}", table::render(&status))?,
+            (false, false) => writeln!(out, "{}", table::render(&status))?,
+        }
+        out.flush()
+    };
+    if !options.watch {
+        let answer = connect(coordinator).await?.get(wire::GetRequest {}).await;
+        let answer = answer.map_err(|status| did_not_answer(coordinator, &status))?;
+        print(convert(answer.into_inner())?)?;
+    } else if !options.json && watch::has_terminal() {
+        return watch::watch(coordinator).await;
+    } else {
+        let mut statuses = subscribe(coordinator).await?;
+        while let Some(status) = statuses.next().await? {
+            print(status)?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 pub struct StatusStream {
@@ -44,39 +77,16 @@ impl StatusStream {
 
 pub async fn subscribe(coordinator: &CoordinatorEndpoint) -> anyhow::Result<StatusStream> {
     let watching = connect(coordinator).await?.watch(wire::WatchRequest {}).await;
-    let stream = watching
-        .map_err(|status| went_away(coordinator, &status))?
-        .into_inner();
-    Ok(StatusStream {
-        coordinator: coordinator.clone(),
-        stream,
-    })
+    let answer = watching.map_err(|status| went_away(coordinator, &status))?;
+    let (coordinator, stream) = (coordinator.clone(), answer.into_inner());
+    Ok(StatusStream { coordinator, stream })
 }
 
 fn went_away(coordinator: &CoordinatorEndpoint, status: &tonic::Status) -> anyhow::Error {
-    if matches!(
-        status.code(),
-        Code::Unauthenticated | Code::PermissionDenied | Code::Internal
-    ) {
+    if let Code::Unauthenticated | Code::PermissionDenied | Code::Internal = status.code() {
         return did_not_answer(coordinator, status);
     }
     anyhow!("the coordinator at {coordinator} went away: {}", status.message())
-}
-
-/// Prints the status on every change until the run ends.
-pub async fn watch(
-    coordinator: &CoordinatorEndpoint,
-    format: StatusFormat,
-    out: &mut impl Write,
-) -> anyhow::Result<()> {
-    let mut statuses = subscribe(coordinator).await?;
-    while let Some(status) = statuses.next().await? {
-        if format == StatusFormat::Table {
-            writeln!(out)?;
-        }
-        write(&status, format, out)?;
-    }
-    Ok(())
 }
 
 /// Returns the losses so far, as pairs of step and loss. A coordinator of an earlier version has none.
@@ -91,61 +101,37 @@ pub async fn losses(coordinator: &CoordinatorEndpoint) -> anyhow::Result<Vec<(u6
     }
 }
 
-pub async fn fetch(coordinator: &CoordinatorEndpoint) -> anyhow::Result<Status> {
-    let answer = connect(coordinator).await?.get(wire::GetRequest {}).await;
-    let answer = answer.map_err(|status| did_not_answer(coordinator, &status))?;
-    convert(answer.into_inner())
-}
-
 /// Explains a failed call.
 pub(super) fn did_not_answer(coordinator: &CoordinatorEndpoint, status: &tonic::Status) -> anyhow::Error {
-    let (code, message) = (status.code(), status.message());
-    match code {
-        Code::Unauthenticated | Code::PermissionDenied | Code::ResourceExhausted => {
-            anyhow!("the coordinator at {coordinator} refused the request: {message}")
-        }
-        _ => {
-            let hint = coordinator.hint();
-            anyhow!("the coordinator at {coordinator} did not answer ({code:?}): {message}{hint}")
-        }
+    let (code, message, hint) = (status.code(), status.message(), coordinator.hint());
+    if let Code::Unauthenticated | Code::PermissionDenied | Code::ResourceExhausted = code {
+        return anyhow!("the coordinator at {coordinator} refused the request: {message}");
     }
+    anyhow!("the coordinator at {coordinator} did not answer ({code:?}): {message}{hint}")
 }
 
-async fn connect(coordinator: &CoordinatorEndpoint) -> anyhow::Result<StatusClient<Channel>> {
-    Ok(StatusClient::new(channel(coordinator, Permission::Watch).await?))
-}
-
-/// Connects to the coordinator with a token that grants `right`.
-pub(super) async fn channel(coordinator: &CoordinatorEndpoint, right: Permission) -> anyhow::Result<Channel> {
+pub(super) async fn connect(coordinator: &CoordinatorEndpoint) -> anyhow::Result<StatusClient<Channel>> {
     // The roles with most rights come first, so that an operator is treated as one.
-    let roles: &[Role] = match right {
-        Permission::Join => &[Role::Worker],
-        Permission::Watch => &[Role::Operator, Role::Viewer, Role::Worker],
-        Permission::Control => &[Role::Operator],
-    };
-    let contacted = coordinator.connect(roles).await.map_err(|error| {
-        let reason = error_chain(&error);
-        if let ConnectError::Finished = error {
-            anyhow!("the run in {coordinator} is finished; m2t report {coordinator} shows it")
-        } else if let ConnectError::Stopped = error {
-            anyhow!("the run in {coordinator} is stopped; the command that started it continues it")
-        } else if error.is_refusal() {
-            anyhow!("the coordinator at {coordinator}: {reason}")
-        } else {
-            anyhow!("no coordinator answers at {coordinator} ({reason}); start one, or name another with --coordinator")
+    let roles = [Role::Operator, Role::Viewer, Role::Worker];
+    Ok(StatusClient::new(channel(coordinator, &roles).await?))
+}
+
+/// Connects to the coordinator with a token of one of `roles`.
+pub(super) async fn channel(to: &CoordinatorEndpoint, roles: &[Role]) -> anyhow::Result<Channel> {
+    match to.connect(roles).await {
+        Ok(connection) => Ok(connection.channel),
+        Err(ConnectError::Finished) => bail!("the run in {to} is finished; m2t report {to} shows it"),
+        Err(ConnectError::Stopped) => {
+            bail!("the run in {to} is stopped; the command that started it continues it")
         }
-    })?;
-    Ok(contacted.channel)
+        Err(error) if error.is_refusal() => bail!("the coordinator at {to}: {}", error_chain(&error)),
+        Err(error) => bail!(
+            "no coordinator answers at {to} ({}); start one, or name another with --coordinator",
+            error_chain(&error)
+        ),
+    }
 }
 
 fn convert(status: wire::RunStatus) -> anyhow::Result<Status> {
     Status::try_from(status).context("the coordinator and this m2t have different versions")
-}
-
-fn write(status: &Status, format: StatusFormat, out: &mut impl Write) -> std::io::Result<()> {
-    match format {
-        StatusFormat::Table => writeln!(out, "{}", table::render(status))?,
-        StatusFormat::Json => writeln!(out, "{}", serde_json::to_string(status)?)?,
-    }
-    out.flush()
 }

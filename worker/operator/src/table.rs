@@ -19,29 +19,17 @@ const IDLE: char = '○';
 
 /// Returns several lines without a trailing line feed.
 pub fn render(status: &Status) -> String {
-    let machines = status.machines.iter().flat_map(machine);
-    let events = status.events.iter().tail(SHOWN_EVENTS).map(event);
-    let lines = summary(status)
-        .into_iter()
-        .chain(machines)
-        .chain([String::new()])
-        .chain(events);
-    lines
-        .map(|line| printable(&line))
-        .join("\n")
-        .trim_end()
-        .to_owned()
+    let mut lines = summary(status);
+    lines.extend(status.machines.iter().flat_map(machine));
+    lines.push(String::new());
+    lines.extend(status.events.iter().tail(SHOWN_EVENTS).map(event));
+    let text = lines.iter().map(|line| printable(line)).join("\n");
+    text.trim_end().to_owned()
 }
 
 /// Returns the lines above the machines.
 pub(super) fn summary(status: &Status) -> Vec<String> {
-    let Status {
-        experiment,
-        generation,
-        world,
-        batch_per_rank,
-        ..
-    } = status;
+    let (experiment, world, batch_per_rank) = (&status.experiment, status.world, status.batch_per_rank);
     let sign = match status.phase {
         PhaseName::Training | PhaseName::Finished => GOOD,
         PhaseName::Failed => BAD,
@@ -49,11 +37,11 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
         _ => PENDING,
     };
     let phase = format!("{sign} {}: {}", phase_name(status.phase), status.reason);
-    let batch = u64::from(*world) * u64::from(*batch_per_rank);
+    let batch = u64::from(world) * u64::from(batch_per_rank);
     let fewest = counted(status.min_devices.into(), "device");
     let ranks = format!("{world} ranks of {batch_per_rank} images (batch {batch}), on at least {fewest}");
     let mut rows = vec![
-        ("run", format!("{experiment}, generation {generation}")),
+        ("run", format!("{experiment}, generation {}", status.generation)),
         ("phase", phase.trim_end_matches(": ").to_owned()),
         ("world", ranks),
     ];
@@ -104,18 +92,14 @@ fn progress(at: &RunProgress) -> Vec<(&'static str, String)> {
         LoaderStage::Augment => ", limited by augmentation",
     });
     let waiting = format!("{:.1} % of a step waiting for data{limit}", at.data_wait * 100.0);
+    let speed = format!("{:.1} images/s, {waiting}", at.images_per_second);
+    let loss = at.loss.map_or("none yet".to_owned(), |loss| format!("{loss:.4}"));
     let mut rows = vec![
         ("progress", format!("{bar:░<BAR$} {:.1} %{left}", done * 100.0)),
         ("step", step),
-        (
-            "loss",
-            at.loss.map_or("none yet".to_owned(), |loss| format!("{loss:.4}")),
-        ),
+        ("loss", loss),
         ("learning rate", format!("{:.6}; {momenta}", at.learning_rate)),
-        (
-            "speed",
-            format!("{:.1} images/s, {waiting}", at.images_per_second),
-        ),
+        ("speed", speed),
     ];
     if let n @ 1.. = at.replaced {
         rows.push(("replaced", format!("{n} files that could not be read")));
@@ -141,12 +125,8 @@ pub(super) fn machine(machine: &MachineStatus) -> Vec<String> {
     )];
     for own in &machine.devices {
         lines.push(device(own, sign));
-        let slow = |file| {
-            format!(
-                "  {PENDING} slow file {file}, read by device {name}/{}",
-                own.index
-            )
-        };
+        let id = format!("{name}/{}", own.index);
+        let slow = |file| format!("  {PENDING} slow file {file}, read by device {id}");
         lines.extend(own.slow_files.iter().map(slow));
     }
     lines
@@ -198,6 +178,21 @@ pub(super) fn span(duration: Duration) -> String {
 pub(super) fn utc(milliseconds: u64) -> time::UtcDateTime {
     time::UtcDateTime::from_unix_timestamp((milliseconds / 1000).cast_signed())
         .unwrap_or(time::UtcDateTime::MAX)
+}
+
+/// Returns the width of a column, in characters.
+pub(super) fn widest(cells: impl Iterator<Item: AsRef<str>>) -> usize {
+    cells.fold(0, |width, cell| width.max(cell.as_ref().chars().count()))
+}
+
+/// Names the first few, and counts the others.
+pub(super) fn some_of(mut items: impl Iterator<Item: std::fmt::Display>) -> String {
+    let named = items.by_ref().take(8).join(", ");
+    match items.count() {
+        0 if named.is_empty() => "none".to_owned(),
+        0 => named,
+        n => format!("{named} and {n} more"),
+    }
 }
 
 pub(super) fn short(digest: &str) -> String {

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::Context;
-use clap::Args;
+use clap::{Args, Parser};
 use m2t_common::recipe::load;
 use m2t_common::recipe::presets::{self, DEFAULT_FILE};
 use m2t_common::{MachineName, Recipe, UsageError};
@@ -26,7 +26,9 @@ use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, SECURITY};
 use m2t_worker::gpus;
 
 use super::launch::{LaunchPlan, Program, RunArgs};
+use super::recipe::read;
 use super::sibling_program;
+use crate::usage::{refuse, usage};
 use extension::RunExtension;
 pub(super) use position::MachinePosition;
 
@@ -52,7 +54,7 @@ run continues when the terminal closes.
 Exit codes: 0 the run finished; 2 invalid options or input; 3 the run failed and
 cannot continue; 4 the run was stopped by hand.";
 
-#[derive(Args, Clone, Debug)]
+#[derive(Parser, Clone, Debug)]
 #[command(after_help = EXAMPLES, args_override_self = true)]
 pub struct TrainOptions {
     /// Recipe: a published run by name (`m2t recipe` lists them) or by the path of its file, or an experiment
@@ -117,21 +119,18 @@ pub struct SharedTrainOptions {
 #[derive(Debug)]
 enum MachineRole {
     /// Machine 0: coordinator and daemon.
-    Lead(LeaderArgs),
+    Lead {
+        plan: LaunchPlan,
+        /// Credentials for watching the run.
+        access: AccessArgs,
+        recipe: Box<Recipe>,
+    },
     /// Any other machine: a daemon only.
     Follow {
-        daemon: Vec<OsString>,
+        daemon: Program,
         /// What machine 0 does first, if the output folder is shared.
         extension: Option<RunExtension>,
     },
-}
-
-#[derive(Debug)]
-struct LeaderArgs {
-    plan: LaunchPlan,
-    /// Credentials for watching the run.
-    access: AccessArgs,
-    recipe: Box<Recipe>,
 }
 
 /// Rewrites the published option `-expn` as `--expn`, which clap can parse.
@@ -146,16 +145,14 @@ pub fn published_spelling(argument: OsString) -> OsString {
 pub fn train(options: &TrainOptions) -> anyhow::Result<ExitCode> {
     let trainer = sibling_program("m2t-trainer")?;
     let mut options = options.clone();
-    let devices = options.shared.devices.take();
-    let devices = devices.unwrap_or_else(|| gpus::default_devices(&trainer));
-    options.shared.devices = Some(devices.clone());
+    let usual = || gpus::default_devices(&trainer);
+    options.shared.devices.get_or_insert_with(usual);
     match options.role(MachinePosition::of_environment()?)? {
-        MachineRole::Lead(lead) => {
-            let output = options.output(&lead.recipe.name)?;
-            data::check(&options.shared.data, &lead.recipe, &output)?;
+        MachineRole::Lead { plan, access, recipe } => {
+            data::check(&options.shared.data, &recipe, &options.output(&recipe.name)?)?;
             // The daemon checks the devices too, but only after the coordinator has started.
-            gpus::probe_devices(&devices, &trainer).map_err(|error| UsageError::new(error.to_string()))?;
-            children::lead(&lead.plan, &lead.access)
+            gpus::probe_devices(options.devices(), &trainer).map_err(|error| usage!("{error}"))?;
+            children::lead(&plan, &access)
         }
         MachineRole::Follow { daemon, extension } => {
             let program = sibling_program("m2t-worker")?;
@@ -163,7 +160,7 @@ pub fn train(options: &TrainOptions) -> anyhow::Result<ExitCode> {
                 extension.await_start();
             }
             // `exec` returns only if it fails.
-            let error = Command::new(&program).args(daemon).exec();
+            let error = Command::new(&program).args(daemon.arguments).exec();
             Err(error).with_context(|| format!("cannot run {}", program.display()))
         }
     }
@@ -175,15 +172,15 @@ impl TrainOptions {
             return self.follow(position);
         }
         if let Some(coordinator) = &self.shared.coordinator {
-            return Err(UsageError::new(format!(
+            refuse!(
                 "--coordinator {coordinator} is not allowed on machine 0, which runs the coordinator itself; to join another machine, set MACHINE and MACHINE_TOTAL, otherwise leave --coordinator out"
-            )));
+            );
         }
         if !self.shared.data.is_dir() {
-            return Err(UsageError::new(format!(
+            refuse!(
                 "the data folder {} does not exist; put the training images there, or name another folder with --data",
                 self.shared.data.display()
-            )));
+            );
         }
         let experiment = self.experiment(position)?;
         let recipe = self.recipe(&experiment)?;
@@ -212,23 +209,23 @@ impl TrainOptions {
         run.pass_to(&mut coordinator);
         coordinator.flag("--extend", self.shared.extend);
         coordinator.flag("--insecure", insecure);
-        let mut daemon = Program::new("m2t-worker");
-        daemon.arguments = self.daemon(position);
+        let mut daemon = self.daemon(position);
         daemon.arguments.extend(access("worker.token").to_args());
         daemon.environment.push((SHARED_LOG.to_owned(), "1".to_owned()));
 
-        let mut plan = LaunchPlan::here(vec![coordinator, daemon]);
+        let mut plan = LaunchPlan::default();
+        plan.programs.extend([coordinator, daemon]);
         plan.has_other_daemons = position.of > 1;
         if listen.is_some_and(|listen| listen.ip().is_unspecified()) {
             // Trainers on other machines reach this one at the address from which its daemon connects.
             let route = m2t_system::address_of_route().unwrap_or(Ipv4Addr::LOCALHOST.into());
             plan.address = Some(route.to_string());
         }
-        Ok(MachineRole::Lead(LeaderArgs {
+        Ok(MachineRole::Lead {
             plan,
             access: access("operator.token"),
             recipe: Box::new(recipe),
-        }))
+        })
     }
 
     /// Joins machine 0, whose address and token are in the output folder unless they are given.
@@ -236,29 +233,25 @@ impl TrainOptions {
         let mut daemon = self.daemon(position);
         let mut access = self.shared.access.clone();
         let mut extension = None;
-        let coordinator = match &self.shared.coordinator {
-            Some(coordinator) => coordinator.to_string().into(),
-            None => {
-                let name = match &self.shared.experiment_name {
-                    Some(name) => name.clone(),
-                    None => self.recipe(&self.experiment(position)?)?.name,
-                };
-                let output = self.output(&name)?;
-                if access == AccessArgs::default() {
-                    access.token_file = Some(output.join(SECURITY).join("worker.token"));
-                }
-                if self.shared.extend {
-                    let recipe = Box::new(self.recipe(&self.experiment(position)?)?);
-                    let output = output.clone();
-                    extension = Some(RunExtension { output, recipe });
-                }
-                output.into()
+        daemon.option("--coordinator", &self.shared.coordinator);
+        if self.shared.coordinator.is_none() {
+            let recipe = || self.recipe(&self.experiment(position)?);
+            let output = match &self.shared.experiment_name {
+                Some(name) => output(name)?,
+                None => output(&recipe()?.name)?,
+            };
+            daemon.path("--coordinator", &output);
+            if access == AccessArgs::default() {
+                access.token_file = Some(output.join(SECURITY).join("worker.token"));
             }
-        };
-        daemon.extend(["--coordinator".into(), coordinator]);
-        daemon.extend(access.to_args());
+            if self.shared.extend {
+                let recipe = Box::new(recipe()?);
+                extension = Some(RunExtension { output, recipe });
+            }
+        }
+        daemon.arguments.extend(access.to_args());
         if self.shared.data != Path::new(USUAL_DATA) || self.shared.data.is_dir() {
-            daemon.extend(["--data".into(), self.shared.data.clone().into()]);
+            daemon.path("--data", &self.shared.data);
         }
         Ok(MachineRole::Follow { daemon, extension })
     }
@@ -266,20 +259,14 @@ impl TrainOptions {
     /// Returns the recipe's name or file. The number of devices decides between two presets of one published
     /// file.
     fn experiment(&self, position: MachinePosition) -> Result<String, UsageError> {
-        let n_ranks = self
-            .shared
-            .run
-            .world
-            .unwrap_or(position.n_devices(self.devices()));
-        presets::choose(&self.experiment, Some(n_ranks)).map_err(|error| UsageError::new(error.to_string()))
+        let n_devices = position.n_devices(self.devices());
+        let n_ranks = self.shared.run.world.unwrap_or(n_devices);
+        presets::choose(&self.experiment, Some(n_ranks)).map_err(|error| usage!("{error}"))
     }
 
     fn recipe(&self, experiment: &str) -> Result<Recipe, UsageError> {
-        let read = |path: &Path| std::fs::read_to_string(path);
         let resolved = load(experiment, &self.sets(), self.shared.run.world, read);
-        Ok(resolved
-            .map_err(|error| UsageError::new(error.to_string()))?
-            .recipe)
+        Ok(resolved.map_err(|error| usage!("{error}"))?.recipe)
     }
 
     fn devices(&self) -> &Devices {
@@ -293,27 +280,24 @@ impl TrainOptions {
     /// Returns the recipe keys that are set on the command line.
     fn sets(&self) -> Vec<String> {
         let shared = &self.shared;
-        let options = [
-            ("batch", shared.batch.map(|batch| batch.to_string())),
-            ("epochs", shared.epochs.map(|epochs| epochs.to_string())),
-            // As TOML writes numbers: 1.0 and 1e-7.
-            ("lr256", shared.lr.map(|lr| format!("{lr:?}"))),
-            ("seed", shared.seed.map(|seed| seed.to_string())),
-        ];
-        let options = options.into_iter();
-        let options = options.filter_map(|(key, value)| Some(format!("{key}={}", value?)));
-        shared.run.set.iter().cloned().chain(options).collect()
+        let mut sets = shared.run.set.clone();
+        sets.extend(shared.batch.map(|batch| format!("batch={batch}")));
+        sets.extend(shared.epochs.map(|epochs| format!("epochs={epochs}")));
+        // As TOML writes numbers: 1.0 and 1e-7.
+        sets.extend(shared.lr.map(|lr| format!("lr256={lr:?}")));
+        sets.extend(shared.seed.map(|seed| format!("seed={seed}")));
+        sets
     }
 
-    /// Returns the daemon's arguments, without the coordinator's address.
-    fn daemon(&self, position: MachinePosition) -> Vec<OsString> {
-        let mut daemon: Vec<OsString> = vec!["--devices".into(), self.devices().to_string().into()];
-        if let Some(name) = &self.shared.name {
-            daemon.extend(["--name".into(), name.to_string().into()]);
-        } else if position.of > 1 {
+    /// Returns the daemon, without the coordinator's address.
+    fn daemon(&self, position: MachinePosition) -> Program {
+        let mut daemon = Program::new("m2t-worker");
+        daemon.option("--devices", [self.devices()]);
+        daemon.option("--name", &self.shared.name);
+        if self.shared.name.is_none() && position.of > 1 {
             // Cloned machines share a host name, so the machine's number is appended.
             let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-            daemon.extend(["--name".into(), format!("{host}-{}", position.machine).into()]);
+            daemon.option("--name", [format!("{host}-{}", position.machine)]);
         }
         daemon
     }
@@ -331,13 +315,11 @@ impl TrainOptions {
 }
 
 fn output(name: &str) -> Result<PathBuf, UsageError> {
-    let is_plain = name
-        .chars()
-        .all(|c| c.is_alphanumeric() || matches!(c, '.' | '_' | '-' | '+' | ' '));
-    if name.is_empty() || name.starts_with('.') || !is_plain {
-        return Err(UsageError::new(format!(
+    let is_plain = |c: char| c.is_alphanumeric() || matches!(c, '.' | '_' | '-' | '+' | ' ');
+    if name.is_empty() || name.starts_with('.') || !name.chars().all(is_plain) {
+        refuse!(
             "--experiment-name {name:?} must be the name of a folder in outputs/; use letters, digits, dots, hyphens and underscores"
-        )));
+        );
     }
     Ok(Path::new("outputs").join(name))
 }

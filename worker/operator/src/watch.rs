@@ -32,7 +32,7 @@ enum ViewEvent {
     /// The coordinator does not answer, for this reason.
     Lost(String),
     Terminal(TerminalEvent),
-    Answer(anyhow::Result<String>),
+    Answer(String),
     /// Number of a signal that ends the program.
     Signal(i32),
 }
@@ -65,17 +65,16 @@ pub async fn watch(coordinator: &CoordinatorEndpoint) -> anyhow::Result<ExitCode
         match tokio::time::timeout(INTERVAL, inbox.recv()).await.unwrap_or(None) {
             Some(ViewEvent::Status(status)) => view.update(*status),
             Some(ViewEvent::Lost(reason)) => view.connection_lost(reason, Instant::now()),
-            Some(ViewEvent::Answer(Ok(sentence))) => view.prompt = sentence,
-            Some(ViewEvent::Answer(Err(error))) => {
-                view.prompt = format!("{} not done: {error:#}", table::BAD);
-            }
+            Some(ViewEvent::Answer(sentence)) => view.prompt = sentence,
             Some(ViewEvent::Signal(number)) => return Ok(ExitCode::from(128 + number as u8)),
             Some(ViewEvent::Terminal(TerminalEvent::Key(key))) => match view.handle_key(key) {
                 Some(KeyAction::Quit) => return Ok(ExitCode::SUCCESS),
                 Some(KeyAction::Send(command)) => {
                     let (to, events) = (coordinator.clone(), events.clone());
                     tokio::spawn(async move {
-                        events.send(ViewEvent::Answer(commands::send(&to, command).await))
+                        let answer = commands::send(&to, command).await;
+                        let failure = |error| format!("{} not done: {error:#}", table::BAD);
+                        events.send(ViewEvent::Answer(answer.unwrap_or_else(failure)))
                     });
                 }
                 None => {}

@@ -4,18 +4,28 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
+use anyhow::{Context, Result, bail, ensure};
 use m2t_common::{Step, counted};
 use m2t_run_files::journal::{JOURNAL, JournalDigests, JournalError, STATE};
 use m2t_run_files::seal::{SEAL, Seal};
 use m2t_run_files::{METRICS, chain};
 use serde::Serialize;
 
+/// What the digests prove so far, and what remains to be compared.
+#[derive(Default, Serialize)]
 pub(super) struct Digests {
+    chained_steps: u64,
+    head: Option<String>,
+    seal: Option<String>,
+    /// Why the journal was not compared.
+    without_journal: Option<String>,
     /// Heads that the chain has yet to reach.
+    #[serde(skip)]
     expected: BTreeMap<Step, Vec<RecordedHead>>,
-    seal: Option<Seal>,
+    #[serde(skip)]
+    stored_seal: Option<Seal>,
+    #[serde(skip)]
     journalled_seal: Option<String>,
-    report: DigestReport,
 }
 
 struct RecordedHead {
@@ -24,27 +34,15 @@ struct RecordedHead {
     place: String,
 }
 
-/// What the digests prove.
-#[derive(Default, Serialize)]
-pub(super) struct DigestReport {
-    chained_steps: u64,
-    head: Option<String>,
-    seal: Option<String>,
-    /// Why the journal was not compared.
-    without_journal: Option<String>,
-}
-
 impl Digests {
     /// Reads seal and journal. Only the run's owner may read the journal, and copies of a run often lack it. So it is
     /// optional unless `state` names its folder.
-    pub(super) fn read(run: &Path, state: Option<&Path>) -> Result<Self, String> {
+    pub(super) fn read(run: &Path, state: Option<&Path>) -> Result<Self> {
         let path = state.unwrap_or(&run.join(STATE)).join(JOURNAL);
         let journal = JournalDigests::read(&path);
         let mut digests = Self {
-            expected: BTreeMap::new(),
-            seal: Seal::read(run).map_err(|error| format!("{SEAL}: {error}"))?,
-            journalled_seal: None,
-            report: DigestReport::default(),
+            stored_seal: Seal::read(run).context(SEAL)?,
+            ..Self::default()
         };
         match journal {
             Ok(JournalDigests { heads, seal }) => {
@@ -58,82 +56,67 @@ impl Digests {
                 let is_fault = match error {
                     JournalError::Read(_) => state.is_some(),
                     // The copy of a journal that is being written may be torn.
-                    _ => digests.seal.is_some(),
+                    _ => digests.stored_seal.is_some(),
                 };
-                if is_fault {
-                    return Err(problem);
-                }
-                digests.report.without_journal = Some(problem);
+                ensure!(!is_fault, problem);
+                digests.without_journal = Some(problem);
             }
         }
         Ok(digests)
     }
 
     pub(super) fn expect_head(&mut self, step: Step, head: String, place: String) {
-        self.expected
-            .entry(step)
-            .or_default()
-            .push(RecordedHead { head, place });
+        let heads = self.expected.entry(step).or_default();
+        heads.push(RecordedHead { head, place });
     }
 
     /// Follows the chain over the line of `step`. A run that an earlier version began has no heads at first.
-    pub(super) fn follow(&mut self, step: Step, line: &str) -> Result<(), String> {
-        let previous = self.report.head.take();
+    pub(super) fn follow(&mut self, step: Step, line: &str) -> Result<()> {
+        let previous = self.head.take();
         if let Some((hashed, head)) = chain::split(line) {
             let computed = chain::next(previous.as_deref().unwrap_or(chain::START), hashed);
-            if computed != head {
-                return Err("the line does not match its hash".to_owned());
+            ensure!(computed == head, "the line does not match its hash");
+            self.head = Some(computed);
+            self.chained_steps += 1;
+        }
+        ensure!(self.head.is_some() || previous.is_none(), "the line has no hash");
+        for RecordedHead { head, place } in self.expected.remove(&step).unwrap_or_default() {
+            if self.head != Some(head) {
+                bail!("the lines up to here are not those that {place} recorded");
             }
-            self.report.head = Some(computed);
-            self.report.chained_steps += 1;
-        } else if previous.is_some() {
-            return Err("the line has no hash".to_owned());
         }
-        let mut expected = self.expected.remove(&step).into_iter().flatten();
-        match expected.find(|recorded| Some(&recorded.head) != self.report.head.as_ref()) {
-            Some(RecordedHead { place, .. }) => Err(format!(
-                "the lines up to here are not those that {place} recorded"
-            )),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Checks that the chain reached every recorded head, and that the files match the seal.
-    pub(super) fn finish(mut self, run: &Path) -> Result<DigestReport, String> {
-        if let Some((step, recorded)) = self.expected.pop_first() {
-            return Err(format!(
-                "{METRICS} lacks step {step}, which {} recorded",
-                recorded[0].place
-            ));
+    pub(super) fn finish(&mut self, run: &Path) -> Result<()> {
+        if let Some((step, heads)) = self.expected.pop_first() {
+            bail!("{METRICS} lacks step {step}, which {} recorded", heads[0].place);
         }
-        if let Some(seal) = &self.seal {
-            let found = Seal::compute(run).map_err(|error| format!("{}: {error}", run.display()))?;
-            seal.difference(&found).map_or(Ok(()), Err)?;
-            self.report.seal = Some(seal.digest());
+        if let Some(seal) = &self.stored_seal {
+            let found = Seal::compute(run).with_context(|| run.display().to_string())?;
+            seal.difference(&found).map_or(Ok(()), |fault| bail!(fault))?;
+            self.seal = Some(seal.digest());
         }
-        match (self.journalled_seal, &self.report.seal) {
-            (Some(_), None) => Err(format!("{SEAL} is missing, though the journal recorded it")),
-            (Some(recorded), Some(found)) if recorded != *found => {
-                Err(format!("{SEAL} is not the seal that the journal recorded"))
+        match (&self.journalled_seal, &self.seal) {
+            (Some(_), None) => bail!("{SEAL} is missing, though the journal recorded it"),
+            (Some(recorded), Some(found)) if recorded != found => {
+                bail!("{SEAL} is not the seal that the journal recorded")
             }
-            (None, Some(_)) => {
-                let reason = &mut self.report.without_journal;
-                reason.get_or_insert_with(|| "it has no record of the seal".to_owned());
-                Ok(self.report)
+            (None, Some(_)) if self.without_journal.is_none() => {
+                self.without_journal = Some("it has no record of the seal".to_owned());
             }
-            _ => Ok(self.report),
+            _ => {}
         }
+        Ok(())
     }
 }
 
-impl fmt::Display for DigestReport {
+impl fmt::Display for Digests {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let steps = counted(self.chained_steps, "step");
         match &self.head {
-            Some(head) => writeln!(
-                f,
-                "hash chain: {}, head {head}",
-                counted(self.chained_steps, "step")
-            )?,
+            Some(head) => writeln!(f, "hash chain: {steps}, head {head}")?,
             None => writeln!(f, "hash chain: none, so edits of measured values do not show")?,
         }
         match &self.seal {

@@ -4,8 +4,10 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
-use m2t_common::ledger::RunLedger;
-use m2t_common::manifest::{MANIFEST_FILE, Manifest};
+use anyhow::{Context, Result, bail};
+use itertools::Itertools;
+use m2t_common::ledger::{RunLedger, SAMPLES_FILE, SampleAuditReport, SampleCheck};
+use m2t_common::manifest::MANIFEST_FILE;
 use m2t_common::recipe::TrainingPlan;
 use m2t_common::{Recipe, Step};
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
@@ -21,62 +23,63 @@ const ROUNDING: f64 = 1e-12;
 
 pub(super) struct RunAudit<'a> {
     pub(super) run: &'a Path,
-    pub(super) recipe: &'a Recipe,
-    pub(super) account: &'a RunLedger,
-    pub(super) plan: &'a TrainingPlan,
+    pub(super) recipe: Recipe,
+    pub(super) account: RunLedger,
+    pub(super) plan: TrainingPlan,
 }
 
 impl RunAudit<'_> {
-    /// Returns the first difference as a sentence. The spans of the ledger must be in order.
-    pub(super) fn check(&self, digests: &mut Digests) -> Result<(), String> {
+    /// Returns the first difference. The spans of the ledger must be in order.
+    pub(super) fn check(&self, digests: &mut Digests) -> Result<()> {
         let n_samples = self.account.n_samples;
         if n_samples > MAX_SAMPLES {
-            return Err(format!(
-                "the ledger names {n_samples} images, more than any data set has"
-            ));
+            bail!("the ledger names {n_samples} images, more than any data set has");
         }
         self.check_checkpoints(digests)?;
         self.check_steps(digests)
     }
 
-    fn check_checkpoints(&self, digests: &mut Digests) -> Result<(), String> {
+    /// Compares the samples that each rank reported with the plan; `None` if the run did not record them.
+    pub(super) fn compare_samples(&self) -> Result<Option<SampleAuditReport>> {
+        let path = self.run.join(SAMPLES_FILE);
+        if !path.exists() {
+            return Ok(None);
+        }
+        let mut check = SampleCheck::new(&self.plan.sampler);
+        for (number, line) in (1..).zip(lines(&path)?) {
+            let place = || format!("{}, line {number}", path.display());
+            check.check_line(&serde_json::from_str(&line?).with_context(place)?)?;
+        }
+        Ok(Some(check.finish(self.account.ledger.end())?))
+    }
+
+    fn check_checkpoints(&self, digests: &mut Digests) -> Result<()> {
         let folder = CheckpointFolder::of(self.run);
-        for name in folder.names().map_err(|error| format!("checkpoints: {error}"))? {
-            let manifest = match folder.inspect(&name, self.recipe, VerifyDepth::Bytes) {
+        for name in folder.names().context("checkpoints")? {
+            let manifest = match folder.inspect(&name, &self.recipe, VerifyDepth::Bytes) {
                 Ok(manifest) => manifest,
                 // A running coordinator deletes old checkpoints, each with its manifest first.
                 Err(_) if !folder.path(&name).join(MANIFEST_FILE).exists() => continue,
-                Err(damage) => return Err(format!("checkpoint {name}: {damage}")),
+                Err(damage) => bail!("checkpoint {name}: {damage}"),
             };
-            if let Some(problem) = self.difference(&manifest) {
-                return Err(format!("checkpoint {name} {problem}"));
+            if manifest.recipe_digest != manifest.recipe.digest() {
+                bail!("checkpoint {name} has a recipe that was changed");
+            }
+            let (theirs, ours) = (manifest.n_samples, self.account.n_samples);
+            if theirs != ours {
+                bail!("checkpoint {name} was made with {theirs} images, but the ledger names {ours}");
             }
             // A checkpoint that this run began with may have the head of another run.
-            if let Some(head) = manifest
-                .chain
-                .filter(|_| manifest.step > self.account.ledger.imported())
-            {
+            let is_own = manifest.step > self.account.ledger.imported();
+            if let Some(head) = manifest.chain.filter(|_| is_own) {
                 digests.expect_head(manifest.step, head, format!("checkpoint {name}"));
             }
         }
         Ok(())
     }
 
-    fn difference(&self, manifest: &Manifest) -> Option<String> {
-        let (theirs, ours) = (manifest.n_samples, self.account.n_samples);
-        if manifest.recipe_digest != manifest.recipe.digest() {
-            Some("has a recipe that was changed".to_owned())
-        } else if theirs != ours {
-            Some(format!(
-                "was made with {theirs} images, but the ledger names {ours}"
-            ))
-        } else {
-            None
-        }
-    }
-
     /// Checks that metrics and log have one line for each step of the ledger, in order, and tell the same.
-    fn check_steps(&self, digests: &mut Digests) -> Result<(), String> {
+    fn check_steps(&self, digests: &mut Digests) -> Result<()> {
         let [metrics, log] = [METRICS, TRAIN_LOG].map(|file| lines(&self.run.join(file)));
         let (metrics, mut log) = (metrics?, log?);
         let end = self.account.ledger.end();
@@ -84,73 +87,57 @@ impl RunAudit<'_> {
         for parsed in parse_ahead(metrics) {
             let number = last.saturating_add(1);
             let ((line, text), logged) = (parsed?, log.next().transpose()?);
-            let of_line = |problem: String| format!("{METRICS}, step {number}: {problem}");
-            let line = line.map_err(|error| of_line(error.to_string()))?;
+            let place = || format!("{METRICS}, step {number}");
+            let line = line.with_context(place)?;
             if line.step != number {
-                let found = line.step;
-                return Err(of_line(format!("it is of step {found} instead of {number}")));
+                bail!("{}: it is of step {} instead of {number}", place(), line.step);
             }
             // Later lines are not final.
             if line.step <= end.0 {
-                self.check_line(&line).map_err(of_line)?;
+                self.check_line(&line).with_context(place)?;
                 check_log(&line, logged.as_deref().unwrap_or_default())?;
             }
-            digests.follow(Step(number), &text).map_err(of_line)?;
+            digests.follow(Step(number), &text).with_context(place)?;
             last = line.step;
         }
         if Step(last) < end {
-            return Err(format!("{METRICS} ends at step {last}, and the ledger at {end}"));
+            bail!("{METRICS} ends at step {last}, and the ledger at {end}");
         }
         Ok(())
     }
 
-    fn check_line(&self, line: &MetricsLine) -> Result<(), String> {
+    fn check_line(&self, line: &MetricsLine) -> Result<()> {
         let before = Step(line.step - 1);
         let spans = &self.account.ledger.spans;
         let span = spans.get(spans.partition_point(|span| span.upto <= before));
         let generation = span.map_or(0, |span| span.generation.0);
         if line.generation != generation {
             let found = line.generation;
-            return Err(format!(
-                "its generation is {found}, but {generation} in the ledger"
-            ));
+            bail!("its generation is {found}, but {generation} in the ledger");
         }
         let epoch = self.plan.sampler.epoch(before);
         if line.epoch != epoch {
-            return Err(format!("its epoch is {} instead of {epoch}", line.epoch));
+            bail!("its epoch is {} instead of {epoch}", line.epoch);
         }
         let is_scheduled = self.account.extended.last().is_none_or(|from| before >= *from);
         let rates = self.plan.schedule.at(before);
-        for (name, found, planned, scale) in [
-            (
-                "learning_rate",
-                line.learning_rate,
-                rates.learning_rate,
-                self.plan.schedule.peak_learning_rate,
-            ),
-            (
-                "parameter_momentum",
-                line.parameter_momentum,
-                rates.parameter_momentum,
-                1.0,
-            ),
-            (
-                "statistics_momentum",
-                line.statistics_momentum,
-                rates.statistics_momentum,
-                1.0,
-            ),
-        ] {
+        let check = |name, found: Option<f64>, planned, scale| {
             if is_scheduled && !is_near(found.unwrap_or(f64::NAN), planned, scale) {
-                return Err(format!("its {name} is not {planned}, as the recipe plans"));
+                bail!("its {name} is not {planned}, as the recipe plans");
             }
-        }
+            Ok(())
+        };
+        let peak = self.plan.schedule.peak_learning_rate;
+        let (parameters, statistics) = (rates.parameter_momentum, rates.statistics_momentum);
+        check("learning_rate", line.learning_rate, rates.learning_rate, peak)?;
+        check("parameter_momentum", line.parameter_momentum, parameters, 1.0)?;
+        check("statistics_momentum", line.statistics_momentum, statistics, 1.0)?;
         let world = self.recipe.training.world;
         let mean = line.loss_by_rank.iter().flatten().sum::<f64>() / f64::from(world);
         let is_whole = line.loss_by_rank.len() == world as usize;
         let is_mean = is_whole && line.loss.is_some_and(|loss| is_near(loss, mean, mean.abs()));
         if is_mean == self.account.skipped.binary_search(&Step(line.step)).is_ok() {
-            return Err(format!("its loss is not the mean of its {world} ranks"));
+            bail!("its loss is not the mean of its {world} ranks");
         }
         Ok(())
     }
@@ -158,29 +145,24 @@ impl RunAudit<'_> {
 
 /// Parses lines on another thread, because that is half the work of an audit.
 fn parse_ahead(
-    lines: impl Iterator<Item = Result<String, String>> + Send + 'static,
-) -> impl Iterator<Item = Result<(serde_json::Result<MetricsLine>, String), String>> {
+    lines: impl Iterator<Item = Result<String>> + Send + 'static,
+) -> impl Iterator<Item = Result<(serde_json::Result<MetricsLine>, String)>> {
     const LINES_PER_BATCH: usize = 256;
     let (sender, batches) = std::sync::mpsc::sync_channel::<Vec<_>>(2);
-    let mut parsed = lines
-        .map(|text| text.map(|text| (MetricsLine::parse(&text), text)))
-        .fuse();
     std::thread::spawn(move || {
-        while sender
-            .send(parsed.by_ref().take(LINES_PER_BATCH).collect())
-            .is_ok()
-        {}
+        let parsed = lines.fuse().map_ok(|text| (MetricsLine::parse(&text), text));
+        for batch in &parsed.chunks(LINES_PER_BATCH) {
+            sender.send(batch.collect()).ok()?;
+        }
+        Some(())
     });
-    batches
-        .into_iter()
-        .take_while(|batch| !batch.is_empty())
-        .flatten()
+    batches.into_iter().flatten()
 }
 
-fn check_log(line: &MetricsLine, logged: &str) -> Result<(), String> {
+fn check_log(line: &MetricsLine, logged: &str) -> Result<()> {
     let step = line.step;
     let Some(logged) = LogLine::parse(logged).filter(|logged| logged.step.0 == step) else {
-        return Err(format!("{TRAIN_LOG} has no line of step {step} in its place"));
+        bail!("{TRAIN_LOG} has no line of step {step} in its place");
     };
     let text = |number: Option<f64>| format!("{:.6}", number.unwrap_or(f64::NAN));
     for (what, found, ours) in [
@@ -188,9 +170,7 @@ fn check_log(line: &MetricsLine, logged: &str) -> Result<(), String> {
         ("loss", logged.loss, text(line.loss)),
     ] {
         if found != ours {
-            return Err(format!(
-                "the {what} of step {step} is {ours} in {METRICS}, but {found} in {TRAIN_LOG}"
-            ));
+            bail!("the {what} of step {step} is {ours} in {METRICS}, but {found} in {TRAIN_LOG}");
         }
     }
     Ok(())
@@ -202,15 +182,14 @@ fn is_near(one: f64, other: f64, scale: f64) -> bool {
 }
 
 /// Reads the complete lines of a file. A run may still be writing the last one.
-pub(super) fn lines(path: &Path) -> Result<impl Iterator<Item = Result<String, String>> + use<>, String> {
+fn lines(path: &Path) -> Result<impl Iterator<Item = Result<String>> + use<>> {
     let shown = path.display().to_string();
-    let file = File::open(path).map_err(|error| format!("{shown}: {error}"))?;
-    let mut file = BufReader::new(file);
+    let mut file = BufReader::new(File::open(path).context(shown.clone())?);
     Ok(std::iter::from_fn(move || {
         let mut line = String::new();
         match file.by_ref().take(MAX_LINE_BYTES).read_line(&mut line) {
             Ok(_) => (line.pop() == Some('\n')).then_some(Ok(line)),
-            Err(error) => Some(Err(format!("{shown}: {error}"))),
+            Err(error) => Some(Err(error).context(shown.clone())),
         }
     }))
 }

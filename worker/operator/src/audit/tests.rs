@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use m2t_common::ledger::Ledger;
 use m2t_common::recipe::load;
-use m2t_common::{DeviceId, DeviceIndex, DevicePlacement, Generation, Placement, Rank};
+use m2t_common::{DeviceId, DeviceIndex, DevicePlacement, Generation, Placement, Rank, Step};
 use m2t_run_files::{METRICS, MetricsLine, TRAIN_LOG};
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Estimates of the memory and disk space that a recipe needs, accurate to about 50 %, for warnings.
 
 use m2t_common::Recipe;
-use m2t_common::recipe::{BlockShape, ConvShape, Dtype, Model, Stem};
+use m2t_common::recipe::{ConvShape, Dtype, Model, Stem};
 
 /// Memory for the backward pass of one view, relative to the outputs of the encoder's convolutions. Measured
 /// with a ResNet-50: 105 MB per image in float32, 52 MB in bfloat16.
@@ -23,13 +23,10 @@ pub(super) struct Estimate {
 impl Estimate {
     pub(super) fn of(recipe: &Recipe) -> Self {
         let (model, training) = (&recipe.model, &recipe.training);
-        let element = match training.dtype {
-            Dtype::Float64 => 8.0,
-            Dtype::Float32 | Dtype::Bfloat16 => 4.0,
-        };
-        let of_activation = match training.dtype {
-            Dtype::Bfloat16 => 2.0,
-            Dtype::Float32 | Dtype::Float64 => element,
+        let (element, of_activation) = match training.dtype {
+            Dtype::Float64 => (8.0, 8.0),
+            Dtype::Float32 => (4.0, 4.0),
+            Dtype::Bfloat16 => (4.0, 2.0),
         };
         let encoder = Sizes::of_encoder(model, training.pixels);
         let (student, teacher) = parameters(model, encoder.parameters);
@@ -57,17 +54,13 @@ impl Sizes {
         if model.stem == Stem::Imagenet {
             side /= 2.0; // pooling
         }
-        for BlockShape {
-            convolutions,
-            downsample,
-        } in model.stages().iter().flatten()
-        {
-            if let Some(shortcut) = downsample {
+        for block in model.stages().iter().flatten() {
+            if let Some(shortcut) = &block.downsample {
                 sizes.add(shortcut, side);
             }
-            side = convolutions
-                .iter()
-                .fold(side, |side, shape| sizes.add(shape, side));
+            for shape in &block.convolutions {
+                side = sizes.add(shape, side);
+            }
         }
         sizes
     }

@@ -1,133 +1,107 @@
 //! The result of a check, and its output as text and as JSON.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 
+use itertools::Itertools;
 use serde::Serialize;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Finding {
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Finding {
     /// Stable name of the check.
     pub(super) check: &'static str,
-    pub(super) found: String,
-    pub(super) status: CheckStatus,
+    pub(super) state: CheckStatus,
+    found: String,
+    /// The remedy, if the state is `Warn` or `Bad`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mend: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Ordered by severity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub(super) enum CheckStatus {
-    Ok,
-    /// A run works, but it may be slow or fail later. Holds the remedy.
-    Warn(String),
-    /// A run will not work. Holds the remedy.
-    Bad(String),
     /// Not requested, or impossible to check. The reason is in `found`.
     Skip,
-}
-
-#[derive(Serialize)]
-struct FindingLine<'a> {
-    check: &'static str,
-    state: &'static str,
-    found: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    mend: Option<&'a str>,
+    Ok,
+    /// A run works, but it may be slow or fail later.
+    Warn,
+    /// A run will not work.
+    Bad,
 }
 
 impl Finding {
-    pub(super) fn ok(check: &'static str, found: impl Into<String>) -> Self {
-        Self::new(check, found, CheckStatus::Ok)
+    pub(super) fn ok(check: &'static str, found: impl Display) -> Self {
+        Self {
+            check,
+            state: CheckStatus::Ok,
+            found: format!("{found:#}"),
+            mend: None,
+        }
     }
 
-    pub(super) fn skip(check: &'static str, why: impl Into<String>) -> Self {
-        Self::new(check, why, CheckStatus::Skip)
+    pub(super) fn skip(check: &'static str, why: impl Display) -> Self {
+        Self::ok(check, why).at_most(CheckStatus::Skip)
     }
 
-    pub(super) fn warn(check: &'static str, found: impl Into<String>, mend: impl Into<String>) -> Self {
-        Self::new(check, found, CheckStatus::Warn(mend.into()))
+    pub(super) fn warn(check: &'static str, found: impl Display, mend: impl Display) -> Self {
+        Self::ok(check, found).or_warn(Some(mend))
     }
 
-    pub(super) fn bad(check: &'static str, found: impl Into<String>, mend: impl Into<String>) -> Self {
-        Self::new(check, found, CheckStatus::Bad(mend.into()))
+    pub(super) fn bad(check: &'static str, found: impl Display, mend: impl Display) -> Self {
+        Self::ok(check, found).or_bad(Some(mend))
     }
 
     /// A bad finding from an error message of the form "problem; remedy".
-    pub(super) fn error(check: &'static str, sentence: &str) -> Self {
-        match sentence.rsplit_once("; ") {
-            Some((found, mend)) => Self::bad(check, found, mend),
-            None => Self::bad(
-                check,
-                sentence,
-                "fix the cause that the message names, and run m2t doctor again",
-            ),
+    pub(super) fn error(check: &'static str, error: impl Display) -> Self {
+        let sentence = format!("{error:#}");
+        let general = "fix the cause that the message names, and run m2t doctor again";
+        let (found, mend) = sentence.rsplit_once("; ").unwrap_or((&sentence, general));
+        Self::bad(check, found, mend)
+    }
+
+    /// Becomes a warning if there is something to mend.
+    pub(super) fn or_warn(mut self, mend: Option<impl Display>) -> Self {
+        if let Some(mend) = mend {
+            (self.state, self.mend) = (CheckStatus::Warn, Some(mend.to_string()));
         }
+        self
     }
 
-    /// Turns a bad finding into a warning.
-    pub(super) fn downgraded(self) -> Self {
-        let status = match self.status {
-            CheckStatus::Bad(mend) => CheckStatus::Warn(mend),
-            other => other,
-        };
-        Self { status, ..self }
-    }
-
-    fn new(check: &'static str, found: impl Into<String>, status: CheckStatus) -> Self {
-        Self {
-            check,
-            found: found.into(),
-            status,
+    /// Becomes bad if there is something to mend.
+    pub(super) fn or_bad(mut self, mend: Option<impl Display>) -> Self {
+        if let Some(mend) = mend {
+            (self.state, self.mend) = (CheckStatus::Bad, Some(mend.to_string()));
         }
+        self
     }
 
-    fn line(&self) -> FindingLine<'_> {
-        let (state, mend) = match &self.status {
-            CheckStatus::Ok => ("ok", None),
-            CheckStatus::Warn(mend) => ("warn", Some(mend.as_str())),
-            CheckStatus::Bad(mend) => ("bad", Some(mend.as_str())),
-            CheckStatus::Skip => ("skip", None),
-        };
-        let (check, found) = (self.check, self.found.as_str());
-        FindingLine {
-            check,
-            state,
-            found,
-            mend,
-        }
-    }
-
-    fn is_bad(&self) -> bool {
-        matches!(self.status, CheckStatus::Bad(_))
+    pub(super) fn at_most(mut self, state: CheckStatus) -> Self {
+        self.state = self.state.min(state);
+        self
     }
 }
 
 pub(super) fn any_bad(findings: &[Finding]) -> bool {
-    findings.iter().any(Finding::is_bad)
+    findings.iter().any(|finding| finding.state == CheckStatus::Bad)
 }
 
 pub(super) fn write_text(findings: &[Finding], out: &mut impl Write) -> io::Result<()> {
-    let width = findings.iter().map(|finding| finding.check.len()).max();
-    let width = width.unwrap_or_default();
+    use CheckStatus::{Bad, Ok, Skip, Warn};
+    let width = crate::table::widest(findings.iter().map(|finding| finding.check));
     for finding in findings {
-        let line = finding.line();
-        let found = line.found.split_whitespace().collect::<Vec<_>>().join(" ");
-        write!(out, "{:<4}  {:<width$}  {found}", line.state, line.check)?;
-        match line.mend {
-            Some(mend) => writeln!(out, "; TO DO: {mend}")?,
-            None => writeln!(out)?,
-        }
+        let state = format!("{:?}", finding.state).to_lowercase();
+        let found = finding.found.split_whitespace().join(" ");
+        let text = [&found].into_iter().chain(&finding.mend).join("; TO DO: ");
+        writeln!(out, "{state:<4}  {:<width$}  {text}", finding.check)?;
     }
-    let count = |state: &str| {
-        findings
-            .iter()
-            .filter(|finding| finding.line().state == state)
-            .count()
-    };
-    let [ok, warn, bad, skip] = ["ok", "warn", "bad", "skip"].map(count);
+    let count = |state| findings.iter().filter(|finding| finding.state == state).count();
+    let [ok, warn, bad, skip] = [Ok, Warn, Bad, Skip].map(count);
     writeln!(out, "{ok} ok, {warn} warn, {bad} bad, {skip} skip")
 }
 
 pub(super) fn write_json(findings: &[Finding], out: &mut impl Write) -> io::Result<()> {
-    let lines: Vec<FindingLine<'_>> = findings.iter().map(Finding::line).collect();
-    writeln!(out, "{}", serde_json::to_string(&lines)?)
+    writeln!(out, "{}", serde_json::to_string(findings)?)
 }
 
 #[cfg(test)]
@@ -179,7 +153,7 @@ mod tests {
         let finding = Finding::error("x", "a is gone; b says so; put it back");
         assert_eq!(finding, Finding::bad("x", "a is gone; b says so", "put it back"));
         assert_eq!(
-            finding.downgraded(),
+            finding.at_most(CheckStatus::Warn),
             Finding::warn("x", "a is gone; b says so", "put it back")
         );
         assert!(any_bad(&[Finding::error("x", "a is gone")]));

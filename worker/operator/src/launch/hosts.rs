@@ -1,11 +1,12 @@
 //! Parses the list of hosts. Connects to none of them.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Parser;
 use m2t_common::{MachineName, UsageError};
 use m2t_worker::devices::Devices;
+
+use crate::usage::{refuse, usage};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Host {
@@ -39,56 +40,40 @@ impl Host {
 
 /// Parses one host per line, with optional devices, `--data DIR` and `--name NAME`. `#` begins a comment.
 pub(super) fn read(text: &str) -> Result<Vec<Host>, UsageError> {
-    let mut hosts = Vec::new();
-    let mut names = BTreeSet::new();
-    for (i, line) in text.lines().enumerate() {
-        let words: Vec<&str> = line
-            .split('#')
-            .next()
-            .unwrap_or_default()
-            .split_whitespace()
-            .collect();
-        if words.is_empty() {
+    let mut hosts: Vec<Host> = Vec::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        let (line, _comment) = line.split_once('#').unwrap_or((line, ""));
+        if line.trim().is_empty() {
             continue;
         }
-        let at = |problem: &str| UsageError::new(format!("line {}: {problem}", i + 1));
-        let host = host(&words).map_err(|problem| at(&problem))?;
-        if !names.insert(host.name.clone()) {
-            return Err(at(&format!(
-                "the machine name {} is already in use; give one of the machines another with --name",
-                host.name
-            )));
+        let host = host(line).map_err(|problem| usage!("line {number}: {problem}"))?;
+        if let Some(Host { name, .. }) = hosts.iter().find(|other| other.name == host.name) {
+            refuse!(
+                "line {number}: the machine name {name} is already in use; give one of the machines another with --name"
+            );
         }
         hosts.push(host);
     }
     if hosts.is_empty() {
-        return Err(UsageError::new(
-            "there is no host in it; write one per line, such as node-1 gpu:8 --data /fast/packed",
-        ));
+        refuse!("there is no host in it; write one per line, such as node-1 gpu:8 --data /fast/packed");
     }
     Ok(hosts)
 }
 
-fn host(words: &[&str]) -> Result<Host, String> {
+fn host(line: &str) -> anyhow::Result<Host> {
     // clap's message begins with `error: ` and ends with a usage text that does not apply here.
     let first_line = |error: clap::Error| {
         let text = error.to_string();
         let first = text.lines().next().unwrap_or_default();
-        first.trim_start_matches("error: ").to_owned()
+        usage!("{}", first.trim_start_matches("error: "))
     };
-    let line = HostLine::try_parse_from(words).map_err(first_line)?;
+    let line = HostLine::try_parse_from(line.split_whitespace()).map_err(first_line)?;
     if line.target.starts_with('-') || address_of(&line.target).is_empty() {
-        return Err(format!("{:?} is not a host name", line.target));
+        refuse!("{:?} is not a host name", line.target);
     }
-    let name = match line.name {
-        Some(name) => name,
-        None => address_of(&line.target)
-            .parse()
-            .map_err(|error| format!("{error}"))?,
-    };
     Ok(Host {
+        name: line.name.map_or_else(|| address_of(&line.target).parse(), Ok)?,
         target: line.target,
-        name,
         devices: line.devices,
         data: line.data,
     })

@@ -1,9 +1,8 @@
 //! The programs of a launch and their hosts, derived from the options. Runs nothing.
 
 use std::net::SocketAddr;
-use std::path::absolute;
+use std::path::{Path, absolute};
 
-use m2t_common::UsageError;
 use m2t_worker::endpoint::SECURITY;
 
 use super::LaunchOptions;
@@ -11,8 +10,9 @@ use super::host_connection::HostRoute;
 use super::hosts::Host;
 use super::protocol::Program;
 use crate::sibling_program;
+use crate::usage::refuse;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct LaunchPlan {
     /// The coordinator, then the daemons without the coordinator's address.
     pub(crate) programs: Vec<Program>,
@@ -25,28 +25,14 @@ pub(crate) struct LaunchPlan {
 }
 
 impl LaunchPlan {
-    pub(crate) fn here(programs: Vec<Program>) -> Self {
-        Self {
-            programs,
-            hosts: Vec::new(),
-            address: None,
-            has_other_daemons: false,
-        }
-    }
-
     pub(super) fn new(options: &LaunchOptions, hosts: &[Host]) -> anyhow::Result<Self> {
         let needs_name = options.address.is_none() && options.listen.ip().is_unspecified();
-        anyhow::ensure!(
-            !(options.here && needs_name),
-            UsageError::new(
-                "--here needs the name under which the workers reach this machine; add --address HOST"
-            )
-        );
-        let ssh = shlex::split(&options.ssh)
-            .filter(|words| !words.is_empty())
-            .ok_or(UsageError::new(
-                "--ssh is not a command; leave it out, or name one, such as --ssh \"ssh -p 2222\"",
-            ))?;
+        if options.here && needs_name {
+            refuse!("--here needs the name under which the workers reach this machine; add --address HOST");
+        }
+        let Some(ssh) = shlex::split(&options.ssh).filter(|words| !words.is_empty()) else {
+            refuse!("--ssh is not a command; leave it out, or name one, such as --ssh \"ssh -p 2222\"");
+        };
         let this = sibling_program("m2t")?;
         let there = options.programs.as_ref().map(|folder| folder.join("m2t"));
         let route = |host: &Host| HostRoute {
@@ -58,16 +44,19 @@ impl LaunchPlan {
         if options.here {
             (first.ssh, first.program) = (Vec::new(), this.display().to_string());
         }
-        let mut plan = Self::here(vec![coordinator(options)?]);
+        let output = absolute(&options.output)?;
+        // The path of the output folder identifies the run on its hosts.
+        let run = crc32c::crc32c(output.as_os_str().as_encoded_bytes());
+        let mut plan = Self::default();
+        plan.programs.push(coordinator(options, &output)?);
+        plan.programs[0].key = format!("{run:08x}-coordinator");
         plan.address = needs_name
             .then(|| hosts[0].address().to_owned())
             .or(options.address.clone());
         plan.hosts.push(("coordinator".to_owned(), first));
         for host in hosts {
             let mut daemon = Program::new("m2t-worker");
-            daemon.key = plan.programs[0]
-                .key
-                .replace("coordinator", &format!("worker-{}", host.name));
+            daemon.key = format!("{run:08x}-worker-{}", host.name);
             daemon.option("--name", [&host.name]);
             daemon.option("--devices", &host.devices);
             daemon.option("--data", host.data.iter().map(|data| data.display()));
@@ -88,13 +77,8 @@ impl LaunchPlan {
     }
 }
 
-fn coordinator(options: &LaunchOptions) -> std::io::Result<Program> {
-    let (mut program, output) = (Program::new("m2t-coordinator"), absolute(&options.output)?);
-    // The path of the output folder identifies the run on its hosts.
-    program.key = format!(
-        "{:08x}-coordinator",
-        crc32c::crc32c(output.as_os_str().as_encoded_bytes())
-    );
+fn coordinator(options: &LaunchOptions, output: &Path) -> std::io::Result<Program> {
+    let mut program = Program::new("m2t-coordinator");
     program.token_file = (!options.insecure).then(|| output.join(SECURITY).join("worker.token"));
     match &options.experiment {
         file if file.ends_with(".toml") => program.path("--experiment", absolute(file)?),

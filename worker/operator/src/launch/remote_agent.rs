@@ -52,10 +52,8 @@ fn serve(program: &Program, heard: Option<u64>) -> anyhow::Result<()> {
         let (keeper, ended) = (folder.keeper(), folder.read(ENDED));
         while log.read_until(b'\n', &mut line)? > 0 && line.pop_if(|last| *last == b'\n').is_some() {
             let text = String::from_utf8_lossy(&std::mem::take(&mut line)).into_owned();
-            if let Some(file) = program
-                .token_file
-                .as_ref()
-                .filter(|_| text.starts_with(LISTENING))
+            if let Some(file) = &program.token_file
+                && text.starts_with(LISTENING)
             {
                 let token = std::fs::read_to_string(file).context("cannot read the token for workers")?;
                 send(&HostEvent::Token(token.trim().to_owned()))?;

@@ -45,17 +45,12 @@ impl RemoteFolder {
         let user = getuid().as_raw();
         let path = parent.join(format!("m2t-launch-{user}-{key}"));
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
-        created.with_context(|| {
-            format!(
-                "cannot create {}; set TMPDIR to a writable folder",
-                path.display()
-            )
-        })?;
-        let is = fs::symlink_metadata(&path).with_context(|| format!("cannot inspect {}", path.display()))?;
+        let shown = path.display();
+        created.with_context(|| format!("cannot create {shown}; set TMPDIR to a writable folder"))?;
+        let is = fs::symlink_metadata(&path).with_context(|| format!("cannot inspect {shown}"))?;
         ensure!(
             is.is_dir() && is.uid() == user && !matches!(privacy(&path)?, Privacy::Open { .. }),
-            "{} is not a private folder of this user; remove it",
-            path.display()
+            "{shown} is not a private folder of this user; remove it"
         );
         Ok(Self { path })
     }

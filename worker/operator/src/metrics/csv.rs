@@ -1,180 +1,100 @@
 //! CSV files: one line per step, and one line per evaluation in a second file. The columns keep their order
 //! in every version, and new ones come last. Unknown values stay empty.
 
-use std::fmt;
-use std::fs::File;
-use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use std::io::Write;
+use std::path::Path;
 
-use anyhow::Context;
+use anyhow::Result;
 use csv::Writer;
-use m2t_common::UsageError;
 use m2t_common::evaluation::EvaluationLine;
 use m2t_run_files::MetricsLine;
 
-use super::Timed;
+use super::file::ExportFile;
+use crate::usage::{head_of_replaced, refuse};
 
 /// `time` is in seconds since 1970, and `regroup_seconds` the sum of `recovery`. The other names are those of
 /// `metrics.jsonl`.
-pub(super) const STEPS: [&str; 13] = [
-    "run",
-    "step",
-    "epoch",
-    "generation",
-    "time",
-    "loss",
-    "learning_rate",
-    "parameter_momentum",
-    "statistics_momentum",
-    "gradient_norm",
-    "images_per_second",
-    "data_wait",
-    "regroup_seconds",
-];
+const STEPS: &str = "run,step,epoch,generation,time,loss,learning_rate,parameter_momentum,statistics_momentum,\
+    gradient_norm,images_per_second,data_wait,regroup_seconds";
 
 /// The names are those of `evaluations.jsonl`.
-pub(super) const EVALUATIONS: [&str; 12] = [
-    "run",
-    "step",
-    "epoch",
-    "generation",
-    "time",
-    "encoder",
-    "method",
-    "top1",
-    "top5",
-    "n_correct",
-    "n_images",
-    "seconds",
-];
+const EVALUATIONS: &str =
+    "run,step,epoch,generation,time,encoder,method,top1,top5,n_correct,n_images,seconds";
 
 pub(super) struct Csv {
-    steps: CsvFile,
-    evaluations: CsvFile,
-}
-
-struct CsvFile {
-    path: PathBuf,
-    writer: Writer<File>,
+    steps: Writer<ExportFile>,
+    evaluations: Writer<ExportFile>,
 }
 
 impl Csv {
     /// Creates the file `path` and the file of evaluations beside it. Fails if it would replace a file that
     /// is not such an export.
-    pub(super) fn create(path: &Path) -> anyhow::Result<Self> {
+    pub(super) fn create(path: &Path) -> Result<Self> {
         let beside = path.with_extension("evaluations.csv");
-        require_replaceable(path, &STEPS)?;
-        require_replaceable(&beside, &EVALUATIONS)?;
-        Ok(Self {
-            steps: CsvFile::create(path, &STEPS)?,
-            evaluations: CsvFile::create(&beside, &EVALUATIONS)?,
-        })
+        require_replaceable(path, STEPS)?;
+        require_replaceable(&beside, EVALUATIONS)?;
+        let (steps, evaluations) = (begin(path, STEPS)?, begin(&beside, EVALUATIONS)?);
+        Ok(Self { steps, evaluations })
     }
 
-    pub(super) fn step(&mut self, run: &str, step: &Timed<'_, MetricsLine>) -> anyhow::Result<()> {
-        let Timed { what, at } = step;
-        self.steps.add(&[
-            run.to_owned(),
-            what.step.to_string(),
-            what.epoch.to_string(),
-            what.generation.to_string(),
-            moment(*at),
-            text(what.loss),
-            text(what.learning_rate),
-            text(what.parameter_momentum),
-            text(what.statistics_momentum),
-            text(what.gradient_norm),
-            text(what.images_per_second),
-            text(what.data_wait),
-            text(what.regroup_seconds()),
-        ])
+    /// `at` is the time, or `None` if the run has no events.
+    pub(super) fn step(&mut self, run: &str, line: &MetricsLine, at: Option<f64>) -> csv::Result<()> {
+        let place = (run, line.step, line.epoch, line.generation, at.map(moment));
+        let values = [
+            line.loss,
+            line.learning_rate,
+            line.parameter_momentum,
+            line.statistics_momentum,
+            line.gradient_norm,
+            line.images_per_second,
+            line.data_wait,
+            line.regroup_seconds(),
+        ];
+        // As text, so that numbers have no exponent, and read back to the same bits.
+        let values = values.map(|value| value.as_ref().map(f64::to_string));
+        self.steps.serialize((place, values))
     }
 
     pub(super) fn evaluation(
         &mut self,
         run: &str,
-        evaluation: &Timed<'_, EvaluationLine>,
-    ) -> anyhow::Result<()> {
-        let Timed { what, at } = evaluation;
-        self.evaluations.add(&[
-            run.to_owned(),
-            what.step.to_string(),
-            what.epoch.to_string(),
-            what.generation.to_string(),
-            moment(*at),
-            what.encoder.to_string(),
-            what.method.to_string(),
-            what.top1.to_string(),
-            what.top5.to_string(),
-            what.n_correct.to_string(),
-            what.n_images.to_string(),
-            what.seconds.to_string(),
-        ])
+        line: &EvaluationLine,
+        at: Option<f64>,
+    ) -> csv::Result<()> {
+        let place = (run, line.step.0, line.epoch, line.generation.0, at.map(moment));
+        let kind = [line.encoder.to_string(), line.method.to_string()];
+        let [top1, top5, seconds] = [line.top1, line.top5, line.seconds].map(|value| value.to_string());
+        let values = (top1, top5, line.n_correct, line.n_images, seconds);
+        self.evaluations.serialize((place, kind, values))
     }
 
-    pub(super) fn flush(&mut self) -> anyhow::Result<()> {
+    pub(super) fn flush(&mut self) -> std::io::Result<()> {
         self.steps.flush()?;
         self.evaluations.flush()
     }
-}
 
-impl fmt::Display for Csv {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (steps, evaluations) = (&self.steps.path, &self.evaluations.path);
-        write!(f, "{} and {}", steps.display(), evaluations.display())
+    pub(super) fn names(&self) -> [&str; 2] {
+        [&self.steps.get_ref().name, &self.evaluations.get_ref().name]
     }
 }
 
-impl CsvFile {
-    fn create(path: &Path, columns: &[&str]) -> anyhow::Result<Self> {
-        let file = File::create(path).with_context(|| format!("could not write {}", path.display()))?;
-        let mut sheet = Self {
-            path: path.to_owned(),
-            writer: Writer::from_writer(file),
-        };
-        sheet.add(columns)?;
-        sheet.flush()?;
-        Ok(sheet)
-    }
-
-    fn add(&mut self, cells: &[impl AsRef<[u8]>]) -> anyhow::Result<()> {
-        let written = self.writer.write_record(cells);
-        written.with_context(|| format!("could not write {}", self.path.display()))
-    }
-
-    fn flush(&mut self) -> anyhow::Result<()> {
-        self.writer
-            .flush()
-            .with_context(|| format!("could not write {}", self.path.display()))
-    }
+fn begin(path: &Path, header: &str) -> Result<Writer<ExportFile>> {
+    let mut file = ExportFile::create(path)?;
+    writeln!(file, "{header}")?;
+    Ok(csv::WriterBuilder::new().has_headers(false).from_writer(file))
 }
 
-/// Formats a number so that it reads back to the same bits.
-fn text(value: Option<impl ToString>) -> String {
-    value.map_or_else(String::new, |value| value.to_string())
-}
-
-fn moment(at: Option<f64>) -> String {
-    at.map_or_else(String::new, |at| format!("{at:.3}"))
+fn moment(at: f64) -> String {
+    format!("{at:.3}")
 }
 
 /// Refuses to replace a file with other columns.
-fn require_replaceable(path: &Path, columns: &[&str]) -> Result<(), UsageError> {
-    let shown = path.display();
-    if path.is_dir() {
-        return Err(UsageError::new(format!(
-            "--csv {shown} is a folder; name a file in it"
-        )));
+fn require_replaceable(path: &Path, header: &str) -> Result<()> {
+    let (shown, head) = (path.display(), head_of_replaced("--csv", path)?);
+    if head.is_some_and(|head| head.lines().next().map(str::trim_end) != Some(header)) {
+        refuse!(
+            "{shown} exists and was not written by m2t metrics; name another file with --csv, or remove it"
+        );
     }
-    let Ok(file) = File::open(path) else {
-        return Ok(());
-    };
-    let mut first = String::new();
-    let read = BufReader::new(std::io::Read::take(file, 4096)).read_line(&mut first);
-    if read.is_ok() && first.trim_end() == columns.join(",") {
-        return Ok(());
-    }
-    Err(UsageError::new(format!(
-        "{shown} exists and was not written by m2t metrics; name another file with --csv, or remove it"
-    )))
+    Ok(())
 }

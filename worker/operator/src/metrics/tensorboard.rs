@@ -4,15 +4,15 @@
 //! crates for it are unmaintained. The messages are the parts of TensorFlow's `event.proto` and
 //! `summary.proto` that scalars need. A test reads a file back with TensorBoard itself.
 
-use std::fmt;
-use std::fs::File;
-use std::io::{BufWriter, Write};
-use std::path::{Path, PathBuf};
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
 
 use anyhow::Context;
 use m2t_common::evaluation::EvaluationLine;
 use m2t_run_files::MetricsLine;
 use prost::Message;
+
+use super::file::ExportFile;
 
 /// Version of the layout, in the first record of every file.
 const VERSION: &str = "brain.Event:2";
@@ -44,10 +44,7 @@ pub(super) struct Value {
     pub(super) simple_value: Option<f32>,
 }
 
-pub(super) struct EventFile {
-    path: PathBuf,
-    file: BufWriter<File>,
-}
+pub(super) struct EventFile(pub(super) BufWriter<ExportFile>);
 
 impl EventFile {
     /// Creates the event file of a run that began at `begun`, in seconds since 1970. The file name depends
@@ -55,11 +52,7 @@ impl EventFile {
     pub(super) fn create(folder: &Path, begun: u64) -> anyhow::Result<Self> {
         std::fs::create_dir_all(folder).with_context(|| format!("could not create {}", folder.display()))?;
         let path = folder.join(format!("events.out.tfevents.{begun:010}.m2t"));
-        let file = File::create(&path).with_context(|| format!("could not write {}", path.display()))?;
-        let mut events = Self {
-            path,
-            file: BufWriter::new(file),
-        };
+        let mut events = Self(BufWriter::new(ExportFile::create(&path)?));
         events.write(&Event {
             wall_time: begun as f64,
             file_version: Some(VERSION.to_owned()),
@@ -68,7 +61,7 @@ impl EventFile {
         Ok(events)
     }
 
-    pub(super) fn step(&mut self, step: &MetricsLine, wall_time: f64) -> anyhow::Result<()> {
+    pub(super) fn step(&mut self, step: &MetricsLine, wall_time: f64) -> io::Result<()> {
         let scalars = [
             ("loss", step.loss),
             ("learning_rate", step.learning_rate),
@@ -80,78 +73,36 @@ impl EventFile {
             ("placement/generation", Some(step.generation as f64)),
             ("placement/regroup_seconds", step.regroup_seconds()),
         ];
-        self.scalars(
-            step.step,
-            wall_time,
-            scalars.map(|(tag, value)| (tag.to_owned(), value)),
-        )
+        self.scalars(step.step, wall_time, &scalars)
     }
 
     /// Adds an evaluation under tags such as `knn/teacher_top1`.
-    pub(super) fn evaluation(&mut self, evaluation: &EvaluationLine, wall_time: f64) -> anyhow::Result<()> {
-        let EvaluationLine {
-            step,
-            method,
-            encoder,
-            top1,
-            top5,
-            ..
-        } = evaluation;
-        let scalars = [
-            (format!("{method}/{encoder}_top1"), *top1),
-            (format!("{method}/{encoder}_top5"), *top5),
-        ];
-        self.scalars(step.0, wall_time, scalars.map(|(tag, value)| (tag, Some(value))))
+    pub(super) fn evaluation(&mut self, line: &EvaluationLine, wall_time: f64) -> io::Result<()> {
+        let tag = |k| format!("{}/{}_top{k}", line.method, line.encoder);
+        let scalars = [(&*tag(1), Some(line.top1)), (&*tag(5), Some(line.top5))];
+        self.scalars(line.step.0, wall_time, &scalars)
     }
 
-    pub(super) fn flush(&mut self) -> anyhow::Result<()> {
-        self.file
-            .flush()
-            .with_context(|| format!("could not write {}", self.path.display()))
-    }
-
-    fn scalars<const N: usize>(
-        &mut self,
-        step: u64,
-        wall_time: f64,
-        scalars: [(String, Option<f64>); N],
-    ) -> anyhow::Result<()> {
-        let known = scalars
-            .into_iter()
-            .filter_map(|(tag, value)| value.map(|value| (tag, value)));
-        let value = known.map(|(tag, value)| Value {
-            tag,
-            simple_value: Some(value as f32),
-        });
+    fn scalars(&mut self, step: u64, wall_time: f64, scalars: &[(&str, Option<f64>)]) -> io::Result<()> {
+        let known = |&(tag, value): &(&str, Option<f64>)| {
+            let (tag, simple_value) = (tag.to_owned(), Some(value? as f32));
+            Some(Value { tag, simple_value })
+        };
+        let value = scalars.iter().filter_map(known).collect();
         self.write(&Event {
             wall_time,
             step: i64::try_from(step).unwrap_or(i64::MAX),
-            summary: Some(Summary {
-                value: value.collect(),
-            }),
-            ..Event::default()
+            summary: Some(Summary { value }),
+            file_version: None,
         })
     }
 
     /// Writes a record: the length, its checksum, the message, its checksum. Numbers are little-endian.
-    fn write(&mut self, event: &Event) -> anyhow::Result<()> {
+    fn write(&mut self, event: &Event) -> io::Result<()> {
         let message = event.encode_to_vec();
         let length = (message.len() as u64).to_le_bytes();
-        let parts: [&[u8]; 4] = [
-            &length,
-            &masked_checksum(&length),
-            &message,
-            &masked_checksum(&message),
-        ];
-        self.file
-            .write_all(&parts.concat())
-            .with_context(|| format!("could not write {}", self.path.display()))
-    }
-}
-
-impl fmt::Display for EventFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.path.display())
+        let checked = |part: &[u8]| [part, &masked_checksum(part)].concat();
+        self.0.write_all(&[checked(&length), checked(&message)].concat())
     }
 }
 

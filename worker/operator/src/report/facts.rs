@@ -8,7 +8,7 @@ use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::kind;
 
 use super::run::RunReport;
-use crate::table::{short, span, utc};
+use crate::table::{short, some_of, span, utc};
 
 /// Computes one fact of a run. `None` if unknown.
 type Fact = fn(&RunReport) -> Option<String>;
@@ -32,7 +32,9 @@ const FACTS: [(&str, Fact); 17] = [
     ("Machines", machines),
     ("Checkpoints", checkpoints),
     ("Replaced files", |run| {
-        Some(list(run.account.as_ref()?.replaced.iter().map(|file| &file.path)))
+        Some(some_of(
+            run.account.as_ref()?.replaced.iter().map(|file| &file.path),
+        ))
     }),
     ("Final state digest", |run| {
         run.events.state_digest.as_deref().map(short)
@@ -41,9 +43,8 @@ const FACTS: [(&str, Fact); 17] = [
 
 /// Returns the facts that are known of any run.
 pub(super) fn rows(runs: &[RunReport]) -> Vec<(&'static str, Vec<Option<String>>)> {
-    let mut rows = FACTS
-        .map(|(name, of)| (name, runs.iter().map(of).collect_vec()))
-        .to_vec();
+    let row = |(name, of): &(_, Fact)| (*name, runs.iter().map(of).collect_vec());
+    let mut rows = FACTS.iter().map(row).collect_vec();
     rows.retain(|(_, values)| values.iter().any(Option::is_some));
     rows
 }
@@ -88,14 +89,13 @@ fn steps(run: &RunReport) -> Option<String> {
 }
 
 fn state(run: &RunReport) -> Option<String> {
-    let state = match run.events.ending.as_ref() {
+    Some(match run.events.ending.as_ref() {
         Some((kind, _)) if kind == "run_finished" => "finished".to_owned(),
         Some((kind, _)) if kind == "run_stopped" => "stopped".to_owned(),
         Some((_, text)) => text.clone(),
         None if run.events.span.is_some() => "running or interrupted".to_owned(),
         None => return None,
-    };
-    Some(state)
+    })
 }
 
 fn time(run: &RunReport) -> Option<String> {
@@ -147,21 +147,17 @@ fn evaluations(run: &RunReport) -> Option<String> {
 }
 
 fn regroups(run: &RunReport) -> Option<String> {
-    let measured = run
-        .regroups
-        .iter()
-        .filter_map(|regroup| regroup.seconds)
-        .collect_vec();
-    Some(match (run.regroups.len(), measured.len()) {
+    let measured = run.regroups.iter().filter_map(|regroup| regroup.seconds);
+    Some(match (run.regroups.len(), measured.clone().count()) {
         (n, 0) => n.to_string(),
-        (n, some) => format!("{n}; {some} of them took {}", seconds(measured.iter().sum())?),
+        (n, some) => format!("{n}; {some} of them took {}", seconds(measured.sum())?),
     })
 }
 
 fn machines(run: &RunReport) -> Option<String> {
     let spans = &run.account.as_ref()?.ledger.spans;
     let devices = spans.iter().flat_map(|span| &span.placement.devices);
-    let names = list(devices.map(|placed| &placed.device.machine).sorted().dedup());
+    let names = some_of(devices.map(|placed| &placed.device.machine).sorted().dedup());
     Some(format!(
         "{names}; {} devices at the end",
         spans.last()?.placement.devices.len()
@@ -169,20 +165,10 @@ fn machines(run: &RunReport) -> Option<String> {
 }
 
 fn checkpoints(run: &RunReport) -> Option<String> {
-    let kept = list(CheckpointFolder::of(&run.folder).names().ok()?.iter().rev());
+    let kept = some_of(CheckpointFolder::of(&run.folder).names().ok()?.iter().rev());
     Some(format!("{} written; kept: {kept}", run.events.n_checkpoints))
 }
 
 fn seconds(seconds: f64) -> Option<String> {
     Duration::try_from_secs_f64(seconds).ok().map(span)
-}
-
-/// Names the first few, and counts the others.
-fn list(mut items: impl Iterator<Item: std::fmt::Display>) -> String {
-    let named = items.by_ref().take(8).join(", ");
-    match items.count() {
-        0 if named.is_empty() => "none".to_owned(),
-        0 => named,
-        n => format!("{named} and {n} more"),
-    }
 }

@@ -3,9 +3,12 @@
 
 use std::path::Path;
 
+use anyhow::{bail, ensure};
 use itertools::Itertools;
 use m2t_common::UsageError;
 use safetensors::{Dtype, SafeTensors};
+
+use crate::usage::{refuse, usage};
 
 /// Features of N images, each normalised to unit length, so that products are cosines.
 pub(super) struct FeatureTable {
@@ -23,53 +26,37 @@ impl FeatureTable {
     pub(super) fn read(path: &Path) -> Result<Self, UsageError> {
         let shown = path.display();
         if path.extension().is_some_and(|extension| extension == "npy") {
-            return Err(UsageError::new(format!(
-                "{shown} has no labels; write the features to a file that ends in .safetensors"
-            )));
+            refuse!("{shown} has no labels; write the features to a file that ends in .safetensors");
         }
-        let bytes = std::fs::read(path)
-            .map_err(|error| UsageError::new(format!("--features {shown} cannot be read: {error}")))?;
-        Self::parse(&bytes).map_err(|problem| {
-            UsageError::new(format!(
-                "{shown} is not a file that m2t features wrote: {problem}"
-            ))
-        })
+        let bytes =
+            std::fs::read(path).map_err(|error| usage!("--features {shown} cannot be read: {error}"))?;
+        Self::parse(&bytes)
+            .map_err(|problem| usage!("{shown} is not a file that m2t features wrote: {problem}"))
     }
 
-    fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let (_, metadata) = SafeTensors::read_metadata(bytes).map_err(|error| error.to_string())?;
-        let tensors = SafeTensors::deserialize(bytes).map_err(|error| error.to_string())?;
-        let tensor = |name: &str| tensors.tensor(name).map_err(|error| error.to_string());
-        let (features, labels) = (tensor("features")?, tensor("labels")?);
+    fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
+        let (_, metadata) = SafeTensors::read_metadata(bytes)?;
+        let tensors = SafeTensors::deserialize(bytes)?;
+        let (features, labels) = (tensors.tensor("features")?, tensors.tensor("labels")?);
         let (&[n, width], Dtype::F32) = (features.shape(), features.dtype()) else {
-            return Err("the tensor features is not a float32 matrix".to_owned());
+            bail!("the tensor features is not a float32 matrix");
         };
-        if n == 0 || width == 0 {
-            return Err("it contains no image".to_owned());
-        }
+        ensure!(n > 0 && width > 0, "it contains no image");
         if labels.shape() != [n] || labels.dtype() != Dtype::I64 {
-            return Err(format!("the tensor labels does not hold {n} int64 numbers"));
+            bail!("the tensor labels does not hold {n} int64 numbers");
         }
-        let texts = |key: &str| -> Vec<String> {
-            let text = metadata.metadata().as_ref().and_then(|all| all.get(key));
-            text.and_then(|text| serde_json::from_str(text).ok())
-                .unwrap_or_default()
+        let texts = |key: &str| -> Option<Vec<String>> {
+            serde_json::from_str(metadata.metadata().as_ref()?.get(key)?).ok()
         };
-        let labels: Vec<i64> = labels
-            .data()
-            .as_chunks()
-            .0
-            .iter()
-            .map(|bytes| i64::from_le_bytes(*bytes))
-            .collect();
-        let (classes, labels) = named(texts("classes"), &labels);
-        let files = Some(texts("files"))
-            .filter(|files| files.len() == n)
-            .unwrap_or_default();
-        let numbers = features.data().as_chunks().0.iter();
-        let mut rows: Vec<f32> = numbers.map(|bytes| f32::from_le_bytes(*bytes)).collect();
+        let labels = numbers(labels.data(), i64::from_le_bytes);
+        let (classes, labels) = named(texts("classes").unwrap_or_default(), &labels);
+        let files = texts("files").filter(|all| all.len() == n).unwrap_or_default();
+        let mut rows = numbers(features.data(), f32::from_le_bytes);
         for (i, row) in rows.chunks_exact_mut(width).enumerate() {
-            to_unit_length(row).map_err(|()| format!("a feature of image {i} is not finite"))?;
+            let length = row.iter().map(|&x| f64::from(x).powi(2)).sum::<f64>().sqrt();
+            ensure!(length.is_finite(), "a feature of image {i} is not finite");
+            let by = if length > 0.0 { 1.0 / length } else { 0.0 };
+            row.iter_mut().for_each(|x| *x = (f64::from(*x) * by) as f32);
         }
         Ok(Self {
             width,
@@ -118,112 +105,13 @@ fn named(names: Vec<String>, labels: &[i64]) -> (Vec<String>, Vec<usize>) {
     }
     let numbers = labels.iter().copied().sorted().dedup().collect_vec();
     let place = |label: &i64| numbers.partition_point(|number| number < label);
-    let places = labels.iter().map(place).collect();
-    (
-        numbers.iter().map(|number| format!("class {number}")).collect(),
-        places,
-    )
+    let names = numbers.iter().map(|number| format!("class {number}"));
+    (names.collect(), labels.iter().map(place).collect())
 }
 
-fn to_unit_length(row: &mut [f32]) -> Result<(), ()> {
-    let length = row
-        .iter()
-        .map(|&number| f64::from(number).powi(2))
-        .sum::<f64>()
-        .sqrt();
-    if !length.is_finite() {
-        return Err(());
-    }
-    let by = if length > 0.0 { 1.0 / length } else { 0.0 };
-    for number in row {
-        *number = (f64::from(*number) * by) as f32;
-    }
-    Ok(())
+fn numbers<T, const N: usize>(bytes: &[u8], decode: impl Fn([u8; N]) -> T) -> Vec<T> {
+    bytes.as_chunks().0.iter().copied().map(decode).collect()
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use std::collections::HashMap;
-
-    use safetensors::tensor::TensorView;
-
-    use super::*;
-
-    pub(in crate::report) fn file(rows: &[Vec<f32>], labels: &[i64], texts: &[(&str, &str)]) -> Vec<u8> {
-        let numbers: Vec<u8> = rows
-            .iter()
-            .flatten()
-            .flat_map(|number| number.to_le_bytes())
-            .collect();
-        let label_bytes: Vec<u8> = labels.iter().flat_map(|label| label.to_le_bytes()).collect();
-        let width = rows.first().map_or(0, Vec::len);
-        let views = [
-            (
-                "features",
-                TensorView::new(Dtype::F32, vec![rows.len(), width], &numbers).unwrap(),
-            ),
-            (
-                "labels",
-                TensorView::new(Dtype::I64, vec![labels.len()], &label_bytes).unwrap(),
-            ),
-        ];
-        let texts = texts
-            .iter()
-            .map(|(key, text)| ((*key).to_owned(), (*text).to_owned()));
-        safetensors::serialize(views, Some(texts.collect::<HashMap<_, _>>())).unwrap()
-    }
-
-    pub(in crate::report) fn made(
-        rows: impl Iterator<Item = Vec<f32>>,
-        label: impl Fn(usize) -> i64,
-    ) -> FeatureTable {
-        let rows: Vec<Vec<f32>> = rows.collect();
-        let labels: Vec<i64> = (0..rows.len()).map(label).collect();
-        FeatureTable::parse(&file(&rows, &labels, &[])).unwrap()
-    }
-
-    #[test]
-    fn a_file_is_read_with_its_names() {
-        let rows = [vec![3.0, 4.0], vec![0.0, 2.0]];
-        let texts = [
-            ("classes", r#"["cat","dog"]"#),
-            ("files", r#"["cat/1.jpg","dog/2.jpg"]"#),
-        ];
-        let features = FeatureTable::parse(&file(&rows, &[0, 1], &texts)).unwrap();
-        assert_eq!(features.row(0), [0.6, 0.8]);
-        assert_eq!((features.class(0), features.class(1)), ("cat", "dog"));
-        assert_eq!(features.files, ["cat/1.jpg", "dog/2.jpg"]);
-        // Missing names are replaced by numbers.
-        let features = FeatureTable::parse(&file(&rows, &[7, 3], &[("classes", "[]")])).unwrap();
-        assert_eq!((features.class(0), features.class(1)), ("class 7", "class 3"));
-    }
-
-    #[test]
-    fn neighbours_are_the_most_like_and_never_the_image_itself() {
-        let angles = [0.0_f32, 0.1, 0.3, 1.0, 3.0];
-        let features = made(angles.iter().map(|angle| vec![angle.cos(), angle.sin()]), |_| 0);
-        assert_eq!(features.neighbours(0, 3), [1, 2, 3]);
-        assert_eq!(features.neighbours(2, 9), [1, 0, 3, 4]);
-    }
-
-    #[test]
-    fn images_are_spread_over_the_whole_data_set() {
-        let features = made(std::iter::repeat_n(vec![1.0], 100), |_| 0);
-        assert_eq!(features.spread(4), [12, 37, 62, 87]);
-        assert_eq!(features.spread(1000).len(), 100);
-    }
-
-    #[test]
-    fn what_is_no_file_of_features_is_refused_by_its_fault() {
-        let one = [vec![1.0, 2.0]];
-        for (bytes, fault) in [
-            (vec![1, 2, 3], "header"),
-            (file(&[], &[], &[]), "no image"),
-            (file(&one, &[1, 2], &[]), "labels"),
-            (file(&[vec![f32::NAN]], &[0], &[]), "not finite"),
-        ] {
-            let refused = FeatureTable::parse(&bytes).err().unwrap();
-            assert!(refused.to_lowercase().contains(fault), "{refused}");
-        }
-    }
-}
+pub(super) mod tests;

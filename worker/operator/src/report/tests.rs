@@ -1,8 +1,10 @@
 //! Reports on artificial runs.
 
 use std::fmt::Write as _;
+use std::fs;
 
 use clap::Parser;
+use m2t_common::UsageError;
 
 use super::*;
 

@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use itertools::iproduct;
 use jpeg_encoder::{ColorType, Encoder};
 use m2t_data::Image;
 
@@ -10,12 +11,9 @@ pub(super) const SIDE: u16 = 144;
 const QUALITY: u8 = 80;
 
 /// Returns the middle square of `image` as a `data:` URL.
-pub(super) fn address(image: &Image) -> Result<String, String> {
-    let pixels = shrunk(image);
+pub(super) fn address(image: &Image) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
-    Encoder::new(&mut bytes, QUALITY)
-        .encode(&pixels, SIDE, SIDE, ColorType::Rgb)
-        .map_err(|error| error.to_string())?;
+    Encoder::new(&mut bytes, QUALITY).encode(&shrunk(image), SIDE, SIDE, ColorType::Rgb)?;
     Ok(format!("data:image/jpeg;base64,{}", STANDARD.encode(bytes)))
 }
 
@@ -29,23 +27,13 @@ fn shrunk(image: &Image) -> Vec<u8> {
         let from = i * square / side;
         from..((i + 1) * square / side).max(from + 1)
     };
-    let mut pixels = Vec::with_capacity(side * side * 3);
-    for y in 0..side {
-        for x in 0..side {
-            let (mut sums, mut n) = ([0_u32; 3], 0);
-            for row in covered(y) {
-                for column in covered(x) {
-                    let at = ((top + row) * width + left + column) * 3;
-                    for (sum, &channel) in sums.iter_mut().zip(&image.pixels[at..at + 3]) {
-                        *sum += u32::from(channel);
-                    }
-                    n += 1;
-                }
-            }
-            pixels.extend(sums.map(|sum| (sum / n) as u8));
-        }
-    }
-    pixels
+    let mean = |(y, x, channel): (usize, usize, usize)| {
+        let level =
+            |(row, column): (usize, usize)| image.pixels[((top + row) * width + left + column) * 3 + channel];
+        let levels = iproduct!(covered(y), covered(x)).map(level);
+        (levels.map(usize::from).sum::<usize>() / (covered(y).len() * covered(x).len())) as u8
+    };
+    iproduct!(0..side, 0..side, 0..3).map(mean).collect()
 }
 
 #[cfg(test)]

@@ -10,6 +10,8 @@ use m2t_data::{Cache, Index, held_out};
 use m2t_run_files::{Warnings, account};
 use m2t_worker::daemon::preflight;
 
+use crate::usage::usage;
+
 /// Refuses images on which `recipe` cannot train or cannot be evaluated as it asks, and images other than those of
 /// the run that `output` holds.
 pub(super) fn check(data: &Path, recipe: &Recipe, output: &Path) -> Result<(), UsageError> {
@@ -20,12 +22,12 @@ pub(super) fn check(data: &Path, recipe: &Recipe, output: &Path) -> Result<(), U
     recipe.plan(index.n_samples()).map_err(UsageError::of)?;
     held_out::of_run(recipe, &index, &cache).map_err(UsageError::of)?;
     match data_of_run(output).filter(|bound| *bound != index.facts()) {
-        Some(bound) => Err(UsageError::new(format!(
+        Some(bound) => Err(usage!(
             "{} differs from the data of the run in {}: {}; restore the data, or begin another run with --experiment-name",
             data.display(),
             output.display(),
             preflight::difference(&index, output, &bound)
-        ))),
+        )),
         None => Ok(()),
     }
 }

@@ -3,7 +3,6 @@
 //! It therefore works on several machines, survives failures and can be resumed. This module sets the recipe
 //! keys that depend on the encoder and on the data.
 
-use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -15,8 +14,11 @@ use m2t_data::held_out::HeldOutError;
 use m2t_data::{Cache, Index, held_out};
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::{Warnings, account};
+use serde_json::json;
 
 use super::{SharedTrainOptions, TrainOptions, output, train};
+use crate::usage::{refuse, usage};
+use crate::value_name;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -91,15 +93,20 @@ enum PublishedHead {
 
 /// Runs the evaluation, and writes the last and the best accuracy to `out`.
 pub fn eval(options: &EvalOptions, out: &mut impl std::io::Write) -> anyhow::Result<ExitCode> {
-    let encoder = find(&options.run()?)?;
+    // As published, --experiment-name names the run if nothing else does.
+    let encoder = match (&options.run, &options.shared.experiment_name) {
+        (Some(run), _) => find(run)?,
+        (None, Some(name)) => find(&output(name)?)?,
+        (None, None) => refuse!(
+            "name the run to evaluate: m2t eval RUN, as in m2t eval outputs/my_run, or --experiment-name my_run; see m2t eval --help"
+        ),
+    };
     let training = options.training(&encoder)?;
     let folder = output(training.shared.experiment_name.as_deref().unwrap_or_default())?;
     refuse_another_evaluation(&folder, &training.recipe(&training.experiment)?)?;
     let code = train(&training)?;
-    if code == ExitCode::SUCCESS
-        && let Some(verdict) = accuracy_summary(&folder)
-    {
-        write!(out, "{verdict}")?;
+    if code == ExitCode::SUCCESS {
+        write!(out, "{}", accuracy_summary(&folder).unwrap_or_default())?;
     }
     Ok(code)
 }
@@ -109,20 +116,15 @@ fn refuse_another_evaluation(folder: &Path, recipe: &Recipe) -> Result<(), Usage
     let mut warnings = Warnings::default();
     let is_begun = account(folder, &mut warnings).is_some_and(|account| account.ledger.end() > Step(0));
     let before = m2t_run_files::recipe(folder, &mut warnings).and_then(|record| record.recipe);
-    let Some(before) = before.filter(|_| is_begun) else {
-        return Ok(());
+    let other = match before.filter(|_| is_begun) {
+        Some(before) if before.training.linear != recipe.training.linear => "of another state of the encoder",
+        Some(before) if before.run.evaluate_on != recipe.run.evaluate_on => "on other held-out images",
+        _ => return Ok(()),
     };
-    let other = if before.training.linear != recipe.training.linear {
-        "of another state of the encoder"
-    } else if before.run.evaluate_on != recipe.run.evaluate_on {
-        "on other held-out images"
-    } else {
-        return Ok(());
-    };
-    Err(UsageError::new(format!(
+    Err(usage!(
         "{} holds an evaluation {other}; give this one a name of its own: m2t eval RUN --experiment-name NAME",
         folder.display()
-    )))
+    ))
 }
 
 struct EncoderCheckpoint {
@@ -130,202 +132,120 @@ struct EncoderCheckpoint {
     manifest: Manifest,
 }
 
-impl EncoderCheckpoint {
-    /// Returns the name of the run's output folder. If the checkpoint was copied elsewhere, returns the name of
-    /// its recipe.
-    fn run_name(&self) -> String {
-        let siblings = self
-            .folder
-            .parent()
-            .filter(|parent| parent.ends_with("checkpoints"));
-        let run = siblings.and_then(Path::parent).and_then(Path::file_name);
-        run.map_or_else(
-            || self.manifest.recipe.name.clone(),
-            |name| name.to_string_lossy().into_owned(),
-        )
-    }
-}
-
 /// Opens the newest checkpoint of a run, or `run` itself if it is a checkpoint.
 fn find(run: &Path) -> Result<EncoderCheckpoint, UsageError> {
     let checkpoints = CheckpointFolder::of(run);
-    let mut all = checkpoints
-        .names()
-        .into_iter()
-        .flatten()
-        .map(|name| checkpoints.path(&name));
-    let folder = all
-        .rfind(|folder| folder.join(MANIFEST_FILE).is_file())
-        .unwrap_or_else(|| run.to_owned());
-    let text = std::fs::read_to_string(folder.join(MANIFEST_FILE)).map_err(|_| {
-        UsageError::new(format!(
-            "{} holds no checkpoint; give a run's output folder, or the folder of one of its checkpoints",
-            run.display()
-        ))
-    })?;
+    let names = checkpoints.names().unwrap_or_default();
+    let mut all = names.iter().map(|name| checkpoints.path(name));
+    let newest = all.rfind(|folder| folder.join(MANIFEST_FILE).is_file());
+    let folder = newest.as_deref().unwrap_or(run);
+    let (run, shown, file) = (run.display(), folder.display(), folder.join(MANIFEST_FILE));
+    let Ok(text) = std::fs::read_to_string(&file) else {
+        refuse!(
+            "{run} holds no checkpoint; give a run's output folder, or the folder of one of its checkpoints"
+        );
+    };
     let manifest: Manifest = serde_json::from_str(&text).map_err(|error| {
-        UsageError::new(format!(
-            "{} is not a manifest of this version of m2t ({error}); evaluate it with the version that wrote it",
-            folder.join(MANIFEST_FILE).display()
-        ))
+        let file = file.display();
+        usage!("{file} is not a manifest of this version of m2t ({error}); evaluate it with the version that wrote it")
     })?;
     if manifest.recipe.training.linear.is_some() {
-        return Err(UsageError::new(format!(
-            "{} holds a linear head, not an encoder; give the run that trained the encoder",
-            folder.display()
-        )));
+        refuse!("{shown} holds a linear head, not an encoder; give the run that trained the encoder");
     }
-    let folder = std::path::absolute(&folder).map_err(|error| {
-        UsageError::new(format!(
-            "cannot find the absolute path of {}: {error}",
-            folder.display()
-        ))
-    })?;
+    let folder = absolute(folder)?;
     Ok(EncoderCheckpoint { folder, manifest })
 }
 
 impl EvalOptions {
-    /// Returns the run to evaluate. As published, --experiment-name names it if nothing else does.
-    fn run(&self) -> Result<PathBuf, UsageError> {
-        match (&self.run, &self.shared.experiment_name) {
-            (Some(run), _) => Ok(run.clone()),
-            (None, Some(name)) => output(name),
-            (None, None) => Err(UsageError::new(
-                "name the run to evaluate: m2t eval RUN, as in m2t eval outputs/my_run, or --experiment-name my_run; see m2t eval --help",
-            )),
-        }
-    }
-
-    /// Refuses a recipe that trains an encoder. That of a linear head is incomplete before the encoder is known.
-    fn refuse_pretraining(&self) -> Result<(), UsageError> {
-        let Some(experiment) = self.experiment.clone() else {
-            return Ok(());
-        };
-        let shared = self.shared.clone();
-        let options = TrainOptions { experiment, shared };
-        let recipe = options.recipe(&options.experiment);
-        if recipe.is_ok_and(|recipe| recipe.training.linear.is_none()) {
-            return Err(UsageError::new(format!(
-                "{} is a recipe for an encoder, not for a linear head; add base = \"linear_byol\" or \"linear_moco\" to it, or use m2t train",
-                options.experiment
-            )));
-        }
-        Ok(())
-    }
-
     /// Converts the options to those of `m2t train`.
     fn training(&self, encoder: &EncoderCheckpoint) -> Result<TrainOptions, UsageError> {
-        let mut shared = self.shared.clone();
-        let (data, manifest) = (&shared.data, &encoder.manifest);
-        self.refuse_pretraining()?;
-        let cache = Cache::usual();
-        let index = Index::open(data, &cache)
-            .map_err(|error| UsageError::new(format!("{error}; name the training images with --data")))?;
-        held_out::require_labels(&index).map_err(|error| UsageError::new(error.to_string()))?;
-        let model = &manifest.recipe.model;
-        let named = |value: serde_json::Value| value.to_string();
-        let mut sets = vec![
-            format!("arch={}", named(serde_json::json!(model.arch))),
-            format!("channels={}", model.channels),
-            format!("stem={}", named(serde_json::json!(model.stem))),
-            format!("pixels={}", manifest.recipe.training.pixels),
-            format!("augment.mean={:?}", manifest.recipe.augment.mean),
-            format!("augment.std={:?}", manifest.recipe.augment.std),
-            format!("linear.side={}", named(serde_json::json!(self.side.name()))),
-            format!("linear.digest={:?}", manifest.state_digest),
-            format!("linear.classes={}", index.classes().count()),
-            format!("run.encoder={}", quoted(&encoder.folder)?),
-        ];
-        if let Some(val) = &self.val {
-            let val = std::path::absolute(val).map_err(|error| {
-                UsageError::new(format!(
-                    "cannot find the absolute path of --val {}: {error}",
-                    val.display()
-                ))
-            })?;
-            sets.push(format!("run.evaluate_on={}", quoted(&val)?));
-        }
-        sets.extend(self.cache_features.map(|draws| format!("linear.draws={draws}")));
-        sets.append(&mut shared.run.set);
-        shared.run.set = sets;
-        let own = self.experiment.as_deref();
-        let experiment = own.unwrap_or(self.head.preset()).to_owned();
+        let preset = format!("linear_{}", value_name(&self.head));
+        let (experiment, shared) = (self.experiment.clone().unwrap_or(preset), self.shared.clone());
         let mut options = TrainOptions { experiment, shared };
+        // The recipe of a linear head is incomplete before the encoder is known.
+        let recipe = options.recipe(&options.experiment);
+        if recipe.is_ok_and(|recipe| recipe.training.linear.is_none()) {
+            refuse!(
+                "{} is a recipe for an encoder, not for a linear head; add base = \"linear_byol\" or \"linear_moco\" to it, or use m2t train",
+                options.experiment
+            );
+        }
+        let cache = Cache::usual();
+        let index = Index::open(&self.shared.data, &cache)
+            .map_err(|error| usage!("{error}; name the training images with --data"))?;
+        held_out::require_labels(&index).map_err(|error| usage!("{error}"))?;
+        // The user's keys come later, and win.
+        options.shared.run.set.splice(..0, self.sets(encoder, &index)?);
         let recipe = options.recipe(&options.experiment)?;
         match held_out::of_run(&recipe, &index, &cache) {
             Ok(Some(_)) => {}
-            Ok(None) => {
-                let problem = "run.evaluate = \"off\" leaves nothing to evaluate; leave it out";
-                return Err(UsageError::new(problem));
-            }
-            Err(HeldOutError::Missing(folder)) => {
-                return Err(UsageError::new(format!(
-                    "there are no held-out images: {} does not exist; name their folder with --val",
-                    folder.display()
-                )));
-            }
+            Ok(None) => refuse!("run.evaluate = \"off\" leaves nothing to evaluate; leave it out"),
+            Err(HeldOutError::Missing(folder)) => refuse!(
+                "there are no held-out images: {} does not exist; name their folder with --val",
+                folder.display()
+            ),
             Err(error) => return Err(UsageError::of(error)),
         }
-        if self.run.is_none() || options.shared.experiment_name.is_none() {
-            let name = format!("{}-{}-{}", encoder.run_name(), recipe.name, self.side.name());
+        if self.run.is_none() || self.shared.experiment_name.is_none() {
+            // A checkpoint that was copied out of its run is named after its recipe.
+            let run = run_name(&encoder.folder).unwrap_or(&encoder.manifest.recipe.name);
+            let name = format!("{run}-{}-{}", recipe.name, value_name(&self.side));
             options.shared.experiment_name = Some(name);
         }
         Ok(options)
     }
+
+    /// Returns the recipe keys that depend on the encoder, the data and the options.
+    fn sets(&self, encoder: &EncoderCheckpoint, index: &Index) -> Result<Vec<String>, UsageError> {
+        let recipe = &encoder.manifest.recipe;
+        let mut sets = vec![
+            format!("arch={}", json!(recipe.model.arch)),
+            format!("channels={}", recipe.model.channels),
+            format!("stem={}", json!(recipe.model.stem)),
+            format!("pixels={}", recipe.training.pixels),
+            format!("augment.mean={:?}", recipe.augment.mean),
+            format!("augment.std={:?}", recipe.augment.std),
+            format!("linear.side={:?}", value_name(&self.side)),
+            format!("linear.digest={:?}", encoder.manifest.state_digest),
+            format!("linear.classes={}", index.classes().count()),
+            format!("run.encoder={}", quoted(&encoder.folder)?),
+        ];
+        if let Some(val) = &self.val {
+            sets.push(format!("run.evaluate_on={}", quoted(&absolute(val)?)?));
+        }
+        sets.extend(self.cache_features.map(|draws| format!("linear.draws={draws}")));
+        Ok(sets)
+    }
+}
+
+/// Returns the name of the output folder that holds a checkpoint.
+fn run_name(checkpoint: &Path) -> Option<&str> {
+    let siblings = checkpoint.parent().filter(|all| all.ends_with("checkpoints"))?;
+    siblings.parent()?.file_name()?.to_str()
+}
+
+fn absolute(path: &Path) -> Result<PathBuf, UsageError> {
+    std::path::absolute(path)
+        .map_err(|error| usage!("cannot find the absolute path of {}: {error}", path.display()))
 }
 
 /// Returns `path` as a TOML string.
 fn quoted(path: &Path) -> Result<String, UsageError> {
-    let text = path.to_str().ok_or_else(|| {
-        UsageError::new(format!(
-            "the path {} is not UTF-8; rename the folder",
-            path.display()
-        ))
-    })?;
-    Ok(serde_json::json!(text).to_string())
-}
-
-impl EvalEncoder {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Teacher => "teacher",
-            Self::Student => "student",
-            Self::Random => "random",
-        }
-    }
-}
-
-impl PublishedHead {
-    fn preset(self) -> &'static str {
-        match self {
-            Self::Byol => "linear_byol",
-            Self::Moco => "linear_moco",
-        }
-    }
+    serde_json::to_string(path)
+        .map_err(|_| usage!("the path {} is not UTF-8; rename the folder", path.display()))
 }
 
 /// Formats the last and the best result of the linear evaluation. Returns `None` before the first.
 fn accuracy_summary(folder: &Path) -> Option<String> {
     let mut lines = m2t_run_files::evaluations(folder, &mut Warnings::default()).ok()?;
     lines.retain(|line| line.method == Method::Linear);
-    let (last, mut best) = (lines.last()?, lines.first()?);
-    for line in &lines {
-        if line.n_correct > best.n_correct {
-            best = line;
-        }
-    }
-    let mut text = String::new();
-    for (name, line) in [("last", last), ("best", best)] {
-        let _ = writeln!(
-            text,
-            "{name}  {:.2} % top-1, {:.2} % top-5 of {} held-out images, after epoch {}",
-            100.0 * line.top1,
-            100.0 * line.top5,
-            line.n_images,
-            line.epoch
-        );
-    }
-    Some(text)
+    // The earliest of equal results.
+    let best = lines.iter().rev().max_by_key(|line| line.n_correct)?;
+    let [last, best] = [lines.last()?, best].map(|line| {
+        let (top1, top5, n, epoch) = (100.0 * line.top1, 100.0 * line.top5, line.n_images, line.epoch);
+        format!("{top1:.2} % top-1, {top5:.2} % top-5 of {n} held-out images, after epoch {epoch}")
+    });
+    Some(format!("last  {last}\nbest  {best}\n"))
 }
 
 #[cfg(test)]

@@ -20,13 +20,11 @@ pub(super) struct RunExtension {
 impl RunExtension {
     /// Waits for machine 0. Until then the output folder says that the run is finished.
     pub(super) fn await_start(&self) {
-        if !self.is_awaited() {
-            return;
+        if self.is_awaited() {
+            let output = self.output.display();
+            let notice = format!("m2t: waiting for machine 0 to extend the run in {output}");
+            m2t_program::log::write_stderr(&notice);
         }
-        m2t_program::log::write_stderr(&format!(
-            "m2t: waiting for machine 0 to extend the run in {}",
-            self.output.display()
-        ));
         while self.is_awaited() {
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -36,13 +34,8 @@ impl RunExtension {
     /// was finished, then had the new recipe, has begun or is finished again.
     pub(super) fn is_awaited(&self) -> bool {
         CoordinatorAddress::OfRun(self.output.clone()).outcome() == Some(RunOutcome::Finished)
-            && !self.has_new_recipe()
-    }
-
-    fn has_new_recipe(&self) -> bool {
-        let found = m2t_run_files::recipe(&self.output, &mut Warnings::default());
-        found
-            .and_then(|found| found.recipe)
-            .is_some_and(|recipe| recipe.differences(&self.recipe).is_empty())
+            && !m2t_run_files::recipe(&self.output, &mut Warnings::default())
+                .and_then(|found| found.recipe)
+                .is_some_and(|recipe| recipe.differences(&self.recipe).is_empty())
     }
 }

@@ -5,6 +5,8 @@ use std::ffi::OsString;
 use m2t_common::UsageError;
 use m2t_worker::devices::Devices;
 
+use crate::usage::{refuse, usage};
+
 /// Number of this machine, from 0, and number of all machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MachinePosition {
@@ -20,15 +22,13 @@ impl MachinePosition {
     pub(super) fn read(machine: Option<OsString>, total: Option<OsString>) -> Result<Self, UsageError> {
         let (machine, of) = (number("MACHINE", machine, 0)?, number("MACHINE_TOTAL", total, 1)?);
         if of == 0 {
-            return Err(UsageError::new(
-                "MACHINE_TOTAL=0 is no number of machines; set it to 1 or more",
-            ));
+            refuse!("MACHINE_TOTAL=0 is no number of machines; set it to 1 or more");
         }
         if machine >= of {
-            return Err(UsageError::new(format!(
+            refuse!(
                 "MACHINE={machine} is out of range for MACHINE_TOTAL={of}; number the machines from 0 to {}",
                 of - 1
-            )));
+            );
         }
         Ok(Self { machine, of })
     }
@@ -42,15 +42,13 @@ impl MachinePosition {
 }
 
 fn number(name: &str, value: Option<OsString>, usual: u32) -> Result<u32, UsageError> {
-    let Some(value) = value else {
-        return Ok(usual);
-    };
+    let value = value.unwrap_or(usual.to_string().into());
     let number = value.to_str().and_then(|text| text.trim().parse().ok());
     number.ok_or_else(|| {
-        UsageError::new(format!(
+        usage!(
             "{name}={} is not a whole number; set MACHINE to the number of this machine, from 0, and MACHINE_TOTAL to the number of machines",
             value.display()
-        ))
+        )
     })
 }
 

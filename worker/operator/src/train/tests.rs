@@ -28,7 +28,7 @@ fn text(arguments: &[OsString]) -> String {
 
 fn led(arguments: &[&str], position: MachinePosition) -> (String, String) {
     match typed(arguments).role(position).unwrap() {
-        MachineRole::Lead(lead) => [0, 1].map(|i| text(&lead.plan.programs[i].arguments)).into(),
+        MachineRole::Lead { plan, .. } => [0, 1].map(|i| text(&plan.programs[i].arguments)).into(),
         MachineRole::Follow { .. } => panic!("it follows"),
     }
 }
@@ -108,7 +108,7 @@ fn four_machines_are_one_that_leads_and_three_that_follow() {
     else {
         panic!("it leads");
     };
-    let daemon = text(&daemon);
+    let daemon = text(&daemon.arguments);
     assert!(
         daemon.contains("-3 --coordinator first:7117 --data /") && daemon.starts_with("--devices cpu:1"),
         "{daemon}"
@@ -143,7 +143,7 @@ fn machines_that_share_the_output_folder_find_machine_0_there() {
             panic!("it leads");
         };
         let expected = format!(" --coordinator {folder} --token-file {folder}/state/security/worker.token");
-        assert!(text(&daemon).ends_with(&expected), "{daemon:?}");
+        assert!(text(&daemon.arguments).ends_with(&expected), "{daemon:?}");
     }
 }
 

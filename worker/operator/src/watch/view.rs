@@ -204,11 +204,8 @@ impl View {
             summary.splice(end_of_facts..end_of_facts, chart);
             lines.extend(summary.into_iter().map(|line| (line, None)));
             for machine in &self.status.machines {
-                lines.extend(
-                    table::machine(machine)
-                        .into_iter()
-                        .map(|line| (line, Some(machine.name.clone()))),
-                );
+                let described = table::machine(machine).into_iter();
+                lines.extend(described.map(|line| (line, Some(machine.name.clone()))));
             }
             lines.push((String::new(), None));
         }

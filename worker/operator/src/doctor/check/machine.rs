@@ -1,12 +1,14 @@
 //! Checks of processors, memory, limits, shared memory, and leftovers of earlier runs.
 
+use indicatif::BinaryBytes;
+use itertools::Itertools;
 use m2t_common::counted;
 use m2t_worker::devices::Devices;
+use rustix::process::Resource;
 
-use super::super::estimate::Estimate;
-use super::super::finding::Finding;
-use super::super::system_info::{ProcessInfo, ProcessLimits, Requirements, Resources, SharedMemory};
-use super::{size, some_of};
+use crate::doctor::probe::machine::{ProcessInfo, Resources, SharedMemory};
+use crate::doctor::{Finding, Requirements};
+use crate::table::some_of;
 
 /// Files that a trainer opens besides its sockets.
 const FILES: u64 = 256;
@@ -16,26 +18,19 @@ const THREADS: u64 = 32;
 /// Shared memory in bytes that NCCL needs for each pair of GPUs without direct access to each other.
 const SHARED_BY_PAIR: u64 = 10 << 20;
 
-pub(super) fn room(
-    resources: &Result<Resources, String>,
-    requirements: &Requirements,
-    estimate: Estimate,
-) -> Vec<Finding> {
+pub(crate) fn room(resources: &anyhow::Result<Resources>, wanted: &Requirements) -> [Finding; 4] {
     match resources {
-        Ok(resources) => vec![
+        Ok(resources) => [
             cpu_limit(resources),
-            threads(resources, requirements),
+            threads(resources.usable, wanted),
             memory_limit(resources),
-            memory(resources, requirements, estimate),
+            memory(resources, wanted),
         ],
-        Err(why) => ["cpu-limit", "threads", "memory-limit", "memory"]
-            .map(|check| Finding::skip(check, why))
-            .into(),
+        Err(why) => ["cpu-limit", "threads", "memory-limit", "memory"].map(|check| Finding::skip(check, why)),
     }
 }
 
-fn cpu_limit(resources: &Resources) -> Finding {
-    let Resources { online, usable, .. } = *resources;
+fn cpu_limit(Resources { online, usable, .. }: &Resources) -> Finding {
     if usable < online {
         let found = format!("m2t may use {usable} of this machine's {online} CPUs");
         let mend = "if this is not intended, raise the CPU quota (CPUQuota=, --cpus) or the affinity (taskset, cpuset)";
@@ -44,204 +39,134 @@ fn cpu_limit(resources: &Resources) -> Finding {
     Finding::ok("cpu-limit", format!("m2t may use all {online} CPUs"))
 }
 
-fn threads(resources: &Resources, requirements: &Requirements) -> Finding {
-    let (n, training) = (requirements.n_devices(), &requirements.recipe.training);
-    let (each, of) = match requirements.devices {
-        Devices::Cpu(_) => (u64::from(training.threads_per_device), "computing"),
-        Devices::Gpus(_) => (u64::from(requirements.recipe.run.loader_threads), "loading"),
+fn threads(n_cpus: u64, Requirements { devices, recipe, .. }: &Requirements) -> Finding {
+    let (each, kind) = match devices {
+        Devices::Cpu(_) => (recipe.training.threads_per_device.into(), "computing thread"),
+        Devices::Gpus(_) => (recipe.run.loader_threads.into(), "loading thread"),
     };
-    let needed = n * each;
-    let found = format!(
-        "{} with {} each, on {} CPUs",
-        counted(n, "device"),
-        counted(each, &format!("{of} thread")),
-        resources.usable
-    );
-    if needed > resources.usable {
-        let mend = format!("use fewer --devices, or give this machine {needed} CPUs");
-        return Finding::warn("threads", found, mend);
-    }
-    Finding::ok("threads", found)
+    let n = devices.count() as u64;
+    let (devices, threads) = (counted(n, "device"), counted(each, kind));
+    let found = format!("{devices} with {threads} each, on {n_cpus} CPUs");
+    let mend = format!("use fewer --devices, or give this machine {} CPUs", n * each);
+    Finding::ok("threads", found).or_warn((n * each > n_cpus).then_some(mend))
 }
 
 fn memory_limit(resources: &Resources) -> Finding {
-    const CHECK: &str = "memory-limit";
-    match resources.limit {
-        Some((limit, used)) if limit < resources.memory => Finding::warn(
-            CHECK,
-            format!(
-                "a control group limits this process to {} ({} in use) of the machine's {}",
-                size(limit),
-                size(used),
-                size(resources.memory)
-            ),
-            "if this is not intended, raise the limit (MemoryMax=, --memory); the kernel kills trainers that exceed it",
-        ),
-        _ => Finding::ok(CHECK, format!("m2t may use all {}", size(resources.memory))),
-    }
-}
-
-fn memory(resources: &Resources, requirements: &Requirements, estimate: Estimate) -> Finding {
-    let left = resources
-        .limit
-        .map_or(u64::MAX, |(limit, used)| limit.saturating_sub(used));
-    let available = resources.available.min(left);
-    let n = requirements.n_devices();
-    // On GPUs, activations are in the GPU's memory, and the rest is small.
-    let Devices::Cpu(_) = requirements.devices else {
-        return Finding::ok("memory", format!("{} available", size(available)));
+    let all = BinaryBytes(resources.memory);
+    let Some((limit, used)) = resources.limit.filter(|(limit, _)| *limit < resources.memory) else {
+        return Finding::ok("memory-limit", format!("m2t may use all {all}"));
     };
-    let found = format!(
-        "{} available; estimated need of {} with {}: {} each",
-        size(available),
-        counted(n, "device"),
-        requirements.recipe.name,
-        size(estimate.memory)
-    );
-    if estimate.memory.saturating_mul(n) > available {
-        let mend =
-            "use fewer --devices, use more ranks (--world) with fewer images each, or stop other programs";
-        return Finding::warn("memory", found, mend);
-    }
-    Finding::ok("memory", found)
+    let [limit, used] = [limit, used].map(BinaryBytes);
+    let found =
+        format!("a control group limits this process to {limit} ({used} in use) of the machine's {all}");
+    let mend = "if this is not intended, raise the limit (MemoryMax=, --memory); the kernel kills trainers that exceed it";
+    Finding::warn("memory-limit", found, mend)
 }
 
-pub(super) fn limits(limits: ProcessLimits, requirements: &Requirements) -> [Finding; 3] {
+fn memory(resources: &Resources, wanted: &Requirements) -> Finding {
+    let (limit, used) = resources.limit.unwrap_or((u64::MAX, 0));
+    let available = BinaryBytes(resources.available.min(limit.saturating_sub(used)));
+    // On GPUs, activations are in the GPU's memory, and the rest is small.
+    let Devices::Cpu(n) = wanted.devices else {
+        return Finding::ok("memory", format!("{available} available"));
+    };
+    let (devices, recipe) = (counted(n.into(), "device"), &wanted.recipe.name);
+    let each = BinaryBytes(wanted.estimate.memory);
+    let found = format!("{available} available; estimated need of {devices} with {recipe}: {each} each");
+    let mend = "use fewer --devices, use more ranks (--world) with fewer images each, or stop other programs";
+    Finding::ok("memory", found).or_warn((each.0.saturating_mul(n.into()) > available.0).then_some(mend))
+}
+
+/// `limit_of` returns `None` for a resource without a limit.
+pub(crate) fn limits(limit_of: impl Fn(Resource) -> Option<u64>, wanted: &Requirements) -> [Finding; 3] {
+    let unlimited = |check| Finding::ok(check, "no limit");
     [
-        open_files(limits.open_files, u64::from(requirements.recipe.training.world)),
-        processes(limits.processes, requirements),
-        locked_memory(limits.locked_memory, &requirements.devices),
+        limit_of(Resource::Nofile).map_or(unlimited("open-files"), |limit| open_files(limit, wanted)),
+        limit_of(Resource::Nproc).map_or(unlimited("process-limit"), |limit| processes(limit, wanted)),
+        match wanted.devices {
+            Devices::Cpu(_) => Finding::skip("locked-memory", "only needed for GPUs"),
+            Devices::Gpus(_) => limit_of(Resource::Memlock).map_or(unlimited("locked-memory"), locked_memory),
+        },
     ]
 }
 
 /// A trainer opens at most two connections to each of the others.
-fn open_files(limit: Option<u64>, world: u64) -> Finding {
-    const CHECK: &str = "open-files";
+fn open_files(limit: u64, wanted: &Requirements) -> Finding {
+    let world = u64::from(wanted.recipe.training.world);
     let needed = FILES + 2 * world;
-    let Some(limit) = limit else {
-        return Finding::ok(CHECK, "no limit");
-    };
     let found = format!("a process may open {limit} files; a trainer may need {needed} with {world} ranks");
-    let mend = format!(
-        "run ulimit -n {0}, or set LimitNOFILE={0} in the systemd unit",
-        needed.max(4096)
-    );
-    if limit < FEWEST_FILES + world {
-        Finding::bad(CHECK, found, mend)
-    } else if limit < needed {
-        Finding::warn(CHECK, found, mend)
-    } else {
-        Finding::ok(CHECK, found)
-    }
+    let ample = needed.max(4096);
+    let mend = format!("run ulimit -n {ample}, or set LimitNOFILE={ample} in the systemd unit");
+    Finding::ok("open-files", found)
+        .or_warn((limit < needed).then_some(&mend))
+        .or_bad((limit < FEWEST_FILES + world).then_some(&mend))
 }
 
-fn processes(limit: Option<u64>, requirements: &Requirements) -> Finding {
-    const CHECK: &str = "process-limit";
-    let recipe = &requirements.recipe;
+fn processes(limit: u64, Requirements { devices, recipe, .. }: &Requirements) -> Finding {
     let each = THREADS + u64::from(recipe.training.threads_per_device) + u64::from(recipe.run.loader_threads);
-    let needed = requirements.n_devices() * each;
-    let Some(limit) = limit else {
-        return Finding::ok(CHECK, "no limit");
-    };
+    let needed = devices.count() as u64 * each;
     let found = format!("this user may have {limit} threads; training needs {needed} on this machine");
-    if limit < needed {
-        return Finding::bad(
-            CHECK,
-            found,
-            format!(
-                "run ulimit -u {0}, or set LimitNPROC={0} in the systemd unit",
-                needed.max(4096)
-            ),
-        );
-    }
-    Finding::ok(CHECK, found)
+    let ample = needed.max(4096);
+    let mend = format!("run ulimit -u {ample}, or set LimitNPROC={ample} in the systemd unit");
+    Finding::ok("process-limit", found).or_bad((limit < needed).then_some(mend))
 }
 
 /// InfiniBand and NCCL lock their buffers in memory.
-fn locked_memory(limit: Option<u64>, devices: &Devices) -> Finding {
-    const CHECK: &str = "locked-memory";
-    match (devices, limit) {
-        (Devices::Cpu(_), _) => Finding::skip(CHECK, "only needed for GPUs"),
-        (Devices::Gpus(_), None) => Finding::ok(CHECK, "no limit"),
-        (Devices::Gpus(_), Some(limit)) => Finding::warn(
-            CHECK,
-            format!("a process may lock {} of memory", size(limit)),
-            "run ulimit -l unlimited, or set LimitMEMLOCK=infinity in the systemd unit; InfiniBand needs it",
-        ),
-    }
+fn locked_memory(limit: u64) -> Finding {
+    let found = format!("a process may lock {} of memory", BinaryBytes(limit));
+    let mend =
+        "run ulimit -l unlimited, or set LimitMEMLOCK=infinity in the systemd unit; InfiniBand needs it";
+    Finding::warn("locked-memory", found, mend)
 }
 
-pub(super) fn shared_memory(
-    shared: &Result<SharedMemory, String>,
-    requirements: &Requirements,
-) -> [Finding; 2] {
+pub(crate) fn shared_memory(shared: &anyhow::Result<SharedMemory>, wanted: &Requirements) -> [Finding; 2] {
     match shared {
-        Ok(shared) => [shared_room(shared, requirements), leftovers(shared)],
+        Ok(shared) => [shared_room(shared, &wanted.devices), leftovers(shared)],
         Err(why) => ["shared-memory", "leftovers"].map(|check| Finding::skip(check, why)),
     }
 }
 
-fn shared_room(shared: &SharedMemory, requirements: &Requirements) -> Finding {
+fn shared_room(shared: &SharedMemory, devices: &Devices) -> Finding {
     const CHECK: &str = "shared-memory";
-    let found = format!("/dev/shm: {} free of {}", size(shared.free), size(shared.size));
-    let n = requirements.n_devices();
-    let needed = n * n.saturating_sub(1) * SHARED_BY_PAIR;
-    match requirements.devices {
+    let n = devices.count() as u64;
+    let needed = BinaryBytes(n * n.saturating_sub(1) * SHARED_BY_PAIR);
+    let [free, size] = [shared.free, shared.size].map(BinaryBytes);
+    let found = format!("/dev/shm: {free} free of {size}");
+    let mend = "enlarge it: docker run --shm-size=1g, an emptyDir of medium Memory at /dev/shm in Kubernetes, or mount -o remount,size=1g /dev/shm";
+    match devices {
         Devices::Cpu(_) => Finding::ok(CHECK, format!("{found}; training on the CPU needs none")),
-        Devices::Gpus(_) if shared.free < needed => Finding::bad(
-            CHECK,
-            format!("{found}; NCCL may need {} for {n} GPUs", size(needed)),
-            "enlarge it: docker run --shm-size=1g, an emptyDir of medium Memory at /dev/shm in Kubernetes, or mount -o remount,size=1g /dev/shm",
-        ),
-        Devices::Gpus(_) => Finding::ok(CHECK, found),
+        Devices::Gpus(_) if free.0 >= needed.0 => Finding::ok(CHECK, found),
+        Devices::Gpus(_) => {
+            let found = format!("{found}; NCCL may need {needed} for {n} GPUs");
+            Finding::bad(CHECK, found, mend)
+        }
     }
 }
 
-fn leftovers(shared: &SharedMemory) -> Finding {
-    const CHECK: &str = "leftovers";
-    if shared.left.is_empty() {
-        return Finding::ok(CHECK, "no segments of exited trainers in /dev/shm");
+fn leftovers(SharedMemory { left, .. }: &SharedMemory) -> Finding {
+    if left.is_empty() {
+        return Finding::ok("leftovers", "no segments of exited trainers in /dev/shm");
     }
-    let bytes = shared.left.iter().map(|(_, bytes)| bytes).sum();
-    let found = format!(
-        "{} in /dev/shm that no process uses ({}): {}",
-        counted(shared.left.len() as u64, "segment"),
-        size(bytes),
-        some_of(shared.left.iter().map(|(path, _)| path.display()))
-    );
-    Finding::warn(
-        CHECK,
-        found,
-        "delete them, unless a container shares this /dev/shm; trainers on GPUs delete those of NCCL when they start",
-    )
+    let segments = counted(left.len() as u64, "segment");
+    let size = BinaryBytes(left.iter().map(|(_, bytes)| bytes).sum());
+    let paths = some_of(left.iter().map(|(path, _)| path.display()));
+    let found = format!("{segments} in /dev/shm that no process uses ({size}): {paths}");
+    let mend = "delete them, unless a container shares this /dev/shm; trainers on GPUs delete those of NCCL when they start";
+    Finding::warn("leftovers", found, mend)
 }
 
 /// Finds trainers that process 1 adopted from a dead daemon. In a container, process 1 may be their daemon.
-pub(super) fn strays(processes: &[ProcessInfo]) -> Finding {
-    const CHECK: &str = "strays";
+pub(crate) fn strays(processes: &[ProcessInfo]) -> Finding {
     let named = |name: &'static str| processes.iter().filter(move |process| process.name == name);
-    let daemon_is_first = named("m2t-worker").any(|daemon| daemon.pid == 1);
-    let strays: Vec<u32> = named("m2t-trainer")
-        .filter(|trainer| trainer.parent == 1 && !daemon_is_first)
-        .map(|trainer| trainer.pid)
-        .collect();
-    if !strays.is_empty() {
-        let pids: Vec<String> = strays.iter().map(ToString::to_string).collect();
-        let found = format!(
-            "trainers without an m2t-worker, by process id: {}",
-            some_of(strays.iter())
-        );
-        return Finding::warn(
-            CHECK,
-            found,
-            format!("unless you started them by hand, run kill {}", pids.join(" ")),
-        );
+    let adopted = named("m2t-trainer").filter(|trainer| trainer.parent == 1);
+    let pids = adopted.map(|trainer| trainer.pid).collect_vec();
+    if pids.is_empty() || named("m2t-worker").any(|daemon| daemon.pid == 1) {
+        let daemons = counted(named("m2t-worker").count() as u64, "worker");
+        let trainers = counted(named("m2t-trainer").count() as u64, "trainer");
+        return Finding::ok("strays", format!("{daemons} and {trainers} running"));
     }
-    let [daemons, trainers] = ["m2t-worker", "m2t-trainer"].map(|name| named(name).count() as u64);
-    let found = format!(
-        "{} and {} running",
-        counted(daemons, "worker"),
-        counted(trainers, "trainer")
-    );
-    Finding::ok(CHECK, found)
+    let (some, all) = (some_of(pids.iter()), pids.iter().join(" "));
+    let found = format!("trainers without an m2t-worker, by process id: {some}");
+    let mend = format!("unless you started them by hand, run kill {all}");
+    Finding::warn("strays", found, mend)
 }

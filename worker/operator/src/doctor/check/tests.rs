@@ -4,18 +4,21 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use m2t_common::recipe::load;
-use m2t_common::status::PhaseName;
 use m2t_common::torch_info::{CudaStatus, GpuStatus, NcclStatus, TorchInfo};
 use m2t_data::check::DamagedFile;
+use m2t_data::index::IndexOrigin;
 use m2t_data::spot_check::SpotCheck;
+use rustix::process::Resource;
 
-use super::super::finding::CheckStatus;
-use super::super::system_info::{
-    CoordinatorInfo, DatasetProbe, DiskProbe, DiskProbeError, OutputProbe, Presence, ProcessInfo,
-    ProcessLimits, Program, Programs, Resources, SharedMemory,
-};
 use super::*;
+use crate::doctor::finding::CheckStatus;
+use crate::doctor::probe::folders::{DatasetProbe, DiskProbe, OutputProbe, Presence};
+use crate::doctor::probe::link::CoordinatorInfo;
+use crate::doctor::probe::machine::{ProcessInfo, Resources, SharedMemory};
+use crate::doctor::probe::programs::Programs;
+use crate::doctor::{Estimate, Requirements};
 
 const GIB: u64 = 1 << 30;
 
@@ -25,6 +28,7 @@ fn wanted(devices: &str) -> Requirements {
         devices: devices.parse().unwrap(),
         recipe: recipe.recipe,
         is_recipe_given: true,
+        estimate: ESTIMATE,
     }
 }
 
@@ -35,10 +39,10 @@ const ESTIMATE: Estimate = Estimate {
 
 fn state(findings: &[Finding], check: &str) -> &'static str {
     let finding = findings.iter().find(|finding| finding.check == check);
-    match finding.unwrap_or_else(|| panic!("no check {check}")).status {
+    match finding.unwrap_or_else(|| panic!("no check {check}")).state {
         CheckStatus::Ok => "ok",
-        CheckStatus::Warn(_) => "warn",
-        CheckStatus::Bad(_) => "bad",
+        CheckStatus::Warn => "warn",
+        CheckStatus::Bad => "bad",
         CheckStatus::Skip => "skip",
     }
 }
@@ -79,13 +83,10 @@ fn with_gpus() -> TorchInfo {
 }
 
 fn programs() -> Programs {
-    let said = |name: &'static str| Program {
-        name,
-        said: Ok(format!("{name} 0.1.0\ncommit    abc (modified)\nrustc     1.95")),
-    };
+    let said = |name| Ok(format!("{name} 0.1.0\ncommit    abc (modified)\nrustc     1.95"));
     Programs {
-        own: "0.1.0\ncommit    abc".to_owned(),
-        beside: ["m2t-worker", "m2t-trainer", "m2t-coordinator"].map(said).into(),
+        own: "0.1.0\ncommit    abc",
+        beside: ["m2t-worker", "m2t-trainer", "m2t-coordinator"].map(said),
         tensor: Ok(tensor()),
         cpu_flags: vec!["avx2".to_owned()],
     }
@@ -114,7 +115,7 @@ fn programs_are_of_one_build() {
         (2, Ok("m2t-coordinator 0.2.0\ncommit    abc"), "bad"),
     ] {
         let mut programs = programs();
-        programs.beside[program].said = change.map(str::to_owned).map_err(str::to_owned);
+        programs.beside[program] = change.map(str::to_owned).map_err(anyhow::Error::msg);
         assert_eq!(of(&programs), expected, "{programs:?}");
     }
 }
@@ -137,7 +138,7 @@ fn the_instruction_set_is_the_processors_best() {
         assert!(text(&found, "instruction-set").contains(set));
     }
     let mut programs = programs();
-    programs.tensor = Err("libtorch.so: cannot open".to_owned());
+    programs.tensor = Err(anyhow!("libtorch.so: cannot open"));
     let found = programs::all(&programs);
     assert_eq!(state(&found, "libtorch"), "bad");
     assert_eq!(state(&found, "instruction-set"), "skip");
@@ -188,16 +189,16 @@ fn gpus_matter_where_they_were_asked_for() {
     assert!(text(&found, "gpus").contains("this machine has none that m2t can use"));
     let found = gpus::all(&Ok(usable), &"gpu:3".parse().unwrap());
     assert!(
-        text(&found, "gpus").contains(r#"Bad("end that process")"#),
+        state(&found, "gpus") == "bad" && text(&found, "gpus").contains(r#"mend: Some("end that process")"#),
         "{found:?}"
     );
-    let found = gpus::all(&Err("no libtorch".to_owned()), &"gpu:1".parse().unwrap());
+    let found = gpus::all(&Err(anyhow!("no libtorch")), &"gpu:1".parse().unwrap());
     assert_eq!(state(&found, "driver"), "skip");
 }
 
 #[test]
 fn processors_and_memory_at_their_borders() {
-    let of = |resources: Resources, devices: &str| machine::room(&Ok(resources), &wanted(devices), ESTIMATE);
+    let of = |resources: Resources, devices: &str| machine::room(&Ok(resources), &wanted(devices));
     for (resources, devices, check, expected) in [
         (room(), "cpu:8", "cpu-limit", "ok"),
         (Resources { usable: 7, ..room() }, "cpu:8", "cpu-limit", "warn"),
@@ -252,17 +253,19 @@ fn processors_and_memory_at_their_borders() {
             "{check} {devices} {resources:?}"
         );
     }
-    let unseen = machine::room(&Err("/proc/meminfo: gone".to_owned()), &wanted("cpu:1"), ESTIMATE);
-    assert!(unseen.iter().all(|finding| finding.status == CheckStatus::Skip) && unseen.len() == 4);
+    let unseen = machine::room(&Err(anyhow!("/proc/meminfo: gone")), &wanted("cpu:1"));
+    assert!(unseen.iter().all(|finding| finding.state == CheckStatus::Skip) && unseen.len() == 4);
 }
 
 #[test]
 fn limits_at_their_borders() {
     // 8 ranks need 256 + 16 files; two devices need 32 + 1 + 2 threads each.
-    let limits = |open_files, processes, locked_memory| ProcessLimits {
-        open_files,
-        processes,
-        locked_memory,
+    let limits = |open_files, processes, locked_memory| {
+        [
+            (Resource::Nofile, open_files),
+            (Resource::Nproc, processes),
+            (Resource::Memlock, locked_memory),
+        ]
     };
     for (limits, devices, check, expected) in [
         (limits(None, None, None), "cpu:2", "open-files", "ok"),
@@ -276,8 +279,9 @@ fn limits_at_their_borders() {
         (limits(None, None, Some(GIB)), "gpu:2", "locked-memory", "warn"),
         (limits(None, None, None), "gpu:2", "locked-memory", "ok"),
     ] {
+        let limit_of = |resource| limits.iter().find(|(of, _)| *of == resource).unwrap().1;
         assert_eq!(
-            state(&machine::limits(limits, &wanted(devices)), check),
+            state(&machine::limits(limit_of, &wanted(devices)), check),
             expected,
             "{limits:?}"
         );
@@ -314,21 +318,19 @@ fn a_trainer_without_a_daemon_is_a_stray() {
         name: name.to_owned(),
     };
     let orderly = vec![process(40, 1, "m2t-worker"), process(41, 40, "m2t-trainer")];
-    assert_eq!(machine::strays(&orderly).status, CheckStatus::Ok);
+    assert_eq!(machine::strays(&orderly).state, CheckStatus::Ok);
     let stray = machine::strays(&[process(41, 1, "m2t-trainer"), process(42, 40, "m2t-trainer")]);
     assert_eq!(state(std::slice::from_ref(&stray), "strays"), "warn");
     assert!(format!("{stray:?}").contains("kill 41\""), "{stray:?}");
     // In a container, the daemon may be process 1.
     let contained = vec![process(1, 0, "m2t-worker"), process(41, 1, "m2t-trainer")];
-    assert_eq!(machine::strays(&contained).status, CheckStatus::Ok);
+    assert_eq!(machine::strays(&contained).state, CheckStatus::Ok);
 }
 
 #[test]
 fn the_coordinator_its_clock_and_how_far_it_is() {
     let coordinator = |ahead_ms, round_trip| CoordinatorInfo {
-        experiment: "x".to_owned(),
-        phase: PhaseName::Gathering,
-        world: 8,
+        run: "x with 8 ranks: gathering".to_owned(),
         round_trip: Duration::from_millis(round_trip),
         ahead_ms,
     };
@@ -344,13 +346,13 @@ fn the_coordinator_its_clock_and_how_far_it_is() {
         let states = ["coordinator", "clock", "round-trip"].map(|check| state(&found, check));
         assert_eq!(states, expected, "{ahead_ms} {round_trip}");
     }
-    let nobody = link::all(Some(&Err("nobody answers; start one".to_owned())));
+    let nobody = link::all(Some(&Err(anyhow!("nobody answers; start one"))));
     assert_eq!(state(&nobody, "coordinator"), "bad");
     assert!(text(&nobody, "coordinator").contains("start one"));
     assert!(
         link::all(None)
             .iter()
-            .all(|finding| finding.status == CheckStatus::Skip)
+            .all(|finding| finding.state == CheckStatus::Skip)
     );
 }
 
@@ -363,7 +365,7 @@ fn data(n_files: u64, n_damaged: usize) -> DatasetProbe {
         n_samples: 2_000,
         n_classes: 3,
         fingerprint: "f00".to_owned(),
-        not_kept: None,
+        origin: IndexOrigin::Kept,
         held_out: Ok(None),
         sampled: SpotCheck {
             n_files,
@@ -400,7 +402,9 @@ fn data_that_training_refuses_is_bad() {
     wanted.is_recipe_given = false;
     assert_eq!(state(&folders::data(Some(&few), &wanted), "data"), "warn");
     let unkept = DatasetProbe {
-        not_kept: Some("read-only".to_owned()),
+        origin: IndexOrigin::Walked {
+            not_kept: Some("read-only".to_owned()),
+        },
         ..data(30, 0)
     };
     let found = folders::data(Some(&Ok(unkept)), &wanted);
@@ -426,7 +430,7 @@ fn data_that_training_refuses_is_bad() {
     }
 }
 
-fn output(free: u64, probe: Result<DiskProbe, DiskProbeError>) -> OutputProbe {
+fn output(free: u64, probe: anyhow::Result<DiskProbe>) -> OutputProbe {
     OutputProbe {
         folder: "/out".into(),
         presence: Presence::Unmarked,
@@ -443,13 +447,7 @@ fn the_output_folder_takes_two_checkpoints_and_in_time() {
             wrote_in: Duration::from_secs(seconds),
         })
     };
-    let failing = |kind: ErrorKind| {
-        Err(DiskProbeError {
-            doing: "write",
-            kind,
-            reason: kind.to_string(),
-        })
-    };
+    let failing = |kind: ErrorKind| Err(anyhow!(std::io::Error::from(kind)).context("cannot write a file"));
     // Three checkpoints are kept, so four exist while one is written.
     for (free, probe, expected) in [
         (4 * GIB, probe(60), ["ok", "ok"]),
@@ -459,12 +457,12 @@ fn the_output_folder_takes_two_checkpoints_and_in_time() {
         (9 * GIB, failing(ErrorKind::ReadOnlyFilesystem), ["bad", "ok"]),
         (0, failing(ErrorKind::StorageFull), ["bad", "bad"]),
     ] {
-        let found = folders::output(Some(&Ok(output(free, probe))), &wanted("cpu:1"), ESTIMATE);
+        let found = folders::output(Some(&Ok(output(free, probe))), &wanted("cpu:1"));
         let states = ["output", "output-space"].map(|check| state(&found, check));
         assert_eq!(states, expected, "{found:?}");
     }
     let full = Ok(output(0, failing(ErrorKind::StorageFull)));
-    let found = folders::output(Some(&full), &wanted("cpu:1"), ESTIMATE);
+    let found = folders::output(Some(&full), &wanted("cpu:1"));
     assert!(text(&found, "output").contains("make room there"), "{found:?}");
 }
 
@@ -473,14 +471,7 @@ fn the_coordinators_mark_is_looked_for_where_there_is_a_coordinator() {
     let with = |presence| {
         Ok(OutputProbe {
             presence,
-            ..output(
-                GIB,
-                Err(DiskProbeError {
-                    doing: "write",
-                    kind: ErrorKind::Other,
-                    reason: String::new(),
-                }),
-            )
+            ..output(GIB, Err(anyhow!("cannot write a file")))
         })
     };
     for (presence, joins, expected) in [

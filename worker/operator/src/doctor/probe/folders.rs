@@ -1,16 +1,15 @@
 //! Indexes and samples the data folder, and tests the output folder with a file.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, ensure};
 use m2t_common::{Recipe, error_chain};
 use m2t_data::index::IndexOrigin;
-use m2t_data::spot_check::spot_check;
+use m2t_data::spot_check::{SpotCheck, spot_check};
 use m2t_data::{Cache, Index, held_out};
-
-use super::super::system_info::{DatasetProbe, DiskProbe, DiskProbeError, OutputProbe, Presence};
 
 const SAMPLED: u64 = 256;
 const PROBE: usize = 64 << 20;
@@ -18,86 +17,91 @@ const PIECE: usize = 1 << 20;
 /// Marker file of the coordinator in its output folder.
 const MARK: &str = ".probe";
 
-pub(super) fn data(folder: &Path, recipe: &Recipe) -> Result<DatasetProbe, String> {
-    // The held-out images lie beside the data folder, which may be given as `.`.
-    let folder = std::path::absolute(folder).map_err(|error| error_chain(&error))?;
+#[derive(Debug)]
+pub(crate) struct DatasetProbe {
+    pub(crate) n_samples: u64,
+    pub(crate) n_classes: u32,
+    pub(crate) fingerprint: String,
+    pub(crate) origin: IndexOrigin,
+    /// Folder and number of the held-out images; `None` if the run evaluates nothing.
+    pub(crate) held_out: Result<Option<(PathBuf, u64)>, String>,
+    pub(crate) sampled: SpotCheck,
+}
+
+pub(crate) struct OutputProbe {
+    /// The output folder, or its nearest parent that exists. The probe file was written there.
+    pub(crate) folder: PathBuf,
+    pub(crate) presence: Presence,
+    pub(crate) free: u64,
+    pub(crate) probe: Result<DiskProbe>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Presence {
+    /// The folder does not exist. The coordinator will create it.
+    Absent,
+    /// The folder has no marker file of a coordinator.
+    Unmarked,
+    /// The folder has the marker file that a coordinator writes for its machines.
+    Marked,
+}
+
+#[derive(Debug)]
+pub(crate) struct DiskProbe {
+    pub(crate) bytes: u64,
+    /// Time to write and sync the file.
+    pub(crate) wrote_in: Duration,
+}
+
+pub(crate) fn data(folder: &Path, recipe: &Recipe) -> Result<DatasetProbe> {
     let cache = Cache::usual();
-    let index = Index::open(&folder, &cache).map_err(|error| error_chain(&error))?;
+    // The held-out images lie beside the data folder, which may be given as `.`.
+    let index = Index::open(&std::path::absolute(folder)?, &cache)?;
     let held_out = held_out::of_run(recipe, &index, &cache).map_err(|error| error_chain(&error));
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let info = index.facts();
-    let not_kept = match index.origin() {
-        IndexOrigin::Walked { not_kept } => not_kept.clone(),
-        IndexOrigin::Kept | IndexOrigin::Packed => None,
-    };
     Ok(DatasetProbe {
-        n_samples: info.n_samples,
+        n_samples: index.n_samples(),
         n_classes: index.n_class_folders(),
-        fingerprint: info.fingerprint,
-        not_kept,
+        fingerprint: index.facts().fingerprint,
+        origin: index.origin().clone(),
         held_out: held_out.map(|held_out| held_out.map(|index| (index.root().to_owned(), index.n_samples()))),
         sampled: spot_check(&index, SAMPLED, threads),
     })
 }
 
-pub(super) fn output(output: &Path) -> Result<OutputProbe, String> {
-    let say = |error: io::Error| format!("cannot use the output folder {}: {error}", output.display());
-    let output = std::path::absolute(output).map_err(say)?;
-    let folder = output
-        .ancestors()
-        .find(|folder| folder.exists())
-        .unwrap_or(Path::new("/"));
-    let presence = if folder != output {
-        Presence::Absent
-    } else if folder.join(MARK).exists() {
-        Presence::Marked
-    } else {
-        Presence::Unmarked
-    };
-    let room = rustix::fs::statvfs(folder).map_err(|error| say(error.into()))?;
+pub(crate) fn output(output: &Path) -> Result<OutputProbe> {
+    let unusable = || format!("cannot use the output folder {}", output.display());
+    let mut folder = std::path::absolute(output).with_context(unusable)?;
+    let mut presence = Presence::Unmarked;
+    if folder.join(MARK).exists() {
+        presence = Presence::Marked;
+    }
+    while !folder.exists() && folder.pop() {
+        presence = Presence::Absent;
+    }
+    let room = rustix::fs::statvfs(&folder).with_context(unusable)?;
     Ok(OutputProbe {
-        folder: folder.to_owned(),
+        probe: probe(&folder),
+        folder,
         presence,
         free: room.f_bavail * room.f_frsize,
-        probe: probe(folder),
     })
 }
 
-fn probe(folder: &Path) -> Result<DiskProbe, DiskProbeError> {
-    let failed = |doing| {
-        move |error: io::Error| DiskProbeError {
-            doing,
-            kind: error.kind(),
-            reason: error.to_string(),
-        }
-    };
+fn probe(folder: &Path) -> Result<DiskProbe> {
     let begin = Instant::now();
-    let mut file = tempfile::Builder::new()
-        .prefix(".doctor-")
-        .tempfile_in(folder)
-        .map_err(failed("create"))?;
+    let file = tempfile::NamedTempFile::with_prefix_in(".doctor-", folder);
+    let mut file = file.context("cannot create a file")?;
     for piece in pieces() {
-        file.write_all(&piece).map_err(failed("write"))?;
+        file.write_all(&piece).context("cannot write a file")?;
     }
-    file.as_file().sync_all().map_err(failed("sync"))?;
-    let wrote_in = begin.elapsed();
-    let renamed = Removed(file.path().with_extension("renamed"));
-    fs::rename(file.path(), &renamed.0).map_err(failed("rename"))?;
-    m2t_system::sync_folder(folder).map_err(failed("sync the folder of"))?;
-    compare(&renamed.0).map_err(failed("read back"))?;
-    Ok(DiskProbe {
-        bytes: PROBE as u64,
-        wrote_in,
-    })
-}
-
-struct Removed(PathBuf);
-
-impl Drop for Removed {
-    fn drop(&mut self) {
-        // The file does not exist before it is renamed.
-        let _ = fs::remove_file(&self.0);
-    }
+    file.as_file().sync_all().context("cannot sync a file")?;
+    let (bytes, wrote_in) = (PROBE as u64, begin.elapsed());
+    let renamed = tempfile::TempPath::try_from_path(file.path().with_extension("renamed"))?;
+    fs::rename(&file, &renamed).context("cannot rename a file")?;
+    m2t_system::sync_folder(folder).context("cannot sync the folder of a file")?;
+    compare(&renamed).context("cannot read back a file")?;
+    Ok(DiskProbe { bytes, wrote_in })
 }
 
 /// Returns the content of the test file, which file systems cannot compress.
@@ -114,17 +118,12 @@ fn pieces() -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-fn compare(path: &Path) -> io::Result<()> {
+fn compare(path: &Path) -> Result<()> {
     let mut file = File::open(path)?;
     let mut found = vec![0; PIECE];
     for piece in pieces() {
-        io::Read::read_exact(&mut file, &mut found)?;
-        if found != piece {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the content differs from what was written",
-            ));
-        }
+        file.read_exact(&mut found)?;
+        ensure!(found == piece, "the content differs from what was written");
     }
     Ok(())
 }

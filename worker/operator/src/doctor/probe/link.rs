@@ -2,63 +2,53 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use m2t_common::access::Permission;
+use anyhow::{Context, Result, anyhow};
 use m2t_common::status::Status;
 use m2t_proto::wire;
 use m2t_worker::endpoint::CoordinatorEndpoint;
-use wire::status_client::StatusClient;
-
-use super::super::super::status::channel;
-use super::super::system_info::CoordinatorInfo;
 
 const CALLS: usize = 5;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) fn link(coordinator: &CoordinatorEndpoint) -> Result<CoordinatorInfo, String> {
-    let runtime = crate::event_loop().map_err(|error| format!("{error:#}"))?;
-    runtime.block_on(async {
-        let asked = tokio::time::timeout(TIMEOUT, query_coordinator(coordinator)).await;
-        asked.unwrap_or_else(|_| {
-            let seconds = TIMEOUT.as_secs();
-            Err(format!(
-                "{coordinator} accepts connections, but does not answer within {seconds} s; check that m2t-coordinator listens there"
-            ))
-        })
-    })
+#[derive(Debug)]
+pub(crate) struct CoordinatorInfo {
+    /// Name, size and phase of its run.
+    pub(crate) run: String,
+    pub(crate) round_trip: Duration,
+    /// The coordinator's clock minus this machine's.
+    pub(crate) ahead_ms: i64,
 }
 
-async fn query_coordinator(coordinator: &CoordinatorEndpoint) -> Result<CoordinatorInfo, String> {
-    let channel = channel(coordinator, Permission::Watch)
-        .await
-        .map_err(|error| format!("{error:#}"))?;
-    let mut client = StatusClient::new(channel);
-    let mut best: Option<CoordinatorInfo> = None;
+pub(crate) fn link(coordinator: &CoordinatorEndpoint) -> Result<CoordinatorInfo> {
+    let asking = async { tokio::time::timeout(TIMEOUT, query_coordinator(coordinator)).await };
+    let seconds = TIMEOUT.as_secs();
+    crate::event_loop()?.block_on(asking).map_err(|_| {
+        anyhow!("{coordinator} accepts connections, but does not answer within {seconds} s; check that m2t-coordinator listens there")
+    })?
+}
+
+async fn query_coordinator(coordinator: &CoordinatorEndpoint) -> Result<CoordinatorInfo> {
+    let mut client = crate::status::connect(coordinator).await?;
+    let mut calls = Vec::new();
     for _ in 0..CALLS {
         let (sent, begin) = (SystemTime::now(), Instant::now());
-        let answer = client.get(wire::GetRequest {}).await;
-        let round_trip = begin.elapsed();
-        let answer = answer.map_err(|status| {
-            format!(
-                "{coordinator} answers, but not as a coordinator of this version does ({:?}: {}); start m2t-coordinator there",
-                status.code(),
-                status.message()
-            )
+        let answer = client.get(wire::GetRequest {}).await.map_err(|status| {
+            let (code, message) = (status.code(), status.message());
+            anyhow!("{coordinator} answers, but not as a coordinator of this version does ({code:?}: {message}); start m2t-coordinator there")
         })?;
-        let theirs = answer.get_ref().at_unix_ms;
+        let (round_trip, theirs) = (begin.elapsed(), answer.get_ref().at_unix_ms);
         let status = Status::try_from(answer.into_inner()).map_err(|error| {
-            format!("the coordinator at {coordinator} is of another version ({error}); install one build on all machines")
+            anyhow!("the coordinator at {coordinator} is of another version ({error}); install one build on all machines")
         })?;
-        if best.as_ref().is_none_or(|best| round_trip < best.round_trip) {
-            best = Some(CoordinatorInfo {
-                experiment: status.experiment,
-                phase: status.phase,
-                world: status.world,
-                round_trip,
-                ahead_ms: ahead(theirs, sent, round_trip),
-            });
-        }
+        let (world, phase) = (status.world, crate::table::phase_name(status.phase));
+        calls.push(CoordinatorInfo {
+            run: format!("{} with {world} ranks: {phase}", status.experiment),
+            round_trip,
+            ahead_ms: ahead(theirs, sent, round_trip),
+        });
     }
-    best.ok_or_else(|| "the coordinator was not called".to_owned())
+    let fastest = calls.into_iter().min_by_key(|call| call.round_trip);
+    fastest.context("the coordinator was not called")
 }
 
 /// Returns the coordinator's time minus ours in the middle of the call, in milliseconds.

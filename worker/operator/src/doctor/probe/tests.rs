@@ -1,11 +1,12 @@
 //! Probes of temporary folders and of sample texts of the kernel.
 
 use std::fs;
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use m2t_worker::endpoint::AccessArgs;
+use m2t_worker::endpoint::{AccessArgs, CoordinatorEndpoint};
 
-use super::super::system_info::Presence;
+use super::folders::Presence;
 use super::*;
 
 #[test]
@@ -154,7 +155,7 @@ fn a_folder_that_can_be_written_is_probed_and_left_as_it_was() {
     );
     assert!(!folder.path().join("runs").exists());
     let file = folders::output(&folder.path().join(".probe")).unwrap();
-    assert_eq!(file.probe.unwrap_err().doing, "create");
+    assert_eq!(file.probe.unwrap_err().to_string(), "cannot create a file");
 }
 
 #[test]
@@ -166,7 +167,9 @@ fn data_is_indexed_and_sampled() {
     };
     let (recipe, evaluated) = (recipe("off"), recipe("full"));
     let folder = tempfile::tempdir().unwrap();
-    let error = folders::data(&folder.path().join("none"), &recipe).unwrap_err();
+    let error = folders::data(&folder.path().join("none"), &recipe)
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("does not exist"), "{error}");
     fs::create_dir(folder.path().join("class")).unwrap();
     fs::write(folder.path().join("class/1.jpg"), "no picture").unwrap();
@@ -192,7 +195,7 @@ fn nobody_listens_there() {
         .port();
     let address = format!("127.0.0.1:{port}").parse().unwrap();
     let endpoint = CoordinatorEndpoint::new(address, &AccessArgs::default()).unwrap();
-    let error = link::link(&endpoint).unwrap_err();
+    let error = link::link(&endpoint).unwrap_err().to_string();
     assert!(
         error.contains("no coordinator answers") && error.contains("; start one"),
         "{error}"
