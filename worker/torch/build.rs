@@ -3,20 +3,12 @@
 use std::path::Path;
 
 /// kernels.cpp is compiled for each of these. The shim uses the set that libtorch uses.
-const INSTRUCTION_SETS: [(&str, &[&str]); 3] = [
-    ("plain", &[]),
-    ("avx2", &["-mavx2", "-mfma"]),
+const INSTRUCTION_SETS: [(&str, &str); 3] = [
+    ("plain", ""),
+    ("avx2", "-mavx2 -mfma"),
     (
         "avx512",
-        &[
-            "-mavx2",
-            "-mfma",
-            "-mavx512f",
-            "-mavx512bw",
-            "-mavx512vl",
-            "-mavx512dq",
-            "-mprefer-vector-width=512",
-        ],
+        "-mavx2 -mfma -mavx512f -mavx512bw -mavx512vl -mavx512dq -mprefer-vector-width=512",
     ),
 ];
 
@@ -31,11 +23,13 @@ fn main() {
     }
     let include = Path::new(&lib).with_file_name("include");
     let is_x86 = std::env::var("CARGO_CFG_TARGET_ARCH").is_ok_and(|arch| arch == "x86_64");
-    let mut shim = cpp();
+    let mut cpp = cc::Build::new();
+    cpp.cpp(true).std("c++17").warnings(false).include("cpp");
     if is_x86 {
-        shim.define("M2T_X86", None);
+        cpp.define("M2T_X86", None);
     }
-    shim.define("_GLIBCXX_USE_CXX11_ABI", "1")
+    cpp.clone()
+        .define("_GLIBCXX_USE_CXX11_ABI", "1")
         .define("USE_C10D_GLOO", None)
         .include(&include)
         .include(include.join("torch/csrc/api/include"))
@@ -44,25 +38,11 @@ fn main() {
         .compile("m2t_torch_shim");
     let n_sets = if is_x86 { INSTRUCTION_SETS.len() } else { 1 };
     for (name, flags) in &INSTRUCTION_SETS[..n_sets] {
-        let mut loops = cpp();
-        for flag in flags
-            .iter()
-            .chain(&["-O3", "-fno-math-errno", "-fno-trapping-math"])
-        {
-            loops.flag(flag);
-        }
-        if is_x86 {
-            loops.define("M2T_X86", None);
-        }
-        loops
+        cpp.clone()
+            .flags(flags.split_whitespace())
+            .flags(["-O3", "-fno-math-errno", "-fno-trapping-math"])
             .define("M2T_KERNELS", format!("kernels_{name}").as_str())
             .file("cpp/kernels.cpp")
             .compile(&format!("m2t_kernels_{name}"));
     }
-}
-
-fn cpp() -> cc::Build {
-    let mut build = cc::Build::new();
-    build.cpp(true).std("c++17").warnings(false).include("cpp");
-    build
 }

@@ -1,7 +1,6 @@
 //! Gradients of weights: where they accumulate, and when they are complete.
 
 use std::ffi::c_void;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tch::Tensor;
 
@@ -11,7 +10,7 @@ use crate::shim::{checked, m2t_accumulate};
 type Callback = Box<dyn Fn() + Send + Sync>;
 
 /// Returns aliases of `weights` whose gradients every backward pass adds to `buffers`, all in one operation. The
-/// thread of the pass then calls `ready`. A panic in `ready` aborts the process, since it must not unwind into C++.
+/// thread of the pass then calls `ready`. A panic in `ready` aborts the process, as in every `extern "C"` function.
 ///
 /// # Errors
 /// If a buffer has another shape than its weight. It may be a view, and of a wider kind.
@@ -44,17 +43,12 @@ pub fn accumulate(
 extern "C" fn call_callback(context: *mut c_void) {
     // SAFETY: `context` is the `Box<Callback>` of `accumulate`. The shim calls `drop_callback` last.
     let callback = unsafe { &*context.cast::<Callback>() };
-    if catch_unwind(AssertUnwindSafe(callback)).is_err() {
-        std::process::abort();
-    }
+    callback();
 }
 
 extern "C" fn drop_callback(context: *mut c_void) {
     // SAFETY: `context` comes from `Box::into_raw`. The shim calls this function once, after every other use.
-    let callback = unsafe { Box::from_raw(context.cast::<Callback>()) };
-    if catch_unwind(AssertUnwindSafe(|| drop(callback))).is_err() {
-        std::process::abort();
-    }
+    drop(unsafe { Box::from_raw(context.cast::<Callback>()) });
 }
 
 #[cfg(test)]

@@ -11,8 +11,10 @@ pub mod nccl;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Receiver;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use tch::kind::Element;
 use tch::{Device, Tensor};
 
 pub use gloo::{Gloo, GlooTimeouts, RendezvousStore};
@@ -26,6 +28,12 @@ pub enum ReduceOp {
     Max,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub enum Operation {
+    AllReduce(ReduceOp),
+    Broadcast { root: usize },
+}
+
 /// A group of devices, seen from one of them.
 pub trait Collective: Send + Sync {
     fn size(&self) -> usize;
@@ -34,6 +42,9 @@ pub trait Collective: Send + Sync {
 
     /// Device of the exchanged tensors; `None` if nothing is exchanged.
     fn tensor_device(&self) -> Option<Device>;
+
+    /// Starts an operation on a contiguous tensor, in place.
+    fn start(&self, operation: Operation, tensor: &Tensor) -> Result<Handle, TorchError>;
 
     /// Combines a contiguous tensor in place and waits. A tensor on another device than the group's, such as
     /// a CPU vector among GPUs, is copied there and back.
@@ -50,10 +61,14 @@ pub trait Collective: Send + Sync {
     }
 
     /// Combines a contiguous tensor in place. Read it only after [`Handle::wait`].
-    fn all_reduce(&self, tensor: &Tensor, op: ReduceOp) -> Result<Handle, TorchError>;
+    fn all_reduce(&self, tensor: &Tensor, op: ReduceOp) -> Result<Handle, TorchError> {
+        self.start(Operation::AllReduce(op), tensor)
+    }
 
     /// Overwrites a contiguous tensor, of equal shape and kind on all devices, with that of device `root`.
-    fn broadcast(&self, tensor: &Tensor, root: usize) -> Result<Handle, TorchError>;
+    fn broadcast(&self, tensor: &Tensor, root: usize) -> Result<Handle, TorchError> {
+        self.start(Operation::Broadcast { root }, tensor)
+    }
 
     /// Completes when every device has started it.
     fn barrier(&self) -> Result<Handle, TorchError>;
@@ -68,6 +83,15 @@ pub trait Collective: Send + Sync {
     /// Waits until an aborted group has released its device, but at most `within` after the abort.
     fn wait_released(&self, _within: Duration) -> DeviceRelease {
         DeviceRelease::Released
+    }
+}
+
+impl dyn Collective + '_ {
+    /// Combines numbers of the host with those of the other devices, and waits.
+    pub fn combine<T: Element + Copy>(&self, own: &[T], op: ReduceOp) -> Result<Vec<T>, TorchError> {
+        let mut all = Tensor::from_slice(own);
+        self.all_reduce_blocking(&mut all, op)?;
+        Ok(all.try_into()?)
     }
 }
 
@@ -101,12 +125,6 @@ pub struct SingleDevice {
     aborted: AtomicBool,
 }
 
-impl SingleDevice {
-    fn done(&self) -> Result<Handle, TorchError> {
-        self.check_health().map(|()| Handle(None))
-    }
-}
-
 impl Collective for SingleDevice {
     fn size(&self) -> usize {
         1
@@ -120,16 +138,12 @@ impl Collective for SingleDevice {
         None
     }
 
-    fn all_reduce(&self, _tensor: &Tensor, _op: ReduceOp) -> Result<Handle, TorchError> {
-        self.done()
-    }
-
-    fn broadcast(&self, _tensor: &Tensor, _root: usize) -> Result<Handle, TorchError> {
-        self.done()
+    fn start(&self, _: Operation, _: &Tensor) -> Result<Handle, TorchError> {
+        self.barrier()
     }
 
     fn barrier(&self) -> Result<Handle, TorchError> {
-        self.done()
+        self.check_health().map(|()| Handle(None))
     }
 
     fn check_health(&self) -> Result<(), TorchError> {
@@ -142,6 +156,16 @@ impl Collective for SingleDevice {
     fn abort(&self) {
         self.aborted.store(true, Ordering::SeqCst);
     }
+}
+
+fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, TorchError> {
+    let spawned = thread::Builder::new().name(name.to_owned()).spawn(body);
+    spawned.map_err(|error| TorchError::Libtorch(format!("cannot start the {name} thread: {error}")))
+}
+
+/// Converts the index of a device, or their number, for C.
+fn int(n: usize) -> i32 {
+    i32::try_from(n).expect("a group has fewer than 2³¹ devices")
 }
 
 #[cfg(test)]

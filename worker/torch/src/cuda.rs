@@ -19,7 +19,7 @@ pub use arithmetic::configure;
 pub use context::Context;
 pub use driver::Driver;
 pub(crate) use driver::RawStream;
-pub use gpu::{Gpu, by_index, by_uuid, gpus};
+pub use gpu::{find, gpus};
 pub use memory::{GpuMemory, PeakMemory};
 pub(crate) use stream::{CudaEvent, CudaStream};
 

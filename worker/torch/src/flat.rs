@@ -7,15 +7,13 @@
 use tch::{Device, Kind, Tensor};
 
 use crate::TorchError;
-use crate::shim::{
-    checked, m2t_add_scaled, m2t_dequantise, m2t_descend, m2t_follow, m2t_largest, m2t_quantise, m2t_square,
-};
+use crate::shim::{self, checked};
 
 /// What [`quantise`] does with the values that are already in the total.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Accumulation {
-    Replace,
-    Add,
+    Replace = 0,
+    Add = 1,
 }
 
 /// Factors of an update: buffer ← momentum·buffer + inner·(g + decay·p); p ← p − outer·buffer.
@@ -40,7 +38,7 @@ pub fn largest(x: &Tensor) -> Result<Tensor, TorchError> {
     }
     let mut largest = 0.0;
     // SAFETY: `x` is live, and the shim checks its layout. The out-pointer refers to a live local.
-    checked(unsafe { m2t_largest(x.as_ptr().cast_mut(), &raw mut largest) })?;
+    checked(unsafe { shim::m2t_largest(x.as_ptr(), &raw mut largest) })?;
     Ok(Tensor::from_slice(&[largest]))
 }
 
@@ -51,7 +49,7 @@ pub fn norm(x: &Tensor) -> Result<Tensor, TorchError> {
     }
     let mut square: f64 = 0.0;
     // SAFETY: `x` is live, and the shim checks its layout. The out-pointer refers to a live local.
-    checked(unsafe { m2t_square(x.as_ptr().cast_mut(), &raw mut square) })?;
+    checked(unsafe { shim::m2t_square(x.as_ptr(), &raw mut square) })?;
     Ok(Tensor::from_slice(&[square.sqrt()]))
 }
 
@@ -76,14 +74,7 @@ pub fn quantise(
         return Ok(total.f_zero_().map(drop)?);
     }
     // SAFETY: both tensors are live, `total` is mutably borrowed, and the shim checks lengths and kinds.
-    checked(unsafe {
-        m2t_quantise(
-            x.as_ptr().cast_mut(),
-            scale,
-            u8::from(into == Accumulation::Add),
-            total.as_mut_ptr(),
-        )
-    })
+    checked(unsafe { shim::m2t_quantise(x.as_ptr(), scale, into as u8, total.as_mut_ptr()) })
 }
 
 /// x ← total·scale.
@@ -92,13 +83,7 @@ pub fn dequantise(total: &Tensor, scale: &Tensor, x: &mut Tensor) -> Result<(), 
         return Ok(total.f_mul_out(x, scale).map(drop)?);
     }
     // SAFETY: both tensors are live, `x` is mutably borrowed, and the shim checks lengths and kinds.
-    checked(unsafe {
-        m2t_dequantise(
-            total.as_ptr().cast_mut(),
-            scale.double_value(&[0]),
-            x.as_mut_ptr(),
-        )
-    })
+    checked(unsafe { shim::m2t_dequantise(total.as_ptr(), scale.double_value(&[0]), x.as_mut_ptr()) })
 }
 
 /// Updates parameters and momentum buffer in place.
@@ -107,22 +92,16 @@ pub fn sgd_update(
     gradient: &Tensor,
     by: SgdUpdate,
 ) -> Result<(), TorchError> {
-    let SgdUpdate {
-        momentum,
-        inner,
-        decay,
-        outer,
-    } = by;
     // SAFETY: all tensors are live, the written ones mutably borrowed, and the shim checks lengths and kinds.
     checked(unsafe {
-        m2t_descend(
+        shim::m2t_descend(
             parameters.as_mut_ptr(),
             buffer.as_mut_ptr(),
-            gradient.as_ptr().cast_mut(),
-            momentum,
-            inner,
-            decay,
-            outer,
+            gradient.as_ptr(),
+            by.momentum,
+            by.inner,
+            by.decay,
+            by.outer,
         )
     })
 }
@@ -130,7 +109,7 @@ pub fn sgd_update(
 /// sum ← sum + factor·x.
 pub fn add_scaled(sum: &mut Tensor, x: &Tensor, factor: f64) -> Result<(), TorchError> {
     // SAFETY: both tensors are live, `sum` is mutably borrowed, and libtorch checks the shapes.
-    checked(unsafe { m2t_add_scaled(sum.as_mut_ptr(), x.as_ptr(), factor) })
+    checked(unsafe { shim::m2t_add_scaled(sum.as_mut_ptr(), x.as_ptr(), factor) })
 }
 
 /// teacher ← momentum·teacher + (1 − momentum)·student.
@@ -139,7 +118,7 @@ pub fn ema_update(teacher: &mut Tensor, student: &Tensor, momentum: f64) -> Resu
         return Ok(teacher.f_lerp_(student, 1.0 - momentum).map(drop)?);
     }
     // SAFETY: both tensors are live, `teacher` is mutably borrowed, and the shim checks lengths and kinds.
-    checked(unsafe { m2t_follow(teacher.as_mut_ptr(), student.as_ptr().cast_mut(), momentum) })
+    checked(unsafe { shim::m2t_follow(teacher.as_mut_ptr(), student.as_ptr(), momentum) })
 }
 
 #[cfg(test)]

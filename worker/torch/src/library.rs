@@ -5,6 +5,7 @@
 use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 
+use itertools::Itertools;
 use libloading::os::unix::{Library, RTLD_GLOBAL, RTLD_LOCAL, RTLD_NOW};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,41 +27,28 @@ pub(crate) enum Scope {
 /// An open library, which is never closed, because CUDA's libraries run threads of their own.
 pub(crate) struct OpenLibrary {
     library: ManuallyDrop<Library>,
-    path: PathBuf,
+    pub(crate) path: PathBuf,
 }
 
 impl OpenLibrary {
     /// Opens the first library that loads. Each place is a path, or a bare name for the system's search.
     pub(crate) fn open(places: &[PathBuf], scope: Scope) -> Result<Self, LibraryError> {
-        let flags = RTLD_NOW
-            | match scope {
-                Scope::Own => RTLD_LOCAL,
-                Scope::Process => RTLD_GLOBAL,
-            };
-        let mut reason: Option<(bool, String)> = None;
-        for place in places {
+        let visibility = match scope {
+            Scope::Own => RTLD_LOCAL,
+            Scope::Process => RTLD_GLOBAL,
+        };
+        let (mut reason, mut is_of_file) = ("no path was given".to_owned(), false);
+        for path in places.iter().cloned() {
             // SAFETY: opening runs the library's initialisers. The operator or this program names the
             // library, and all of them are made to be loaded at run time. They are never unloaded.
-            match unsafe { Library::open(Some(place), flags) } {
-                Ok(library) => {
-                    return Ok(Self {
-                        library: ManuallyDrop::new(library),
-                        path: place.clone(),
-                    });
-                }
-                Err(error) => {
-                    let is_file = place.is_file();
-                    if reason.as_ref().is_none_or(|(was_file, _)| !was_file) {
-                        reason = Some((is_file, text_of(&error)));
-                    }
-                }
+            match unsafe { Library::open(Some(&path), RTLD_NOW | visibility) }.map(ManuallyDrop::new) {
+                Ok(library) => return Ok(Self { library, path }),
+                Err(_) if is_of_file => {}
+                Err(error) => (reason, is_of_file) = (text_of(&error), path.is_file()),
             }
         }
-        let tried: Vec<String> = places.iter().map(|place| place.display().to_string()).collect();
-        Err(LibraryError::NotOpened {
-            tried: tried.join(", "),
-            reason: reason.map_or_else(|| "no path was given".to_owned(), |(_, text)| text),
-        })
+        let tried = places.iter().map(|place| place.display()).join(", ");
+        Err(LibraryError::NotOpened { tried, reason })
     }
 
     /// # Safety
@@ -76,40 +64,50 @@ impl OpenLibrary {
                 function: name,
             })
     }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
 }
 
 /// Returns the loader's message, which names the file and the problem.
 fn text_of(error: &libloading::Error) -> String {
-    match std::error::Error::source(error) {
-        Some(source) => source.to_string(),
-        None => error.to_string(),
-    }
+    std::error::Error::source(error).unwrap_or(error).to_string()
 }
 
-/// Declares a table of a library's functions. Its function `of` fills it from an open library.
+/// Declares `Functions`, the table of a library's functions, which `$owner` has in its field `functions`.
+///
+/// Each function in `checked` returns a code. It becomes a method of `$owner` that passes its name and the code to the
+/// owner's method `checked`. Those in `plain` are called through the table.
 macro_rules! functions {
-    ($(#[$doc:meta])* $table:ident { $($field:ident = $symbol:literal: fn($($argument:ty),*) $(-> $result:ty)?;)+ }) => {
-        $(#[$doc])*
-        pub(super) struct $table {
-            $(pub(super) $field: unsafe extern "C" fn($($argument),*) $(-> $result)?,)+
+    (
+        checked by $owner:ident -> $error:ty { $($method:ident = $name:literal($($argument:ident: $type:ty),*);)+ }
+        plain { $($field:ident = $symbol:literal($($plain_type:ty),*) -> $result:ty;)+ }
+    ) => {
+        struct Functions {
+            $($method: unsafe extern "C" fn($($type),*) -> std::ffi::c_int,)+
+            $($field: unsafe extern "C" fn($($plain_type),*) -> $result,)+
         }
 
-        impl $table {
+        impl Functions {
             /// # Safety
             /// The library's functions must have the declared types.
             unsafe fn of(library: &$crate::library::OpenLibrary) -> Result<Self, $crate::library::LibraryError> {
-                Ok(Self {
-                    $(
-                        // SAFETY: the caller guarantees the declared type.
-                        $field: unsafe { library.function($symbol) }?,
-                    )+
+                // SAFETY: the caller guarantees the declared types.
+                Ok(unsafe {
+                    Self {
+                        $($method: library.function($name)?,)+
+                        $($field: library.function($symbol)?,)+
+                    }
                 })
             }
         }
+
+        #[allow(clippy::too_many_arguments, reason = "the library determines them")]
+        impl $owner {$(
+            /// # Safety
+            /// The arguments must be valid for the library's function.
+            pub(super) unsafe fn $method(&self, $($argument: $type),*) -> Result<(), $error> {
+                // SAFETY: the caller guarantees the arguments.
+                self.checked($name, unsafe { (self.functions.$method)($($argument),*) })
+            }
+        )+}
     };
 }
 
@@ -118,12 +116,14 @@ pub(crate) use functions;
 /// Returns the folder of the libtorch that this process has loaded.
 pub(crate) fn folder_of_libtorch() -> Option<PathBuf> {
     let mapped = std::fs::read_to_string("/proc/self/maps").ok()?;
-    mapped
-        .lines()
-        .filter_map(|line| line.find('/').map(|at| &line[at..]))
-        .find(|path| path.ends_with("/libtorch_cpu.so"))
-        .and_then(|path| Path::new(path).parent())
-        .map(Path::to_owned)
+    let libtorch = mapped_files(&mapped).find(|path| path.ends_with("libtorch_cpu.so"))?;
+    libtorch.parent().map(Path::to_owned)
+}
+
+/// Returns the files that the text of a `/proc/PID/maps` names.
+pub(crate) fn mapped_files(maps: &str) -> impl Iterator<Item = &Path> {
+    let lines = maps.lines();
+    lines.filter_map(|line| Some(Path::new(&line[line.find('/')?..])))
 }
 
 #[cfg(test)]

@@ -34,11 +34,11 @@ pub enum Epilogue<'a> {
 
 impl Epilogue<'_> {
     /// Returns the residual or null, and whether a ReLU follows. The shim only reads the residual.
-    fn raw(self) -> (*mut torch_sys::C_tensor, u8) {
+    fn raw(self) -> (*const torch_sys::C_tensor, u8) {
         match self {
-            Self::Nothing => (ptr::null_mut(), 0),
-            Self::Relu => (ptr::null_mut(), 1),
-            Self::AddRelu(residual) => (residual.as_ptr().cast_mut(), 1),
+            Self::Nothing => (ptr::null(), 0),
+            Self::Relu => (ptr::null(), 1),
+            Self::AddRelu(residual) => (residual.as_ptr(), 1),
         }
     }
 }
@@ -47,7 +47,7 @@ impl Epilogue<'_> {
 pub fn moments(x: &Tensor) -> Result<[Tensor; 2], TorchError> {
     let (mut mean, mut variance) = (Tensor::new(), Tensor::new());
     // SAFETY: all tensors are live, the shim keeps none, and it replaces two that nobody else uses.
-    checked(unsafe { m2t_moments(x.as_ptr().cast_mut(), mean.as_mut_ptr(), variance.as_mut_ptr()) })?;
+    checked(unsafe { m2t_moments(x.as_ptr(), mean.as_mut_ptr(), variance.as_mut_ptr()) })?;
     Ok([mean, variance])
 }
 
@@ -67,8 +67,8 @@ pub fn normalise(
     unsafe {
         checked(m2t_normalise(
             x.as_ptr().cast_mut(),
-            affine.weight.as_ptr().cast_mut(),
-            affine.bias.as_ptr().cast_mut(),
+            affine.weight.as_ptr(),
+            affine.bias.as_ptr(),
             by.mean.as_ptr().cast_mut(),
             by.variance.as_ptr().cast_mut(),
             epsilon,
@@ -97,8 +97,8 @@ pub fn batch_norm(
     unsafe {
         checked(m2t_batch_norm(
             x.as_ptr().cast_mut(),
-            affine.weight.as_ptr().cast_mut(),
-            affine.bias.as_ptr().cast_mut(),
+            affine.weight.as_ptr(),
+            affine.bias.as_ptr(),
             running.mean.as_ptr().cast_mut(),
             running.variance.as_ptr().cast_mut(),
             momentum,

@@ -1,7 +1,6 @@
 //! Time spent in libtorch's operations.
 
 use std::ffi::{CStr, c_char, c_void};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::TorchError;
 use crate::shim::{checked, m2t_profile_begin, m2t_profile_end};
@@ -31,18 +30,10 @@ pub fn profiled<T>(
 }
 
 extern "C" fn add(table: *mut c_void, name: *const c_char, seconds: f64, calls: i64) {
-    let body = AssertUnwindSafe(|| {
-        // SAFETY: `table` comes from `profiled`, which waits. `name` is a C string, valid for this call.
-        let (table, name) = unsafe { (&mut *table.cast::<Vec<OperationTime>>(), CStr::from_ptr(name)) };
-        table.push(OperationTime {
-            name: name.to_string_lossy().into_owned(),
-            seconds,
-            calls,
-        });
-    });
-    if catch_unwind(body).is_err() {
-        std::process::abort();
-    }
+    // SAFETY: `table` comes from `profiled`, which waits. `name` is a C string, valid for this call.
+    let (table, name) = unsafe { (&mut *table.cast::<Vec<OperationTime>>(), CStr::from_ptr(name)) };
+    let name = name.to_string_lossy().into_owned();
+    table.push(OperationTime { name, seconds, calls });
 }
 
 #[cfg(test)]

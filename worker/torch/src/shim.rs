@@ -1,25 +1,20 @@
 //! The C functions of the shim, and their error messages as [`TorchError`]s.
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
+use std::net::IpAddr;
 
 use torch_sys::C_tensor;
 
 use crate::TorchError;
 
 #[repr(C)]
-pub(crate) struct RawStore {
-    _opaque: [u8; 0],
-}
+pub(crate) struct RawStore([u8; 0]);
 
 #[repr(C)]
-pub(crate) struct RawGroup {
-    _opaque: [u8; 0],
-}
+pub(crate) struct RawGroup([u8; 0]);
 
 #[repr(C)]
-pub(crate) struct RawWork {
-    _opaque: [u8; 0],
-}
+pub(crate) struct RawWork([u8; 0]);
 
 unsafe extern "C" {
     pub(crate) fn m2t_accumulate(
@@ -71,46 +66,50 @@ unsafe extern "C" {
     pub(crate) fn m2t_work_abort(work: *mut RawWork) -> *mut c_char;
     pub(crate) fn m2t_work_free(work: *mut RawWork);
 
-    pub(crate) fn m2t_moments(x: *mut C_tensor, mean: *mut C_tensor, variance: *mut C_tensor) -> *mut c_char;
+    pub(crate) fn m2t_moments(
+        x: *const C_tensor,
+        mean: *mut C_tensor,
+        variance: *mut C_tensor,
+    ) -> *mut c_char;
     pub(crate) fn m2t_normalise(
         x: *mut C_tensor,
-        weight: *mut C_tensor,
-        bias: *mut C_tensor,
+        weight: *const C_tensor,
+        bias: *const C_tensor,
         mean: *mut C_tensor,
         variance: *mut C_tensor,
         epsilon: f64,
-        residual: *mut C_tensor,
+        residual: *const C_tensor,
         rectified: u8,
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
     pub(crate) fn m2t_batch_norm(
         x: *mut C_tensor,
-        weight: *mut C_tensor,
-        bias: *mut C_tensor,
+        weight: *const C_tensor,
+        bias: *const C_tensor,
         running_mean: *mut C_tensor,
         running_variance: *mut C_tensor,
         momentum: f64,
         epsilon: f64,
-        residual: *mut C_tensor,
+        residual: *const C_tensor,
         rectified: u8,
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
 
-    pub(crate) fn m2t_largest(x: *mut C_tensor, out: *mut f64) -> *mut c_char;
-    pub(crate) fn m2t_square(x: *mut C_tensor, out: *mut f64) -> *mut c_char;
-    pub(crate) fn m2t_quantise(x: *mut C_tensor, scale: f64, add: u8, total: *mut C_tensor) -> *mut c_char;
-    pub(crate) fn m2t_dequantise(total: *mut C_tensor, scale: f64, x: *mut C_tensor) -> *mut c_char;
+    pub(crate) fn m2t_largest(x: *const C_tensor, out: *mut f64) -> *mut c_char;
+    pub(crate) fn m2t_square(x: *const C_tensor, out: *mut f64) -> *mut c_char;
+    pub(crate) fn m2t_quantise(x: *const C_tensor, scale: f64, add: u8, total: *mut C_tensor) -> *mut c_char;
+    pub(crate) fn m2t_dequantise(total: *const C_tensor, scale: f64, x: *mut C_tensor) -> *mut c_char;
     pub(crate) fn m2t_descend(
         p: *mut C_tensor,
         buffer: *mut C_tensor,
-        g: *mut C_tensor,
+        g: *const C_tensor,
         momentum: f64,
         inner: f64,
         decay: f64,
         outer: f64,
     ) -> *mut c_char;
     pub(crate) fn m2t_add_scaled(sum: *mut C_tensor, x: *const C_tensor, factor: f64) -> *mut c_char;
-    pub(crate) fn m2t_follow(teacher: *mut C_tensor, student: *mut C_tensor, momentum: f64) -> *mut c_char;
+    pub(crate) fn m2t_follow(teacher: *mut C_tensor, student: *const C_tensor, momentum: f64) -> *mut c_char;
 
     pub(crate) fn m2t_keep_memory() -> *mut c_char;
     pub(crate) fn m2t_arithmetic(deterministic: u8) -> *mut c_char;
@@ -157,7 +156,7 @@ pub(crate) unsafe fn taken(text: *mut c_char) -> String {
     }
 }
 
-/// Cuts the text at its first NUL. Addresses and paths contain none.
-pub(crate) fn c_string(text: &str) -> CString {
-    CString::new(text.split('\0').next().unwrap_or_default()).expect("the text was cut at its first NUL")
+/// Returns an address as the shim expects it.
+pub(crate) fn c_string(address: IpAddr) -> CString {
+    CString::new(address.to_string()).expect("an address contains no NUL")
 }

@@ -61,7 +61,7 @@ fn measure(options: &CheckpointBenchOptions) -> anyhow::Result<CheckpointBenchRe
     let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &options.sets, None)?;
     m2t_torch::set_threads(recipe.training.threads_per_device);
     let (world, group, ranks) = (recipe.training.world, SingleDevice::default(), [Rank(0)]);
-    let mut state = State::initial(&recipe, &ranks, Device::Cpu)?;
+    let mut state = State::initial(&recipe, &ranks, Device::Cpu);
     let buffers = BufferPool::default();
     buffers.preallocate(state.n_frozen_bytes(world));
     let metadata = CheckpointMetadata {
@@ -92,7 +92,7 @@ fn measure(options: &CheckpointBenchOptions) -> anyhow::Result<CheckpointBenchRe
             Ok(load(
                 &answer.checkpoint,
                 &found,
-                State::blank(&recipe, &ranks, Device::Cpu)?,
+                State::blank(&recipe, &ranks, Device::Cpu),
             )?)
         });
         answer.load.push(took);

@@ -20,13 +20,14 @@ pub fn finish_views(levels: &Tensor, views: &[ViewParameters], normalization: No
             images.jitter(place, views);
         }
         images.blur(views);
-        images.apply_where(views, |view| view.grayscale, |x| luma(x).expand_as(x));
-        images.apply_where(views, |view| view.flip, |x| x.flip([3]));
-        images.apply_where(
-            views,
-            |view| view.solarize,
-            |x| x.where_self(&x.lt(128), &(255.0 - x)),
-        );
+        let those = |is_asked: fn(&ViewParameters) -> bool| {
+            views.iter().map(move |view| is_asked(view).then_some(1.0))
+        };
+        images.change(those(|view| view.grayscale), |x, _| luma(x).expand_as(x));
+        images.change(those(|view| view.flip), |x, _| x.flip([3]));
+        images.change(those(|view| view.solarize), |x, _| {
+            x.where_self(&x.lt(128), &(255.0 - x))
+        });
         normalize(&images.0, normalization)
     })
 }
@@ -47,57 +48,36 @@ struct ImageBatch(Tensor);
 impl ImageBatch {
     /// Applies the operation that each image has at position `place` of its jitter.
     fn jitter(&mut self, place: usize, views: &[ViewParameters]) {
-        let at = |pick: fn(Jitter) -> Option<f64>| {
-            let drawn = views.iter().map(|view| view.jitter.get(place).copied());
-            select(drawn.map(|operation| operation.and_then(pick)))
-        };
-        self.change(
-            at(|operation| match operation {
-                Jitter::Brightness(factor) => Some(factor),
-                _ => None,
-            }),
-            |x, factor| whole(&(x * factor)),
-        );
-        self.change(
-            at(|operation| match operation {
-                Jitter::Contrast(factor) => Some(factor),
-                _ => None,
-            }),
-            |x, factor| blend(&mean_luma(x), x, factor),
-        );
-        self.change(
-            at(|operation| match operation {
-                Jitter::Saturation(factor) => Some(factor),
-                _ => None,
-            }),
-            |x, factor| blend(&luma(x), x, factor),
-        );
-        self.change(
-            at(|operation| match operation {
-                Jitter::Hue(turn) => Some(f64::from((turn * 255.0) as i32 as u8)),
-                _ => None,
-            }),
-            turn_hue,
-        );
+        let [mut brightness, mut contrast, mut saturation, mut hue] =
+            [(); JITTERS].map(|()| vec![None; views.len()]);
+        for (i, view) in views.iter().enumerate() {
+            match view.jitter.get(place).copied() {
+                Some(Jitter::Brightness(factor)) => brightness[i] = Some(factor),
+                Some(Jitter::Contrast(factor)) => contrast[i] = Some(factor),
+                Some(Jitter::Saturation(factor)) => saturation[i] = Some(factor),
+                Some(Jitter::Hue(turn)) => hue[i] = Some(f64::from((turn * 255.0) as i32 as u8)),
+                None => {}
+            }
+        }
+        self.change(brightness, |x, factor| whole(&(x * factor)));
+        self.change(contrast, |x, factor| blend(&mean_luma(x), x, factor));
+        self.change(saturation, |x, factor| blend(&luma(x), x, factor));
+        self.change(hue, turn_hue);
     }
 
     /// Blurs one filter radius at a time, because filters of one radius differ only in their weights.
     fn blur(&mut self, views: &[ViewParameters]) {
-        let filters: Vec<Option<BoxFilter>> = views
-            .iter()
-            .map(|view| view.blur_sigma.map(|sigma| BoxFilter::for_sigma(sigma as f32)))
-            .map(|filter| filter.filter(|filter| !filter.is_identity()))
-            .collect();
-        let largest = filters.iter().flatten().map(|filter| filter.radius).max();
+        let filter = |view: &ViewParameters| {
+            let filter = BoxFilter::for_sigma(view.blur_sigma? as f32);
+            (!filter.is_identity()).then_some(filter)
+        };
+        let weight = |weight: u32| f64::from(weight) / f64::from(BoxFilter::ONE);
+        let largest = views.iter().filter_map(filter).map(|filter| filter.radius).max();
         for radius in 0..=largest.unwrap_or(0) {
-            let of_radius = || {
-                filters
-                    .iter()
-                    .map(|filter| filter.filter(|filter| filter.radius == radius))
-            };
-            let weight = |weight: u32| f64::from(weight) / f64::from(BoxFilter::ONE);
-            let inner = select(of_radius().map(|filter| filter.map(|filter| weight(filter.inner))));
-            let outer = select(of_radius().map(|filter| filter.map(|filter| weight(filter.outer)))).numbers;
+            let of_radius = |view| filter(view).filter(|filter| filter.radius == radius);
+            let inner = views.iter().map(|view| Some(weight(of_radius(view)?.inner)));
+            let filters = views.iter().filter_map(of_radius);
+            let outer: Vec<f32> = filters.map(|filter| weight(filter.outer) as f32).collect();
             self.change(inner, |x, inner| {
                 let outer = column(&outer, x);
                 let mut x = x.shallow_clone();
@@ -111,18 +91,14 @@ impl ImageBatch {
         }
     }
 
-    fn apply_where(
+    /// Changes the images that have a number. `change` gets them, and their numbers as a [`column()`].
+    fn change(
         &mut self,
-        views: &[ViewParameters],
-        is_asked: impl Fn(&ViewParameters) -> bool,
-        change: impl Fn(&Tensor) -> Tensor,
+        numbers: impl IntoIterator<Item = Option<f64>>,
+        change: impl Fn(&Tensor, &Tensor) -> Tensor,
     ) {
-        let chosen = select(views.iter().map(|view| is_asked(view).then_some(1.0)));
-        self.change(chosen, |x, _| change(x));
-    }
-
-    fn change(&mut self, selected: Selected, change: impl Fn(&Tensor, &Tensor) -> Tensor) {
-        let Selected { rows, numbers } = selected;
+        let selected = |(row, number): (i64, Option<f64>)| Some((row, number? as f32));
+        let (rows, numbers): (Vec<_>, Vec<_>) = (0..).zip(numbers).filter_map(selected).unzip();
         if rows.is_empty() {
             return;
         }
@@ -131,20 +107,6 @@ impl ImageBatch {
         let changed = change(&chosen, &column(&numbers, &chosen));
         self.0 = self.0.index_copy(0, &rows, &changed);
     }
-}
-
-/// Rows of a batch, and one number for each.
-struct Selected {
-    rows: Vec<i64>,
-    numbers: Vec<f32>,
-}
-
-fn select(numbers: impl Iterator<Item = Option<f64>>) -> Selected {
-    let (rows, numbers) = (0..)
-        .zip(numbers)
-        .filter_map(|(row, number)| Some((row, number? as f32)))
-        .unzip();
-    Selected { rows, numbers }
 }
 
 /// Returns one number per image as [b, 1, 1, 1], on the device of `x`.
@@ -208,25 +170,17 @@ fn rgb(hue: &Tensor, saturation: &Tensor, value: &Tensor) -> Tensor {
             of[number].where_self(&sector.eq(number as i64), &channel)
         })
     };
-    Tensor::cat(
-        &[
-            channel([value, &falling, &low, &low, &rising, value]),
-            channel([&rising, value, value, &falling, &low, &low]),
-            channel([&low, &low, &rising, value, value, &falling]),
-        ],
-        1,
-    )
+    let red = channel([value, &falling, &low, &low, &rising, value]);
+    let green = channel([&rising, value, value, &falling, &low, &low]);
+    let blue = channel([&low, &low, &rising, value, value, &falling]);
+    Tensor::cat(&[red, green, blue], 1)
 }
 
 /// Applies one rounded pass of the box filter along an axis. Pixels beyond the edge repeat the edge.
 fn box_filter(x: &Tensor, axis: i64, radius: i64, inner: &Tensor, outer: &Tensor) -> Tensor {
     let margin = radius + 1;
-    let padding = if axis == 3 {
-        [margin, margin, 0, 0]
-    } else {
-        [0, 0, margin, margin]
-    };
-    let padded = x.replication_pad2d(padding);
+    let (across, down) = if axis == 3 { (margin, 0) } else { (0, margin) };
+    let padded = x.replication_pad2d([across, across, down, down]);
     let n = x.size()[axis as usize];
     let seen = |shift: i64| padded.narrow(axis, shift, n);
     let bulk = (2..=2 * radius + 1).fold(seen(1), |sum, shift| sum + seen(shift));

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use m2t_common::gpu::GpuName;
 use m2t_torch::collective::nccl::NcclBackend;
-use m2t_torch::collective::{Collective, DeviceRelease, Handle, Nccl, ReduceOp};
+use m2t_torch::collective::{Collective, DeviceRelease, Nccl, ReduceOp};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tch::{Kind, Tensor};
 
 use crate::hardware::Hardware;
-use crate::measure::{GroupOptions, by_nccl};
+use crate::measure::GroupOptions;
 
 /// 25 MiB of float32, the size of a gradient bucket.
 const N: i64 = 25 * (1 << 20) / 4;
@@ -44,14 +44,15 @@ pub fn check_gpu(name: &GpuName, options: &GroupOptions, say: impl Fn(Value)) ->
         unreachable!("a GPU was named");
     };
     let began = Instant::now();
-    let meet = |id: &str| {
+    let meet = |id: String| {
         if options.devices > 1 {
             say(json!({ "meet": id }));
         }
     };
-    let first = by_nccl(options, &backend, meet).context("cannot create the first group")?;
+    let first = options.meeting()?.by_nccl(&backend, meet);
+    let first = first.context("cannot create the first group")?;
     let made = began.elapsed();
-    sums_right(&first, &backend).context("the first group does not work")?;
+    sums_right(&*first, &backend).context("the first group does not work")?;
     if options.devices > 1 {
         say(json!({ "reducing": true }));
         reduce_until_silence(&first, &Tensor::zeros([N], (Kind::Float, backend.tensors)));
@@ -68,9 +69,10 @@ pub fn check_gpu(name: &GpuName, options: &GroupOptions, say: impl Fn(Value)) ->
         "the first group still works after its abort"
     );
     let began = Instant::now();
-    let second = by_nccl(&ALONE, &backend, |_| {}).context("cannot create a second group in this process")?;
+    let second = ALONE.meeting()?.by_nccl(&backend, drop);
+    let second = second.context("cannot create a second group in this process")?;
     let made_anew = began.elapsed();
-    sums_right(&second, &backend).context("the second group does not work")?;
+    sums_right(&*second, &backend).context("the second group does not work")?;
     Ok(GpuCheck {
         nccl: backend.library.version().to_string(),
         made_seconds: made.as_secs_f64(),
@@ -87,29 +89,21 @@ fn reduce_until_silence(group: &Nccl, vector: &Tensor) {
             while progress.recv_timeout(SILENCE).is_ok() {}
             group.abort();
         });
-        while group
-            .all_reduce(vector, ReduceOp::Sum)
-            .and_then(Handle::wait)
-            .is_ok()
-            && done.send(()).is_ok()
-        {}
+        let reduce = || group.all_reduce(vector, ReduceOp::Sum)?.wait();
+        while reduce().is_ok() && done.send(()).is_ok() {}
     });
 }
 
 /// Checks sums of equal vectors, for each element type, on the GPU and from the CPU.
-fn sums_right(group: &Nccl, backend: &NcclBackend) -> anyhow::Result<()> {
+fn sums_right(group: &dyn Collective, backend: &NcclBackend) -> anyhow::Result<()> {
     for kind in [Kind::Float, Kind::Double, Kind::Int64] {
         let vector = Tensor::arange(N, (kind, backend.tensors)).remainder(4093);
         let expected = &vector * group.size() as i64;
         group.all_reduce(&vector, ReduceOp::Sum)?.wait()?;
         ensure!(vector == expected, "a sum of {kind:?} is wrong");
     }
-    let mut here = Tensor::from_slice(&[1.5f64, -2.0]);
-    group.all_reduce_blocking(&mut here, ReduceOp::Max)?;
-    ensure!(
-        Vec::<f64>::try_from(&here)? == [1.5, -2.0],
-        "a maximum of vectors on the CPU is wrong"
-    );
+    let largest = group.combine(&[1.5f64, -2.0], ReduceOp::Max)?;
+    ensure!(largest == [1.5, -2.0], "a maximum of vectors on the CPU is wrong");
     group.barrier()?.wait()?;
     Ok(())
 }

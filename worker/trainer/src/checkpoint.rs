@@ -10,7 +10,7 @@ pub use m2t_weights::checkpoint::{CheckpointError, CheckpointMetadata, find, man
 use m2t_weights::snapshot::TensorRefs;
 
 use crate::progress;
-pub use load::{LoadError, load, restored};
+pub use load::{LoadError, load};
 pub use writer::{CheckpointJob, CheckpointWriter, WritePolicy};
 
 /// Writes the tensors durably below `folder`, the run's `checkpoints/`, and counts as progress.

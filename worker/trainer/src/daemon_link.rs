@@ -7,13 +7,14 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, bail};
 use m2t_common::Generation;
 use m2t_common::report::DeviceEvent;
 use m2t_common::trainer_protocol::{FromTrainer, GenerationConfig, MAX_LINE, Prepare, ToTrainer};
+use parking_lot::Mutex;
 
 use crate::membership::{MemberStatus, Membership};
 
@@ -49,7 +50,10 @@ impl DaemonConnection {
         std::thread::Builder::new()
             .name("daemon link".to_owned())
             .spawn(move || {
-                MessageListener::new(tasks).listen(reader);
+                let mut listener = MessageListener { tasks, current: None };
+                if let Err(error) = listener.listen(BufReader::new(reader)) {
+                    tracing::error!("cannot read a message of the daemon: {error:#}");
+                }
                 gone();
             })
             .context("cannot start a thread")?;
@@ -62,8 +66,7 @@ impl EventSink for DaemonConnection {
     fn send(&self, generation: Generation, event: DeviceEvent) {
         let mut line = serde_json::to_vec(&FromTrainer { generation, event }).expect("events are plain data");
         line.push(b'\n');
-        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Err(error) = writer.write_all(&line) {
+        if let Err(error) = self.writer.lock().write_all(&line) {
             tracing::warn!("cannot send an event to the daemon: {error}");
         }
     }
@@ -87,21 +90,15 @@ struct MessageListener {
 }
 
 impl MessageListener {
-    fn new(tasks: Sender<TrainerTask>) -> Self {
-        Self { tasks, current: None }
-    }
-
     /// Handles messages until the connection closes or a message is invalid.
-    fn listen(&mut self, reader: UnixStream) {
-        let mut lines = MessageReader(BufReader::new(reader));
+    fn listen(&mut self, mut reader: impl BufRead) -> anyhow::Result<()> {
         loop {
-            match lines.next() {
-                Ok(Some(line)) => self.handle(line),
-                Ok(None) => return,
-                Err(error) => {
-                    tracing::error!("cannot read a message of the daemon: {error:#}");
-                    return;
-                }
+            let mut line = Vec::new();
+            (&mut reader).take(MAX_LINE as u64).read_until(b'\n', &mut line)?;
+            match line.last() {
+                None => return Ok(()),
+                Some(b'\n') => self.handle(serde_json::from_slice(&line)?),
+                Some(_) => bail!("the message is incomplete, or longer than {MAX_LINE} bytes"),
             }
         }
     }
@@ -162,19 +159,5 @@ impl MessageListener {
     fn submit(&self, task: TrainerTask) {
         // Fails only if the process is about to end.
         let _ = self.tasks.send(task);
-    }
-}
-
-struct MessageReader(BufReader<UnixStream>);
-
-impl MessageReader {
-    fn next(&mut self) -> anyhow::Result<Option<ToTrainer>> {
-        let mut line = Vec::new();
-        (&mut self.0).take(MAX_LINE as u64).read_until(b'\n', &mut line)?;
-        match line.last() {
-            None => Ok(None),
-            Some(b'\n') => Ok(Some(serde_json::from_slice(&line)?)),
-            Some(_) => bail!("the message is incomplete, or longer than {MAX_LINE} bytes"),
-        }
     }
 }

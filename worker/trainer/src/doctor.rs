@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use m2t_common::gpu::GpuInfo;
 use m2t_common::torch_info::{CudaStatus, GpuStatus, NcclStatus, TorchInfo};
 use m2t_torch::collective::nccl::{Library, NcclError};
 use m2t_torch::cuda::{self, Context, CudaError, Driver};
@@ -37,15 +38,12 @@ fn cuda_facts(loaded: Result<Arc<Driver>, CudaError>) -> CudaStatus {
     }
 }
 
-fn gpu_facts(driver: &Arc<Driver>, gpu: cuda::Gpu) -> GpuStatus {
-    let context = Context::retain(driver, gpu.ordinal);
+fn gpu_facts(driver: &Arc<Driver>, gpu: GpuInfo) -> GpuStatus {
+    let context = Context::retain(driver, gpu.number);
     let memory = context.and_then(|context| Ok((context.memory()?.total, context.check_unused().err())));
-    let (memory, trouble) = match memory {
-        Ok((memory, held)) => (memory, held),
-        Err(error) => (0, Some(error)),
-    };
+    let (memory, trouble) = memory.unwrap_or_else(|error| (0, Some(error)));
     GpuStatus {
-        number: gpu.ordinal,
+        number: gpu.number,
         uuid: gpu.uuid,
         name: gpu.name,
         memory,

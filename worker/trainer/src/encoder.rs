@@ -4,20 +4,23 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use m2t_common::Rank;
 use m2t_common::evaluation::EncoderKind;
-use m2t_common::recipe::{LinearHead, Model, Recipe};
+use m2t_common::recipe::{LinearHead, Recipe};
 use m2t_common::sampler::{Permutation, Sample};
 use m2t_data::Index;
 use m2t_data::loader::{CenterCrop, center_views};
+use m2t_weights::layout::{Parameter, ParameterRole};
+use m2t_weights::snapshot::Snapshot;
+use parking_lot::Mutex;
 use tch::{Device, Kind, Tensor};
 
 use crate::checkpoint;
-use crate::model::Network;
 use crate::model::norm::{FrozenNorm, Statistics, TeacherNorm};
+use crate::model::{Network, Normalise};
 use crate::state::{State, StatisticsSet, activations, kind};
 
 /// Images per forward pass. Part of the result, because libtorch may sum other batch sizes in another order.
@@ -44,11 +47,27 @@ impl FrozenEncoder {
         };
         Self {
             weights: parameters.views.iter().map(Tensor::detach).collect(),
-            statistics: statistics.share(),
+            statistics: statistics.map(Tensor::shallow_clone),
             activations: kind(recipe),
             device: state.device(),
             network,
         }
+    }
+
+    /// Returns an encoder of the checkpoint in `folder`, on the CPU. With per-rank statistics it has those of rank 0,
+    /// as in every evaluation. A random one must then be [`Self::calibrated`].
+    pub fn restored(
+        recipe: &Recipe,
+        snapshot: &Snapshot,
+        folder: &Path,
+        side: EncoderKind,
+    ) -> anyhow::Result<Self> {
+        let state = if side == EncoderKind::Random {
+            State::initial(recipe, &[Rank(0)], Device::Cpu)
+        } else {
+            State::restored(recipe, snapshot).with_context(|| folder.display().to_string())?
+        };
+        Ok(Self::of(recipe, &state, side, state.statistics.for_rank(Rank(0))))
     }
 
     /// Loads the encoder that a linear recipe names. Fails if the recipe was written for another checkpoint.
@@ -70,51 +89,34 @@ impl FrozenEncoder {
         );
         let (theirs, ours) = (&manifest.recipe.model, &recipe.model);
         ensure!(
-            is_same_encoder(theirs, ours),
+            (theirs.arch, theirs.channels, theirs.stem) == (ours.arch, ours.channels, ours.stem),
             "the encoder of {} is {theirs:?}, but the recipe says {ours:?}; change the recipe",
             folder.display()
         );
-        let state = match linear.side {
-            EncoderKind::Random => State::initial(&manifest.recipe, &[Rank(0)], Device::Cpu)?,
-            EncoderKind::Student | EncoderKind::Teacher => {
-                checkpoint::restored(&manifest.recipe, &snapshot, &folder)?
-            }
-        };
-        let encoder = Self::of(
-            &manifest.recipe,
-            &state,
-            linear.side,
-            state.statistics.for_rank(Rank(0)),
-        );
-        let encoder = match linear.side {
-            EncoderKind::Random => encoder.calibrated(train, CenterCrop::of(recipe))?,
-            EncoderKind::Student | EncoderKind::Teacher => encoder,
-        };
-        Ok(encoder.cast(activations(recipe), device))
+        let mut encoder = Self::restored(&manifest.recipe, &snapshot, &folder, linear.side)?;
+        if linear.side == EncoderKind::Random {
+            encoder = encoder.calibrated(train, CenterCrop::of(recipe))?;
+        }
+        Ok(encoder.cast(recipe, device))
     }
 
-    /// Copies the encoder to `device`, with convolutions in the type `activations`.
-    fn cast(self, activations: Kind, device: Device) -> Self {
+    /// Copies the encoder to `device`, with convolutions in the type of the recipe's activations.
+    fn cast(self, recipe: &Recipe, device: Device) -> Self {
         let prefix = self.network.encoder_extent;
         let parameters = self.network.layout.parameters[..prefix.n_parameters].iter();
         // With bfloat16 activations, normalisation stays in float32.
-        let statistics = if activations == Kind::BFloat16 {
-            Kind::Float
-        } else {
-            activations
-        };
-        let there = |(own, parameter): (&Tensor, &m2t_weights::layout::Parameter)| {
-            use m2t_weights::layout::ParameterRole::{Convolution, NormBias, NormWeight};
+        let (activations, statistics) = (activations(recipe), kind(recipe));
+        let there = |(own, parameter): (&Tensor, &Parameter)| {
             let kind = match parameter.role {
-                Convolution => activations,
-                NormWeight | NormBias => statistics,
+                ParameterRole::Convolution => activations,
+                ParameterRole::NormWeight | ParameterRole::NormBias => statistics,
                 _ => own.kind(),
             };
             own.to_kind(kind).to_device(device)
         };
         Self {
             weights: self.weights.iter().zip(parameters).map(there).collect(),
-            statistics: self.statistics.to_kind(statistics).on(device),
+            statistics: self.statistics.map(|x| x.to_kind(statistics).to_device(device)),
             network: self.network,
             activations,
             device,
@@ -128,42 +130,33 @@ impl FrozenEncoder {
 
     /// Computes features [n, d] from images [n, 3, H, W] of any type on any device.
     pub fn features(&self, images: &Tensor) -> Tensor {
+        let statistics = &self.statistics;
+        self.forward(images, &mut FrozenNorm { statistics })
+    }
+
+    fn forward(&self, images: &Tensor, norm: &mut impl Normalise) -> Tensor {
         let images = images.to_device(self.device).to_kind(self.activations);
-        let mut norm = FrozenNorm {
-            statistics: &self.statistics,
-        };
-        tch::no_grad(|| self.network.features(&images, &self.weights, &mut norm))
+        tch::no_grad(|| self.network.features(&images, &self.weights, norm))
     }
 
     /// Sets the statistics to the mean over chunks of training images, each normalised by its own statistics.
     pub fn calibrated(mut self, train: &Index, crop: CenterCrop) -> anyhow::Result<Self> {
-        let mut total = self.statistics.copy();
-        let (_, _) = (total.mean.zero_(), total.var.zero_());
+        let mut total = self.statistics.map(Tensor::zeros_like);
         // Neighbouring files have the same class, so the images are sampled from the whole set.
         let look = ImageSet::sampled(train, CALIBRATION, crop);
         // A partial chunk may be too small to have a variance.
         let n_chunks = (look.n_images() / CHUNK).max(1);
         for chunk in 0..n_chunks {
-            let images = look
-                .images(chunk)?
-                .decoded()
-                .to_device(self.device)
-                .to_kind(self.activations);
+            let ChunkImages { images, labels } = look.images(chunk)?;
             let mut norm = TeacherNorm::new(&self.statistics, 1.0);
-            let _ = tch::no_grad(|| self.network.features(&images, &self.weights, &mut norm));
+            let _ = self.forward(&labels.known(&images).0, &mut norm);
             let batch = norm.into_moments().batch;
             total.mean += batch.mean;
             total.var += batch.var;
         }
-        total.mean /= n_chunks as f64;
-        total.var /= n_chunks as f64;
-        self.statistics = total;
+        self.statistics = total.map(|sum| sum / n_chunks as f64);
         Ok(self)
     }
-}
-
-fn is_same_encoder(one: &Model, other: &Model) -> bool {
-    (one.arch, one.channels, one.stem) == (other.arch, other.channels, other.stem)
 }
 
 /// Images of a folder as evaluations see them: cropped at the centre, in chunks of [`CHUNK`].
@@ -199,12 +192,6 @@ impl ChunkLabels {
     }
 }
 
-impl ChunkImages {
-    pub fn decoded(&self) -> Tensor {
-        self.labels.known(&self.images).0
-    }
-}
-
 impl ImageSet {
     /// Takes all images in index order.
     pub fn all(index: &Index, crop: CenterCrop) -> Self {
@@ -237,8 +224,7 @@ impl ImageSet {
 
     /// Number of images in a chunk.
     pub fn n_in(&self, chunk: u64) -> usize {
-        let range = self.range(chunk);
-        usize::try_from(range.end - range.start).unwrap_or_default()
+        self.range(chunk).count()
     }
 
     fn range(&self, chunk: u64) -> std::ops::Range<u64> {
@@ -253,17 +239,11 @@ impl ImageSet {
         let mut labels: Vec<Option<u32>> = self.labels(chunk).into_iter().map(Some).collect();
         for (image, file) in &loaded.damaged {
             labels[(image.0 - self.range(chunk).start) as usize] = None;
-            if self
-                .named
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .insert(*image)
-            {
-                let path = self.root().join(&file.path);
+            if self.named.lock().insert(*image) {
+                let (path, reason) = (self.root().join(&file.path), &file.reason);
                 tracing::warn!(
-                    "leaving out {}, which cannot be decoded: {}",
-                    path.display(),
-                    file.reason
+                    "leaving out {}, which cannot be decoded: {reason}",
+                    path.display()
                 );
             }
         }

@@ -11,15 +11,14 @@
 //! sums are exact. An offline evaluation runs this code with a group of one device.
 
 pub mod accuracy;
-pub mod chunk_share;
 pub mod knn;
+mod lockstep;
 pub mod probe;
 
 use std::time::Instant;
 
 use anyhow::Context;
-use m2t_common::Step;
-use m2t_common::evaluation::{EncoderKind, Evaluation, KnnSettings, Method};
+use m2t_common::evaluation::{Evaluation, KnnSettings, Method};
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::{EvaluationMode, LIGHT_HELD_OUT, LIGHT_MEMORY, Recipe};
 use m2t_data::Index;
@@ -30,12 +29,12 @@ use m2t_torch::collective::{Collective, ReduceOp};
 use tch::Tensor;
 
 use crate::encoder::{ChunkImages, ChunkLabels, FrozenEncoder, ImageSet};
-use crate::group_exit::GroupExit;
+use crate::model::unit;
 use crate::objective::{Candidates, Objective};
 use crate::state::State;
 use accuracy::Accuracy;
-use chunk_share::{ChunkShare, EvaluationFailure, RoundsOutcome};
 use knn::NeighbourSearch;
+pub use lockstep::EvaluationGroup;
 use probe::{RIDGE, RidgeSums};
 
 #[derive(Debug)]
@@ -48,15 +47,24 @@ pub struct Evaluator {
     pub settings: KnnSettings,
 }
 
-/// Result of an evaluation. All devices get the same variant.
-#[derive(Debug)]
-pub enum EvaluationOutcome {
-    Figures(Vec<Evaluation>),
-    /// A device could not do its part. It gets the cause; the other devices learn which one it was.
-    Failed(EvaluationFailure),
-    /// A stop request interrupted the evaluation. It is repeated after the resume.
+/// Why an evaluation has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum EvaluationError {
+    /// A device could not do its part. It gets the cause; all other devices learn which one it was.
+    #[error("{0}")]
+    Failed(String),
+    /// A stop request interrupted the evaluation on all devices. It is repeated after the resume.
+    #[error("the evaluation was stopped")]
     Interrupted(StopRequest),
+    #[error(transparent)]
+    Collective(#[from] TorchError),
+    /// The probe's regression has no solution.
+    #[error("{0:#}")]
+    Unsolvable(anyhow::Error),
 }
+
+/// The results of one encoder or classifier, by method.
+pub type Accuracies = Vec<(Method, Accuracy)>;
 
 /// An encoder's unit-length features of this device's chunks.
 #[derive(Debug)]
@@ -79,34 +87,28 @@ impl DeviceFeatures {
     /// Splits `chunks` at `n_memory`. A device without a chunk gets the feature width from the others.
     fn new(chunks: Vec<ChunkFeatures>, n_memory: u64, group: &dyn Collective) -> Result<Self, TorchError> {
         let own = chunks.first().map_or(0, |features| features.rows.size()[1]);
-        let mut widest = Tensor::from_slice(&[own]);
-        group.all_reduce_blocking(&mut widest, ReduceOp::Max)?;
+        let width = group.combine(&[own], ReduceOp::Max)?[0];
         let (memory, mut held_out): (Vec<_>, Vec<_>) =
             chunks.into_iter().partition(|features| features.chunk < n_memory);
         for features in &mut held_out {
             features.chunk -= n_memory;
         }
         Ok(Self {
-            width: widest.int64_value(&[0]),
+            width,
             memory,
             held_out,
         })
     }
 }
 
-/// The devices that evaluate together, and who follows them.
-#[derive(Clone, Copy)]
-pub struct EvaluationGroup<'a> {
-    pub group: &'a dyn Collective,
-    pub observer: &'a dyn EvaluationObserver,
-}
-
 /// Follows the progress of an evaluation, and can interrupt it.
 pub trait EvaluationObserver {
     /// Reports the number of finished rounds, and their total.
-    fn progress(&self, round: u64, of: u64);
+    fn progress(&self, _round: u64, _of: u64) {}
     /// Returns the stop request that this device has received.
-    fn stop_request(&self) -> StopRequest;
+    fn stop_request(&self) -> StopRequest {
+        StopRequest::Continue
+    }
     /// Loads a chunk of images. May wait until they can be read.
     fn load(&self, images: &ImageSet, chunk: u64) -> anyhow::Result<ChunkImages> {
         images.images(chunk)
@@ -117,32 +119,21 @@ pub trait EvaluationObserver {
 #[derive(Clone, Copy, Debug)]
 pub struct NoObserver;
 
-impl EvaluationObserver for NoObserver {
-    fn progress(&self, _: u64, _: u64) {}
-
-    fn stop_request(&self) -> StopRequest {
-        StopRequest::Continue
-    }
-}
+impl EvaluationObserver for NoObserver {}
 
 impl Evaluator {
     /// Creates the evaluation that a recipe asks for. Fails if the two folders have different classes.
     pub fn new(recipe: &Recipe, train: &Index, held_out: &Index) -> anyhow::Result<Self> {
         require_same_classes(train, held_out)?;
         let crop = CenterCrop::of(recipe);
-        let (memory, held_out) = match recipe.run.evaluate {
-            EvaluationMode::Light => (
-                ImageSet::sampled(train, LIGHT_MEMORY, crop),
-                ImageSet::sampled(held_out, LIGHT_HELD_OUT, crop),
-            ),
-            EvaluationMode::Full | EvaluationMode::Off => {
-                (ImageSet::all(train, crop), ImageSet::all(held_out, crop))
-            }
+        let images = |index, n_light| match recipe.run.evaluate {
+            EvaluationMode::Light => ImageSet::sampled(index, n_light, crop),
+            EvaluationMode::Full | EvaluationMode::Off => ImageSet::all(index, crop),
         };
         Ok(Self {
             n_classes: u32::try_from(train.classes().count()).context("too many classes")?,
-            memory,
-            held_out,
+            memory: images(train, LIGHT_MEMORY),
+            held_out: images(held_out, LIGHT_HELD_OUT),
             settings: recipe.run.knn_settings(),
         })
     }
@@ -154,131 +145,95 @@ impl Evaluator {
         objective: &dyn Objective,
         state: &State,
         devices: EvaluationGroup<'_>,
-    ) -> Result<EvaluationOutcome, GroupExit> {
+    ) -> Result<Vec<Evaluation>, EvaluationError> {
         let statistics = state.statistics.of_rank_0(recipe.training.world, devices.group)?;
-        match objective.candidates(state, &statistics) {
+        let began = Instant::now();
+        devices.require_same_images(&self.held_out)?;
+        let (sides, results) = match objective.candidates(state, &statistics) {
             Candidates::Encoders(sides) => {
-                let encoder =
-                    |&side: &EncoderKind| (side, FrozenEncoder::of(recipe, state, side, &statistics));
+                let encoder = |&side| FrozenEncoder::of(recipe, state, side, &statistics);
                 let encoders: Vec<_> = sides.iter().map(encoder).collect();
-                self.evaluate_encoders(state.step, &encoders, devices)
+                (sides.to_vec(), self.evaluate_encoders(&encoders, devices)?)
             }
-            Candidates::Classifier(side, judge) => self.evaluate_head(state.step, side, &*judge, devices),
+            Candidates::Classifier(side, judge) => (vec![side], vec![self.evaluate_head(&*judge, devices)?]),
+        };
+        let (duration, mut figures) = (began.elapsed(), Vec::new());
+        for (encoder, accuracies) in sides.into_iter().zip(results) {
+            figures.extend(accuracies.into_iter().map(|(method, accuracy)| Evaluation {
+                step: state.step,
+                encoder,
+                method,
+                n_images: accuracy.n_images,
+                n_correct: accuracy.n_correct,
+                n_correct5: accuracy.n_correct5,
+                n_memory: self.memory.n_images(),
+                duration,
+            }));
         }
+        Ok(figures)
     }
 
     /// Evaluates encoders by nearest neighbours and by the linear probe.
     pub fn evaluate_encoders(
         &self,
-        step: Step,
-        encoders: &[(EncoderKind, FrozenEncoder)],
+        encoders: &[FrozenEncoder],
         devices: EvaluationGroup<'_>,
-    ) -> Result<EvaluationOutcome, GroupExit> {
-        let began = Instant::now();
-        let n_memory = self.memory.n_chunks();
-        let share = ChunkShare::of(devices, n_memory + self.held_out.n_chunks());
-        if let Some(refusal) = share.same_images(&self.held_out)? {
-            return Ok(EvaluationOutcome::Failed(refusal));
-        }
+    ) -> Result<Vec<Accuracies>, EvaluationError> {
+        let (n_memory, group) = (self.memory.n_chunks(), devices.group);
         let mut features: Vec<Vec<ChunkFeatures>> = encoders.iter().map(|_| Vec::new()).collect();
-        let look = |chunk: u64| -> anyhow::Result<()> {
-            let images = if chunk < n_memory {
-                devices.observer.load(&self.memory, chunk)?
-            } else {
-                devices.observer.load(&self.held_out, chunk - n_memory)?
+        devices.for_each_chunk(n_memory + self.held_out.n_chunks(), |chunk| {
+            let ChunkImages { images, labels } = match chunk.checked_sub(n_memory) {
+                None => devices.observer.load(&self.memory, chunk)?,
+                Some(chunk) => devices.observer.load(&self.held_out, chunk)?,
             };
-            for ((_, encoder), of_encoder) in encoders.iter().zip(&mut features) {
-                of_encoder.push(ChunkFeatures {
-                    chunk,
-                    rows: knn::unit(&encoder.features(&images.images)),
-                    labels: images.labels.clone(),
-                });
+            for (encoder, of_encoder) in encoders.iter().zip(&mut features) {
+                let (rows, labels) = (unit(&encoder.features(&images)), labels.clone());
+                of_encoder.push(ChunkFeatures { chunk, rows, labels });
             }
             Ok(())
+        })?;
+        let judge = |chunks| {
+            let features = DeviceFeatures::new(chunks, n_memory, group)?;
+            let neighbours = NeighbourSearch::new(self, &features, group)
+                .tally()?
+                .over(group)?;
+            let probe = self.probe(&features, group)?.over(group)?;
+            Ok(vec![(Method::Knn, neighbours), (Method::Probe, probe)])
         };
-        match share.run_in_lockstep(look)? {
-            RoundsOutcome::Done => {}
-            RoundsOutcome::Failed(refusal) => return Ok(EvaluationOutcome::Failed(refusal)),
-            RoundsOutcome::Interrupted(stop_request) => {
-                return Ok(EvaluationOutcome::Interrupted(stop_request));
-            }
-        }
-        let mut figures = Vec::new();
-        for ((side, _), features) in encoders.iter().zip(features) {
-            let features = DeviceFeatures::new(features, n_memory, devices.group)?;
-            let neighbours = NeighbourSearch::new(self, &features).tally(&share)?;
-            figures.push((*side, Method::Knn, neighbours.over(devices.group)?));
-            let probe = self.probe(&features, devices.group)?;
-            figures.push((*side, Method::Probe, probe.over(devices.group)?));
-        }
-        Ok(self.figures(step, &figures, began))
+        features.into_iter().map(judge).collect()
     }
 
     /// Evaluates a linear head; `judge` returns the logits of images.
     fn evaluate_head(
         &self,
-        step: Step,
-        side: EncoderKind,
         judge: &dyn Fn(&Tensor) -> Tensor,
         devices: EvaluationGroup<'_>,
-    ) -> Result<EvaluationOutcome, GroupExit> {
-        let began = Instant::now();
-        let share = ChunkShare::of(devices, self.held_out.n_chunks());
-        if let Some(refusal) = share.same_images(&self.held_out)? {
-            return Ok(EvaluationOutcome::Failed(refusal));
-        }
+    ) -> Result<Accuracies, EvaluationError> {
         let mut accuracy = Accuracy::default();
-        let look = |chunk: u64| -> anyhow::Result<()> {
+        devices.for_each_chunk(self.held_out.n_chunks(), |chunk| {
             let images = devices.observer.load(&self.held_out, chunk)?;
             let (logits, labels) = images.labels.known(&judge(&images.images));
             accuracy.add(&logits, &labels);
             Ok(())
-        };
-        match share.run_in_lockstep(look)? {
-            RoundsOutcome::Done => Ok(self.figures(
-                step,
-                &[(side, Method::Linear, accuracy.over(devices.group)?)],
-                began,
-            )),
-            RoundsOutcome::Failed(refusal) => Ok(EvaluationOutcome::Failed(refusal)),
-            RoundsOutcome::Interrupted(stop_request) => Ok(EvaluationOutcome::Interrupted(stop_request)),
-        }
+        })?;
+        Ok(vec![(Method::Linear, accuracy.over(devices.group)?)])
     }
 
     /// Fits the probe on all devices together, and classifies this device's chunks of held-out images.
-    fn probe(&self, features: &DeviceFeatures, group: &dyn Collective) -> Result<Accuracy, GroupExit> {
+    fn probe(&self, features: &DeviceFeatures, group: &dyn Collective) -> Result<Accuracy, EvaluationError> {
         let mut sums = RidgeSums::none(features.width, self.n_classes);
         for ChunkFeatures { rows, labels, .. } in &features.memory {
             let (rows, labels) = labels.known(rows);
             sums.add(&rows, &labels);
         }
-        let probe = sums.over(group)?.solve(RIDGE)?;
+        let sums = sums.over(group)?;
+        let probe = sums.solve(RIDGE).map_err(EvaluationError::Unsolvable)?;
         let mut accuracy = Accuracy::default();
         for ChunkFeatures { rows, labels, .. } in &features.held_out {
             let (rows, labels) = labels.known(rows);
-            probe.tally(&mut accuracy, &rows, &labels);
+            accuracy.add(&probe.scores(&rows), &labels);
         }
         Ok(accuracy)
-    }
-
-    fn figures(
-        &self,
-        step: Step,
-        figures: &[(EncoderKind, Method, Accuracy)],
-        began: Instant,
-    ) -> EvaluationOutcome {
-        let duration = began.elapsed();
-        let results = figures.iter().map(|(encoder, method, accuracy)| Evaluation {
-            step,
-            encoder: *encoder,
-            method: *method,
-            n_images: accuracy.n_images,
-            n_correct: accuracy.n_correct,
-            n_correct5: accuracy.n_correct5,
-            n_memory: self.memory.n_images(),
-            duration,
-        });
-        EvaluationOutcome::Figures(results.collect())
     }
 }
 

@@ -13,14 +13,16 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use itertools::izip;
 use m2t_common::recipe::Recipe;
 use m2t_common::sampler::Sample;
 use m2t_data::Index;
 use m2t_data::loader::{PrecomputedFeatures, PrecomputedImages};
 use m2t_torch::bytes_of;
+use parking_lot::Mutex;
 use tch::{Kind, Tensor};
 
 const FOLDER: &str = "features";
@@ -79,16 +81,10 @@ enum OwnFile {
 impl FeatureCache {
     /// Creates the cache of a run. Records of another recipe, data set or version are ignored.
     pub fn of(output: &Path, recipe: &Recipe, index: &Index, width: i64, kind: Kind) -> Self {
-        let mut name = blake3::Hasher::new();
-        for part in [
-            recipe.digest().to_string(),
-            index.facts().fingerprint,
-            env!("CARGO_PKG_VERSION").to_owned(),
-        ] {
-            name.update(part.as_bytes()).update(b"\n");
-        }
+        let (data, version) = (index.facts().fingerprint, env!("CARGO_PKG_VERSION"));
+        let name = blake3::hash(format!("{}\n{data}\n{version}\n", recipe.digest()).as_bytes());
         Self {
-            folder: output.join(FOLDER).join(&name.finalize().to_hex()[..16]),
+            folder: output.join(FOLDER).join(&name.to_hex()[..16]),
             width: width.unsigned_abs() as usize,
             kind,
             inner: Mutex::default(),
@@ -111,17 +107,13 @@ impl FeatureCache {
     /// Adds features [n, d] of views drawn in `epoch`. After a write error, nothing more is cached.
     pub fn insert(&self, epoch: u64, samples: &[Sample], features: &Tensor, classes: &[u32]) {
         assert_eq!(features.kind(), self.kind, "features are of one kind");
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if matches!(inner.own, OwnFile::GivenUp) {
             return;
         }
         let bytes = bytes_of(features);
         let mut records = Vec::with_capacity(samples.len() * self.record());
-        for ((sample, class), feature) in samples
-            .iter()
-            .zip(classes)
-            .zip(bytes.chunks_exact(self.feature()))
-        {
+        for (sample, class, feature) in izip!(samples, classes, bytes.chunks_exact(self.feature())) {
             if inner.places.contains_key(&(epoch, *sample)) {
                 continue;
             }
@@ -130,8 +122,7 @@ impl FeatureCache {
                 records.extend(number.to_le_bytes());
             }
             records.extend(feature);
-            let check = check(&records[begin..]);
-            records.extend(check);
+            records.extend(check(&records[begin..]));
         }
         if let Err(error) = self.append(&mut inner, &records) {
             inner.own = OwnFile::GivenUp;
@@ -155,7 +146,7 @@ impl FeatureCache {
         if matches!(inner.own, OwnFile::NotYet) {
             fs::create_dir_all(&self.folder)?;
             inner.own = OwnFile::Open(u32::try_from(inner.files.len()).unwrap_or(u32::MAX));
-            inner.files.push(new_file(&self.folder)?);
+            inner.files.push(CacheFile::create(&self.folder)?);
         }
         let OwnFile::Open(own) = inner.own else {
             return Ok(());
@@ -168,25 +159,18 @@ impl FeatureCache {
 
     /// Returns the features of all `samples`, or `None` if one of them is missing.
     fn get(&self, epoch: u64, samples: &[Sample]) -> Option<PrecomputedImages> {
-        let mut inner = self.lock();
-        let mut places = inner.all(epoch, samples);
-        if places.is_none()
-            && inner
-                .looked
-                .is_none_or(|looked| looked.elapsed() > REFRESH_INTERVAL)
-        {
+        let mut inner = self.inner.lock();
+        let is_stale = inner.looked.is_none_or(|at| at.elapsed() > REFRESH_INTERVAL);
+        let is_missing = |sample: &Sample| !inner.places.contains_key(&(epoch, *sample));
+        if is_stale && samples.iter().any(is_missing) {
             inner.looked = Some(Instant::now());
             self.refresh(&mut inner);
-            places = inner.all(epoch, samples);
         }
-        let places = places?;
-        let location = |location: &RecordLocation| {
-            (
-                Arc::clone(&inner.files[location.file as usize].file),
-                location.number,
-            )
+        let locate = |sample: &Sample| {
+            let RecordLocation { file, number } = *inner.places.get(&(epoch, *sample))?;
+            Some((Arc::clone(&inner.files[file as usize].file), number))
         };
-        let places: Vec<_> = places.iter().map(location).collect();
+        let places: Vec<_> = samples.iter().map(locate).collect::<Option<_>>()?;
         drop(inner);
         let mut known = PrecomputedImages::default();
         let mut record = vec![0; self.record()];
@@ -196,7 +180,7 @@ impl FeatureCache {
             let [drawn_in, of, class] = head(body);
             if !is_sound || check(body) != found || (drawn_in, of) != (epoch, sample.0) {
                 // Forgets the record, so that the image is computed again.
-                self.lock().places.remove(&(epoch, *sample));
+                self.inner.lock().places.remove(&(epoch, *sample));
                 return None;
             }
             known.features.extend(&body[HEAD..]);
@@ -212,12 +196,7 @@ impl FeatureCache {
             if !inner.files.iter().any(|source| source.path == path)
                 && let Ok(file) = File::open(&path)
             {
-                let file = Arc::new(file);
-                inner.files.push(CacheFile {
-                    path,
-                    file,
-                    n_known: 0,
-                });
+                inner.files.push(CacheFile::new(path, file));
             }
         }
         for file in 0..inner.files.len() {
@@ -244,17 +223,6 @@ impl FeatureCache {
     fn offset(&self, number: u32) -> u64 {
         u64::from(number) * self.record() as u64
     }
-
-    fn lock(&self) -> MutexGuard<'_, CacheState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl CacheState {
-    fn all(&self, epoch: u64, samples: &[Sample]) -> Option<Vec<RecordLocation>> {
-        let location = |sample: &Sample| self.places.get(&(epoch, *sample)).copied();
-        samples.iter().map(location).collect()
-    }
 }
 
 /// Converts classes to int64 `[n]`, as the loss expects them.
@@ -262,37 +230,28 @@ pub fn labels(classes: &[u32]) -> Tensor {
     Tensor::from_slice(&classes.iter().map(|class| i64::from(*class)).collect::<Vec<_>>())
 }
 
-/// Creates this process's file, with the first unused number.
-fn new_file(folder: &Path) -> io::Result<CacheFile> {
-    for number in 0u32.. {
-        let path = folder.join(format!("{number}.records"));
-        match File::options()
-            .read(true)
-            .append(true)
-            .create_new(true)
-            .open(&path)
-        {
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-            opened => {
-                let file = Arc::new(opened?);
-                return Ok(CacheFile {
-                    path,
-                    file,
-                    n_known: 0,
-                });
+impl CacheFile {
+    fn new(path: PathBuf, file: File) -> Self {
+        let (file, n_known) = (Arc::new(file), 0);
+        Self { path, file, n_known }
+    }
+
+    /// Creates this process's file, with the first unused number.
+    fn create(folder: &Path) -> io::Result<Self> {
+        let mut options = File::options();
+        options.read(true).append(true).create_new(true);
+        for path in (0u32..).map(|number| folder.join(format!("{number}.records"))) {
+            match options.open(&path) {
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+                opened => return Ok(Self::new(path, opened?)),
             }
         }
+        Err(io::Error::other("there are too many files"))
     }
-    Err(io::Error::other("there are too many files"))
 }
 
 fn head(record: &[u8]) -> [u64; 3] {
-    let mut numbers = record
-        .as_chunks::<8>()
-        .0
-        .iter()
-        .map(|bytes| u64::from_le_bytes(*bytes));
-    std::array::from_fn(|_| numbers.next().unwrap_or_default())
+    std::array::from_fn(|i| u64::from_le_bytes(record.as_chunks().0[i]))
 }
 
 fn check(body: &[u8]) -> [u8; CHECK] {

@@ -13,20 +13,21 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use m2t_common::recipe::Recipe;
+use m2t_common::evaluation::EncoderKind;
+use m2t_common::manifest::Manifest;
 use m2t_common::sampler::Sample;
-use m2t_common::{Rank, Step, evaluation};
 use m2t_data::loader::CenterCrop;
 use m2t_data::{Cache, Index};
 use m2t_torch::bytes_of;
 use m2t_weights::export::ExportEncoder;
 use m2t_weights::output_path;
+use serde_json::json;
 use tch::Kind;
 
 use crate::checkpoint;
 use crate::encoder::{CHUNK, ChunkImages, FrozenEncoder, ImageSet};
 pub use help::FEATURES as HELP;
-use table::{FeaturesFormat, FeaturesInfo};
+use table::{FeaturesFormat, FeaturesTable};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct FeaturesOptions {
@@ -48,128 +49,84 @@ pub struct FeaturesOptions {
 
 /// Writes the file completely or not at all, and returns a summary.
 pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
-    let format = FeaturesFormat::by_ending(&options.to).with_context(|| {
-        let to = options.to.display();
-        format!("the format is not clear from the name {to}; end it in .safetensors or .npy")
-    })?;
+    let (to, side) = (options.to.display(), options.side.name());
+    let unclear = || format!("the format is not clear from the name {to}; end it in .safetensors or .npy");
+    let format = FeaturesFormat::by_ending(&options.to).with_context(unclear)?;
     for file in format.files(&options.to) {
         output_path::check_writable(&file)?;
     }
     m2t_torch::set_threads(options.threads);
-    let encoder = CheckpointEncoder::read(&options.run, options.side)?;
+    let (manifest, encoder) = read(&options.run, options.side)?;
+    let (recipe, step) = (&manifest.recipe, manifest.step);
     let index = Index::open(&options.data, &Cache::usual())?;
-    let about = FeaturesInfo {
-        about: encoder.about(options.side, &index),
-        width: encoder.width,
-    };
-    let mut decoded = index.clone();
-    let mut failed = None;
-    let written = output_path::write_atomically(&options.to, |file| {
-        let header = format.begin(file, &about, &index)?;
-        let samples = fill(file, &encoder, &index, options.threads).map_err(|error| {
-            let text = error.to_string();
-            failed = Some(error);
-            io::Error::other(text)
-        })?;
-        decoded = index.pick(samples.into_iter());
-        format.finish(file, header, &about, &decoded)
+    let about = json!({
+        "format": "pt",
+        "m2t_version": env!("CARGO_PKG_VERSION"),
+        "arch": recipe.model.arch.to_string(),
+        "side": side,
+        "step": step.to_string(),
+        "state_digest": manifest.state_digest,
+        "recipe": recipe.name,
+        "pixels": recipe.training.pixels.to_string(),
+        "data_fingerprint": index.facts().fingerprint,
     });
-    if let Some(error) = failed {
-        return Err(error);
-    }
+    let width = recipe.model.feature_width().unsigned_abs();
+    let table = FeaturesTable { format, about, width };
+    let crop = CenterCrop {
+        threads: options.threads,
+        ..CenterCrop::of(recipe)
+    };
+    let mut decoded = Ok(index.clone());
+    let written = output_path::write_atomically(&options.to, |file| {
+        let header = table.header(&index, 0)?;
+        file.write_all(&header)?;
+        decoded = fill(file, &encoder, &ImageSet::all(&index, crop)).map(|some| index.pick(some.into_iter()));
+        // Any error removes the file. That of `fill` is reported below, with its causes.
+        let decoded = decoded.as_ref().map_err(|_| io::ErrorKind::Other)?;
+        table.finish(file, header.len(), decoded)
+    });
+    let decoded = decoded?;
     written?;
     format.put_beside(&options.to, &decoded)?;
-    let left_out = match index.n_samples() - decoded.n_samples() {
+    let (n_all, n_rows) = (index.n_samples(), decoded.n_samples());
+    let left_out = match n_all - n_rows {
         0 => String::new(),
-        n => format!(
-            "; left out {n} of {} images, which cannot be decoded",
-            index.n_samples()
-        ),
+        n => format!("; left out {n} of {n_all} images, which cannot be decoded"),
     };
     Ok(format!(
-        "wrote {}: features [{}, {}] of the {}'s encoder at step {}{left_out}",
-        options.to.display(),
-        decoded.n_samples(),
-        encoder.width,
-        options.side.name(),
-        encoder.step
+        "wrote {to}: features [{n_rows}, {width}] of the {side}'s encoder at step {step}{left_out}"
     ))
 }
 
-/// Writes the features of all images that decode, and returns these images.
-fn fill(
-    file: &mut File,
-    encoder: &CheckpointEncoder,
-    index: &Index,
-    threads: u32,
-) -> anyhow::Result<Vec<Sample>> {
-    let crop = CenterCrop {
-        threads,
-        ..CenterCrop::of(&encoder.recipe)
+fn read(run: &Path, side: ExportEncoder) -> anyhow::Result<(Manifest, FrozenEncoder)> {
+    let folder = checkpoint::find(run);
+    let (manifest, snapshot) = checkpoint::read(&folder)?;
+    ensure!(
+        manifest.recipe.training.linear.is_none(),
+        "{} has a linear head and no encoder; give the run whose encoder it evaluates",
+        folder.display()
+    );
+    let side = match side {
+        ExportEncoder::Student => EncoderKind::Student,
+        ExportEncoder::Teacher => EncoderKind::Teacher,
     };
-    let images = ImageSet::all(index, crop);
+    let encoder = FrozenEncoder::restored(&manifest.recipe, &snapshot, &folder, side)?;
+    Ok((manifest, encoder))
+}
+
+/// Writes the features of all images that decode, and returns these images.
+fn fill(file: &mut File, encoder: &FrozenEncoder, images: &ImageSet) -> anyhow::Result<Vec<Sample>> {
     let mut decoded = Vec::new();
     for chunk in 0..images.n_chunks() {
         let ChunkImages { images, labels } = images.images(chunk)?;
-        let (features, _) = labels.known(&encoder.frozen.features(&images));
+        let (features, _) = labels.known(&encoder.features(&images));
         file.write_all(&bytes_of(&features.to_kind(Kind::Float)))?;
         let samples = (chunk * CHUNK..).map(Sample).zip(labels.0);
         decoded.extend(samples.filter_map(|(sample, label)| label.map(|_| sample)));
     }
-    ensure!(
-        !decoded.is_empty(),
-        "no image in {} can be decoded",
-        index.root().display()
-    );
+    let root = images.root().display();
+    ensure!(!decoded.is_empty(), "no image in {root} can be decoded");
     Ok(decoded)
-}
-
-struct CheckpointEncoder {
-    recipe: Recipe,
-    step: Step,
-    state_digest: String,
-    frozen: FrozenEncoder,
-    width: u64,
-}
-
-impl CheckpointEncoder {
-    /// With per-rank statistics, uses those of rank 0, as in every evaluation.
-    fn read(run: &Path, side: ExportEncoder) -> anyhow::Result<Self> {
-        let folder = checkpoint::find(run);
-        let (manifest, snapshot) = checkpoint::read(&folder)?;
-        let recipe = manifest.recipe;
-        ensure!(
-            recipe.training.linear.is_none(),
-            "{} has a linear head and no encoder; give the run whose encoder it evaluates",
-            folder.display()
-        );
-        let state = checkpoint::restored(&recipe, &snapshot, &folder)?;
-        let whose = match side {
-            ExportEncoder::Student => evaluation::EncoderKind::Student,
-            ExportEncoder::Teacher => evaluation::EncoderKind::Teacher,
-        };
-        Ok(Self {
-            frozen: FrozenEncoder::of(&recipe, &state, whose, state.statistics.for_rank(Rank(0))),
-            width: recipe.model.feature_width().unsigned_abs(),
-            step: manifest.step,
-            state_digest: manifest.state_digest,
-            recipe,
-        })
-    }
-
-    fn about(&self, side: ExportEncoder, index: &Index) -> Vec<(&'static str, String)> {
-        vec![
-            ("format", "pt".to_owned()),
-            ("m2t_version", env!("CARGO_PKG_VERSION").to_owned()),
-            ("arch", self.recipe.model.arch.to_string()),
-            ("side", side.name().to_owned()),
-            ("step", self.step.to_string()),
-            ("state_digest", self.state_digest.clone()),
-            ("recipe", self.recipe.name.clone()),
-            ("pixels", self.recipe.training.pixels.to_string()),
-            ("data_fingerprint", index.facts().fingerprint),
-        ]
-    }
 }
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ fn open_evaluator(
     device: Device,
 ) -> Result<Option<Evaluator>, GroupExit> {
     let is_ready = kept.objective.is_some();
-    let (data, recipe) = (kept.data.clone(), context.config.recipe.clone());
+    let (data, recipe) = (Arc::clone(&kept.data), context.config.recipe.clone());
     let read = move || {
         let evaluator = data.evaluator(&recipe)?;
         let objective = (!is_ready).then(|| data.objective(&recipe, device));
@@ -85,10 +85,9 @@ fn open_evaluator(
 /// Reads the index of the data that a generation trains on.
 pub fn open_index(
     config: &GenerationConfig,
-    data: &RunData,
+    data: Arc<RunData>,
     membership: &Arc<Membership>,
 ) -> Result<Arc<Index>, GroupExit> {
-    let data = data.clone();
     let index = membership
         .run_detached(move || data.index())?
         .map_err(input_error)?;
@@ -115,13 +114,10 @@ fn initial_state(
     device: Device,
 ) -> Result<Option<StateTransfer>, GroupExit> {
     let config = context.config;
-    if let StateSource::Peer {
-        device: source, step, ..
-    } = &config.start_from
-    {
+    if let StateSource::Peer { device, step, .. } = &config.start_from {
         peer_recovery::drop_desynced(config, kept);
         let own = kept.as_ref().map(|state| state.step);
-        let transfer = StateTransfer::check(config, source, *step, own).map_err(anyhow::Error::from)?;
+        let transfer = StateTransfer::check(config, device, *step, own).map_err(anyhow::Error::from)?;
         return Ok(Some(transfer));
     }
     *kept = None;
@@ -129,7 +125,7 @@ fn initial_state(
     let state = move || match &config.start_from {
         StateSource::Checkpoint(name) => Ok(read(&config, &ranks, name)?.on(device)),
         StateSource::Initial | StateSource::Peer { .. } => {
-            anyhow::Ok(State::initial(&config.recipe, &ranks, device)?)
+            anyhow::Ok(State::initial(&config.recipe, &ranks, device))
         }
     };
     *kept = Some(context.membership.run_detached(state)??);
@@ -146,6 +142,6 @@ fn read(config: &GenerationConfig, ranks: &[Rank], name: &CheckpointName) -> any
         "{} was made by another recipe: {differences:?}",
         folder.display()
     );
-    let blank = State::blank(&config.recipe, ranks, Device::Cpu)?;
+    let blank = State::blank(&config.recipe, ranks, Device::Cpu);
     Ok(checkpoint::load(&folder, &manifest, blank)?)
 }

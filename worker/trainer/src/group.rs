@@ -7,7 +7,9 @@
 //! Connecting by Gloo blocks and cannot be interrupted, so it runs on a detached thread. After quiescing,
 //! that thread ends by its timeout. Connecting by NCCL can be aborted.
 
-use std::net::SocketAddr;
+use std::error::Error;
+use std::net::IpAddr;
+use std::str::FromStr;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
@@ -24,28 +26,46 @@ use m2t_torch::cuda::catch_failure;
 use crate::generation_context::GenerationContext;
 use crate::group_exit::GroupExit;
 use crate::hardware::Hardware;
+use crate::membership::Membership;
+
+/// How device `index` of `size` meets the others.
+pub struct Meeting {
+    pub index: usize,
+    pub size: usize,
+    /// Where the others reach this machine.
+    pub address: IpAddr,
+    /// Gloo uses them too, but needs none for parting.
+    pub timeouts: NcclTimeouts,
+    /// Receives the first device's rendezvous.
+    pub membership: Arc<Membership>,
+}
 
 /// Joins the group of this device. Quiescing aborts it, from the thread that reads the daemon's messages.
 pub fn join_group(
     context: &GenerationContext<'_>,
     hardware: &Hardware,
 ) -> Result<Arc<dyn Collective>, GroupExit> {
-    let config = context.config;
-    let size = config.placement.devices.len();
-    let index = config.placement.index_of(&config.device).with_context(|| {
-        format!(
-            "device {} is not in the placement of generation {}",
-            config.device, config.generation
-        )
-    })?;
-    let group: Arc<dyn Collective> = match (size, hardware) {
-        (1, _) => Arc::new(SingleDevice::default()),
-        (_, Hardware::Cpu) => Arc::new(connect(context, index, size)?),
-        (_, Hardware::Gpu(backend)) => connect_gpus(context, backend, index, size)?,
+    let (config, timeouts) = (context.config, timeouts(context.config));
+    let (device, generation) = (&config.device, config.generation);
+    let unplaced = || format!("device {device} is not in the placement of generation {generation}");
+    let meeting = Meeting {
+        index: config.placement.index_of(device).with_context(unplaced)?,
+        size: config.placement.devices.len(),
+        address: config.address,
+        timeouts: NcclTimeouts {
+            connecting: match hardware {
+                Hardware::Cpu => timeouts.group_connect(),
+                Hardware::Gpu(_) => timeouts.gpu_connect(),
+            },
+            operation: timeouts.collective(),
+            parting: timeouts.gpu_abort(),
+        },
+        membership: Arc::clone(context.membership),
     };
-    let of_hold = Arc::clone(&group);
-    context.membership.on_quiesce(move || of_hold.abort())?;
-    Ok(group)
+    meeting.join(hardware, |text| {
+        let rendezvous = Rendezvous(text.into_bytes());
+        context.send(DeviceEvent::Rendezvous { rendezvous });
+    })
 }
 
 /// Does `work` in the group. If it fails, aborts the group, which informs the peers and ends all pending
@@ -83,79 +103,80 @@ fn timeouts(config: &GenerationConfig) -> RunTimeouts {
     RunTimeouts::of(config.recipe.run.heartbeat_timeout)
 }
 
-fn connect(context: &GenerationContext<'_>, index: usize, size: usize) -> Result<Gloo, GroupExit> {
-    let GenerationContext {
-        config, membership, ..
-    } = context;
-    let timeout = timeouts(config).group_connect();
-    let timeouts = GlooTimeouts {
-        connecting: timeout,
-        operation: timeouts(config).collective(),
-    };
-    let address = config.address;
-    let store = if index == 0 {
-        let store = membership
-            .run_detached(move || RendezvousStore::open(address, timeout))?
-            .with_context(|| format!("cannot open the group's rendezvous at {address}"))?;
-        let rendezvous = Rendezvous(store.address().to_string().into_bytes());
-        context.send(DeviceEvent::Rendezvous { rendezvous });
-        store
-    } else {
-        let Rendezvous(bytes) = membership.rendezvous()?;
-        let text = String::from_utf8_lossy(&bytes).into_owned();
-        let point: SocketAddr = text
-            .parse()
-            .with_context(|| format!("{text:?} is not a rendezvous address"))?;
-        membership
-            .run_detached(move || RendezvousStore::join(point, timeout))?
-            .map_err(|error| {
+impl Meeting {
+    /// The first of several devices calls `announce` with the rendezvous for the others.
+    pub fn join(
+        &self,
+        hardware: &Hardware,
+        announce: impl FnOnce(String),
+    ) -> Result<Arc<dyn Collective>, GroupExit> {
+        Ok(match (self.size, hardware) {
+            (1, _) => self.until_quiesced(SingleDevice::default())?,
+            (_, Hardware::Cpu) => self.until_quiesced(self.by_gloo(announce)?)?,
+            (_, Hardware::Gpu(backend)) => self.by_nccl(backend, announce)?,
+        })
+    }
+
+    pub fn by_nccl(&self, gpu: &NcclBackend, announce: impl FnOnce(String)) -> Result<Arc<Nccl>, GroupExit> {
+        let id = if self.index == 0 {
+            let id = UniqueId::fresh(&gpu.library).context("cannot create the group's id")?;
+            announce(id.to_string());
+            id
+        } else {
+            self.rendezvous("the id of a group of GPUs")?
+        };
+        let group = Nccl::start_connecting(gpu, id, (self.index, self.size), self.timeouts)?;
+        let group = self.until_quiesced(group)?;
+        match group.wait_connected() {
+            Ok(()) => Ok(self.membership.check().map(|()| group)?),
+            Err(own @ TorchError::Cuda(_)) => Err(own.into()),
+            Err(TorchError::Aborted) => Err(GroupExit::Quiesced),
+            Err(TorchError::Nccl(stuck @ NcclError::Stuck { .. })) => Err(GroupExit::Failed(stuck.into())),
+            Err(error) => Err(self.unconnected(&error)),
+        }
+    }
+
+    fn by_gloo(&self, announce: impl FnOnce(String)) -> Result<Gloo, GroupExit> {
+        let (address, place, membership) = (self.address, (self.index, self.size), &self.membership);
+        let timeouts = GlooTimeouts {
+            connecting: self.timeouts.connecting,
+            operation: self.timeouts.operation,
+        };
+        let store = if self.index == 0 {
+            let opened =
+                membership.run_detached(move || RendezvousStore::open(address, timeouts.connecting))?;
+            let store = opened.with_context(|| format!("cannot open the group's rendezvous at {address}"))?;
+            announce(store.address().to_string());
+            store
+        } else {
+            let point = self.rendezvous("a rendezvous address")?;
+            let joined =
+                membership.run_detached(move || RendezvousStore::join(point, timeouts.connecting))?;
+            joined.map_err(|error| {
                 GroupExit::Broken(format!("cannot reach the group's rendezvous {point}: {error}"))
             })?
-    };
-    membership
-        .run_detached(move || Gloo::connect(store, address, (index, size), timeouts))?
-        .map_err(|error| {
-            GroupExit::Broken(format!(
-                "device {index} of {size} cannot connect with the others: {error}"
-            ))
-        })
-}
+        };
+        let connected = membership.run_detached(move || Gloo::connect(store, address, place, timeouts))?;
+        connected.map_err(|error| self.unconnected(&error))
+    }
 
-fn connect_gpus(
-    context: &GenerationContext<'_>,
-    backend: &NcclBackend,
-    index: usize,
-    size: usize,
-) -> Result<Arc<Nccl>, GroupExit> {
-    let GenerationContext {
-        config, membership, ..
-    } = context;
-    let deadlines = NcclTimeouts {
-        connecting: timeouts(config).gpu_connect(),
-        operation: timeouts(config).collective(),
-        parting: timeouts(config).gpu_abort(),
-    };
-    let id = if index == 0 {
-        let id = UniqueId::fresh(&backend.library).context("cannot create the group's id")?;
-        let rendezvous = Rendezvous(id.to_string().into_bytes());
-        context.send(DeviceEvent::Rendezvous { rendezvous });
-        id
-    } else {
-        let Rendezvous(bytes) = membership.rendezvous()?;
+    /// Waits for the first device's rendezvous, which must be `what`.
+    fn rendezvous<T: FromStr<Err: Error + Send + Sync + 'static>>(&self, what: &str) -> Result<T, GroupExit> {
+        let Rendezvous(bytes) = self.membership.rendezvous()?;
         let text = String::from_utf8_lossy(&bytes);
-        text.parse()
-            .with_context(|| format!("{text:?} is not the id of a group of GPUs"))?
-    };
-    let group = Arc::new(Nccl::start_connecting(backend, id, (index, size), deadlines)?);
-    let of_hold = Arc::clone(&group);
-    membership.on_quiesce(move || of_hold.abort())?;
-    match group.wait_connected() {
-        Ok(()) => Ok(group),
-        Err(own @ TorchError::Cuda(_)) => Err(own.into()),
-        Err(TorchError::Aborted) => Err(GroupExit::Quiesced),
-        Err(TorchError::Nccl(stuck @ NcclError::Stuck { .. })) => Err(GroupExit::Failed(stuck.into())),
-        Err(error) => Err(GroupExit::Broken(format!(
-            "device {index} of {size} cannot connect with the others: {error}"
-        ))),
+        Ok(text.parse().with_context(|| format!("{text:?} is not {what}"))?)
+    }
+
+    /// Lets quiescing abort the group.
+    fn until_quiesced<G: Collective + 'static>(&self, group: G) -> Result<Arc<G>, GroupExit> {
+        let group = Arc::new(group);
+        let to_abort = Arc::clone(&group);
+        self.membership.on_quiesce(move || to_abort.abort())?;
+        Ok(group)
+    }
+
+    fn unconnected(&self, error: &TorchError) -> GroupExit {
+        let device = format!("device {} of {}", self.index, self.size);
+        GroupExit::Broken(format!("{device} cannot connect with the others: {error}"))
     }
 }

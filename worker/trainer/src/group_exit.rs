@@ -8,14 +8,17 @@ use crate::input_error::InputError;
 use crate::membership::Quiesced;
 use crate::reduction::StepError;
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum GroupExit {
     /// The daemon ended the generation.
+    #[error("{}", Quiesced)]
     Quiesced,
     /// A peer failed; the reason as a sentence.
+    #[error("{0}")]
     Broken(String),
     /// This device cannot continue, in this generation or any other.
-    Failed(anyhow::Error),
+    #[error(transparent)]
+    Failed(#[from] anyhow::Error),
 }
 
 impl From<Quiesced> for GroupExit {
@@ -37,8 +40,7 @@ impl From<TorchError> for GroupExit {
 impl From<StepError> for GroupExit {
     fn from(error: StepError) -> Self {
         match error {
-            StepError::Collective(TorchError::Cuda(error)) => Self::Failed(error.into()),
-            StepError::Collective(_) => Self::Broken(error.to_string()),
+            StepError::Collective(error) => error.into(),
             StepError::Gradients(_) | StepError::NotFinite { .. } | StepError::ReducerGone => {
                 Self::Failed(error.into())
             }
@@ -57,12 +59,6 @@ impl From<LoadError> for GroupExit {
             LoadError::Away { .. } | LoadError::Read { .. } => Self::Failed(InputError::mark(error.into())),
             LoadError::Panicked(_) | LoadError::Ended | LoadError::Thread(_) => Self::Failed(error.into()),
         }
-    }
-}
-
-impl From<anyhow::Error> for GroupExit {
-    fn from(error: anyhow::Error) -> Self {
-        Self::Failed(error)
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use m2t_common::gpu::{GpuInfo, GpuName};
 use m2t_torch::collective::nccl::{Library, NcclBackend, clear_stale};
-use m2t_torch::cuda::{self, Context, CudaError, Driver, Gpu};
+use m2t_torch::cuda::{self, Context, CudaError, Driver};
 use tch::Device;
 
 /// How long the driver may take to free the memory of a process that has ended.
@@ -52,7 +52,7 @@ impl Hardware {
             (loaded, _) => loaded?,
         };
         let gpus = cuda::gpus(&driver)?;
-        let gpu = find(&gpus, name)?;
+        let gpu = &cuda::find(&gpus, name)?;
         let cleared = clear_stale(Path::new("/dev/shm"), Path::new("/proc"))
             .context("cannot search /dev/shm for the remains of dead trainers")?;
         if cleared.n_files > 0 {
@@ -64,9 +64,13 @@ impl Hardware {
         }
         let context = match sharing {
             GpuSharing::Exclusive => wait_until_unused(&driver, gpu)?,
-            GpuSharing::Shared => Context::retain(&driver, gpu.ordinal)?,
+            GpuSharing::Shared => Context::retain(&driver, gpu.number)?,
         };
-        Ok(Self::Gpu(NcclBackend::of_gpu(Library::load()?, context)))
+        Ok(Self::Gpu(NcclBackend {
+            library: Arc::new(Library::load()?),
+            context,
+            tensors: Device::Cuda(gpu.number as usize),
+        }))
     }
 
     /// Returns what tests compute on: the GPU that `M2T_TEST_GPU` names, or the CPU.
@@ -98,17 +102,14 @@ impl fmt::Display for Hardware {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Cpu => f.write_str("the CPU"),
-            Self::Gpu(backend) => {
-                let Gpu { name, uuid, .. } = backend.context.gpu();
-                write!(f, "{name} ({uuid})")
-            }
+            Self::Gpu(backend) => write!(f, "{} ({})", backend.context.gpu.name, backend.context.gpu.uuid),
         }
     }
 }
 
-fn wait_until_unused(driver: &Arc<Driver>, gpu: &Gpu) -> anyhow::Result<Context> {
+fn wait_until_unused(driver: &Arc<Driver>, gpu: &GpuInfo) -> anyhow::Result<Context> {
     let attempt =
-        || Context::retain(driver, gpu.ordinal).and_then(|context| context.check_unused().map(|()| context));
+        || Context::retain(driver, gpu.number).and_then(|context| context.check_unused().map(|()| context));
     let (began, mut result) = (Instant::now(), attempt());
     let unusable = || format!("{} is not free{}", gpu.uuid, users(gpu).unwrap_or_default());
     if result.is_err() {
@@ -122,14 +123,10 @@ fn wait_until_unused(driver: &Arc<Driver>, gpu: &Gpu) -> anyhow::Result<Context>
 }
 
 /// Names the other processes on a GPU, as far as nvidia-smi sees them.
-fn users(gpu: &Gpu) -> Option<String> {
-    let query = [
-        "--query-compute-apps=pid,process_name",
-        "--format=csv,noheader",
-        "-i",
-        &gpu.uuid,
-    ];
-    let listed = String::from_utf8(Command::new("nvidia-smi").args(query).output().ok()?.stdout).ok()?;
+fn users(gpu: &GpuInfo) -> Option<String> {
+    let mut query = Command::new("nvidia-smi");
+    query.args(["--query-compute-apps=pid,process_name", "--format=csv,noheader"]);
+    let listed = String::from_utf8(query.args(["-i", &gpu.uuid]).output().ok()?.stdout).ok()?;
     let processes = listed.lines().filter_map(|line| line.split_once(", "));
     let others = processes.filter(|(pid, _)| pid.parse() != Ok(std::process::id()));
     Some(others.fold(String::new(), |text, (pid, name)| {
@@ -142,24 +139,9 @@ pub fn gpus(names: &[GpuName]) -> anyhow::Result<Vec<GpuInfo>> {
     let driver: Arc<Driver> = cuda::load()?;
     let all = cuda::gpus(&driver)?;
     if names.is_empty() {
-        return Ok(all.iter().map(facts).collect());
+        return Ok(all);
     }
-    names.iter().map(|name| Ok(facts(find(&all, name)?))).collect()
-}
-
-fn find<'a>(gpus: &'a [Gpu], name: &GpuName) -> anyhow::Result<&'a Gpu> {
-    Ok(match name {
-        GpuName::Number(number) => cuda::by_index(gpus, *number)?,
-        GpuName::Uuid(uuid) => cuda::by_uuid(gpus, uuid)?,
-    })
-}
-
-fn facts(gpu: &Gpu) -> GpuInfo {
-    GpuInfo {
-        number: gpu.ordinal,
-        uuid: gpu.uuid.clone(),
-        name: gpu.name.clone(),
-    }
+    names.iter().map(|name| Ok(cuda::find(&all, name)?)).collect()
 }
 
 #[cfg(test)]

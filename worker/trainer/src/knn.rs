@@ -4,25 +4,25 @@
 //! ([`crate::evaluation`]). With folds, train and val are merged and split again, and each part is held out
 //! once. This estimate has a smaller error than that of one small val folder.
 
-use std::path::Path;
+use std::path::PathBuf;
 
-use anyhow::ensure;
-use m2t_common::Rank;
+use anyhow::{Context, ensure};
 use m2t_common::evaluation::{EncoderKind, KnnSettings, Method};
+use m2t_common::recipe::EvaluationMode;
 use m2t_common::sampler::Permutation;
 use m2t_data::loader::CenterCrop;
 use m2t_data::{Cache, Index, held_out};
 use m2t_torch::collective::SingleDevice;
 use serde::Serialize;
-use tch::{Device, Kind, Tensor};
+use tch::{Kind, Tensor};
 
 use crate::checkpoint;
-use crate::encoder::{FrozenEncoder, ImageSet};
+use crate::encoder::FrozenEncoder;
 use crate::evaluation::accuracy::Accuracy;
-use crate::evaluation::knn::{Neighbour, unit, vote};
+use crate::evaluation::knn::{Neighbour, largest, vote};
 use crate::evaluation::probe::{RIDGE, RidgeSums};
-use crate::evaluation::{EvaluationGroup, EvaluationOutcome, Evaluator, NoObserver};
-use crate::state::State;
+use crate::evaluation::{EvaluationGroup, Evaluator, NoObserver};
+use crate::model::unit;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -37,31 +37,41 @@ pub enum FeatureSource {
     Teacher,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug)]
 pub enum FeatureClassifier {
     /// Weighted vote of the nearest training images.
-    Knn,
-    /// Ridge regression from features to classes, in closed form.
-    Probe,
+    Knn(KnnSettings),
+    /// Ridge regression from features to classes, in closed form. `ridge` is its regularisation λ, as a share of the
+    /// mean variance of a feature.
+    Probe { ridge: Option<f64> },
 }
 
-#[derive(Clone, Debug)]
-pub struct KnnOptions<'a> {
-    pub features: FeatureSource,
-    pub by: FeatureClassifier,
-    pub checkpoint: &'a Path,
-    pub train: &'a Path,
-    /// `None` for the folder that a run on `train` would use.
-    pub val: Option<&'a Path>,
-    pub settings: KnnSettings,
-    /// Regularisation λ of the probe, as a share of the mean variance of a feature.
-    pub ridge: Option<f64>,
-    /// Side of the images; the recipe's if `None`.
-    pub pixels: Option<u32>,
-    /// The recipe's if `None`.
-    pub threads: Option<u32>,
-    /// Number of parts into which train and val are split together; 0 holds out val.
-    pub folds: u32,
+#[derive(clap::Args)]
+pub struct ClassifyOptions {
+    /// Output folder of a run, for its newest checkpoint, or folder of a checkpoint
+    #[arg(required_unless_present = "checkpoint")]
+    run: Option<PathBuf>,
+    /// The same as RUN
+    #[arg(long, hide = true, conflicts_with = "run")]
+    checkpoint: Option<PathBuf>,
+    /// Features to classify by
+    #[arg(long, default_value = "teacher")]
+    features: FeatureSource,
+    /// Images to learn classes from, with one folder per class; or the folder that holds train and val
+    #[arg(long, visible_alias = "train", value_name = "DIR")]
+    data: PathBuf,
+    /// Images to classify, with the same classes [default: val, validation or test beside the others]
+    #[arg(long, value_name = "DIR")]
+    val: Option<PathBuf>,
+    /// Merge train and val, split them into N parts, and hold out each part once
+    #[arg(long, default_value_t = 0, value_name = "N", hide_default_value = true)]
+    folds: u32,
+    /// Side of the images in pixels [default: the recipe's]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(8..=4096))]
+    pixels: Option<u32>,
+    /// Threads for decoding and for tensors [default: the recipe's threads_per_device]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    threads: Option<u32>,
 }
 
 /// Printed as a line of JSON.
@@ -87,50 +97,114 @@ pub struct KnnResult {
     pub folds: Vec<f64>,
 }
 
-pub fn classify(options: &KnnOptions<'_>) -> anyhow::Result<KnnResult> {
-    let folder = checkpoint::find(options.checkpoint);
+pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Result<KnnResult> {
+    m2t_torch::memory::keep_large_blocks()?;
+    let run = options.run.as_ref().or(options.checkpoint.as_ref());
+    let folder = checkpoint::find(run.context("name a run")?);
     let (manifest, snapshot) = checkpoint::read(&folder)?;
     let mut recipe = manifest.recipe;
     recipe.training.pixels = options.pixels.unwrap_or(recipe.training.pixels);
-    recipe.run.knn_k = options.settings.k;
-    recipe.run.knn_temperature = options.settings.temperature;
-    let threads = options.threads.unwrap_or(recipe.training.threads_per_device);
-    recipe.run.loader_threads = threads;
-    m2t_torch::set_threads(threads);
+    let (method, knn, ridge) = match by {
+        FeatureClassifier::Knn(settings) => (Method::Knn, Some(settings), None),
+        FeatureClassifier::Probe { ridge } => (Method::Probe, None, ridge),
+    };
+    (recipe.run.knn_k, recipe.run.knn_temperature) = knn.map_or((1, 1.0), |knn| (knn.k, knn.temperature));
+    recipe.run.evaluate = EvaluationMode::Full;
+    recipe.run.loader_threads = options.threads.unwrap_or(recipe.training.threads_per_device);
+    m2t_torch::set_threads(recipe.run.loader_threads);
+
     let cache = Cache::usual();
-    let train = Index::open(options.train, &cache)?;
-    let val = match options.val {
+    let train = Index::open(&options.data, &cache)?;
+    let val = match &options.val {
         Some(val) => Index::open(val, &cache)?,
         None => held_out::beside(&train, &cache)?,
     };
-    recipe.run.evaluate = m2t_common::recipe::EvaluationMode::Full;
     let evaluator = Evaluator::new(&recipe, &train, &val)?;
-    let state = match options.features {
-        FeatureSource::Student | FeatureSource::Teacher => checkpoint::restored(&recipe, &snapshot, &folder)?,
-        FeatureSource::Pixels | FeatureSource::Random => State::initial(&recipe, &[Rank(0)], Device::Cpu)?,
+    let encoder = |side| FrozenEncoder::restored(&recipe, &snapshot, &folder, side);
+    let crop = CenterCrop::of(&recipe);
+    let encoder = match options.features {
+        FeatureSource::Pixels => None,
+        FeatureSource::Student => Some(encoder(EncoderKind::Student)?),
+        FeatureSource::Teacher => Some(encoder(EncoderKind::Teacher)?),
+        FeatureSource::Random => Some(encoder(EncoderKind::Random)?.calibrated(&train, crop)?),
     };
-    let encoder = |side| FrozenEncoder::of(&recipe, &state, side, state.statistics.for_rank(Rank(0)));
-    let lens = match options.features {
-        FeatureSource::Pixels => FeatureExtractor::Pixels,
-        FeatureSource::Student => FeatureExtractor::Encoder(Box::new(encoder(EncoderKind::Student))),
-        FeatureSource::Teacher => FeatureExtractor::Encoder(Box::new(encoder(EncoderKind::Teacher))),
-        FeatureSource::Random => {
-            let encoder = encoder(EncoderKind::Random).calibrated(&train, CenterCrop::of(&recipe))?;
-            FeatureExtractor::Encoder(Box::new(encoder))
-        }
+    let tallies = match (encoder, options.folds, ridge) {
+        (Some(encoder), 0, None) => vec![as_in_a_run(&evaluator, encoder, method)?],
+        (encoder, n_folds, _) => by_folds(&evaluator, encoder.as_ref(), by, n_folds.into())?,
     };
-    let tallies = match (lens, options.folds) {
-        (FeatureExtractor::Encoder(encoder), 0) if options.ridge.is_none() => {
-            vec![as_in_a_run(options, &evaluator, *encoder, state.step)?]
-        }
-        (lens, folds) => cut(options, &evaluator, &lens, folds)?,
-    };
-    Ok(answer(options, &tallies))
+
+    let sum = |of: fn(&Accuracy) -> u64| tallies.iter().map(of).sum::<u64>();
+    let (n, n_correct) = (sum(|fold| fold.n_images), sum(|fold| fold.n_correct));
+    let share = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
+    let top1 = share(n_correct, n);
+    let folds = tallies.iter().take(options.folds as usize);
+    Ok(KnnResult {
+        features: options.features,
+        method,
+        top1,
+        top5: share(sum(|fold| fold.n_correct5), n),
+        n,
+        n_correct,
+        standard_error: (top1 * (1.0 - top1) / n.max(1) as f64).sqrt(),
+        k: knn.map(|knn| knn.k),
+        temperature: knn.map(|knn| knn.temperature),
+        folds: folds.map(|fold| share(fold.n_correct, fold.n_images)).collect(),
+    })
 }
 
-enum FeatureExtractor {
-    Pixels,
-    Encoder(Box<FrozenEncoder>),
+/// Evaluates exactly as the devices of a run do.
+fn as_in_a_run(evaluator: &Evaluator, encoder: FrozenEncoder, method: Method) -> anyhow::Result<Accuracy> {
+    let (group, observer) = (&SingleDevice::default(), &NoObserver);
+    let results = evaluator.evaluate_encoders(&[encoder], EvaluationGroup { group, observer })?;
+    let result = results[0].iter().find(|(of, _)| *of == method);
+    Ok(result.expect("an encoder is judged by both methods").1)
+}
+
+/// Splits train and val again, and classifies each fold by the others. With 0 folds, val is held out. Without an
+/// encoder, the pixels are the features.
+fn by_folds(
+    evaluator: &Evaluator,
+    encoder: Option<&FrozenEncoder>,
+    by: FeatureClassifier,
+    n_folds: u64,
+) -> anyhow::Result<Vec<Accuracy>> {
+    ensure!(
+        n_folds != 1,
+        "one fold leaves no images to learn from; use --folds 5, or leave it out"
+    );
+    let (mut rows, mut labels, mut fold_of) = (Vec::new(), Vec::new(), Vec::new());
+    for (set, fold) in [(&evaluator.memory, None), (&evaluator.held_out, Some(0))] {
+        for chunk in 0..set.n_chunks() {
+            let chunk = set.images(chunk)?;
+            let features = match encoder {
+                Some(encoder) => encoder.features(&chunk.images),
+                None => chunk.images.flatten(1, -1),
+            };
+            let (features, classes) = chunk.labels.known(&unit(&features));
+            rows.push(features.to_kind(Kind::Float));
+            labels.extend(classes);
+        }
+        fold_of.resize(labels.len(), fold);
+    }
+    let (all, n) = (Tensor::cat(&rows, 0), labels.len() as u64);
+    drop(rows);
+    ensure!(
+        n_folds <= n,
+        "{n_folds} folds of {n} images are too many; give fewer"
+    );
+    let permutation = Permutation::new(n, 0, 0);
+    for (place, fold) in (0..n).zip((0..n_folds).cycle()) {
+        fold_of[permutation.at(place) as usize] = Some(fold);
+    }
+    let pick = |images: Vec<i64>| LabelledFeatures {
+        rows: all.index_select(0, &Tensor::from_slice(&images)),
+        labels: images.iter().map(|&i| labels[i as usize]).collect(),
+    };
+    let judge = |fold| {
+        let (held, known) = (0..n as i64).partition(|&i| fold_of[i as usize] == Some(fold));
+        pick(known).classify(&pick(held), by, evaluator.n_classes)
+    };
+    (0..n_folds.max(1)).map(judge).collect()
 }
 
 struct LabelledFeatures {
@@ -140,184 +214,25 @@ struct LabelledFeatures {
 }
 
 impl LabelledFeatures {
-    fn pick(&self, images: &[usize]) -> Self {
-        let places: Vec<i64> = images.iter().map(|i| *i as i64).collect();
-        Self {
-            rows: self.rows.index_select(0, &Tensor::from_slice(&places)),
-            labels: images.iter().map(|i| self.labels[*i]).collect(),
-        }
-    }
-}
-
-impl FeatureExtractor {
-    /// Returns the features of all images that decode.
-    fn features(&self, look: &ImageSet) -> anyhow::Result<LabelledFeatures> {
-        let (mut rows, mut labels) = (Vec::new(), Vec::new());
-        for chunk in 0..look.n_chunks() {
-            let images = look.images(chunk)?;
-            let features = match self {
-                Self::Pixels => images.images.flatten(1, -1),
-                Self::Encoder(encoder) => encoder.features(&images.images),
-            };
-            let (features, mut of_chunk) = images.labels.known(&unit(&features));
-            rows.push(features.to_device(Device::Cpu).to_kind(Kind::Float));
-            labels.append(&mut of_chunk);
-        }
-        let rows = Tensor::cat(&rows, 0);
-        Ok(LabelledFeatures { rows, labels })
-    }
-}
-
-/// Evaluates exactly as the devices of a run do.
-fn as_in_a_run(
-    options: &KnnOptions<'_>,
-    evaluator: &Evaluator,
-    encoder: FrozenEncoder,
-    step: m2t_common::Step,
-) -> anyhow::Result<Accuracy> {
-    let side = match options.features {
-        FeatureSource::Student => EncoderKind::Student,
-        FeatureSource::Random => EncoderKind::Random,
-        FeatureSource::Pixels | FeatureSource::Teacher => EncoderKind::Teacher,
-    };
-    let devices = EvaluationGroup {
-        group: &SingleDevice::default(),
-        observer: &NoObserver,
-    };
-    let outcome = evaluator
-        .evaluate_encoders(step, &[(side, encoder)], devices)
-        .map_err(|leave| anyhow::anyhow!("{leave:?}"))?;
-    let figures = match outcome {
-        EvaluationOutcome::Figures(figures) => figures,
-        EvaluationOutcome::Failed(refusal) => anyhow::bail!("{}", refusal.reason),
-        EvaluationOutcome::Interrupted(_) => anyhow::bail!("the evaluation was stopped"),
-    };
-    let method = options.by.method();
-    let figure = figures.into_iter().find(|figure| figure.method == method);
-    let figure = figure.ok_or_else(|| anyhow::anyhow!("the evaluation has no result for {method}"))?;
-    Ok(Accuracy {
-        n_images: figure.n_images,
-        n_correct: figure.n_correct,
-        n_correct5: figure.n_correct5,
-    })
-}
-
-/// Splits train and val again, and classifies each fold by the others. With 0 folds, val is held out.
-fn cut(
-    options: &KnnOptions<'_>,
-    evaluator: &Evaluator,
-    lens: &FeatureExtractor,
-    folds: u32,
-) -> anyhow::Result<Vec<Accuracy>> {
-    ensure!(
-        folds != 1,
-        "one fold leaves no images to learn from; use --folds 5, or leave it out"
-    );
-    let (train, val) = (
-        lens.features(&evaluator.memory)?,
-        lens.features(&evaluator.held_out)?,
-    );
-    let n_train = train.labels.len() as u64;
-    let all = LabelledFeatures {
-        rows: Tensor::cat(&[train.rows, val.rows], 0),
-        labels: [train.labels, val.labels].concat(),
-    };
-    let n = all.labels.len() as u64;
-    ensure!(
-        u64::from(folds) <= n,
-        "{folds} folds of {n} images are too many; give fewer"
-    );
-    let permutation = Permutation::new(n, 0, 0);
-    let fold_of: Vec<u64> = match folds {
-        0 => (0..n).map(|i| u64::from(i >= n_train)).collect(),
-        folds => {
-            let mut fold_of = vec![0; all.labels.len()];
-            for place in 0..n {
-                fold_of[permutation.at(place) as usize] = place % u64::from(folds);
+    /// Classifies the images `held` by these.
+    fn classify(&self, held: &Self, by: FeatureClassifier, n_classes: u32) -> anyhow::Result<Accuracy> {
+        let mut accuracy = Accuracy::default();
+        match by {
+            FeatureClassifier::Probe { ridge } => {
+                let mut sums = RidgeSums::none(self.rows.size()[1], n_classes);
+                sums.add(&self.rows, &self.labels);
+                let probe = sums.solve(ridge.unwrap_or(RIDGE))?;
+                accuracy.add(&probe.scores(&held.rows), &held.labels);
             }
-            fold_of
-        }
-    };
-    let held_out = if folds == 0 { 1..2 } else { 0..u64::from(folds) };
-    held_out
-        .map(|fold| {
-            let (held, known): (Vec<usize>, Vec<usize>) =
-                (0..all.labels.len()).partition(|i| fold_of[*i] == fold);
-            judged(options, evaluator, &all.pick(&known), &all.pick(&held))
-        })
-        .collect()
-}
-
-/// Classifies the images `held` by the images `known`.
-fn judged(
-    options: &KnnOptions<'_>,
-    evaluator: &Evaluator,
-    known: &LabelledFeatures,
-    held: &LabelledFeatures,
-) -> anyhow::Result<Accuracy> {
-    let mut accuracy = Accuracy::default();
-    match options.by {
-        FeatureClassifier::Probe => {
-            let mut sums = RidgeSums::none(known.rows.size()[1], evaluator.n_classes);
-            sums.add(&known.rows, &known.labels);
-            let probe = sums.solve(options.ridge.unwrap_or(RIDGE))?;
-            probe.tally(&mut accuracy, &held.rows, &held.labels);
-        }
-        FeatureClassifier::Knn => {
-            let k = i64::from(options.settings.k).min(known.rows.size()[0]);
-            let cosines = held.rows.matmul(&known.rows.tr()).to_kind(Kind::Double); // [n, m]
-            let (cosines, places) = cosines.topk(k, 1, true, true);
-            let images = cosines.unbind(0).into_iter().zip(places.unbind(0));
-            for ((cosines, places), right) in images.zip(&held.labels) {
-                let cosines = Vec::<f64>::try_from(&cosines)?;
-                let places = Vec::<i64>::try_from(&places)?;
-                let near = |(cosine, place): (&f64, &i64)| Neighbour {
-                    cosine: *cosine,
-                    image: place.unsigned_abs(),
-                };
-                let nearest: Vec<Neighbour> = cosines.iter().zip(&places).map(near).collect();
-                let label_of = |near: &Neighbour| known.labels[near.image as usize];
-                accuracy.count(&vote(&nearest, label_of, options.settings), *right);
+            FeatureClassifier::Knn(settings) => {
+                let images = Vec::from_iter(0..self.labels.len() as u64);
+                let nearest = largest(&held.rows.matmul(&self.rows.tr()), settings.k as usize, &images);
+                let label_of = |near: &Neighbour| self.labels[near.image as usize];
+                for (nearest, right) in nearest.iter().zip(&held.labels) {
+                    accuracy.count(&vote(nearest, label_of, settings), *right);
+                }
             }
         }
-    }
-    Ok(accuracy)
-}
-
-fn answer(options: &KnnOptions<'_>, tallies: &[Accuracy]) -> KnnResult {
-    let sum = |of: fn(&Accuracy) -> u64| tallies.iter().map(of).sum::<u64>();
-    let (n, n_correct) = (
-        sum(|accuracy| accuracy.n_images),
-        sum(|accuracy| accuracy.n_correct),
-    );
-    let share = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
-    let top1 = share(n_correct, n);
-    let is_knn = options.by == FeatureClassifier::Knn;
-    KnnResult {
-        features: options.features,
-        method: options.by.method(),
-        top1,
-        top5: share(sum(|accuracy| accuracy.n_correct5), n),
-        n,
-        n_correct,
-        standard_error: (top1 * (1.0 - top1) / n.max(1) as f64).sqrt(),
-        k: is_knn.then_some(options.settings.k),
-        temperature: is_knn.then_some(options.settings.temperature),
-        folds: match options.folds {
-            0 => Vec::new(),
-            _ => tallies
-                .iter()
-                .map(|accuracy| share(accuracy.n_correct, accuracy.n_images))
-                .collect(),
-        },
-    }
-}
-
-impl FeatureClassifier {
-    fn method(self) -> Method {
-        match self {
-            Self::Knn => Method::Knn,
-            Self::Probe => Method::Probe,
-        }
+        Ok(accuracy)
     }
 }

@@ -28,7 +28,6 @@ pub mod model;
 pub mod objective;
 pub mod optimizer;
 pub mod peer_recovery;
-pub mod pending_step;
 pub mod progress;
 pub mod rank_images;
 pub mod reduction;

@@ -20,7 +20,7 @@ use m2t_trainer::check_gpu::check_gpu;
 use m2t_trainer::daemon_link::{DaemonConnection, EventSink, StdoutSink, TrainerTask};
 use m2t_trainer::hardware::{self, GpuSharing, Hardware};
 use m2t_trainer::input_error::{InputError, last_event};
-use m2t_trainer::knn::{self, FeatureClassifier, FeatureSource, classify};
+use m2t_trainer::knn::{ClassifyOptions, FeatureClassifier, classify};
 use m2t_trainer::measure::{GroupOptions, StepBenchOptions, measure};
 use m2t_trainer::membership::Membership;
 use m2t_trainer::trainer_process::TrainerProcess;
@@ -61,34 +61,6 @@ fn version() -> &'static str {
     &TEXT
 }
 
-#[derive(clap::Args)]
-struct ClassifyArgs {
-    /// Output folder of a run, for its newest checkpoint, or folder of a checkpoint
-    #[arg(required_unless_present = "checkpoint")]
-    run: Option<PathBuf>,
-    /// The same as RUN
-    #[arg(long, hide = true, conflicts_with = "run")]
-    checkpoint: Option<PathBuf>,
-    /// Features to classify by
-    #[arg(long, default_value = "teacher")]
-    features: FeatureSource,
-    /// Images to learn classes from, with one folder per class; or the folder that holds train and val
-    #[arg(long, visible_alias = "train", value_name = "DIR")]
-    data: PathBuf,
-    /// Images to classify, with the same classes [default: val, validation or test beside the others]
-    #[arg(long, value_name = "DIR")]
-    val: Option<PathBuf>,
-    /// Merge train and val, split them into N parts, and hold out each part once
-    #[arg(long, default_value_t = 0, value_name = "N", hide_default_value = true)]
-    folds: u32,
-    /// Side of the images in pixels [default: the recipe's]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(8..=4096))]
-    pixels: Option<u32>,
-    /// Threads for decoding and for tensors [default: the recipe's threads_per_device]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024))]
-    threads: Option<u32>,
-}
-
 #[derive(Subcommand)]
 enum Command {
     /// Train under a daemon (--link), or alone from a configuration file
@@ -125,7 +97,7 @@ enum Command {
     /// Classify held-out images by their nearest neighbours in feature space; prints a line of JSON
     Knn {
         #[command(flatten)]
-        of: ClassifyArgs,
+        of: ClassifyOptions,
         /// Number of neighbours that vote
         #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
         k: u32,
@@ -136,7 +108,7 @@ enum Command {
     /// Classify held-out images by ridge regression from features to classes; prints a line of JSON
     Probe {
         #[command(flatten)]
-        of: ClassifyArgs,
+        of: ClassifyOptions,
         /// Regularisation λ, as a share of the mean variance of a feature [default: 0.01]
         #[arg(long, value_name = "SHARE", value_parser = positive)]
         ridge: Option<f64>,
@@ -185,23 +157,20 @@ fn main() -> ExitCode {
     }
 }
 
-fn positive(text: &str) -> Result<f64, String> {
-    let number: f64 = text.parse().map_err(|_| "it is not a number".to_owned())?;
-    if number.is_finite() && number > 0.0 {
-        Ok(number)
-    } else {
-        Err("it must be positive and finite".to_owned())
+fn positive(text: &str) -> Result<f64, &'static str> {
+    match text.parse::<f64>() {
+        Ok(number) if number.is_finite() && number > 0.0 => Ok(number),
+        Ok(_) => Err("it must be positive and finite"),
+        Err(_) => Err("it is not a number"),
     }
 }
 
 fn run(command: Command) -> anyhow::Result<()> {
     match command {
-        Command::Run {
-            link: Some(socket),
-            gpu,
-            ..
-        } => under_a_daemon(&socket, gpu.as_ref()),
-        Command::Run { start, gpu, .. } => by_hand(&start.unwrap_or_default(), gpu.as_ref()),
+        Command::Run { link, start, gpu } => match link {
+            Some(socket) => under_a_daemon(&socket, gpu.as_ref()),
+            None => by_hand(&start.unwrap_or_default(), gpu.as_ref()),
+        },
         Command::Gpus { names } => print_json(&hardware::gpus(&names)?),
         Command::CheckGpu { gpu, group } => print_json(&check_gpu(&gpu, &group, announce)?),
         Command::Digest { path } => {
@@ -210,19 +179,11 @@ fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::Knn { of, k, temperature } => {
             let settings = KnnSettings { k, temperature };
-            run_classification(&of, FeatureClassifier::Knn, settings, None)
+            print_json(&classify(&of, FeatureClassifier::Knn(settings))?)
         }
-        Command::Probe { of, ridge } => {
-            let settings = KnnSettings {
-                k: 1,
-                temperature: 1.0,
-            };
-            run_classification(&of, FeatureClassifier::Probe, settings, ridge)
-        }
+        Command::Probe { of, ridge } => print_json(&classify(&of, FeatureClassifier::Probe { ridge })?),
         Command::Doctor => print_json(&doctor::torch_info()),
-        Command::Measure(options) => print_json(&measure(&options, |meet| {
-            announce(serde_json::json!({ "meet": meet }));
-        })?),
+        Command::Measure(options) => print_json(&measure(&options, announce)?),
         Command::Import(order) => {
             let imported = weights::import(&order)?;
             Ok(writeln!(Messages, "{}", imported.summary.join("\n"))?)
@@ -249,28 +210,6 @@ fn announce(line: impl std::fmt::Display) {
 /// Prints a line of JSON.
 fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
     Ok(writeln!(Results, "{}", serde_json::to_string(value)?)?)
-}
-
-fn run_classification(
-    of: &ClassifyArgs,
-    by: FeatureClassifier,
-    settings: KnnSettings,
-    ridge: Option<f64>,
-) -> anyhow::Result<()> {
-    let options = knn::KnnOptions {
-        features: of.features,
-        by,
-        checkpoint: of.run.as_ref().or(of.checkpoint.as_ref()).context("name a run")?,
-        train: &of.data,
-        val: of.val.as_deref(),
-        settings,
-        ridge,
-        pixels: of.pixels,
-        threads: of.threads,
-        folds: of.folds,
-    };
-    m2t_torch::memory::keep_large_blocks()?;
-    print_json(&classify(&options)?)
 }
 
 fn under_a_daemon(socket: &std::path::Path, gpu: Option<&GpuName>) -> anyhow::Result<()> {

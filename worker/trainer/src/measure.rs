@@ -1,26 +1,30 @@
 //! Measures the real training step on generated images, without loader, daemon or coordinator.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use m2t_common::Rank;
 use m2t_common::gpu::GpuName;
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::random::RandomStream;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Recipe, resolve};
-use m2t_torch::collective::nccl::{NcclBackend, NcclTimeouts, UniqueId};
-use m2t_torch::collective::{Collective, Gloo, GlooTimeouts, Nccl, RendezvousStore, SingleDevice};
+use m2t_common::report::Rendezvous;
+use m2t_common::{Generation, Rank};
+use m2t_torch::collective::SingleDevice;
+use m2t_torch::collective::nccl::NcclTimeouts;
 use m2t_torch::cuda::{self, PeakMemory};
 use m2t_torch::facts;
 use m2t_torch::profile::{OperationTime, profiled};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use serde::Serialize;
+use serde_json::{Value, json};
 use tch::{Device, Tensor};
 
+use crate::group::Meeting;
 use crate::hardware::{GpuSharing, Hardware};
+use crate::membership::Membership;
 use crate::objective;
 use crate::state::{State, activations};
 use crate::step::{ReductionTiming, Trainer};
@@ -70,6 +74,25 @@ pub struct GroupOptions {
 }
 
 impl GroupOptions {
+    pub fn meeting(&self) -> anyhow::Result<Meeting> {
+        let membership = Arc::new(Membership::new(Generation(0)));
+        if self.index > 0 {
+            let missing = "--meet is missing; set it to the address that the first device printed";
+            membership.set_rendezvous(Rendezvous(self.meet.clone().context(missing)?.into_bytes()));
+        }
+        Ok(Meeting {
+            index: self.index as usize,
+            size: self.devices as usize,
+            address: Ipv4Addr::LOCALHOST.into(),
+            timeouts: NcclTimeouts {
+                connecting: TIMEOUT,
+                operation: TIMEOUT,
+                parting: TIMEOUT,
+            },
+            membership,
+        })
+    }
+
     pub fn sharing(&self) -> GpuSharing {
         match self.devices {
             1 => GpuSharing::Exclusive,
@@ -97,10 +120,13 @@ pub struct StepBenchResult {
     pub instruction_set: String,
 }
 
-/// Measures the step. The first of several devices calls `meet` with the address for the others.
-pub fn measure(options: &StepBenchOptions, meet: impl FnOnce(&str)) -> anyhow::Result<StepBenchResult> {
+/// Measures the step. The first of several devices calls `say` with the address for the others.
+pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::Result<StepBenchResult> {
     let hardware = Hardware::named(options.gpu.as_ref(), options.group.sharing())?;
-    let mut water = high_water(&hardware)?;
+    let mut water = match &hardware {
+        Hardware::Cpu => None,
+        Hardware::Gpu(backend) => Some(PeakMemory::begin(&backend.context)?),
+    };
     let recipe = recipe(options)?;
     if let Some(core) = options.core {
         pin_to_core(core)?;
@@ -108,31 +134,30 @@ pub fn measure(options: &StepBenchOptions, meet: impl FnOnce(&str)) -> anyhow::R
     m2t_torch::set_threads(recipe.training.threads_per_device);
     cuda::configure(&recipe.run)?;
     let rank = Rank(options.group.index);
-    let group = group(&options.group, &hardware, meet)?;
-    let mut state = State::initial(&recipe, &[rank], hardware.device())?;
+    let announce = |meet| say(json!({ "meet": meet }));
+    let group = options.group.meeting()?.join(&hardware, announce)?;
+    let mut state = State::initial(&recipe, &[rank], hardware.device());
     let objective = objective::pretraining(&recipe);
     let schedule = recipe.plan(N_IMAGES)?.schedule;
     let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
     let batch = [(rank, views(&recipe, rank, hardware.device()))];
+    let mut step = || trainer.step(&batch, &schedule, StopRequest::Continue);
+    let mut gpu_peak = || water.as_mut().map(PeakMemory::update).transpose();
     let (mut seconds, mut overlaps, mut losses) = (Vec::new(), Vec::new(), Vec::new());
-    for step in 0..WARM_UP + options.steps {
+    for i in 0..WARM_UP + options.steps {
         let began = Instant::now();
-        let committed = trainer.step(&batch, &schedule, StopRequest::Continue)?;
+        let committed = step()?;
         hardware.finish();
         losses.push(committed.loss);
-        if let Some(water) = &mut water {
-            water.update()?;
-        }
-        if step >= WARM_UP {
+        gpu_peak()?;
+        if i >= WARM_UP {
             seconds.push(began.elapsed().as_secs_f64());
             overlaps.push(committed.timing);
         }
     }
     if options.profile {
-        let (step, table) = profiled(hardware.device(), || {
-            trainer.step(&batch, &schedule, StopRequest::Continue)
-        })?;
-        step?;
+        let (stepped, table) = profiled(hardware.device(), step)?;
+        stepped?;
         print_table(&table);
     }
     let of = |part: fn(&ReductionTiming) -> Duration| {
@@ -145,10 +170,7 @@ pub fn measure(options: &StepBenchOptions, meet: impl FnOnce(&str)) -> anyhow::R
         sum_exposed_seconds: of(|timing| timing.exposed),
         seconds,
         losses,
-        gpu_peak_mib: water
-            .map(|mut water| water.update())
-            .transpose()?
-            .map(|n| n >> 20),
+        gpu_peak_mib: gpu_peak()?.map(|n| n >> 20),
         peak_mib: peak_mib()?,
         instruction_set: facts::libtorch().instruction_set,
     })
@@ -161,14 +183,9 @@ pub fn fitting_batch(recipe: &Recipe, device: Device) -> Option<u32> {
         let training = &mut recipe.training;
         (training.batch_per_rank, training.warmup_epochs, training.linear) = (n_images, 0, None);
         let (rank, objective) = (Rank(0), objective::pretraining(&recipe));
-        let mut state = State::initial(&recipe, &[rank], device)?;
-        let mut trainer = Trainer::new(
-            &recipe,
-            &[rank],
-            &mut state,
-            &*objective,
-            Arc::new(SingleDevice::default()),
-        );
+        let mut state = State::initial(&recipe, &[rank], device);
+        let group = Arc::new(SingleDevice::default());
+        let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
         let batch = [(rank, views(&recipe, rank, device))];
         anyhow::Ok(trainer.step(&batch, &recipe.plan(N_IMAGES)?.schedule, StopRequest::Continue)?)
     };
@@ -180,18 +197,11 @@ pub fn fitting_batch(recipe: &Recipe, device: Device) -> Option<u32> {
 }
 
 fn recipe(options: &StepBenchOptions) -> anyhow::Result<Recipe> {
-    let global = options.batch * options.group.devices;
-    let mut sets = vec![format!("batch={global}")];
+    let GroupOptions { devices, index, .. } = options.group;
+    let mut sets = vec![format!("batch={}", options.batch * devices)];
     sets.extend(options.sets.iter().cloned());
-    let recipe = resolve(
-        RecipeSource::Preset("8x_v100_100e"),
-        &sets,
-        Some(options.group.devices),
-    )?;
-    ensure!(
-        options.group.index < options.group.devices,
-        "--index must be less than --devices"
-    );
+    let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, Some(devices))?;
+    ensure!(index < devices, "--index must be less than --devices");
     Ok(recipe)
 }
 
@@ -204,80 +214,9 @@ fn pin_to_core(core: u32) -> anyhow::Result<()> {
     sched_setaffinity(None, &cores).with_context(|| format!("cannot pin the process to core {core}"))
 }
 
-fn high_water(hardware: &Hardware) -> anyhow::Result<Option<PeakMemory>> {
-    match hardware {
-        Hardware::Cpu => Ok(None),
-        Hardware::Gpu(backend) => Ok(Some(PeakMemory::begin(&backend.context)?)),
-    }
-}
-
-fn group(
-    options: &GroupOptions,
-    hardware: &Hardware,
-    meet: impl FnOnce(&str),
-) -> anyhow::Result<Arc<dyn Collective>> {
-    match (options.devices, hardware) {
-        (1, _) => Ok(Arc::new(SingleDevice::default())),
-        (_, Hardware::Cpu) => Ok(Arc::new(by_gloo(options, meet)?)),
-        (_, Hardware::Gpu(backend)) => Ok(Arc::new(by_nccl(options, backend, meet)?)),
-    }
-}
-
-pub(crate) fn by_nccl(
-    options: &GroupOptions,
-    backend: &NcclBackend,
-    meet: impl FnOnce(&str),
-) -> anyhow::Result<Nccl> {
-    let id = if options.index == 0 {
-        let id = UniqueId::fresh(&backend.library)?;
-        meet(&id.to_string());
-        id
-    } else {
-        rendezvous_address(options)?.parse()?
-    };
-    let deadlines = NcclTimeouts {
-        connecting: TIMEOUT,
-        operation: TIMEOUT,
-        parting: TIMEOUT,
-    };
-    let place = (options.index as usize, options.devices as usize);
-    let group = Nccl::start_connecting(backend, id, place, deadlines)?;
-    group.wait_connected()?;
-    Ok(group)
-}
-
-fn rendezvous_address(options: &GroupOptions) -> anyhow::Result<&str> {
-    let meet = options.meet.as_deref();
-    meet.context("--meet is missing; set it to the address that the first device printed")
-}
-
-fn by_gloo(options: &GroupOptions, meet: impl FnOnce(&str)) -> anyhow::Result<Gloo> {
-    let here = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let store = if options.index == 0 {
-        let store = RendezvousStore::open(here, TIMEOUT)?;
-        meet(&store.address().to_string());
-        store
-    } else {
-        let meet = rendezvous_address(options)?;
-        let address: SocketAddr = meet
-            .parse()
-            .with_context(|| format!("{meet:?} is not of the form HOST:PORT"))?;
-        RendezvousStore::join(address, TIMEOUT)?
-    };
-    let timeouts = GlooTimeouts {
-        connecting: TIMEOUT,
-        operation: TIMEOUT,
-    };
-    let place = (options.index as usize, options.devices as usize);
-    Ok(Gloo::connect(store, here, place, timeouts)?)
-}
-
 /// Returns two views of noise, with channels last like those of the loader.
 fn views(recipe: &Recipe, rank: Rank, device: Device) -> Vec<Tensor> {
-    let (b, side) = (
-        i64::from(recipe.training.batch_per_rank),
-        i64::from(recipe.training.pixels),
-    );
+    let [b, side] = [recipe.training.batch_per_rank, recipe.training.pixels].map(i64::from);
     let view = |view: u64| {
         let mut stream = RandomStream::new("measure", &[u64::from(rank.0), view]);
         let values: Vec<f32> = (0..b * side * side * 3).map(|_| stream.normal() as f32).collect();
@@ -304,11 +243,7 @@ fn print_table(table: &[OperationTime]) {
 
 fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
-    let middle = values.len() / 2;
-    match values.len() % 2 {
-        0 => f64::midpoint(values[middle - 1], values[middle]),
-        _ => values[middle],
-    }
+    f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2])
 }
 
 /// Returns the peak of the resident memory.

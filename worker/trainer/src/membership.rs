@@ -8,11 +8,13 @@
 //! loaders register callbacks that end them. Work that cannot be interrupted runs on a detached thread.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::mpsc::channel;
 
 use m2t_common::Generation;
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::report::Rendezvous;
+use parking_lot::{Condvar, Mutex};
 
 /// The daemon ended the generation, and the device must leave its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,10 +23,11 @@ pub struct Quiesced;
 
 pub struct Membership {
     pub generation: Generation,
-    state: Mutex<MembershipState>,
+    heard: Mutex<MembershipState>,
     changed: Condvar,
 }
 
+#[derive(Default)]
 struct MembershipState {
     status: MemberStatus,
     stop_request: StopRequest,
@@ -32,8 +35,9 @@ struct MembershipState {
     on_quiesce: Vec<Box<dyn FnOnce() + Send>>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MemberStatus {
+    #[default]
     Member,
     /// The device must leave its group, and has not yet done so.
     Quiescing,
@@ -44,19 +48,14 @@ impl Membership {
     pub fn new(generation: Generation) -> Self {
         Self {
             generation,
-            state: Mutex::new(MembershipState {
-                status: MemberStatus::Member,
-                stop_request: StopRequest::Continue,
-                rendezvous: None,
-                on_quiesce: Vec::new(),
-            }),
+            heard: Mutex::default(),
             changed: Condvar::new(),
         }
     }
 
     /// Ends all waits of the device, because the generation is over. Returns the status before.
     pub fn quiesce(&self) -> MemberStatus {
-        let mut heard = self.lock();
+        let mut heard = self.heard.lock();
         let before = heard.status;
         if before == MemberStatus::Member {
             heard.status = MemberStatus::Quiescing;
@@ -71,31 +70,28 @@ impl Membership {
     }
 
     pub fn set_rendezvous(&self, rendezvous: Rendezvous) {
-        self.lock().rendezvous = Some(rendezvous);
+        self.heard.lock().rendezvous = Some(rendezvous);
         self.changed.notify_all();
     }
 
     /// Requests a stop after the current step. Has no effect if a stronger request is pending.
     pub fn request_stop(&self, stop_request: StopRequest) {
-        let mut heard = self.lock();
+        let mut heard = self.heard.lock();
         heard.stop_request = heard.stop_request.max(stop_request);
     }
 
     pub fn stop_request(&self) -> StopRequest {
-        self.lock().stop_request
+        self.heard.lock().stop_request
     }
 
     /// Fails if the device has left the generation, or must leave it.
     pub fn check(&self) -> Result<(), Quiesced> {
-        match self.lock().status {
-            MemberStatus::Member => Ok(()),
-            MemberStatus::Quiescing | MemberStatus::Left => Err(Quiesced),
-        }
+        self.heard.lock().status.check()
     }
 
     /// Calls `end` on quiescing, from the thread that reads messages, or now if that has already happened.
     pub fn on_quiesce(&self, end: impl FnOnce() + Send + 'static) -> Result<(), Quiesced> {
-        let mut heard = self.lock();
+        let mut heard = self.heard.lock();
         if heard.status == MemberStatus::Member {
             heard.on_quiesce.push(Box::new(end));
             return Ok(());
@@ -106,16 +102,7 @@ impl Membership {
     }
 
     pub fn rendezvous(&self) -> Result<Rendezvous, Quiesced> {
-        let mut heard = self.lock();
-        loop {
-            if heard.status != MemberStatus::Member {
-                return Err(Quiesced);
-            }
-            if let Some(rendezvous) = &heard.rendezvous {
-                return Ok(rendezvous.clone());
-            }
-            heard = self.changed.wait(heard).unwrap_or_else(PoisonError::into_inner);
-        }
+        self.wait_for(|heard| heard.rendezvous.clone())
     }
 
     /// Runs `work`, which may block, on its own thread, and waits. Quiescing ends the wait, but not the work.
@@ -123,54 +110,49 @@ impl Membership {
         self: &Arc<Self>,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Quiesced> {
-        let place = Arc::new(Mutex::new(None));
-        let (membership, done) = (Arc::clone(self), Arc::clone(&place));
+        let ((done, result), membership) = (channel(), Arc::clone(self));
         std::thread::spawn(move || {
-            let result = catch_unwind(AssertUnwindSafe(work));
-            let heard = membership.lock();
-            if heard.status == MemberStatus::Member {
-                *done.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
-            }
-            drop(heard);
+            // Fails if nobody waits any more.
+            let _ = done.send(catch_unwind(AssertUnwindSafe(work)));
+            // With the lock, the notice cannot fall between the waiter's look and its wait.
+            let _heard = membership.heard.lock();
             membership.changed.notify_all();
         });
-        let mut heard = self.lock();
+        let result = self.wait_for(|_| result.try_recv().ok())?;
+        Ok(result.unwrap_or_else(|panic| resume_unwind(panic)))
+    }
+
+    fn wait_for<T>(&self, look: impl Fn(&MembershipState) -> Option<T>) -> Result<T, Quiesced> {
+        let mut heard = self.heard.lock();
         loop {
-            if heard.status != MemberStatus::Member {
-                return Err(Quiesced);
+            heard.status.check()?;
+            match look(&heard) {
+                Some(found) => return Ok(found),
+                None => self.changed.wait(&mut heard),
             }
-            match place.lock().unwrap_or_else(PoisonError::into_inner).take() {
-                Some(Ok(result)) => return Ok(result),
-                Some(Err(panic)) => resume_unwind(panic),
-                None => {}
-            }
-            heard = self.changed.wait(heard).unwrap_or_else(PoisonError::into_inner);
         }
     }
 
     /// Marks the device as out of its group. Fails if the daemon has already ended the generation.
     pub fn leave(&self) -> Result<(), Quiesced> {
-        let mut heard = self.lock();
+        let mut heard = self.heard.lock();
         let before = std::mem::replace(&mut heard.status, MemberStatus::Left);
         let at_hold = std::mem::take(&mut heard.on_quiesce);
         drop(heard);
         // Dropping the callbacks may take a while, so the lock is released first.
         drop(at_hold);
-        match before {
-            MemberStatus::Member => Ok(()),
-            MemberStatus::Quiescing | MemberStatus::Left => Err(Quiesced),
-        }
+        before.check()
     }
+}
 
-    fn lock(&self) -> MutexGuard<'_, MembershipState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+impl MemberStatus {
+    fn check(self) -> Result<(), Quiesced> {
+        (self == Self::Member).then_some(()).ok_or(Quiesced)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::channel;
-
     use super::*;
 
     #[test]

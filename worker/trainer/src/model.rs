@@ -58,13 +58,15 @@ impl Network {
     pub fn predict(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
         let features = self.encoder.forward(images, weights, norm); // [B, d]
         let projection = self.projector.forward(&features, weights, norm); // [B, z]
-        unit_length(&self.predictor.forward(&projection, weights, norm), weights) // [B, z]
+        let output = self.predictor.forward(&projection, weights, norm); // [B, z]
+        unit(&output.to_kind(weights[1].kind()))
     }
 
     /// Returns the teacher's projection [B, z], of unit length, in the kind of the state.
     pub fn project(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
         let features = self.encoder.forward(images, weights, norm); // [B, d]
-        unit_length(&self.projector.forward(&features, weights, norm), weights) // [B, z]
+        let output = self.projector.forward(&features, weights, norm); // [B, z]
+        unit(&output.to_kind(weights[1].kind()))
     }
 
     /// Returns the encoder's features [B, d] after global pooling.
@@ -73,11 +75,9 @@ impl Network {
     }
 }
 
-/// Divides each row by its L2 norm, as `torch.nn.functional.normalize` does, in the kind of the state.
-fn unit_length(x: &Tensor, weights: &[Tensor]) -> Tensor {
-    let x = x.to_kind(weights[1].kind());
-    let norm = x.norm_scalaropt_dim(2.0, [1].as_slice(), true).clamp_min(1e-12); // [B, 1]
-    x / norm
+/// Divides each row by its L2 norm, as `torch.nn.functional.normalize` does.
+pub fn unit(x: &Tensor) -> Tensor {
+    x / x.norm_scalaropt_dim(2.0, [1].as_slice(), true).clamp_min(1e-12)
 }
 
 #[cfg(test)]

@@ -4,13 +4,14 @@
 //! every device. Those that have the state already receive it into a spare buffer, so that an
 //! interruption does not damage theirs.
 
+use itertools::Itertools;
 use m2t_common::machine_protocol::StateSource;
 use m2t_common::recipe::TeacherStatistics;
 use m2t_common::trainer_protocol::GenerationConfig;
 use m2t_common::{DeviceId, Step};
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, Handle, ReduceOp};
-use tch::{Kind, Tensor};
+use tch::Tensor;
 
 use crate::state::State;
 
@@ -63,12 +64,12 @@ impl StateTransfer {
     pub fn broadcast(
         self,
         kept: &mut Option<State>,
-        blank: impl FnOnce() -> Result<State, TorchError>,
+        blank: impl FnOnce() -> State,
         group: &dyn Collective,
     ) -> Result<(), TorchError> {
         let has_it = |state: &State| state.step == self.step;
         let needs = !kept.as_ref().is_some_and(has_it);
-        if !any_device(needs, group)? {
+        if group.combine(&[f64::from(needs)], ReduceOp::Max)? == [0.0] {
             return Ok(());
         }
         match kept {
@@ -78,10 +79,7 @@ impl StateTransfer {
                 broadcast(&aside, self.root, group)
             }
             _ => {
-                let mut state = match kept.take() {
-                    Some(older) => older,
-                    None => blank()?,
-                };
+                let mut state = kept.take().unwrap_or_else(blank);
                 broadcast(&vectors(&state), self.root, group)?;
                 state.step = self.step;
                 *kept = Some(state);
@@ -93,26 +91,15 @@ impl StateTransfer {
 
 /// Drops this device's state if it differs from that of the others, so that it receives theirs.
 pub fn drop_desynced(config: &GenerationConfig, kept: &mut Option<State>) {
-    if let StateSource::Peer {
-        desynced: distrusted, ..
-    } = &config.start_from
-        && distrusted.contains(&config.device)
+    if let StateSource::Peer { desynced, .. } = &config.start_from
+        && desynced.contains(&config.device)
     {
         *kept = None;
     }
 }
 
-fn any_device(needs: bool, group: &dyn Collective) -> Result<bool, TorchError> {
-    let mut flag = Tensor::from_slice(&[if needs { 1f64 } else { 0.0 }]).to_kind(Kind::Double);
-    group.all_reduce_blocking(&mut flag, ReduceOp::Max)?;
-    Ok(flag.double_value(&[0]) > 0.0)
-}
-
 fn broadcast(vectors: &[Tensor], root: usize, group: &dyn Collective) -> Result<(), TorchError> {
-    let started: Vec<_> = vectors
-        .iter()
-        .map(|vector| group.broadcast(vector, root))
-        .collect::<Result<_, _>>()?;
+    let started: Vec<_> = vectors.iter().map(|x| group.broadcast(x, root)).try_collect()?;
     started.into_iter().try_for_each(Handle::wait)
 }
 

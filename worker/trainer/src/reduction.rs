@@ -12,11 +12,14 @@ pub mod statistics;
 
 use std::sync::Arc;
 
+use itertools::Itertools;
 use m2t_common::Rank;
+use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::Reduction;
 use m2t_torch::collective::{Collective, ReduceOp};
 use m2t_torch::{TorchError, flat};
-use tch::{Kind, Tensor};
+use tch::Tensor;
+use tch::kind::Element;
 
 /// Why a step was dropped. The state has not changed.
 #[derive(Debug, thiserror::Error)]
@@ -27,7 +30,7 @@ pub enum StepError {
     Gradients(#[source] TorchError),
     #[error(
         "{what} of rank {} is not finite; lower the learning rate, or check its images",
-        list(ranks)
+        ranks.iter().join(", ")
     )]
     NotFinite {
         what: &'static str,
@@ -37,23 +40,6 @@ pub enum StepError {
     },
     #[error("the gradient reducer thread stopped unexpectedly")]
     ReducerGone,
-}
-
-impl StepError {
-    pub fn with_losses(mut self, all: impl Iterator<Item = (Rank, f64)>) -> Self {
-        if let Self::NotFinite { losses, .. } = &mut self {
-            *losses = all.collect();
-        }
-        self
-    }
-}
-
-fn list(ranks: &[Rank]) -> String {
-    ranks
-        .iter()
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(", ")
 }
 
 /// One vector per rank of this device, in ascending order, with the same length, kind and device.
@@ -110,9 +96,8 @@ impl Summation {
         for (rank, part) in parts {
             flags[rank.0 as usize] = f64::from(!is_finite(part)?);
         }
-        let mut flags = Tensor::from_slice(&flags);
-        self.group.all_reduce_blocking(&mut flags, ReduceOp::Max)?;
-        let flagged = (0..).zip(to_f64(&flags)).filter(|(_, flag)| *flag > 0.0);
+        let flags = self.group.combine(&flags, ReduceOp::Max)?;
+        let flagged = (0..).zip(flags).filter(|(_, flag)| *flag > 0.0);
         Err(StepError::NotFinite {
             what,
             ranks: flagged.map(|(rank, _)| Rank(rank)).collect(),
@@ -129,9 +114,18 @@ impl Summation {
     }
 }
 
-/// Copies a vector to the CPU, in float64.
-pub fn to_f64(vector: &Tensor) -> Vec<f64> {
-    Vec::<f64>::try_from(vector.to_kind(Kind::Double)).expect("a vector of float64 converts")
+/// Copies the elements of a tensor to the host.
+pub fn to_vec<T: Element + Copy>(tensor: &Tensor) -> Vec<T> {
+    Vec::try_from(tensor.flatten(0, -1)).expect("a vector of numbers converts")
+}
+
+/// Reverses `request as i64`. The maximum of these numbers over a group is its strongest request.
+pub fn stop_request_of(number: i64) -> StopRequest {
+    match number {
+        0 => StopRequest::Continue,
+        1 => StopRequest::Quiesce,
+        _ => StopRequest::Stop,
+    }
 }
 
 #[cfg(test)]

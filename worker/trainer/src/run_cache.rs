@@ -1,12 +1,13 @@
 //! What a process keeps of a run between generations: its data, its objective, and the last committed state.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest};
 use m2t_data::{Cache, Index, held_out};
+use parking_lot::Mutex;
 use tch::Device;
 
 use crate::evaluation::Evaluator;
@@ -19,7 +20,7 @@ pub const MAX_PAUSE: Duration = Duration::from_secs(8);
 
 pub struct RunCache {
     recipe: RecipeDigest,
-    pub data: RunData,
+    pub data: Arc<RunData>,
     pub objective: Option<Box<dyn Objective>>,
     /// The whole state, between generations.
     pub state: Option<State>,
@@ -43,64 +44,25 @@ impl RunCache {
     }
 }
 
-/// A value that is read once per process, and then shared.
-struct SharedOnce<T>(Arc<Mutex<Option<Arc<T>>>>);
-
-impl<T> Clone for SharedOnce<T> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
-    }
-}
-
-impl<T> Default for SharedOnce<T> {
-    fn default() -> Self {
-        Self(Arc::default())
-    }
-}
-
-impl<T> SharedOnce<T> {
-    /// Returns the value, or why it cannot be read. Waits for other callers that are reading it, and as long as the
-    /// storage is away.
-    fn get(&self, read: impl Fn() -> anyhow::Result<Arc<T>>) -> anyhow::Result<Arc<T>> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut pause = Duration::from_secs(1);
-        loop {
-            if let Some(value) = &*known {
-                return Ok(Arc::clone(value));
-            }
-            match read() {
-                Ok(value) => *known = Some(value),
-                Err(error) if input_error::is_of_storage(&error) => {
-                    tracing::warn!("{error:#}; trying again in {} s", pause.as_secs());
-                    std::thread::sleep(pause);
-                    pause = (pause * 2).min(MAX_PAUSE);
-                }
-                Err(error) => return Err(error),
-            }
-        }
-    }
-}
-
 /// Data that a process reads once, and only if the recipe needs it.
-#[derive(Clone)]
 pub struct RunData {
     folder: PathBuf,
-    index: SharedOnce<Index>,
-    /// `None` if the images have no labels.
-    held_out: SharedOnce<Option<Index>>,
+    index: Mutex<Option<Arc<Index>>>,
+    /// `Some(None)` if the images have no labels.
+    held_out: Mutex<Option<Option<Index>>>,
 }
 
 impl RunData {
-    fn of(folder: &Path) -> Self {
-        Self {
+    fn of(folder: &Path) -> Arc<Self> {
+        Arc::new(Self {
             folder: folder.to_owned(),
-            index: SharedOnce::default(),
-            held_out: SharedOnce::default(),
-        }
+            index: Mutex::default(),
+            held_out: Mutex::default(),
+        })
     }
 
     pub fn index(&self) -> anyhow::Result<Arc<Index>> {
-        self.index.get(|| {
+        once(&self.index, || {
             let index = Index::open(&self.folder, &Cache::usual());
             Ok(Arc::new(index.context("cannot read the data folder's index")?))
         })
@@ -112,16 +74,29 @@ impl RunData {
             return Ok(None);
         }
         let train = self.index()?;
-        let open = || Ok(Arc::new(held_out::of_run(recipe, &train, &Cache::usual())?));
-        let held_out = self.held_out.get(open)?;
-        let evaluator = (*held_out)
-            .as_ref()
-            .map(|held_out| Evaluator::new(recipe, &train, held_out));
+        let open = || Ok(held_out::of_run(recipe, &train, &Cache::usual())?);
+        let evaluator = once(&self.held_out, open)?.map(|held_out| Evaluator::new(recipe, &train, &held_out));
         evaluator.transpose()
     }
 
     /// Creates the training objective. Fails if a linear head does not fit its encoder or the data.
     pub fn objective(&self, recipe: &Recipe, device: Device) -> anyhow::Result<Box<dyn Objective>> {
         objective::open(recipe, &*self.index()?, device)
+    }
+}
+
+/// Returns the value in `slot`, which it reads if nobody has. Waits for other callers that are reading it, and as long
+/// as the storage is away.
+fn once<T: Clone>(slot: &Mutex<Option<T>>, read: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let (mut known, mut pause) = (slot.lock(), Duration::from_secs(1));
+    loop {
+        match known.clone().map_or_else(&read, Ok) {
+            Err(error) if input_error::is_of_storage(&error) => {
+                tracing::warn!("{error:#}; trying again in {} s", pause.as_secs());
+                std::thread::sleep(pause);
+                pause = (pause * 2).min(MAX_PAUSE);
+            }
+            result => return Ok(known.insert(result?).clone()),
+        }
     }
 }

@@ -7,20 +7,21 @@
 pub mod frozen;
 pub mod parameters;
 pub mod running_statistics;
-pub mod snapshot;
 
 use std::sync::Arc;
 
 use m2t_common::recipe::{Dtype, Recipe};
 use m2t_common::{Rank, Step};
-use m2t_torch::TorchError;
 use m2t_torch::collective::Collective;
-use m2t_weights::layout::{LayoutPrefix, ParameterLayout, StateSpec};
-use m2t_weights::snapshot::{Snapshot, SnapshotError};
-use m2t_weights::tensor_table::{self, StatisticsVectors, TensorRow};
+use m2t_torch::stream::download;
+use m2t_torch::{TorchError, bytes_of};
+use m2t_weights::layout::{ParameterLayout, StateSpec};
+use m2t_weights::snapshot::{NamedBytes, Snapshot, SnapshotError, StateDigest, TensorType};
+use m2t_weights::tensor_table::{self, StatisticsVectors, TensorEntry, TensorRow, entries};
 use tch::{Device, Kind, Tensor};
 
 use crate::model::classifier::Classifier;
+use crate::model::view::view;
 use crate::model::{Network, initial};
 use crate::optimizer;
 pub use frozen::{BufferPool, FrozenState};
@@ -43,46 +44,49 @@ pub struct State {
 impl State {
     /// Creates the state before the first step. The teacher is a copy of the student. Parameters are drawn on
     /// the CPU, so that they are equal on every device.
-    pub fn initial(recipe: &Recipe, ranks: &[Rank], device: Device) -> Result<Self, TorchError> {
+    pub fn initial(recipe: &Recipe, ranks: &[Rank], device: Device) -> Self {
         let spec = Arc::new(spec(recipe));
         let options = (kind(recipe), Device::Cpu);
         let flat = initial::parameters(&spec.layout, recipe.training.seed, options).to_device(device);
-        Self::from_parameters(recipe, spec, ranks, &flat)
+        Self::from_parameters(recipe, &spec, ranks, &flat)
     }
 
     /// Creates a state without values, to be overwritten by a checkpoint or another device's state.
-    pub fn blank(recipe: &Recipe, ranks: &[Rank], device: Device) -> Result<Self, TorchError> {
+    pub fn blank(recipe: &Recipe, ranks: &[Rank], device: Device) -> Self {
         let spec = Arc::new(spec(recipe));
-        let layout = &spec.layout;
-        let options = (kind(recipe), device);
-        let vector = |prefix: LayoutPrefix| parameters::blank(layout, prefix, options);
-        Ok(Self {
-            step: Step(0),
-            student: Parameters::new(layout, layout.prefix(), vector(layout.prefix())),
-            teacher: Parameters::new(layout, spec.teacher, vector(spec.teacher)),
-            buffers: buffers(recipe, || vector(layout.prefix())),
-            statistics: histories(recipe, &spec, ranks, options),
-            spec,
-        })
+        let vector = |prefix| parameters::blank(&spec.layout, prefix, (kind(recipe), device));
+        let whole = || vector(spec.layout.prefix());
+        Self::new(recipe, &spec, ranks, [whole(), vector(spec.teacher)], whole)
     }
 
     /// Creates the state before the first step from the student's flat vector, on its device.
-    pub fn from_parameters(
-        recipe: &Recipe,
-        spec: Arc<StateSpec>,
-        ranks: &[Rank],
-        flat: &Tensor,
-    ) -> Result<Self, TorchError> {
-        let layout = &spec.layout;
+    pub fn from_parameters(recipe: &Recipe, spec: &Arc<StateSpec>, ranks: &[Rank], flat: &Tensor) -> Self {
         let teacher = flat.narrow(0, 0, spec.teacher.n_elements).copy();
-        Ok(Self {
+        Self::new(recipe, spec, ranks, [flat.copy(), teacher], || flat.zeros_like())
+    }
+
+    /// Creates the state of a snapshot for rank 0, on the CPU.
+    pub fn restored(recipe: &Recipe, snapshot: &Snapshot) -> Result<Self, SnapshotError> {
+        let mut state = Self::blank(recipe, &[Rank(0)], Device::Cpu);
+        state.restore(snapshot).map(|()| state)
+    }
+
+    fn new(
+        recipe: &Recipe,
+        spec: &Arc<StateSpec>,
+        ranks: &[Rank],
+        [student, teacher]: [Tensor; 2],
+        buffer: impl Fn() -> Tensor,
+    ) -> Self {
+        let options = (student.kind(), student.device());
+        Self {
             step: Step(0),
-            student: Parameters::new(layout, layout.prefix(), flat.copy()),
-            teacher: Parameters::new(layout, spec.teacher, teacher),
-            buffers: buffers(recipe, || flat.zeros_like()),
-            statistics: histories(recipe, &spec, ranks, (flat.kind(), flat.device())),
-            spec,
-        })
+            student: Parameters::new(&spec.layout, spec.layout.prefix(), student),
+            teacher: Parameters::new(&spec.layout, spec.teacher, teacher),
+            buffers: spec.buffers.iter().map(|name| (*name, buffer())).collect(),
+            statistics: RunningStatistics::new(recipe.training.teacher_statistics, spec, ranks, options),
+            spec: Arc::clone(spec),
+        }
     }
 
     /// Moves the state to a device. Copies nothing if it is there already.
@@ -97,8 +101,7 @@ impl State {
             teacher: Parameters::new(layout, self.spec.teacher, there(&self.teacher.flat)),
             buffers: buffers.collect(),
             statistics: self.statistics.on(device),
-            step: self.step,
-            spec: self.spec,
+            ..self
         }
     }
 
@@ -107,10 +110,11 @@ impl State {
     }
 
     /// Returns all tensors under their names in a checkpoint. With local statistics, the other devices of the
-    /// group must call this or [`State::contribute_to_snapshot`] at the same step.
+    /// group must call this or [`RunningStatistics::gather`] at the same step.
     pub fn snapshot(&self, world: u32, group: &dyn Collective) -> Result<Snapshot, TorchError> {
-        let gathered = self.statistics.gather(world, group)?;
-        Ok(snapshot::take(self, gathered))
+        let tensors = self.bytes(self.statistics.gather(world, group)?).collect();
+        let step = self.step;
+        Ok(Snapshot { step, tensors })
     }
 
     /// Copies the state into one of `buffers`, for a checkpoint. Needs the group like [`State::snapshot`].
@@ -120,8 +124,8 @@ impl State {
         group: &dyn Collective,
         buffers: &BufferPool,
     ) -> Result<FrozenState, TorchError> {
-        let gathered = self.statistics.gather(world, group)?;
-        Ok(frozen::freeze(self, gathered, buffers))
+        let rows = self.rows(self.statistics.gather(world, group)?);
+        Ok(FrozenState::of(self, &rows, buffers))
     }
 
     /// Size of the copy that [`State::freeze`] makes, in bytes.
@@ -138,18 +142,66 @@ impl State {
         tensor_table::rows(&self.spec, student, teacher, buffers, statistics)
     }
 
-    /// Returns the digest of a snapshot without taking one, or `None` with local statistics.
+    /// Returns the digest of a snapshot, with one tensor's bytes in memory at a time; `None` with local statistics.
     pub fn digest(&self) -> Option<String> {
-        snapshot::digest(self)
+        if let RunningStatistics::PerRank(_) = self.statistics {
+            return None;
+        }
+        let mut digest = StateDigest::of(self.step);
+        for (name, tensor) in self.bytes(self.statistics.local_vectors()) {
+            digest.begin(&name, tensor.dtype, &tensor.shape);
+            digest.add(&tensor.bytes);
+        }
+        Some(digest.text())
     }
 
-    /// Takes part in a snapshot that another device takes.
-    pub fn contribute_to_snapshot(&self, world: u32, group: &dyn Collective) -> Result<(), TorchError> {
-        self.statistics.gather(world, group).map(drop)
+    /// Returns every tensor with its name, in the order of the names.
+    fn bytes(&self, statistics: StatisticsVectors<Tensor>) -> impl Iterator<Item = (String, NamedBytes)> {
+        let rows = self.rows(statistics);
+        let vectors: Vec<Tensor> = rows.iter().map(|row| download(&row.vector)).collect();
+        entries(&self.spec.layout, &rows).into_iter().map(move |entry| {
+            let (dtype, shape) = (self.dtype(), entry.sides());
+            let bytes = bytes_of(&view(&vectors[entry.row], entry.offset, &entry.shape));
+            (entry.name, NamedBytes { dtype, shape, bytes })
+        })
     }
 
+    /// A snapshot that does not fit leaves the state unchanged.
     pub fn restore(&mut self, snapshot: &Snapshot) -> Result<(), SnapshotError> {
-        snapshot::restore(self, snapshot)
+        let rows = self.rows(self.statistics.local_vectors());
+        let entries = self.entries_in(|name| {
+            let NamedBytes { dtype, shape, .. } = snapshot.tensors.get(name)?;
+            Some(TensorType { dtype: *dtype, shape })
+        })?;
+        for entry in entries {
+            let mut target = view(&rows[entry.row].vector, entry.offset, &entry.shape);
+            let bytes = &snapshot.tensors[&entry.name].bytes;
+            tch::no_grad(|| target.copy_(&Tensor::from_data_size(bytes, &entry.shape, target.kind())));
+        }
+        self.step = snapshot.step;
+        Ok(())
+    }
+
+    /// Returns the tensors that this device keeps. Fails unless `checkpoint` finds each by its name, with its type.
+    pub(crate) fn entries_in<'a>(
+        &self,
+        checkpoint: impl Fn(&str) -> Option<TensorType<'a>>,
+    ) -> Result<Vec<TensorEntry>, SnapshotError> {
+        let entries = entries(&self.spec.layout, &self.rows(self.statistics.local_vectors()));
+        for entry in &entries {
+            let (name, dtype, shape) = (&entry.name, self.dtype(), &entry.sides());
+            let found = checkpoint(name).ok_or_else(|| SnapshotError::Missing { name: name.clone() })?;
+            found.require(TensorType { dtype, shape }, name)?;
+        }
+        Ok(entries)
+    }
+
+    fn dtype(&self) -> safetensors::Dtype {
+        match self.student.flat.kind() {
+            Kind::Double => safetensors::Dtype::F64,
+            Kind::Float => safetensors::Dtype::F32,
+            other => unreachable!("the state holds no tensors of {other:?}"),
+        }
     }
 }
 
@@ -174,20 +226,6 @@ pub fn spec(recipe: &Recipe) -> StateSpec {
             buffers,
         },
     }
-}
-
-fn buffers(recipe: &Recipe, vector: impl Fn() -> Tensor) -> Vec<(&'static str, Tensor)> {
-    let names = optimizer::of(&recipe.training).buffers();
-    names.iter().map(|name| (*name, vector())).collect()
-}
-
-fn histories(
-    recipe: &Recipe,
-    spec: &StateSpec,
-    ranks: &[Rank],
-    options: (Kind, Device),
-) -> RunningStatistics {
-    RunningStatistics::new(recipe.training.teacher_statistics, spec, ranks, options)
 }
 
 /// Kind of the state's tensors.

@@ -18,12 +18,10 @@ use m2t_torch::autograd;
 use m2t_torch::collective::Collective;
 use tch::{Kind, Tensor};
 
-use crate::objective::{Backward, Objective, RankOutput, StepModel, batch_statistics};
+use crate::objective::batch_statistics::{self, StatisticsChanges};
+use crate::objective::{Backward, Objective, RankOutput, StepModel};
 use crate::optimizer::{self, Optimizer, Update};
-use crate::pending_step::{ForwardWeights, PendingStep};
-use crate::reduction::buckets::{
-    BucketReadiness, GradientBucket, GradientReducer, ReducedGradient, build_buckets,
-};
+use crate::reduction::buckets::{BucketReadiness, GradientReducer, ReducedGradient, build_buckets};
 use crate::reduction::statistics::{RankValues, ReducedValues, SummedValues};
 use crate::reduction::{StepError, Summation};
 use crate::state::{Parameters, State, activations};
@@ -31,15 +29,25 @@ use crate::state::{Parameters, State, activations};
 /// Trains the ranks of one device, in a group. It borrows the state, which is always that of the last commit.
 pub struct Trainer<'a> {
     state: &'a mut State,
-    objective: &'a dyn Objective,
+    pub objective: &'a dyn Objective,
     ranks: Vec<Rank>,
     activations: Kind,
     optimizer: Box<dyn Optimizer>,
     summation: Summation,
-    buckets: Arc<[GradientBucket]>,
     readiness: Arc<BucketReadiness>,
     /// Of each hosted rank.
     gradients: Vec<Parameters>,
+}
+
+/// The results of a step before its commit. If they are dropped, the step has no effect on the state.
+#[derive(Debug)]
+pub struct PendingStep {
+    /// Weights for the forward passes, cast once for all ranks.
+    student: Vec<Tensor>,
+    teacher: Vec<Tensor>,
+    outputs: Vec<(Rank, RankOutput)>,
+    reducer: Option<GradientReducer>,
+    readiness: Arc<BucketReadiness>,
 }
 
 /// The results of a step over all ranks.
@@ -48,7 +56,7 @@ pub struct ReducedStep {
     gradient: Tensor,
     timing: ReductionTiming,
     values: ReducedValues,
-    outputs: Vec<(Rank, RankOutput)>,
+    changes: Vec<(Rank, StatisticsChanges)>,
 }
 
 /// Time for the reduction of gradients.
@@ -80,8 +88,6 @@ impl<'a> Trainer<'a> {
         objective: &'a dyn Objective,
         group: Arc<dyn Collective>,
     ) -> Self {
-        let buckets: Arc<[GradientBucket]> = build_buckets(&state.spec.layout).into();
-        let readiness = Arc::new(BucketReadiness::new(&buckets));
         let (layout, training) = (&state.spec.layout, &recipe.training);
         let gradient = |_| Parameters::new(layout, layout.prefix(), state.student.flat.zeros_like());
         Self {
@@ -94,10 +100,9 @@ impl<'a> Trainer<'a> {
             },
             ranks: ranks.to_vec(),
             activations: activations(recipe),
+            readiness: Arc::new(BucketReadiness::new(build_buckets(layout))),
             state,
             objective,
-            buckets,
-            readiness,
         }
     }
 
@@ -119,11 +124,13 @@ impl<'a> Trainer<'a> {
 
     pub fn begin(&self) -> PendingStep {
         let (layout, kind) = (&self.state.spec.layout, self.activations);
-        let weights = ForwardWeights {
+        PendingStep {
             student: self.state.student.cast(layout, kind),
             teacher: self.state.teacher.cast(layout, kind),
-        };
-        PendingStep::new(Arc::clone(&self.readiness), weights)
+            outputs: Vec::new(),
+            reducer: None,
+            readiness: Arc::clone(&self.readiness),
+        }
     }
 
     /// Runs forward and backward for one hosted rank. Call it once for each, in ascending order.
@@ -137,17 +144,11 @@ impl<'a> Trainer<'a> {
         let local_index = pending.outputs.len();
         debug_assert_eq!(self.ranks[local_index], rank, "ranks come in order");
         let _ = self.gradients[local_index].flat.zero_();
-        let student = self.attach(&pending.weights.student, &self.gradients[local_index].views)?;
+        let student = self.attach(&pending.student, &self.gradients[local_index].views)?;
         let inputs: Vec<Tensor> = inputs.iter().map(|input| self.on_device(input)).collect();
-        let PendingStep {
-            outputs,
-            reducer,
-            weights,
-            ..
-        } = pending;
         let model = StepModel {
             student: &student,
-            teacher: &weights.teacher,
+            teacher: &pending.teacher,
             statistics: self.state.statistics.for_rank(rank),
             rates: at.at(self.state.step),
         };
@@ -155,11 +156,12 @@ impl<'a> Trainer<'a> {
         let is_last = local_index + 1 == self.ranks.len();
         let backward = Backward::new(|| {
             if is_last {
-                *reducer = Some(self.start_reduction());
+                let (parts, summation) = (self.gradients_by_rank(), self.summation.clone());
+                pending.reducer = Some(GradientReducer::start(&self.readiness, parts, summation));
             }
         });
         let output = self.objective.forward_backward(&model, &inputs, backward);
-        outputs.push((rank, output));
+        pending.outputs.push((rank, output));
         Ok(())
     }
 
@@ -168,11 +170,8 @@ impl<'a> Trainer<'a> {
     fn attach(&self, weights: &[Tensor], buffers: &[Tensor]) -> Result<Vec<Tensor>, StepError> {
         let device = self.state.device();
         let groups: Vec<_> = if device.is_cuda() {
-            self.buckets
-                .iter()
-                .rev()
-                .map(|bucket| bucket.parameters.clone())
-                .collect()
+            let buckets = self.readiness.buckets.iter().rev();
+            buckets.map(|bucket| bucket.parameters.clone()).collect()
         } else {
             (0..weights.len()).map(|i| i..i + 1).collect()
         };
@@ -203,12 +202,6 @@ impl<'a> Trainer<'a> {
         self.ranks.iter().copied().zip(gradients).collect()
     }
 
-    fn start_reduction(&self) -> GradientReducer {
-        let parts = self.gradients_by_rank();
-        let buckets = Arc::clone(&self.buckets);
-        GradientReducer::start(buckets, self.readiness.arm(), parts, self.summation.clone())
-    }
-
     /// Reduces over all ranks. Every device of the group must call it.
     pub fn reduce(
         &self,
@@ -229,19 +222,21 @@ impl<'a> Trainer<'a> {
         let sums = SummedValues::of(&values.collect::<Vec<_>>(), stop_request, &self.summation)?;
         let values = sums.read(&gradient)?;
         if !values.is_finite {
-            let losses = outputs
-                .iter()
-                .map(|(rank, output)| (*rank, output.loss.value().double_value(&[])));
-            self.summation
+            let mut checked = self
+                .summation
                 .require_finite("the gradient", &gradient, &self.gradients_by_rank())
-                .and_then(|()| sums.require_finite(&self.summation))
-                .map_err(|error| error.with_losses(losses))?;
+                .and_then(|()| sums.require_finite(&self.summation));
+            if let Err(StepError::NotFinite { losses, .. }) = &mut checked {
+                let loss = |output: &RankOutput| output.loss.value().double_value(&[]);
+                losses.extend(outputs.iter().map(|(rank, output)| (*rank, loss(output))));
+            }
+            checked?;
         }
         Ok(ReducedStep {
             gradient,
             timing: ReductionTiming { busy, exposed },
             values,
-            outputs,
+            changes: Vec::from_iter(outputs.into_iter().map(|(rank, of)| (rank, of.statistics))),
         })
     }
 
@@ -249,10 +244,6 @@ impl<'a> Trainer<'a> {
     pub fn commit(&mut self, reduced: ReducedStep, at: &Schedule) -> Committed {
         let (state, values) = (&mut *self.state, reduced.values);
         let (step, world) = (state.step, self.summation.world);
-        let changes = reduced
-            .outputs
-            .into_iter()
-            .map(|(rank, output)| (rank, output.statistics));
         tch::no_grad(|| {
             self.optimizer.update(Update {
                 layout: &state.spec.layout,
@@ -262,7 +253,7 @@ impl<'a> Trainer<'a> {
                 learning_rate: at.at(step).learning_rate,
                 step,
             });
-            batch_statistics::commit(&mut state.statistics, changes.collect(), values.vectors, world);
+            batch_statistics::commit(&mut state.statistics, reduced.changes, values.vectors, world);
             state
                 .teacher
                 .ema_update(&state.student, at.teacher_momentum(step));
@@ -294,12 +285,19 @@ impl<'a> Trainer<'a> {
         self.state
     }
 
-    pub fn objective(&self) -> &dyn Objective {
-        self.objective
+    pub fn group(&self) -> &dyn Collective {
+        &*self.summation.group
     }
+}
 
-    pub fn group(&self) -> &Arc<dyn Collective> {
-        &self.summation.group
+impl Drop for PendingStep {
+    /// Waits for a running reduction, because it uses the gradient buffers that the next attempt fills.
+    fn drop(&mut self) {
+        self.readiness.disarm();
+        if let Some(reducer) = self.reducer.take() {
+            // The step is dropped, so the result does not matter.
+            let _ = reducer.wait();
+        }
     }
 }
 

@@ -1,28 +1,27 @@
 //! The training loop of a device in its group. It ends after the last step, by a stop request or a failure.
 
 use std::cell::Cell;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use itertools::Itertools;
 use m2t_common::machine_protocol::{StateSource, StopRequest};
 use m2t_common::recipe::{LedgerDetail, MAX_SKIPPED_STEPS, OnNotFinite, Recipe, TrainingPlan};
 use m2t_common::report::{DATA_WAIT_THRESHOLD, DeviceEvent, RankSamples, ReplacedFile, StepReport};
 use m2t_common::{Rank, Step};
 use m2t_data::{Batch, Index, LoadError};
 use m2t_torch::TorchError;
-use m2t_torch::collective::{Collective, ReduceOp};
+use m2t_torch::collective::ReduceOp;
 use tch::Tensor;
 
 use crate::checkpoint::{CheckpointJob, CheckpointMetadata, CheckpointWriter, WritePolicy};
 use crate::encoder::{ChunkImages, ImageSet};
-use crate::evaluation::chunk_share::EvaluationFailure;
-use crate::evaluation::{EvaluationGroup, EvaluationObserver, EvaluationOutcome, Evaluator};
+use crate::evaluation::{EvaluationError, EvaluationGroup, EvaluationObserver, Evaluator};
 use crate::feed::{DeviceBatch, Feed};
 use crate::generation_context::GenerationContext;
 use crate::group_exit::GroupExit;
 use crate::progress;
 use crate::rank_images::RankImages;
-use crate::reduction::StepError;
+use crate::reduction::{StepError, stop_request_of};
 use crate::run_cache::MAX_PAUSE;
 use crate::step::{Committed, Trainer};
 
@@ -53,18 +52,13 @@ pub struct TrainingLoop<'a> {
 impl TrainingLoop<'_> {
     /// Trains to the end of the generation. If it fails, only committed steps have been reported.
     pub fn run(&mut self, feed: &mut Feed) -> Result<GenerationEnd, GroupExit> {
-        let GenerationContext {
-            config,
-            plan,
-            membership,
-            ..
-        } = self.context;
+        let GenerationContext { config, plan, .. } = self.context;
         if self.trainer.group().index() == 0 {
             let n_bytes = self.trainer.state().n_frozen_bytes(self.world());
             self.writer.preallocate(n_bytes);
         }
         // A group that only saves its state must not need data for another step.
-        let mut stop_request = agree(&**self.trainer.group(), membership.stop_request())?;
+        let mut stop_request = self.agree()?;
         if stop_request == StopRequest::Continue || self.is_last() {
             // The evaluation of this step may have been interrupted in an earlier generation.
             stop_request = stop_request.max(self.evaluate()?);
@@ -75,12 +69,11 @@ impl TrainingLoop<'_> {
             let Some(committed) = self.train_on(&batch, &uploaded)? else {
                 return self.end();
             };
-            let mut report = report(self.step(), &committed, &batch, began.elapsed());
-            self.add_digest_and_samples(&mut report, &batch);
+            stop_request = committed.stop_request;
+            let report = self.report(committed, &batch, began.elapsed());
             m2t_program::log::set_context("step", report.step.0);
             self.context.send(DeviceEvent::Stepped(report));
             began = Instant::now();
-            stop_request = committed.stop_request;
             // `end` writes the last checkpoint, and a quiesced device keeps its state in memory.
             let goes_on = !self.is_last() && stop_request == StopRequest::Continue;
             if goes_on && is_due(self.step(), plan, &config.recipe) {
@@ -117,7 +110,7 @@ impl TrainingLoop<'_> {
         if !is_skipped {
             return Ok(None);
         }
-        let stop_request = agree(&**self.trainer.group(), membership.stop_request())?;
+        let stop_request = self.agree()?;
         Ok(Some(self.trainer.skip(stop_request)))
     }
 
@@ -125,41 +118,33 @@ impl TrainingLoop<'_> {
     /// evaluation, if any. The evaluation of the last step is never interrupted.
     fn evaluate(&self) -> Result<StopRequest, GroupExit> {
         let (step, recipe) = (self.step(), &self.context.config.recipe);
-        let evaluator = self
-            .evaluator
-            .filter(|_| recipe.is_evaluation(step, &self.context.plan));
-        let Some(evaluator) = evaluator else {
+        let is_due = recipe.is_evaluation(step, &self.context.plan);
+        let Some(evaluator) = self.evaluator.filter(|_| is_due) else {
             return Ok(StopRequest::Continue);
         };
-        let group = &**self.trainer.group();
-        let observer = ProgressReporter {
+        let group = self.trainer.group();
+        let observer = &ProgressReporter {
             training: self,
             last_report: Cell::new(Instant::now()),
         };
-        let evaluation_group = EvaluationGroup {
-            group,
-            observer: &observer,
+        let devices = EvaluationGroup { group, observer };
+        let (objective, state) = (self.trainer.objective, self.trainer.state());
+        let events = match evaluator.evaluate_state(recipe, objective, state, devices) {
+            Ok(figures) => figures.into_iter().map(DeviceEvent::Evaluated).collect(),
+            Err(EvaluationError::Failed(reason)) => vec![DeviceEvent::EvaluationFailed { step, reason }],
+            Err(EvaluationError::Interrupted(stop_request)) => return Ok(stop_request),
+            Err(EvaluationError::Collective(error)) => return Err(error.into()),
+            Err(EvaluationError::Unsolvable(error)) => return Err(error.into()),
         };
-        let (objective, state) = (self.trainer.objective(), self.trainer.state());
-        let mut event = Vec::new();
-        match evaluator.evaluate_state(recipe, objective, state, evaluation_group)? {
-            EvaluationOutcome::Interrupted(stop_request) => return Ok(stop_request),
-            EvaluationOutcome::Figures(figures) => {
-                event.extend(figures.into_iter().map(DeviceEvent::Evaluated));
-            }
-            EvaluationOutcome::Failed(EvaluationFailure { reason }) => {
-                event.push(DeviceEvent::EvaluationFailed { step, reason });
-            }
-        }
         if group.index() == 0 {
-            event.into_iter().for_each(|event| self.context.send(event));
+            events.into_iter().for_each(|event| self.context.send(event));
         }
         Ok(StopRequest::Continue)
     }
 
     /// Sends the final event when the last checkpoint is on the disk.
     fn end(&mut self) -> Result<GenerationEnd, GroupExit> {
-        let step = self.step();
+        let (step, world) = (self.step(), self.world());
         let start_from = &self.context.config.start_from;
         let unchanged = matches!(start_from, StateSource::Checkpoint(_)) && step == start_from.step();
         if !unchanged && !self.writer.will_write(step) {
@@ -169,14 +154,9 @@ impl TrainingLoop<'_> {
         // All wait for the checkpoint. If the device that writes it is lost, the others still have the state.
         self.trainer.group().barrier()?.wait()?;
         let end = if self.is_last() {
-            let snapshot = self
-                .trainer
-                .state()
-                .snapshot(self.world(), &**self.trainer.group())?;
-            DeviceEvent::Finished {
-                step,
-                state_digest: snapshot.digest(),
-            }
+            let snapshot = self.trainer.state().snapshot(world, self.trainer.group())?;
+            let state_digest = snapshot.digest();
+            DeviceEvent::Finished { step, state_digest }
         } else {
             DeviceEvent::Stopped { step }
         };
@@ -186,13 +166,13 @@ impl TrainingLoop<'_> {
 
     /// On the first device, passes a copy of the state to the writer. The others contribute their part.
     fn checkpoint(&mut self, policy: WritePolicy) -> Result<(), GroupExit> {
-        let (config, group) = (self.context.config, Arc::clone(self.trainer.group()));
+        let (config, group) = (self.context.config, self.trainer.group());
         let (state, world) = (self.trainer.state(), self.world());
         if group.index() > 0 {
-            return Ok(state.contribute_to_snapshot(world, &*group)?);
+            return Ok(state.statistics.gather(world, group).map(drop)?);
         }
         let began = Instant::now();
-        let frozen = state.freeze(world, &*group, self.writer.buffers())?;
+        let frozen = state.freeze(world, group, &self.writer.buffers)?;
         let job = CheckpointJob {
             generation: config.generation,
             folder: config.output.join("checkpoints"),
@@ -207,17 +187,39 @@ impl TrainingLoop<'_> {
         Ok(self.writer.write(job, self.context.membership)?)
     }
 
-    fn add_digest_and_samples(&self, report: &mut StepReport, batch: &Batch) {
-        let recipe = &self.context.config.recipe;
-        if recipe.run.ledger == LedgerDetail::Full {
-            let consumed = batch.ranks.iter().map(|of_rank| RankSamples {
-                rank: of_rank.rank,
-                samples: of_rank.samples.clone(),
-            });
-            report.samples = consumed.collect();
-        }
-        if recipe.is_desync_check(report.step) {
-            report.state_digest = self.trainer.state().digest();
+    /// Returns the strongest request of any device. All devices must call this.
+    fn agree(&self) -> Result<StopRequest, TorchError> {
+        let own = self.context.membership.stop_request() as i64;
+        let strongest = self.trainer.group().combine(&[own], ReduceOp::Max)?;
+        Ok(stop_request_of(strongest[0]))
+    }
+
+    fn report(&self, committed: Committed, batch: &Batch, duration: Duration) -> StepReport {
+        let (state, recipe) = (self.trainer.state(), &self.context.config.recipe);
+        let replaced = batch.replaced.iter().map(|file| ReplacedFile {
+            sample: file.sample,
+            by: file.by,
+            path: file.path.display().to_string(),
+            reason: file.reason.clone(),
+        });
+        let consumed = batch.ranks.iter().map(|of_rank| RankSamples {
+            rank: of_rank.rank,
+            samples: of_rank.samples.clone(),
+        });
+        let samples = (recipe.run.ledger == LedgerDetail::Full).then(|| consumed.collect());
+        let digest = recipe.is_desync_check(state.step).then(|| state.digest());
+        let is_worth_a_word = batch.waited.as_secs_f64() > DATA_WAIT_THRESHOLD * duration.as_secs_f64();
+        StepReport {
+            step: state.step,
+            loss: committed.loss,
+            loss_by_rank: committed.loss_by_rank,
+            gradient_norm: committed.gradient_norm,
+            duration,
+            data_wait: batch.waited,
+            bottleneck: is_worth_a_word.then(|| batch.times.bottleneck()),
+            replaced: replaced.collect(),
+            state_digest: digest.flatten(),
+            samples: samples.unwrap_or_default(),
         }
     }
 
@@ -232,7 +234,7 @@ impl TrainingLoop<'_> {
                 rank,
                 uploaded: uploaded.get(i).map_or(&[], Vec::as_slice),
             };
-            (rank.rank, self.trainer.objective().inputs(&images))
+            (rank.rank, self.trainer.objective.inputs(&images))
         });
         inputs.collect()
     }
@@ -282,7 +284,8 @@ impl EvaluationObserver for ProgressReporter<'_> {
         let loaded = loop {
             let images = images.clone();
             let loaded = context.membership.run_detached(move || images.images(chunk))?;
-            let away = loaded.as_ref().err().filter(|error| may_pass(error));
+            let may_pass = |error: &&anyhow::Error| error.downcast_ref().is_some_and(LoadError::may_pass);
+            let away = loaded.as_ref().err().filter(may_pass);
             let Some(reason) = away.filter(|_| self.stop_request() == StopRequest::Continue) else {
                 break loaded;
             };
@@ -304,44 +307,6 @@ impl EvaluationObserver for ProgressReporter<'_> {
     }
 }
 
-/// Whether images could not be read because the storage is away.
-fn may_pass(error: &anyhow::Error) -> bool {
-    error.downcast_ref().is_some_and(LoadError::may_pass)
-}
-
-/// Returns the strongest request of any device. All devices must call this.
-fn agree(group: &dyn Collective, own: StopRequest) -> Result<StopRequest, TorchError> {
-    let mut strongest = Tensor::from_slice(&[own as i64]);
-    group.all_reduce_blocking(&mut strongest, ReduceOp::Max)?;
-    Ok(match strongest.int64_value(&[0]) {
-        0 => StopRequest::Continue,
-        1 => StopRequest::Quiesce,
-        _ => StopRequest::Stop,
-    })
-}
-
-fn report(step: Step, committed: &Committed, batch: &Batch, duration: Duration) -> StepReport {
-    let replaced = batch.replaced.iter().map(|file| ReplacedFile {
-        sample: file.sample,
-        by: file.by,
-        path: file.path.display().to_string(),
-        reason: file.reason.clone(),
-    });
-    let is_worth_a_word = batch.waited.as_secs_f64() > DATA_WAIT_THRESHOLD * duration.as_secs_f64();
-    StepReport {
-        step,
-        loss: committed.loss,
-        loss_by_rank: committed.loss_by_rank.clone(),
-        gradient_norm: committed.gradient_norm,
-        duration,
-        data_wait: batch.waited,
-        bottleneck: is_worth_a_word.then(|| batch.times.bottleneck()),
-        replaced: replaced.collect(),
-        state_digest: None,
-        samples: Vec::new(),
-    }
-}
-
 /// Describes what is not finite, with losses and images; `None` if other devices host the ranks.
 fn describe(error: &StepError, batch: &Batch, index: &Index) -> Option<String> {
     const N_NAMED: usize = 3;
@@ -349,25 +314,19 @@ fn describe(error: &StepError, batch: &Batch, index: &Index) -> Option<String> {
         return None;
     };
     let hosted = batch.ranks.iter().filter(|of_rank| ranks.contains(&of_rank.rank));
-    let described = hosted.map(|of_rank| {
+    let mut described = hosted.map(|of_rank| {
         let rank = of_rank.rank;
         let loss = losses.iter().find(|(other, _)| *other == rank);
         let loss = loss.map_or_else(String::new, |(_, loss)| format!(" (loss {loss})"));
-        let images = of_rank.samples.iter().take(N_NAMED);
-        let images: Vec<String> = images
-            .map(|sample| index.entry(*sample).path().display().to_string())
-            .collect();
+        let name = |sample: &_| index.entry(*sample).path().display().to_string();
+        let images = of_rank.samples.iter().take(N_NAMED).map(name).join(", ");
         let others = match of_rank.samples.len().saturating_sub(N_NAMED) {
             0 => String::new(),
             n => format!(" and {n} others"),
         };
-        format!(
-            "{what} of rank {rank}{loss} is not finite for {}{others}",
-            images.join(", ")
-        )
+        format!("{what} of rank {rank}{loss} is not finite for {images}{others}")
     });
-    let described: Vec<String> = described.collect();
-    (!described.is_empty()).then(|| described.join("; "))
+    Some(described.join("; ")).filter(|text| !text.is_empty())
 }
 
 /// Checkpoints are due after each epoch and every `checkpoint_every` steps.

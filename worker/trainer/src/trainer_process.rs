@@ -115,10 +115,8 @@ impl TrainerProcess {
             None => "use a smaller network, or fewer pixels".to_owned(),
         };
         let n = training.batch_per_rank;
-        InputError::new(anyhow::anyhow!(
-            "{gpu} ran out of memory with {n} images per rank; {advice}"
-        ))
-        .into()
+        let error = anyhow::anyhow!("{gpu} ran out of memory with {n} images per rank; {advice}");
+        InputError::new(error).into()
     }
 
     fn train(
@@ -130,7 +128,7 @@ impl TrainerProcess {
         cuda::configure(&config.recipe.run)?;
         update_log_context(config);
         let run = RunCache::of(&mut self.run, &config.recipe, &config.data);
-        let index = generation::open_index(config, &run.data, membership)?;
+        let index = generation::open_index(config, Arc::clone(&run.data), membership)?;
         let context = GenerationContext::new(config, index, membership, &*self.events)?;
         generation::run(&context, run, &self.hardware, &mut self.writer)
     }

@@ -23,7 +23,7 @@ pub fn import(import: &Import) -> Result<Imported, ImportError> {
 fn initial(recipe: &Recipe) -> Result<Snapshot, TorchError> {
     let world = recipe.training.world;
     let ranks: Vec<Rank> = (0..world).map(Rank).collect();
-    State::initial(recipe, &ranks, Device::Cpu)?.snapshot(world, &SingleDevice::default())
+    State::initial(recipe, &ranks, Device::Cpu).snapshot(world, &SingleDevice::default())
 }
 
 #[cfg(test)]

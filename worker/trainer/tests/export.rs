@@ -120,7 +120,7 @@ fn recipe(settings: &str) -> Recipe {
 
 fn trained(recipe: &Recipe) -> State {
     let ranks: Vec<Rank> = (0..WORLD).map(Rank).collect();
-    let mut state = State::initial(recipe, &ranks, Device::Cpu).unwrap();
+    let mut state = State::initial(recipe, &ranks, Device::Cpu);
     let objective = pretraining(recipe);
     let group: Arc<dyn Collective> = Arc::new(SingleDevice::default());
     let mut trainer = Trainer::new(recipe, &ranks, &mut state, &*objective, group);
@@ -148,7 +148,7 @@ fn images(recipe: &Recipe, stream: &mut RandomStream) -> Tensor {
 /// Computes features [B, d] in float64, because float32 has few digits left after training on noise.
 fn features(recipe: &Recipe, weights: &[Tensor], statistics: &Statistics, images: &Tensor) -> Tensor {
     tch::no_grad(|| {
-        let statistics = &statistics.to_kind(Kind::Double);
+        let statistics = &statistics.map(|x| x.to_kind(Kind::Double));
         let weights: Vec<Tensor> = weights
             .iter()
             .map(|weight| weight.to_kind(Kind::Double))

@@ -71,7 +71,7 @@ fn encoder() -> (Recipe, FrozenEncoder) {
         None,
     )
     .unwrap();
-    let state = State::initial(&recipe, &[Rank(0)], Device::Cpu).unwrap();
+    let state = State::initial(&recipe, &[Rank(0)], Device::Cpu);
     let encoder = FrozenEncoder::of(
         &recipe,
         &state,
@@ -112,7 +112,7 @@ fn train(folder: &Path, head: &str) -> PathBuf {
     let (of, encoder) = encoder();
     let recipe = recipe(head, &of);
     let ranks: Vec<Rank> = (0..WORLD).map(Rank).collect();
-    let mut state = State::initial(&recipe, &ranks, Device::Cpu).unwrap();
+    let mut state = State::initial(&recipe, &ranks, Device::Cpu);
     let (weight, bias) = (state.student.views[0].copy(), state.student.views[1].copy());
     let group: Arc<dyn Collective> = Arc::new(SingleDevice::default());
     let probe = LinearProbe::new(&recipe, recipe.training.linear.as_ref().unwrap(), encoder);

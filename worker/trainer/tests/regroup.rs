@@ -225,7 +225,7 @@ fn a_hold_in_the_broadcast_leaves_its_receiver_warm() {
     let group = peer(store, 0);
     assert_eq!(somebody_needs_it(&group, 0.0), 1.0);
     // Sends only the first of several vectors.
-    let state = State::initial(&run.recipe, &[Rank(0)], tch::Device::Cpu).unwrap();
+    let state = State::initial(&run.recipe, &[Rank(0)], tch::Device::Cpu);
     group.broadcast(&state.student.flat, 0).unwrap().wait().unwrap();
     device.hold(1);
     assert_eq!(device.hear(), (Generation(1), DeviceEvent::Standby));

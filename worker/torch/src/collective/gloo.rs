@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use tch::{Device, Kind, Tensor};
@@ -30,7 +30,7 @@ use tch::{Device, Kind, Tensor};
 pub use rendezvous_store::RendezvousStore;
 
 use self::peers::{PeerWatch, Peers};
-use super::{Collective, Handle, ReduceOp};
+use super::{Collective, Handle, Operation, ReduceOp, spawn};
 use crate::TorchError;
 
 pub struct Gloo {
@@ -43,20 +43,10 @@ pub struct Gloo {
 }
 
 enum RunnerCommand {
-    Run(StartedOperation),
+    /// Run an operation on a tensor, and send the result.
+    Run(Operation, Tensor, Sender<Result<(), TorchError>>),
     /// The group was aborted: close the connections, even if no operation is running.
     Close,
-}
-
-struct StartedOperation {
-    operation: Operation,
-    tensor: Tensor,
-    ended: Sender<Result<(), TorchError>>,
-}
-
-enum Operation {
-    AllReduce(ReduceOp),
-    Broadcast { root: usize },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,28 +74,13 @@ impl Gloo {
             .collect::<Result<_, _>>()?;
         let (queue, started) = channel();
         let of_runner = Arc::clone(&peers);
-        let runner = thread::Builder::new()
-            .name("collectives".to_owned())
-            .spawn(move || run(&of_runner, watches, &started))
-            .map_err(|error| TorchError::Libtorch(format!("cannot start the collectives thread: {error}")))?;
+        let runner = spawn("collectives", move || run(&of_runner, watches, &started))?;
         Ok(Self {
             peers,
             queue: Some(queue),
             runner: Some(runner),
             _meeting: store,
         })
-    }
-
-    fn start(&self, operation: Operation, tensor: &Tensor) -> Result<Handle, TorchError> {
-        self.peers.working()?;
-        let (ended, end) = channel();
-        let started = StartedOperation {
-            operation,
-            tensor: tensor.shallow_clone(),
-            ended,
-        };
-        self.order(RunnerCommand::Run(started));
-        Ok(Handle(Some(end)))
     }
 
     fn order(&self, command: RunnerCommand) {
@@ -129,12 +104,7 @@ impl Drop for Gloo {
 /// so that the peers do not wait for this device.
 fn run(peers: &Peers, mut watches: Vec<PeerWatch>, commands: &Receiver<RunnerCommand>) {
     for command in commands {
-        if let RunnerCommand::Run(StartedOperation {
-            operation,
-            tensor,
-            ended,
-        }) = command
-        {
+        if let RunnerCommand::Run(operation, tensor, ended) = command {
             let result = perform(peers, &operation, &tensor);
             drop(tensor);
             // Fails if the handle was dropped.
@@ -169,12 +139,11 @@ impl Collective for Gloo {
         Some(Device::Cpu)
     }
 
-    fn all_reduce(&self, tensor: &Tensor, op: ReduceOp) -> Result<Handle, TorchError> {
-        self.start(Operation::AllReduce(op), tensor)
-    }
-
-    fn broadcast(&self, tensor: &Tensor, root: usize) -> Result<Handle, TorchError> {
-        self.start(Operation::Broadcast { root }, tensor)
+    fn start(&self, operation: Operation, tensor: &Tensor) -> Result<Handle, TorchError> {
+        self.peers.working()?;
+        let (ended, end) = channel();
+        self.order(RunnerCommand::Run(operation, tensor.shallow_clone(), ended));
+        Ok(Handle(Some(end)))
     }
 
     fn barrier(&self) -> Result<Handle, TorchError> {

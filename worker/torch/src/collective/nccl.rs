@@ -21,8 +21,7 @@ mod unique_id;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread;
+use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
 use tch::{Device, Kind, Tensor};
@@ -31,9 +30,10 @@ pub use library::{Library, NVLS_VARIABLE, PATH_VARIABLE, Version};
 pub use shared_memory::{Cleared, clear_stale};
 pub use unique_id::UniqueId;
 
-use self::group_state::{AbortOrder, GroupState};
-use self::runner::{Operation, RunnerCommand, StartedOperation};
-use super::{Collective, DeviceRelease, Handle, ReduceOp};
+use self::communicator::Communicator;
+use self::group_state::GroupState;
+use self::runner::{RunnerCommand, StartedOperation};
+use super::{Collective, DeviceRelease, Handle, Operation, ReduceOp, spawn};
 use crate::TorchError;
 use crate::cuda::{Context, CudaEvent};
 use crate::library::LibraryError;
@@ -80,17 +80,6 @@ pub struct NcclBackend {
     pub tensors: Device,
 }
 
-impl NcclBackend {
-    pub fn of_gpu(library: Library, context: Context) -> Self {
-        let tensors = Device::Cuda(context.ordinal() as usize);
-        Self {
-            library: Arc::new(library),
-            context,
-            tensors,
-        }
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NcclTimeouts {
     /// For connecting all devices.
@@ -117,28 +106,33 @@ pub struct Nccl {
 unsafe impl Sync for Nccl {}
 
 impl Nccl {
-    /// Starts to connect device `index` of `size` with the group of `id`, which serves only one group. The
+    /// Starts to connect device `place.0` of `place.1` with the group of `id`, which serves only one group. The
     /// group can be aborted from now on, and used after [`Self::wait_connected`].
     pub fn start_connecting(
         backend: &NcclBackend,
         id: UniqueId,
-        (index, size): (usize, usize),
+        place: (usize, usize),
         timeouts: NcclTimeouts,
     ) -> Result<Self, TorchError> {
         let nothing = Tensor::zeros([1], (Kind::Uint8, backend.tensors));
-        let state = Arc::new(GroupState::forming());
+        let state = Arc::new(GroupState::default());
         let (commands, received) = channel();
-        let of_runner = (Arc::clone(&state), backend.clone());
-        thread::Builder::new()
-            .name("collectives".to_owned())
-            .spawn(move || run(&of_runner, (id, (index, size)), timeouts, &received))
-            .map_err(|error| TorchError::Libtorch(format!("cannot start the collectives thread: {error}")))?;
+        let (shared, of_runner) = (Arc::clone(&state), backend.clone());
+        spawn("collectives", move || {
+            let begin = || Communicator::begin(&of_runner.library, id, place);
+            let body = || runner::run(&shared, &of_runner.context, begin, timeouts, &received);
+            if catch_unwind(AssertUnwindSafe(body)).is_err() {
+                // The runner may still be inside NCCL, so no thread may abort. The group counts as stuck.
+                shared.broken_by(TorchError::Libtorch("the collectives thread panicked".to_owned()));
+                shared.end(DeviceRelease::Stuck);
+            }
+        })?;
         Ok(Self {
             state,
             orders: commands,
             context: backend.context.clone(),
             timeouts,
-            place: (index, size),
+            place,
             nothing,
         })
     }
@@ -148,67 +142,31 @@ impl Nccl {
     pub fn wait_connected(&self) -> Result<(), TorchError> {
         self.state
             .until_formed(self.timeouts.connecting)
-            .map_err(|error| self.give_up(error))
-    }
-
-    fn give_up(&self, error: TorchError) -> TorchError {
-        self.abort();
-        match self.wait_released(self.timeouts.parting) {
-            DeviceRelease::Released => error,
-            DeviceRelease::Stuck => NcclError::Stuck {
-                reason: error.to_string(),
-            }
-            .into(),
-        }
+            .map_err(|error| {
+                self.abort();
+                let reason = error.to_string();
+                match self.wait_released(self.timeouts.parting) {
+                    DeviceRelease::Released => error,
+                    DeviceRelease::Stuck => NcclError::Stuck { reason }.into(),
+                }
+            })
     }
 
     /// Aborts several groups of this process, one per GPU, together, so that none waits for another.
     pub fn abort_together(groups: &[&Self]) {
-        let to_abort = groups
-            .iter()
-            .filter(|group| group.state.abort() == AbortOrder::First)
-            .map(|group| {
-                group.order(RunnerCommand::Abandon);
-                Arc::clone(&group.state)
-            })
-            .collect::<Vec<_>>();
+        let mut to_abort = Vec::new();
+        for group in groups.iter().filter(|group| group.state.abort()) {
+            group.order(RunnerCommand::Abandon);
+            to_abort.push(Arc::clone(&group.state));
+        }
         if !to_abort.is_empty() {
             abort::begin(to_abort);
         }
     }
 
-    fn start(&self, operation: Operation, tensor: &Tensor) -> Result<Handle, TorchError> {
-        self.state.working()?;
-        communicator::check(tensor, self.nothing.device())?;
-        let ready = CudaEvent::of_libtorch(&self.context, tensor.device())?;
-        let (number, end) = self.state.start()?;
-        self.order(RunnerCommand::Run(StartedOperation {
-            number,
-            operation,
-            tensor: tensor.shallow_clone(),
-            ready,
-        }));
-        Ok(Handle(Some(end)))
-    }
-
     fn order(&self, command: RunnerCommand) {
         // Fails if the runner has exited.
         let _ = self.orders.send(command);
-    }
-}
-
-fn run(
-    (state, backend): &(Arc<GroupState>, NcclBackend),
-    group: (UniqueId, (usize, usize)),
-    timeouts: NcclTimeouts,
-    commands: &Receiver<RunnerCommand>,
-) {
-    let body = || runner::run(state, backend, group, timeouts, commands);
-    if catch_unwind(AssertUnwindSafe(body)).is_err() {
-        // The runner may still be inside NCCL, so no thread may abort. The group counts as stuck.
-        let panicked = "the collectives thread panicked".to_owned();
-        state.broken_by(TorchError::Libtorch(panicked));
-        state.not_aborted();
     }
 }
 
@@ -225,12 +183,18 @@ impl Collective for Nccl {
         Some(self.nothing.device())
     }
 
-    fn all_reduce(&self, tensor: &Tensor, op: ReduceOp) -> Result<Handle, TorchError> {
-        self.start(Operation::AllReduce(op), tensor)
-    }
-
-    fn broadcast(&self, tensor: &Tensor, root: usize) -> Result<Handle, TorchError> {
-        self.start(Operation::Broadcast { root }, tensor)
+    fn start(&self, operation: Operation, tensor: &Tensor) -> Result<Handle, TorchError> {
+        self.state.working()?;
+        communicator::check(tensor, self.nothing.device())?;
+        let ready = CudaEvent::of_libtorch(&self.context, tensor.device())?;
+        let (number, end) = self.state.start()?;
+        self.order(RunnerCommand::Run(StartedOperation {
+            number,
+            operation,
+            tensor: tensor.shallow_clone(),
+            ready,
+        }));
+        Ok(Handle(Some(end)))
     }
 
     fn barrier(&self) -> Result<Handle, TorchError> {

@@ -1,9 +1,12 @@
 //! The primary context of a GPU in this process, which libtorch uses too.
 
+use std::ptr;
 use std::sync::Arc;
 
+use m2t_common::gpu::GpuInfo;
+
 use super::driver::RawContext;
-use super::{CudaError, Driver, Gpu, GpuMemory};
+use super::{CudaError, Driver, GpuMemory};
 
 /// Upper limit of the GPU memory that the context and modules of this process take.
 const CONTEXT_BYTES: u64 = 1 << 30;
@@ -11,9 +14,9 @@ const CONTEXT_BYTES: u64 = 1 << 30;
 /// The primary context of a GPU. It is never released, because libtorch uses it until the process exits.
 #[derive(Clone)]
 pub struct Context {
-    pub(super) driver: Arc<Driver>,
+    driver: Arc<Driver>,
     raw: *mut RawContext,
-    gpu: Arc<Gpu>,
+    pub gpu: Arc<GpuInfo>,
 }
 
 // SAFETY: a context is not tied to a thread. Each thread makes it current before use.
@@ -24,7 +27,9 @@ unsafe impl Sync for Context {}
 impl Context {
     /// Retains the context of a GPU. Fails if its memory is full or another process has it exclusively.
     pub fn retain(driver: &Arc<Driver>, ordinal: u32) -> Result<Self, CudaError> {
-        let raw = driver.context(driver.device(ordinal)?)?;
+        let mut raw = ptr::null_mut();
+        // SAFETY: the device comes from cuDeviceGet, and `raw` is a live local.
+        unsafe { driver.context(&raw mut raw, driver.device(ordinal)?) }?;
         Ok(Self {
             driver: Arc::clone(driver),
             raw,
@@ -33,21 +38,15 @@ impl Context {
     }
 
     /// Makes this the thread's current context, for the driver and for NCCL.
-    pub(crate) fn enter(&self) -> Result<(), CudaError> {
-        self.driver.enter(self.raw)
-    }
-
-    pub fn gpu(&self) -> &Gpu {
-        &self.gpu
-    }
-
-    pub fn ordinal(&self) -> u32 {
-        self.gpu.ordinal
+    pub(crate) fn enter(&self) -> Result<&Driver, CudaError> {
+        // SAFETY: the context comes from the driver and is never released.
+        unsafe { self.driver.enter(self.raw) }.map(|()| &*self.driver)
     }
 
     pub fn memory(&self) -> Result<GpuMemory, CudaError> {
-        self.enter()?;
-        let (free, total) = self.driver.memory()?;
+        let (mut free, mut total) = (0, 0);
+        // SAFETY: both out-pointers refer to live locals.
+        unsafe { self.enter()?.memory(&raw mut free, &raw mut total) }?;
         Ok(GpuMemory {
             free: free as u64,
             total: total as u64,
@@ -61,7 +60,7 @@ impl Context {
             return Ok(());
         }
         Err(CudaError::InUse {
-            ordinal: self.gpu.ordinal,
+            ordinal: self.gpu.number,
             used_mib: used >> 20,
         })
     }

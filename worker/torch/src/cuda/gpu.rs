@@ -1,61 +1,40 @@
 //! Finds the GPUs of a machine.
 
+use std::ffi::CStr;
+
+use itertools::Itertools;
+use m2t_common::gpu::{GpuInfo, GpuName};
+
 use super::{CudaError, Driver};
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Gpu {
-    /// Number among the GPUs that this process sees.
-    pub ordinal: u32,
-    /// UUID as nvidia-smi prints it: `GPU-` and 32 hexadecimal digits in five groups.
-    pub uuid: String,
-    /// Model, such as "NVIDIA H100 80GB HBM3".
-    pub name: String,
+pub fn gpus(driver: &Driver) -> Result<Vec<GpuInfo>, CudaError> {
+    (0..driver.n_gpus()?).map(|number| gpu(driver, number)).collect()
 }
 
-pub fn gpus(driver: &Driver) -> Result<Vec<Gpu>, CudaError> {
-    (0..driver.n_gpus()?)
-        .map(|ordinal| gpu(driver, ordinal))
-        .collect()
-}
-
-pub(super) fn gpu(driver: &Driver, ordinal: u32) -> Result<Gpu, CudaError> {
-    let device = driver.device(ordinal)?;
-    Ok(Gpu {
-        ordinal,
-        uuid: text_of(driver.device_uuid(device)?),
-        name: driver.device_name(device)?,
+/// Ignores upper and lower case in a UUID.
+pub fn find(gpus: &[GpuInfo], name: &GpuName) -> Result<GpuInfo, CudaError> {
+    let found = gpus.iter().find(|gpu| match name {
+        GpuName::Number(number) => gpu.number == *number,
+        GpuName::Uuid(uuid) => gpu.uuid.eq_ignore_ascii_case(uuid),
+    });
+    let describe = |gpu: &GpuInfo| format!("{} ({}, {})", gpu.number, gpu.name, gpu.uuid);
+    found.cloned().ok_or_else(|| CudaError::UnknownGpu {
+        wanted: name.to_string(),
+        present: gpus.iter().map(describe).join(", "),
     })
 }
 
-pub fn by_index(gpus: &[Gpu], ordinal: u32) -> Result<&Gpu, CudaError> {
-    let found = gpus.iter().find(|gpu| gpu.ordinal == ordinal);
-    found.ok_or_else(|| unknown(&ordinal.to_string(), gpus))
-}
-
-/// Ignores upper and lower case.
-pub fn by_uuid<'a>(gpus: &'a [Gpu], uuid: &str) -> Result<&'a Gpu, CudaError> {
-    let found = gpus.iter().find(|gpu| gpu.uuid.eq_ignore_ascii_case(uuid));
-    found.ok_or_else(|| unknown(uuid, gpus))
-}
-
-fn unknown(wanted: &str, gpus: &[Gpu]) -> CudaError {
-    let present: Vec<String> = gpus
-        .iter()
-        .map(|gpu| format!("{} ({}, {})", gpu.ordinal, gpu.name, gpu.uuid))
-        .collect();
-    CudaError::UnknownGpu {
-        wanted: wanted.to_owned(),
-        present: present.join(", "),
-    }
-}
-
-fn text_of(uuid: [u8; 16]) -> String {
-    let mut text = "GPU".to_owned();
-    for (i, byte) in uuid.iter().enumerate() {
-        if [0, 4, 6, 8, 10].contains(&i) {
-            text.push('-');
-        }
-        text.push_str(&format!("{byte:02x}"));
-    }
-    text
+pub(super) fn gpu(driver: &Driver, number: u32) -> Result<GpuInfo, CudaError> {
+    let device = driver.device(number)?;
+    let (mut uuid, mut name) = ([0; 16], [0; 128]);
+    // SAFETY: both arrays are live locals. The driver writes at most 127 bytes of the name, so the last one stays NUL.
+    let name = unsafe {
+        driver.device_uuid(&raw mut uuid, device)?;
+        driver.device_name(name.as_mut_ptr(), 127, device)?;
+        CStr::from_ptr(name.as_ptr()).to_string_lossy().into_owned()
+    };
+    let digits = format!("{:032x}", u128::from_be_bytes(uuid));
+    let groups = [0..8, 8..12, 12..16, 16..20, 20..32].map(|group| &digits[group]);
+    let uuid = format!("GPU-{}", groups.join("-"));
+    Ok(GpuInfo { number, uuid, name })
 }

@@ -27,17 +27,16 @@ unsafe impl Send for CudaStream {}
 
 impl CudaStream {
     pub(crate) fn new(context: &Context) -> Result<Self, CudaError> {
-        context.enter()?;
-        Ok(Self {
-            context: context.clone(),
-            raw: context.driver.stream_new(APART)?,
-        })
+        let (context, mut raw) = (context.clone(), ptr::null_mut());
+        // SAFETY: `raw` is a live local.
+        unsafe { context.enter()?.stream_new(&raw mut raw, APART) }?;
+        Ok(Self { context, raw })
     }
 
     /// Makes later work on this stream wait for the event. The thread does not wait.
     pub(crate) fn wait(&self, event: &CudaEvent) -> Result<(), CudaError> {
-        self.context.enter()?;
-        self.context.driver.stream_wait(self.raw, event.raw)
+        // SAFETY: both handles live as long as their owners.
+        unsafe { self.context.enter()?.stream_wait(self.raw, event.raw, 0) }
     }
 
     /// Records an event that completes after all current work on this stream.
@@ -53,9 +52,9 @@ impl CudaStream {
 
 impl Drop for CudaStream {
     fn drop(&mut self) {
-        if self.context.enter().is_ok() {
-            self.context.driver.stream_free(self.raw);
-        }
+        // Ignores the result, which may be an error of an earlier call.
+        // SAFETY: this is the last use of the handle.
+        let _ = unsafe { self.context.enter().map(|driver| driver.stream_free(self.raw)) };
     }
 }
 
@@ -74,31 +73,29 @@ impl CudaEvent {
     }
 
     fn recorded(context: &Context, stream: *mut RawStream) -> Result<Self, CudaError> {
-        context.enter()?;
-        let event = Self {
-            context: context.clone(),
-            raw: context.driver.event_new(WITHOUT_TIME)?,
-        };
-        context.driver.event_record(event.raw, stream)?;
-        Ok(event)
+        let (driver, context, mut raw) = (context.enter()?, context.clone(), ptr::null_mut());
+        // SAFETY: `raw` is a live local.
+        unsafe { driver.event_new(&raw mut raw, WITHOUT_TIME) }?;
+        let event = Self { context, raw };
+        // SAFETY: the event is new, and the stream is libtorch's or that of a live `CudaStream`.
+        unsafe { driver.event_record(raw, stream) }.map(|()| event)
     }
 
     pub(crate) fn is_over(&self) -> Result<bool, CudaError> {
-        self.context.enter()?;
-        self.context.driver.event_is_over(self.raw)
+        // SAFETY: the event lives as long as `self`.
+        unsafe { self.context.enter()?.event_is_over(self.raw) }
     }
 
     /// Makes later work of libtorch wait for the event.
     pub(crate) fn before_libtorch(&self) -> Result<(), CudaError> {
-        self.context.enter()?;
-        self.context.driver.stream_wait(ptr::null_mut(), self.raw)
+        // SAFETY: the event lives as long as `self`. The null stream is libtorch's.
+        unsafe { self.context.enter()?.stream_wait(ptr::null_mut(), self.raw, 0) }
     }
 }
 
 impl Drop for CudaEvent {
     fn drop(&mut self) {
-        if self.context.enter().is_ok() {
-            self.context.driver.event_free(self.raw);
-        }
+        // SAFETY: this is the last use of the handle. A pending event still completes.
+        let _ = unsafe { self.context.enter().map(|driver| driver.event_free(self.raw)) };
     }
 }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use m2t_common::GpuName;
 use m2t_torch::cuda::{self, Context, CudaError, PeakMemory};
 
 use crate::fake::Fake;
@@ -102,12 +103,16 @@ fn gpus_are_found_by_number_and_by_uuid() {
     assert_eq!(gpus.len(), 2);
     assert_eq!(gpus[0].name, "Fake GPU A");
     assert_eq!(gpus[1].uuid, "GPU-b0b1b2b3-b4b5-b6b7-b8b9-babbbcbdbebf");
-    assert_eq!(cuda::by_index(&gpus, 1).unwrap(), &gpus[1]);
+    assert_eq!(cuda::find(&gpus, &GpuName::Number(1)).unwrap(), gpus[1]);
     assert_eq!(
-        cuda::by_uuid(&gpus, "gpu-B0B1b2b3-b4b5-b6b7-b8b9-babbbcbdbebf").unwrap(),
-        &gpus[1]
+        cuda::find(
+            &gpus,
+            &GpuName::Uuid("gpu-B0B1b2b3-b4b5-b6b7-b8b9-babbbcbdbebf".to_owned())
+        )
+        .unwrap(),
+        gpus[1]
     );
-    let error = cuda::by_index(&gpus, 2).unwrap_err().to_string();
+    let error = cuda::find(&gpus, &GpuName::Number(2)).unwrap_err().to_string();
     assert_eq!(
         error,
         format!(
@@ -115,7 +120,9 @@ fn gpus_are_found_by_number_and_by_uuid() {
             gpus[0].uuid, gpus[1].uuid
         )
     );
-    let error = cuda::by_uuid(&gpus, "GPU-0").unwrap_err().to_string();
+    let error = cuda::find(&gpus, &GpuName::Uuid("GPU-0".to_owned()))
+        .unwrap_err()
+        .to_string();
     assert!(
         error.starts_with("there is no GPU GPU-0 here; this machine has 0 (Fake GPU A"),
         "{error}"

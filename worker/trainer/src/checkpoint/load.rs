@@ -14,20 +14,16 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
-use anyhow::Context;
-use m2t_common::Rank;
-use m2t_common::manifest::{FileEntry, Manifest, STATE_FILE};
-use m2t_common::recipe::Recipe;
+use m2t_common::manifest::{Manifest, STATE_FILE};
 use m2t_torch::put_bytes;
 use m2t_weights::checkpoint::read::{damaged, require_file, require_state, unreadable, verify_others};
 use m2t_weights::checkpoint::{CheckpointError, file};
-use m2t_weights::snapshot::{Snapshot, SnapshotError, StateDigest, TensorType};
-use m2t_weights::tensor_table::{TensorEntry, TensorRow, entries};
+use m2t_weights::snapshot::{SnapshotError, StateDigest, TensorType};
+use m2t_weights::tensor_table::{TensorEntry, TensorRow};
 use safetensors::tensor::{Metadata, TensorInfo};
-use tch::{Device, Tensor};
+use tch::Tensor;
 
 use crate::state::State;
-use crate::state::snapshot::dtype;
 
 const BLOCK: usize = 1 << 20;
 /// Blocks that may wait for each thread. With `N_BLOCKS` in rotation, the reader finds an unused one.
@@ -44,14 +40,6 @@ pub enum LoadError {
     State(#[from] SnapshotError),
 }
 
-/// Creates the state of a snapshot on the CPU. `folder` names the checkpoint in errors.
-pub fn restored(recipe: &Recipe, snapshot: &Snapshot, folder: &Path) -> anyhow::Result<State> {
-    let mut state = State::blank(recipe, &[Rank(0)], Device::Cpu)?;
-    let restored = state.restore(snapshot);
-    restored.with_context(|| folder.display().to_string())?;
-    Ok(state)
-}
-
 /// Reads the checkpoint in `folder` into `state`. Returns the state only if the whole checkpoint is verified.
 pub fn load(folder: &Path, manifest: &Manifest, mut state: State) -> Result<State, LoadError> {
     let expected = verify_others(folder, manifest)?;
@@ -59,14 +47,14 @@ pub fn load(folder: &Path, manifest: &Manifest, mut state: State) -> Result<Stat
     let header = header(&mut state_file).map_err(unreadable(folder))?;
     let tensors = tensors(&header).map_err(|problem| damaged(folder, format!("{STATE_FILE}: {problem}")))?;
     let rows = state.rows(state.statistics.local_vectors());
-    let (targets, misfit) = match targets(&state, &rows, &tensors) {
+    let (targets, misfit) = match targets(&state, &tensors) {
         Ok(targets) => (targets, None),
         // Reported only if the checkpoint is undamaged, because damage can look like another network.
         Err(misfit) => (vec![None; tensors.len()], Some(misfit)),
     };
     let canonical = file::header(manifest.step, tensors.clone()).is_ok_and(|canonical| canonical == header);
     let plan = ReadPlan { tensors, targets };
-    let found = thread::scope(|scope| {
+    thread::scope(|scope| {
         let (to_state, of_state) = sync_channel(QUEUED_BLOCKS);
         let (to_tensors, of_tensors) = sync_channel(QUEUED_BLOCKS);
         let mut senders = vec![to_state, to_tensors];
@@ -79,21 +67,13 @@ pub fn load(folder: &Path, manifest: &Manifest, mut state: State) -> Result<Stat
         let read = scope.spawn(move || plan.read(&mut state_file, &senders));
         let state_digest = scope.spawn(|| plan.hash_state(StateDigest::of(manifest.step), of_state));
         plan.put(rows, of_tensors);
-        let n_read = read.join().expect(NO_PANIC)?;
-        let size = header.len() as u64 + n_read;
-        io::Result::Ok((
-            size,
-            file_digest.map(|hashing| hashing.join().expect(NO_PANIC)),
-            state_digest.join().expect(NO_PANIC),
-        ))
-    });
-    let (size, file_digest, state_digest) = found.map_err(unreadable(folder))?;
-    let same = |file: &FileEntry| {
-        let digest = file_digest.as_ref().unwrap_or(&file.blake3);
-        require_file(folder, Some(file), size, digest)
-    };
-    expected.map_or(Ok(()), same)?;
-    require_state(folder, manifest, &state_digest)?;
+        let size = header.len() as u64 + read.join().expect(NO_PANIC).map_err(unreadable(folder))?;
+        if let Some(file) = expected {
+            let digest = file_digest.map(|hashing| hashing.join().expect(NO_PANIC));
+            require_file(folder, Some(file), size, digest.as_ref().unwrap_or(&file.blake3))?;
+        }
+        require_state(folder, manifest, &state_digest.join().expect(NO_PANIC))
+    })?;
     if let Some(misfit) = misfit {
         return Err(misfit.into());
     }
@@ -103,7 +83,7 @@ pub fn load(folder: &Path, manifest: &Manifest, mut state: State) -> Result<Stat
 
 const NO_PANIC: &str = "reading and hashing do not panic";
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct ReadBlock {
     tensor: usize,
     /// Position in the tensor, in bytes.
@@ -128,10 +108,7 @@ impl ReadPlan {
             let at_once = self.unit(tensor) * (BLOCK / self.unit(tensor)).max(1);
             for begin in (0..end - first).step_by(at_once) {
                 let slot = &mut blocks[n_blocks % N_BLOCKS];
-                if Arc::get_mut(slot).is_none() {
-                    *slot = Arc::default();
-                }
-                let block = Arc::get_mut(slot).expect("nobody else has it");
+                let block = Arc::make_mut(slot);
                 (block.tensor, block.begin) = (tensor, begin);
                 let n = at_once.min(end - first - begin);
                 block.bytes.clear();
@@ -206,34 +183,19 @@ fn header(file: &mut File) -> io::Result<Vec<u8>> {
 fn tensors(header: &[u8]) -> Result<Vec<(String, TensorInfo)>, String> {
     let json = header.get(8..).unwrap_or_default();
     let metadata: Metadata = serde_json::from_slice(json).map_err(|e| e.to_string())?;
-    let info = |name: String| {
-        let info = metadata.info(&name).cloned();
-        info.map(|info| (name, info))
-    };
+    let info = |name: String| metadata.info(&name).map(|info| (name, info.clone()));
     Ok(metadata.offset_keys().into_iter().filter_map(info).collect())
 }
 
 /// Returns where each tensor goes. Fails if one that the state needs is missing or has another shape.
 fn targets(
     state: &State,
-    rows: &[TensorRow<Tensor>],
     tensors: &[(String, TensorInfo)],
 ) -> Result<Vec<Option<TensorEntry>>, SnapshotError> {
-    let kind = dtype(state.student.flat.kind());
-    let mut targets = vec![None; tensors.len()];
-    for entry in entries(&state.spec.layout, rows) {
-        let found = tensors.iter().position(|(name, _)| *name == entry.name);
-        let found = found.ok_or_else(|| SnapshotError::Missing {
-            name: entry.name.clone(),
-        })?;
-        let TensorInfo { dtype, shape, .. } = &tensors[found].1;
-        let expected = TensorType {
-            dtype: kind,
-            shape: &entry.sides(),
-        };
-        let found_type = TensorType { dtype: *dtype, shape };
-        found_type.require(expected, &entry.name)?;
-        targets[found] = Some(entry);
-    }
-    Ok(targets)
+    let entries = state.entries_in(|wanted| {
+        let (_, TensorInfo { dtype, shape, .. }) = tensors.iter().find(|(name, _)| name == wanted)?;
+        Some(TensorType { dtype: *dtype, shape })
+    })?;
+    let target = |name: &String| entries.iter().find(|entry| entry.name == *name).cloned();
+    Ok(tensors.iter().map(|(name, _)| target(name)).collect())
 }

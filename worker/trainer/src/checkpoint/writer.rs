@@ -16,7 +16,7 @@ use m2t_common::{Generation, Step};
 use super::{CheckpointMetadata, write};
 use crate::daemon_link::EventSink;
 use crate::membership::{Membership, Quiesced};
-use crate::state::frozen::{BufferPool, FileOrderedState, FrozenState};
+use crate::state::frozen::{BufferPool, FrozenState};
 
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -40,17 +40,6 @@ pub struct CheckpointJob {
     pub policy: WritePolicy,
 }
 
-/// A job whose tensors are in file order already, so that a retry need not reorder them.
-struct WriteAttempt {
-    step: Step,
-    generation: Generation,
-    folder: PathBuf,
-    state: FileOrderedState,
-    stall: Duration,
-    metadata: CheckpointMetadata,
-    policy: WritePolicy,
-}
-
 enum WriterRequest {
     Write(Box<CheckpointJob>),
     /// Signals when all earlier requests are done.
@@ -62,7 +51,7 @@ pub struct CheckpointWriter {
     requests: SyncSender<WriterRequest>,
     events: Arc<dyn EventSink>,
     asked: Option<(Step, WritePolicy)>,
-    buffers: BufferPool,
+    pub buffers: BufferPool,
 }
 
 impl CheckpointWriter {
@@ -77,10 +66,6 @@ impl CheckpointWriter {
             asked: None,
             buffers: BufferPool::default(),
         }
-    }
-
-    pub fn buffers(&self) -> &BufferPool {
-        &self.buffers
     }
 
     /// Allocates memory for the first copy in the background, while training begins.
@@ -131,7 +116,7 @@ impl CheckpointWriter {
 const WORKS: &str = "the writer's thread lives as long as the process";
 
 fn work(requests: &Receiver<WriterRequest>, events: &dyn EventSink) {
-    let mut unwritten: Option<WriteAttempt> = None;
+    let mut unwritten = None;
     let mut waiting = Vec::new();
     loop {
         let request = match unwritten {
@@ -142,13 +127,13 @@ fn work(requests: &Receiver<WriterRequest>, events: &dyn EventSink) {
             Ok(WriterRequest::Write(job)) => {
                 // Frees the memory of the checkpoint that this one replaces.
                 drop(unwritten.take());
-                unwritten = Some(WriteAttempt::of(*job));
+                unwritten = Some(attempts(*job, events));
             }
             Ok(WriterRequest::Flush(done)) => waiting.push(done),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
-        unwritten = unwritten.filter(|attempt| !attempt.is_last(events));
+        unwritten = unwritten.filter(|attempt| !attempt());
         if unwritten.is_none() {
             for done in waiting.drain(..) {
                 // The caller may have stopped waiting.
@@ -158,34 +143,20 @@ fn work(requests: &Receiver<WriterRequest>, events: &dyn EventSink) {
     }
 }
 
-impl WriteAttempt {
-    fn of(job: CheckpointJob) -> Self {
-        Self {
-            step: job.frozen.step,
-            generation: job.generation,
-            folder: job.folder,
-            state: job.frozen.into_file_order(),
-            stall: job.stall,
-            metadata: job.metadata,
-            policy: job.policy,
+/// Brings the tensors into file order, once for all attempts. Each call of the result tries to write the checkpoint,
+/// reports how that went, and returns whether no further attempt is needed.
+fn attempts(job: CheckpointJob, events: &dyn EventSink) -> impl Fn() -> bool {
+    let (step, state) = (job.frozen.step, job.frozen.into_file_order());
+    move || match write(&job.folder, &state.tensor_refs(), &job.metadata) {
+        Ok(mut report) => {
+            report.cost.stall = job.stall;
+            events.send(job.generation, DeviceEvent::Checkpointed(report));
+            true
         }
-    }
-
-    /// Tries to write the checkpoint, and reports the result. Returns whether no further attempt is needed.
-    fn is_last(&self, events: &dyn EventSink) -> bool {
-        let written = write(&self.folder, &self.state.tensor_refs(), &self.metadata);
-        let is_written = written.is_ok();
-        let event = match written {
-            Ok(mut report) => {
-                report.cost.stall = self.stall;
-                DeviceEvent::Checkpointed(report)
-            }
-            Err(error) => DeviceEvent::CheckpointFailed {
-                step: self.step,
-                reason: error.to_string(),
-            },
-        };
-        events.send(self.generation, event);
-        is_written || self.policy == WritePolicy::BestEffort
+        Err(error) => {
+            let reason = error.to_string();
+            events.send(job.generation, DeviceEvent::CheckpointFailed { step, reason });
+            job.policy == WritePolicy::BestEffort
+        }
     }
 }

@@ -4,7 +4,7 @@ use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Kind, Tensor};
 
-use super::chunk_share::integers;
+use crate::reduction::to_vec;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Accuracy {
@@ -26,31 +26,21 @@ impl Accuracy {
     /// Counts images by their `scores` [n, classes]. Among equal scores, the lower class ranks first.
     pub fn add(&mut self, scores: &Tensor, labels: &[u32]) {
         let n_classes = scores.size()[1];
-        let ranked =
-            scores
-                .to_kind(Kind::Double)
-                .argsort_stable(true, 1, true)
-                .narrow(1, 0, n_classes.min(5)); // [n, 5]
-        for (row, label) in ranked.unbind(0).iter().zip(labels) {
-            let row: Vec<u32> = integers(row)
-                .into_iter()
-                .map(|class| u32::try_from(class).unwrap_or(u32::MAX))
-                .collect();
+        let ranked = scores.to_kind(Kind::Double).argsort_stable(true, 1, true);
+        for (row, label) in ranked.narrow(1, 0, n_classes.min(5)).unbind(0).iter().zip(labels) {
+            let row: Vec<u32> = to_vec::<i64>(row).into_iter().map(|class| class as u32).collect();
             self.count(&row, *label);
         }
     }
 
     /// Sums the counts of all devices.
     pub fn over(self, group: &dyn Collective) -> Result<Self, TorchError> {
-        let own =
-            [self.n_images, self.n_correct, self.n_correct5].map(|n| i64::try_from(n).unwrap_or(i64::MAX));
-        let mut all = Tensor::from_slice(&own);
-        group.all_reduce_blocking(&mut all, ReduceOp::Sum)?;
-        let all: Vec<u64> = integers(&all).into_iter().map(i64::unsigned_abs).collect();
+        let own = [self.n_images, self.n_correct, self.n_correct5].map(u64::cast_signed);
+        let all = group.combine(&own, ReduceOp::Sum)?;
         Ok(Self {
-            n_images: all[0],
-            n_correct: all[1],
-            n_correct5: all[2],
+            n_images: all[0].cast_unsigned(),
+            n_correct: all[1].cast_unsigned(),
+            n_correct5: all[2].cast_unsigned(),
         })
     }
 }

@@ -10,7 +10,7 @@ use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Device, Kind, Tensor};
 
-use super::accuracy::Accuracy;
+use crate::feature_cache::labels;
 
 /// Features are rounded to multiples of 1 / `FINENESS`.
 const FINENESS: f64 = 65_536.0;
@@ -49,13 +49,9 @@ impl RidgeSums {
     }
 
     /// Adds images with unit-length features [n, D].
-    pub fn add(&mut self, rows: &Tensor, labels: &[u32]) {
-        let rows = rounded(rows);
-        let labels: Vec<i64> = labels.iter().map(|label| i64::from(*label)).collect();
-        let (labels, ones) = (
-            Tensor::from_slice(&labels),
-            rows.new_ones([rows.size()[0]], (Kind::Double, Device::Cpu)),
-        );
+    pub fn add(&mut self, rows: &Tensor, classes: &[u32]) {
+        let (rows, labels) = (rounded(rows), labels(classes));
+        let ones = rows.new_ones([rows.size()[0]], (Kind::Double, Device::Cpu));
         self.products += rows.tr().matmul(&rows);
         let _ = self.sums.index_add_(0, &labels, &rows);
         let _ = self.counts.index_add_(0, &labels, &ones);
@@ -94,10 +90,6 @@ impl RidgeProbe {
     /// Returns one score per class for each row, [n, classes].
     pub fn scores(&self, rows: &Tensor) -> Tensor {
         rounded(rows).matmul(&self.weight) + &self.bias
-    }
-
-    pub fn tally(&self, accuracy: &mut Accuracy, rows: &Tensor, labels: &[u32]) {
-        accuracy.add(&self.scores(rows), labels);
     }
 }
 

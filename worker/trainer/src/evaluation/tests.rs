@@ -4,16 +4,19 @@ use std::path::Path;
 use std::sync::{Arc, Barrier, Mutex};
 
 use m2t_common::Rank;
+use m2t_common::evaluation::EncoderKind;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_data::Cache;
 use m2t_data::synth::{Synth, generate};
-use m2t_torch::collective::{Handle, SingleDevice};
+use m2t_torch::collective::{Handle, Operation, SingleDevice};
 use tch::Device;
 
 use super::*;
 use crate::evaluation::knn::{Neighbour, vote};
 use crate::hardware::Hardware;
 use crate::objective::pretraining;
+
+type EvaluationOutcome = Result<Vec<Evaluation>, EvaluationError>;
 
 struct Together {
     place: (usize, usize),
@@ -68,11 +71,7 @@ impl Collective for Together {
         Ok(())
     }
 
-    fn all_reduce(&self, _: &Tensor, _: ReduceOp) -> Result<Handle, TorchError> {
-        unreachable!("evaluations use all_reduce_blocking")
-    }
-
-    fn broadcast(&self, _: &Tensor, _: usize) -> Result<Handle, TorchError> {
+    fn start(&self, _: Operation, _: &Tensor) -> Result<Handle, TorchError> {
         unreachable!("evaluations use all_reduce_blocking")
     }
 
@@ -148,17 +147,15 @@ fn of_state(
     group: &dyn Collective,
     observer: &dyn EvaluationObserver,
 ) -> EvaluationOutcome {
-    let state = State::initial(recipe, &[Rank(0)], Hardware::of_tests().device()).unwrap();
+    let state = State::initial(recipe, &[Rank(0)], Hardware::of_tests().device());
     let objective = pretraining(recipe);
     let devices = EvaluationGroup { group, observer };
-    evaluator
-        .evaluate_state(recipe, &*objective, &state, devices)
-        .unwrap()
+    evaluator.evaluate_state(recipe, &*objective, &state, devices)
 }
 
 /// Returns the figures without their durations.
 fn figures(outcome: &EvaluationOutcome) -> Vec<(EncoderKind, Method, [u64; 3])> {
-    let EvaluationOutcome::Figures(figures) = outcome else {
+    let Ok(figures) = outcome else {
         panic!("no figures: {outcome:?}");
     };
     let counts = |figure: &Evaluation| [figure.n_images, figure.n_correct, figure.n_correct5];
@@ -214,7 +211,7 @@ fn telling(images: &ImageSet, chunk: u64) -> ChunkFeatures {
     let rows: Vec<f32> = labels.iter().enumerate().flat_map(row).collect();
     ChunkFeatures {
         chunk,
-        rows: knn::unit(&Tensor::from_slice(&rows).view([-1, 4])),
+        rows: unit(&Tensor::from_slice(&rows).view([-1, 4])),
         labels: ChunkLabels(labels.into_iter().map(Some).collect()),
     }
 }
@@ -232,18 +229,15 @@ fn features_that_say_the_class_are_understood() {
         ..telling(&evaluator.held_out, chunk)
     });
     let features = DeviceFeatures::new(memory.chain(held_out).collect(), n_memory, &group).unwrap();
-    let devices = EvaluationGroup {
-        group: &group,
-        observer: &NoObserver,
-    };
-    let share = ChunkShare::of(devices, n_memory + evaluator.held_out.n_chunks());
     let all_right = Accuracy {
         n_images: 81,
         n_correct: 81,
         n_correct5: 81,
     };
     assert_eq!(
-        NeighbourSearch::new(&evaluator, &features).tally(&share).unwrap(),
+        NeighbourSearch::new(&evaluator, &features, &group)
+            .tally()
+            .unwrap(),
         all_right
     );
     assert_eq!(evaluator.probe(&features, &group).unwrap(), all_right);
@@ -262,7 +256,7 @@ fn what_one_device_cannot_read_fails_it_for_all_in_a_sentence() {
     let reasons: Vec<&str> = together
         .iter()
         .map(|outcome| match outcome {
-            EvaluationOutcome::Failed(refusal) => refusal.reason.as_str(),
+            Err(EvaluationError::Failed(refusal)) => refusal.as_str(),
             other => panic!("the evaluation did not fail: {other:?}"),
         })
         .collect();
@@ -312,7 +306,7 @@ fn all_leave_it_when_one_is_told_to_stop() {
         let together = by_devices(2, |i, group| of_state(&evaluator, &recipe, group, &events[i]));
         for outcome in together {
             assert!(
-                matches!(outcome, EvaluationOutcome::Interrupted(boundary) if boundary == wish),
+                matches!(outcome, Err(EvaluationError::Interrupted(boundary)) if boundary == wish),
                 "{outcome:?}"
             );
         }
@@ -333,7 +327,7 @@ fn machines_with_other_held_out_images_are_told_so() {
     });
     for outcome in &together {
         assert!(
-            matches!(outcome, EvaluationOutcome::Failed(refusal) if refusal.reason.contains("differ")),
+            matches!(outcome, Err(EvaluationError::Failed(refusal)) if refusal.contains("differ")),
             "{outcome:?}"
         );
     }

@@ -53,7 +53,7 @@ fn keep(cache: &FeatureCache, epoch: u64, numbers: &[u64]) {
 /// Whether all of these are cached. If so, their values are checked.
 fn are_there(cache: &FeatureCache, epoch: u64, numbers: &[u64]) -> bool {
     let samples = samples(numbers);
-    cache.lock().looked = None;
+    cache.inner.lock().looked = None;
     let Some(known) = cache.get(epoch, &samples) else {
         return false;
     };

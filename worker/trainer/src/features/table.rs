@@ -1,12 +1,13 @@
 //! File formats of features: one safetensors file, or NumPy files with text files beside them.
 
 use std::fs::File;
-use std::io::{self, Seek, SeekFrom, Write};
+use std::io::{self, Seek, Write};
 use std::path::{Path, PathBuf};
 
+use itertools::Itertools;
 use m2t_data::Index;
 use m2t_weights::output_path::{self, OutputPathError};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::npy;
 
@@ -22,8 +23,11 @@ pub(super) enum FeaturesFormat {
     Npy,
 }
 
-pub(super) struct FeaturesInfo {
-    pub(super) about: Vec<(&'static str, String)>,
+/// What surrounds the features in their file.
+pub(super) struct FeaturesTable {
+    pub(super) format: FeaturesFormat,
+    /// Metadata: an object whose values are strings.
+    pub(super) about: Value,
     pub(super) width: u64,
 }
 
@@ -46,36 +50,6 @@ impl FeaturesFormat {
         }
     }
 
-    /// Writes a header for all images of `index`, and returns its length. [`Self::finish`] replaces it.
-    pub(super) fn begin(self, into: &mut File, about: &FeaturesInfo, index: &Index) -> io::Result<usize> {
-        let header = self.header(about, index, 0)?;
-        into.write_all(&header)?;
-        Ok(header.len())
-    }
-
-    /// Completes a file after the features. `index` has their images only, so its header is not longer than the
-    /// first one.
-    pub(super) fn finish(
-        self,
-        into: &mut File,
-        header: usize,
-        about: &FeaturesInfo,
-        index: &Index,
-    ) -> io::Result<()> {
-        if self == Self::Safetensors {
-            into.write_all(&labels(index))?;
-        }
-        into.seek(SeekFrom::Start(0))?;
-        into.write_all(&self.header(about, index, header)?)
-    }
-
-    fn header(self, about: &FeaturesInfo, index: &Index, at_least: usize) -> io::Result<Vec<u8>> {
-        match self {
-            Self::Npy => Ok(npy::header("<f4", &[index.n_samples(), about.width])),
-            Self::Safetensors => safetensors_header(about, index, at_least),
-        }
-    }
-
     pub(super) fn put_beside(self, to: &Path, index: &Index) -> Result<(), OutputPathError> {
         if self == Self::Safetensors {
             return Ok(());
@@ -85,54 +59,52 @@ impl FeaturesFormat {
         };
         let header = npy::header("<i8", &[index.n_samples()]);
         put("labels.npy", &[header, labels(index)].concat())?;
-        put(
-            "classes.txt",
-            lines(index.classes().map(str::to_owned)).as_bytes(),
-        )?;
-        put("files.txt", lines(files(index)).as_bytes())
+        put("classes.txt", (index.classes().join("\n") + "\n").as_bytes())?;
+        put("files.txt", (files(index).join("\n") + "\n").as_bytes())
     }
 }
 
-/// Pads the header to `at_least` bytes. Each image has an even number of features, so the eight-byte labels
-/// behind them are aligned.
-fn safetensors_header(about: &FeaturesInfo, index: &Index, at_least: usize) -> io::Result<Vec<u8>> {
-    let list = |names: Vec<String>| serde_json::to_string(&names);
-    let mut metadata: serde_json::Map<String, serde_json::Value> = about
-        .about
-        .iter()
-        .map(|(key, value)| ((*key).to_owned(), value.clone().into()))
-        .collect();
-    metadata.insert(
-        "classes".to_owned(),
-        list(index.classes().map(str::to_owned).collect())?.into(),
-    );
-    metadata.insert("files".to_owned(), list(files(index).collect())?.into());
-    let n = index.n_samples();
-    let (features, labels) = (4 * n * about.width, 8 * n);
-    let mut json = serde_json::to_vec(&json!({
-        "__metadata__": metadata,
-        "features": { "dtype": "F32", "shape": [n, about.width], "data_offsets": [0, features] },
-        "labels": { "dtype": "I64", "shape": [n], "data_offsets": [features, features + labels] },
-    }))?;
-    let length = json.len().next_multiple_of(ALIGNMENT);
-    json.resize(length.max(at_least.saturating_sub(size_of::<u64>())), b' ');
-    if json.len() > LARGEST_HEADER {
-        let problem = "the file names do not fit into a safetensors header; write a .npy file instead";
-        return Err(io::Error::other(problem));
+impl FeaturesTable {
+    /// Completes a file after the features, and replaces its header of `length` bytes. `index` has only the images that
+    /// were decoded, so the new header is not longer.
+    pub(super) fn finish(&self, into: &mut File, length: usize, index: &Index) -> io::Result<()> {
+        if self.format == FeaturesFormat::Safetensors {
+            into.write_all(&labels(index))?;
+        }
+        into.rewind()?;
+        into.write_all(&self.header(index, length)?)
     }
-    let mut header = (json.len() as u64).to_le_bytes().to_vec();
-    header.extend(json);
-    Ok(header)
+
+    /// Pads a safetensors header to `at_least` bytes. Each image has an even number of features, so the eight-byte
+    /// labels behind them are aligned.
+    pub(super) fn header(&self, index: &Index, at_least: usize) -> io::Result<Vec<u8>> {
+        let n = index.n_samples();
+        if self.format == FeaturesFormat::Npy {
+            return Ok(npy::header("<f4", &[n, self.width]));
+        }
+        let mut metadata = self.about.clone();
+        metadata["classes"] = Value::from_iter(index.classes()).to_string().into();
+        metadata["files"] = Value::from_iter(files(index)).to_string().into();
+        let (features, labels) = (4 * n * self.width, 8 * n);
+        let mut json = serde_json::to_vec(&json!({
+            "__metadata__": metadata,
+            "features": { "dtype": "F32", "shape": [n, self.width], "data_offsets": [0, features] },
+            "labels": { "dtype": "I64", "shape": [n], "data_offsets": [features, features + labels] },
+        }))?;
+        let length = json.len().next_multiple_of(ALIGNMENT);
+        json.resize(length.max(at_least.saturating_sub(size_of::<u64>())), b' ');
+        if json.len() > LARGEST_HEADER {
+            let problem = "the file names do not fit into a safetensors header; write a .npy file instead";
+            return Err(io::Error::other(problem));
+        }
+        Ok([&(json.len() as u64).to_le_bytes()[..], &json].concat())
+    }
 }
 
 fn files(index: &Index) -> impl Iterator<Item = String> {
     index
         .entries()
         .map(|entry| entry.path().to_string_lossy().into_owned())
-}
-
-fn lines(names: impl Iterator<Item = String>) -> String {
-    names.map(|name| name + "\n").collect()
 }
 
 fn labels(index: &Index) -> Vec<u8> {

@@ -4,6 +4,7 @@ use std::fs;
 
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
+use m2t_common::{Rank, Step};
 use m2t_data::loader::center_views;
 use m2t_data::synth::{Synth, generate};
 use m2t_torch::collective::SingleDevice;
@@ -31,7 +32,7 @@ fn stage() -> (TempDir, State) {
     let toml = "arch = \"resnet18\"\nstem = \"small\"\nchannels = 8\nhidden_dim = 8\nlow_dim = 4\npixels = 32\nworld = 1\n\
                 batch = 8\nsteps = 9\nwarmup_epochs = 0\n";
     let recipe = resolve(RecipeSource::Experiment { name: "small", toml }, &[], None).unwrap();
-    let mut state = State::initial(&recipe, &[Rank(0)], Device::Cpu).unwrap();
+    let mut state = State::initial(&recipe, &[Rank(0)], Device::Cpu);
     state.step = Step(5);
     // Differs from the student's.
     let _ = state

@@ -16,7 +16,7 @@ pub struct Head {
 }
 
 #[derive(Debug)]
-struct Linear {
+pub(super) struct Linear {
     weight: ParameterId,
     bias: ParameterId,
 }
@@ -25,10 +25,11 @@ impl Head {
     /// `places` are the layers' numbers below `fc` in published checkpoints. `widths` are in, hidden and out.
     pub fn new(layout: &mut ParameterLayout, places: [u32; 3], widths: [i64; 3]) -> Self {
         let name = |i: usize| format!("fc.{}", places[i]);
+        let roles = |fan_in| [ParameterRole::Linear, ParameterRole::LinearBias { fan_in }];
         Self {
-            first: Linear::new(layout, &name(0), [widths[0], widths[1]]),
+            first: Linear::new(layout, &name(0), [widths[0], widths[1]], roles(widths[0])),
             norm: Norm::new(layout, &name(1), widths[1]),
-            last: Linear::new(layout, &name(2), [widths[1], widths[2]]),
+            last: Linear::new(layout, &name(2), [widths[1], widths[2]], roles(widths[1])),
         }
     }
 
@@ -40,18 +41,19 @@ impl Head {
 }
 
 impl Linear {
-    fn new(layout: &mut ParameterLayout, name: &str, [from, to]: [i64; 2]) -> Self {
-        Self {
-            weight: layout.parameter(format!("{name}.weight"), &[to, from], ParameterRole::Linear),
-            bias: layout.parameter(
-                format!("{name}.bias"),
-                &[to],
-                ParameterRole::LinearBias { fan_in: from },
-            ),
-        }
+    /// `roles` are those of weight and bias.
+    pub(super) fn new(
+        layout: &mut ParameterLayout,
+        name: &str,
+        [from, to]: [i64; 2],
+        roles: [ParameterRole; 2],
+    ) -> Self {
+        let weight = layout.parameter(format!("{name}.weight"), &[to, from], roles[0]);
+        let bias = layout.parameter(format!("{name}.bias"), &[to], roles[1]);
+        Self { weight, bias }
     }
 
-    fn forward(&self, x: &Tensor, weights: &[Tensor]) -> Tensor {
+    pub(super) fn forward(&self, x: &Tensor, weights: &[Tensor]) -> Tensor {
         linear(x, &weights[self.weight.0], &weights[self.bias.0])
     }
 }

@@ -63,52 +63,23 @@ pub struct Statistics {
 impl Statistics {
     /// Starts with mean 0 and variance 1 for the layers of `prefix`.
     pub fn new(layout: &ParameterLayout, prefix: LayoutPrefix, options: (Kind, Device)) -> Self {
-        let layers = layout.norms[..prefix.n_norms]
-            .iter()
-            .map(|layer| (layer.offset, layer.channels))
-            .collect();
+        let layers = layout.norms[..prefix.n_norms].iter();
         Self {
             mean: Tensor::zeros([prefix.n_channels], options),
             var: Tensor::ones([prefix.n_channels], options),
-            layers,
+            layers: layers.map(|layer| (layer.offset, layer.channels)).collect(),
         }
     }
 
-    pub fn copy(&self) -> Self {
-        Self {
-            mean: self.mean.copy(),
-            var: self.var.copy(),
-            layers: self.layers.clone(),
-        }
-    }
-
-    pub fn share(&self) -> Self {
-        self.with_values(self.mean.shallow_clone(), self.var.shallow_clone())
+    /// Applies `change` to the mean, then to the variance.
+    pub fn map(&self, change: impl Fn(&Tensor) -> Tensor) -> Self {
+        self.with_values(change(&self.mean), change(&self.var))
     }
 
     /// Uses other vectors for the same layers.
     pub fn with_values(&self, mean: Tensor, var: Tensor) -> Self {
-        Self {
-            mean,
-            var,
-            layers: self.layers.clone(),
-        }
-    }
-
-    pub fn on(self, device: Device) -> Self {
-        Self {
-            mean: self.mean.to_device(device),
-            var: self.var.to_device(device),
-            layers: self.layers,
-        }
-    }
-
-    pub fn to_kind(&self, kind: Kind) -> Self {
-        Self {
-            mean: self.mean.to_kind(kind),
-            var: self.var.to_kind(kind),
-            layers: self.layers.clone(),
-        }
+        let layers = self.layers.clone();
+        Self { mean, var, layers }
     }
 
     /// Returns the number of channels of each layer.
@@ -117,12 +88,9 @@ impl Statistics {
     }
 
     /// Returns views of a layer's mean and variance, `[C]` each.
-    pub fn layer(&self, layer: NormId) -> (Tensor, Tensor) {
+    pub fn layer(&self, layer: NormId) -> [Tensor; 2] {
         let (offset, channels) = self.layers[layer.0];
-        (
-            self.mean.narrow(0, offset, channels),
-            self.var.narrow(0, offset, channels),
-        )
+        [&self.mean, &self.var].map(|all| all.narrow(0, offset, channels))
     }
 }
 
@@ -133,15 +101,9 @@ pub struct StudentNorm<'a> {
 
 impl Normalise for StudentNorm<'_> {
     fn normalise(&mut self, layer: NormId, x: Tensor, affine: Affine<'_>, epilogue: Epilogue<'_>) -> Tensor {
-        let (mean, var) = self.running.layer(layer);
-        norm::batch_norm(
-            &x,
-            affine,
-            statistics(&mean, &var),
-            (RUNNING_MOMENTUM, EPSILON),
-            epilogue,
-        )
-        .expect(SHAPES)
+        let [mean, var] = self.running.layer(layer);
+        let running = statistics(&mean, &var);
+        norm::batch_norm(&x, affine, running, (RUNNING_MOMENTUM, EPSILON), epilogue).expect(SHAPES)
     }
 }
 
@@ -172,7 +134,7 @@ pub struct TeacherNorm {
 impl TeacherNorm {
     pub fn new(history: &Statistics, alpha: f64) -> Self {
         Self {
-            blended: history.with_values(&history.mean * (1.0 - alpha), &history.var * (1.0 - alpha)),
+            blended: history.map(|x| x * (1.0 - alpha)),
             alpha,
             means: history.mean.split_with_sizes(history.widths(), 0),
             variances: history.var.split_with_sizes(history.widths(), 0),
@@ -196,7 +158,7 @@ impl Normalise for TeacherNorm {
         [self.means[i], self.variances[i]] = norm::moments(&x).expect(SHAPES);
         self.counts[i] = n;
 
-        let (mut mean, mut var) = self.blended.layer(layer);
+        let [mut mean, mut var] = self.blended.layer(layer);
         flat::add_scaled(&mut mean, &self.means[i], self.alpha).expect(SHAPES);
         flat::add_scaled(&mut var, &self.variances[i], self.alpha * twice_unbiased(n)).expect(SHAPES);
         norm::normalise(x, affine, statistics(&mean, &var), EPSILON, epilogue).expect(SHAPES)
@@ -210,7 +172,7 @@ pub struct FrozenNorm<'a> {
 
 impl Normalise for FrozenNorm<'_> {
     fn normalise(&mut self, layer: NormId, x: Tensor, affine: Affine<'_>, epilogue: Epilogue<'_>) -> Tensor {
-        let (mean, var) = self.statistics.layer(layer);
+        let [mean, var] = self.statistics.layer(layer);
         norm::normalise(x, affine, statistics(&mean, &var), EPSILON, epilogue).expect(SHAPES)
     }
 }

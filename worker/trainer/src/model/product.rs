@@ -8,14 +8,8 @@ use std::sync::LazyLock;
 use tch::{Kind, Tensor};
 
 pub(super) fn conv2d(x: &Tensor, weight: &Tensor, stride: i64, padding: i64) -> Tensor {
-    let y = operand(x).conv2d(
-        &operand(weight),
-        None::<Tensor>,
-        [stride; 2],
-        [padding; 2],
-        [1, 1],
-        1,
-    );
+    let (input, weight, bias) = (operand(x), operand(weight), None::<Tensor>);
+    let y = input.conv2d(&weight, bias, [stride; 2], [padding; 2], [1, 1], 1);
     y.to_kind(x.kind())
 }
 

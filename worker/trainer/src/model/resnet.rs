@@ -19,8 +19,7 @@ pub struct Encoder {
 #[derive(Debug)]
 struct ConvNorm {
     weight: ParameterId,
-    stride: i64,
-    padding: i64,
+    shape: ConvShape,
     norm: Norm,
 }
 
@@ -61,22 +60,10 @@ impl Encoder {
 
 impl ConvNorm {
     fn new(layout: &mut ParameterLayout, [conv, norm]: [&str; 2], shape: ConvShape) -> Self {
-        let ConvShape {
-            from,
-            to,
-            kernel,
-            stride,
-        } = shape;
-        Self {
-            weight: layout.parameter(
-                format!("{conv}.weight"),
-                &[to, from, kernel, kernel],
-                ParameterRole::Convolution,
-            ),
-            stride,
-            padding: kernel / 2,
-            norm: Norm::new(layout, norm, to),
-        }
+        let size = [shape.to, shape.from, shape.kernel, shape.kernel];
+        let weight = layout.parameter(format!("{conv}.weight"), &size, ParameterRole::Convolution);
+        let norm = Norm::new(layout, norm, shape.to);
+        Self { weight, shape, norm }
     }
 
     fn forward(
@@ -86,7 +73,8 @@ impl ConvNorm {
         norm: &mut impl Normalise,
         epilogue: Epilogue<'_>,
     ) -> Tensor {
-        let y = conv2d(x, &weights[self.weight.0], self.stride, self.padding);
+        let ConvShape { stride, kernel, .. } = self.shape;
+        let y = conv2d(x, &weights[self.weight.0], stride, kernel / 2);
         self.norm.forward(y, weights, norm, epilogue)
     }
 }

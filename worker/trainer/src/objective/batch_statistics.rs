@@ -31,12 +31,6 @@ pub enum StatisticsChange {
     Blend { views: [BatchMoments; 2], weight: f64 },
 }
 
-/// Mean and variance of all channels, `[ΣC]` each.
-struct Moments {
-    mean: Tensor,
-    var: Tensor,
-}
-
 type Sums = std::vec::IntoIter<Tensor>;
 
 impl StatisticsChanges {
@@ -83,22 +77,17 @@ pub fn commit(
 impl StatisticsChange {
     fn numbers(&self, before: &Statistics) -> Vec<Segmented> {
         let vectors = match self {
-            Self::Replace(running) => {
-                let Moments { mean, var } = Moments::of(running);
-                vec![mean, var]
-            }
+            Self::Replace(running) => vec![[&running.mean, &running.var].map(|x| x.to_kind(Kind::Double))],
             Self::Blend { views, .. } => views
                 .iter()
-                .flat_map(|view| view_numbers(view, &before.mean))
+                .map(|view| view_numbers(view, &before.mean))
                 .collect(),
         };
-        vectors
-            .into_iter()
-            .map(|values| Segmented {
-                values,
-                lengths: before.widths(),
-            })
-            .collect()
+        let segmented = |values| Segmented {
+            values,
+            lengths: before.widths(),
+        };
+        vectors.into_iter().flatten().map(segmented).collect()
     }
 
     fn commit_sums(&self, statistics: &mut Statistics, sums: &mut Sums, world: f64) {
@@ -108,7 +97,7 @@ impl StatisticsChange {
                 statistics.var.copy_(&(next(sums) / world));
             }
             Self::Blend { views, weight } => {
-                let pooled = |view| pooled(sums, &(counts(view) * world), &statistics.mean);
+                let pooled = |view| pooled(sums, &(counts(view) * world), statistics);
                 let views = views.each_ref().map(pooled);
                 blend(statistics, &views, *weight);
             }
@@ -120,15 +109,6 @@ impl StatisticsChange {
             Self::Replace(running) => *statistics = running,
             // Pooling over one rank is the same mathematics, but would round differently.
             Self::Blend { views, weight } => blend(statistics, &views.map(|view| own_moments(&view)), weight),
-        }
-    }
-}
-
-impl Moments {
-    fn of(statistics: &Statistics) -> Self {
-        Self {
-            mean: statistics.mean.to_kind(Kind::Double),
-            var: statistics.var.to_kind(Kind::Double),
         }
     }
 }
@@ -148,24 +128,18 @@ fn view_numbers(view: &BatchMoments, around: &Tensor) -> [Tensor; 2] {
 }
 
 /// Returns a view's moments over all ranks, by the law of total variance around c.
-fn pooled(sums: &mut Sums, n: &Tensor, around: &Tensor) -> Moments {
+fn pooled(sums: &mut Sums, n: &Tensor, before: &Statistics) -> Statistics {
     let (first, second, freedom) = (next(sums), next(sums), n - 1.0);
     let unbiased = (second - &first * &first / n) / &freedom;
-    Moments {
-        mean: around + first / n,
-        var: unbiased * n / freedom,
-    }
+    before.with_values(&before.mean + first / n, unbiased * n / freedom)
 }
 
-fn own_moments(view: &BatchMoments) -> Moments {
-    let (Moments { mean, var }, n) = (Moments::of(&view.batch), counts(view));
-    Moments {
-        mean,
-        var: var * (&n / (&n - 1.0)).square(),
-    }
+fn own_moments(view: &BatchMoments) -> Statistics {
+    let (Statistics { mean, var, .. }, n) = (view.batch.map(|x| x.to_kind(Kind::Double)), counts(view));
+    view.batch.with_values(mean, var * (&n / (&n - 1.0)).square())
 }
 
-fn blend(statistics: &mut Statistics, views: &[Moments; 2], weight: f64) {
+fn blend(statistics: &mut Statistics, views: &[Statistics; 2], weight: f64) {
     let blend = |old: &mut Tensor, both: Tensor| {
         old.copy_(&(both * (weight / 2.0) + old.to_kind(Kind::Double) * (1.0 - weight)));
     };

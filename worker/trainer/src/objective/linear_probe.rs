@@ -62,16 +62,8 @@ impl LinearProbe {
 
 impl Objective for LinearProbe {
     fn loading(&self, config: &GenerationConfig, index: &Index) -> Loading {
-        let open = || {
-            let (width, kind) = self.encoder.shape();
-            Arc::new(FeatureCache::of(
-                &config.output,
-                &config.recipe,
-                index,
-                width,
-                kind,
-            ))
-        };
+        let (recipe, (width, kind)) = (&config.recipe, self.encoder.shape());
+        let open = || Arc::new(FeatureCache::of(&config.output, recipe, index, width, kind));
         let repeats_views = config.recipe.view_cycle() != ViewCycle::default();
         let precomputed = repeats_views.then(|| self.cache.get_or_init(open).precomputed());
         Loading {
@@ -99,7 +91,7 @@ impl Objective for LinearProbe {
         inputs: &[Tensor],
         backward: Backward<'_>,
     ) -> RankOutput {
-        let running = model.statistics.student.copy();
+        let running = model.statistics.student.map(Tensor::copy);
         let mut norm = StudentNorm { running: &running };
         let logits = self.classifier.forward(&inputs[0], model.student, &mut norm); // [B, classes]
         RankOutput {
@@ -107,7 +99,7 @@ impl Objective for LinearProbe {
             statistics: StatisticsChanges {
                 student: StatisticsChange::Replace(running),
                 // A linear head has no teacher, so these are empty.
-                teacher: StatisticsChange::Replace(model.statistics.teacher.copy()),
+                teacher: StatisticsChange::Replace(model.statistics.teacher.map(Tensor::copy)),
             },
         }
     }

@@ -32,7 +32,7 @@ impl Objective for Momentum2Teacher {
             (k, norm.into_moments())
         };
         let ((k1, moments1), (k2, moments2)) = (target(&inputs[0]), target(&inputs[1]));
-        let running = model.statistics.student.copy();
+        let running = model.statistics.student.map(Tensor::copy);
         let loss = |view: &Tensor, target: &Tensor| {
             let mut norm = StudentNorm { running: &running };
             let q = network.predict(view, model.student, &mut norm); // [B, z], unit length

@@ -9,7 +9,7 @@ use m2t_weights::layout::{ALIGNMENT, Parameter, ParameterRole};
 use tch::{Kind, Tensor};
 
 use super::{Optimizer, Update};
-use crate::reduction::to_f64;
+use crate::reduction::to_vec;
 
 /// buf ← 0.9·buf + a·(g + wd·p); p ← p − buf. The parameter's rate a is *inside* the buffer.
 #[derive(Debug)]
@@ -36,11 +36,8 @@ impl Lars {
     /// Returns a = lr·η·‖p‖/(‖g‖ + wd·‖p‖) for convolution and linear weights if ‖p‖·‖g‖ > 1e-8, otherwise
     /// lr. Norms and rates have one float64 per parameter.
     fn rates(&self, update: &Update<'_>, norms: impl Fn(&Tensor) -> Tensor) -> Tensor {
-        let (p, g, lr) = (
-            norms(update.parameters),
-            norms(update.gradient),
-            update.learning_rate,
-        );
+        let (p, g) = (norms(update.parameters), norms(update.gradient));
+        let lr = update.learning_rate;
         let adapts: Vec<bool> = update.layout.parameters.iter().map(is_adapted).collect();
         let adapts = upload(&adapts, p.device()).logical_and(&(&p * &g).gt(1e-8));
         (&p * (lr * self.trust_coefficient) / (g + p * self.weight_decay)).where_scalarother(&adapts, lr)
@@ -59,7 +56,7 @@ impl Lars {
             Tensor::cat(&norms, 0)
         };
         let [mut p, mut buffer, g] = [&*update.parameters, &*update.buffers[0], update.gradient].map(split);
-        for (i, rate) in to_f64(&self.rates(update, norms)).into_iter().enumerate() {
+        for (i, rate) in to_vec(&self.rates(update, norms)).into_iter().enumerate() {
             let factors = self.factors(rate, self.weight_decay);
             flat::sgd_update([&mut p[i], &mut buffer[i]], &g[i], factors).expect(FLAT);
         }

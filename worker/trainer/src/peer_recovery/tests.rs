@@ -6,8 +6,8 @@ use m2t_common::placement::{Placement, PreferredRanks};
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Recipe, resolve};
 use m2t_common::{DeviceIndex, Generation, Rank};
-use m2t_torch::collective::SingleDevice;
-use tch::Device;
+use m2t_torch::collective::{Operation, SingleDevice};
+use tch::{Device, Kind};
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn recipe() -> Recipe {
 }
 
 fn state(value: f64, step: u64) -> State {
-    let mut state = State::blank(&recipe(), &RANKS, Device::Cpu).unwrap();
+    let mut state = State::blank(&recipe(), &RANKS, Device::Cpu);
     for mut vector in vectors(&state) {
         let _ = vector.fill_(value);
     }
@@ -69,6 +69,10 @@ impl Collective for Played {
 
     fn tensor_device(&self) -> Option<Device> {
         None
+    }
+
+    fn start(&self, operation: Operation, tensor: &Tensor) -> Result<Handle, TorchError> {
+        SingleDevice::default().start(operation, tensor)
     }
 
     fn all_reduce(&self, tensor: &Tensor, op: ReduceOp) -> Result<Handle, TorchError> {

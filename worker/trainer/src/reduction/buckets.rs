@@ -6,8 +6,6 @@
 //! GPU that thread has its own stream, which waits for each bucket by an event.
 
 use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -17,6 +15,7 @@ use m2t_torch::TorchError;
 use m2t_torch::cuda::catch_failure;
 use m2t_torch::stream::{Event, SideStream, record_stream};
 use m2t_weights::layout::ParameterLayout;
+use parking_lot::Mutex;
 use tch::{Device, Tensor};
 
 use super::{StepError, Summation};
@@ -63,63 +62,48 @@ pub struct FilledBucket {
 /// Counts the missing gradients of each bucket. The hooks of the backward pass share it.
 #[derive(Debug)]
 pub struct BucketReadiness {
-    bucket_of: Vec<usize>,
-    sizes: Vec<usize>,
-    missing: Vec<AtomicUsize>,
-    filled: std::sync::Mutex<Option<Sender<FilledBucket>>>,
+    pub buckets: Vec<GradientBucket>,
+    armed: Mutex<Option<Countdown>>,
+}
+
+#[derive(Debug)]
+struct Countdown {
+    missing: Vec<usize>,
+    filled: Sender<FilledBucket>,
 }
 
 impl BucketReadiness {
     /// Counts nothing before [`BucketReadiness::arm`].
-    pub fn new(buckets: &[GradientBucket]) -> Self {
-        let n_parameters = buckets.first().map_or(0, |bucket| bucket.parameters.end);
-        let mut bucket_of = vec![0; n_parameters];
-        for (i, bucket) in buckets.iter().enumerate() {
-            bucket_of[bucket.parameters.clone()].fill(i);
-        }
-        let sizes: Vec<usize> = buckets.iter().map(|bucket| bucket.parameters.len()).collect();
-        let missing = sizes.iter().map(|_| AtomicUsize::new(0)).collect();
-        Self {
-            bucket_of,
-            sizes,
-            missing,
-            filled: std::sync::Mutex::new(None),
-        }
+    pub fn new(buckets: Vec<GradientBucket>) -> Self {
+        let armed = Mutex::default();
+        Self { buckets, armed }
     }
 
     /// Starts to count for the next backward pass. The receiver gets each complete bucket.
     pub fn arm(&self) -> Receiver<FilledBucket> {
-        let (sender, receiver) = channel();
-        for (missing, size) in self.missing.iter().zip(&self.sizes) {
-            missing.store(*size, Ordering::Release);
-        }
-        *self.sender() = Some(sender);
+        let (filled, receiver) = channel();
+        let missing = Vec::from_iter(self.buckets.iter().map(|bucket| bucket.parameters.len()));
+        *self.armed.lock() = Some(Countdown { missing, filled });
         receiver
     }
 
     /// Stops counting. A reducer that still waits for a bucket fails.
     pub fn disarm(&self) {
-        *self.sender() = None;
+        *self.armed.lock() = None;
     }
 
     pub fn mark_ready(&self, parameter: usize, device: Device) {
         progress::made();
-        let sender = self.sender();
-        let Some(sender) = sender.as_ref() else { return };
-        let bucket = self.bucket_of[parameter];
-        if self.missing[bucket].fetch_sub(1, Ordering::AcqRel) == 1 {
+        let mut armed = self.armed.lock();
+        let Some(countdown) = &mut *armed else { return };
+        let is_later = |bucket: &GradientBucket| bucket.parameters.start > parameter;
+        let index = self.buckets.partition_point(is_later);
+        countdown.missing[index] = countdown.missing[index].wrapping_sub(1);
+        if countdown.missing[index] == 0 {
+            let written = Event::record(device);
             // Fails only if the reduction has failed, which the step notices when it waits for the result.
-            let _ = sender.send(FilledBucket {
-                index: bucket,
-                written: Event::record(device),
-            });
+            let _ = countdown.filled.send(FilledBucket { index, written });
         }
-    }
-
-    fn sender(&self) -> std::sync::MutexGuard<'_, Option<Sender<FilledBucket>>> {
-        self.filled
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 
@@ -144,12 +128,8 @@ pub struct ReducedGradient {
 impl GradientReducer {
     /// Starts the reduction. `parts` are the gradients of this device's ranks;
     /// the last is still being filled.
-    pub fn start(
-        buckets: Arc<[GradientBucket]>,
-        filled: Receiver<FilledBucket>,
-        parts: Vec<(Rank, Tensor)>,
-        summation: Summation,
-    ) -> Self {
+    pub fn start(readiness: &BucketReadiness, parts: Vec<(Rank, Tensor)>, summation: Summation) -> Self {
+        let (buckets, filled) = (readiness.buckets.clone(), readiness.arm());
         let body = move || {
             let device = parts[0].1.device();
             let _stream = SideStream::Reduction.enter(device)?;
@@ -189,11 +169,9 @@ fn reduce(
         }
         let began = Instant::now();
         let (start, length) = (bucket.elements.start, bucket.elements.end - bucket.elements.start);
-        let views: Vec<(Rank, Tensor)> = parts
-            .iter()
-            .map(|(rank, part)| (*rank, part.narrow(0, start, length)))
-            .collect();
-        summation.mean(&views, &mut gradient.narrow(0, start, length))?;
+        let cut = |flat: &Tensor| flat.narrow(0, start, length);
+        let views: Vec<_> = parts.iter().map(|(rank, part)| (*rank, cut(part))).collect();
+        summation.mean(&views, &mut cut(&gradient))?;
         busy += began.elapsed();
     }
     Ok(ReducedGradient { gradient, busy })
@@ -229,7 +207,7 @@ mod tests {
     #[test]
     fn a_bucket_is_told_of_once_and_only_when_full() {
         let buckets = cut_at(&layout(&[16, 16, 16]), 32);
-        let readiness = BucketReadiness::new(&buckets);
+        let readiness = BucketReadiness::new(buckets);
         readiness.mark_ready(2, Device::Cpu);
         let filled = readiness.arm();
         readiness.mark_ready(0, Device::Cpu);

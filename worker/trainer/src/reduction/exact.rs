@@ -44,13 +44,9 @@ pub fn mean(parts: RankVectors<'_>, summation: &Summation, into: &mut Tensor) ->
         .map(|(_, part)| flat::largest(part).map(nan_as_infinity));
     let scale = scales(maxima.collect::<Result<_, _>>()?, summation)?;
     let mut total = Tensor::empty(into.size(), (Kind::Int64, into.device()));
-    for (i, (_, part)) in parts.iter().enumerate() {
-        let how = if i == 0 {
-            Accumulation::Replace
-        } else {
-            Accumulation::Add
-        };
-        flat::quantise(part, &scale, how, &mut total)?;
+    flat::quantise(&parts[0].1, &scale, Accumulation::Replace, &mut total)?;
+    for (_, part) in &parts[1..] {
+        flat::quantise(part, &scale, Accumulation::Add, &mut total)?;
     }
     summation.group.all_reduce_blocking(&mut total, ReduceOp::Sum)?;
     flat::dequantise(&total, &(scale * f64::from(summation.world)).reciprocal_(), into)

@@ -5,98 +5,60 @@
 //! because fetching its pages again would take several times as long as the copy.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 
 use m2t_common::Step;
 use m2t_torch::stream::download;
 use m2t_weights::snapshot::{TensorRef, TensorRefs};
-use m2t_weights::tensor_table::{StatisticsVectors, TensorEntry, TensorRow, entries};
+use m2t_weights::tensor_table::{TensorEntry, TensorRow, entries};
+use parking_lot::Mutex;
 use safetensors::Dtype;
 use tch::Tensor;
 
 use super::State;
-use super::snapshot::dtype;
 
 /// Memory for frozen states: as many buffers as were ever in use at once, one if the disk keeps up.
 #[derive(Clone, Debug, Default)]
 pub struct BufferPool(Arc<Mutex<Vec<Vec<u8>>>>);
 
-/// A buffer in use. It returns to the pool when it is dropped.
-#[derive(Debug)]
-struct PooledBuffer {
-    bytes: Vec<u8>,
-    home: BufferPool,
-}
-
+/// Its buffer returns to the pool when it is dropped.
 #[derive(Debug)]
 pub struct FrozenState {
     pub step: Step,
     dtype: Dtype,
+    /// Sorted by name.
     entries: Vec<TensorEntry>,
+    /// Of each entry, as a file has it.
+    shapes: Vec<Vec<usize>>,
     /// Size of each vector in bytes. They follow each other in the buffer.
     lengths: Vec<usize>,
-    buffer: PooledBuffer,
+    buffer: Vec<u8>,
+    pool: BufferPool,
 }
 
 /// A frozen state with its tensors in the file's order.
 #[derive(Debug)]
-pub struct FileOrderedState {
-    step: Step,
-    dtype: Dtype,
-    /// Name, shape and range in the buffer, sorted by name.
-    tensors: Vec<(String, Vec<usize>, Range<usize>)>,
-    buffer: PooledBuffer,
-}
+pub struct FileOrderedState(FrozenState);
 
 impl BufferPool {
     /// Allocates a buffer, so that the first checkpoint need not wait for it.
     pub fn preallocate(&self, n_bytes: usize) {
-        drop(self.take(n_bytes));
+        let buffer = self.take(n_bytes);
+        self.0.lock().push(buffer);
     }
 
-    fn take(&self, n_bytes: usize) -> PooledBuffer {
-        let spare = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let bytes = match spare {
-            Some(bytes) if bytes.len() == n_bytes => bytes,
-            // No buffer, or another network's. Filled with ones, because zeros would not fetch the pages.
-            other => {
-                drop(other);
-                vec![1; n_bytes]
-            }
-        };
-        let home = self.clone();
-        PooledBuffer { bytes, home }
+    fn take(&self, n_bytes: usize) -> Vec<u8> {
+        // A buffer of another size is another network's.
+        let spare = self.0.lock().pop().filter(|buffer| buffer.len() == n_bytes);
+        // Filled with ones, because zeros would not fetch the pages.
+        spare.unwrap_or_else(|| vec![1; n_bytes])
     }
 }
 
-impl Drop for PooledBuffer {
+impl Drop for FrozenState {
     fn drop(&mut self) {
-        let bytes = std::mem::take(&mut self.bytes);
-        self.home
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(bytes);
-    }
-}
-
-/// Copies the state with the statistics of all ranks.
-pub(super) fn freeze(
-    state: &State,
-    gathered: StatisticsVectors<Tensor>,
-    buffers: &BufferPool,
-) -> FrozenState {
-    let rows = state.rows(gathered);
-    let lengths: Vec<usize> = rows.iter().map(|row| length(&row.vector)).collect();
-    let mut buffer = buffers.take(lengths.iter().sum());
-    copy(&rows, &mut buffer.bytes);
-    FrozenState {
-        step: state.step,
-        dtype: dtype(state.student.flat.kind()),
-        entries: entries(&state.spec.layout, &rows),
-        lengths,
-        buffer,
+        self.pool.0.lock().push(std::mem::take(&mut self.buffer));
     }
 }
 
@@ -135,10 +97,28 @@ pub(super) fn length(vector: &Tensor) -> usize {
 }
 
 impl FrozenState {
+    /// Copies the `rows` of a state.
+    pub(super) fn of(state: &State, rows: &[TensorRow<Tensor>], pool: &BufferPool) -> Self {
+        let lengths: Vec<usize> = rows.iter().map(|row| length(&row.vector)).collect();
+        let mut buffer = pool.take(lengths.iter().sum());
+        copy(rows, &mut buffer);
+        let entries = entries(&state.spec.layout, rows);
+        let shapes = entries.iter().map(TensorEntry::sides).collect();
+        Self {
+            step: state.step,
+            dtype: state.dtype(),
+            entries,
+            shapes,
+            lengths,
+            buffer,
+            pool: pool.clone(),
+        }
+    }
+
     /// Brings the tensors into the file's order, in place, with one thread per vector.
     pub fn into_file_order(mut self) -> FileOrderedState {
         let width = self.dtype.bitsize() / 8;
-        let mut rest = self.buffer.bytes.as_mut_slice();
+        let mut rest = self.buffer.as_mut_slice();
         thread::scope(|scope| {
             for (i, &n) in self.lengths.iter().enumerate() {
                 let (vector, others) = std::mem::take(&mut rest).split_at_mut(n);
@@ -157,22 +137,7 @@ impl FrozenState {
                 });
             }
         });
-        let begins: Vec<usize> = self
-            .lengths
-            .iter()
-            .scan(0, |end, n| Some(std::mem::replace(end, *end + n)))
-            .collect();
-        let tensor = |entry: &TensorEntry| {
-            let (begin, place) = (begins[entry.row], place(entry, width));
-            let place = begin + place.start..begin + place.end;
-            (entry.name.clone(), entry.sides(), place)
-        };
-        FileOrderedState {
-            step: self.step,
-            dtype: self.dtype,
-            tensors: self.entries.iter().map(tensor).collect(),
-            buffer: self.buffer,
-        }
+        FileOrderedState(self)
     }
 }
 
@@ -184,14 +149,18 @@ fn place(entry: &TensorEntry, width: usize) -> Range<usize> {
 
 impl FileOrderedState {
     pub fn tensor_refs(&self) -> TensorRefs<'_> {
-        let tensors = self.tensors.iter().map(|tensor| TensorRef {
-            name: &tensor.0,
-            dtype: self.dtype,
-            shape: &tensor.1,
-            bytes: &self.buffer.bytes[tensor.2.clone()],
+        let Self(frozen) = self;
+        let tensors = frozen.entries.iter().zip(&frozen.shapes).map(|(entry, shape)| {
+            let vector = &frozen.buffer[frozen.lengths[..entry.row].iter().sum()..];
+            TensorRef {
+                name: &entry.name,
+                dtype: frozen.dtype,
+                shape,
+                bytes: &vector[place(entry, frozen.dtype.bitsize() / 8)],
+            }
         });
         TensorRefs {
-            step: self.step,
+            step: frozen.step,
             tensors: tensors.collect(),
         }
     }

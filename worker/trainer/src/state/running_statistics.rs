@@ -40,14 +40,12 @@ impl RunningStatistics {
         }
     }
 
-    pub fn on(self, device: Device) -> Self {
+    pub fn on(&self, device: Device) -> Self {
+        let there = |set: &StatisticsSet| set.with_values(set.views().map(|x| x.to_device(device)));
         match self {
-            Self::Shared(statistics) => Self::Shared(statistics.on(device)),
-            Self::PerRank(histories) => {
-                let there = histories
-                    .into_iter()
-                    .map(|(rank, statistics)| (rank, statistics.on(device)));
-                Self::PerRank(there.collect())
+            Self::Shared(set) => Self::Shared(there(set)),
+            Self::PerRank(sets) => {
+                Self::PerRank(sets.iter().map(|(rank, set)| (*rank, there(set))).collect())
             }
         }
     }
@@ -55,7 +53,7 @@ impl RunningStatistics {
     pub fn for_rank(&self, rank: Rank) -> &StatisticsSet {
         match self {
             Self::Shared(statistics) => statistics,
-            Self::PerRank(histories) => histories
+            Self::PerRank(sets) => sets
                 .get(&rank)
                 .expect("a device has the statistics of its own ranks"),
         }
@@ -67,25 +65,21 @@ impl RunningStatistics {
         world: u32,
         group: &dyn Collective,
     ) -> Result<StatisticsVectors<Tensor>, TorchError> {
-        match self {
-            Self::Shared(_) => Ok(self.local_vectors()),
-            Self::PerRank(histories) => {
-                let mut gathered = BTreeMap::new();
-                for rank in (0..world).map(Rank) {
-                    // Every device takes part for each rank. The rank's device gives
-                    // the values, others add zeros.
-                    let mut vectors = self.any().views().map(|like| like.zeros_like());
-                    if let Some(statistics) = histories.get(&rank) {
-                        vectors = statistics.views();
-                    }
-                    for vector in &mut vectors {
-                        *vector = add_as_integers(vector, group)?;
-                    }
-                    gathered.insert(format!("rank{rank}."), vectors);
-                }
-                Ok(gathered)
+        let Self::PerRank(sets) = self else {
+            return Ok(self.local_vectors());
+        };
+        let mut gathered = BTreeMap::new();
+        for rank in (0..world).map(Rank) {
+            // Every device takes part for each rank. The rank's device gives
+            // the values, others add zeros.
+            let zeros = self.any().views().map(|like| like.zeros_like());
+            let mut vectors = sets.get(&rank).map_or(zeros, StatisticsSet::views);
+            for vector in &mut vectors {
+                *vector = add_as_integers(vector, group)?;
             }
+            gathered.insert(format!("rank{rank}."), vectors);
         }
+        Ok(gathered)
     }
 
     /// Returns vectors as many and as long as those of [`RunningStatistics::gather`], with other values.
@@ -102,7 +96,7 @@ impl RunningStatistics {
     pub fn local_vectors(&self) -> StatisticsVectors<Tensor> {
         match self {
             Self::Shared(statistics) => BTreeMap::from([(String::new(), statistics.views())]),
-            Self::PerRank(histories) => histories
+            Self::PerRank(sets) => sets
                 .iter()
                 .map(|(rank, statistics)| (format!("rank{rank}."), statistics.views()))
                 .collect(),
@@ -113,44 +107,31 @@ impl RunningStatistics {
     pub fn of_rank_0(&self, world: u32, group: &dyn Collective) -> Result<StatisticsSet, TorchError> {
         // The prefix of rank 0 is the first in order.
         let gathered = self.gather(world, group)?.into_values().next();
-        let [mean, var, teacher_mean, teacher_var] = gathered
-            .expect("a world has at least one rank")
-            .map(|vector| vector.copy());
-        let like = self.any();
-        Ok(StatisticsSet {
-            student: like.student.with_values(mean, var),
-            teacher: like.teacher.with_values(teacher_mean, teacher_var),
-        })
+        let vectors = gathered.expect("a world has at least one rank");
+        Ok(self.any().with_values(vectors.map(|vector| vector.copy())))
     }
 
     fn any(&self) -> &StatisticsSet {
         match self {
             Self::Shared(statistics) => statistics,
-            Self::PerRank(histories) => histories
-                .values()
-                .next()
-                .expect("a device hosts at least one rank"),
+            Self::PerRank(sets) => sets.values().next().expect("a device hosts at least one rank"),
         }
     }
 }
 
 impl StatisticsSet {
-    pub fn on(self, device: Device) -> Self {
+    /// Uses other vectors, in the order of [`Self::views`], for the same layers.
+    fn with_values(&self, [mean, var, teacher_mean, teacher_var]: [Tensor; 4]) -> Self {
         Self {
-            student: self.student.on(device),
-            teacher: self.teacher.on(device),
+            student: self.student.with_values(mean, var),
+            teacher: self.teacher.with_values(teacher_mean, teacher_var),
         }
     }
 
     /// Returns mean and variance of the student, then of the teacher, sharing memory.
     pub fn views(&self) -> [Tensor; 4] {
-        [
-            &self.student.mean,
-            &self.student.var,
-            &self.teacher.mean,
-            &self.teacher.var,
-        ]
-        .map(Tensor::shallow_clone)
+        let Self { student, teacher } = self;
+        [&student.mean, &student.var, &teacher.mean, &teacher.var].map(Tensor::shallow_clone)
     }
 }
 

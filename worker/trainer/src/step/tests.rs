@@ -6,7 +6,7 @@ use m2t_common::Step;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Dtype, Reduction, TeacherStatistics, resolve};
 use m2t_torch::TorchError;
-use m2t_torch::collective::{Handle, ReduceOp, SingleDevice};
+use m2t_torch::collective::{Handle, Operation, SingleDevice};
 use tch::Device;
 
 use super::*;
@@ -59,14 +59,9 @@ impl Collective for Breaking {
         None
     }
 
-    fn all_reduce(&self, tensor: &Tensor, op: ReduceOp) -> Result<Handle, TorchError> {
+    fn start(&self, operation: Operation, tensor: &Tensor) -> Result<Handle, TorchError> {
         self.operation()?;
-        self.1.all_reduce(tensor, op)
-    }
-
-    fn broadcast(&self, tensor: &Tensor, root: usize) -> Result<Handle, TorchError> {
-        self.operation()?;
-        self.1.broadcast(tensor, root)
+        self.1.start(operation, tensor)
     }
 
     fn barrier(&self) -> Result<Handle, TorchError> {
@@ -114,7 +109,7 @@ impl Bench {
         m2t_torch::set_threads(1);
         Self {
             recipe: recipe.clone(),
-            state: State::initial(recipe, &ranks(), device).unwrap(),
+            state: State::initial(recipe, &ranks(), device),
             objective: pretraining(recipe),
             group: Arc::new(Breaking(AtomicI64::new(-1), SingleDevice::default())),
             schedule: recipe.plan(100).unwrap().schedule,

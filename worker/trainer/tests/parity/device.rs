@@ -175,7 +175,7 @@ fn train(path: &Path, settings: Settings, ranks: &[Rank], group: &Arc<dyn Collec
     let flat = case
         .parameters(&network.layout, kind)
         .to_device(Hardware::of_tests().device());
-    let mut state = State::from_parameters(&recipe, Arc::new(spec(&recipe)), ranks, &flat).unwrap();
+    let mut state = State::from_parameters(&recipe, &Arc::new(spec(&recipe)), ranks, &flat);
     let objective = pretraining(&recipe);
     let mut trainer = Trainer::new(&recipe, ranks, &mut state, &*objective, Arc::clone(group));
     let schedule = case.schedule();

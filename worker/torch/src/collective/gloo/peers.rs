@@ -8,19 +8,18 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ptr;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tch::{Device, Kind, Tensor};
 
 use super::message::Message;
 use super::{GlooTimeouts, RendezvousStore, milliseconds};
 use crate::TorchError;
-use crate::shim::{
-    RawGroup, c_string, checked, m2t_gloo_free, m2t_gloo_new, m2t_gloo_receive, m2t_gloo_send,
-};
+use crate::collective::{int, spawn};
+use crate::shim::{self, RawGroup, c_string, checked};
 
 const TAG: i32 = 0;
 const TAG_OF_WATCHES: i32 = 1;
@@ -35,8 +34,8 @@ pub(super) struct Peers {
     last_line: Duration,
     pub(super) index: usize,
     pub(super) size: usize,
-    aborted: AtomicBool,
-    broken: OnceLock<String>,
+    /// The abort, or else the first failure.
+    failure: Mutex<Option<TorchError>>,
     pending: Mutex<PendingMessages>,
 }
 
@@ -54,15 +53,15 @@ impl Peers {
         timeouts: GlooTimeouts,
     ) -> Result<Self, TorchError> {
         let mut group = ptr::null_mut();
-        let host = c_string(&address.to_string());
+        let (host, timeout) = (c_string(address), milliseconds(timeouts.connecting));
         // SAFETY: `store` and `host` live during the call, and `group` is a live local.
         checked(unsafe {
-            m2t_gloo_new(
+            shim::m2t_gloo_new(
                 store.store,
                 host.as_ptr(),
                 int(index),
                 int(size),
-                milliseconds(timeouts.connecting),
+                timeout,
                 &raw mut group,
             )
         })?;
@@ -71,8 +70,7 @@ impl Peers {
             last_line: timeouts.operation,
             index,
             size,
-            aborted: AtomicBool::new(false),
-            broken: OnceLock::new(),
+            failure: Mutex::default(),
             pending: Mutex::default(),
         })
     }
@@ -80,10 +78,10 @@ impl Peers {
     /// Starts to send a contiguous tensor, which must not change until it is sent.
     pub(super) fn send(&self, tensor: &Tensor, to: usize) -> Result<Arc<Message>, TorchError> {
         let (mut kept, mut work) = (tensor.shallow_clone(), ptr::null_mut());
-        let group = self.group();
+        let group = self.group.lock();
         let group = group.as_ref().ok_or_else(|| lost(to))?;
         // SAFETY: group and tensor are live, and the work holds its own reference to the tensor.
-        checked(unsafe { m2t_gloo_send(group.0, kept.as_mut_ptr(), int(to), &raw mut work) })?;
+        checked(unsafe { shim::m2t_gloo_send(group.0, kept.as_mut_ptr(), int(to), &raw mut work) })?;
         Ok(Arc::new(Message::new(work, to)))
     }
 
@@ -94,10 +92,12 @@ impl Peers {
 
     fn receive_tagged(&self, into: &Tensor, from: usize, tag: i32) -> Result<Arc<Message>, TorchError> {
         let (mut kept, mut work) = (into.shallow_clone(), ptr::null_mut());
-        let group = self.group();
+        let group = self.group.lock();
         let group = group.as_ref().ok_or_else(|| lost(from))?;
         // SAFETY: group and tensor are live, and the work holds its own reference to the tensor.
-        checked(unsafe { m2t_gloo_receive(group.0, kept.as_mut_ptr(), int(from), tag, &raw mut work) })?;
+        checked(unsafe {
+            shim::m2t_gloo_receive(group.0, kept.as_mut_ptr(), int(from), tag, &raw mut work)
+        })?;
         Ok(Arc::new(Message::new(work, from)))
     }
 
@@ -105,7 +105,7 @@ impl Peers {
     pub(super) fn wait(&self, message: &Arc<Message>) -> Result<(), TorchError> {
         let is_lost = {
             // An abort or a loss either finds the message in the list or came earlier and is seen here.
-            let mut pending = self.pending();
+            let mut pending = self.pending.lock();
             self.working()?;
             pending.under_way.push(Arc::clone(message));
             pending.lost.contains(&message.peer)
@@ -120,7 +120,8 @@ impl Peers {
             Ok(false) if self.working().is_ok() => message.wait(AT_ONCE).map_err(|_| lost(message.peer)),
             done => done,
         };
-        self.pending()
+        self.pending
+            .lock()
             .under_way
             .retain(|other| !Arc::ptr_eq(other, message));
         match result {
@@ -132,15 +133,15 @@ impl Peers {
 
     /// Ends all current and future waits.
     pub(super) fn abort(&self) {
-        self.aborted.store(true, Ordering::SeqCst);
-        for message in &self.pending().under_way {
+        *self.failure.lock() = Some(TorchError::Aborted);
+        for message in &self.pending.lock().under_way {
             message.abort();
         }
     }
 
     /// Ends all current and future waits for messages of this peer.
     fn peer_lost(&self, peer: usize) {
-        let mut pending = self.pending();
+        let mut pending = self.pending.lock();
         pending.lost.insert(peer);
         for message in pending.under_way.iter().filter(|message| message.peer == peer) {
             message.abort();
@@ -149,39 +150,18 @@ impl Peers {
 
     /// Returns an error if operations can no longer succeed.
     pub(super) fn working(&self) -> Result<(), TorchError> {
-        if self.aborted.load(Ordering::SeqCst) {
-            return Err(TorchError::Aborted);
-        }
-        match self.broken.get() {
-            Some(first) => Err(TorchError::Libtorch(first.clone())),
-            None => Ok(()),
-        }
+        self.failure.lock().clone().map_or(Ok(()), Err)
     }
 
     /// Marks the group as broken, because the devices no longer agree on what is pending. Returns the error
     /// to report: in an aborted group [`TorchError::Aborted`], since libtorch's message would blame a peer.
     pub(super) fn broken_by(&self, error: TorchError) -> TorchError {
-        if self.aborted.load(Ordering::SeqCst) {
-            return TorchError::Aborted;
-        }
-        if let TorchError::Libtorch(message) = &error {
-            // Keeps the first failure.
-            let _ = self.broken.set(message.clone());
-        }
-        error
+        self.failure.lock().get_or_insert(error).clone()
     }
 
     /// Closes the connections, which the peers notice. Messages and watches keep them open: drop those first.
     pub(super) fn close(&self) {
-        self.group().take();
-    }
-
-    fn group(&self) -> MutexGuard<'_, Option<ProcessGroup>> {
-        self.group.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn pending(&self) -> MutexGuard<'_, PendingMessages> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.group.lock().take();
     }
 }
 
@@ -193,7 +173,7 @@ unsafe impl Send for ProcessGroup {}
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
         // SAFETY: the pointer came from the shim, and only this call frees it.
-        unsafe { m2t_gloo_free(self.0) }
+        unsafe { shim::m2t_gloo_free(self.0) }
     }
 }
 
@@ -213,14 +193,8 @@ impl PeerWatch {
                 peers.peer_lost(peer);
             }
         };
-        let watcher = thread::Builder::new()
-            .name("peer-watch".to_owned())
-            .spawn(body)
-            .map_err(|error| TorchError::Libtorch(format!("cannot start a peer-watch thread: {error}")))?;
-        Ok(Self {
-            never_sent,
-            watcher: Some(watcher),
-        })
+        let watcher = Some(spawn("peer-watch", body)?);
+        Ok(Self { never_sent, watcher })
     }
 }
 
@@ -235,8 +209,4 @@ impl Drop for PeerWatch {
 
 fn lost(peer: usize) -> TorchError {
     TorchError::Libtorch(format!("lost the connection to device {peer} of the group"))
-}
-
-fn int(n: usize) -> i32 {
-    i32::try_from(n).expect("a group has fewer than 2³¹ devices")
 }

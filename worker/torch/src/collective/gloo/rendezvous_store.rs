@@ -23,35 +23,19 @@ impl RendezvousStore {
     /// Serves a store on a free port. The other devices reach it at `host`.
     pub fn open(host: IpAddr, timeout: Duration) -> Result<Self, TorchError> {
         let (mut store, mut port) = (ptr::null_mut(), 0);
-        let name = c_string(&host.to_string());
+        let (name, timeout) = (c_string(host), milliseconds(timeout));
         // SAFETY: `name` lives during the call, and both out-pointers refer to live locals.
-        checked(unsafe {
-            m2t_store_serve(
-                name.as_ptr(),
-                milliseconds(timeout),
-                &raw mut port,
-                &raw mut store,
-            )
-        })?;
-        Ok(Self {
-            store,
-            address: SocketAddr::new(host, port),
-        })
+        checked(unsafe { m2t_store_serve(name.as_ptr(), timeout, &raw mut port, &raw mut store) })?;
+        let address = SocketAddr::new(host, port);
+        Ok(Self { store, address })
     }
 
     /// Connects to the store that the first device serves.
     pub fn join(address: SocketAddr, timeout: Duration) -> Result<Self, TorchError> {
         let mut store = ptr::null_mut();
-        let host = c_string(&address.ip().to_string());
+        let (host, timeout) = (c_string(address.ip()), milliseconds(timeout));
         // SAFETY: `host` lives during the call, and the out-pointer refers to a live local.
-        checked(unsafe {
-            m2t_store_join(
-                host.as_ptr(),
-                address.port(),
-                milliseconds(timeout),
-                &raw mut store,
-            )
-        })?;
+        checked(unsafe { m2t_store_join(host.as_ptr(), address.port(), timeout, &raw mut store) })?;
         Ok(Self { store, address })
     }
 

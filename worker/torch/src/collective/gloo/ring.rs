@@ -6,9 +6,9 @@
 //! all devices get equal bits. The broadcast is a binomial tree.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::sync::Arc;
 
+use itertools::Itertools;
 use tch::Tensor;
 
 use super::message::Message;
@@ -27,23 +27,20 @@ pub(super) fn all_reduce(peers: &Peers, tensor: &Tensor, op: ReduceOp) -> Result
         return Ok(());
     }
     let flat = tensor.f_view([-1])?;
-    let part = |i: usize| narrow(&flat, &bounds(flat.numel(), size, i % size));
-    let longest = part(0)?.numel() as i64;
-    let landings = pieces(&part(0)?)
-        .take(WINDOW)
-        .map(|_| flat.f_narrow(0, 0, longest.min(MESSAGE))?.f_empty_like())
-        .collect::<Result<Vec<_>, _>>()?;
+    let part = |i: usize| pieces(&flat, size, i % size);
+    let send = |piece: &Tensor| peers.send(piece, next(peers));
+    let receive = |piece: &Tensor| peers.receive(piece, previous(peers));
+    let longest = part(0)?;
+    let landings = longest.iter().take(WINDOW).map(|_| longest[0].f_empty_like());
+    let landings: Vec<_> = landings.try_collect()?;
     for step in 0..size - 1 {
-        let sent = pass(peers, &part(index + size - step)?)?;
-        combine_arriving(peers, &part(index + 2 * size - step - 1)?, &landings, op)?;
+        let sent: Vec<_> = part(index + size - step)?.iter().map(send).try_collect()?;
+        combine_arriving(peers, part(index + 2 * size - step - 1)?, &landings, op)?;
         wait_for_all(peers, &sent)?;
     }
     for step in 0..size - 1 {
-        let sent = pass(peers, &part(index + size + 1 - step)?)?;
-        let into = part(index + size - step)?;
-        let arriving = pieces(&into)
-            .map(|piece| peers.receive(&narrow(&into, &piece)?, previous(peers)))
-            .collect::<Result<Vec<_>, _>>()?;
+        let sent: Vec<_> = part(index + size + 1 - step)?.iter().map(send).try_collect()?;
+        let arriving: Vec<_> = part(index + size - step)?.iter().map(receive).try_collect()?;
         wait_for_all(peers, &arriving)?;
         wait_for_all(peers, &sent)?;
     }
@@ -59,10 +56,7 @@ pub(super) fn broadcast(peers: &Peers, tensor: &Tensor, root: usize) -> Result<(
     // those whose number has one more, higher bit.
     let place = (peers.index + size - root) % size;
     let device = |place: usize| (place + root) % size;
-    let mut bit = 1;
-    while bit <= place {
-        bit <<= 1;
-    }
+    let mut bit = (place + 1).next_power_of_two();
     if place > 0 {
         peers.wait(&peers.receive(tensor, device(place - bit / 2))?)?;
     }
@@ -72,12 +66,6 @@ pub(super) fn broadcast(peers: &Peers, tensor: &Tensor, root: usize) -> Result<(
         bit <<= 1;
     }
     wait_for_all(peers, &sent)
-}
-
-fn pass(peers: &Peers, part: &Tensor) -> Result<Vec<Arc<Message>>, TorchError> {
-    pieces(part)
-        .map(|piece| peers.send(&narrow(part, &piece)?, next(peers)))
-        .collect()
 }
 
 pub(super) fn next(peers: &Peers) -> usize {
@@ -91,26 +79,25 @@ pub(super) fn previous(peers: &Peers) -> usize {
 /// Combines a part with the previous device's values. The next messages arrive meanwhile.
 fn combine_arriving(
     peers: &Peers,
-    own: &Tensor,
+    pieces: Vec<Tensor>,
     landings: &[Tensor],
     op: ReduceOp,
 ) -> Result<(), TorchError> {
-    let mut to_come = pieces(own);
-    let mut free: Vec<&Tensor> = landings.iter().collect();
+    let mut to_come = pieces.into_iter().zip(landings.iter().cycle());
     let mut arriving = VecDeque::new();
     loop {
-        while let Some(landing) = free.pop() {
-            let Some(piece) = to_come.next() else { break };
-            let landing_of_piece = landing.f_narrow(0, 0, length(&piece))?;
-            let message = peers.receive(&landing_of_piece, previous(peers))?;
-            arriving.push_back((landing, landing_of_piece, message, narrow(own, &piece)?));
+        for (own, landing) in to_come.by_ref().take(landings.len() - arriving.len()) {
+            let landing = landing.f_narrow(0, 0, own.numel() as i64)?;
+            arriving.push_back((peers.receive(&landing, previous(peers))?, landing, own));
         }
-        let Some((landing, arrived, message, own)) = arriving.pop_front() else {
+        let Some((message, arrived, mut own)) = arriving.pop_front() else {
             return Ok(());
         };
         peers.wait(&message)?;
-        combine(own, &arrived, op)?;
-        free.push(landing);
+        match op {
+            ReduceOp::Sum => drop(own.f_add_(&arrived)?),
+            ReduceOp::Max => own.f_copy_(&own.f_maximum(&arrived)?)?,
+        }
     }
 }
 
@@ -118,34 +105,10 @@ fn wait_for_all(peers: &Peers, messages: &[Arc<Message>]) -> Result<(), TorchErr
     messages.iter().try_for_each(|message| peers.wait(message))
 }
 
-fn combine(mut own: Tensor, other: &Tensor, op: ReduceOp) -> Result<(), TorchError> {
-    match op {
-        ReduceOp::Sum => {
-            let _ = own.f_add_(other)?;
-        }
-        ReduceOp::Max => own.f_copy_(&own.f_maximum(other)?)?,
-    }
-    Ok(())
-}
-
-/// Returns the elements of part `i` of `n_parts`. No part is longer than the first.
-fn bounds(n_elements: usize, n_parts: usize, i: usize) -> Range<i64> {
-    let length = n_elements.div_ceil(n_parts);
-    let start = (i * length).min(n_elements);
-    start as i64..(start + length).min(n_elements) as i64
-}
-
-fn pieces(part: &Tensor) -> impl Iterator<Item = Range<i64>> {
-    let n = part.numel() as i64;
-    (0..n)
-        .step_by(MESSAGE as usize)
-        .map(move |start| start..(start + MESSAGE).min(n))
-}
-
-fn narrow(tensor: &Tensor, range: &Range<i64>) -> Result<Tensor, TorchError> {
-    Ok(tensor.f_narrow(0, range.start, length(range))?)
-}
-
-fn length(range: &Range<i64>) -> i64 {
-    range.end - range.start
+/// Returns part `i` of `n_parts`, with a view for each message. No part is longer than the first.
+fn pieces(flat: &Tensor, n_parts: usize, i: usize) -> Result<Vec<Tensor>, TorchError> {
+    let length = flat.numel().div_ceil(n_parts);
+    let [start, end] = [i, i + 1].map(|i| (i * length).min(flat.numel()) as i64);
+    let piece = |from| Ok(flat.f_narrow(0, from, MESSAGE.min(end - from))?);
+    (start..end).step_by(MESSAGE as usize).map(piece).collect()
 }

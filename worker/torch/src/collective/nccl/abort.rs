@@ -4,22 +4,19 @@
 //! timeout (`Nccl::wait_released`). If the abort hangs, only the end of the process frees the device.
 
 use std::sync::Arc;
-use std::thread;
 
 use super::NcclError;
-use super::communicator::abort_together;
+use super::communicator::Communicator;
 use super::group_state::GroupState;
 use super::runner::RunnerRemains;
+use crate::collective::{DeviceRelease, spawn};
 
 /// Requires that the groups are marked as aborted and that their runners have the command to leave.
 pub(super) fn begin(groups: Vec<Arc<GroupState>>) {
     let of_thread = groups.clone();
-    let spawned = thread::Builder::new()
-        .name("nccl-abort".to_owned())
-        .spawn(move || release(&of_thread));
-    if spawned.is_err() {
+    if spawn("nccl-abort", move || release(&of_thread)).is_err() {
         for group in groups {
-            group.not_aborted();
+            group.end(DeviceRelease::Stuck);
         }
     }
 }
@@ -30,36 +27,38 @@ fn release(groups: &[Arc<GroupState>]) {
         .iter()
         .filter_map(|group| Some((group, group.take_remains()?)))
         .unzip();
-    let aborted = abort(&mut remains);
-    if aborted.is_ok() {
+    let release = if abort(&mut remains).is_ok() {
         drop(remains);
+        DeviceRelease::Released
     } else {
         // The GPU may still write to tensors of pending operations.
         std::mem::forget(remains);
-    }
+        DeviceRelease::Stuck
+    };
     for group in mine {
-        match aborted {
-            Ok(()) => group.gone(),
-            Err(_) => group.not_aborted(),
-        }
+        group.end(release);
     }
 }
 
+/// Aborts several communicators as one call, so that none waits for another.
 fn abort(remains: &mut [RunnerRemains]) -> Result<(), NcclError> {
-    let mut communicators = Vec::new();
+    let second = remains.iter().flat_map(|left| &left.communicator).nth(1);
+    let Some(library) = second.map(|second| Arc::clone(&second.library)) else {
+        return abort_each(remains);
+    };
+    // SAFETY: the call has no preconditions. `ncclGroupEnd` follows on this thread.
+    unsafe { library.group_start() }?;
+    // SAFETY: this thread called `ncclGroupStart` above.
+    abort_each(remains).and(unsafe { library.group_end() })
+}
+
+/// Continues after a failure, and returns the first.
+fn abort_each(remains: &mut [RunnerRemains]) -> Result<(), NcclError> {
+    let mut result = Ok(());
     for left in remains {
-        let context = left.context.clone();
         // If the context cannot become current, the abort reports the error.
-        let enter = move || drop(context.enter());
-        communicators.extend(left.communicator.take().map(|communicator| (communicator, enter)));
+        let _ = left.context.enter();
+        result = result.and(left.communicator.take().map_or(Ok(()), Communicator::abort));
     }
-    match communicators.len() {
-        0 => Ok(()),
-        1 => {
-            let (communicator, enter) = communicators.remove(0);
-            enter();
-            communicator.abort()
-        }
-        _ => abort_together(communicators),
-    }
+    result
 }

@@ -5,23 +5,26 @@
 //!    │         │                                 │
 //!    └─────────┴───────────── abort ─────────────┴─► aborted: each fails with `TorchError::Aborted`
 //!
-//! the communicator:  run ─► left (the runner no longer uses NCCL) ─► being aborted ─► gone, or not aborted
+//! the communicator:  run ─► left (the runner no longer uses NCCL) ─► being aborted ─► ended: released or stuck
 //! ```
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::runner::RunnerRemains;
 use super::{DeviceRelease, NcclError};
 use crate::TorchError;
 
+#[derive(Default)]
 pub(super) struct GroupState {
     state: Mutex<GroupStateInner>,
     changed: Condvar,
 }
 
+#[derive(Default)]
 struct GroupStateInner {
     phase: GroupPhase,
     communicator: CommunicatorState,
@@ -30,48 +33,35 @@ struct GroupStateInner {
     n_started: u64,
 }
 
+#[derive(Default)]
 enum GroupPhase {
+    #[default]
     Forming,
     Whole,
     Broken(TorchError),
-    Aborted { since: Instant },
+    Aborted(Instant),
 }
 
+#[derive(Default)]
 enum CommunicatorState {
+    #[default]
     Run,
     Left(RunnerRemains),
     BeingAborted,
-    NotAborted,
-    Gone,
+    Ended(DeviceRelease),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AbortOrder {
-    First,
-    Again,
-}
+type Guard<'a> = MutexGuard<'a, GroupStateInner>;
 
 impl GroupState {
-    pub(super) fn forming() -> Self {
-        Self {
-            state: Mutex::new(GroupStateInner {
-                phase: GroupPhase::Forming,
-                communicator: CommunicatorState::Run,
-                waiting: BTreeMap::new(),
-                n_started: 0,
-            }),
-            changed: Condvar::new(),
-        }
-    }
-
     /// Returns an error if the group is broken or aborted.
     pub(super) fn working(&self) -> Result<(), TorchError> {
-        self.state().working()
+        self.state.lock().working()
     }
 
     /// Registers an operation. Returns its number and the receiver of its result.
     pub(super) fn start(&self) -> Result<(u64, Receiver<Result<(), TorchError>>), TorchError> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         // An abort either finds the operation registered or came earlier and is seen here.
         state.working()?;
         let (ended, end) = channel();
@@ -82,59 +72,42 @@ impl GroupState {
     }
 
     pub(super) fn succeed(&self, number: u64) {
-        if let Some(ended) = self.state().waiting.remove(&number) {
+        if let Some(ended) = self.state.lock().waiting.remove(&number) {
             // Fails if the handle was dropped.
             let _ = ended.send(Ok(()));
         }
     }
 
     pub(super) fn formed(&self) {
-        let mut state = self.state();
-        if matches!(state.phase, GroupPhase::Forming) {
+        let mut state = self.change();
+        if state.is_forming() {
             state.phase = GroupPhase::Whole;
         }
-        drop(state);
-        self.changed.notify_all();
     }
 
     /// Fails all pending and later operations. Keeps the first failure.
     pub(super) fn broken_by(&self, error: TorchError) {
-        let mut state = self.state();
-        if matches!(state.phase, GroupPhase::Forming | GroupPhase::Whole) {
-            state.phase = GroupPhase::Broken(error.clone());
-            state.fail_all(&error);
+        let mut state = self.change();
+        if state.working().is_ok() {
+            state.fail(GroupPhase::Broken(error));
         }
-        drop(state);
-        self.changed.notify_all();
     }
 
-    /// Fails all pending and later operations with [`TorchError::Aborted`], even after another failure.
-    pub(super) fn abort(&self) -> AbortOrder {
-        let mut state = self.state();
-        let abort = match state.phase {
-            GroupPhase::Aborted { .. } => AbortOrder::Again,
-            _ => AbortOrder::First,
-        };
-        if abort == AbortOrder::First {
-            state.phase = GroupPhase::Aborted {
-                since: Instant::now(),
-            };
-            state.fail_all(&TorchError::Aborted);
+    /// Fails all pending and later operations with [`TorchError::Aborted`], even after another failure. Returns
+    /// whether this is the first abort.
+    pub(super) fn abort(&self) -> bool {
+        let mut state = self.change();
+        let is_first = !matches!(state.phase, GroupPhase::Aborted(_));
+        if is_first {
+            state.fail(GroupPhase::Aborted(Instant::now()));
         }
-        drop(state);
-        self.changed.notify_all();
-        abort
+        is_first
     }
 
     /// Waits until all devices are connected, or the group has failed.
     pub(super) fn until_formed(&self, deadline: Duration) -> Result<(), TorchError> {
-        let (state, timeout) = self
-            .changed
-            .wait_timeout_while(self.state(), deadline, |state| {
-                matches!(state.phase, GroupPhase::Forming)
-            })
-            .unwrap_or_else(PoisonError::into_inner);
-        if timeout.timed_out() && matches!(state.phase, GroupPhase::Forming) {
+        let state = self.wait_while(deadline, GroupStateInner::is_forming);
+        if state.is_forming() {
             let waits_for = "all devices to connect";
             return Err(NcclError::Late { waits_for, deadline }.into());
         }
@@ -143,18 +116,12 @@ impl GroupState {
 
     /// Records that the runner no longer uses NCCL, and takes over what it had.
     pub(super) fn leave(&self, remains: RunnerRemains) {
-        self.state().communicator = CommunicatorState::Left(remains);
-        self.changed.notify_all();
+        self.change().communicator = CommunicatorState::Left(remains);
     }
 
     /// Waits until the runner has left. Returns `None` if another abort has taken its remains.
     pub(super) fn take_remains(&self) -> Option<RunnerRemains> {
-        let mut state = self
-            .changed
-            .wait_while(self.state(), |state| {
-                matches!(state.communicator, CommunicatorState::Run)
-            })
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.wait_while(Duration::MAX, GroupStateInner::is_running);
         match std::mem::replace(&mut state.communicator, CommunicatorState::BeingAborted) {
             CommunicatorState::Left(remains) => Some(remains),
             other => {
@@ -164,48 +131,41 @@ impl GroupState {
         }
     }
 
-    pub(super) fn gone(&self) {
-        self.state().communicator = CommunicatorState::Gone;
-        self.changed.notify_all();
-    }
-
-    /// Records that the abort failed. It is not repeated.
-    pub(super) fn not_aborted(&self) {
-        self.state().communicator = CommunicatorState::NotAborted;
-        self.changed.notify_all();
+    /// Records how the abort ended. One that failed is not repeated.
+    pub(super) fn end(&self, release: DeviceRelease) {
+        self.change().communicator = CommunicatorState::Ended(release);
     }
 
     pub(super) fn until_left(&self, within: Duration) {
         // The following abort checks the state itself.
-        drop(self.changed.wait_timeout_while(self.state(), within, |state| {
-            matches!(state.communicator, CommunicatorState::Run)
-        }));
+        drop(self.wait_while(within, GroupStateInner::is_running));
     }
 
     /// Waits until the abort is over, at most `within` after it began.
     pub(super) fn departed(&self, within: Duration) -> DeviceRelease {
-        let state = self.state();
-        let spent = match state.phase {
-            GroupPhase::Aborted { since } => since.elapsed(),
-            _ => Duration::ZERO,
+        let left = match self.state.lock().phase {
+            GroupPhase::Aborted(since) => within.saturating_sub(since.elapsed()),
+            _ => within,
         };
-        let (state, _) = self
-            .changed
-            .wait_timeout_while(state, within.saturating_sub(spent), |state| {
-                !matches!(
-                    state.communicator,
-                    CommunicatorState::Gone | CommunicatorState::NotAborted
-                )
-            })
-            .unwrap_or_else(PoisonError::into_inner);
-        match state.communicator {
-            CommunicatorState::Gone => DeviceRelease::Released,
+        let goes_on = |state: &GroupStateInner| !matches!(state.communicator, CommunicatorState::Ended(_));
+        match self.wait_while(left, goes_on).communicator {
+            CommunicatorState::Ended(release) => release,
             _ => DeviceRelease::Stuck,
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, GroupStateInner> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Locks the state. The threads that wait look at it again when the lock is released.
+    fn change(&self) -> Guard<'_> {
+        let state = self.state.lock();
+        self.changed.notify_all();
+        state
+    }
+
+    fn wait_while(&self, at_most: Duration, holds: fn(&GroupStateInner) -> bool) -> Guard<'_> {
+        let mut state = self.state.lock();
+        self.changed
+            .wait_while_for(&mut state, |state| holds(state), at_most);
+        state
     }
 }
 
@@ -214,14 +174,24 @@ impl GroupStateInner {
         match &self.phase {
             GroupPhase::Forming | GroupPhase::Whole => Ok(()),
             GroupPhase::Broken(error) => Err(error.clone()),
-            GroupPhase::Aborted { .. } => Err(TorchError::Aborted),
+            GroupPhase::Aborted(_) => Err(TorchError::Aborted),
         }
     }
 
-    fn fail_all(&mut self, error: &TorchError) {
+    fn is_forming(&self) -> bool {
+        matches!(self.phase, GroupPhase::Forming)
+    }
+
+    fn is_running(&self) -> bool {
+        matches!(self.communicator, CommunicatorState::Run)
+    }
+
+    /// Enters a phase in which the group does not work, and sends its error to all pending operations.
+    fn fail(&mut self, phase: GroupPhase) {
+        self.phase = phase;
         for (_, ended) in std::mem::take(&mut self.waiting) {
             // Fails if the handle was dropped.
-            let _ = ended.send(Err(error.clone()));
+            let _ = ended.send(self.working());
         }
     }
 }

@@ -20,9 +20,7 @@ pub(super) const SUCCESS: c_int = 0;
 pub(super) const IN_PROGRESS: c_int = 7;
 
 #[repr(C)]
-pub(super) struct RawComm {
-    _opaque: [u8; 0],
-}
+pub(super) struct RawComm([u8; 0]);
 
 /// `ncclConfig_t` of NCCL 2.17. Newer releases accept it and use defaults for their newer fields.
 #[repr(C)]
@@ -54,21 +52,26 @@ impl Config {
     }
 }
 
+// The functions of nccl.h, whose enumerations are declared as `c_int`.
 functions! {
-    /// The functions of nccl.h, whose enumerations are declared as `c_int`.
-    Functions {
-        version = "ncclGetVersion": fn(*mut c_int) -> c_int;
-        error_string = "ncclGetErrorString": fn(c_int) -> *const c_char;
-        last_error = "ncclGetLastError": fn(*mut RawComm) -> *const c_char;
-        unique_id = "ncclGetUniqueId": fn(*mut UniqueId) -> c_int;
-        begin = "ncclCommInitRankConfig": fn(*mut *mut RawComm, c_int, UniqueId, c_int, *mut Config) -> c_int;
-        state = "ncclCommGetAsyncError": fn(*mut RawComm, *mut c_int) -> c_int;
-        all_reduce = "ncclAllReduce": fn(*const c_void, *mut c_void, usize, c_int, c_int, *mut RawComm, *mut RawStream) -> c_int;
-        broadcast = "ncclBroadcast": fn(*const c_void, *mut c_void, usize, c_int, c_int, *mut RawComm, *mut RawStream) -> c_int;
-        finalize = "ncclCommFinalize": fn(*mut RawComm) -> c_int;
-        abort = "ncclCommAbort": fn(*mut RawComm) -> c_int;
-        group_start = "ncclGroupStart": fn() -> c_int;
-        group_end = "ncclGroupEnd": fn() -> c_int;
+    checked by Library -> NcclError {
+        get_version = "ncclGetVersion"(version: *mut c_int);
+        unique_id = "ncclGetUniqueId"(id: *mut UniqueId);
+        begin = "ncclCommInitRankConfig"(
+            comm: *mut *mut RawComm, size: c_int, id: UniqueId, index: c_int, config: *mut Config);
+        state = "ncclCommGetAsyncError"(comm: *mut RawComm, state: *mut c_int);
+        all_reduce = "ncclAllReduce"(from: *const c_void, to: *mut c_void, n: usize, kind: c_int,
+            op: c_int, comm: *mut RawComm, stream: *mut RawStream);
+        broadcast = "ncclBroadcast"(from: *const c_void, to: *mut c_void, n: usize, kind: c_int,
+            root: c_int, comm: *mut RawComm, stream: *mut RawStream);
+        finalize = "ncclCommFinalize"(comm: *mut RawComm);
+        abort = "ncclCommAbort"(comm: *mut RawComm);
+        group_start = "ncclGroupStart"();
+        group_end = "ncclGroupEnd"();
+    }
+    plain {
+        error_string = "ncclGetErrorString"(c_int) -> *const c_char;
+        last_error = "ncclGetLastError"(*mut RawComm) -> *const c_char;
     }
 }
 
@@ -124,18 +127,15 @@ impl Library {
         let library = OpenLibrary::open(places, Scope::Own).map_err(NcclError::NoLibrary)?;
         // SAFETY: the declared types are those of nccl.h, unchanged since 2.14.
         let functions = unsafe { Functions::of(&library) }.map_err(NcclError::NoLibrary)?;
-        let mut opened = Self {
-            functions,
-            version: Version(0),
-        };
+        let mut version = Version(0);
+        let opened = Self { functions, version };
         // SAFETY: the out-pointer refers to a live local, and the call touches no device.
-        let code = unsafe { (opened.functions.version)(&raw mut opened.version.0) };
-        opened.checked("ncclGetVersion", code)?;
-        match opened.version.refusal() {
-            None => Ok(opened),
+        unsafe { opened.get_version(&raw mut version.0) }?;
+        match version.refusal() {
+            None => Ok(Self { version, ..opened }),
             Some(reason) => Err(NcclError::Refused {
-                version: opened.version,
-                path: library.path().display().to_string(),
+                version,
+                path: library.path.display().to_string(),
                 reason,
             }),
         }
@@ -145,33 +145,20 @@ impl Library {
         self.version
     }
 
-    pub(super) fn functions(&self) -> &Functions {
-        &self.functions
-    }
-
     /// Converts a return code to a result. A call in progress has not failed.
     pub(super) fn checked(&self, call: &'static str, code: c_int) -> Result<(), NcclError> {
-        match code {
-            SUCCESS | IN_PROGRESS => Ok(()),
-            code => Err(NcclError::Call {
-                call,
-                message: self.message(code),
-            }),
+        if matches!(code, SUCCESS | IN_PROGRESS) {
+            return Ok(());
         }
-    }
-
-    fn message(&self, code: c_int) -> String {
-        // SAFETY: both texts are NUL-terminated and outlive this copy. ncclGetLastError ignores its argument.
-        let (kind, detail) = unsafe {
-            (
-                text((self.functions.error_string)(code)),
-                text((self.functions.last_error)(ptr::null_mut())),
-            )
-        };
-        match plain_message(&detail) {
+        // SAFETY: the text is NUL-terminated and outlives this copy.
+        let kind = unsafe { text((self.functions.error_string)(code)) };
+        // SAFETY: so does this one. ncclGetLastError ignores its argument.
+        let detail = unsafe { text((self.functions.last_error)(ptr::null_mut())) };
+        let message = match plain_message(&detail) {
             detail if detail.is_empty() => kind,
             detail => format!("{kind}: {detail}"),
-        }
+        };
+        Err(NcclError::Call { call, message })
     }
 }
 

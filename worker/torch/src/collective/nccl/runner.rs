@@ -4,18 +4,17 @@
 //! the GPU is done. When the group is aborted or closed, it leaves its [`RunnerRemains`] to [`super::abort`].
 
 use std::collections::VecDeque;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use tch::Tensor;
 
-use super::communicator::{CallProgress, Communicator};
+use super::communicator::Communicator;
 use super::group_state::GroupState;
-use super::unique_id::UniqueId;
-use super::{NcclBackend, NcclError, NcclTimeouts};
+use super::{NcclError, NcclTimeouts};
 use crate::TorchError;
-use crate::collective::ReduceOp;
+use crate::collective::Operation;
 use crate::cuda::{Context, CudaEvent, CudaStream};
 
 pub(super) enum RunnerCommand {
@@ -31,11 +30,6 @@ pub(super) struct StartedOperation {
     pub(super) tensor: Tensor,
     /// Completes when libtorch's earlier work on the tensor is done.
     pub(super) ready: CudaEvent,
-}
-
-pub(super) enum Operation {
-    AllReduce(ReduceOp),
-    Broadcast { root: usize },
 }
 
 /// An operation that may still run on the GPU, which needs the tensor until then.
@@ -59,13 +53,14 @@ const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn run(
     state: &GroupState,
-    backend: &NcclBackend,
-    (id, place): (UniqueId, (usize, usize)),
+    context: &Context,
+    begin: impl FnOnce() -> Result<Communicator, NcclError>,
     timeouts: NcclTimeouts,
     commands: &Receiver<RunnerCommand>,
 ) {
-    let begun = begin(backend, id, place);
-    let (communicator, stream, in_flight) = match begun {
+    // Creating the stream makes the context current, which NCCL needs.
+    let stream = CudaStream::new(context).map_err(TorchError::from);
+    let (communicator, stream, in_flight) = match stream.and_then(|stream| Ok((begin()?, stream))) {
         Ok((communicator, stream)) => {
             let mut runner = Runner {
                 state,
@@ -73,8 +68,8 @@ pub(super) fn run(
                 communicator,
                 stream,
                 in_flight: VecDeque::new(),
+                backoff: PollBackoff::default(),
             };
-            runner.form();
             runner.serve(commands);
             (Some(runner.communicator), Some(runner.stream), runner.in_flight)
         }
@@ -85,19 +80,10 @@ pub(super) fn run(
     };
     state.leave(RunnerRemains {
         communicator,
-        context: backend.context.clone(),
+        context: context.clone(),
         _in_flight: in_flight,
         _stream: stream,
     });
-}
-
-fn begin(
-    backend: &NcclBackend,
-    id: UniqueId,
-    place: (usize, usize),
-) -> Result<(Communicator, CudaStream), TorchError> {
-    let stream = CudaStream::new(&backend.context)?;
-    Ok((Communicator::begin(&backend.library, id, place)?, stream))
 }
 
 struct Runner<'a> {
@@ -106,102 +92,51 @@ struct Runner<'a> {
     communicator: Communicator,
     stream: CudaStream,
     in_flight: VecDeque<InFlight>,
-}
-
-enum RunnerNext {
-    GoOn,
-    Leave,
+    backoff: PollBackoff,
 }
 
 impl Runner<'_> {
-    /// Has no timeout, because the thread that waits for the connection has one, and aborts.
-    fn form(&self) {
-        match self.settle(None) {
-            Ok(()) => self.state.formed(),
-            Err(error) => self.state.broken_by(error),
-        }
-    }
-
     fn serve(&mut self, commands: &Receiver<RunnerCommand>) {
-        let mut backoff = PollBackoff::default();
+        // Connecting has no timeout here, because the thread that waits for it has one, and aborts.
+        self.attempt(|runner| runner.settle(Duration::MAX).map(|()| runner.state.formed()));
         loop {
-            let next = match self.next(commands, &mut backoff) {
-                Some(command) => self.handle_command(command, &mut backoff),
-                None => RunnerNext::GoOn,
+            let is_idle = self.in_flight.is_empty() || self.state.working().is_err();
+            let pause = if is_idle {
+                HEALTH_CHECK_INTERVAL
+            } else {
+                self.backoff.next()
             };
-            if matches!(next, RunnerNext::Leave) {
-                return;
+            if pause.is_zero() {
+                thread::yield_now();
             }
-            if self.state.working().is_ok()
-                && let Err(error) = self.poll(&mut backoff)
-            {
-                self.state.broken_by(error);
+            match commands.recv_timeout(pause) {
+                Ok(RunnerCommand::Run(started)) => self.attempt(|runner| runner.launch(started)),
+                Ok(RunnerCommand::Close) => return self.attempt(Self::close),
+                Ok(RunnerCommand::Abandon) | Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => {}
             }
+            self.attempt(Self::poll);
         }
     }
 
-    /// Returns the next command, or `None` when it is time to poll the operations and the group.
-    fn next(&self, commands: &Receiver<RunnerCommand>, backoff: &mut PollBackoff) -> Option<RunnerCommand> {
-        let is_idle = self.in_flight.is_empty() || self.state.working().is_err();
-        let pause = if is_idle {
-            HEALTH_CHECK_INTERVAL
-        } else {
-            backoff.next()
-        };
-        if pause.is_zero() {
-            thread::yield_now();
-            return match commands.try_recv() {
-                Ok(command) => Some(command),
-                Err(TryRecvError::Empty) => None,
-                Err(TryRecvError::Disconnected) => Some(RunnerCommand::Abandon),
-            };
-        }
-        match commands.recv_timeout(pause) {
-            Ok(command) => Some(command),
-            Err(RecvTimeoutError::Timeout) => None,
-            Err(RecvTimeoutError::Disconnected) => Some(RunnerCommand::Abandon),
-        }
-    }
-
-    fn handle_command(&mut self, command: RunnerCommand, backoff: &mut PollBackoff) -> RunnerNext {
-        match command {
-            RunnerCommand::Run(started) => {
-                backoff.restart();
-                if self.state.working().is_ok()
-                    && let Err(error) = self.launch(started)
-                {
-                    self.state.broken_by(error);
-                }
-                RunnerNext::GoOn
-            }
-            RunnerCommand::Abandon => RunnerNext::Leave,
-            RunnerCommand::Close => {
-                if let Err(error) = self.close() {
-                    self.state.broken_by(error);
-                }
-                RunnerNext::Leave
-            }
+    /// Does `work` unless the group is broken or aborted. A failure breaks the group.
+    fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<(), TorchError>) {
+        if let Err(error) = self.state.working().and_then(|()| work(self)) {
+            self.state.broken_by(error);
         }
     }
 
     /// Makes the stream wait for libtorch, launches the operation and records an event for its end.
     fn launch(&mut self, started: StartedOperation) -> Result<(), TorchError> {
-        let StartedOperation {
-            number,
-            operation,
-            tensor,
-            ready,
-        } = started;
-        self.stream.wait(&ready)?;
-        match operation {
-            Operation::AllReduce(op) => self.communicator.all_reduce(&tensor, op, &self.stream)?,
-            Operation::Broadcast { root } => self.communicator.broadcast(&tensor, root, &self.stream)?,
-        }
-        let settled = self.settle(Some(self.timeouts.operation));
+        self.backoff = PollBackoff::default();
+        self.stream.wait(&started.ready)?;
+        self.communicator
+            .queue(started.operation, &started.tensor, &self.stream)?;
+        let settled = self.settle(self.timeouts.operation);
         // Even a failed call may have started work on the GPU, so the tensor must be kept.
         self.in_flight.push_back(InFlight {
-            number,
-            _tensor: tensor,
+            number: started.number,
+            _tensor: started.tensor,
             over: self.stream.event()?,
             launched: Instant::now(),
         });
@@ -209,7 +144,7 @@ impl Runner<'_> {
     }
 
     /// Reports finished operations. Fails if the group failed or an operation timed out.
-    fn poll(&mut self, backoff: &mut PollBackoff) -> Result<(), TorchError> {
+    fn poll(&mut self) -> Result<(), TorchError> {
         while let Some(first) = self.in_flight.front() {
             if !first.over.is_over()? {
                 break;
@@ -218,9 +153,9 @@ impl Runner<'_> {
             first.over.before_libtorch()?;
             self.state.succeed(first.number);
             self.in_flight.pop_front();
-            backoff.restart();
+            self.backoff = PollBackoff::default();
         }
-        self.communicator.progress()?;
+        self.communicator.is_settled()?;
         let deadline = self.timeouts.operation;
         match self.in_flight.front() {
             Some(first) if first.launched.elapsed() > deadline => {
@@ -232,16 +167,14 @@ impl Runner<'_> {
     }
 
     /// Waits until NCCL is done with the last call, so that the next may begin. Fails after an abort.
-    fn settle(&self, deadline: Option<Duration>) -> Result<(), TorchError> {
+    fn settle(&self, deadline: Duration) -> Result<(), TorchError> {
         let (begun, mut backoff) = (Instant::now(), PollBackoff::default());
         loop {
             self.state.working()?;
-            if self.communicator.progress()? == CallProgress::Over {
+            if self.communicator.is_settled()? {
                 return Ok(());
             }
-            if let Some(deadline) = deadline
-                && begun.elapsed() > deadline
-            {
+            if begun.elapsed() > deadline {
                 let waits_for = "NCCL to accept a call";
                 return Err(NcclError::Late { waits_for, deadline }.into());
             }
@@ -250,15 +183,14 @@ impl Runner<'_> {
     }
 
     fn close(&mut self) -> Result<(), TorchError> {
-        let mut backoff = PollBackoff::default();
         while !self.in_flight.is_empty() {
             self.state.working()?;
-            self.poll(&mut backoff)?;
-            thread::sleep(backoff.next());
+            self.poll()?;
+            thread::sleep(self.backoff.next());
         }
         self.state.working()?;
         self.communicator.finalize()?;
-        self.settle(Some(self.timeouts.parting))
+        self.settle(self.timeouts.parting)
     }
 }
 
@@ -278,9 +210,5 @@ impl PollBackoff {
             None => Duration::ZERO,
             Some(n) => MAX_POLL_INTERVAL.min(Duration::from_micros(20) * (n + 1)),
         }
-    }
-
-    fn restart(&mut self) {
-        self.n_looks = 0;
     }
 }

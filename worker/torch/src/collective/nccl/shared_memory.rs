@@ -5,7 +5,9 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
+
+use crate::library::mapped_files;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cleared {
@@ -45,9 +47,7 @@ fn stale(folder: &Path, user: u32) -> io::Result<Vec<(PathBuf, u64)>> {
         let Some(facts) = entry.metadata().ok().filter(|facts| is_nccl && facts.is_file()) else {
             continue;
         };
-        let age = SystemTime::now()
-            .duration_since(facts.modified()?)
-            .unwrap_or_default();
+        let age = facts.modified()?.elapsed().unwrap_or_default();
         if facts.uid() == user && age >= MIN_STALE_AGE {
             found.push((entry.path(), facts.len()));
         }
@@ -59,19 +59,16 @@ fn stale(folder: &Path, user: u32) -> io::Result<Vec<(PathBuf, u64)>> {
 fn mapped(processes: &Path) -> io::Result<HashSet<PathBuf>> {
     let mut mapped = HashSet::new();
     for entry in fs::read_dir(processes)? {
-        let Ok(maps) = fs::read_to_string(entry?.path().join("maps")) else {
-            continue;
-        };
-        mapped.extend(
-            maps.lines()
-                .filter_map(|line| line.find('/').map(|at| PathBuf::from(&line[at..]))),
-        );
+        let maps = fs::read_to_string(entry?.path().join("maps")).unwrap_or_default();
+        mapped.extend(mapped_files(&maps).map(Path::to_owned));
     }
     Ok(mapped)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::SystemTime;
+
     use super::*;
 
     #[test]

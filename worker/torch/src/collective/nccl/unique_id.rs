@@ -9,7 +9,7 @@ use super::library::Library;
 const N_BYTES: usize = 128;
 
 /// NCCL's opaque id of one group. Its text form has 256 hexadecimal digits.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(transparent)]
 pub struct UniqueId([u8; N_BYTES]);
 
@@ -18,20 +18,13 @@ impl UniqueId {
     pub fn fresh(library: &Library) -> Result<Self, NcclError> {
         let mut id = Self([0; N_BYTES]);
         // SAFETY: like ncclUniqueId, the type has 128 bytes and alignment 1, and `id` is a live local.
-        let code = unsafe { (library.functions().unique_id)(&raw mut id) };
-        library.checked("ncclGetUniqueId", code).map(|()| id)
+        unsafe { library.unique_id(&raw mut id) }.map(|()| id)
     }
 }
 
 impl fmt::Display for UniqueId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
-}
-
-impl fmt::Debug for UniqueId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "UniqueId({self})")
     }
 }
 
@@ -45,12 +38,8 @@ impl FromStr for UniqueId {
                 n_characters: text.chars().count(),
             });
         }
-        let mut id = [0; N_BYTES];
-        for (byte, digits) in id.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
-            let digits = std::str::from_utf8(digits).expect("hexadecimal digits are ASCII");
-            *byte = u8::from_str_radix(digits, 16).expect("two hexadecimal digits are a byte");
-        }
-        Ok(Self(id))
+        let byte = |i| u8::from_str_radix(&text[2 * i..][..2], 16).expect("two digits are a byte");
+        Ok(Self(std::array::from_fn(byte)))
     }
 }
 
