@@ -15,7 +15,7 @@ use std::path::Path;
 
 use m2t_common::recipe::Augment;
 use m2t_common::sampler::Sample;
-use m2t_data::augment::{Normalization, RenderStage};
+use m2t_data::augment::Normalization;
 use m2t_data::{Canvas, Decoder, Image, Index, ViewKey, ViewParameters};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -92,14 +92,7 @@ fn measure(files: &[Vec<u8>], runs: u64) -> serde_json::Value {
                 ViewParameters::draw(&augment, (image.width, image.height), key).render_watched(
                     &image,
                     &mut canvas,
-                    |part| {
-                        lap(match part {
-                            RenderStage::Crop => "crop",
-                            RenderStage::Jitter => "jitter",
-                            RenderStage::Blur => "blur",
-                            RenderStage::Rest => "rest",
-                        });
-                    },
+                    &mut lap,
                 );
                 canvas.write_normalized(&mut out);
                 lap("normalize");

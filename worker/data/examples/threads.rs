@@ -15,7 +15,7 @@ use m2t_common::recipe::{Augment, AugmentOn};
 use m2t_common::sampler::{DistributedSampler, ViewCycle};
 use m2t_common::{Rank, Step};
 use m2t_data::loader::PrecomputedFeatures;
-use m2t_data::{Index, Loader, LoaderSettings, ViewFormat};
+use m2t_data::{ElementType, Index, Loader, LoaderSettings};
 
 const BATCH: u32 = 32;
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ fn load(folder: &Path, threads: u32, seed: u64) -> f64 {
         augment: Augment::published(),
         ranks: vec![Rank(0)],
         pixels: 224,
-        format: ViewFormat::default(),
+        element: ElementType::F32,
         augment_on: AugmentOn::Cpu,
         cycle: ViewCycle::default(),
         precomputed: PrecomputedFeatures::default(),

@@ -11,7 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::index::is_image;
-pub use labels::LabelError;
+use labels::Labels;
 
 /// How an image gets into its class folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,141 +47,96 @@ pub struct Arranged {
 #[derive(Debug, thiserror::Error)]
 pub enum ArrangeError {
     #[error(
-        "the folder {} holds no .jpg, .jpeg or .png file; pass the folder that directly contains the images",
-        .0.display()
+        "the folder {0} holds no .jpg, .jpeg or .png file; pass the folder that directly contains the images"
     )]
     NoImage(PathBuf),
-    #[error(transparent)]
-    Labels(#[from] LabelError),
-    #[error(
-        "no label in {} matches an image in {}; the first label is for {label}, the first image is {image}",
-        labels.display(),
-        from.display()
-    )]
-    NoMatch {
-        labels: PathBuf,
-        from: PathBuf,
-        label: String,
-        image: String,
-    },
-    #[error(
-        "{} exists and is not {}; move one of them away and run the command again",
-        there.display(),
-        image.display()
-    )]
+    #[error("the labels {path} cannot be read; pass a text file with --labels")]
+    ReadLabels { path: PathBuf, source: io::Error },
+    /// The labels are invalid or do not fit the images.
+    #[error("{0}")]
+    Labels(String),
+    #[error("{there} exists and is not {image}; move one of them away and run the command again")]
     Occupied { there: PathBuf, image: PathBuf },
     #[error(
-        "{} is there from an earlier call, and its label is {class} now; remove it, or name an empty folder with --to",
-        image.display()
+        "{image} is there from an earlier call, and its label is {class} now; remove it, or name an empty folder with --to"
     )]
     Relabelled { image: PathBuf, class: String },
-    #[error(
-        "{} cannot be {verb}; check permissions and free space, then run the command again",
-        path.display()
-    )]
+    #[error("{path} cannot be {verb}; check permissions and free space, then run the command again")]
     Access {
         path: PathBuf,
         /// The failed operation, as a participle: "read", "written".
         verb: &'static str,
-        #[source]
         source: io::Error,
     },
 }
 
 /// Calls `progress` with the number of finished images and their total.
 pub fn arrange(what: &Arrange, progress: &dyn Fn(u64, u64)) -> Result<Arranged, ArrangeError> {
-    let flat = images(&what.from)?;
+    let flat = names(&what.from, is_visible_image)?;
     // An earlier call may have moved some images already.
     let placed = placed(&what.to, &what.from)?;
     let all: BTreeSet<&String> = flat.iter().chain(placed.keys()).collect();
-    let Some(first) = all.first() else {
-        return Err(ArrangeError::NoImage(what.from.clone()));
-    };
-    let labels = labels::read(&what.labels, &all)?;
-
-    let mut done = Arranged::default();
-    let mut plan = Vec::new();
-    for name in &all {
-        match labels.class_of(name) {
-            Some(class) => plan.push((*name, class)),
-            None if flat.contains(*name) => done.unlabelled.push((*name).clone()),
-            None => {}
-        }
+    let no_image = || ArrangeError::NoImage(what.from.clone());
+    let first = all.first().ok_or_else(no_image)?;
+    let path = what.labels.clone();
+    let text = fs::read_to_string(&path).map_err(|source| ArrangeError::ReadLabels { path, source })?;
+    let (file, from) = (what.labels.display().to_string(), what.from.display());
+    let Labels { classes, missing } = labels::parse(&file, &text, &all).map_err(ArrangeError::Labels)?;
+    if let Some(label) = missing.first().filter(|_| classes.is_empty()) {
+        return Err(ArrangeError::Labels(format!(
+            "no label in {file} matches an image in {from}; the first label is for {label}, the first image \
+             is {first}"
+        )));
     }
-    done.missing = labels.without_image.iter().cloned().collect();
-    if plan.is_empty() {
-        return Err(ArrangeError::NoMatch {
-            labels: what.labels.clone(),
-            from: what.from.clone(),
-            label: done.missing.swap_remove(0),
-            image: (*first).clone(),
-        });
-    }
-    let total = plan.len() as u64;
-    for (name, class) in &plan {
+    let (mut n_new, mut n_there) = (0, 0);
+    for (name, class) in &classes {
         let (image, there) = (what.from.join(name), what.to.join(class).join(name));
-        let earlier = placed.get(*name).map(|class| what.to.join(class).join(name));
-        let is_new = match (flat.contains(*name), fs::symlink_metadata(&there).is_ok()) {
-            (true, true) => {
+        if fs::symlink_metadata(&there).is_ok() {
+            if flat.contains(name) {
                 settle(&image, there, what.transfer)?;
-                false
             }
-            (false, true) => false,
-            (_, false) => {
-                if let Some(earlier) = earlier {
-                    refuse_other_label(&image, earlier, class)?;
-                }
-                bring(&image, &there, what.transfer)?;
-                true
-            }
-        };
-        *(if is_new {
-            &mut done.n_new
+            n_there += 1;
         } else {
-            &mut done.n_there
-        }) += 1;
-        progress(done.n_new + done.n_there, total);
+            if let Some(earlier) = placed.get(name) {
+                refuse_other_label(&image, what.to.join(earlier).join(name), class)?;
+            }
+            bring(&image, &there, what.transfer)?;
+            n_new += 1;
+        }
+        progress(n_new + n_there, classes.len() as u64);
     }
-    done.n_classes = plan.iter().map(|(_, class)| class).collect::<BTreeSet<_>>().len();
-    Ok(done)
+    Ok(Arranged {
+        n_classes: BTreeSet::from_iter(classes.values()).len(),
+        n_new,
+        n_there,
+        unlabelled: Vec::from_iter(flat.into_iter().filter(|name| !classes.contains_key(name))),
+        missing: Vec::from_iter(missing),
+    })
 }
 
-fn images(folder: &Path) -> Result<BTreeSet<String>, ArrangeError> {
+/// Lists the entries of a folder for whose name and path `keep` holds.
+fn names(folder: &Path, keep: impl Fn(&str, &Path) -> bool) -> Result<BTreeSet<String>, ArrangeError> {
     let error = |source| access(folder, "read", source);
     let mut names = BTreeSet::new();
     for entry in fs::read_dir(folder).map_err(error)? {
-        let entry = entry.map_err(error)?;
         // Labelled sets have only UTF-8 names.
-        if let Ok(name) = entry.file_name().into_string()
-            && !name.starts_with('.')
-            && is_image(Path::new(&name))
-            && entry.path().is_file()
-        {
-            names.insert(name);
-        }
+        let name = entry.map_err(error)?.file_name().into_string().ok();
+        names.extend(name.filter(|name| keep(name, &folder.join(name))));
     }
     Ok(names)
 }
 
+fn is_visible_image(name: &str, path: &Path) -> bool {
+    !name.starts_with('.') && is_image(path) && path.is_file()
+}
+
 /// Maps each image in a class folder to its class. `from` may lie among the class folders.
 fn placed(to: &Path, from: &Path) -> Result<BTreeMap<String, String>, ArrangeError> {
-    let mut placed = BTreeMap::new();
-    let from = fs::canonicalize(from).ok();
-    if !to.exists() {
-        return Ok(placed);
-    }
-    let error = |source| access(to, "read", source);
-    for entry in fs::read_dir(to).map_err(error)? {
-        let entry = entry.map_err(error)?;
-        if let Ok(class) = entry.file_name().into_string()
-            && entry.path().is_dir()
-            && fs::canonicalize(entry.path()).ok() != from
-        {
-            placed.extend(
-                images(&entry.path())?
-                    .into_iter()
-                    .map(|name| (name, class.clone())),
-            );
+    let (mut placed, from) = (BTreeMap::new(), from.canonicalize().ok());
+    if to.exists() {
+        for class in names(to, |_, path| path.is_dir() && path.canonicalize().ok() != from)? {
+            let images = names(&to.join(&class), is_visible_image)?;
+            placed.extend(images.into_iter().map(|name| (name, class.clone())));
         }
     }
     Ok(placed)
@@ -189,14 +144,11 @@ fn placed(to: &Path, from: &Path) -> Result<BTreeMap<String, String>, ArrangeErr
 
 /// Refuses an image that an earlier call put into the folder of another class than `class`.
 fn refuse_other_label(image: &Path, earlier: PathBuf, class: &str) -> Result<(), ArrangeError> {
-    let is_another = |image| same_content(image, &earlier).map(|is_equal| !is_equal);
-    if image.exists() && is_another(image).map_err(|source| access(&earlier, "read", source))? {
+    if image.exists() && !same_content(image, &earlier).map_err(|source| access(&earlier, "read", source))? {
         return Ok(());
     }
-    Err(ArrangeError::Relabelled {
-        image: earlier,
-        class: class.to_owned(),
-    })
+    let (image, class) = (earlier, class.to_owned());
+    Err(ArrangeError::Relabelled { image, class })
 }
 
 /// Handles an image that is already in place: a move only has to remove the original.
@@ -249,10 +201,8 @@ fn copy(image: &Path, there: &Path) -> io::Result<()> {
 fn same_content(a: &Path, b: &Path) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt;
     let (of_a, of_b) = (fs::metadata(a)?, fs::metadata(b)?);
-    if (of_a.dev(), of_a.ino()) == (of_b.dev(), of_b.ino()) {
-        return Ok(true);
-    }
-    Ok(of_a.len() == of_b.len() && fs::read(a)? == fs::read(b)?)
+    let is_same_file = (of_a.dev(), of_a.ino()) == (of_b.dev(), of_b.ino());
+    Ok(is_same_file || (of_a.len() == of_b.len() && fs::read(a)? == fs::read(b)?))
 }
 
 fn access(path: &Path, verb: &'static str, source: io::Error) -> ArrangeError {

@@ -46,15 +46,6 @@ pub enum Jitter {
     Hue(f64),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RenderStage {
-    Crop,
-    Jitter,
-    Blur,
-    /// Greyscale, flip and solarize.
-    Rest,
-}
-
 /// The parameters of one view, in the order in which they are applied.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ViewParameters {
@@ -72,13 +63,8 @@ pub struct ViewParameters {
 impl ViewParameters {
     /// `size` is the width and height of the picture.
     pub fn draw(augment: &Augment, size: (u32, u32), key: ViewKey) -> Self {
-        let ViewKey {
-            seed,
-            epoch,
-            sample,
-            view,
-        } = key;
-        let mut stream = RandomStream::new("augment", &[seed, epoch, sample.0, view as u64]);
+        let view = key.view;
+        let mut stream = RandomStream::new("augment", &[key.seed, key.epoch, key.sample.0, view as u64]);
         let jitter = draw_jitter(augment, &mut stream);
         let blur = stream.chance(augment.blur_p[view]);
         let sigma = stream.uniform(augment.blur_sigma[0], augment.blur_sigma[1]);
@@ -102,18 +88,18 @@ impl ViewParameters {
         canvas.resized_crop(image, self.crop);
     }
 
-    /// Like [`render`](Self::render), but calls `after` at the end of each stage.
-    pub fn render_watched(&self, image: &Image, canvas: &mut Canvas, mut after: impl FnMut(RenderStage)) {
+    /// Like [`render`](Self::render), but calls `after` with the name of each stage that ends.
+    pub fn render_watched(&self, image: &Image, canvas: &mut Canvas, mut after: impl FnMut(&'static str)) {
         self.crop(image, canvas);
-        after(RenderStage::Crop);
+        after("crop");
         for operation in &self.jitter {
             canvas.jitter(*operation);
         }
-        after(RenderStage::Jitter);
+        after("jitter");
         if let Some(sigma) = self.blur_sigma {
             canvas.gaussian_blur(sigma);
         }
-        after(RenderStage::Blur);
+        after("blur");
         if self.grayscale {
             canvas.grayscale();
         }
@@ -123,7 +109,7 @@ impl ViewParameters {
         if self.solarize {
             canvas.solarize(128);
         }
-        after(RenderStage::Rest);
+        after("rest");
     }
 
     /// Renders the view and writes it, normalised, to `out`: `[3, pixels, pixels]`.
@@ -144,22 +130,18 @@ pub fn center_view(image: &Image, canvas: &mut Canvas, out: &mut [f32]) {
 fn draw_jitter(augment: &Augment, stream: &mut RandomStream) -> ArrayVec<Jitter, 4> {
     let jitter = stream.chance(augment.jitter_p);
     let mut factor = |spread: f64| stream.uniform((1.0 - spread).max(0.0), 1.0 + spread);
-    let brightness = factor(augment.brightness);
-    let contrast = factor(augment.contrast);
-    let saturation = factor(augment.saturation);
-    let hue = stream.uniform(-augment.hue, augment.hue);
     let mut operations = [
-        (augment.brightness, Jitter::Brightness(brightness)),
-        (augment.contrast, Jitter::Contrast(contrast)),
-        (augment.saturation, Jitter::Saturation(saturation)),
-        (augment.hue, Jitter::Hue(hue)),
+        (augment.brightness, Jitter::Brightness(factor(augment.brightness))),
+        (augment.contrast, Jitter::Contrast(factor(augment.contrast))),
+        (augment.saturation, Jitter::Saturation(factor(augment.saturation))),
+        (
+            augment.hue,
+            Jitter::Hue(stream.uniform(-augment.hue, augment.hue)),
+        ),
     ];
     stream.shuffle(&mut operations);
-    operations
-        .into_iter()
-        .filter(|(spread, _)| jitter && *spread > 0.0)
-        .map(|(_, operation)| operation)
-        .collect()
+    let applied = |(spread, operation)| (jitter && spread > 0.0).then_some(operation);
+    operations.into_iter().filter_map(applied).collect()
 }
 
 #[cfg(test)]

@@ -9,14 +9,14 @@ use m2t_common::sampler::Sample;
 use serde::Serialize;
 
 use crate::decode::{Image, ImageKind, decode, kind};
-use crate::index::{Index, IndexError, LeftOut};
+use crate::index::{Index, IndexError};
 use crate::parallel;
 
-const IMAGENET_CLASSES: u32 = 1_000;
+const IMAGENET_CLASSES: usize = 1_000;
 /// Number of images in ImageNet 2012's training and validation set.
 const IMAGENET: [(&str, u64); 2] = [("training", 1_281_167), ("validation", 50_000)];
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct DatasetReport {
     /// 0 if the images lie directly in the folder.
     pub n_classes: usize,
@@ -83,9 +83,9 @@ impl DatasetReport {
     }
 }
 
+/// A file that could be read.
 struct FileCheck {
-    sample: Sample,
-    content: Option<blake3::Hash>,
+    content: blake3::Hash,
     kind: Option<ImageKind>,
     picture: Result<Picture, String>,
 }
@@ -102,43 +102,44 @@ pub fn check(
     threads: usize,
     progress: &(dyn Fn() + Sync),
 ) -> Result<DatasetReport, IndexError> {
-    let left_out = index.left_out()?;
-    let packed = index.shards().map(|shards| shards.hashes(index.columns()));
-    let packed = packed.transpose()?;
-    let looked = parallel::map(threads.max(1), index.n_samples(), Vec::new, |bytes, sample| {
-        let packed = packed.as_ref().map(|packed| &packed[sample as usize]);
-        let looked = look(index, Sample(sample), packed, bytes);
+    let (left_out, packed) = (index.left_out()?, index.packed_hashes()?);
+    let looked = parallel::map(threads, index.n_samples(), |bytes, sample| {
+        let looked = read(index, Sample(sample), bytes).map(|()| look(bytes, packed.get(sample as usize)));
         progress();
         looked
     });
-    Ok(report(index, left_out, looked))
+    Ok(DatasetReport {
+        n_classes: index.n_class_folders() as usize,
+        n_samples: index.facts().n_samples,
+        fingerprint: index.facts().fingerprint,
+        broken_links: Vec::from_iter(left_out.links),
+        ignored: left_out.files.union(&left_out.beside).cloned().collect(),
+        ignored_folders: Vec::from_iter(left_out.folders),
+        imagenet: imagenet(index.classes(), index.n_samples()),
+        ..report_of_files(index, looked)
+    })
+}
+
+/// The error is the reason of a [`DamagedFile`].
+pub(crate) fn read(index: &Index, sample: Sample, bytes: &mut Vec<u8>) -> Result<(), String> {
+    let read = index.read_file(sample, bytes);
+    read.map_err(|error| format!("the file cannot be read: {error}"))
 }
 
 /// `packed` is the hash that the file had when it was packed, if it comes from a pack.
-fn look(index: &Index, sample: Sample, packed: Option<&[u8; 32]>, bytes: &mut Vec<u8>) -> FileCheck {
-    if let Err(error) = index.read_file(sample, bytes) {
-        return FileCheck {
-            sample,
-            content: None,
-            kind: None,
-            picture: Err(format!("the file cannot be read: {error}")),
-        };
-    }
+fn look(bytes: &[u8], packed: Option<&[u8; 32]>) -> FileCheck {
     let content = blake3::hash(bytes);
-    let picture = if packed.is_some_and(|packed| packed != content.as_bytes()) {
-        Err("it changed since it was packed".to_owned())
-    } else {
-        let picture = decode(bytes).map(|image| Picture {
-            size: (image.width, image.height),
-            moments: moments(&image),
-        });
-        picture.map_err(|error| error_chain(&error))
+    let image = match packed {
+        Some(packed) if content != *packed => Err("it changed since it was packed".to_owned()),
+        _ => decode(bytes).map_err(|error| error_chain(&error)),
     };
     FileCheck {
-        sample,
-        content: Some(content),
+        content,
         kind: kind(bytes),
-        picture,
+        picture: image.map(|image| Picture {
+            size: (image.width, image.height),
+            moments: moments(&image),
+        }),
     }
 }
 
@@ -155,77 +156,46 @@ fn moments(image: &Image) -> [[f64; 2]; 3] {
     sums.map(|[values, squares]| [values as f64 / (255.0 * n), squares as f64 / (255.0 * 255.0 * n)])
 }
 
-fn colors(moments: &[[[f64; 2]; 3]]) -> Option<ColorStatistics> {
-    let mean_of = |channel: usize, moment: usize| {
-        let sum: f64 = moments.iter().map(|moments| moments[channel][moment]).sum();
-        sum / moments.len() as f64
-    };
-    let mean = [0, 1, 2].map(|channel| mean_of(channel, 0));
-    let std = [0, 1, 2].map(|channel| (mean_of(channel, 1) - mean[channel].powi(2)).max(0.0).sqrt());
-    (!moments.is_empty()).then_some(ColorStatistics { mean, std })
-}
-
-fn report(index: &Index, left_out: LeftOut, looked: Vec<FileCheck>) -> DatasetReport {
-    let info = index.facts();
-    let mut ignored = [left_out.files, left_out.beside].concat();
-    ignored.sort();
-    let mut report = DatasetReport {
-        n_classes: index.n_class_folders() as usize,
-        n_samples: info.n_samples,
-        fingerprint: info.fingerprint,
-        bytes: index.entries().map(|entry| entry.size).sum(),
-        pixels: None,
-        colors: None,
-        kinds: BTreeMap::new(),
-        misnamed: Vec::new(),
-        damaged: Vec::new(),
-        broken_links: left_out.links,
-        ignored,
-        ignored_folders: left_out.folders,
-        n_twins: 0,
-        n_twins_across: 0,
-        imagenet: imagenet(index.classes(), index.n_samples()),
-    };
-    let (mut sizes, mut moments) = (Vec::new(), Vec::new());
-    let mut seen: HashMap<blake3::Hash, Sample> = HashMap::new();
-    for file in looked {
-        let entry = index.entry(file.sample);
-        if let Some(content) = file.content {
-            let first = *seen.entry(content).or_insert(file.sample);
-            if first != file.sample {
-                report.n_twins += 1;
-                report.n_twins_across += u64::from(index.entry(first).class != entry.class);
+/// Fills in the part of a report that depends on the files' contents.
+fn report_of_files(index: &Index, looked: Vec<Result<FileCheck, String>>) -> DatasetReport {
+    let mut report = DatasetReport::default();
+    let (mut pictures, mut first_classes) = (Vec::new(), HashMap::new());
+    for (entry, file) in index.entries().zip(looked) {
+        report.bytes += entry.size;
+        let path = entry.path();
+        let counted = file.and_then(|file| {
+            report.n_twins += u64::from(first_classes.contains_key(&file.content));
+            let first_class = *first_classes.entry(file.content).or_insert(entry.class);
+            report.n_twins_across += u64::from(first_class != entry.class);
+            let extension = path.extension().unwrap_or_default();
+            if file.kind.is_some_and(|kind| !kind.has_extension(extension)) {
+                report.misnamed.push(path.clone());
             }
-        }
-        if let Some(kind) = file.kind {
-            let extension = entry.below.extension().unwrap_or_default();
-            let mut usual = kind.extensions().iter();
-            if !usual.any(|usual| extension.eq_ignore_ascii_case(usual)) {
-                report.misnamed.push(entry.path());
-            }
-        }
-        match file.picture {
-            Ok(picture) => {
-                sizes.push(picture.size);
-                moments.push(picture.moments);
-                *report
-                    .kinds
-                    .entry(file.kind.unwrap_or(ImageKind::Jpeg))
-                    .or_default() += 1;
-            }
-            Err(reason) => report.damaged.push(DamagedFile {
-                path: entry.path(),
-                reason,
-            }),
+            pictures.push(file.picture?);
+            Ok(file.kind.unwrap_or(ImageKind::Jpeg))
+        });
+        match counted {
+            Ok(kind) => *report.kinds.entry(kind).or_default() += 1,
+            Err(reason) => report.damaged.push(DamagedFile { path, reason }),
         }
     }
-    report.colors = colors(&moments);
-    sizes.sort_unstable_by_key(|&(width, height)| (u64::from(width) * u64::from(height), width));
-    if let (Some(&min), Some(&max)) = (sizes.first(), sizes.last()) {
-        let median = sizes[sizes.len() / 2];
+    if let n @ 1.. = pictures.len() {
+        report.colors = Some(colors(&pictures));
+        pictures.sort_unstable_by_key(|Picture { size: (w, h), .. }| (u64::from(*w) * u64::from(*h), *w));
+        let [min, median, max] = [0, n / 2, n - 1].map(|i| pictures[i].size);
         report.pixels = Some(ImageSizes { min, median, max });
     }
     report
+}
+
+fn colors(pictures: &[Picture]) -> ColorStatistics {
+    let mean_of = |channel: usize, moment: usize| {
+        let moments = pictures.iter().map(|picture| picture.moments[channel][moment]);
+        moments.sum::<f64>() / pictures.len() as f64
+    };
+    let mean = [0, 1, 2].map(|channel| mean_of(channel, 0));
+    let std = [0, 1, 2].map(|channel| (mean_of(channel, 1) - mean[channel].powi(2)).max(0.0).sqrt());
+    ColorStatistics { mean, std }
 }
 
 /// Recognises ImageNet by 1,000 class folders with `WordNet` ids, and the part by the number of images.
@@ -234,22 +204,11 @@ fn imagenet<'a>(classes: impl Iterator<Item = &'a str>, n_samples: u64) -> Optio
         let digits = name.strip_prefix('n');
         digits.is_some_and(|digits| digits.len() == 8 && digits.bytes().all(|byte| byte.is_ascii_digit()))
     };
-    let mut n_classes = 0;
-    for name in classes {
-        n_classes += 1;
-        if n_classes > IMAGENET_CLASSES || !is_noun(name) {
-            return None;
-        }
-    }
-    if n_classes != IMAGENET_CLASSES {
-        return None;
-    }
-    let (part, complete) = *IMAGENET
-        .iter()
-        .rev()
-        .find(|(_, complete)| n_samples <= complete * 2)
-        .unwrap_or(&IMAGENET[0]);
-    Some(ImageNet { part, complete })
+    let [training, validation @ (_, n_validation)] = IMAGENET;
+    let is_small = n_samples <= 2 * n_validation;
+    let (part, complete) = if is_small { validation } else { training };
+    let is_imagenet = classes.map(is_noun).eq([true; IMAGENET_CLASSES]);
+    is_imagenet.then_some(ImageNet { part, complete })
 }
 
 #[cfg(test)]

@@ -8,11 +8,12 @@ mod jpeg;
 mod others;
 mod png;
 
-use std::any::Any;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::ffi::OsStr;
+use std::sync::{Mutex, MutexGuard};
 
 use image::ImageFormat;
+
+use crate::parallel::{catch_panic, lock};
 
 /// Maximum width × height, the same as Pillow's. Checked before memory is allocated.
 pub const MAX_PIXELS: u64 = 178_956_970;
@@ -84,32 +85,32 @@ pub enum ImageKind {
 
 /// Recognises a file by its first bytes and its markers. It may still fail to decode.
 pub fn kind(bytes: &[u8]) -> Option<ImageKind> {
-    Some(match format(bytes)? {
-        ImageFormat::Jpeg => jpeg::kind(bytes),
-        ImageFormat::Png => ImageKind::Png,
-        ImageFormat::WebP => ImageKind::Webp,
-        _ => ImageKind::Bmp,
-    })
+    match format(bytes) {
+        Some(ImageKind::Jpeg) => Some(jpeg::kind(bytes)),
+        other => other,
+    }
 }
 
 impl ImageKind {
-    /// Extensions of files of this kind, in lower case.
-    pub fn extensions(self) -> &'static [&'static str] {
+    /// Whether files of this kind usually have this extension, in upper or lower case.
+    pub(crate) fn has_extension(self, extension: &OsStr) -> bool {
+        let is = |usual| extension.eq_ignore_ascii_case(usual);
         match self {
-            Self::Jpeg | Self::GreyJpeg | Self::CmykJpeg => &["jpg", "jpeg"],
-            Self::Png => &["png"],
-            Self::Webp => &["webp"],
-            Self::Bmp => &["bmp"],
+            Self::Jpeg | Self::GreyJpeg | Self::CmykJpeg => is("jpg") || is("jpeg"),
+            Self::Png => is("png"),
+            Self::Webp => is("webp"),
+            Self::Bmp => is("bmp"),
         }
     }
 }
 
-fn format(bytes: &[u8]) -> Option<ImageFormat> {
+/// Does not distinguish the kinds of JPEG.
+fn format(bytes: &[u8]) -> Option<ImageKind> {
     match bytes {
-        [0xFF, 0xD8, 0xFF, ..] => Some(ImageFormat::Jpeg),
-        [0x89, b'P', b'N', b'G', b'\r', b'\n', 0x1A, b'\n', ..] => Some(ImageFormat::Png),
-        [b'R', b'I', b'F', b'F', _, _, _, _, b'W', b'E', b'B', b'P', ..] => Some(ImageFormat::WebP),
-        [b'B', b'M', ..] => Some(ImageFormat::Bmp),
+        [0xFF, 0xD8, 0xFF, ..] => Some(ImageKind::Jpeg),
+        [0x89, b'P', b'N', b'G', b'\r', b'\n', 0x1A, b'\n', ..] => Some(ImageKind::Png),
+        [b'R', b'I', b'F', b'F', _, _, _, _, b'W', b'E', b'B', b'P', ..] => Some(ImageKind::Webp),
+        [b'B', b'M', ..] => Some(ImageKind::Bmp),
         _ => None,
     }
 }
@@ -123,65 +124,53 @@ pub fn decode(bytes: &[u8]) -> Result<Image, DecodeError> {
 /// Decodes one picture after another and reuses its buffers.
 #[derive(Debug, Default)]
 pub struct Decoder {
-    jpeg: jpeg::JpegBuffers,
+    markers: jpeg::Markers,
+    /// Copy of a JPEG file, reduced to the image.
+    alone: Vec<u8>,
 }
 
 impl Decoder {
     /// Replaces the content of `image`. After an error, `image` contains no valid picture.
     pub fn decode(&mut self, bytes: &[u8], image: &mut Image) -> Result<(), DecodeError> {
         // A panic on hostile data must cost one picture, not the run. The next picture overwrites the state.
-        catch_unwind(AssertUnwindSafe(|| self.decode_recognised(bytes, image)))
-            .unwrap_or_else(|panic| Err(DecodeError::Panicked(panic_text(panic.as_ref()))))
-    }
-
-    fn decode_recognised(&mut self, bytes: &[u8], image: &mut Image) -> Result<(), DecodeError> {
-        *image = match format(bytes) {
-            Some(ImageFormat::Jpeg) => return jpeg::decode(bytes, &mut self.jpeg, image),
-            Some(ImageFormat::Png) => png::decode(bytes)?,
-            Some(other) => others::decode(bytes, other)?,
-            None if bytes.is_empty() => return Err(DecodeError::Empty),
-            None => return Err(DecodeError::Unrecognised),
-        };
-        Ok(())
-    }
-}
-
-pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "no message".to_owned())
-}
-
-/// Returns the size of an RGB image in bytes, or an error above [`MAX_PIXELS`].
-fn buffer_size(width: u32, height: u32) -> Result<usize, DecodeError> {
-    let pixels = u64::from(width) * u64::from(height);
-    if pixels > MAX_PIXELS {
-        return Err(DecodeError::TooLarge { width, height });
-    }
-    Ok(usize::try_from(pixels * 3).expect("the limit keeps it below 2^30"))
-}
-
-/// Refuses a picture that needs too much memory. Waits for the turn of a large one, which ends with the guard.
-fn afford(
-    needed: u64,
-    file: &[u8],
-    (width, height): (u32, u32),
-) -> Result<Option<MutexGuard<'static, ()>>, DecodeError> {
-    let limit = if file.len() < MIN_LARGE_FILE {
-        MAX_MEMORY
-    } else {
-        MAX_LARGE_MEMORY
-    };
-    if needed > limit {
-        return Err(DecodeError::Unaffordable {
-            width,
-            height,
-            needed,
-            limit,
+        let decoded = catch_panic(|| match format(bytes) {
+            Some(ImageKind::Png) => png::decode(bytes, image),
+            Some(ImageKind::Webp) => others::decode(bytes, ImageFormat::WebP, image),
+            Some(ImageKind::Bmp) => others::decode(bytes, ImageFormat::Bmp, image),
+            Some(_) => jpeg::decode(bytes, self, image),
+            None if bytes.is_empty() => Err(DecodeError::Empty),
+            None => Err(DecodeError::Unrecognised),
         });
+        decoded.map_err(DecodeError::Panicked)?
     }
-    let is_large = needed > MAX_MEMORY;
-    Ok(is_large.then(|| LARGE_FILE.lock().unwrap_or_else(PoisonError::into_inner)))
+}
+
+impl Image {
+    /// Sets width and height. Returns the size of the pixels in bytes, or an error above [`MAX_PIXELS`].
+    fn set_size(&mut self, width: u32, height: u32) -> Result<usize, DecodeError> {
+        (self.width, self.height) = (width, height);
+        let pixels = u64::from(width) * u64::from(height);
+        if pixels > MAX_PIXELS {
+            return Err(DecodeError::TooLarge { width, height });
+        }
+        Ok(usize::try_from(pixels * 3).expect("the limit keeps it below 2^30"))
+    }
+
+    /// Refuses a picture that needs too much memory. Waits for the turn of a large one, which ends with the
+    /// guard.
+    fn afford(&self, needed: u64, file: &[u8]) -> Result<Option<MutexGuard<'static, ()>>, DecodeError> {
+        let is_small = file.len() < MIN_LARGE_FILE;
+        let limit = if is_small { MAX_MEMORY } else { MAX_LARGE_MEMORY };
+        if needed > limit {
+            return Err(DecodeError::Unaffordable {
+                width: self.width,
+                height: self.height,
+                needed,
+                limit,
+            });
+        }
+        Ok((needed > MAX_MEMORY).then(|| lock(&LARGE_FILE)))
+    }
 }
 
 #[cfg(test)]

@@ -15,21 +15,17 @@ const DEFAULT: &str = "../val";
 #[derive(Debug, thiserror::Error)]
 pub enum HeldOutError {
     #[error(
-        "there are no held-out images: the folder {} does not exist; name one with --set run.evaluate_on=DIR, \
-         or turn evaluations off with --set run.evaluate=off",
-        .0.display()
+        "there are no held-out images: the folder {0} does not exist; name one with --set run.evaluate_on=DIR, \
+         or turn evaluations off with --set run.evaluate=off"
     )]
     Missing(PathBuf),
     #[error(
-        "the images in {} have no classes, which an evaluation needs; put the images of each class into a folder \
-         of its own (m2t data arrange does so with a file of labels)",
-        .0.display()
+        "the images in {0} have no classes, which an evaluation needs; put the images of each class into a folder \
+         of its own (m2t data arrange does so with a file of labels)"
     )]
     NoLabels(PathBuf),
     #[error(
-        "the class {class} has a folder in {} but none in {}; an evaluation needs the same classes in both",
-        with.display(),
-        without.display()
+        "the class {class} has a folder in {with} but none in {without}; an evaluation needs the same classes in both"
     )]
     OtherClasses {
         class: String,

@@ -16,22 +16,21 @@ mod refusal;
 mod walk;
 
 use std::cell::RefCell;
-use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use itertools::Itertools;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::sampler::Sample;
 
-use crate::pack::{self, PackShards};
-use crate::parts::{Part, PartName};
+use crate::pack::{self, Shard};
 pub use cache::Cache;
 pub use columns::EntryRef;
-pub(crate) use columns::{IndexBytes, IndexColumns, IndexDraft};
+pub(crate) use columns::{DraftFile, IndexColumns, IndexDraft};
 pub use left_out::LeftOut;
-pub(crate) use mapped::Mapped;
+pub(crate) use mapped::map_file;
 pub use refusal::IndexError;
 pub(crate) use walk::is_image;
 
@@ -39,17 +38,12 @@ pub(crate) use walk::is_image;
 #[derive(Clone, Debug)]
 pub struct Index {
     root: PathBuf,
-    columns: Arc<IndexColumns>,
-    store: SampleStore,
+    pub(crate) columns: Arc<IndexColumns>,
+    /// Empty unless the folder is a pack.
+    shards: Arc<[Shard]>,
     origin: IndexOrigin,
     /// Original numbers of the samples that [`Index::pick`] selected, if it was used.
     picked: Option<Arc<[u64]>>,
-}
-
-#[derive(Clone, Debug)]
-enum SampleStore {
-    Folder,
-    Pack(Arc<PackShards>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,38 +70,12 @@ impl Index {
     /// caches the result. A pack contains its own index. If `dir` holds the parts of a data set, such as train
     /// and val, opens train.
     pub fn open(dir: &Path, cache: &Cache) -> Result<Self, IndexError> {
-        if let Some(packed) = Self::of_pack(dir)? {
-            return Ok(packed);
-        }
-        match cache.find(&place(dir)?) {
-            Some(columns) => Ok(Self::of_folder(dir, columns, IndexOrigin::Kept)),
-            None => match training_part(dir)? {
-                Some(train) => Self::open(&train, cache),
-                None => Self::walk(dir, &place(dir)?, cache),
-            },
-        }
+        Self::open_with(dir, cache, cache)
     }
 
     /// Like [`Self::open`], but always walks the folder.
     pub fn open_anew(dir: &Path, cache: &Cache) -> Result<Self, IndexError> {
-        if let Some(packed) = Self::of_pack(dir)? {
-            return Ok(packed);
-        }
-        match training_part(dir)? {
-            Some(train) => Self::open_anew(&train, cache),
-            None => Self::walk(dir, &place(dir)?, cache),
-        }
-    }
-
-    fn walk(dir: &Path, place: &Path, cache: &Cache) -> Result<Self, IndexError> {
-        let mut draft = walk::walk(dir)?;
-        Ok(match cache.keep(place, &mut draft) {
-            Ok(columns) => Self::of_folder(dir, columns, IndexOrigin::Walked { not_kept: None }),
-            Err(error) => {
-                let not_kept = Some(error.to_string());
-                Self::of_folder(dir, draft.finish(), IndexOrigin::Walked { not_kept })
-            }
-        })
+        Self::open_with(dir, &Cache::none(), cache)
     }
 
     /// Like [`Self::open_anew`], but without a cache.
@@ -115,31 +83,33 @@ impl Index {
         Self::open_anew(dir, &Cache::none())
     }
 
-    fn of_pack(dir: &Path) -> Result<Option<Self>, IndexError> {
-        if !dir.is_dir() {
-            return Err(IndexError::Missing(dir.to_owned()));
+    fn open_with(dir: &Path, find_in: &Cache, keep_in: &Cache) -> Result<Self, IndexError> {
+        let place = dir.canonicalize().ok().filter(|place| place.is_dir());
+        let place = place.ok_or_else(|| IndexError::Missing(dir.to_owned()))?;
+        if let Some((columns, shards)) = pack::open(dir)? {
+            return Ok(Self::new(dir, columns, shards, IndexOrigin::Packed));
         }
-        match pack::detect(dir) {
-            pack::PackPresence::NoPack => Ok(None),
-            pack::PackPresence::Unfinished => Err(IndexError::UnfinishedPack(dir.to_owned())),
-            pack::PackPresence::Finished => {
-                let (columns, shards) = pack::open(dir)?;
-                Ok(Some(Self {
-                    root: dir.to_owned(),
-                    columns: Arc::new(columns),
-                    store: SampleStore::Pack(Arc::new(shards)),
-                    origin: IndexOrigin::Packed,
-                    picked: None,
-                }))
-            }
+        if let Some(columns) = find_in.find(&place) {
+            return Ok(Self::new(dir, columns, vec![], IndexOrigin::Kept));
         }
+        if let Some(train) = walk::training_part(dir)? {
+            return Self::open_with(&train, find_in, keep_in);
+        }
+        let mut draft = walk::walk(dir)?;
+        draft.root = place;
+        let walked = draft.finish();
+        let (columns, not_kept) = match keep_in.keep(&walked) {
+            Ok(kept) => (kept, None),
+            Err(error) => (walked, Some(error.to_string())),
+        };
+        Ok(Self::new(dir, columns, vec![], IndexOrigin::Walked { not_kept }))
     }
 
-    pub(crate) fn of_folder(dir: &Path, columns: IndexColumns, origin: IndexOrigin) -> Self {
+    fn new(dir: &Path, columns: IndexColumns, shards: Vec<Shard>, origin: IndexOrigin) -> Self {
         Self {
             root: dir.to_owned(),
             columns: Arc::new(columns),
-            store: SampleStore::Folder,
+            shards: shards.into(),
             origin,
             picked: None,
         }
@@ -162,14 +132,12 @@ impl Index {
     }
 
     pub fn n_samples(&self) -> u64 {
-        let of_all = || self.columns.n_samples();
-        self.picked
-            .as_ref()
-            .map_or_else(of_all, |picked| picked.len() as u64)
+        let n_picked = self.picked.as_ref().map(|picked| picked.len() as u64);
+        n_picked.unwrap_or(self.columns.n_samples())
     }
 
     pub fn n_classes(&self) -> u32 {
-        self.columns.n_classes()
+        self.columns.classes().len() as u32
     }
 
     /// Number of class folders; 0 if the images lie directly in the data folder.
@@ -184,7 +152,7 @@ impl Index {
 
     /// Names of the class folders, sorted. The name is empty if there are none.
     pub fn classes(&self) -> impl Iterator<Item = &str> {
-        (0..self.n_classes()).map(|class| self.columns.class_name(class))
+        self.columns.classes()
     }
 
     pub fn entry(&self, sample: Sample) -> EntryRef<'_> {
@@ -203,21 +171,16 @@ impl Index {
 
     /// Lists what the folder holds besides the samples. A pack holds nothing else.
     pub fn left_out(&self) -> Result<LeftOut, IndexError> {
-        match self.store {
-            SampleStore::Folder => Ok(walk::list(&self.root)?.left_out),
-            SampleStore::Pack(_) => Ok(LeftOut::default()),
+        match self.origin {
+            IndexOrigin::Packed => Ok(LeftOut::default()),
+            _ => walk::list(&self.root).map(|(_, left_out)| left_out),
         }
     }
 
     /// Tells people, in sentences, which part of the folder `dir` this index of it leaves out.
     pub fn notes(&self, dir: &Path) -> Vec<String> {
-        let part = (self.root != dir).then(|| {
-            format!(
-                "{} holds the parts of a data set; using {}",
-                dir.display(),
-                self.root.display()
-            )
-        });
+        let (whole, used) = (dir.display(), self.root.display());
+        let part = (self.root != dir).then(|| format!("{whole} holds the parts of a data set; using {used}"));
         part.into_iter().chain(self.columns.notes()).collect()
     }
 
@@ -232,16 +195,17 @@ impl Index {
     /// The I/O error, which wraps [`ChangedSize`] if the file's size differs from the indexed one.
     pub fn read_file(&self, sample: Sample, bytes: &mut Vec<u8>) -> io::Result<()> {
         bytes.clear();
-        match &self.store {
-            // Each thread reuses one path buffer, because training reads millions of files.
-            SampleStore::Folder => PATH.with_borrow_mut(|path| {
-                let entry = self.entry(sample);
-                path.clear();
-                path.extend([self.root.as_path(), Path::new(entry.class_name), entry.below]);
-                read_whole(path, entry.size, bytes)
-            }),
-            SampleStore::Pack(shards) => shards.read(&self.columns, self.row(sample), bytes),
+        let row = self.row(sample);
+        if let Some(shard) = self.columns.shard_of(row).and_then(|i| self.shards.get(i)) {
+            return shard.read(&self.columns, row, bytes);
         }
+        // Each thread reuses one path buffer, because training reads millions of files.
+        PATH.with_borrow_mut(|path| {
+            let entry = self.entry(sample);
+            path.clear();
+            path.extend([self.root.as_path(), Path::new(entry.class_name), entry.below]);
+            read_whole(path, entry.size, bytes)
+        })
     }
 
     /// Whether the whole folder seems to be away, not a single file: none of some samples has a file.
@@ -249,38 +213,18 @@ impl Index {
         const N_WITNESSES: u64 = 8;
         let last = self.n_samples().saturating_sub(1);
         let mut witnesses = (0..N_WITNESSES).map(|i| Sample(last * i / (N_WITNESSES - 1)));
-        match self.store {
-            SampleStore::Folder => !witnesses.any(|sample| self.locate(sample).is_file()),
-            // Its files were there when the pack was opened.
-            SampleStore::Pack(_) => true,
-        }
+        // The files of a pack were there when it was opened.
+        self.origin == IndexOrigin::Packed || !witnesses.any(|sample| self.locate(sample).is_file())
     }
 
-    pub(crate) fn columns(&self) -> &Arc<IndexColumns> {
-        &self.columns
+    /// Returns the BLAKE3 that each file had when it was packed, in sample order; none for a plain folder.
+    pub(crate) fn packed_hashes(&self) -> Result<Vec<pack::Hash>, IndexError> {
+        let hashes = self.shards.iter().map(|shard| shard.hashes(&self.columns));
+        hashes.flatten_ok().collect()
     }
 
-    pub(crate) fn shards(&self) -> Option<&PackShards> {
-        match &self.store {
-            SampleStore::Folder => None,
-            SampleStore::Pack(shards) => Some(shards),
-        }
-    }
-
-    fn row(&self, sample: Sample) -> u64 {
-        let Sample(number) = sample;
-        self.picked
-            .as_ref()
-            .map_or(number, |picked| picked[number as usize])
-    }
-}
-
-impl IndexColumns {
-    pub(crate) fn facts(&self) -> DatasetInfo {
-        DatasetInfo {
-            n_samples: self.n_samples(),
-            fingerprint: blake3::Hash::from_bytes(self.fingerprint()).to_hex().to_string(),
-        }
+    fn row(&self, Sample(number): Sample) -> u64 {
+        self.picked.as_ref().map_or(number, |rows| rows[number as usize])
     }
 }
 
@@ -301,50 +245,8 @@ fn read_whole(path: &Path, size: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
         // Another process is writing the file, or the disk returned less than the file's size.
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let indexed = size;
-    Err(io::Error::new(
-        io::ErrorKind::InvalidData,
-        ChangedSize { indexed, found },
-    ))
-}
-
-/// Returns the absolute path of the folder, without symbolic links.
-fn place(dir: &Path) -> Result<PathBuf, IndexError> {
-    dir.canonicalize()
-        .map_err(|_| IndexError::Missing(dir.to_owned()))
-}
-
-/// Returns the folder `train` in `dir` if `dir` holds the parts of a data set instead of classes.
-fn training_part(dir: &Path) -> Result<Option<PathBuf>, IndexError> {
-    let part = |name: &OsString| PartName::parse(&name.to_string_lossy());
-    let (parts, others): (Vec<_>, Vec<_>) = walk::folders(dir)?
-        .into_iter()
-        .partition(|name| part(name).is_some());
-    let names: Vec<PartName> = parts.iter().filter_map(part).collect();
-    let training = names.iter().position(|name| name.part == Part::Training);
-    let Some(named) = training.or((!names.is_empty()).then_some(0)) else {
-        return Ok(None);
-    };
-    let n_alike = names
-        .iter()
-        .filter(|name| name.data_set == names[named].data_set)
-        .count();
-    if n_alike == 1 && names.len() > 1 {
-        return Ok(None);
-    }
-    // Folders with annotations may lie beside the parts. Classes may be called "train" or "test", too.
-    for other in others {
-        if walk::holds_images(dir, &other)? {
-            return Ok(None);
-        }
-    }
-    match training {
-        Some(training) => Ok(Some(dir.join(&parts[training]))),
-        None => Err(IndexError::NoTrainingPart {
-            root: dir.to_owned(),
-            names: parts.join(OsStr::new(", ")).display().to_string(),
-        }),
-    }
+    let changed = ChangedSize { indexed: size, found };
+    Err(io::Error::new(io::ErrorKind::InvalidData, changed))
 }
 
 #[cfg(test)]

@@ -25,7 +25,4 @@ mod fixtures;
 pub use augment::{Canvas, ViewKey, ViewParameters};
 pub use decode::{DecodeError, Decoder, Image, decode};
 pub use index::{Cache, Index, IndexError};
-pub use listing::{Listing, ListingError};
-pub use loader::{
-    Batch, ElementType, LoadError, Loader, LoaderSettings, MemoryFormat, Stopper, ViewFormat, is_storage_away,
-};
+pub use loader::{Batch, ElementType, LoadError, Loader, LoaderSettings, Stopper, is_storage_away};

@@ -11,18 +11,16 @@
 
 mod evaluate;
 mod files;
-mod format;
 mod pending_batch;
-mod precomputed;
 mod read_watchdog;
 mod stages;
 mod unreadable;
 mod views;
 mod window;
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use m2t_common::recipe::{Augment, AugmentOn};
@@ -32,16 +30,13 @@ use m2t_common::{Rank, Step};
 use crate::index::Index;
 pub use evaluate::{CenterCrop, CenterViews, center_views};
 use files::FileReader;
-pub use format::{ElementType, MemoryFormat, ViewFormat};
-pub use precomputed::{PrecomputedFeatures, PrecomputedImages};
-use read_watchdog::ReadWatchdog;
 pub use read_watchdog::SlowFile;
 pub use stages::StageTimes;
 pub use unreadable::Outage;
-pub use views::Views;
-use window::{FOREVER, WaitOutcome, Window};
+pub use views::{ElementType, Views};
+use window::{FOREVER, Window};
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct LoaderSettings {
     pub index: Arc<Index>,
     pub augment: Augment,
@@ -54,7 +49,7 @@ pub struct LoaderSettings {
     /// 1 or 2. With 1, the content of the second view is undefined.
     pub n_views: usize,
     pub pixels: u32,
-    pub format: ViewFormat,
+    pub element: ElementType,
     pub first_step: Step,
     /// The step after that of the last batch.
     pub last_step: u64,
@@ -90,6 +85,37 @@ pub struct RankViews {
     pub precomputed: Option<PrecomputedImages>,
 }
 
+/// Precomputed data of a rank's images, in batch order.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PrecomputedImages {
+    /// The features of all images, one after another, as bytes.
+    pub features: Vec<u8>,
+    /// The class of each image. For a damaged file, the class of its replacement.
+    pub classes: Vec<u32>,
+}
+
+/// Features of a frozen encoder that are already known, so that their images need not be read again.
+#[derive(Clone, Default)]
+pub struct PrecomputedFeatures(Option<Arc<Look>>);
+
+type Look = dyn Fn(u64, &[Sample]) -> Option<PrecomputedImages> + Send + Sync;
+
+impl PrecomputedFeatures {
+    /// `look` looks up samples, as augmented in an epoch. The answer covers all of them, or is `None`. It runs
+    /// for each new batch, on the thread that takes batches from the loader.
+    pub fn from_fn(
+        look: impl Fn(u64, &[Sample]) -> Option<PrecomputedImages> + Send + Sync + 'static,
+    ) -> Self {
+        Self(Some(Arc::new(look)))
+    }
+}
+
+impl std::fmt::Debug for PrecomputedFeatures {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PrecomputedFeatures")
+    }
+}
+
 /// A damaged file and the sample that takes its place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replacement {
@@ -104,34 +130,21 @@ pub struct Replacement {
 
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    #[error(
-        "the file {} was removed after the data folder was indexed; restore it, or begin another run",
-        .0.display()
-    )]
+    #[error("the file {0} was removed after the data folder was indexed; restore it, or begin another run")]
     Missing(PathBuf),
     #[error(
-        "the file {} has {found} bytes, but had {indexed} when the data folder was indexed; restore it, or, if \
-         the change is intended, begin another run",
-        path.display()
+        "the file {path} has {found} bytes, but had {indexed} when the data folder was indexed; restore it, or, if \
+         the change is intended, begin another run"
     )]
     Changed { path: PathBuf, indexed: u64, found: u64 },
     /// No file can be found or opened, as if the folder were not mounted.
-    #[error("the data folder {} is not there; check the disk or the mount", folder.display())]
-    Away {
-        folder: PathBuf,
-        #[source]
-        source: std::io::Error,
-    },
+    #[error("the data folder {folder} is not there; check the disk or the mount")]
+    Away { folder: PathBuf, source: io::Error },
     /// Retries did not help, or the error was permanent.
-    #[error("the file {} cannot be read; check its permissions and the disk", path.display())]
-    Read {
-        path: PathBuf,
-        #[source]
-        source: std::io::Error,
-    },
+    #[error("the file {path} cannot be read; check its permissions and the disk")]
+    Read { path: PathBuf, source: io::Error },
     #[error(
-        "{tried} files in a row, from {} on, cannot be decoded ({reason}); the data folder is damaged",
-        first.display()
+        "{tried} files in a row, from {first} on, cannot be decoded ({reason}); the data folder is damaged"
     )]
     NothingDecodes {
         first: PathBuf,
@@ -149,12 +162,12 @@ pub enum LoadError {
     )]
     OtherSize { found: u64, expected: u64 },
     #[error("a loader thread cannot be started; lower `run.loader_threads`")]
-    Thread(#[source] std::io::Error),
+    Thread(#[source] io::Error),
 }
 
 /// Whether a read failed because the storage is away. A file that is too short, for example, has no error of the
 /// system.
-pub fn is_storage_away(error: &std::io::Error) -> bool {
+pub fn is_storage_away(error: &io::Error) -> bool {
     error.raw_os_error().is_some() && files::may_pass(error.kind())
 }
 
@@ -170,18 +183,10 @@ impl LoadError {
 }
 
 /// Loads the batches of consecutive steps. Dropping it waits for its threads, but not for reads that hang.
-#[derive(Debug)]
 pub struct Loader {
     window: Arc<Window>,
-    threads: Vec<LoaderThread>,
     /// When the owner began to wait for the next batch.
     waiting: Option<Instant>,
-}
-
-#[derive(Debug)]
-struct LoaderThread {
-    handle: JoinHandle<()>,
-    watchdog: Arc<ReadWatchdog>,
 }
 
 impl Loader {
@@ -194,28 +199,12 @@ impl Loader {
         if found != expected {
             return Err(LoadError::OtherSize { found, expected });
         }
-        let n_threads = settings.threads.max(1);
-        let mut loader = Self {
+        let loader = Self {
             window: Arc::new(Window::new(settings, reader)),
-            threads: Vec::new(),
             waiting: None,
         };
-        for _ in 0..n_threads {
-            loader.start_thread()?;
-        }
+        loader.window.start()?;
         Ok(loader)
-    }
-
-    fn start_thread(&mut self) -> Result<(), LoadError> {
-        self.threads.retain(|thread| !thread.handle.is_finished());
-        let (window, watchdog) = (Arc::clone(&self.window), self.window.enter());
-        let of_thread = Arc::clone(&watchdog);
-        let handle = std::thread::Builder::new()
-            .name("m2t-loader".to_owned())
-            .spawn(move || window.work(&of_thread))
-            .map_err(LoadError::Thread)?;
-        self.threads.push(LoaderThread { handle, watchdog });
-        Ok(())
     }
 
     pub fn stopper(&self) -> Stopper {
@@ -239,26 +228,9 @@ impl Loader {
     pub fn next_within(&mut self, limit: Duration) -> Result<Option<Batch>, LoadError> {
         let now = Instant::now();
         let began = *self.waiting.get_or_insert(now);
-        loop {
-            match self.window.wait(now + limit)? {
-                WaitOutcome::Complete(content) => {
-                    self.waiting = None;
-                    return Ok(Some(Batch {
-                        step: content.step,
-                        ranks: content.ranks,
-                        waited: began.elapsed(),
-                        times: content.times,
-                        replaced: content.replaced,
-                    }));
-                }
-                WaitOutcome::Short { n_threads } => {
-                    for _ in 0..n_threads {
-                        self.start_thread()?;
-                    }
-                }
-                WaitOutcome::TooLong => return Ok(None),
-            }
-        }
+        let batch = self.window.wait(began, now + limit)?;
+        self.waiting.take_if(|_| batch.is_some());
+        Ok(batch)
     }
 
     /// Returns the next batch if it is complete. The time until a later call does not count as waiting.
@@ -270,41 +242,42 @@ impl Loader {
 
     /// Number of finished images of the next batch.
     pub fn n_ready(&self) -> usize {
-        self.window.n_ready()
+        let state = self.window.lock();
+        state.batches.front().map_or(0, |oldest| oldest.n_finished)
     }
 
     /// Returns since when and why images cannot be read. Reads are repeated until they succeed, so a batch may
     /// take any time.
     pub fn outage(&self) -> Option<Outage> {
-        self.window.outage()
+        self.window.lock().unreadable.outage()
     }
 
     /// Files whose reads are slow at this moment. They are detected only while the owner waits for a batch.
     pub fn slow_files(&self) -> Vec<SlowFile> {
-        self.window.slow_files()
+        let (state, index) = (self.window.lock(), &self.window.settings.index);
+        let watchdogs = state.threads.iter().map(|thread| &thread.watchdog);
+        watchdogs.filter_map(|read| read.slow_file(index)).collect()
     }
 }
 
 /// Ends a loader from any thread, even while its owner waits for a batch.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Stopper(Arc<Window>);
 
 impl Stopper {
     /// Makes [`Loader::next`] fail with [`LoadError::Ended`] at once.
     pub fn stop(&self) {
-        self.0.stop();
+        self.0.end(LoadError::Ended);
     }
 }
 
 impl Drop for Loader {
     fn drop(&mut self) {
-        self.window.stop();
-        for LoaderThread { handle, watchdog } in self.threads.drain(..) {
-            if watchdog.slow().is_some() {
-                continue;
-            }
+        self.window.end(LoadError::Ended);
+        let threads = std::mem::take(&mut self.window.lock().threads);
+        for thread in threads.into_iter().filter(|thread| !thread.watchdog.is_slow()) {
             // A thread catches its own panics, so the result contains no information.
-            let _ = handle.join();
+            let _ = thread.handle.join();
         }
     }
 }

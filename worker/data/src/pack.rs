@@ -19,90 +19,60 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::index::{IndexBytes, IndexColumns, Mapped};
+use crate::index::{IndexColumns, IndexError, map_file};
 
 const INDEX: &str = "index.m2t";
 const UNFINISHED: &str = "unfinished.m2t";
-type Hash = [u8; HASH];
+pub(crate) type Hash = [u8; HASH];
 const HASH: usize = 32;
 
-#[derive(Debug, thiserror::Error)]
-pub enum PackDamage {
-    #[error(
-        "the pack's file {} cannot be read; restore it, or make the pack again with m2t data pack",
-        path.display()
-    )]
-    Read {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    #[error("the pack's file {} is damaged ({what}); restore it, or make the pack again with m2t data pack", path.display())]
-    Damaged { path: PathBuf, what: String },
-}
-
-pub(crate) enum PackPresence {
-    NoPack,
-    Unfinished,
-    Finished,
-}
-
-pub(crate) fn detect(dir: &Path) -> PackPresence {
-    if dir.join(INDEX).is_file() {
-        PackPresence::Finished
-    } else if dir.join(UNFINISHED).is_file() {
-        PackPresence::Unfinished
-    } else {
-        PackPresence::NoPack
-    }
-}
-
-/// The open shard files of a pack, whose sizes were verified.
+/// An open shard file, whose size was verified.
 #[derive(Debug)]
-pub(crate) struct PackShards {
-    shards: Vec<(PathBuf, File)>,
+pub(crate) struct Shard {
+    number: usize,
+    path: PathBuf,
+    file: File,
 }
 
-pub(crate) fn open(dir: &Path) -> Result<(IndexColumns, PackShards), PackDamage> {
-    let columns = read_index(&dir.join(INDEX))?;
-    let mut shards = Vec::new();
-    for shard in 0..columns.n_shards() {
-        let path = dir.join(shard_name(shard));
+/// Returns `None` if `dir` is not a pack.
+pub(crate) fn open(dir: &Path) -> Result<Option<(IndexColumns, Vec<Shard>)>, IndexError> {
+    let path = match index_name(dir) {
+        None => return Ok(None),
+        Some(UNFINISHED) => return Err(IndexError::UnfinishedPack(dir.to_owned())),
+        Some(name) => dir.join(name),
+    };
+    let bytes = File::open(&path).and_then(|file| map_file(&file));
+    let bytes = bytes.map_err(|source| unreadable(&path, source))?;
+    let columns = IndexColumns::parse(bytes).map_err(|what| damaged(&path, what))?;
+    if columns.n_shards() == 0 {
+        return Err(damaged(&path, "it is an index without shards"));
+    }
+    let shards = (0..columns.n_shards()).map(|number| Shard::open(dir, &columns, number));
+    let shards = shards.collect::<Result<_, _>>()?;
+    Ok(Some((columns, shards)))
+}
+
+impl Shard {
+    fn open(dir: &Path, columns: &IndexColumns, number: usize) -> Result<Self, IndexError> {
+        let path = dir.join(shard_name(number));
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
         let (found, file) = opened.map_err(|source| unreadable(&path, source))?;
-        let expected = shard_length(&columns, shard);
+        let samples = columns.shard(number);
+        // The hashes, the seal and the images.
+        let expected = (samples.end - samples.start + 1) * HASH as u64 + columns.n_bytes(samples);
         if found != expected {
             let what = format!("it has {found} bytes instead of {expected}");
-            return Err(PackDamage::Damaged { path, what });
+            return Err(damaged(&path, &what));
         }
-        shards.push((path, file));
+        Ok(Self { number, path, file })
     }
-    Ok((columns, PackShards { shards }))
-}
 
-fn read_index(path: &Path) -> Result<IndexColumns, PackDamage> {
-    let mapped = File::open(path).and_then(|file| Mapped::of(&file));
-    let mapped = mapped.map_err(|source| unreadable(path, source))?;
-    let damaged = |what: String| PackDamage::Damaged {
-        path: path.to_owned(),
-        what,
-    };
-    let columns =
-        IndexColumns::parse(IndexBytes::Mapped(mapped)).map_err(|unsound| damaged(unsound.to_string()))?;
-    if columns.n_shards() == 0 {
-        return Err(damaged("it is an index without shards".to_owned()));
-    }
-    Ok(columns)
-}
-
-impl PackShards {
     /// Reads the file of a sample and replaces the content of `bytes`.
     pub(crate) fn read(&self, columns: &IndexColumns, sample: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
-        let shard = columns.shard_of(sample);
-        let (start, end) = (columns.start(sample), columns.start(sample + 1));
-        let within = start - columns.start(columns.shard(shard).start);
-        bytes.resize(usize::try_from(end - start).map_err(io::Error::other)?, 0);
-        let (path, file) = &self.shards[shard];
+        let Self { number, path, file } = self;
+        let within = columns.n_bytes(columns.shard(*number).start..sample);
+        let size = columns.n_bytes(sample..sample + 1);
+        bytes.resize(usize::try_from(size).map_err(io::Error::other)?, 0);
         let read = file.read_exact_at(bytes, within).or_else(|error| {
             // After a fail-over of its server, an open file may stay stale for ever.
             File::open(path).map_err(|_| error)?.read_exact_at(bytes, within)
@@ -117,67 +87,44 @@ impl PackShards {
     }
 
     /// Returns the BLAKE3 that each file had when it was packed, in sample order.
-    pub(crate) fn hashes(&self, columns: &IndexColumns) -> Result<Vec<Hash>, PackDamage> {
-        let mut all = Vec::new();
-        for (shard, opened) in self.shards.iter().enumerate() {
-            all.extend(shard_hashes(columns, shard, opened)?);
+    pub(crate) fn hashes(&self, columns: &IndexColumns) -> Result<Vec<Hash>, IndexError> {
+        let Self { number, path, file } = self;
+        let samples = columns.shard(*number);
+        let mut hashes = vec![[0; HASH]; samples.clone().count() + 1];
+        file.read_exact_at(hashes.as_flattened_mut(), columns.n_bytes(samples))
+            .map_err(|source| unreadable(path, source))?;
+        let seal = hashes.pop();
+        if seal != Some(sealed(columns, *number, &hashes)) {
+            return Err(damaged(path, "its checksums do not match"));
         }
-        Ok(all)
+        Ok(hashes)
     }
 }
 
-fn shard_hashes(
-    columns: &IndexColumns,
-    shard: usize,
-    (path, file): &(PathBuf, File),
-) -> Result<Vec<Hash>, PackDamage> {
-    let n_bytes = shard_bytes(columns, shard);
-    let mut end = vec![0; usize::try_from(shard_length(columns, shard) - n_bytes).unwrap_or_default()];
-    file.read_exact_at(&mut end, n_bytes)
-        .map_err(|source| unreadable(path, source))?;
-    let (hashes, seal) = end.split_at(end.len() - HASH);
-    let hashes: Vec<Hash> = hashes
-        .chunks_exact(HASH)
-        .map(|hash| hash.try_into().expect("a chunk is as long as asked for"))
-        .collect();
-    if seal != sealed(columns, shard, &hashes) {
-        let (path, what) = (path.clone(), "its checksums do not match".to_owned());
-        return Err(PackDamage::Damaged { path, what });
-    }
-    Ok(hashes)
+/// Returns the name that the index has in `dir`, if a pack was begun there.
+fn index_name(dir: &Path) -> Option<&'static str> {
+    let mut names = [INDEX, UNFINISHED].into_iter();
+    names.find(|name| dir.join(name).is_file())
 }
 
 fn shard_name(shard: usize) -> String {
     format!("shard-{shard:05}.m2t")
 }
 
-/// Size of the images in a shard, in bytes.
-fn shard_bytes(columns: &IndexColumns, shard: usize) -> u64 {
-    let samples = columns.shard(shard);
-    columns.start(samples.end) - columns.start(samples.start)
-}
-
-/// Size of a shard file, in bytes: its images, their hashes and the seal.
-fn shard_length(columns: &IndexColumns, shard: usize) -> u64 {
-    let samples = columns.shard(shard);
-    shard_bytes(columns, shard) + (samples.end - samples.start + 1) * HASH as u64
-}
-
 /// Binds the hashes to this shard of this pack.
 fn sealed(columns: &IndexColumns, shard: usize, hashes: &[Hash]) -> Hash {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(b"m2t shard 1\n");
-    hasher.update(&columns.fingerprint());
-    hasher.update(&(shard as u64).to_le_bytes());
-    for hash in hashes {
-        hasher.update(hash);
-    }
-    hasher.finalize().into()
+    let (pack, shard) = (columns.fingerprint.as_slice(), (shard as u64).to_le_bytes());
+    blake3::hash(&[b"m2t shard 1\n", pack, &shard, hashes.as_flattened()].concat()).into()
 }
 
-fn unreadable(path: &Path, source: io::Error) -> PackDamage {
+fn unreadable(path: &Path, source: io::Error) -> IndexError {
     let path = path.to_owned();
-    PackDamage::Read { path, source }
+    IndexError::ReadPack { path, source }
+}
+
+fn damaged(path: &Path, what: &str) -> IndexError {
+    let (path, what) = (path.to_owned(), what.to_owned());
+    IndexError::DamagedPack { path, what }
 }
 
 #[cfg(test)]

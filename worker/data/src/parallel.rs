@@ -1,42 +1,80 @@
 //! Runs work on several threads. The results do not depend on the number of threads or their timing.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Number of threads for file access, which mostly waits for a disk or the network, not for a processor.
-pub(crate) const IO_THREADS: usize = 16;
+const IO_THREADS: usize = 16;
 
-/// Runs `work` on each of `n_threads` threads and concatenates the results.
-pub(crate) fn gather<T: Send>(n_threads: usize, work: impl Fn() -> Vec<T> + Sync) -> Vec<T> {
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..n_threads).map(|_| scope.spawn(&work)).collect();
-        let made = threads
-            .into_iter()
-            .flat_map(|thread| thread.join().expect("what is done in parallel does not panic"));
-        made.collect()
-    })
-}
-
-/// Applies `work` to all numbers below `n` and returns the results in order. A thread reuses its `memory`.
-pub(crate) fn map<M, T: Send>(
+/// Applies `work` to all items and returns the results in order. A thread reuses its `memory`. 0 threads count
+/// as 1.
+///
+/// Items are handed out in order until one fails. All items before it are therefore processed, and the error
+/// is always that of the first item that fails.
+pub(crate) fn try_map<I, M, T: Send, E: Send>(
     n_threads: usize,
-    n: u64,
+    items: impl Iterator<Item = I> + Send,
     memory: impl Fn() -> M + Sync,
-    work: impl Fn(&mut M, u64) -> T + Sync,
-) -> Vec<T> {
-    let next = AtomicU64::new(0);
-    let most = usize::try_from(n).unwrap_or(usize::MAX);
-    let mut made = gather(n_threads.min(most), || {
+    work: impl Fn(&mut M, I) -> Result<T, E> + Sync,
+) -> Result<Vec<T>, E> {
+    let n_threads = n_threads.max(1).min(items.size_hint().1.unwrap_or(usize::MAX));
+    let (items, failed) = (Mutex::new(items.enumerate()), Mutex::new(BTreeMap::new()));
+    let next = || lock(&failed).is_empty().then(|| lock(&items).next())?;
+    let run = || {
         let (mut memory, mut made) = (memory(), Vec::new());
-        loop {
-            let number = next.fetch_add(1, Ordering::Relaxed);
-            if number >= n {
-                return made;
+        while let Some((number, item)) = next() {
+            match work(&mut memory, item) {
+                Ok(result) => made.push((number, result)),
+                Err(error) => drop(lock(&failed).insert(number, error)),
             }
-            made.push((number, work(&mut memory, number)));
+        }
+        made
+    };
+    let mut made = Vec::new();
+    std::thread::scope(|scope| {
+        for thread in Vec::from_iter((0..n_threads).map(|_| scope.spawn(run))) {
+            made.extend(thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
         }
     });
     made.sort_unstable_by_key(|(number, _)| *number);
-    made.into_iter().map(|(_, made)| made).collect()
+    match lock(&failed).pop_first() {
+        Some((_, error)) => Err(error),
+        None => Ok(made.into_iter().map(|(_, result)| result).collect()),
+    }
+}
+
+/// Like [`try_map`], for the numbers below `n` and work that cannot fail.
+pub(crate) fn map<M: Default, T: Send>(
+    threads: usize,
+    n: u64,
+    work: impl Fn(&mut M, u64) -> T + Sync,
+) -> Vec<T> {
+    let work = |memory: &mut M, number| Ok::<_, Infallible>(work(memory, number));
+    let Ok(made) = try_map(threads, 0..n, M::default, work);
+    made
+}
+
+/// Like [`try_map`], for file access.
+pub(crate) fn io<I, T: Send, E: Send>(
+    items: impl Iterator<Item = I> + Send,
+    work: impl Fn(I) -> Result<T, E> + Sync,
+) -> Result<Vec<T>, E> {
+    try_map(IO_THREADS, items, || (), |(), item| work(item))
+}
+
+/// Ignores a poisoned lock: a panic ends the shared work anyway, and its data are not used again.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns the message if `work` panics. The caller must not rely on what `work` was changing then.
+pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| match panic.downcast::<String>() {
+        Ok(text) => *text,
+        Err(panic) => (*panic.downcast_ref().unwrap_or(&"no message")).to_owned(),
+    })
 }
 
 #[cfg(test)]
@@ -46,9 +84,17 @@ mod tests {
     #[test]
     fn results_stand_in_the_order_of_their_numbers() {
         for n_threads in [1, 3, 40] {
-            let squares = map(n_threads, 20, || 0u64, |_, number| number * number);
+            let squares = map(n_threads, 20, |_: &mut u64, number| number * number);
             assert!(squares.into_iter().eq((0..20).map(|number| number * number)));
         }
-        assert!(map(4, 0, || (), |(), _| ()).is_empty());
+        assert!(map(4, 0, |&mut (), _| ()).is_empty());
+    }
+
+    #[test]
+    fn the_error_is_that_of_the_first_item_that_fails() {
+        for _ in 0..100 {
+            let failed = io(0u64.., |number| if number < 50 { Ok(()) } else { Err(number) });
+            assert_eq!(failed, Err(50));
+        }
     }
 }

@@ -4,8 +4,6 @@
 //! chosen at run time. The choice never changes a result: Rust neither reorders floating-point operations nor
 //! fuses a multiplication with an addition. A test of each kernel compares all instruction sets bit by bit.
 
-use std::sync::LazyLock;
-
 /// An instruction set. Only [`SimdLevel::available`] creates values, so the processor supports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SimdLevel {
@@ -20,9 +18,7 @@ pub(crate) enum SimdLevel {
 
 impl SimdLevel {
     pub(crate) fn best() -> Self {
-        static BEST: LazyLock<SimdLevel> =
-            LazyLock::new(|| *SimdLevel::available().last().expect("portable code always runs"));
-        *BEST
+        *Self::available().last().expect("portable code always runs")
     }
 
     /// Returns all levels that this processor supports, the best last.

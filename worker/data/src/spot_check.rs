@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use m2t_common::error_chain;
 use m2t_common::sampler::Sample;
 
-use crate::check::DamagedFile;
+use crate::check::{DamagedFile, read};
 use crate::decode::{Decoder, Image};
 use crate::index::Index;
 use crate::parallel;
@@ -25,37 +25,26 @@ pub fn spot_check(index: &Index, n_files: u64, threads: usize) -> SpotCheck {
     let n_samples = index.n_samples();
     let n_files = n_files.min(n_samples);
     let start = Instant::now();
-    let memory = || (Vec::new(), Decoder::default(), Image::default());
-    let looked = parallel::map(threads.max(1), n_files, memory, |memory, number| {
-        let (bytes, decoder, image) = memory;
+    let looked = parallel::map(threads, n_files, |memory, number| {
+        let (bytes, decoder, image): &mut (Vec<u8>, Decoder, Image) = memory;
         let sample = Sample(spread(number, n_files, n_samples));
-        let damaged = |reason: String| DamagedFile {
-            path: index.entry(sample).path(),
-            reason,
-        };
-        if let Err(error) = index.read_file(sample, bytes) {
-            return Err(damaged(format!("the file cannot be read: {error}")));
-        }
-        match decoder.decode(bytes, image) {
-            Ok(()) => Ok(bytes.len() as u64),
-            Err(error) => Err(damaged(error_chain(&error))),
-        }
+        let path = index.entry(sample).path();
+        read(index, sample, bytes)
+            .and_then(|()| decoder.decode(bytes, image).map_err(|error| error_chain(&error)))
+            .map(|()| bytes.len() as u64)
+            .map_err(|reason| DamagedFile { path, reason })
     });
-    let took = start.elapsed();
     SpotCheck {
         n_files,
         bytes: looked.iter().flatten().sum(),
-        took,
+        took: start.elapsed(),
         damaged: looked.into_iter().filter_map(Result::err).collect(),
     }
 }
 
 /// Returns the position of the `number`-th of `n` samples, which are spread evenly from 0 to `of - 1`.
 pub(crate) fn spread(number: u64, n: u64, of: u64) -> u64 {
-    match n {
-        0 | 1 => 0,
-        n => u64::try_from(u128::from(number) * u128::from(of - 1) / u128::from(n - 1)).unwrap_or(0),
-    }
+    (u128::from(number) * u128::from(of - 1) / u128::from(n.max(2) - 1)) as u64
 }
 
 #[cfg(test)]

@@ -12,20 +12,18 @@ mod scene;
 #[cfg(test)]
 mod tests;
 
-use std::fs;
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
+use std::{fs, io, thread};
 
-use jpeg_encoder::{ColorType, Encoder, SamplingFactor};
+use jpeg_encoder::{ColorType, Encoder, EncodingError, SamplingFactor};
 use m2t_common::random::RandomStream;
 
-use develop::Picture;
-use material::Material;
+use crate::parallel;
+use material::MATERIALS;
 use scene::photograph;
 
-pub const MAX_CLASSES: u32 = Material::ALL.len() as u32;
+pub const MAX_CLASSES: u32 = MATERIALS.len() as u32;
 const QUALITY: u8 = 90;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,22 +62,15 @@ pub struct SynthSummary {
 
 #[derive(Debug, thiserror::Error)]
 pub enum SynthError {
-    #[error("{setting} is {value} but must lie between {least} and {most}")]
-    Setting {
-        setting: &'static str,
-        value: u32,
-        least: u32,
-        most: u32,
-    },
+    /// A setting is out of its range.
+    #[error("{0}")]
+    Setting(String),
     #[error("{dir} is not empty; name a new folder for the data set, or empty this one first")]
     NotEmpty { dir: PathBuf },
     #[error("cannot write {path}; check that the disk has room and the folder is yours to write")]
-    Write { path: PathBuf, source: std::io::Error },
+    Write { path: PathBuf, source: io::Error },
     #[error("cannot encode {path} as JPEG")]
-    Encode {
-        path: PathBuf,
-        source: jpeg_encoder::EncodingError,
-    },
+    Encode { path: PathBuf, source: EncodingError },
 }
 
 pub fn generate(settings: &Synth) -> Result<SynthSummary, SynthError> {
@@ -87,58 +78,37 @@ pub fn generate(settings: &Synth) -> Result<SynthSummary, SynthError> {
 }
 
 fn generate_on(settings: &Synth, n_threads: usize) -> Result<SynthSummary, SynthError> {
-    check(settings)?;
+    let (train, val) = (settings.train_per_class, settings.val_per_class);
+    check("the number of classes", settings.classes, 2, MAX_CLASSES)?;
+    check("the number of training pictures a class", train, 1, 1_000_000)?;
+    check("the number of held-out pictures a class", val, 1, 1_000_000)?;
+    check("the side in pixels", settings.pixels, 16, 1024)?;
     claim(&settings.dir)?;
-    let classes = &Material::ALL[..settings.classes as usize];
-    let jobs = plan(settings, classes)?;
-    let next = AtomicUsize::new(0);
-    let work = || -> Result<(), SynthError> {
-        while let Some(job) = jobs.get(next.fetch_add(1, Ordering::Relaxed)) {
-            job.write(settings)?;
-        }
-        Ok(())
-    };
-    thread::scope(|scope| {
-        let workers: Vec<_> = (0..n_threads.max(1)).map(|_| scope.spawn(work)).collect();
-        workers
-            .into_iter()
-            .try_for_each(|worker| worker.join().expect("drawing a picture does not panic"))
-    })?;
-    Ok(SynthSummary {
-        classes: classes.iter().map(|class| class.name()).collect(),
-        train: u64::from(settings.classes) * u64::from(settings.train_per_class),
-        val: u64::from(settings.classes) * u64::from(settings.val_per_class),
-    })
-}
-
-fn check(settings: &Synth) -> Result<(), SynthError> {
-    let ranges = [
-        ("the number of classes", settings.classes, 2, MAX_CLASSES),
-        (
-            "the number of training pictures a class",
-            settings.train_per_class,
-            1,
-            1_000_000,
-        ),
-        (
-            "the number of held-out pictures a class",
-            settings.val_per_class,
-            1,
-            1_000_000,
-        ),
-        ("the side in pixels", settings.pixels, 16, 1024),
-    ];
-    for (setting, value, least, most) in ranges {
-        if !(least..=most).contains(&value) {
-            return Err(SynthError::Setting {
-                setting,
-                value,
-                least,
-                most,
-            });
+    let classes = &MATERIALS[..settings.classes as usize];
+    for (split, (part, n)) in (0..).zip([("train", train), ("val", val)]) {
+        for (class, &(name, material)) in (0..).zip(classes) {
+            let folder = settings.dir.join(part).join(name);
+            claim(&folder)?;
+            let make = |(): &mut (), number| {
+                let key = [settings.seed, split, class, number];
+                let mut stream = RandomStream::new("synthetic picture", &key);
+                let rgb = photograph(material, settings.pixels as usize, &mut stream);
+                write_jpeg(folder.join(format!("{number:05}.jpg")), &rgb, settings.pixels)
+            };
+            parallel::try_map(n_threads, 0..u64::from(n), || (), make)?;
         }
     }
-    Ok(())
+    let [train, val] = [train, val].map(|n| u64::from(settings.classes) * u64::from(n));
+    let classes = classes.iter().map(|(name, _)| *name).collect();
+    Ok(SynthSummary { classes, train, val })
+}
+
+fn check(setting: &str, value: u32, least: u32, most: u32) -> Result<(), SynthError> {
+    if (least..=most).contains(&value) {
+        return Ok(());
+    }
+    let problem = format!("{setting} is {value} but must lie between {least} and {most}");
+    Err(SynthError::Setting(problem))
 }
 
 /// Creates the folder. Refuses one that is not empty, because a mixture of two sets would be useless.
@@ -154,58 +124,13 @@ fn claim(dir: &Path) -> Result<(), SynthError> {
     Ok(())
 }
 
-struct PictureJob {
-    path: PathBuf,
-    material: Material,
-    /// Split, class and number. Together with the seed, they determine the random stream.
-    key: [u64; 3],
-}
-
-/// Creates the folders and lists the pictures.
-fn plan(settings: &Synth, classes: &[Material]) -> Result<Vec<PictureJob>, SynthError> {
-    let splits = [
-        ("train", settings.train_per_class),
-        ("val", settings.val_per_class),
-    ];
-    let mut jobs = Vec::new();
-    for (split, (name, count)) in (0u64..).zip(splits) {
-        for (class, &material) in (0u64..).zip(classes) {
-            let folder = settings.dir.join(name).join(material.name());
-            fs::create_dir_all(&folder).map_err(|source| SynthError::Write {
-                path: folder.clone(),
-                source,
-            })?;
-            jobs.extend((0..count).map(|number| PictureJob {
-                path: folder.join(format!("{number:05}.jpg")),
-                material,
-                key: [split, class, u64::from(number)],
-            }));
-        }
-    }
-    Ok(jobs)
-}
-
-impl PictureJob {
-    fn write(&self, settings: &Synth) -> Result<(), SynthError> {
-        let [split, class, number] = self.key;
-        let mut stream = RandomStream::new("synthetic picture", &[settings.seed, split, class, number]);
-        let picture = photograph(self.material, settings.pixels as usize, &mut stream);
-        let jpeg = encode(&picture).map_err(|source| SynthError::Encode {
-            path: self.path.clone(),
-            source,
-        })?;
-        fs::write(&self.path, jpeg).map_err(|source| SynthError::Write {
-            path: self.path.clone(),
-            source,
-        })
-    }
-}
-
-fn encode(picture: &Picture) -> Result<Vec<u8>, jpeg_encoder::EncodingError> {
-    let side = u16::try_from(picture.pixels).expect("the side is at most 1024");
+fn write_jpeg(path: PathBuf, rgb: &[u8], pixels: u32) -> Result<(), SynthError> {
+    let side = u16::try_from(pixels).expect("the side is at most 1024");
     let mut jpeg = Vec::new();
     let mut encoder = Encoder::new(&mut jpeg, QUALITY);
     encoder.set_sampling_factor(SamplingFactor::R_4_2_0);
-    encoder.encode(&picture.rgb, side, side, ColorType::Rgb)?;
-    Ok(jpeg)
+    match encoder.encode(rgb, side, side, ColorType::Rgb) {
+        Ok(()) => fs::write(&path, jpeg).map_err(|source| SynthError::Write { path, source }),
+        Err(source) => Err(SynthError::Encode { path, source }),
+    }
 }

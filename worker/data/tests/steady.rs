@@ -17,7 +17,7 @@ use m2t_common::sampler::{DistributedSampler, Sample, ViewCycle};
 use m2t_common::{Rank, Step};
 use m2t_data::augment::Normalization;
 use m2t_data::loader::PrecomputedFeatures;
-use m2t_data::{Canvas, Decoder, Image, Index, Loader, LoaderSettings, ViewFormat, ViewKey, ViewParameters};
+use m2t_data::{Canvas, Decoder, ElementType, Image, Index, Loader, LoaderSettings, ViewKey, ViewParameters};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use zune_jpeg::JpegDecoder;
 use zune_jpeg::zune_core::bytestream::ZCursor;
@@ -81,7 +81,7 @@ fn settings(index: &Arc<Index>, batch: u32) -> LoaderSettings {
         },
         ranks: vec![Rank(0)],
         pixels: PIXELS,
-        format: ViewFormat::default(),
+        element: ElementType::F32,
         augment_on: AugmentOn::Cpu,
         cycle: ViewCycle::default(),
         precomputed: PrecomputedFeatures::default(),

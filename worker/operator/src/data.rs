@@ -50,29 +50,20 @@ pub struct ArrangeOptions {
     /// Folder for the class folders, which may be DIR itself [default: DIR-arranged]
     #[arg(short = 'o', long, visible_alias = "output", value_name = "DIR")]
     to: Option<PathBuf>,
-    #[command(flatten)]
-    how: TransferArgs,
-}
-
-#[derive(Args)]
-#[group(multiple = false)]
-struct TransferArgs {
     /// Hard-link the images, which takes no space, or copy them where the file system cannot (the default)
-    #[arg(long)]
+    #[arg(long, group = "transfer")]
     link: bool,
     /// Copy the images
-    #[arg(long)]
+    #[arg(long, group = "transfer")]
     copy: bool,
     /// Move the images
-    #[arg(long = "move")]
+    #[arg(long = "move", group = "transfer")]
     moved: bool,
 }
 
 pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let threads = options.threads.map_or_else(
-        || std::thread::available_parallelism().map_or(1, usize::from),
-        usize::from,
-    );
+    let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = options.threads.map_or(n_cores, usize::from);
     let bar = bar("reading");
     // Ignore the cached index: it may not notice files that were overwritten in place.
     let checked = Index::open_anew(&options.dir, &Cache::usual()).and_then(|index| {
@@ -87,11 +78,8 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
     } else {
         summary::write(&report, &folder, out)?;
     }
-    Ok(if report.damaged.is_empty() && report.broken_links.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    let is_sound = report.damaged.is_empty() && report.broken_links.is_empty();
+    Ok(ExitCode::from(u8::from(!is_sound)))
 }
 
 pub fn arrange(options: ArrangeOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
@@ -99,36 +87,27 @@ pub fn arrange(options: ArrangeOptions, out: &mut impl Write) -> anyhow::Result<
         to: options.to.unwrap_or_else(|| arranged(&options.dir)),
         from: options.dir,
         labels: options.labels,
-        transfer: match options.how {
-            TransferArgs { moved: true, .. } => Transfer::Move,
-            TransferArgs { copy: true, .. } => Transfer::Copy,
-            TransferArgs { .. } => Transfer::Link,
+        transfer: match (options.moved, options.copy) {
+            (true, _) => Transfer::Move,
+            (_, true) => Transfer::Copy,
+            _ => Transfer::Link,
         },
     };
-    match with_progress_bar("arranging", |progress| arrange::arrange(&what, progress)) {
-        Ok(done) => {
-            summary::write_arranged(&done, &what.to, out)?;
-            Ok(if done.unlabelled.is_empty() && done.missing.is_empty() {
-                ExitCode::SUCCESS
-            } else {
-                ExitCode::FAILURE
-            })
-        }
+    let done = match with_progress_bar("arranging", |progress| arrange::arrange(&what, progress)) {
         Err(
-            failed @ (ArrangeError::Occupied { .. }
-            | ArrangeError::Relabelled { .. }
-            | ArrangeError::Access { .. }),
-        ) => Err(failed.into()),
-        Err(refused) => Err(UsageError::of(refused).into()),
-    }
+            refused @ (ArrangeError::NoImage(_) | ArrangeError::ReadLabels { .. } | ArrangeError::Labels(_)),
+        ) => return Err(UsageError::of(refused).into()),
+        done => done?,
+    };
+    summary::write_arranged(&done, &what.to, out)?;
+    let is_complete = done.unlabelled.is_empty() && done.missing.is_empty();
+    Ok(ExitCode::from(u8::from(!is_complete)))
 }
 
 fn arranged(dir: &std::path::Path) -> PathBuf {
     // `.` and `..` have no file name.
-    let named = dir
-        .file_name()
-        .map_or_else(|| dir.canonicalize().ok(), |_| Some(dir.to_owned()));
-    let named = named.unwrap_or_else(|| dir.to_owned());
+    let resolved = dir.canonicalize().ok().filter(|_| dir.file_name().is_none());
+    let named = resolved.as_deref().unwrap_or(dir);
     let mut name = named.file_name().unwrap_or_default().to_owned();
     name.push("-arranged");
     named.with_file_name(name)

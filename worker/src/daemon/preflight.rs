@@ -12,7 +12,7 @@ use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::EvaluationMode;
 use m2t_data::held_out;
 use m2t_data::index::{Cache, Index, IndexOrigin};
-use m2t_data::listing::{self, Listing};
+use m2t_data::listing;
 
 use crate::supervisor::{PreflightResult, RunFolders};
 
@@ -74,11 +74,9 @@ fn listing_of(output: &Path, info: &DatasetInfo) -> PathBuf {
 
 /// Describes how `index` differs from the data of the run in `output`.
 pub fn difference(index: &Index, output: &Path, of_run: &DatasetInfo) -> String {
-    match listing::read(&listing_of(output, of_run)) {
-        Ok(of_run) => match Listing::of(index).differences(&of_run) {
-            Some(differences) => differences.to_string(),
-            None => "their listings are equal, so one of the two changed while it was read".to_owned(),
-        },
+    match listing::compare(index, &listing_of(output, of_run)) {
+        Ok(Some(difference)) => difference,
+        Ok(None) => "their listings are equal, so one of the two changed while it was read".to_owned(),
         Err(error) => format!("the difference is unknown ({})", error_chain(&error)),
     }
 }

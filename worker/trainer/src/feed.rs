@@ -9,7 +9,7 @@ use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::{AugmentOn, Dtype};
 use m2t_common::report::DeviceEvent;
 use m2t_data::loader::Outage;
-use m2t_data::{Batch, ElementType, LoadError, Loader, LoaderSettings, MemoryFormat, ViewFormat};
+use m2t_data::{Batch, ElementType, LoadError, Loader, LoaderSettings};
 use tch::Device;
 
 use crate::generation_context::GenerationContext;
@@ -57,14 +57,11 @@ impl Feed {
             threads: recipe.run.loader_threads,
             ahead: recipe.run.loader_ahead,
             augment_on: recipe.training.augment_on,
-            format: ViewFormat {
-                layout: MemoryFormat::ChannelsLast,
-                element: match (recipe.training.augment_on, recipe.training.dtype) {
-                    _ if device.is_cuda() => ElementType::U8,
-                    (AugmentOn::Device, _) => ElementType::U8,
-                    (AugmentOn::Cpu, Dtype::Bfloat16) => ElementType::Bf16,
-                    (AugmentOn::Cpu, Dtype::Float32 | Dtype::Float64) => ElementType::F32,
-                },
+            element: match (recipe.training.augment_on, recipe.training.dtype) {
+                _ if device.is_cuda() => ElementType::U8,
+                (AugmentOn::Device, _) => ElementType::U8,
+                (AugmentOn::Cpu, Dtype::Bfloat16) => ElementType::Bf16,
+                (AugmentOn::Cpu, Dtype::Float32 | Dtype::Float64) => ElementType::F32,
             },
             read_timeout: recipe.run.read_timeout,
             cycle: recipe.view_cycle(),

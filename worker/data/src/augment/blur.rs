@@ -5,7 +5,7 @@
 //! edges are repeated. The radius is 0 or 1 for the published σ of at most 2. The loops process whole rows
 //! with 16-bit factors, so that the compiler vectorises them (see [`crate::simd`]).
 
-use crate::simd::{SimdLevel, kernel};
+use crate::simd::kernel;
 
 /// Larger σ are reduced to this value, because window sums would exceed 16 bits. They leave no detail.
 const LARGEST_SIGMA: f32 = 100.0;
@@ -19,43 +19,23 @@ pub(super) struct Buffers {
     sums: Vec<u16>,
 }
 
-/// Blurs a plane with `row` bytes per row.
-pub(super) fn gaussian(level: SimdLevel, plane: &mut [u8], row: usize, sigma: f32, buffers: &mut Buffers) {
-    let filter = BoxFilter::for_sigma(sigma);
-    if filter.is_identity() {
-        return;
-    }
-    let Buffers { other, padded, sums } = buffers;
-    sums.resize(row, 0);
-    other.resize(plane.len(), 0);
-    let rows = Rows {
-        plane,
-        other,
-        padded,
-        sums,
-    };
-    filter_thrice(level, &filter, rows);
-}
-
-struct Rows<'a> {
-    plane: &'a mut [u8],
-    other: &'a mut [u8],
-    padded: &'a mut Vec<u8>,
-    sums: &'a mut [u16],
-}
-
 kernel! {
-    fn filter_thrice(filter: &BoxFilter, rows: Rows<'_>) {
-        let Rows { plane, other, padded, sums } = rows;
-        for line in plane.chunks_exact_mut(sums.len()) {
-            for _ in 0..BoxFilter::PASSES {
-                filter.along_row(line, padded, sums);
+    /// Blurs square planes of `side` × `side` bytes.
+    pub(super) fn gaussian(planes: &mut [u8], side: usize, filter: &BoxFilter, buffers: &mut Buffers) {
+        let Buffers { other, padded, sums } = buffers;
+        sums.resize(side, 0);
+        other.resize(side * side, 0);
+        for plane in planes.chunks_exact_mut(side * side) {
+            for line in plane.chunks_exact_mut(side) {
+                for _ in 0..BoxFilter::PASSES {
+                    filter.along_row(line, padded, sums);
+                }
             }
+            filter.across_rows(plane, other, sums);
+            filter.across_rows(other, plane, sums);
+            filter.across_rows(plane, other, sums);
+            plane.copy_from_slice(other);
         }
-        filter.across_rows(plane, other, sums);
-        filter.across_rows(other, plane, sums);
-        filter.across_rows(plane, other, sums);
-        plane.copy_from_slice(other);
     }
 }
 

@@ -4,15 +4,16 @@ use m2t_common::recipe::Augment;
 
 use super::color::Planes;
 use super::resize::{AxisResize, Resizer};
-use super::{CropBox, Jitter, blur, color, hue};
+use super::{BoxFilter, CropBox, Jitter, blur, color, hue};
 use crate::decode::Image;
 use crate::simd::{SimdLevel, kernel};
 
 /// A square RGB picture of fixed size. Operations change it in place, in 8 bits.
 pub struct Canvas {
     side: u32,
-    normalization: Normalization,
-    level: SimdLevel,
+    pub(crate) normalization: Normalization,
+    /// The processor's instructions. They do not change the pictures.
+    pub(super) level: SimdLevel,
     planes: Vec<u8>,
     blur: blur::Buffers,
     resizer: Resizer,
@@ -20,28 +21,14 @@ pub struct Canvas {
 
 impl Canvas {
     pub fn new(pixels: u32, normalization: Normalization) -> Self {
-        Self::with_level(pixels, normalization, SimdLevel::best())
-    }
-
-    /// Selects the processor's instructions. They do not change the pictures.
-    pub(crate) fn with_level(pixels: u32, normalization: Normalization, level: SimdLevel) -> Self {
-        let size = 3 * pixels as usize * pixels as usize;
         Self {
             side: pixels,
             normalization,
-            level,
-            planes: vec![0; size],
+            level: SimdLevel::best(),
+            planes: vec![0; 3 * (pixels as usize).pow(2)],
             blur: blur::Buffers::default(),
             resizer: Resizer::default(),
         }
-    }
-
-    pub fn pixels(&self) -> u32 {
-        self.side
-    }
-
-    pub fn normalization(&self) -> Normalization {
-        self.normalization
     }
 
     /// Returns the red, green and blue plane, each row by row.
@@ -49,25 +36,12 @@ impl Canvas {
         &self.planes
     }
 
-    /// Returns the picture as interleaved RGB, like a decoded [`Image`].
-    #[cfg(test)]
-    pub(super) fn interleaved(&self) -> Vec<u8> {
-        let n = self.planes.len() / 3;
-        (0..n)
-            .flat_map(|pixel| [0, n, 2 * n].map(|plane| self.planes[plane + pixel]))
-            .collect()
-    }
-
     /// Starts with a part of `image`, resized as if it had been cut out first: pixels outside do not count.
     pub(super) fn resized_crop(&mut self, image: &Image, part: CropBox) {
-        let CropBox {
-            top,
-            left,
-            height,
-            width,
-        } = part;
+        let columns = part.left..part.left + part.width;
+        let rows = part.top..part.top + part.height;
         assert!(
-            left + width <= image.width && top + height <= image.height && width > 0 && height > 0,
+            columns.end <= image.width && rows.end <= image.height && part.width > 0 && part.height > 0,
             "the crop lies within the image it was drawn for"
         );
         let side = u64::from(self.side);
@@ -76,7 +50,7 @@ impl Canvas {
             to: side,
             kept: 0..side,
         };
-        self.resize(image, &whole(left..left + width), &whole(top..top + height));
+        self.resize(image, &whole(columns), &whole(rows));
     }
 
     /// Starts with the centre of `image`, resized so that its shorter side is 256/224 of the canvas. Pixels
@@ -84,14 +58,8 @@ impl Canvas {
     pub(super) fn resized_center(&mut self, image: &Image) {
         let side = u64::from(self.side);
         let short = (side * 256 + 112) / 224;
-        let longer = |long: u32, than: u32| short * u64::from(long) / u64::from(than);
-        let (width, height) = (image.width, image.height);
-        let (new_width, new_height) = if width <= height {
-            (short, longer(height, width))
-        } else {
-            (longer(width, height), short)
-        };
-        let centre = |old: u32, new: u64| {
+        let centre = |old: u32| {
+            let new = short * u64::from(old) / u64::from(image.width.min(image.height));
             let first = ((new - side) as f64 / 2.0).round_ties_even() as u64;
             AxisResize {
                 from: 0..old,
@@ -99,7 +67,7 @@ impl Canvas {
                 kept: first..first + side,
             }
         };
-        self.resize(image, &centre(width, new_width), &centre(height, new_height));
+        self.resize(image, &centre(image.width), &centre(image.height));
     }
 
     fn resize(&mut self, image: &Image, columns: &AxisResize, rows: &AxisResize) {
@@ -107,38 +75,31 @@ impl Canvas {
         self.resizer.resize(self.level, image, [columns, rows], planes);
     }
 
-    fn split(&mut self) -> Planes<'_> {
-        split(&mut self.planes)
-    }
-
     pub(super) fn jitter(&mut self, operation: Jitter) {
-        let level = self.level;
+        let (level, planes) = (self.level, &mut self.planes);
         match operation {
-            Jitter::Brightness(factor) => color::brightness(level, &mut self.planes, factor as f32),
-            Jitter::Contrast(factor) => color::contrast(level, self.split(), factor as f32),
-            Jitter::Saturation(factor) => color::saturation(level, self.split(), factor as f32),
-            Jitter::Hue(turn) => hue::turn(level, self.split(), turn),
+            Jitter::Brightness(factor) => color::blend_with_constant(level, planes, 0, factor as f32),
+            Jitter::Contrast(factor) => color::contrast(level, split(planes), factor as f32),
+            Jitter::Saturation(factor) => color::saturation(level, split(planes), factor as f32),
+            Jitter::Hue(turn) => hue::turn(level, split(planes), turn),
         }
     }
 
     pub(super) fn gaussian_blur(&mut self, sigma: f64) {
-        for plane in split(&mut self.planes) {
-            blur::gaussian(
-                self.level,
-                plane,
-                self.side as usize,
-                sigma as f32,
-                &mut self.blur,
-            );
+        let (filter, side) = (BoxFilter::for_sigma(sigma as f32), self.side as usize);
+        if !filter.is_identity() {
+            blur::gaussian(self.level, &mut self.planes, side, &filter, &mut self.blur);
         }
     }
 
     pub(super) fn grayscale(&mut self) {
-        color::grayscale(self.level, self.split());
+        color::grayscale(self.level, split(&mut self.planes));
     }
 
     pub(super) fn flip(&mut self) {
-        color::flip(&mut self.planes, self.side as usize);
+        for row in self.planes.chunks_exact_mut(self.side as usize) {
+            row.reverse();
+        }
     }
 
     pub(super) fn solarize(&mut self, threshold: u8) {
@@ -147,11 +108,7 @@ impl Canvas {
 
     /// Writes `[3, pixels, pixels]`, each channel minus its mean and over its standard deviation.
     pub fn write_normalized(&self, out: &mut [f32]) {
-        assert_eq!(
-            out.len(),
-            self.planes.len(),
-            "a view has three channels of pixels²"
-        );
+        assert_eq!(out.len(), self.planes.len(), "a number for each level");
         let n = (self.side as usize).pow(2);
         let planes = out.chunks_exact_mut(n).zip(self.planes.chunks_exact(n));
         for ((out, plane), scale) in planes.zip(self.normalization.0) {

@@ -6,16 +6,9 @@ use crate::simd::{SimdLevel, kernel, to_level};
 /// The red, green and blue plane of a picture.
 pub(super) type Planes<'a> = [&'a mut [u8]; 3];
 
-/// Blends with black.
-pub(super) fn brightness(level: SimdLevel, picture: &mut [u8], factor: f32) {
-    blend_with_constant(level, picture, 0, factor);
-}
-
 /// Blends with the mean luma of the picture, rounded to a whole level.
 pub(super) fn contrast(level: SimdLevel, planes: Planes<'_>, factor: f32) {
-    let n = planes[0].len();
-    let sum = sum_of_luma(level, &planes);
-    let mean = sum as f64 / n as f64;
+    let mean = sum_of_luma(level, &planes) as f64 / planes[0].len() as f64;
     for plane in planes {
         blend_with_constant(level, plane, (mean + 0.5) as u8, factor);
     }
@@ -48,13 +41,6 @@ kernel! {
         for value in picture {
             *value = if *value >= threshold { 255 - *value } else { *value };
         }
-    }
-}
-
-/// Mirrors each row of `row` bytes.
-pub(super) fn flip(picture: &mut [u8], row: usize) {
-    for row in picture.chunks_exact_mut(row) {
-        row.reverse();
     }
 }
 
@@ -99,7 +85,7 @@ fn blend(a: f32, b: f32, factor: f32) -> u8 {
 }
 
 kernel! {
-    fn blend_with_constant(picture: &mut [u8], constant: u8, factor: f32) {
+    pub(super) fn blend_with_constant(picture: &mut [u8], constant: u8, factor: f32) {
         for value in picture {
             *value = blend(f32::from(constant), f32::from(*value), factor);
         }

@@ -26,17 +26,13 @@ impl CropBox {
             let h = (target / ratio).sqrt().round_ties_even() as u32;
             if (1..=width).contains(&w) && (1..=height).contains(&h) {
                 return Self {
-                    top: below(stream, height - h + 1),
-                    left: below(stream, width - w + 1),
+                    top: stream.below((height - h + 1).into()) as u32,
+                    left: stream.below((width - w + 1).into()) as u32,
                     height: h,
                     width: w,
                 };
             }
         }
-        Self::centered((width, height), [narrow, wide])
-    }
-
-    fn centered((width, height): (u32, u32), [narrow, wide]: [f64; 2]) -> Self {
         let ratio = f64::from(width) / f64::from(height);
         let rounded = |side: f64| (side.round_ties_even() as u32).max(1);
         let (w, h) = if ratio < narrow {
@@ -53,8 +49,4 @@ impl CropBox {
             width: w,
         }
     }
-}
-
-fn below(stream: &mut RandomStream, n: u32) -> u32 {
-    u32::try_from(stream.below(u64::from(n))).expect("it is below a u32")
 }

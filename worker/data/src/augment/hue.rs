@@ -31,19 +31,12 @@ fn hsv(r: u8, g: u8, b: u8) -> (u8, u8, u8) {
     let range = f32::from(max.wrapping_sub(min));
     let part = f32::from(max.wrapping_sub(middle)) / range.max(1.0);
     // In sixths of a turn: the largest channel determines the position, the smallest the direction.
-    let rising = if r == max {
-        b == min
+    let (place, rising) = if r == max {
+        (0.0, b == min)
     } else if g == max {
-        r == min
+        (2.0, r == min)
     } else {
-        g == min
-    };
-    let place = if r == max {
-        0.0
-    } else if g == max {
-        2.0
-    } else {
-        4.0
+        (4.0, g == min)
     };
     let sixths = if rising {
         (place + 1.0) - part

@@ -86,11 +86,10 @@ impl Resizer {
         let source = Source {
             pixels: &image.pixels,
             bytes_per_row: 3 * image.width as usize,
-            columns: across.needed(),
-            rows: down.needed(),
+            columns: across.needed.clone(),
+            rows: down.needed.clone(),
         };
-        let (width, height) = (across.n_windows(), down.n_windows());
-        block.fit(across);
+        let (width, height) = (across.firsts.len(), down.firsts.len());
         made.fit(height, 3 * width);
         if are_rows_first(to) {
             let n_columns = source.columns.len();
@@ -113,15 +112,6 @@ impl Resizer {
 fn are_rows_first([across, down]: [&AxisResize; 2]) -> bool {
     let loss = |stretch: &AxisResize| stretch.from.len() as i64 - stretch.to as i64;
     loss(down) > 0 && loss(down) > 2 * loss(across)
-}
-
-impl Block {
-    /// Leaves the content undefined.
-    fn fit(&mut self, across: &Windows) {
-        self.wide.resize(across.needed().len(), [0; LANES]);
-        self.narrow.resize(across.n_windows(), [0; LANES]);
-        self.lines.resize(ROWS * across.n_windows(), 0);
-    }
 }
 
 impl Rows {
@@ -171,7 +161,10 @@ kernel! {
     /// Changes the number of columns and separates the colours.
     fn narrow(across: &Windows, source: &Source<'_>, block: &mut Block, made: &mut Rows) {
         let Block { wide, narrow, lines } = block;
-        let (width, lanes_per_row) = (narrow.len(), made.lanes_per_row);
+        let (width, lanes_per_row) = (across.firsts.len(), made.lanes_per_row);
+        wide.resize(across.needed.len(), [0; LANES]);
+        narrow.resize(width, [0; LANES]);
+        lines.resize(ROWS * width, 0);
         let blocks = made.lanes.chunks_mut(ROWS * lanes_per_row);
         for (first, made) in source.rows.clone().step_by(ROWS).zip(blocks) {
             // The last block may have fewer rows. The old content below them is not used.
@@ -214,11 +207,8 @@ fn transpose(block: &[Lanes], lines: &mut [u32]) {
     let [a, b, c, d, e, f, g, h] = std::array::from_fn(|_| lines.next().expect("a line a row"));
     let lines = a.iter_mut().zip(b).zip(c).zip(d).zip(e).zip(f).zip(g).zip(h);
     for (column, (((((((a, b), c), d), e), f), g), h)) in block.iter().zip(lines) {
-        let mut pixels = column
-            .as_chunks()
-            .0
-            .iter()
-            .map(|pixel| u32::from_le_bytes(*pixel));
+        let (pixels, _) = column.as_chunks();
+        let mut pixels = pixels.iter().map(|pixel| u32::from_le_bytes(*pixel));
         for place in [a, b, c, d, e, f, g, h] {
             *place = pixels.next().expect("a pixel a line");
         }

@@ -263,7 +263,8 @@ fn every_level_of_instructions_makes_the_same_bits() {
     for pixels in [57, 224] {
         let mut expected: Vec<Vec<f32>> = Vec::new();
         for level in SimdLevel::available() {
-            let mut canvas = Canvas::with_level(pixels, Normalization::default(), level);
+            let mut canvas = Canvas::new(pixels, Normalization::default());
+            canvas.level = level;
             let views = (0..60).map(|sample| {
                 let view = (sample % 2) as usize;
                 let parameters = ViewParameters::draw(&Augment::published(), (150, 101), key(sample, view));

@@ -14,8 +14,8 @@ use zune_jpeg::zune_core::bytestream::ZCursor;
 use zune_jpeg::zune_core::colorspace::ColorSpace;
 use zune_jpeg::zune_core::options::DecoderOptions;
 
-use super::{DecodeError, Image, ImageKind, afford, buffer_size};
-use markers::{Frame, Markers};
+use super::{DecodeError, Decoder, Image, ImageKind};
+pub(super) use markers::{Frame, Markers};
 
 /// Larger buffers are not kept for the next picture, so that one huge picture does not occupy memory forever.
 const MAX_REUSED_BYTES: usize = 32 << 20;
@@ -30,37 +30,33 @@ enum Colors {
     Ycck,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct JpegBuffers {
-    markers: Markers,
-    /// Copy of the file, reduced to the image.
-    alone: Vec<u8>,
-}
-
-pub(super) fn decode(bytes: &[u8], memory: &mut JpegBuffers, image: &mut Image) -> Result<(), DecodeError> {
-    let JpegBuffers { markers, alone } = memory;
+pub(super) fn decode(bytes: &[u8], memory: &mut Decoder, image: &mut Image) -> Result<(), DecodeError> {
+    let Decoder { markers, alone } = memory;
     markers.read(bytes)?;
     let frame = markers.frame.as_ref().ok_or(DecodeError::Truncated)?;
-    let size = buffer_size(frame.width, frame.height)?;
+    let size = image.set_size(frame.width, frame.height)?;
     let colors = colors(markers, frame)?;
-    let is_rare = frame.is_rare(markers.n_scans);
-    let _turn = afford(frame.memory(is_rare), bytes, (frame.width, frame.height))?;
+    let _turn = image.afford(frame.memory(markers.n_scans), bytes)?;
     let pixels = &mut image.pixels;
     // Where a file ends early, the picture must be black, not show the previous picture.
     pixels.clear();
     if pixels.capacity() > MAX_REUSED_BYTES.max(size) {
         pixels.shrink_to(size);
     }
-    if is_rare {
-        markers.image_alone(bytes, rare_transform(colors), alone);
-        decode_rare(alone, colors, size, pixels)?;
-    } else {
-        markers.image_alone(bytes, common_transform(colors), alone);
-        pixels.resize(size, 0);
-        decode_common(alone, common_space(colors, frame), pixels)?;
+    if frame.is_rare(markers.n_scans) {
+        markers.image_alone(bytes, adobe_transform(colors), alone);
+        return decode_rare(alone, colors, size, pixels);
     }
-    (image.width, image.height) = (frame.width, frame.height);
-    Ok(())
+    // zune-jpeg does not recognise plain RGB by the Adobe marker. Without a marker, it passes three components
+    // through if YCbCr is requested.
+    let transform = adobe_transform(colors).filter(|_| frame.components.len() == 4);
+    let space = match colors {
+        Colors::Rgb if !frame.is_named_rgb() => ColorSpace::YCbCr,
+        _ => ColorSpace::RGB,
+    };
+    markers.image_alone(bytes, transform, alone);
+    pixels.resize(size, 0);
+    decode_common(alone, space, pixels)
 }
 
 /// Distinguishes JPEGs by their number of components. A truncated file is still a JPEG.
@@ -90,24 +86,6 @@ fn colors(markers: &Markers, frame: &Frame) -> Result<Colors, DecodeError> {
     }
 }
 
-/// Adobe transform to write for zune-jpeg, which does not recognise plain RGB by this marker. Without a
-/// marker, it passes three components through if [`common_space`] requests YCbCr.
-fn common_transform(colors: Colors) -> Option<u8> {
-    match colors {
-        Colors::Grey | Colors::Rgb | Colors::YCbCr => None,
-        Colors::Cmyk => Some(0),
-        Colors::Ycck => Some(2),
-    }
-}
-
-fn common_space(colors: Colors, frame: &Frame) -> ColorSpace {
-    if colors == Colors::Rgb && !frame.is_named_rgb() {
-        ColorSpace::YCbCr
-    } else {
-        ColorSpace::RGB
-    }
-}
-
 fn decode_common(image: &[u8], space: ColorSpace, pixels: &mut [u8]) -> Result<(), DecodeError> {
     let options = DecoderOptions::default()
         .set_strict_mode(true)
@@ -118,7 +96,7 @@ fn decode_common(image: &[u8], space: ColorSpace, pixels: &mut [u8]) -> Result<(
     decoder.decode_into(pixels).map_err(DecodeError::Jpeg)
 }
 
-fn rare_transform(colors: Colors) -> Option<u8> {
+fn adobe_transform(colors: Colors) -> Option<u8> {
     match colors {
         Colors::Grey => None,
         Colors::Rgb | Colors::Cmyk => Some(0),
@@ -139,10 +117,7 @@ fn decode_rare(image: &[u8], colors: Colors, size: usize, rgb: &mut Vec<u8>) -> 
             rgb.extend(pixels.as_chunks().0.iter().flat_map(|&ink| rgb_of(ink)));
         }
     }
-    if rgb.len() != size {
-        return Err(DecodeError::Truncated);
-    }
-    Ok(())
+    (rgb.len() == size).then_some(()).ok_or(DecodeError::Truncated)
 }
 
 /// Converts cyan, magenta, yellow and black by Pillow's formula, including its rounding.
@@ -150,8 +125,7 @@ fn rgb_of([c, m, y, k]: [u8; 4]) -> [u8; 3] {
     let paper = 255 - k;
     [c, m, y].map(|ink| {
         let product = u32::from(ink) * u32::from(paper) + 128;
-        paper
-            - u8::try_from(((product >> 8) + product) >> 8)
-                .expect("a 255th of a product of two bytes is a byte")
+        // A 255th of a product of two bytes is a byte.
+        paper - (((product >> 8) + product) >> 8) as u8
     })
 }

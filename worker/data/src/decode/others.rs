@@ -3,34 +3,29 @@
 //!
 //! Transparency is dropped, not blended. Of an animation, the first picture is used.
 
-use std::io::Cursor;
+use std::io::{Cursor, ErrorKind};
 
 use image::{DynamicImage, ImageDecoder, ImageError, ImageFormat, ImageReader, Limits};
 
-use super::{DecodeError, Image, afford, buffer_size};
+use super::{DecodeError, Image};
 
-pub(super) fn decode(bytes: &[u8], format: ImageFormat) -> Result<Image, DecodeError> {
+pub(super) fn decode(bytes: &[u8], format: ImageFormat, image: &mut Image) -> Result<(), DecodeError> {
     let mut reader = ImageReader::with_format(Cursor::new(bytes), format);
     // `afford` limits the memory.
     reader.limits(Limits::no_limits());
     let decoder = reader.into_decoder().map_err(error)?;
     let (width, height) = decoder.dimensions();
-    let size = buffer_size(width, height)?;
+    let size = image.set_size(width, height)?;
     let needed = decoder.total_bytes() + size as u64;
-    let _turn = afford(needed, bytes, (width, height))?;
+    let _turn = image.afford(needed, bytes)?;
     let pixels = DynamicImage::from_decoder(decoder).map_err(error)?.into_rgb8();
-    Ok(Image {
-        width,
-        height,
-        pixels: pixels.into_raw(),
-    })
+    image.pixels = pixels.into_raw();
+    Ok(())
 }
 
 fn error(error: ImageError) -> DecodeError {
     match error {
-        ImageError::IoError(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
-            DecodeError::Truncated
-        }
+        ImageError::IoError(error) if error.kind() == ErrorKind::UnexpectedEof => DecodeError::Truncated,
         error => DecodeError::Other(error),
     }
 }

@@ -11,15 +11,11 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
-use super::columns::{FolderTimes, IndexBytes, IndexColumns, IndexDraft};
-use super::mapped::Mapped;
-use super::walk;
-use crate::parallel::{self, IO_THREADS};
+use super::{IndexColumns, map_file, walk};
 use crate::spot_check::spread;
-use crate::temp_file;
+use crate::{parallel, temp_file};
 
 /// Coarsest resolution of file times. A later change within this period may leave a folder's times unchanged.
 const COARSEST_TIMES: Duration = Duration::from_secs(2);
@@ -39,48 +35,32 @@ const PREFIX_HALF_WRITTEN: &str = ".index-";
 #[derive(Clone, Debug)]
 pub struct Cache {
     folder: Option<PathBuf>,
-    coarsest: Duration,
+    pub(super) coarsest: Duration,
 }
 
 impl Cache {
     /// Uses `M2T_CACHE`, or else `m2t` in `XDG_CACHE_HOME` or `~/.cache`. No cache if `M2T_CACHE` is empty.
     pub fn usual() -> Self {
         let named = |name: &str| std::env::var_os(name).map(PathBuf::from);
-        let folder = match named("M2T_CACHE") {
+        Self::new(match named("M2T_CACHE") {
             Some(folder) => Some(folder).filter(|folder| !folder.as_os_str().is_empty()),
             // The XDG specification requires a relative path to be ignored.
             None => named("XDG_CACHE_HOME")
                 .filter(|folder| folder.is_absolute())
                 .or_else(|| named("HOME").map(|home| home.join(".cache")))
                 .map(|folder| folder.join("m2t")),
-        };
-        Self {
-            folder,
-            coarsest: COARSEST_TIMES,
-        }
-    }
-
-    /// Uses `folder`, which is created when the first index is stored.
-    pub fn at(folder: &Path) -> Self {
-        Self {
-            folder: Some(folder.to_owned()),
-            coarsest: COARSEST_TIMES,
-        }
+        })
     }
 
     pub fn none() -> Self {
-        Self {
-            folder: None,
-            coarsest: COARSEST_TIMES,
-        }
+        Self::new(None)
     }
 
-    /// Assumes that the file system's times are exact, so that tests need not wait.
-    #[cfg(test)]
-    pub(crate) fn exact(folder: &Path) -> Self {
+    /// The folder is created when the first index is stored.
+    pub(super) fn new(folder: Option<PathBuf>) -> Self {
         Self {
-            coarsest: Duration::ZERO,
-            ..Self::at(folder)
+            folder,
+            coarsest: COARSEST_TIMES,
         }
     }
 
@@ -89,24 +69,14 @@ impl Cache {
         // The name depends on the machine, because home folders are often shared. Another machine with other
         // data at this path would otherwise replace a mapped file and so kill the processes that read it.
         let machine = fs::read("/proc/sys/kernel/hostname").unwrap_or_default();
-        let mut hasher = blake3::Hasher::new();
-        hasher
-            .update(RULES)
-            .update(&machine)
-            .update(b"\0")
-            .update(data.as_os_str().as_bytes());
-        let name = hasher.finalize().to_hex();
-        Some(
-            self.folder
-                .as_ref()?
-                .join(format!("{PREFIX}{}{SUFFIX}", &name[..24])),
-        )
+        let hash = blake3::hash(&[RULES, &machine, b"\0", data.as_os_str().as_bytes()].concat());
+        let name = format!("{PREFIX}{}{SUFFIX}", &hash.to_hex()[..24]);
+        Some(self.folder.as_ref()?.join(name))
     }
 
     pub(super) fn find(&self, data: &Path) -> Option<IndexColumns> {
-        let path = self.file_of(data)?;
-        let file = File::open(&path).ok()?;
-        let columns = IndexColumns::parse(IndexBytes::Mapped(Mapped::of(&file).ok()?)).ok()?;
+        let file = File::open(self.file_of(data)?).ok()?;
+        let columns = IndexColumns::parse(map_file(&file).ok()?).ok()?;
         if columns.root() != data || !self.is_as_walked(&columns) {
             return None;
         }
@@ -116,63 +86,38 @@ impl Cache {
     }
 
     fn is_as_walked(&self, columns: &IndexColumns) -> bool {
-        let coarsest = u64::try_from(self.coarsest.as_nanos()).unwrap_or(u64::MAX);
-        let settled = columns.walked_at().saturating_sub(coarsest);
-        let folders: Vec<_> = columns.folders().collect();
-        let next = AtomicUsize::new(0);
-        let changed = parallel::gather(IO_THREADS.min(folders.len().div_ceil(64)), || {
-            while let Some((folder, then)) = folders.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let now = walk::stamp(&columns.root().join(folder));
-                if !now.is_ok_and(|now| now == *then && is_before(now, settled)) {
-                    next.store(folders.len(), Ordering::Relaxed);
-                    return vec![()];
-                }
-            }
-            Vec::new()
+        let settled = Duration::from_nanos(columns.walked_at).saturating_sub(self.coarsest);
+        let settled = [settled.as_secs().cast_signed(), settled.subsec_nanos().into()];
+        let metadata = |path: &Path| fs::metadata(columns.root().join(path)).map_err(drop);
+        let same_times = parallel::io(columns.folders(), |(folder, then)| {
+            let is_old = walk::times(&metadata(folder)?) == then && then.iter().all(|time| *time < settled);
+            is_old.then_some(()).ok_or(())
         });
-        changed.is_empty() && !folders.is_empty() && has_old_sizes(columns)
+        let n = columns.n_samples().min(SAMPLED);
+        let same_size = |number| {
+            let entry = columns.entry(spread(number, n, columns.n_samples()));
+            let is_old = metadata(&entry.path())?.len() == entry.size;
+            is_old.then_some(()).ok_or(())
+        };
+        columns.folders().len() > 0 && same_times.is_ok() && parallel::io(0..n, same_size).is_ok()
     }
 
     /// Stores an index and returns it as mapped from the file. Writes under a temporary name and renames, so
     /// that concurrent writers do not harm each other; the last one wins.
-    pub(super) fn keep(&self, data: &Path, draft: &mut IndexDraft) -> io::Result<IndexColumns> {
-        draft.root = data.as_os_str().as_bytes().to_owned();
-        self.keep_finished(data, &draft.finish())
-    }
-
-    pub(crate) fn keep_finished(&self, data: &Path, columns: &IndexColumns) -> io::Result<IndexColumns> {
+    pub(super) fn keep(&self, columns: &IndexColumns) -> io::Result<IndexColumns> {
         let none = || io::Error::new(io::ErrorKind::NotFound, "no cache folder is set");
-        let path = self.file_of(data).ok_or_else(none)?;
+        let path = self.file_of(columns.root()).ok_or_else(none)?;
         let folder = path.parent().ok_or_else(none)?;
         fs::create_dir_all(folder)?;
         remove_unused(folder, &path);
         let mut beside = temp_file::create(folder, PREFIX_HALF_WRITTEN)?;
-        beside.write_all(columns.as_bytes())?;
+        beside.write_all(&columns.bytes)?;
         // Mapped before the rename, so that it is this index even if another process replaces the file
         // meanwhile. `parse` verifies what the disk stored.
-        let kept = IndexColumns::parse(IndexBytes::Mapped(Mapped::of(beside.as_file())?))
-            .map_err(io::Error::other)?;
+        let kept = IndexColumns::parse(map_file(beside.as_file())?).map_err(io::Error::other)?;
         beside.persist(&path)?;
         Ok(kept)
     }
-}
-
-fn has_old_sizes(columns: &IndexColumns) -> bool {
-    let n_samples = columns.n_samples();
-    let n = n_samples.min(SAMPLED);
-    let is_old = |number: u64| {
-        let entry = columns.entry(spread(number, n, n_samples));
-        let found = fs::metadata(columns.root().join(entry.path()));
-        found.is_ok_and(|found| found.len() == entry.size)
-    };
-    let all = parallel::map(IO_THREADS, n, || (), |(), number| is_old(number));
-    all.into_iter().all(|is_old| is_old)
-}
-
-/// Whether both times of a folder lie before `limit`, in nanoseconds since 1970.
-fn is_before(FolderTimes([mtime, mtime_nanos, ctime, ctime_nanos]): FolderTimes, limit: u64) -> bool {
-    let nanoseconds = |s: i64, nanos: i64| i128::from(s) * 1_000_000_000 + i128::from(nanos);
-    nanoseconds(mtime, mtime_nanos).max(nanoseconds(ctime, ctime_nanos)) < i128::from(limit)
 }
 
 fn remove_unused(folder: &Path, but: &Path) {

@@ -1,8 +1,10 @@
 //! What a data folder holds besides its samples, and how to tell people about it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::path::PathBuf;
+
+use m2t_common::counted;
 
 /// Folders that operating systems and network storage create.
 const OF_SYSTEMS: [&str; 13] = [
@@ -28,13 +30,13 @@ const MAX_KINDS: usize = 8;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeftOut {
     /// Hidden folders, and those that operating systems create.
-    pub folders: Vec<PathBuf>,
+    pub folders: BTreeSet<PathBuf>,
     /// Files that are not images of a known format.
-    pub files: Vec<PathBuf>,
+    pub files: BTreeSet<PathBuf>,
     /// Images beside the class folders.
-    pub beside: Vec<PathBuf>,
+    pub beside: BTreeSet<PathBuf>,
     /// Symbolic links without a target, and those that lead in a circle.
-    pub links: Vec<PathBuf>,
+    pub links: BTreeSet<PathBuf>,
 }
 
 pub(super) fn is_of_system(name: &OsStr) -> bool {
@@ -42,60 +44,36 @@ pub(super) fn is_of_system(name: &OsStr) -> bool {
 }
 
 impl LeftOut {
-    pub(super) fn append(&mut self, mut more: Self) {
-        self.folders.append(&mut more.folders);
-        self.files.append(&mut more.files);
-        self.beside.append(&mut more.beside);
-        self.links.append(&mut more.links);
-    }
-
-    pub(super) fn sort(&mut self) {
-        for paths in [
-            &mut self.folders,
-            &mut self.files,
-            &mut self.beside,
-            &mut self.links,
-        ] {
-            paths.sort();
-        }
+    pub(super) fn append(&mut self, more: Self) {
+        self.folders.extend(more.folders);
+        self.files.extend(more.files);
+        self.beside.extend(more.beside);
+        self.links.extend(more.links);
     }
 
     /// Describes each kind of entry in a sentence, with numbers and names.
     pub(super) fn notes(&self) -> Vec<String> {
-        let mut notes = Vec::new();
-        if !self.folders.is_empty() {
-            let names = counted(self.folders.iter().filter_map(|path| path.file_name()));
-            notes.push(format!(
-                "ignoring hidden folders and those of operating systems: {names}"
-            ));
-        }
-        if !self.files.is_empty() {
-            let extension = |path: &PathBuf| path.extension().unwrap_or_default().to_ascii_lowercase();
-            let kinds = counted(self.files.iter().map(extension));
-            notes.push(format!(
-                "ignoring files that are not JPEG, PNG, WebP or BMP, by extension: {kinds}"
-            ));
-        }
-        if let [first, ..] = &*self.beside {
-            notes.push(format!(
-                "ignoring {} beside the class folders, such as {}; move them into a class folder to use them",
-                number(self.beside.len(), "image"),
-                first.display()
-            ));
-        }
-        if let [first, ..] = &*self.links {
-            notes.push(format!(
-                "skipping {} without a target, such as {}; m2t data check lists them all",
-                number(self.links.len(), "symbolic link"),
-                first.display()
-            ));
-        }
-        notes
+        let extension = |path: &PathBuf| path.extension().unwrap_or_default().to_ascii_lowercase();
+        let folders = tally(self.folders.iter().filter_map(|path| path.file_name()))
+            .map(|names| format!("ignoring hidden folders and those of operating systems: {names}"));
+        let files = tally(self.files.iter().map(extension)).map(|kinds| {
+            format!("ignoring files that are not JPEG, PNG, WebP or BMP, by extension: {kinds}")
+        });
+        let beside = self.beside.first().map(|first| {
+            let (images, first) = (counted(self.beside.len() as u64, "image"), first.display());
+            let advice = "move them into a class folder to use them";
+            format!("ignoring {images} beside the class folders, such as {first}; {advice}")
+        });
+        let links = self.links.first().map(|first| {
+            let (links, first) = (counted(self.links.len() as u64, "symbolic link"), first.display());
+            format!("skipping {links} without a target, such as {first}; m2t data check lists them all")
+        });
+        [folders, files, beside, links].into_iter().flatten().collect()
     }
 }
 
 /// Counts equal names, the most frequent first: "tif (3), txt (1)".
-fn counted(names: impl Iterator<Item = impl AsRef<OsStr>>) -> String {
+fn tally(names: impl Iterator<Item = impl AsRef<OsStr>>) -> Option<String> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for name in names {
         let name = name.as_ref().to_string_lossy();
@@ -104,18 +82,10 @@ fn counted(names: impl Iterator<Item = impl AsRef<OsStr>>) -> String {
     }
     let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|(_, n)| std::cmp::Reverse(*n));
-    let rest: usize = counts.iter().skip(MAX_KINDS).map(|(_, n)| n).sum();
-    let mut each: Vec<String> = counts
-        .iter()
-        .take(MAX_KINDS)
-        .map(|(name, n)| format!("{name} ({n})"))
-        .collect();
-    if rest > 0 {
-        each.push(format!("others ({rest})"));
+    if counts.len() > MAX_KINDS {
+        let rest = counts.drain(MAX_KINDS..).map(|(_, n)| n).sum();
+        counts.push(("others".to_owned(), rest));
     }
-    each.join(", ")
-}
-
-fn number(n: usize, what: &str) -> String {
-    format!("{n} {what}{}", if n == 1 { "" } else { "s" })
+    let each = counts.iter().map(|(name, n)| format!("{name} ({n})"));
+    each.reduce(|list, next| format!("{list}, {next}"))
 }

@@ -7,29 +7,15 @@
 
 use std::fs::File;
 use std::io;
-use std::ops::Deref;
 
+use bytes::Bytes;
 use memmap2::Mmap;
 
-#[derive(Debug)]
-pub(crate) struct Mapped(Mmap);
-
-impl Mapped {
-    /// Maps a whole file. The mapping remains valid after `file` is closed.
-    pub(crate) fn of(file: &File) -> io::Result<Self> {
-        // SAFETY: the bytes must not change while they are mapped. m2t maps a file only after writing it
-        // completely, never writes to it again, and replaces it only by a rename, which leaves the mapped
-        // content intact. The names of cache files depend on the machine, so no other machine replaces one on
-        // a shared disk. A user who edits such a file breaks this, like one who edits a running program.
-        let map = unsafe { Mmap::map(file) }?;
-        Ok(Self(map))
-    }
-}
-
-impl Deref for Mapped {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        &self.0
-    }
+/// Maps a whole file. The mapping remains valid after `file` is closed.
+pub(crate) fn map_file(file: &File) -> io::Result<Bytes> {
+    // SAFETY: the bytes must not change while they are mapped. m2t maps a file only after writing it
+    // completely, never writes to it again, and replaces it only by a rename, which leaves the mapped
+    // content intact. The names of cache files depend on the machine, so no other machine replaces one on
+    // a shared disk. A user who edits such a file breaks this, like one who edits a running program.
+    unsafe { Mmap::map(file) }.map(Bytes::from_owner)
 }

@@ -7,6 +7,19 @@ use std::fs;
 
 use super::*;
 
+impl Cache {
+    fn at(folder: &Path) -> Self {
+        Self::new(Some(folder.to_owned()))
+    }
+
+    /// Assumes that the file system's times are exact, so that tests need not wait.
+    fn exact(folder: &Path) -> Self {
+        let mut cache = Self::at(folder);
+        cache.coarsest = std::time::Duration::ZERO;
+        cache
+    }
+}
+
 /// Creates a folder with these files. The size of a file is its position in the list.
 fn folder(files: &[&str]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
@@ -245,7 +258,7 @@ fn links_are_followed_and_broken_ones_named() {
     let broken = [
         "a/2.jpg", "a/3.jpg", "a/circle", "b/2.jpg", "b/3.jpg", "b/circle", "c", "d",
     ];
-    assert_eq!(index.left_out().unwrap().links, broken.map(PathBuf::from));
+    assert_eq!(index.left_out().unwrap().links, broken.map(PathBuf::from).into());
     assert!(index.notes(dir.path())[0].contains("8 symbolic links"));
 }
 

@@ -1,20 +1,19 @@
 //! Walks a data folder in parallel: a network file system answers slowly, but many requests at once.
 
-use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, Metadata};
 use std::io;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::iter::repeat;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::IndexError;
-use super::columns::{FolderTimes, IndexDraft, Texts};
+use super::columns::{DraftFile, FolderTimes, IndexDraft};
 use super::left_out::{LeftOut, is_of_system};
 use crate::decode::ImageKind;
-use crate::parallel::{self, IO_THREADS};
+use crate::parallel;
+use crate::parts::{Part, PartName};
 
 /// Number of files whose sizes a thread reads before it claims the next ones.
 const FILES_A_CLAIM: usize = 256;
@@ -22,127 +21,107 @@ const FILES_A_CLAIM: usize = 256;
 /// File in the output folder of each run. With `--data .`, that folder lies among the images.
 const MARK_OF_RUNS: &str = ".probe";
 
-/// The images of a data folder by name, without their sizes.
-#[derive(Default)]
-pub(super) struct Listed {
-    /// Sorted by name. Images without class folders belong to one class without a name.
-    classes: BTreeMap<String, Texts>,
-    /// Each folder, relative to the root, with its times before it was read.
-    folders: Vec<(PathBuf, FolderTimes)>,
-    pub(super) left_out: LeftOut,
-}
-
 /// Indexes the images below `root`. The order does not depend on the threads' timing.
 pub(super) fn walk(root: &Path) -> Result<IndexDraft, IndexError> {
     // Taken before anything is read, so that changes during the walk are detected.
     let began = SystemTime::now().duration_since(UNIX_EPOCH);
-    let listed = list(root)?;
-    let mut draft = IndexDraft::default();
+    let (mut draft, left_out) = list(root)?;
     draft.walked_at = began.map_or(0, |now| u64::try_from(now.as_nanos()).unwrap_or(u64::MAX));
-    draft.notes = listed.left_out.notes();
-    for (name, files) in &listed.classes {
-        draft.push_class(name);
-        draft.push_files(files);
-    }
-    for (folder, times) in listed.folders {
-        draft.folders.push(folder.as_os_str().as_bytes());
-        draft.stamps.push(times);
-    }
-    let sizes = sizes(root, &draft)?;
-    *draft.sizes_mut() = sizes;
+    draft.notes = left_out.notes();
+    let classes = draft.classes.iter_mut();
+    let claims = classes.flat_map(|(name, files)| files.chunks_mut(FILES_A_CLAIM).zip(repeat(name)));
+    parallel::io(claims, |(files, class)| {
+        for file in files {
+            let path = root.join(class).join(&file.below);
+            file.size = fs::metadata(&path).map_err(unreadable(&path))?.len();
+        }
+        Ok(())
+    })?;
     Ok(draft)
 }
 
-/// Lists the images of each class folder or, if no folder holds an image, those directly in `root`.
-pub(super) fn list(root: &Path) -> Result<Listed, IndexError> {
-    let mut whole = Walker::new(root);
-    let top = whole.read(Path::new(""))?;
+/// Lists the images of each class folder or, if no folder holds an image, those directly in `root`. Leaves
+/// their sizes at 0.
+pub(super) fn list(root: &Path) -> Result<(IndexDraft, LeftOut), IndexError> {
+    let mut top = Walker::new(root, Path::new(""));
     let mut names = Vec::new();
-    for name in top.folders {
+    for name in top.read(Path::new(""))? {
         let path = root.join(&name);
         names.push(name.into_string().map_err(|_| IndexError::Name(path))?);
     }
-    names.sort();
-    let of_class = |class: u64| -> Result<Walker<'_>, IndexError> {
-        let mut walker = Walker::new(root);
-        walker.ancestors.clone_from(&whole.ancestors);
-        walker.collect(Path::new(&names[class as usize]), Path::new(""))?;
-        Ok(walker)
-    };
-    let walked = parallel::map(IO_THREADS, names.len() as u64, || (), |(), class| of_class(class));
-    let walked = walked.into_iter().collect::<Result<Vec<_>, IndexError>>()?;
-
-    let mut listed = Listed::default();
-    let (images, others): (Vec<_>, _) = top.files.into_iter().partition(|name| is_image(name.as_ref()));
-    whole.left_out.files.extend(others.into_iter().map(PathBuf::from));
+    let mut walked = parallel::io(names.iter(), |name| {
+        let mut walker = Walker::new(root, name.as_ref());
+        walker.ancestors.clone_from(&top.ancestors);
+        walker.collect(Path::new(""))
+    })?;
     let has_classes = walked.iter().any(|walker| !walker.files.is_empty());
-    // A folder that holds only what is left out, such as the outputs of runs, is no class.
-    let is_empty = |walker: &Walker<'_>| walker.files.is_empty() && walker.left_out.folders.is_empty();
-    if !has_classes && !images.is_empty() {
-        whole.files = images.into_iter().map(OsString::into_vec).collect();
-        listed.classes.insert(String::new(), whole.sorted());
-    } else if let Some(empty) = walked.iter().position(is_empty) {
-        return Err(IndexError::EmptyClass(root.join(&names[empty])));
-    } else if !has_classes {
-        return Err(IndexError::NoImage(root.to_owned()));
-    } else {
-        whole
-            .left_out
-            .beside
-            .extend(images.into_iter().map(PathBuf::from));
+    if has_classes {
+        top.left_out.beside = top.files.drain(..).map(|file| file.below.into()).collect();
     }
-    listed.folders = whole.folders;
-    listed.left_out = whole.left_out;
-    for (name, mut walker) in names.into_iter().zip(walked) {
-        if !walker.files.is_empty() {
-            listed.classes.insert(name, walker.sorted());
+    if top.files.is_empty() {
+        // A folder that holds only what is left out, such as the outputs of runs, is no class.
+        let is_empty = |walker: &&Walker<'_>| walker.files.is_empty() && walker.left_out.folders.is_empty();
+        if let Some(empty) = walked.iter().find(is_empty) {
+            return Err(IndexError::EmptyClass(root.join(empty.class)));
+        } else if !has_classes {
+            return Err(IndexError::NoImage(root.to_owned()));
         }
-        listed.folders.append(&mut walker.folders);
-        listed.left_out.append(walker.left_out);
     }
-    listed.left_out.sort();
-    Ok(listed)
+    walked.insert(0, top);
+    let (mut draft, mut left_out) = (IndexDraft::default(), LeftOut::default());
+    for mut walker in walked {
+        if !walker.files.is_empty() {
+            walker.files.sort_unstable();
+            let name = walker.class.display().to_string();
+            draft.classes.insert(name, walker.files);
+        }
+        draft.folders.extend(walker.folders);
+        left_out.append(walker.left_out);
+    }
+    Ok((draft, left_out))
 }
 
-/// Returns the names of the folders in `root` that may hold images, sorted.
-pub(super) fn folders(root: &Path) -> Result<Vec<OsString>, IndexError> {
-    let mut folders = Walker::new(root).read(Path::new(""))?.folders;
-    folders.sort();
-    Ok(folders)
+/// Returns the folder `train` in `root` if `root` holds the parts of a data set instead of classes.
+pub(super) fn training_part(root: &Path) -> Result<Option<PathBuf>, IndexError> {
+    let part = |name: &OsString| PartName::parse(&name.to_string_lossy());
+    let folders = Walker::new(root, Path::new("")).read(Path::new(""))?;
+    let (parts, others): (Vec<_>, Vec<_>) = folders.into_iter().partition(|name| part(name).is_some());
+    let names: Vec<PartName> = parts.iter().filter_map(part).collect();
+    let training = names.iter().position(|name| name.part == Part::Training);
+    let is_alike = |name: &&PartName| name.data_set == names[training.unwrap_or(0)].data_set;
+    if names.len() != 1 && names.iter().filter(is_alike).count() < 2 {
+        return Ok(None);
+    }
+    // Folders with annotations may lie beside the parts. Classes may be called "train" or "test", too.
+    for other in others {
+        let walker = Walker::new(root, other.as_ref()).collect(Path::new(""))?;
+        if !walker.files.is_empty() {
+            return Ok(None);
+        }
+    }
+    let training = training.ok_or_else(|| IndexError::NoTrainingPart {
+        root: root.to_owned(),
+        names: parts.join(OsStr::new(", ")).display().to_string(),
+    })?;
+    Ok(Some(root.join(&parts[training])))
 }
-
-/// Whether an image lies anywhere in the folder `name` of `root`.
-pub(super) fn holds_images(root: &Path, name: &OsStr) -> Result<bool, IndexError> {
-    let mut walker = Walker::new(root);
-    walker.collect(Path::new(name), Path::new(""))?;
-    Ok(!walker.files.is_empty())
-}
-
-/// Device and inode.
-type FolderId = (u64, u64);
 
 /// Reads the folders of one class.
 struct Walker<'a> {
     root: &'a Path,
-    /// The folders above the one being read, to detect links that lead in a circle.
-    ancestors: Vec<FolderId>,
+    class: &'a Path,
+    /// Device and inode of the folders above the one being read, to detect links that lead in a circle.
+    ancestors: Vec<(u64, u64)>,
     folders: Vec<(PathBuf, FolderTimes)>,
-    /// Images, relative to the class folder.
-    files: Vec<Vec<u8>>,
+    files: Vec<DraftFile>,
     left_out: LeftOut,
 }
 
-/// Names of the entries of a folder that may belong to the data set.
-#[derive(Default)]
-struct Entries {
-    folders: Vec<OsString>,
-    files: Vec<OsString>,
-}
-
 impl<'a> Walker<'a> {
-    fn new(root: &'a Path) -> Self {
+    fn new(root: &'a Path, class: &'a Path) -> Self {
         Self {
             root,
+            class,
             ancestors: Vec::new(),
             folders: Vec::new(),
             files: Vec::new(),
@@ -151,76 +130,62 @@ impl<'a> Walker<'a> {
     }
 
     /// Adds the images in the folder `below` of a class, and in the folders below it.
-    fn collect(&mut self, class: &Path, below: &Path) -> Result<(), IndexError> {
-        let folder = class.join(below);
-        let entries = self.read(&folder)?;
-        for name in entries.files {
-            if is_image(name.as_ref()) {
-                self.files.push(below.join(name).into_os_string().into_vec());
-            } else {
-                self.left_out.files.push(folder.join(name));
-            }
-        }
-        for name in entries.folders {
-            self.collect(class, &below.join(name))?;
+    fn collect(mut self, below: &Path) -> Result<Self, IndexError> {
+        for name in self.read(below)? {
+            self = self.collect(&below.join(name))?;
         }
         self.ancestors.pop();
-        Ok(())
+        Ok(self)
     }
 
-    /// Reads one folder, which becomes the last ancestor.
-    fn read(&mut self, folder: &Path) -> Result<Entries, IndexError> {
-        let at = self.root.join(folder);
-        let error = |source| unreadable(&at, source);
-        let found = fs::metadata(&at).map_err(error)?;
-        self.folders.push((folder.to_owned(), times(&found)));
-        self.ancestors.push(id(&found));
-        let mut entries = Entries::default();
-        for entry in fs::read_dir(&at).map_err(error)? {
-            let entry = entry.map_err(error)?;
+    /// Adds the images in one folder, which becomes the last ancestor. Returns the names of the folders in it
+    /// that may hold images, sorted.
+    fn read(&mut self, below: &Path) -> Result<Vec<OsString>, IndexError> {
+        let folder = self.class.join(below);
+        let at = self.root.join(&folder);
+        let found = fs::metadata(&at).map_err(unreadable(&at))?;
+        self.ancestors.push((found.dev(), found.ino()));
+        let (mut folders, mut files) = (Vec::new(), Vec::new());
+        for entry in fs::read_dir(&at).map_err(unreadable(&at))? {
+            let entry = entry.map_err(unreadable(&at))?;
+            let failed = |source| unreadable(&entry.path())(source);
             // Most file systems return the type together with the name. Only a link needs another request.
-            let kind = entry
-                .file_type()
-                .map_err(|source| unreadable(&entry.path(), source))?;
+            let kind = entry.file_type().map_err(failed)?;
             let name = entry.file_name();
             if name == MARK_OF_RUNS {
-                self.folders.pop();
-                self.left_out.folders.push(folder.to_owned());
-                return Ok(Entries::default());
+                self.left_out.folders.insert(folder);
+                return Ok(Vec::new());
             }
             let is_hidden = name.as_encoded_bytes().starts_with(b".");
-            let is_folder = if is_hidden || !kind.is_symlink() {
-                kind.is_dir()
-            } else {
-                match fs::metadata(entry.path()) {
-                    Ok(found) if !self.ancestors.contains(&id(&found)) => found.is_dir(),
-                    Err(source) if !leads_nowhere(&source) => {
-                        return Err(unreadable(&entry.path(), source));
-                    }
-                    _ => {
-                        self.left_out.links.push(folder.join(name));
-                        continue;
-                    }
+            let target = (kind.is_symlink() && !is_hidden).then(|| fs::metadata(entry.path()));
+            let is_folder = match target {
+                None => kind.is_dir(),
+                Some(Ok(found)) if !self.ancestors.contains(&(found.dev(), found.ino())) => found.is_dir(),
+                Some(Err(source)) if !leads_nowhere(&source) => return Err(failed(source)),
+                Some(_) => {
+                    self.left_out.links.insert(folder.join(name));
+                    continue;
                 }
             };
             if is_folder && (is_hidden || is_of_system(&name)) {
-                self.left_out.folders.push(folder.join(name));
+                self.left_out.folders.insert(folder.join(name));
             } else if is_folder {
-                entries.folders.push(name);
+                folders.push(name);
             } else if !is_hidden {
-                entries.files.push(name);
+                files.push(name);
             }
         }
-        Ok(entries)
-    }
-
-    fn sorted(&mut self) -> Texts {
-        self.files.sort_unstable();
-        let mut files = Texts::default();
-        for file in self.files.drain(..) {
-            files.push(&file);
+        for name in files {
+            if is_image(name.as_ref()) {
+                let below = below.join(name).into();
+                self.files.push(DraftFile { below, size: 0 });
+            } else {
+                self.left_out.files.insert(folder.join(name));
+            }
         }
-        files
+        self.folders.push((folder, times(&found)));
+        folders.sort();
+        Ok(folders)
     }
 }
 
@@ -230,62 +195,19 @@ fn leads_nowhere(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(circular)
 }
 
-fn id(found: &Metadata) -> FolderId {
-    (found.dev(), found.ino())
+pub(super) fn times(of: &Metadata) -> FolderTimes {
+    [[of.mtime(), of.mtime_nsec()], [of.ctime(), of.ctime_nsec()]]
 }
 
-fn times(found: &Metadata) -> FolderTimes {
-    FolderTimes([
-        found.mtime(),
-        found.mtime_nsec(),
-        found.ctime(),
-        found.ctime_nsec(),
-    ])
-}
-
-pub(super) fn stamp(folder: &Path) -> io::Result<FolderTimes> {
-    fs::metadata(folder).map(|found| times(&found))
-}
-
-/// Reads the size of each file. If some files fail, returns the error of the first one in sample order.
-fn sizes(root: &Path, draft: &IndexDraft) -> Result<Vec<u64>, IndexError> {
-    let mut sizes = vec![0; draft.n_samples()];
-    let classes: Vec<(&[u8], std::ops::Range<usize>)> = draft.classes().collect();
-    let n_claims = sizes.len().div_ceil(FILES_A_CLAIM);
-    let claims = Mutex::new(sizes.chunks_mut(FILES_A_CLAIM).enumerate());
-    let failed = parallel::gather(IO_THREADS.min(n_claims), || {
-        loop {
-            let claim = claims.lock().unwrap_or_else(PoisonError::into_inner).next();
-            let Some((number, sizes)) = claim else {
-                return Vec::new();
-            };
-            for (sample, size) in (number * FILES_A_CLAIM..).zip(sizes) {
-                let class = classes.partition_point(|(_, samples)| samples.end <= sample);
-                let path = root
-                    .join(OsStr::from_bytes(classes[class].0))
-                    .join(OsStr::from_bytes(draft.below(sample)));
-                match fs::metadata(&path) {
-                    Ok(found) => *size = found.len(),
-                    Err(source) => return vec![(sample, unreadable(&path, source))],
-                }
-            }
-        }
-    });
-    match failed.into_iter().min_by_key(|(sample, _)| *sample) {
-        Some((_, error)) => Err(error),
-        None => Ok(sizes),
+fn unreadable(path: &Path) -> impl Fn(io::Error) -> IndexError {
+    move |source| IndexError::Read {
+        path: path.to_owned(),
+        source,
     }
 }
 
-fn unreadable(path: &Path, source: io::Error) -> IndexError {
-    let path = path.to_owned();
-    IndexError::Read { path, source }
-}
-
 pub(crate) fn is_image(path: &Path) -> bool {
-    use ImageKind::{Bmp, Jpeg, Png, Webp};
-    path.extension().is_some_and(|extension| {
-        let mut known = [Jpeg, Png, Webp, Bmp].into_iter().flat_map(ImageKind::extensions);
-        known.any(|known| extension.eq_ignore_ascii_case(known))
-    })
+    let kinds = [ImageKind::Jpeg, ImageKind::Png, ImageKind::Webp, ImageKind::Bmp];
+    path.extension()
+        .is_some_and(|extension| kinds.iter().any(|kind| kind.has_extension(extension)))
 }

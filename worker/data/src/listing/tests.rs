@@ -2,10 +2,11 @@
 
 use std::ffi::OsStr;
 use std::fs;
+use std::os::unix::ffi::OsStrExt;
 
 use super::*;
 
-fn listing(classes: &[&str], files: &[(&str, u64)]) -> Listing {
+fn listing(classes: &[&str], files: &[(&str, u64)]) -> IndexColumns {
     let class_of = |path: &str| {
         let class = classes
             .iter()
@@ -14,16 +15,17 @@ fn listing(classes: &[&str], files: &[(&str, u64)]) -> Listing {
     };
     let mut draft = IndexDraft::default();
     for (number, class) in classes.iter().enumerate() {
-        draft.push_class(class);
+        let listed = draft.classes.entry((*class).to_owned()).or_default();
         for (path, size) in files.iter().filter(|(path, _)| class_of(path) == number) {
-            draft.push_file(&path.as_bytes()[class.len() + 1..], *size);
+            let below = path[class.len() + 1..].into();
+            listed.push(DraftFile { below, size: *size });
         }
     }
-    Listing(Arc::new(draft.finish()))
+    draft.finish()
 }
 
-fn message(here: &Listing, there: &Listing) -> String {
-    here.differences(there).unwrap().to_string()
+fn message(here: &IndexColumns, there: &IndexColumns) -> String {
+    difference(here, there).unwrap()
 }
 
 #[test]
@@ -54,7 +56,7 @@ fn a_listing_survives_the_disk_with_any_name() {
     assert!(back.classes().eq(index.classes()));
     assert!(back.entries().eq(index.entries()));
     assert_eq!(back.facts(), index.facts());
-    assert_eq!(back.differences(&Listing::of(&index)), None);
+    assert_eq!(compare(&index, &to).unwrap(), None);
     assert_eq!(
         fs::read_dir(dir.path()).unwrap().count(),
         2,
@@ -103,7 +105,7 @@ fn damaged_listings_are_refused_with_their_place() {
 #[test]
 fn the_first_difference_is_told_with_how_many_there_are() {
     let base = listing(&["a", "b"], &[("a/1.jpg", 3), ("a/2.jpg", 4), ("b/1.jpg", 5)]);
-    assert_eq!(base.differences(&base), None);
+    assert_eq!(difference(&base, &base), None);
 
     let shorter = listing(&["a", "b"], &[("a/1.jpg", 3), ("b/1.jpg", 5)]);
     assert_eq!(message(&shorter, &base), "a/2.jpg is missing here");

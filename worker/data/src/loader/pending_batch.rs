@@ -5,188 +5,116 @@
 //! ```
 //! If a read hangs, a second thread claims the image. The first one to take the parts makes the image.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
+use m2t_common::Step;
 use m2t_common::sampler::Sample;
-use m2t_common::{Rank, Step};
 
-use super::precomputed::PrecomputedImages;
-use super::stages::StageTimes;
 use super::views::ViewPool;
-use super::{LoadError, LoaderSettings, RankViews, Replacement};
+use super::{Batch, LoadError, LoaderSettings, RankViews, Replacement, StageTimes};
 
 /// Memory for the two views of an image.
-pub(super) type Parts = [BytesMut; 2];
+type Parts = [BytesMut; 2];
 
-#[derive(Debug)]
+/// The images without precomputed features have a place each: rank by rank, in batch order.
 pub(super) struct PendingBatch {
+    pub(super) step: Step,
+    /// Their views are empty until the parts are joined.
+    ranks: Vec<RankViews>,
+    free: std::vec::IntoIter<ImageClaim>,
+    /// The memory of each image, until a thread takes it.
+    pub(super) waiting: Vec<Option<Parts>>,
+    finished: Vec<Option<FinishedImage>>,
+    /// Includes the images with precomputed features.
+    pub(super) n_finished: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ImageClaim {
     pub(super) step: Step,
     /// The epoch whose random views are used.
     pub(super) epoch: u64,
-    /// Samples of each rank, and their precomputed features.
-    ranks: Vec<(Vec<Sample>, Option<PrecomputedImages>)>,
-    batch_per_rank: usize,
-    /// The images of all ranks, rank by rank.
-    places: Vec<PendingImage>,
-    claimed: usize,
-    finished: usize,
-    replaced: BTreeMap<usize, Replacement>,
-    failed: BTreeMap<usize, LoadError>,
-    times: StageTimes,
+    pub(super) place: usize,
+    pub(super) sample: Sample,
 }
 
-#[derive(Debug)]
-enum PendingImage {
-    Waiting(Parts),
-    BeingWritten,
-    Done(Parts),
-    Failed,
-}
-
-#[derive(Debug)]
 pub(super) struct FinishedImage {
     pub(super) parts: Parts,
     pub(super) result: Result<Option<Replacement>, LoadError>,
     pub(super) times: StageTimes,
 }
 
-#[derive(Debug)]
-pub(super) struct CompletedBatch {
-    pub(super) step: Step,
-    pub(super) ranks: Vec<RankViews>,
-    pub(super) replaced: Vec<Replacement>,
-    pub(super) times: StageTimes,
-}
-
 impl PendingBatch {
     pub(super) fn new(step: Step, settings: &LoaderSettings, pool: &ViewPool) -> Self {
-        let sampler = &settings.shards;
-        let batch_per_rank = sampler.batch_per_rank as usize;
-        let view_size = settings.format.view_size(settings.pixels);
+        let (sampler, look) = (&settings.shards, settings.precomputed.0.as_ref());
+        let view_size = settings.element.view_size(settings.pixels);
         let epoch = settings.cycle.source_epoch(sampler.epoch(step));
-        let of_rank = |&rank: &Rank| {
-            let samples = sampler.samples(step, rank).1;
-            let precomputed = settings.precomputed.get(epoch, &samples);
-            (samples, precomputed)
-        };
-        let ranks: Vec<_> = settings.ranks.iter().map(of_rank).collect();
-        let mut places = Vec::with_capacity(ranks.len() * batch_per_rank);
-        let mut finished = 0;
-        for (_, precomputed) in &ranks {
-            let mut wholes = [pool.take(), pool.take()];
-            for _ in 0..batch_per_rank {
-                let parts = wholes.each_mut().map(|whole| whole.split_to(view_size));
-                places.push(match precomputed {
-                    Some(_) => PendingImage::Done(parts),
-                    None => PendingImage::Waiting(parts),
+        let n = settings.ranks.len() * sampler.batch_per_rank as usize;
+        let (mut ranks, mut free, mut waiting) = (Vec::new(), Vec::with_capacity(n), Vec::with_capacity(n));
+        for &rank in &settings.ranks {
+            let (_, samples) = sampler.samples(step, rank);
+            let precomputed = look.and_then(|look| look(epoch, &samples));
+            let mut views = [(); 2].map(|()| pool.take(samples.len() * view_size));
+            for &sample in samples.iter().filter(|_| precomputed.is_none()) {
+                free.push(ImageClaim {
+                    step,
+                    epoch,
+                    place: waiting.len(),
+                    sample,
                 });
+                waiting.push(Some(views.each_mut().map(|view| view.bytes.split_to(view_size))));
             }
-            finished += precomputed.as_ref().map_or(0, |_| batch_per_rank);
+            ranks.push(RankViews {
+                rank,
+                samples,
+                views,
+                precomputed,
+            });
         }
         Self {
             step,
-            epoch,
             ranks,
-            batch_per_rank,
-            places,
-            claimed: 0,
-            finished,
-            replaced: BTreeMap::new(),
-            failed: BTreeMap::new(),
-            times: StageTimes::default(),
+            n_finished: n - free.len(),
+            finished: free.iter().map(|_| None).collect(),
+            free: free.into_iter(),
+            waiting,
         }
-    }
-
-    /// Number of unfinished images.
-    pub(super) fn n_left(&self) -> usize {
-        self.places.len() - self.finished
-    }
-
-    pub(super) fn n_finished(&self) -> usize {
-        self.finished
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.finished == self.places.len()
+        self.n_finished == self.ranks.iter().map(|rank| rank.samples.len()).sum::<usize>()
     }
 
-    /// Claims the next free image. Returns its position and its sample.
-    pub(super) fn claim(&mut self) -> Option<(usize, Sample)> {
-        while let Some(PendingImage::Done(_)) = self.places.get(self.claimed) {
-            self.claimed += 1;
-        }
-        let place = self.claimed;
-        let (samples, _) = self.ranks.get(place / self.batch_per_rank)?;
-        self.claimed += 1;
-        Some((place, samples[place % self.batch_per_rank]))
+    pub(super) fn claim(&mut self) -> Option<ImageClaim> {
+        self.free.next()
     }
 
-    /// Returns the memory of an image to the first caller, and `None` to later ones.
-    pub(super) fn take_parts(&mut self, place: usize) -> Option<Parts> {
-        match std::mem::replace(&mut self.places[place], PendingImage::BeingWritten) {
-            PendingImage::Waiting(parts) => Some(parts),
-            other => {
-                self.places[place] = other;
-                None
-            }
-        }
-    }
-
-    pub(super) fn finish(&mut self, place: usize, finished: FinishedImage) {
-        let FinishedImage { parts, result, times } = finished;
-        self.times += times;
-        self.finished += 1;
-        self.places[place] = PendingImage::Done(parts);
-        match result {
-            Ok(None) => {}
-            Ok(Some(replaced)) => drop(self.replaced.insert(place, replaced)),
-            Err(error) => self.fail(place, error),
-        }
-    }
-
-    /// Whether no thread has taken the memory of an image yet.
-    pub(super) fn is_waiting(&self, place: usize) -> bool {
-        matches!(self.places[place], PendingImage::Waiting(_))
-    }
-
-    fn fail(&mut self, place: usize, error: LoadError) {
-        self.places[place] = PendingImage::Failed;
-        self.failed.insert(place, error);
+    pub(super) fn finish(&mut self, place: usize, image: FinishedImage) {
+        self.finished[place] = Some(image);
+        self.n_finished += 1;
     }
 
     /// Returns the content of a complete batch, or the error of its first failed image.
-    pub(super) fn content(
-        mut self,
-        settings: &LoaderSettings,
-        pool: &Arc<ViewPool>,
-    ) -> Result<CompletedBatch, LoadError> {
-        if let Some((_, error)) = self.failed.pop_first() {
-            return Err(error);
+    pub(super) fn into_batch(mut self) -> Result<Batch, LoadError> {
+        let (mut replaced, mut times) = (Vec::new(), StageTimes::default());
+        let mut images = self.finished.into_iter();
+        for rank in self.ranks.iter_mut().filter(|rank| rank.precomputed.is_none()) {
+            for image in images.by_ref().take(rank.samples.len()) {
+                let image = image.expect("every image of a complete batch is finished");
+                replaced.extend(image.result?);
+                times += image.times;
+                for (view, part) in rank.views.iter_mut().zip(image.parts) {
+                    view.bytes.unsplit(part);
+                }
+            }
         }
-        let ranks = settings.ranks.iter().zip(self.ranks);
-        let ranks = ranks.zip(self.places.chunks_exact_mut(self.batch_per_rank));
-        let ranks = ranks.map(|((&rank, (samples, precomputed)), places)| RankViews {
-            rank,
-            samples,
-            precomputed,
-            views: [0, 1].map(|view| pool.join(places.iter_mut().map(|place| place.part(view)))),
-        });
-        Ok(CompletedBatch {
+        Ok(Batch {
             step: self.step,
-            ranks: ranks.collect(),
-            replaced: self.replaced.into_values().collect(),
-            times: self.times,
+            ranks: self.ranks,
+            waited: Duration::ZERO,
+            times,
+            replaced,
         })
-    }
-}
-
-impl PendingImage {
-    fn part(&mut self, view: usize) -> BytesMut {
-        let Self::Done(parts) = self else {
-            unreachable!("every image of a complete batch is done");
-        };
-        std::mem::take(&mut parts[view])
     }
 }

@@ -7,46 +7,14 @@
 //! ```
 
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use m2t_common::sampler::Sample;
 
-use super::window::ImageClaim;
-
-#[derive(Debug, Default)]
-pub(super) struct ReadWatchdog(Mutex<Option<ActiveRead>>);
-
-#[derive(Debug)]
-struct ActiveRead {
-    sample: Sample,
-    /// The image in a batch; `None` in an evaluation.
-    claim: Option<ImageClaim>,
-    since: Instant,
-    state: ReadState,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum ReadState {
-    OnTime,
-    Slow,
-    Lost,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ReadLimits {
-    /// Time after which the file is reported and an additional thread starts.
-    pub(super) slow: Duration,
-    /// Time after which another thread reads the file again.
-    pub(super) lost: Duration,
-}
-
-/// A change of a read's state since the last check.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum ReadAlert {
-    Slow,
-    Lost(ImageClaim),
-}
+use super::pending_batch::ImageClaim;
+use crate::index::Index;
+use crate::parallel::lock;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlowFile {
@@ -56,57 +24,53 @@ pub struct SlowFile {
     pub waited: Duration,
 }
 
-impl ReadLimits {
-    pub(super) fn of(read_timeout: Duration) -> Self {
-        Self {
-            slow: (read_timeout / 10).min(Duration::from_secs(1)),
-            lost: read_timeout,
-        }
-    }
+/// Clones watch the same thread.
+#[derive(Clone, Default)]
+pub(super) struct ReadWatchdog(Arc<Mutex<Option<ActiveRead>>>);
+
+struct ActiveRead {
+    sample: Sample,
+    /// The image in a batch; `None` once the read is lost, and in an evaluation.
+    claim: Option<ImageClaim>,
+    since: Instant,
+    is_slow: bool,
+}
+
+/// Time after which a file is reported and an additional thread starts.
+pub(super) fn slow_after(timeout: Duration) -> Duration {
+    (timeout / 10).min(Duration::from_secs(1))
 }
 
 impl ReadWatchdog {
-    pub(super) fn begin(&self, sample: Sample, claim: Option<ImageClaim>) {
-        *self.lock() = Some(ActiveRead {
+    pub(super) fn watch<T>(&self, sample: Sample, claim: Option<ImageClaim>, read: impl FnOnce() -> T) -> T {
+        *lock(&self.0) = Some(ActiveRead {
             sample,
             claim,
             since: Instant::now(),
-            state: ReadState::OnTime,
+            is_slow: false,
         });
+        let result = read();
+        *lock(&self.0) = None;
+        result
     }
 
-    /// Returns whether the read was slow.
-    pub(super) fn end(&self) -> bool {
-        let reading = self.lock().take();
-        reading.is_some_and(|reading| reading.state > ReadState::OnTime)
+    /// Compares the duration of the read with the limits. Returns the image of a lost read, once.
+    pub(super) fn check(&self, timeout: Duration) -> Option<ImageClaim> {
+        let mut read = lock(&self.0);
+        let read = read.as_mut()?;
+        let waited = read.since.elapsed();
+        let was_slow = std::mem::replace(&mut read.is_slow, waited > slow_after(timeout));
+        read.claim.take_if(|_| was_slow && waited > timeout)
     }
 
-    /// Compares the duration of the read with the limits. Reports each change once.
-    pub(super) fn check(&self, limits: ReadLimits) -> Option<ReadAlert> {
-        let mut reading = self.lock();
-        let reading = reading.as_mut()?;
-        let waited = reading.since.elapsed();
-        match (reading.state, reading.claim) {
-            (ReadState::OnTime, _) if waited > limits.slow => {
-                reading.state = ReadState::Slow;
-                Some(ReadAlert::Slow)
-            }
-            (ReadState::Slow, Some(claim)) if waited > limits.lost => {
-                reading.state = ReadState::Lost;
-                Some(ReadAlert::Lost(claim))
-            }
-            _ => None,
-        }
+    pub(super) fn is_slow(&self) -> bool {
+        lock(&self.0).as_ref().is_some_and(|read| read.is_slow)
     }
 
-    /// Returns the sample of a slow read, and the duration so far.
-    pub(super) fn slow(&self) -> Option<(Sample, Duration)> {
-        let reading = self.lock();
-        let reading = reading.as_ref()?;
-        (reading.state > ReadState::OnTime).then(|| (reading.sample, reading.since.elapsed()))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<ActiveRead>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn slow_file(&self, index: &Index) -> Option<SlowFile> {
+        let read = lock(&self.0);
+        let read = read.as_ref().filter(|read| read.is_slow)?;
+        let (path, waited) = (index.entry(read.sample).path(), read.since.elapsed());
+        Some(SlowFile { path, waited })
     }
 }

@@ -30,7 +30,7 @@ fn settings(index: Index) -> LoaderSettings {
         augment: Augment::published(),
         ranks: vec![Rank(1), Rank(2)],
         pixels: PIXELS,
-        format: ViewFormat::default(),
+        element: ElementType::F32,
         augment_on: AugmentOn::Cpu,
         cycle: ViewCycle::default(),
         precomputed: PrecomputedFeatures::default(),
@@ -55,6 +55,16 @@ fn all(settings: LoaderSettings) -> Vec<Batch> {
     let batches = batches.collect();
     assert!(matches!(loader.next(), Err(LoadError::Ended)));
     batches
+}
+
+impl FileReader {
+    /// Reads files with `read`, and repeats reads without a pause.
+    fn read_by(read: impl Fn(&Path, &mut Vec<u8>) -> io::Result<()> + Send + Sync + 'static) -> Self {
+        Self {
+            read: Box::new(move |index, sample, bytes| read(&index.locate(sample), bytes)),
+            pauses: [Duration::ZERO; _],
+        }
+    }
 }
 
 fn failing(
@@ -147,10 +157,8 @@ fn a_damaged_file_is_replaced_and_its_augmentation_kept() {
             &mut expected,
         );
         let size = expected.len();
-        assert_eq!(
-            batch.ranks[1].views[view].f32s().unwrap()[size..2 * size],
-            expected
-        );
+        let channels_last: Vec<_> = (0..size).map(|i| expected[i % 3 * size / 3 + i / 3]).collect();
+        assert_eq!(batch.ranks[1].views[view].f32s()[size..2 * size], channels_last);
     }
 }
 
@@ -270,7 +278,7 @@ fn another_data_set_is_refused() {
     let (_dir, index) = data_set(65);
     let mut settings = settings(index);
     settings.shards.n_samples = 64;
-    let error = Loader::start(settings).unwrap_err().to_string();
+    let error = Loader::start(settings).err().unwrap().to_string();
     assert!(
         error.contains("has 65 images but the run is bound to 64"),
         "{error}"

@@ -6,18 +6,16 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::window::ImageClaim;
+use super::pending_batch::ImageClaim;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const MAX_PAUSE: Duration = Duration::from_secs(8);
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Unreadable(BTreeMap<ImageClaim, Failure>);
 
-#[derive(Debug)]
 struct Failure {
-    since: Instant,
-    reason: String,
+    outage: Outage,
     pause: Duration,
     /// `None` while a thread reads the image again.
     due: Option<Instant>,
@@ -35,15 +33,12 @@ impl Unreadable {
     /// Records a failed or hanging read, and schedules the next one.
     pub(super) fn add(&mut self, claim: ImageClaim, reason: String) {
         let now = Instant::now();
-        let failure = self.0.entry(claim).or_insert(Failure {
-            since: now,
-            reason: String::new(),
-            pause: FIRST_PAUSE / 2,
-            due: None,
-        });
-        failure.reason = reason;
-        failure.pause = (failure.pause * 2).min(MAX_PAUSE);
-        failure.due = Some(now + failure.pause);
+        let (since, pause) = match self.0.get(&claim) {
+            Some(last) => (last.outage.since, (last.pause * 2).min(MAX_PAUSE)),
+            None => (now, FIRST_PAUSE),
+        };
+        let (outage, due) = (Outage { since, reason }, Some(now + pause));
+        self.0.insert(claim, Failure { outage, pause, due });
     }
 
     /// Removes an image that was read. Makes all others due, because the storage answers again.
@@ -58,10 +53,8 @@ impl Unreadable {
     /// Returns an image to read again now.
     pub(super) fn claim(&mut self) -> Option<ImageClaim> {
         let now = Instant::now();
-        let is_due = |failure: &&mut Failure| failure.due.is_some_and(|due| due <= now);
-        let (claim, failure) = self.0.iter_mut().find(|(_, failure)| is_due(failure))?;
-        failure.due = None;
-        Some(*claim)
+        let mut failures = self.0.iter_mut();
+        failures.find_map(|(claim, failure)| failure.due.take_if(|due| *due <= now).map(|_| *claim))
     }
 
     /// Returns how long until an image is due.
@@ -71,10 +64,7 @@ impl Unreadable {
     }
 
     pub(super) fn outage(&self) -> Option<Outage> {
-        let oldest = self.0.values().min_by_key(|failure| failure.since)?;
-        Some(Outage {
-            since: oldest.since,
-            reason: oldest.reason.clone(),
-        })
+        let outages = self.0.values().map(|failure| &failure.outage);
+        outages.min_by_key(|outage| outage.since).cloned()
     }
 }

@@ -9,14 +9,13 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use m2t_common::sampler::Sample;
 
-use super::{Hash, INDEX, PackPresence, UNFINISHED};
-use crate::index::{Cache, Index, IndexColumns, IndexError};
-use crate::parallel::{self, IO_THREADS};
+use super::{Hash, INDEX, Shard, UNFINISHED};
+use crate::index::{DraftFile, Index, IndexColumns, IndexDraft, IndexError, IndexOrigin};
+use crate::parallel;
 
 /// Default size of a shard in bytes. Shards are larger if there would be too many of them.
 pub const SHARD_SIZE: u64 = 1 << 30;
@@ -49,42 +48,31 @@ pub struct Packed {
 pub enum PackError {
     #[error(transparent)]
     Data(#[from] IndexError),
-    #[error("{} is already a pack; copy its files instead", .0.display())]
+    #[error("{0} is already a pack; copy its files instead")]
     IsPack(PathBuf),
     /// A pack inside the data folder would be indexed as one of its classes.
-    #[error("the pack {} would lie within the data folder {}; put it elsewhere", to.display(), from.display())]
+    #[error("the pack {to} would lie within the data folder {from}; put it elsewhere")]
     Within { to: PathBuf, from: PathBuf },
-    #[error("{} holds other files; give a new or an empty folder", .0.display())]
+    #[error("{0} holds other files; give a new or an empty folder")]
     Occupied(PathBuf),
     #[error(
-        "{} holds a pack of other data or with another shard size; pass the same folder and size as before, \
-         or a new folder",
-        .0.display()
+        "{0} holds a pack of other data or with another shard size; pass the same folder and size as before, \
+         or a new folder"
     )]
     OtherPack(PathBuf),
     #[error("a shard size of {size} would make {n} files, more than {MAX_SHARDS}; pass at least {} with --shard-size", size.saturating_mul(n.div_ceil(MAX_SHARDS).saturating_mul(2)))]
     TooManyShards { size: u64, n: u64 },
-    #[error("another m2t data pack process is writing {}; wait until it has finished", .0.display())]
+    #[error("another m2t data pack process is writing {0}; wait until it has finished")]
     Busy(PathBuf),
     #[error(
-        "the image {} cannot be packed; make sure that it can be read and that nothing changes the data \
-         folder, then run the command again",
-        path.display()
+        "the image {path} cannot be packed; make sure that it can be read and that nothing changes the data \
+         folder, then run the command again"
     )]
-    Read {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     #[error(
-        "{} cannot be written; check permissions and free space, then run the command again to continue",
-        path.display()
+        "{path} cannot be written; check permissions and free space, then run the command again to continue"
     )]
-    Write {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Write { path: PathBuf, source: io::Error },
 }
 
 /// Calls `progress` with the number of finished images and their total.
@@ -98,23 +86,31 @@ pub(super) fn pack_unless(
     progress: &dyn Fn(u64, u64),
     before: &dyn Fn(&Path) -> io::Result<()>,
 ) -> Result<Packed, PackError> {
-    let index = Index::open_anew(&what.from, &Cache::none())?;
-    if index.shards().is_some() {
+    let index = Index::read(&what.from)?;
+    if *index.origin() == IndexOrigin::Packed {
         return Err(PackError::IsPack(what.from.clone()));
     }
-    let plan = plan(index.columns(), what.shard_size)?;
-    let mut packing = Packing {
-        index,
-        plan,
-        to: &what.to,
-        before,
-    };
-    let _lock = packing.enter(what)?;
-    let n_there = packing.run(progress)?;
-    let plan = &packing.plan;
+    let plan = plan(&index.columns, what.shard_size)?;
+    let (n_samples, to) = (plan.n_samples(), &what.to);
+    let out = Output { to, before };
+    let _lock = out.enter(&what.from)?;
+    let index_name = out.begin(&plan)?;
+    let mut n_there = 0;
+    for shard in 0..plan.n_shards() {
+        // Size and checksums suffice, because a shard gets its name once it is on the disk.
+        if Shard::open(to, &plan, shard).is_ok_and(|there| there.hashes(&plan).is_ok()) {
+            n_there += 1;
+        } else {
+            out.write_shard(&index, &plan, shard, &|sample| progress(sample, n_samples))?;
+        }
+        progress(plan.shard(shard).end, n_samples);
+    }
+    if index_name == UNFINISHED {
+        out.rename(UNFINISHED, INDEX)?;
+    }
     Ok(Packed {
-        n_samples: plan.n_samples(),
-        bytes: plan.start(plan.n_samples()),
+        n_samples,
+        bytes: plan.n_bytes(0..n_samples),
         n_shards: plan.n_shards(),
         n_there,
         fingerprint: plan.facts().fingerprint,
@@ -123,46 +119,39 @@ pub(super) fn pack_unless(
 
 /// Returns the index with shards, each of which takes as many files as fit.
 fn plan(columns: &IndexColumns, shard_size: Option<u64>) -> Result<IndexColumns, PackError> {
-    let n = columns.n_samples();
-    let size = shard_size.unwrap_or_else(|| SHARD_SIZE.max(columns.start(n).div_ceil(MAX_SHARDS / 2)));
-    let mut shards = Vec::new();
-    for sample in 0..n {
-        let fits = shards.last().is_some_and(|&first| {
-            let (begins, ends) = (columns.start(first), columns.start(sample + 1));
-            ends - begins <= size
-        });
-        if !fits {
-            shards.push(sample);
+    let total = columns.n_bytes(0..columns.n_samples());
+    let size = shard_size.unwrap_or_else(|| SHARD_SIZE.max(total.div_ceil(MAX_SHARDS / 2)));
+    let mut draft = IndexDraft::default();
+    for (sample, entry) in (0..).zip(columns.entries()) {
+        let is_full = |first: &u64| columns.n_bytes(*first..sample + 1) > size;
+        if draft.shards.last().is_none_or(is_full) {
+            draft.shards.push(sample);
         }
+        let files = draft.classes.entry(entry.class_name.to_owned()).or_default();
+        let (below, size) = (entry.below.into(), entry.size);
+        files.push(DraftFile { below, size });
     }
-    if shards.len() as u64 > MAX_SHARDS {
-        let n = shards.len() as u64;
-        return Err(PackError::TooManyShards { size, n });
+    match draft.shards.len() as u64 {
+        ..=MAX_SHARDS => Ok(draft.finish()),
+        n => Err(PackError::TooManyShards { size, n }),
     }
-    let mut draft = columns.to_draft();
-    draft.shards = shards;
-    Ok(draft.finish())
 }
 
-type Hashed = (Vec<u8>, Hash);
-
-struct Packing<'a> {
-    index: Index,
-    plan: IndexColumns,
+/// The folder of the pack.
+struct Output<'a> {
     to: &'a Path,
     before: &'a dyn Fn(&Path) -> io::Result<()>,
 }
 
-impl Packing<'_> {
-    /// Creates the folder, checks that it is outside the data folder, and locks it.
-    fn enter(&mut self, what: &Pack) -> Result<File, PackError> {
+impl Output<'_> {
+    /// Creates the folder, checks that it is outside the data folder `from`, and locks it.
+    fn enter(&self, from: &Path) -> Result<File, PackError> {
         let to = self.to;
-        (self.before)(to)
-            .and_then(|()| fs::create_dir_all(to))
-            .map_err(|source| unwritable(to, source))?;
+        let created = (self.before)(to).and_then(|()| fs::create_dir_all(to));
+        created.map_err(|source| unwritable(to, source))?;
         let place = |path: &Path| path.canonicalize().map_err(|source| unwritable(path, source));
-        if place(to)?.starts_with(place(&what.from)?) {
-            let (to, from) = (to.to_owned(), what.from.clone());
+        if place(to)?.starts_with(place(from)?) {
+            let (to, from) = (to.to_owned(), from.to_owned());
             return Err(PackError::Within { to, from });
         }
         let lock = File::open(to).map_err(|source| unwritable(to, source))?;
@@ -173,134 +162,73 @@ impl Packing<'_> {
         Ok(lock)
     }
 
-    /// Writes the missing parts of the pack. Returns the number of shards that already existed.
-    fn run(&self, progress: &dyn Fn(u64, u64)) -> Result<usize, PackError> {
-        let n = self.plan.n_samples();
-        let begun = match super::detect(self.to) {
-            PackPresence::NoPack => None,
-            PackPresence::Unfinished => Some(UNFINISHED),
-            PackPresence::Finished => Some(INDEX),
-        };
-        match begun {
-            None => self.begin()?,
-            Some(name) => {
-                let path = self.to.join(name);
-                let there = fs::read(&path).map_err(|source| unwritable(&path, source))?;
-                if there != self.plan.as_bytes() {
-                    return Err(PackError::OtherPack(self.to.to_owned()));
-                }
+    /// Writes the index, unless an earlier call wrote the same one. Returns its present name.
+    fn begin(&self, plan: &IndexColumns) -> Result<&'static str, PackError> {
+        if let Some(name) = super::index_name(self.to) {
+            let path = self.to.join(name);
+            if fs::read(&path).map_err(|source| unwritable(&path, source))? != plan.bytes {
+                return Err(PackError::OtherPack(self.to.to_owned()));
             }
+            return Ok(name);
         }
-        let mut n_there = 0;
-        for shard in 0..self.plan.n_shards() {
-            if self.is_there(shard) {
-                n_there += 1;
-            } else {
-                self.write_shard(shard, &|sample| progress(sample, n))?;
-            }
-            progress(self.plan.shard(shard).end, n);
-        }
-        if begun != Some(INDEX) {
-            self.change(INDEX, |to| fs::rename(self.to.join(UNFINISHED), to))?;
-            self.sync()?;
-        }
-        Ok(n_there)
-    }
-
-    fn begin(&self) -> Result<(), PackError> {
-        let part = part(UNFINISHED);
+        let part = format!("{UNFINISHED}.part");
         let entries = fs::read_dir(self.to).map_err(|source| unwritable(self.to, source))?;
         if entries.flatten().any(|entry| entry.file_name() != *part) {
             return Err(PackError::Occupied(self.to.to_owned()));
         }
-        let file = self.change(&part, |path| File::create(path))?;
-        self.change(&part, |_| (&file).write_all(self.plan.as_bytes()))?;
-        self.finish_file(&file, UNFINISHED)
+        let mut file = self.change(&part, |path| File::create(path))?;
+        self.change(&part, |_| file.write_all(&plan.bytes))?;
+        self.change(&part, |_| file.sync_all())?;
+        self.rename(&part, UNFINISHED)?;
+        Ok(UNFINISHED)
     }
 
-    /// Compares size and checksums only. That suffices, because a shard gets its name once it is on the disk.
-    fn is_there(&self, shard: usize) -> bool {
-        let path = self.to.join(super::shard_name(shard));
-        let Ok(file) = File::open(&path) else { return false };
-        let length = file.metadata().map(|found| found.len());
-        length.is_ok_and(|length| length == super::shard_length(&self.plan, shard))
-            && super::shard_hashes(&self.plan, shard, &(path, file)).is_ok()
-    }
-
-    fn write_shard(&self, shard: usize, progress: &dyn Fn(u64)) -> Result<(), PackError> {
+    fn write_shard(
+        &self,
+        index: &Index,
+        plan: &IndexColumns,
+        shard: usize,
+        progress: &dyn Fn(u64),
+    ) -> Result<(), PackError> {
         let name = super::shard_name(shard);
-        let part = part(&name);
-        let file = self.change(&part, |path| File::create(path))?;
-        let samples = self.plan.shard(shard);
-        let mut hashes = Vec::new();
-        let mut next = samples.start;
-        while next < samples.end {
-            let group = next..self.group_end(next, samples.end);
-            next = group.end;
-            for (bytes, hash) in self.read(group)? {
-                self.change(&part, |_| (&file).write_all(&bytes))?;
+        let part = format!("{name}.part");
+        let mut file = self.change(&part, |path| File::create(path))?;
+        let (mut left, mut hashes) = (plan.shard(shard), Vec::new());
+        while !left.is_empty() {
+            let most = left.end.min(left.start + FILES_AT_ONCE);
+            let is_too_much = |last: &u64| plan.n_bytes(left.start..last + 1) > BYTES_AT_ONCE;
+            let end = (left.start + 1..most).find(is_too_much).unwrap_or(most);
+            for (hash, bytes) in parallel::io(left.start..end, |sample| read(index, Sample(sample)))? {
+                self.change(&part, |_| file.write_all(&bytes))?;
                 hashes.push(hash);
             }
-            progress(next);
+            left.start = end;
+            progress(end);
         }
-        let mut end = hashes.concat();
-        end.extend(super::sealed(&self.plan, shard, &hashes));
-        self.change(&part, |_| (&file).write_all(&end))?;
-        self.finish_file(&file, &name)
-    }
-
-    /// Returns the end of the group of samples that begins with `first` and is read at once.
-    fn group_end(&self, first: u64, end: u64) -> u64 {
-        let most = end.min(first + FILES_AT_ONCE);
-        let fits = |next: &u64| self.plan.start(next + 1) - self.plan.start(first) <= BYTES_AT_ONCE;
-        (first + 1..most).find(|next| !fits(next)).unwrap_or(most)
-    }
-
-    fn read(&self, samples: Range<u64>) -> Result<Vec<Hashed>, PackError> {
-        let n = samples.end - samples.start;
-        let index = &self.index;
-        let files = parallel::map(
-            IO_THREADS,
-            n,
-            || (),
-            |(), number| {
-                let sample = Sample(samples.start + number);
-                let mut bytes = Vec::new();
-                index
-                    .read_file(sample, &mut bytes)
-                    .map_err(|source| PackError::Read {
-                        path: index.locate(sample),
-                        source,
-                    })?;
-                let hash = *blake3::hash(&bytes).as_bytes();
-                Ok((bytes, hash))
-            },
-        );
-        files.into_iter().collect()
-    }
-
-    /// Syncs a `.part` file to the disk and renames it.
-    fn finish_file(&self, file: &File, name: &str) -> Result<(), PackError> {
-        let part = part(name);
+        hashes.push(super::sealed(plan, shard, &hashes));
+        self.change(&part, |_| file.write_all(hashes.as_flattened()))?;
         self.change(&part, |_| file.sync_all())?;
-        self.change(name, |to| fs::rename(self.to.join(&part), to))?;
-        self.sync()
+        self.rename(&part, &name)
     }
 
-    fn sync(&self) -> Result<(), PackError> {
+    fn rename(&self, old: &str, new: &str) -> Result<(), PackError> {
+        self.change(new, |new| fs::rename(self.to.join(old), new))?;
         m2t_system::sync_folder(self.to).map_err(|source| unwritable(self.to, source))
     }
 
     fn change<T>(&self, name: &str, what: impl FnOnce(&Path) -> io::Result<T>) -> Result<T, PackError> {
         let path = self.to.join(name);
-        (self.before)(&path)
-            .and_then(|()| what(&path))
-            .map_err(|source| unwritable(&path, source))
+        let changed = (self.before)(&path).and_then(|()| what(&path));
+        changed.map_err(|source| PackError::Write { path, source })
     }
 }
 
-fn part(name: &str) -> String {
-    format!("{name}.part")
+fn read(index: &Index, sample: Sample) -> Result<(Hash, Vec<u8>), PackError> {
+    let (path, mut bytes) = (index.locate(sample), Vec::new());
+    match index.read_file(sample, &mut bytes) {
+        Ok(()) => Ok((blake3::hash(&bytes).into(), bytes)),
+        Err(source) => Err(PackError::Read { path, source }),
+    }
 }
 
 fn unwritable(path: &Path, source: io::Error) -> PackError {

@@ -8,7 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use m2t_common::sampler::Sample;
 
 use super::make::{Pack, PackError, Packed, pack, pack_unless};
-use super::unpack::{Unpack, UnpackError, Unpacked, unpack};
+use super::unpack::{UnpackError, Unpacked, unpack};
 use super::*;
 use crate::check::check;
 use crate::fixtures::data_set;
@@ -116,11 +116,8 @@ fn a_pack_is_its_folder_in_a_few_files() {
 fn unpacking_gives_the_folder_back_and_overwrites_nothing() {
     let desk = Desk::new();
     desk.pack("pack").unwrap();
-    let what = Unpack {
-        from: desk.path("pack"),
-        to: desk.path("back"),
-    };
-    let done = unpack(&what, &|_, _| {}).unwrap();
+    let (from, to) = (desk.path("pack"), desk.path("back"));
+    let done = unpack(&from, &to, &|_, _| {}).unwrap();
     assert_eq!(
         done,
         Unpacked {
@@ -128,9 +125,9 @@ fn unpacking_gives_the_folder_back_and_overwrites_nothing() {
             n_there: 0
         }
     );
-    assert_eq!(below(&what.to), below(desk.data.path()));
-    fs::remove_file(what.to.join("a/0003.png")).unwrap();
-    let done = unpack(&what, &|_, _| {}).unwrap();
+    assert_eq!(below(&to), below(desk.data.path()));
+    fs::remove_file(to.join("a/0003.png")).unwrap();
+    let done = unpack(&from, &to, &|_, _| {}).unwrap();
     assert_eq!(
         done,
         Unpacked {
@@ -138,26 +135,20 @@ fn unpacking_gives_the_folder_back_and_overwrites_nothing() {
             n_there: 24
         }
     );
-    assert_eq!(below(&what.to), below(desk.data.path()));
+    assert_eq!(below(&to), below(desk.data.path()));
 
-    fs::write(what.to.join("a/0003.png"), "mine").unwrap();
-    let error = unpack(&what, &|_, _| {}).unwrap_err();
+    fs::write(to.join("a/0003.png"), "mine").unwrap();
+    let error = unpack(&from, &to, &|_, _| {}).unwrap_err();
     assert!(
         matches!(&error, UnpackError::Occupied(path) if path.ends_with("a/0003.png")),
         "{error}"
     );
-    assert_eq!(fs::read(what.to.join("a/0003.png")).unwrap(), b"mine");
-    fs::remove_file(what.to.join("a/0003.png")).unwrap();
-    fs::write(what.to.join("a/more.png"), "mine").unwrap();
-    let error = unpack(&what, &|_, _| {}).unwrap_err();
+    assert_eq!(fs::read(to.join("a/0003.png")).unwrap(), b"mine");
+    fs::remove_file(to.join("a/0003.png")).unwrap();
+    fs::write(to.join("a/more.png"), "mine").unwrap();
+    let error = unpack(&from, &to, &|_, _| {}).unwrap_err();
     assert!(matches!(error, UnpackError::Others(_)), "{error}");
-    let error = unpack(
-        &Unpack {
-            from: desk.data.path().to_owned(),
-            ..what
-        },
-        &|_, _| {},
-    );
+    let error = unpack(desk.data.path(), &to, &|_, _| {});
     assert!(matches!(error, Err(UnpackError::NoPack(_))));
 }
 
@@ -323,10 +314,10 @@ fn damage_is_found_and_named() {
     let restore = |name: &str| fs::write(path.join(name), &whole[Path::new(name)]).unwrap();
 
     let index = Index::read(&path).unwrap();
-    let columns = index.columns();
-    let (shard, within) = (columns.shard_of(8), columns.shard(columns.shard_of(8)).start);
+    let columns = &index.columns;
+    let shard = columns.shard_of(8).unwrap();
     let name = shard_name(shard);
-    let at = columns.start(9) - 1 - columns.start(within);
+    let at = columns.n_bytes(columns.shard(shard).start..9) - 1;
     let bit = whole[Path::new(&name)][usize::try_from(at).unwrap()] ^ 1;
     overwrite(&path.join(&name), at, &[bit]);
     let report = check(&index, 2, &|| {}).unwrap();
@@ -337,11 +328,7 @@ fn damage_is_found_and_named() {
         .collect();
     assert_eq!(damaged, ["a/0008.png", "b/below/empty.jpg", "b/below/none.jpg"]);
     assert!(report.damaged[0].reason.contains("changed since it was packed"));
-    let back = Unpack {
-        from: path.clone(),
-        to: desk.path("back"),
-    };
-    let error = unpack(&back, &|_, _| {}).unwrap_err();
+    let error = unpack(&path, &desk.path("back"), &|_, _| {}).unwrap_err();
     assert!(
         matches!(&error, UnpackError::Damaged { image, .. } if image.ends_with("a/0008.png")),
         "{error}"

@@ -3,22 +3,11 @@
 
 use super::noise::{Cell, Point, cell, floor, fractal, fraction, hash, noise, smoothstep, wave};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Material {
-    Berries,
-    Bricks,
-    Cracks,
-    Grass,
-    Marble,
-    Pebbles,
-    Ripples,
-    Scales,
-    Weave,
-    Wood,
-}
+/// Returns the surface of a piece at a point.
+pub(super) type Material = fn(Point, Piece) -> Surface;
 
 /// A material at one point. Both values are about 0 to 1.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Surface {
     /// Height in units of the plane. Its slope determines the shading.
     pub(super) height: f32,
@@ -34,51 +23,19 @@ pub(super) struct Piece {
     pub(super) habit: f32,
 }
 
-impl Material {
-    /// In the order in which classes are used.
-    pub(super) const ALL: [Self; 10] = [
-        Self::Berries,
-        Self::Bricks,
-        Self::Cracks,
-        Self::Grass,
-        Self::Marble,
-        Self::Pebbles,
-        Self::Ripples,
-        Self::Scales,
-        Self::Weave,
-        Self::Wood,
-    ];
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Berries => "berries",
-            Self::Bricks => "bricks",
-            Self::Cracks => "cracks",
-            Self::Grass => "grass",
-            Self::Marble => "marble",
-            Self::Pebbles => "pebbles",
-            Self::Ripples => "ripples",
-            Self::Scales => "scales",
-            Self::Weave => "weave",
-            Self::Wood => "wood",
-        }
-    }
-
-    pub(super) fn at(self, p: Point, piece: Piece) -> Surface {
-        match self {
-            Self::Berries => berries(p, piece),
-            Self::Bricks => bricks(p, piece),
-            Self::Cracks => cracks(p, piece),
-            Self::Grass => grass(p, piece),
-            Self::Marble => marble(p, piece),
-            Self::Pebbles => pebbles(p, piece),
-            Self::Ripples => ripples(p, piece),
-            Self::Scales => scales(p, piece),
-            Self::Weave => weave(p, piece),
-            Self::Wood => wood(p, piece),
-        }
-    }
-}
+/// Each material with the name of its class, in the order in which classes are used.
+pub(super) const MATERIALS: [(&str, Material); 10] = [
+    ("berries", berries),
+    ("bricks", bricks),
+    ("cracks", cracks),
+    ("grass", grass),
+    ("marble", marble),
+    ("pebbles", pebbles),
+    ("ripples", ripples),
+    ("scales", scales),
+    ("weave", weave),
+    ("wood", wood),
+];
 
 /// Separate balls on a rough ground.
 fn berries(p: Point, piece: Piece) -> Surface {
@@ -118,11 +75,8 @@ fn bricks(p: Point, piece: Piece) -> Surface {
 
 /// Flat plates of dried mud with narrow gaps.
 fn cracks(p: Point, piece: Piece) -> Surface {
-    let bend = Point::new(
-        noise(p.stretched(2.5, 2.5), piece.seed ^ 2),
-        noise(p.stretched(2.5, 2.5), piece.seed ^ 3),
-    );
-    let Cell { nearest, second, id } = cell(p.shifted(0.09 * bend.x, 0.09 * bend.y), 1.0, piece.seed);
+    let [dx, dy] = [2, 3].map(|salt| 0.09 * noise(p.stretched(2.5, 2.5), piece.seed ^ salt));
+    let Cell { nearest, second, id } = cell(p.shifted(dx, dy), 1.0, piece.seed);
     let gap = 0.05 + 0.06 * piece.habit;
     let plate = smoothstep(gap * 0.5, gap * 1.6, second - nearest);
     let rough = fractal(p.stretched(3.0, 3.0), 3, piece.seed ^ 1);
@@ -231,10 +185,7 @@ fn scales(p: Point, piece: Piece) -> Surface {
             };
         }
     }
-    Surface {
-        height: 0.0,
-        tone: 0.0,
-    }
+    Surface::default()
 }
 
 /// Plain weave: each thread goes over one and under the next.
@@ -243,22 +194,15 @@ fn weave(p: Point, piece: Piece) -> Surface {
     let (column, row) = (q.x.floor(), q.y.floor());
     let (fx, fy) = (q.x - column - 0.5, q.y - row - 0.5);
     let lengthwise = (column + row).rem_euclid(2.0) < 1.0;
-    let (along, across, thread) = if lengthwise {
-        (fx, fy, row as i32)
+    let (along, across, thread, fibres) = if lengthwise {
+        (fx, fy, row as i32, q.stretched(2.0, 14.0))
     } else {
-        (fy, fx, column as i32)
+        (fy, fx, column as i32, q.stretched(14.0, 2.0))
     };
     let half = 0.38 + 0.1 * piece.habit;
     let bulge = (1.0 - (across / half).powi(2)).max(0.0).sqrt();
     let arch = 1.0 - 2.2 * along * along;
-    let fibre = noise(
-        if lengthwise {
-            q.stretched(2.0, 14.0)
-        } else {
-            q.stretched(14.0, 2.0)
-        },
-        piece.seed,
-    );
+    let fibre = noise(fibres, piece.seed);
     let own = fraction(hash(thread, i32::from(lengthwise), piece.seed), 0);
     let tone = if lengthwise { 0.75 } else { 0.35 } + 0.2 * own + 0.1 * fibre;
     Surface {

@@ -74,8 +74,8 @@ pub(super) fn noise(p: Point, seed: u32) -> f32 {
     let corner = |dx: i32, dy: i32| {
         let bits = hash(x0 + dx, y0 + dy, seed);
         let (x, y) = (fx - dx as f32, fy - dy as f32);
-        let (gx, gy) = DIRECTIONS[(bits >> 28) as usize];
-        gx * x + gy * y
+        let direction = (bits >> 28) as usize;
+        COSINES[direction] * x + COSINES[(direction + 12) % 16] * y
     };
     let fade = |t: f32| t * t * t * (t * (t * 6.0 - 15.0) + 10.0);
     let (u, v) = (fade(fx), fade(fy));
@@ -84,28 +84,12 @@ pub(super) fn noise(p: Point, seed: u32) -> f32 {
     1.5 * (low * (1.0 - v) + high * v)
 }
 
-static DIRECTIONS: [(f32, f32); 16] = {
+/// Cosines of the multiples of a 16th of a turn. The sine is the cosine three quarters of a turn later.
+static COSINES: [f32; 16] = {
     const A: f32 = 0.923_879_5;
     const B: f32 = 0.382_683_43;
     const C: f32 = std::f32::consts::FRAC_1_SQRT_2;
-    [
-        (1.0, 0.0),
-        (A, B),
-        (C, C),
-        (B, A),
-        (0.0, 1.0),
-        (-B, A),
-        (-C, C),
-        (-A, B),
-        (-1.0, 0.0),
-        (-A, -B),
-        (-C, -C),
-        (-B, -A),
-        (0.0, -1.0),
-        (B, -A),
-        (C, -C),
-        (A, -B),
-    ]
+    [1.0, A, C, B, 0.0, -B, -C, -A, -1.0, -A, -C, -B, 0.0, B, C, A]
 };
 
 /// Sum of `octaves` noises from about -1 to 1. Each is half as large and half as strong as the one before.
@@ -130,28 +114,20 @@ pub(super) struct Cell {
 /// `jitter` displaces the cell centres, from 0 (a square lattice) to 1 (random).
 pub(super) fn cell(p: Point, jitter: f32, seed: u32) -> Cell {
     let (x0, y0) = (floor(p.x), floor(p.y));
-    let mut found = Cell {
-        nearest: 9.0,
-        second: 9.0,
-        id: 0,
-    };
+    let (mut nearest, mut second, mut id) = (9.0, 9.0, 0);
     for y in y0 - 1..=y0 + 1 {
         for x in x0 - 1..=x0 + 1 {
-            let id = hash(x, y, seed);
-            let centre = |at: i32, salt| at as f32 + 0.5 + jitter * (fraction(id, salt) - 0.5);
+            let here = hash(x, y, seed);
+            let centre = |at: i32, salt| at as f32 + 0.5 + jitter * (fraction(here, salt) - 0.5);
             let distance = Point::new(p.x - centre(x, 0), p.y - centre(y, 1)).length();
-            if distance < found.nearest {
-                found = Cell {
-                    nearest: distance,
-                    second: found.nearest,
-                    id,
-                };
-            } else if distance < found.second {
-                found.second = distance;
+            if distance < nearest {
+                (nearest, second, id) = (distance, nearest, here);
+            } else if distance < second {
+                second = distance;
             }
         }
     }
-    found
+    Cell { nearest, second, id }
 }
 
 /// A wave of period 1, from 0 to 1.

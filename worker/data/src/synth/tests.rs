@@ -98,7 +98,7 @@ fn the_set_is_an_image_folder_of_different_pictures() {
 
 #[test]
 fn folder_names_ascend_as_the_classes_do() {
-    assert!(Material::ALL.map(Material::name).is_sorted());
+    assert!(MATERIALS.map(|(name, _)| name).is_sorted());
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn pixels_and_colours_say_little_of_the_class_and_structure_much() {
     let points = |split: &str, see: fn(usize, &[u8]) -> Vec<f32>| -> Points {
         let class_of = |path: &Path| {
             let name = path.parent().unwrap().file_name().unwrap();
-            Material::ALL.iter().position(|m| m.name() == name).unwrap()
+            MATERIALS.iter().position(|(known, _)| *known == name).unwrap()
         };
         let chosen = files.iter().filter(|(path, _)| path.starts_with(split));
         chosen

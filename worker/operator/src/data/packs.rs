@@ -8,7 +8,7 @@ use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 use m2t_common::UsageError;
 use m2t_data::pack::make::{self, Pack, PackError};
-use m2t_data::pack::unpack::{self, Unpack, UnpackError};
+use m2t_data::pack::unpack::{self, UnpackError};
 
 use super::with_progress_bar;
 
@@ -72,18 +72,11 @@ pub fn pack(options: PackOptions, out: &mut impl Write) -> anyhow::Result<ExitCo
 }
 
 pub fn unpack(options: UnpackOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let what = Unpack {
-        from: options.pack,
-        to: options.dir,
-    };
-    match with_progress_bar("unpacking", |progress| unpack::unpack(&what, progress)) {
+    let UnpackOptions { pack, dir } = options;
+    match with_progress_bar("unpacking", |progress| unpack::unpack(&pack, &dir, progress)) {
         Ok(done) => {
-            let [new, there] = [done.n_new, done.n_there].map(HumanCount);
-            writeln!(
-                out,
-                "{}: {new} images unpacked, {there} already present",
-                what.to.display()
-            )?;
+            let (dir, [new, there]) = (dir.display(), [done.n_new, done.n_there].map(HumanCount));
+            writeln!(out, "{dir}: {new} images unpacked, {there} already present")?;
             Ok(ExitCode::SUCCESS)
         }
         Err(refused @ (UnpackError::Pack(_) | UnpackError::NoPack(_))) => Err(UsageError::of(refused).into()),
@@ -100,11 +93,7 @@ fn size(text: &str) -> Result<u64, String> {
         "MiB" => 1 << 20,
         "GiB" => 1 << 30,
         "TiB" => 1 << 40,
-        _ => {
-            return Err(
-                "a size is a whole number followed by B, KiB, MiB, GiB or TiB, such as 512MiB".to_owned(),
-            );
-        }
+        _ => Err("a size is a whole number followed by B, KiB, MiB, GiB or TiB, such as 512MiB")?,
     };
     let number: Option<u64> = digits.trim_end().parse().ok();
     let size = number.and_then(|number| number.checked_mul(unit));

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use indicatif::{HumanBytes, HumanCount};
+use itertools::Itertools;
 use m2t_data::arrange::Arranged;
 use m2t_data::check::{DatasetReport, REPLACED_LIMIT};
 use m2t_data::decode::ImageKind;
@@ -17,94 +18,62 @@ pub(super) fn write(report: &DatasetReport, dir: &Path, out: &mut impl Write) ->
         0 => "without classes".to_owned(),
         n => format!("of {} classes", HumanCount(n as u64)),
     };
-    writeln!(
-        out,
-        "{}: {} images {classes}, {}",
-        dir.display(),
-        HumanCount(report.n_samples),
-        HumanBytes(report.bytes)
-    )?;
-    writeln!(
-        out,
-        "N            {}, fingerprint {}",
-        report.n_samples, report.fingerprint
-    )?;
-    if let Some(pixels) = report.pixels {
-        let size = |(width, height): (u32, u32)| format!("{width} × {height}");
-        let [min, median, max] = [pixels.min, pixels.median, pixels.max].map(size);
-        writeln!(out, "pixels       smallest {min}, median {median}, largest {max}")?;
+    let (n, bytes) = (HumanCount(report.n_samples), HumanBytes(report.bytes));
+    writeln!(out, "{}: {n} images {classes}, {bytes}", dir.display())?;
+    for (label, text) in rows(report) {
+        writeln!(out, "{label:12} {text}")?;
     }
-    if let Some(colors) = report.colors {
-        let [mean, std] = [colors.mean, colors.std].map(|of| of.map(|value| format!("{value:.3}")).join(","));
-        writeln!(
-            out,
-            "colours      --set augment.mean=[{mean}] --set augment.std=[{std}]"
-        )?;
-    }
-    let kinds = report
-        .kinds
-        .iter()
-        .map(|(kind, n)| format!("{} {}", name(*kind), HumanCount(*n)));
-    writeln!(out, "kinds        {}", kinds.collect::<Vec<_>>().join(", "))?;
-    if let Some(found) = report.imagenet {
-        let fate = match found.complete.abs_diff(report.n_samples) {
-            0 => "complete".to_owned(),
-            n if report.n_samples < found.complete => format!("{} images are missing", HumanCount(n)),
-            n => format!("{} images too many", HumanCount(n)),
-        };
-        writeln!(
-            out,
-            "ImageNet     the {} set of {}: {fate}",
-            found.part,
-            HumanCount(found.complete)
-        )?;
-    }
-    let paths = |paths: &[std::path::PathBuf]| {
-        let names: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
-        some_of(&names)
-    };
-    if !report.misnamed.is_empty() {
-        writeln!(
-            out,
-            "misnamed     {} (read by their content)",
-            paths(&report.misnamed)
-        )?;
-    }
-    for ignored in [&report.ignored, &report.ignored_folders] {
-        if !ignored.is_empty() {
-            writeln!(out, "ignored      {}", paths(ignored))?;
-        }
-    }
-    if report.n_twins > 0 {
-        let [all, across] = [report.n_twins, report.n_twins_across].map(HumanCount);
-        writeln!(
-            out,
-            "duplicates   {all} files equal an earlier one, {across} of them in another class"
-        )?;
-    }
-    for link in &report.broken_links {
-        writeln!(
-            out,
-            "broken link  {}: it has no target; training skips it",
-            link.display()
-        )?;
-    }
-    for file in &report.damaged {
-        writeln!(out, "damaged      {}: {}", file.path.display(), file.reason)?;
-    }
-    verdict(report, out)
+    writeln!(out, "{}", verdict(report))
 }
 
-fn verdict(report: &DatasetReport, out: &mut impl Write) -> io::Result<()> {
+/// Returns each finding with its label.
+fn rows(report: &DatasetReport) -> Vec<(&'static str, String)> {
+    let n_samples = report.n_samples;
+    let mut rows = vec![("N", format!("{n_samples}, fingerprint {}", report.fingerprint))];
+    if let Some(pixels) = report.pixels {
+        let [min, mid, max] = [pixels.min, pixels.median, pixels.max].map(|(w, h)| format!("{w} × {h}"));
+        rows.push(("pixels", format!("smallest {min}, median {mid}, largest {max}")));
+    }
+    if let Some(colors) = report.colors {
+        let [mean, std] = [colors.mean, colors.std].map(|values| values.into_iter().format(","));
+        let options = format!("--set augment.mean=[{mean:.3}] --set augment.std=[{std:.3}]");
+        rows.push(("colours", options));
+    }
+    let kind = |(kind, n): (&ImageKind, &u64)| format!("{} {}", name(*kind), HumanCount(*n));
+    rows.push(("kinds", report.kinds.iter().map(kind).join(", ")));
+    if let Some(found) = report.imagenet {
+        let fate = match found.complete.abs_diff(n_samples) {
+            0 => "complete".to_owned(),
+            n if n_samples < found.complete => format!("{} images are missing", HumanCount(n)),
+            n => format!("{} images too many", HumanCount(n)),
+        };
+        let (part, complete) = (found.part, HumanCount(found.complete));
+        rows.push(("ImageNet", format!("the {part} set of {complete}: {fate}")));
+    }
+    rows.extend(some_of(&report.misnamed).map(|names| ("misnamed", names + " (read by their content)")));
+    rows.extend(some_of(&report.ignored).map(|names| ("ignored", names)));
+    rows.extend(some_of(&report.ignored_folders).map(|names| ("ignored", names)));
+    if report.n_twins > 0 {
+        let [all, across] = [report.n_twins, report.n_twins_across].map(HumanCount);
+        let text = format!("{all} files equal an earlier one, {across} of them in another class");
+        rows.push(("duplicates", text));
+    }
+    for link in &report.broken_links {
+        let text = format!("{}: it has no target; training skips it", link.display());
+        rows.push(("broken link", text));
+    }
+    for file in &report.damaged {
+        rows.push(("damaged", format!("{}: {}", file.path.display(), file.reason)));
+    }
+    rows
+}
+
+fn verdict(report: &DatasetReport) -> String {
+    let [n, all] = [report.damaged.len() as u64, report.n_samples].map(HumanCount);
     if report.damaged.is_empty() {
-        return match report.ignored.len() + report.broken_links.len() {
-            0 => writeln!(out, "every image decodes"),
-            n => writeln!(
-                out,
-                "all {} images decode, but m2t does not use {} other files",
-                HumanCount(report.n_samples),
-                HumanCount(n as u64)
-            ),
+        return match HumanCount((report.ignored.len() + report.broken_links.len()) as u64) {
+            HumanCount(0) => "every image decodes".to_owned(),
+            unused => format!("all {all} images decode, but m2t does not use {unused} other files"),
         };
     }
     let (share, limit) = (100.0 * report.damaged_share(), 100.0 * REPLACED_LIMIT);
@@ -115,41 +84,30 @@ fn verdict(report: &DatasetReport, out: &mut impl Write) -> io::Result<()> {
     } else {
         format!("within the {limit} % that a run tolerates")
     };
-    let n = HumanCount(report.damaged.len() as u64);
-    writeln!(
-        out,
-        "{n} damaged of {} ({share:.3} %): training replaces each by the next file that decodes; {fate}",
-        HumanCount(report.n_samples)
+    format!(
+        "{n} damaged of {all} ({share:.3} %): training replaces each by the next file that decodes; {fate}"
     )
 }
 
 pub(super) fn write_arranged(done: &Arranged, to: &Path, out: &mut impl Write) -> io::Result<()> {
-    let [new, there] = [done.n_new, done.n_there].map(HumanCount);
-    writeln!(
-        out,
-        "{}: {} classes, {new} images arranged, {there} already present",
-        to.display(),
-        HumanCount(done.n_classes as u64)
-    )?;
-    if !done.unlabelled.is_empty() {
-        writeln!(
-            out,
-            "without a label, not arranged: {}",
-            some_of(&done.unlabelled)
-        )?;
+    let [classes, new, there] = [done.n_classes as u64, done.n_new, done.n_there].map(HumanCount);
+    let counts = format!("{classes} classes, {new} images arranged, {there} already present");
+    writeln!(out, "{}: {counts}", to.display())?;
+    if let Some(names) = some_of(&done.unlabelled) {
+        writeln!(out, "without a label, not arranged: {names}")?;
     }
-    if !done.missing.is_empty() {
-        writeln!(out, "labelled, but missing: {}", some_of(&done.missing))?;
+    if let Some(names) = some_of(&done.missing) {
+        writeln!(out, "labelled, but missing: {names}")?;
     }
     Ok(())
 }
 
-/// Returns the number of names and the first few of them.
-fn some_of(names: &[String]) -> String {
+/// Returns the number of names and the first few of them, if there are any.
+fn some_of(names: &[impl AsRef<Path>]) -> Option<String> {
     let n = HumanCount(names.len() as u64);
     let more = if names.len() > MAX_NAMES { ", …" } else { "" };
-    let listed = &names[..names.len().min(MAX_NAMES)];
-    format!("{n}: {}{more}", listed.join(", "))
+    let listed = names.iter().take(MAX_NAMES).map(|name| name.as_ref().display());
+    (!names.is_empty()).then(|| format!("{n}: {}{more}", listed.format(", ")))
 }
 
 fn name(kind: ImageKind) -> &'static str {

@@ -93,6 +93,16 @@ impl From<Chain> for ViewParameters {
     }
 }
 
+impl Canvas {
+    /// Returns the picture as interleaved RGB, like a decoded [`Image`].
+    fn interleaved(&self) -> Vec<u8> {
+        let n = self.planes().len() / 3;
+        (0..n)
+            .flat_map(|pixel| [0, n, 2 * n].map(|plane| self.planes()[plane + pixel]))
+            .collect()
+    }
+}
+
 fn whole(image: &Image) -> CropBox {
     CropBox {
         top: 0,

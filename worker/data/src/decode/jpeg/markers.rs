@@ -1,7 +1,5 @@
 //! Reads the markers of a JPEG, and reduces the file to the image alone.
 
-mod memory;
-
 use std::ops::Range;
 
 use arrayvec::ArrayVec;
@@ -9,7 +7,7 @@ use arrayvec::ArrayVec;
 use super::super::DecodeError;
 
 #[derive(Debug, Default)]
-pub(super) struct Markers {
+pub(crate) struct Markers {
     pub(super) frame: Option<Frame>,
     pub(super) jfif: bool,
     /// Colour transform of the Adobe segment.
@@ -23,7 +21,7 @@ pub(super) struct Markers {
 }
 
 #[derive(Debug)]
-pub(super) struct Frame {
+pub(crate) struct Frame {
     pub(super) width: u32,
     pub(super) height: u32,
     /// At most five are read, because more than four are not supported.
@@ -35,8 +33,8 @@ pub(super) struct Frame {
 #[derive(Debug)]
 pub(super) struct Component {
     name: u8,
-    horizontal: u8,
-    vertical: u8,
+    /// Horizontal and vertical.
+    sampling: [u8; 2],
 }
 
 impl Frame {
@@ -47,16 +45,26 @@ impl Frame {
     /// Whether zune-jpeg refuses the picture or decodes it wrongly: a sequential image in several scans, a
     /// sampling factor of 3, or a first component that is coarser than another.
     pub(super) fn is_rare(&self, n_scans: u32) -> bool {
-        let Some(first) = self.components.first() else {
-            return false;
-        };
         let is_odd = self.components.iter().any(|component| {
-            let factors = [component.horizontal, component.vertical];
-            factors.iter().any(|factor| !factor.is_power_of_two())
-                || component.horizontal > first.horizontal
-                || component.vertical > first.vertical
+            let mut factors = component.sampling.into_iter().zip(self.components[0].sampling);
+            factors.any(|(factor, of_first)| !factor.is_power_of_two() || factor > of_first)
         });
         is_odd || (!self.is_progressive && n_scans > 1)
+    }
+
+    /// Upper limit of the memory for decoding, in bytes, including the picture but not the file.
+    pub(super) fn memory(&self, n_scans: u32) -> u64 {
+        let factors = |component: &Component| component.sampling.map(|factor| u64::from(factor.max(1)));
+        let factors = self.components.iter().map(factors);
+        let largest = |axis: usize| factors.clone().map(|factors| factors[axis]).max().unwrap_or(1);
+        let n_blocks: u64 = factors.clone().map(|[across, down]| across * down).sum();
+        let (width, height) = (u64::from(self.width), u64::from(self.height));
+        // The samples of all components, padded to whole blocks as in the file.
+        let planes = 64 * n_blocks * width.div_ceil(8 * largest(0)) * height.div_ceil(8 * largest(1));
+        let coefficients = if self.is_progressive { 2 * planes } else { 0 };
+        // jpeg-decoder builds whole planes, and from them a picture with all components.
+        let between = planes + width * height * self.components.len() as u64;
+        3 * width * height + coefficients + if self.is_rare(n_scans) { between } else { 0 }
     }
 }
 
@@ -73,41 +81,28 @@ impl Markers {
         let mut at = 2;
         loop {
             at = next_marker(bytes, at).ok_or(DecodeError::Truncated)?;
-            let code = bytes[at];
-            match code {
-                0xD9 => {
-                    self.scans.end = at + 1;
-                    return if self.n_scans > 0 {
-                        Ok(())
-                    } else {
-                        Err(DecodeError::Truncated)
-                    };
+            match bytes[at..] {
+                [0xD9, ..] if self.n_scans > 0 => break,
+                // The image ends without a scan, or another one begins before this one has ended.
+                [0xD9 | 0xD8, ..] => return Err(DecodeError::Truncated),
+                [0x01, ..] => at += 1,
+                [code, high, low, ..] => {
+                    let end = at + 1 + usize::from(u16::from_be_bytes([high, low])).max(2);
+                    let body = bytes.get(at + 3..end).ok_or(DecodeError::Truncated)?;
+                    self.take(code, body, at..end)?;
+                    at = end;
                 }
-                // Another image begins before this one has ended.
-                0xD8 => return Err(DecodeError::Truncated),
-                0x01 => {
-                    at += 1;
-                    continue;
-                }
-                _ => {}
-            }
-            let length = match bytes.get(at + 1..at + 3) {
-                Some(&[high, low]) => usize::from(u16::from_be_bytes([high, low])).max(2),
                 _ => return Err(DecodeError::Truncated),
-            };
-            let segment = at..at + 1 + length;
-            let body = bytes.get(at + 3..segment.end).ok_or(DecodeError::Truncated)?;
-            at = segment.end;
-            self.take(code, body, segment)?;
+            }
         }
+        self.scans.end = at + 1;
+        Ok(())
     }
 
     fn take(&mut self, code: u8, body: &[u8], segment: Range<usize>) -> Result<(), DecodeError> {
         match (code, body) {
             (0xE0, [b'J', b'F', b'I', b'F', 0, ..]) => self.jfif = true,
-            (0xEE, [b'A', b'd', b'o', b'b', b'e', _, _, _, _, _, _, transform, ..]) => {
-                self.adobe = Some(*transform);
-            }
+            (0xEE, _) if body.starts_with(b"Adobe") && body.len() > 11 => self.adobe = Some(body[11]),
             (0xC0..=0xC2, [8, h1, h0, w1, w0, _, components @ ..]) => {
                 self.frame.get_or_insert_with(|| Frame {
                     width: u32::from(u16::from_be_bytes([*w1, *w0])),
@@ -123,12 +118,8 @@ impl Markers {
                 ));
             }
             (0xC4, _) => self.has_huffman_tables = true,
-            (0xDA, _) => {
-                if self.n_scans == 0 {
-                    self.scans.start = segment.start;
-                }
-                self.n_scans += 1;
-            }
+            (0xDA, _) if self.n_scans == 0 => (self.scans.start, self.n_scans) = (segment.start, 1),
+            (0xDA, _) => self.n_scans += 1,
             _ => {}
         }
         let is_needed = matches!(code, 0xC0..=0xC2 | 0xC4 | 0xDB | 0xDD);
@@ -163,8 +154,7 @@ impl Component {
     fn read(bytes: &[u8]) -> Self {
         Self {
             name: bytes[0],
-            horizontal: bytes[1] >> 4,
-            vertical: bytes[1] & 15,
+            sampling: [bytes[1] >> 4, bytes[1] & 15],
         }
     }
 }

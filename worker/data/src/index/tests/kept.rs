@@ -128,7 +128,7 @@ fn damage_anywhere_is_never_trusted() {
         b"another kind of file".repeat(100),
     ];
     for bytes in damaged.chain(cut).chain(others) {
-        assert!(IndexColumns::parse(IndexBytes::Owned(bytes)).is_err());
+        assert!(IndexColumns::parse(bytes.into()).is_err());
     }
     for length in [0, 7, 100, whole.len() - 1] {
         // Replaces the file by a rename, because a mapped file must not change.
@@ -148,7 +148,7 @@ fn damage_anywhere_is_never_trusted() {
 /// With a valid checksum, only the validation of the columns can detect the damage.
 #[test]
 fn columns_that_contradict_each_other_are_no_index() {
-    let whole = Place::new().open().columns().as_bytes().to_vec();
+    let whole = Place::new().open().columns.bytes.to_vec();
     let mut n_refused = 0;
     for at in 48..whole.len() {
         for value in [0, 0xFF, whole[at].wrapping_add(1)] {
@@ -157,7 +157,7 @@ fn columns_that_contradict_each_other_are_no_index() {
             let checksum = blake3::hash(&bytes[48..]);
             bytes[16..48].copy_from_slice(checksum.as_bytes());
             // Nothing may panic, whether the bytes are accepted or refused.
-            match IndexColumns::parse(IndexBytes::Owned(bytes)) {
+            match IndexColumns::parse(bytes.into()) {
                 Ok(columns) => {
                     let entries = (0..columns.n_samples()).map(|sample| columns.entry(sample).path());
                     assert_eq!(entries.count() as u64, columns.n_samples());

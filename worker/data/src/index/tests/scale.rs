@@ -19,11 +19,12 @@ fn imagenet() -> IndexDraft {
     let mut draft = IndexDraft::default();
     for class in 0..CLASSES {
         let noun = 1_440_764 + class * 13_001;
-        draft.push_class(&format!("n{noun:08}"));
+        let files = draft.classes.entry(format!("n{noun:08}")).or_default();
         let n = N / CLASSES + u64::from(class < N % CLASSES);
         for file in 0..n {
             let size = 100_000 + file * class % 20_011;
-            draft.push_file(format!("n{noun:08}_{file:05}.JPEG").as_bytes(), size);
+            let below = format!("n{noun:08}_{file:05}.JPEG").into();
+            files.push(DraftFile { below, size });
         }
     }
     draft
@@ -43,10 +44,10 @@ fn held() -> (u64, u64) {
 fn look_at(kept: &Path) {
     let before = held();
     let start = Instant::now();
-    let bytes = Mapped::of(&File::open(kept).unwrap()).unwrap();
-    let columns = IndexColumns::parse(IndexBytes::Mapped(bytes)).unwrap();
+    let bytes = map_file(&File::open(kept).unwrap()).unwrap();
+    let columns = IndexColumns::parse(bytes).unwrap();
     let opened = start.elapsed();
-    let index = Index::of_folder(Path::new("nowhere"), columns, IndexOrigin::Kept);
+    let index = Index::new(Path::new("nowhere"), columns, vec![], IndexOrigin::Kept);
     let start = Instant::now();
     let length: usize = index.entries().map(|entry| entry.path().as_os_str().len()).sum();
     let looked = start.elapsed();
@@ -67,15 +68,16 @@ fn imagenets_index_is_small_and_shared() {
     let dir = tempfile::tempdir().unwrap();
     let (data, cache) = (dir.path().join("data"), Cache::exact(&dir.path().join("kept")));
     let mut draft = imagenet();
+    draft.root.clone_from(&data);
     let start = Instant::now();
-    let columns = cache.keep(&data, &mut draft).unwrap();
+    let columns = cache.keep(&draft.finish()).unwrap();
     let kept = cache.file_of(&data).unwrap();
     let n_bytes = fs::metadata(&kept).unwrap().len();
     println!(
         "{N} entries were written in {:.1?}: {n_bytes} bytes",
         start.elapsed()
     );
-    assert_eq!((columns.n_samples(), columns.n_classes()), (N, 1_000));
+    assert_eq!((columns.n_samples(), columns.classes().len()), (N, 1_000));
     let last = columns.entry(N - 1);
     assert_eq!((last.class, last.class_name), (999, "n14428763"));
 

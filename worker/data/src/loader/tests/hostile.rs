@@ -10,7 +10,7 @@ use m2t_common::{Rank, Step};
 use super::settings;
 use crate::fixtures::shared;
 use crate::index::Index;
-use crate::loader::{Loader, LoaderSettings};
+use crate::loader::{Loader, LoaderSettings, Views};
 
 #[test]
 fn hostile_pictures_are_replaced_and_told_once_for_each_place() {
@@ -82,8 +82,8 @@ fn hostile_pictures_are_replaced_and_told_once_for_each_place() {
             batch.ranks[0]
                 .views
                 .iter()
-                .flat_map(|views| views.f32s().unwrap())
-                .all(|value| value.is_finite())
+                .flat_map(Views::f32s)
+                .all(f32::is_finite)
         );
     }
 }

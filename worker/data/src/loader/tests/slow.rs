@@ -187,7 +187,7 @@ fn when_the_whole_storage_hangs_threads_stay_few_and_all_go_on_afterwards() {
     while loader.slow_files().len() < n_images.min(6) {
         assert!(loader.next_within(Duration::from_millis(20)).unwrap().is_none());
     }
-    assert!(loader.threads.len() <= 33);
+    assert!(loader.window.lock().threads.len() <= 33);
     gate.open();
     for expected in expected {
         assert!(loader.next().unwrap().ranks == expected.ranks);
