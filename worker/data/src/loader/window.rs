@@ -174,6 +174,8 @@ impl Window {
             if n_substitutes > 0 && n_substitutes > state.n_slow() {
                 let this = thread::current().id();
                 state.threads.retain(|other| other.handle.thread().id() != this);
+                // This thread may have postponed an image, of which those that sleep know nothing.
+                self.work.notify_all();
                 break;
             }
             let due = state.unreadable.claim();

@@ -195,3 +195,27 @@ fn when_the_whole_storage_hangs_threads_stay_few_and_all_go_on_afterwards() {
     let names: Vec<_> = loader.slow_files();
     assert!(names.is_empty(), "{names:?}");
 }
+
+#[test]
+fn a_slow_read_that_fails_is_repeated_although_its_thread_exits() {
+    let (_dir, index) = data_set(65);
+    let (mut settings, hanging, _) = one_thread(&index);
+    (settings.read_timeout, settings.ahead) = (Duration::from_secs(3600), 1);
+    let (storage, _tries) = storage(&hanging, 1);
+    let of_loader = Arc::clone(&storage);
+    let reader = FileReader::read_by(move |path, bytes| {
+        of_loader.read(path, bytes)?;
+        // The slow read and its four immediate retries fail with EIO.
+        match of_loader.tries.lock().unwrap().get(path) {
+            Some(..=5) => Err(std::io::Error::from_raw_os_error(5)),
+            _ => Ok(()),
+        }
+    });
+    let mut loader = Loader::start_on(settings, reader).unwrap();
+    // An additional thread makes the other images, and then sleeps.
+    while loader.n_ready() < 5 {
+        assert!(loader.next_within(Duration::from_millis(20)).unwrap().is_none());
+    }
+    storage.gate.open();
+    assert!(loader.next_within(Duration::from_secs(20)).unwrap().is_some());
+}
