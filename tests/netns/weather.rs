@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use m2t_common::Step;
-use testbed::{Cluster, Network};
+use testbed::{Cluster, ClusterSettings, Network};
 
-use crate::{HELD, event_kinds, finish, four_machines_held};
+use crate::{HELD, event_kinds, finish, four_machines_held, start};
 
 const N_SLOW: u64 = 12;
 
@@ -64,6 +64,18 @@ fn survive(storm: impl Fn(&Network)) {
 #[test]
 fn a_delay_of_a_second_loses_no_step() {
     survive(|network| network.delay(Duration::from_secs(1)));
+}
+
+#[test]
+fn a_daemon_joins_over_a_link_whose_round_trip_takes_more_than_a_second() {
+    let Some(network) = Network::new(1) else {
+        return;
+    };
+    network.delay(Duration::from_millis(600));
+    let mut cluster = Cluster::new(ClusterSettings::fake()).within(network);
+    cluster.start_coordinator();
+    start(&mut cluster, 0);
+    cluster.coordinator().wait_for_text("machine m0 attached");
 }
 
 #[test]

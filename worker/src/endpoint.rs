@@ -37,7 +37,8 @@ pub use tokens::TokenError;
 
 use tls::TlsSettings;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Allows for a slow link, and for a lost packet, which TCP repeats after a second.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Long enough for busy machines, because both sides compute during a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between keep-alive pings, and how long to wait for their answer.
