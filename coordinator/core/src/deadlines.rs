@@ -51,7 +51,8 @@ impl Core {
         let pause = Some(self.regroup.not_before).filter(is_ahead);
         let goes_on = self.phase.outcome().is_none();
         let probes = self.links.next_deadline().filter(|_| goes_on);
-        let others = [phase, pause, probes].into_iter().flatten();
+        let awaited = self.awaited().map(|(_, until)| until);
+        let others = [phase, pause, probes, awaited].into_iter().flatten();
         Some(self.out.wall_time(machines.chain(others).min()?))
     }
 

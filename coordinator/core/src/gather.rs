@@ -59,7 +59,7 @@ impl Core {
 
     /// Returns the newest state that an available device keeps of an earlier generation, if it is newer than every
     /// checkpoint. All members of later generations are lost then.
-    fn newest_kept_state(&self) -> Option<(DeviceId, Step)> {
+    pub(crate) fn newest_kept_state(&self) -> Option<(DeviceId, Step)> {
         let (on_disk, written) = (self.journal.start_step(), self.progress.published);
         let has_any = self.keeps_state_in_memory() && !self.journal.is_ended();
         self.members
@@ -93,7 +93,7 @@ impl Core {
         })
     }
 
-    fn starting<'a>(&'a self, machine: &'a Machine) -> impl Iterator<Item = DeviceId> + 'a {
+    pub(crate) fn starting<'a>(&'a self, machine: &'a Machine) -> impl Iterator<Item = DeviceId> + 'a {
         machine
             .devices()
             .filter(|device| !machine.idle.contains_key(&device.index) && !self.phase.has_member(device))
@@ -117,6 +117,12 @@ impl Core {
             let (n, seconds) = (self.regroup.n_fruitless, pause.as_secs() + 1);
             pending.push(format!(
                 "{n} generations ended before a step was done, so the next begins in {seconds} s"
+            ));
+        }
+        if let Some((name, until)) = self.awaited() {
+            let (step, seconds) = (self.progress.published, until.since(self.out.now).as_secs());
+            pending.push(format!(
+                "{name} may still have step {step}, and has {seconds} s to return"
             ));
         }
         if pending.is_empty() {
@@ -166,6 +172,7 @@ impl Core {
         self.out.push(Effect::TruncateAfter { after: start });
         self.evaluations.truncate_after(start);
         self.progress.rewind(start);
+        self.regroup.lost.clear();
         let (now, until) = (self.out.now, self.out.now.after(self.settings.patience()));
         if let Some(timer) = &mut self.regroup.timer {
             timer.placed = now;

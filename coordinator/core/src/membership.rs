@@ -125,10 +125,15 @@ impl Core {
             machine: name.clone(),
             by,
         });
+        if !self.phase.members().any(|device| device.machine == *name) {
+            return;
+        }
+        let until = self.out.now.after(self.settings.timeouts().step());
+        self.regroup.lost.insert(name.clone(), until);
         let machine = name.clone();
         if self.phase.needs_machine(name) {
             self.end_generation(EndCause::MachineLost { machine, by });
-        } else if self.phase.members().any(|device| device.machine == *name) {
+        } else {
             self.announce_end(Some(EndCause::MachineLost { machine, by }));
         }
     }

@@ -7,7 +7,8 @@
 //!
 //! The next generation does not wait for missing devices, because the placement does not affect the result.
 //! The group shrinks at once and grows again when replacements are on standby (see `growth`).
-//! `--replace-wait` makes it wait.
+//! `--replace-wait` makes it wait. It also waits for a while if only lost machines can have the last committed step:
+//! on a bad network they are alive, and return with their state.
 //!
 //! With `teacher_statistics = "local"` each rank has its own teacher statistics, which are lost with its
 //! device. The next generation then starts from a checkpoint.
@@ -41,6 +42,8 @@ pub(crate) struct Regroup {
     pub(crate) n_fruitless: u32,
     /// Earliest start of the next generation.
     pub(crate) not_before: Timestamp,
+    /// Members of the last generation that were lost, each with the time until which its state is worth waiting for.
+    pub(crate) lost: BTreeMap<MachineName, Timestamp>,
 }
 
 impl Core {
@@ -188,7 +191,23 @@ impl Core {
 
     /// Whether the next generation must wait, although there are devices for it.
     pub(crate) fn must_wait(&self) -> bool {
-        self.links.are_unclear() || self.regroup.not_before > self.out.now
+        self.links.are_unclear() || self.regroup.not_before > self.out.now || self.awaited().is_some()
+    }
+
+    /// Returns a lost machine without which committed steps would be undone, and the end of the wait for it.
+    pub(crate) fn awaited(&self) -> Option<(&MachineName, Timestamp)> {
+        let has_reported =
+            |machine: &Machine| machine.data().is_some() && self.starting(machine).next().is_none();
+        let is_back = |name| self.members.get(name).is_some_and(has_reported);
+        let mut away = self.regroup.lost.iter().filter(|(name, _)| !is_back(name));
+        let (name, until) = away.find(|(_, until)| **until > self.out.now)?;
+        let in_memory = match self.phase.survivors() {
+            Some(survivors) => survivors.values().max().copied().flatten(),
+            None => self.newest_kept_state().map(|(_, step)| step),
+        };
+        let newest = in_memory.unwrap_or_default().max(self.journal.start_step());
+        let is_wanted = !self.journal.is_ended() && !self.regroup.stopping;
+        (is_wanted && newest < self.progress.published).then_some((name, *until))
     }
 
     /// Records the step at which a device quiesced after the generation had ended.

@@ -149,6 +149,7 @@ scenarios![
     coordinator_dies,
     training_finishes_without_coordinator,
     all_machines_die,
+    only_state_is_awaited,
     machine_is_drained,
     group_grows,
     pause_while_regrouping,
