@@ -138,9 +138,14 @@ impl Core {
     pub(crate) fn available(&self) -> Vec<DeviceId> {
         self.members
             .machines()
-            .filter(|machine| self.may_train(machine) && self.links.failed_link(machine.name()).is_none())
+            .filter(|machine| self.may_join(machine))
             .flat_map(Machine::standby_devices)
             .collect()
+    }
+
+    /// Whether a machine may train and reaches the others.
+    pub(crate) fn may_join(&self, machine: &Machine) -> bool {
+        self.may_train(machine) && self.links.failed_link(machine.name()).is_none()
     }
 
     /// Whether a machine is connected, has the run's data set, computes the same bits, and is not set aside.

@@ -52,7 +52,7 @@ impl Core {
     fn stop_request_for(&self, why: DrainReason) -> StopRequest {
         let devices = self.phase.members();
         let machines = devices.filter_map(|device| self.members.get(&device.machine));
-        let staying = machines.filter(|machine| self.may_train(machine));
+        let staying = machines.filter(|machine| self.may_join(machine));
         let goes_on = || self.keeps_state_in_memory() && staying.count() >= self.n_needed();
         match why {
             DrainReason::LastStep => StopRequest::Continue,

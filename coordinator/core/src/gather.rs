@@ -45,6 +45,9 @@ impl Core {
             let newest = self.journal.newest_checkpoint().map(|report| report.name.clone());
             let on_disk = newest.map_or(StateSource::Initial, StateSource::Checkpoint);
             if let Some((source, step)) = self.newest_kept_state() {
+                if !devices.contains(&source) {
+                    return self.save_state_of(source, step);
+                }
                 // If there are more devices than ranks, the source must take part.
                 devices.sort_by_key(|device| *device != source);
                 self.start_from_peer(source, step, &devices);

@@ -256,10 +256,7 @@ impl Core {
             return self.fall_back_to_checkpoint();
         };
         if !devices.contains(&source) {
-            // No device with the newest state is available, for example because its machine is leaving. One of them
-            // forms a group to write that state to disk.
-            self.start_from_peer(source.clone(), step, &[source]);
-            return self.begin_drain(DrainReason::Leaving);
+            return self.save_state_of(source, step);
         }
         // The state of a machine that is leaving may have been needed when it asked.
         self.release_leaving();
@@ -302,6 +299,12 @@ impl Core {
             self.settings.min_devices
         };
         n_devices.clamp(1, self.settings.recipe.training.world) as usize
+    }
+
+    /// Lets a device write the newest state to disk alone, because its machine is leaving or cut off from the others.
+    pub(crate) fn save_state_of(&mut self, source: DeviceId, step: Step) {
+        self.start_from_peer(source.clone(), step, &[source]);
+        self.begin_drain(DrainReason::Leaving);
     }
 
     pub(crate) fn start_from_peer(&mut self, source: DeviceId, step: Step, devices: &[DeviceId]) {

@@ -102,3 +102,22 @@ fn a_start_is_a_new_trial_for_machines_that_were_set_aside() {
     story.wait(3_000, &[1]);
     assert_eq!(story.core.status().phase, PhaseName::Forming);
 }
+
+#[test]
+fn a_machine_that_is_cut_off_with_the_newest_state_writes_it_to_disk() {
+    let mut story = Story::training(1);
+    for _ in 0..6 {
+        story.step();
+    }
+    story.wait(24_000, &[1, 2]);
+    answer(&mut story, 1, [&["b"], &["a"]]);
+    story.wait(3_000, &[1, 2]);
+    story.wait(3_000, &[1, 2]);
+    story.hold(&[(1, 0), (1, 1)], 6);
+    story.hold(&[(2, 0), (2, 1)], 7);
+    let effects = story.effects();
+    assert!(
+        effects.contains(&"to 2: train 2 then stop".to_owned()),
+        "{effects:?}"
+    );
+}
