@@ -1,7 +1,7 @@
 //! Indexes and samples the data folder, and tests the output folder with a file.
 
-use std::fs::{self, File};
-use std::io::{Read, Write};
+use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,6 @@ use m2t_data::{Cache, Index, held_out};
 
 const SAMPLED: u64 = 256;
 const PROBE: usize = 64 << 20;
-const PIECE: usize = 1 << 20;
 /// Marker file of the coordinator in its output folder.
 const MARK: &str = ".probe";
 
@@ -89,41 +88,22 @@ pub(crate) fn output(output: &Path) -> Result<OutputProbe> {
 }
 
 fn probe(folder: &Path) -> Result<DiskProbe> {
+    // File systems cannot compress it.
+    let mut content = vec![0; PROBE];
+    blake3::Hasher::new().finalize_xof().fill(&mut content);
     let begin = Instant::now();
     let file = tempfile::NamedTempFile::with_prefix_in(".doctor-", folder);
     let mut file = file.context("cannot create a file")?;
-    for piece in pieces() {
-        file.write_all(&piece).context("cannot write a file")?;
-    }
+    file.write_all(&content).context("cannot write a file")?;
     file.as_file().sync_all().context("cannot sync a file")?;
     let (bytes, wrote_in) = (PROBE as u64, begin.elapsed());
     let renamed = tempfile::TempPath::try_from_path(file.path().with_extension("renamed"))?;
     fs::rename(&file, &renamed).context("cannot rename a file")?;
     m2t_system::sync_folder(folder).context("cannot sync the folder of a file")?;
-    compare(&renamed).context("cannot read back a file")?;
+    let found = fs::read(&renamed).context("cannot read back a file")?;
+    ensure!(
+        found == content,
+        "cannot read back a file: the content differs from what was written"
+    );
     Ok(DiskProbe { bytes, wrote_in })
-}
-
-/// Returns the content of the test file, which file systems cannot compress.
-fn pieces() -> impl Iterator<Item = Vec<u8>> {
-    (0..PROBE / PIECE).map(|number| {
-        let mut state = number as u32 + 1;
-        let next = |_| {
-            state ^= state << 13;
-            state ^= state >> 17;
-            state ^= state << 5;
-            state.to_le_bytes()
-        };
-        (0..PIECE / 4).flat_map(next).collect()
-    })
-}
-
-fn compare(path: &Path) -> Result<()> {
-    let mut file = File::open(path)?;
-    let mut found = vec![0; PIECE];
-    for piece in pieces() {
-        file.read_exact(&mut found)?;
-        ensure!(found == piece, "the content differs from what was written");
-    }
-    Ok(())
 }
