@@ -27,6 +27,8 @@ use samples::SamplesFile;
 pub(crate) struct OutputFolder {
     pub(crate) folder: PathBuf,
     pub(crate) probe: String,
+    /// The text of `recipe.json`.
+    recipe: String,
     pub(crate) metrics: AppendFile,
     train_log: AppendFile,
     pub(crate) events: AppendFile,
@@ -66,6 +68,7 @@ impl OutputFolder {
             train_log: lines(TRAIN_LOG, |line| LogLine::parse(line).map(|line| line.step))?,
             events: lines(EVENTS, |_| None)?,
             evaluations: lines(EVALUATIONS, metrics::step_of)?,
+            recipe: String::new(),
             samples: None,
             ledger: None,
             folder: folder.to_owned(),
@@ -73,9 +76,9 @@ impl OutputFolder {
         })
     }
 
-    pub(crate) fn write_recipe(&self, recipe: &Recipe) -> Result<(), DiskError> {
-        let json = serde_json::to_string_pretty(recipe).expect("a recipe is plain data") + "\n";
-        replace(&self.folder.join(RECIPE), json.as_bytes())
+    pub(crate) fn write_recipe(&mut self, recipe: &Recipe) -> Result<(), DiskError> {
+        self.recipe = serde_json::to_string_pretty(recipe).expect("a recipe is plain data") + "\n";
+        replace(&self.folder.join(RECIPE), self.recipe.as_bytes())
     }
 
     /// Tells machines that share the folder where the coordinator listens, or that the run is finished; `None` if
@@ -144,6 +147,9 @@ impl OutputFolder {
     /// Writes everything that was added. What could not be written waits for the next call. Tries every file, and
     /// returns the first problem.
     pub(crate) fn write(&mut self) -> Result<(), DiskError> {
+        if self.files().any(|file| file.is_displaced()) {
+            self.restore()?;
+        }
         let written: Vec<Result<(), DiskError>> = self.files().map(AppendFile::write).collect();
         written.into_iter().collect::<Result<(), DiskError>>()?;
         if let Some(ledger) = &self.ledger {
@@ -152,6 +158,26 @@ impl OutputFolder {
             self.ledger = None;
         }
         Ok(())
+    }
+
+    /// Writes displaced files again. Fails while the folder is missing, or belongs to another run.
+    fn restore(&mut self) -> Result<(), DiskError> {
+        let probe = self.folder.join(".probe");
+        match if_found(fs::read_to_string(&probe)).map_err(failed("read", &probe))? {
+            Some(found) if found == self.probe => {}
+            Some(_) => {
+                return Err(failed("write", &self.folder)(io::Error::other(
+                    "another run has taken its place",
+                )));
+            }
+            None => {
+                replace(&self.folder.join(RECIPE), self.recipe.as_bytes())?;
+                replace(&probe, self.probe.as_bytes())?;
+            }
+        }
+        self.files()
+            .filter(|file| file.is_displaced())
+            .try_for_each(AppendFile::restore)
     }
 
     /// Makes the written steps survive a power failure.

@@ -99,3 +99,35 @@ fn an_fsync_that_outlasts_the_heartbeat_timeout_loses_no_machine() {
     assert_finished(&mut cluster);
     assert_no_step_undone(&cluster);
 }
+
+#[test]
+fn a_folder_that_is_moved_is_awaited_and_files_that_are_removed_are_written_again() {
+    let (mut cluster, _) = cluster(4);
+    cluster.control.hold(13);
+    wait_held_at(&cluster, 13);
+    let (output, away) = (cluster.output(), cluster.path("away"));
+    std::fs::rename(&output, &away).unwrap();
+    cluster.control.hold(15);
+    cluster.wait_for("the missing folder", |status| {
+        waits_for_the_disk(status, "create the folder again")
+    });
+
+    let other = cluster.path("other");
+    std::fs::create_dir(&other).unwrap();
+    std::fs::write(other.join(".probe"), "of another run").unwrap();
+    std::fs::rename(&other, &output).unwrap();
+    cluster.wait_for("the other run", |status| {
+        waits_for_the_disk(status, "another run has taken its place")
+    });
+    assert_eq!(std::fs::read_dir(&output).unwrap().count(), 1);
+    std::fs::rename(&output, &other).unwrap();
+
+    for name in ["metrics.jsonl", "events.jsonl", "recipe.json", ".probe"] {
+        std::fs::remove_file(away.join(name)).unwrap();
+    }
+    std::fs::write(away.join("metrics.jsonl"), "").unwrap();
+    std::fs::rename(&away, &output).unwrap();
+    cluster.control.release();
+    assert_finished(&mut cluster);
+    assert_no_step_undone(&cluster);
+}

@@ -4,7 +4,7 @@
 //! minute, while ending a run of many machines would cost more than its log lines are worth.
 
 use std::fs::File;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read, Seek};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -89,6 +89,28 @@ impl AppendFile {
             self.cut = None;
         }
         self.write_lines().map_err(failed("write", &self.path))
+    }
+
+    /// Whether somebody removed the file or its folder, or put an older copy in its place.
+    pub(super) fn is_displaced(&self) -> bool {
+        match std::fs::metadata(&self.path) {
+            Ok(found) => self.file.metadata().is_ok_and(|own| found.len() < own.len()),
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        }
+    }
+
+    /// Writes a displaced file again. Its lines stay readable as long as it is open.
+    pub(super) fn restore(&mut self) -> Result<(), DiskError> {
+        super::replace_by(&self.path, |anew| {
+            self.file.rewind()?;
+            io::copy(&mut self.file, anew).map(drop)
+        })?;
+        self.file = super::open(&self.path)?;
+        tracing::warn!(
+            "{} was removed or replaced, and is written again",
+            self.path.display()
+        );
+        Ok(())
     }
 
     fn write_lines(&mut self) -> io::Result<()> {
