@@ -14,6 +14,7 @@ mod tls;
 mod tokens;
 
 use std::fmt;
+use std::io::ErrorKind::TimedOut;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -37,8 +38,9 @@ pub use tokens::TokenError;
 
 use tls::TlsSettings;
 
-/// Allows for a slow link, and for a lost packet, which TCP repeats after a second.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The first is short, so that an address that drops packets hardly delays the next one. The second allows for a slow
+/// or lossy link, and is used if all addresses were silent.
+const CONNECT_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
 /// Long enough for busy machines, because both sides compute during a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between keep-alive pings, and how long to wait for their answer.
@@ -166,24 +168,31 @@ impl CoordinatorEndpoint {
     /// in `roles` that has one. If no address answers, returns the last error.
     pub async fn connect(&self, roles: &[Role]) -> Result<CoordinatorConnection, ConnectError> {
         let mut failure = ConnectError::NoAddress;
-        for name in self.address.candidates()? {
-            let addresses = match tokio::net::lookup_host(name.as_str()).await {
-                Ok(addresses) => addresses,
-                Err(error) => {
-                    failure = ConnectError::Resolve(error);
-                    continue;
-                }
-            };
-            for address in addresses {
-                failure = match self.connect_to(&name, address, roles).await {
-                    Ok(contacted) => return Ok(contacted),
-                    Err(error) => error,
+        for patience in CONNECT_TIMEOUTS {
+            let mut are_silent = true;
+            for name in self.address.candidates()? {
+                let addresses = match tokio::net::lookup_host(name.as_str()).await {
+                    Ok(addresses) => addresses,
+                    Err(error) => {
+                        (failure, are_silent) = (ConnectError::Resolve(error), false);
+                        continue;
+                    }
                 };
-                if matches!(failure, ConnectError::NotTls | ConnectError::Http(_))
-                    && let Some(port) = page::coordinator_port(address).await
-                {
-                    failure = ConnectError::Page { port };
+                for address in addresses {
+                    failure = match self.connect_to(&name, address, roles, patience).await {
+                        Ok(contacted) => return Ok(contacted),
+                        Err(error) => error,
+                    };
+                    are_silent &= matches!(&failure, ConnectError::Tcp(error) if error.kind() == TimedOut);
+                    if matches!(failure, ConnectError::NotTls | ConnectError::Http(_))
+                        && let Some(port) = page::coordinator_port(address).await
+                    {
+                        failure = ConnectError::Page { port };
+                    }
                 }
+            }
+            if !are_silent {
+                break;
             }
         }
         Err(match self.address {
@@ -200,14 +209,15 @@ impl CoordinatorEndpoint {
         name: &HostPort,
         address: SocketAddr,
         roles: &[Role],
+        patience: Duration,
     ) -> Result<CoordinatorConnection, ConnectError> {
         let mut local = local_address_to(address).map_err(ConnectError::Route)?;
         if means_loopback_here(name.host(), address.ip()) {
             local = address_of_route().unwrap_or(local);
         }
-        let tcp = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+        let tcp = match timeout(patience, TcpStream::connect(address)).await {
             Ok(connected) => connected.map_err(ConnectError::Tcp)?,
-            Err(_) => return Err(ConnectError::Tcp(std::io::ErrorKind::TimedOut.into())),
+            Err(_) => return Err(ConnectError::Tcp(TimedOut.into())),
         };
         // Otherwise a small message waits until the previous one is acknowledged.
         let _ = tcp.set_nodelay(true);
