@@ -153,6 +153,11 @@ fn refuse_other_label(image: &Path, earlier: PathBuf, class: &str) -> Result<(),
 
 /// Handles an image that is already in place: a move only has to remove the original.
 fn settle(image: &Path, there: PathBuf, transfer: Transfer) -> Result<(), ArrangeError> {
+    // The flat folder may be the folder of the class.
+    let folder = |path: &Path| path.parent()?.canonicalize().ok();
+    if folder(image) == folder(&there) {
+        return Ok(());
+    }
     // The file in place may be a symbolic link to the very image that a move would remove.
     let leads_back = transfer == Transfer::Move && there.is_symlink();
     let is_equal = same_content(image, &there).map_err(|source| access(&there, "read", source))?;

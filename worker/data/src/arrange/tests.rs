@@ -311,3 +311,15 @@ fn wrong_labels_are_refused_before_anything_is_touched() {
         Err(ArrangeError::Access { .. })
     ));
 }
+
+#[test]
+fn a_move_keeps_the_images_whose_class_is_the_flat_folder() {
+    let flat = Flat::new(3, &PAIRS.replace("n00000001", "val"));
+    let what = Arrange {
+        to: flat.dir.path().to_owned(),
+        ..flat.what(Transfer::Move)
+    };
+    arrange(&what, &|_, _| {}).unwrap();
+    let n_files = |class| fs::read_dir(what.to.join(class)).unwrap().count();
+    assert_eq!(["val", "n00000002"].map(n_files), [2, 1]);
+}
