@@ -168,11 +168,15 @@ fn in_order(file: &str, rows: &[Row<'_>], images: &BTreeSet<&String>) -> Result<
     Ok(labels)
 }
 
-/// Removes the boxes of Kaggle's labels: four numbers each, after the class.
+/// Removes the boxes of Kaggle's labels: four numbers each. The class stands before every box.
 fn without_boxes(class: &str) -> &str {
     let (name, boxes) = class.split_once(' ').unwrap_or((class, ""));
-    let are_numbers = boxes.chars().all(|c| c.is_ascii_digit() || c.is_whitespace());
-    let are_boxes = are_numbers && boxes.split_whitespace().count().is_multiple_of(4);
+    let is_number = |word: &str| word.bytes().all(|byte| byte.is_ascii_digit());
+    let mut numbers = boxes
+        .split_whitespace()
+        .filter(|word| is_number(word) || *word != name);
+    let n = numbers.clone().count();
+    let are_boxes = n > 0 && n.is_multiple_of(4) && numbers.all(is_number);
     if are_boxes { name } else { class }
 }
 

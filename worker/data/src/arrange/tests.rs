@@ -323,3 +323,12 @@ fn a_move_keeps_the_images_whose_class_is_the_flat_folder() {
     let n_files = |class| fs::read_dir(what.to.join(class)).unwrap().count();
     assert_eq!(["val", "n00000002"].map(n_files), [2, 1]);
 }
+
+#[test]
+fn a_row_of_kaggle_may_have_several_boxes() {
+    let rows = PAIRS.replace(".JPEG ", ",").replace('\n', " 85 1 499 272\n");
+    let rows = rows.replace("n00000002", "n00000002 255 142 454 329 n00000002");
+    let flat = Flat::new(3, &format!("ImageId,PredictionString\n{rows}"));
+    flat.arrange(Transfer::Link).unwrap();
+    assert_eq!(flat.files("to"), in_place());
+}
