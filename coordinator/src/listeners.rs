@@ -74,7 +74,8 @@ async fn bind(flag: &str, address: SocketAddr) -> Result<TcpListener, UsageError
 
 /// Listens on loopback, preferably on the port after gRPC's. Only logs a failure, as the page is optional.
 async fn page_listener(grpc: SocketAddr) -> Option<TcpListener> {
-    let listener = on_loopback(grpc.port().wrapping_add(1)).await.ok();
+    let listener = on_loopback(grpc.port().wrapping_add(1)).await;
+    let listener = listener.inspect_err(|error| tracing::debug!("{error}")).ok();
     if listener.is_none() {
         tracing::warn!(
             "the page is not served: no port of 127.0.0.1 is free; choose another address with --http"

@@ -82,6 +82,7 @@ pub async fn serve(
             let _ = handle.send(Input::Stop).await;
         }
     });
+    // The queue closes when the driver ends, also by a panic.
     let hurry = async {
         queue.closed().await;
         tokio::time::sleep(SHUTDOWN_TIMEOUT).await;

@@ -237,7 +237,7 @@ fn one_module_changes_a_state_while_training() {
     }
 }
 
-/// Paths of modules, such as `state::snapshot`, with those that each imports from the same folder. A module stands
+/// Paths of modules, such as `state::frozen`, with those that each imports from the same folder. A module stands
 /// for all files below it.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 

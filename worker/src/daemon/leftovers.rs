@@ -132,7 +132,10 @@ fn remove_segments_in(shared_memory: &Path, pid: u32) -> usize {
     let is_of_pid = |name: &str| prefixes.iter().any(|prefix| name.starts_with(prefix));
     let segments = entries(shared_memory, is_of_pid);
     // Removing the segments of other users fails, because the folder has the sticky bit.
-    segments.iter().flat_map(fs::remove_file).count()
+    segments
+        .iter()
+        .filter(|path| fs::remove_file(path).is_ok())
+        .count()
 }
 
 /// Whether a process has this id. A number that is not a valid id counts as one in use.

@@ -128,6 +128,7 @@ impl Meeting {
         let group = Nccl::start_connecting(gpu, id, (self.index, self.size), self.timeouts)?;
         let group = self.until_quiesced(group)?;
         match group.wait_connected() {
+            // Quiescing may have begun as the group connected.
             Ok(()) => Ok(self.membership.check().map(|()| group)?),
             Err(own @ TorchError::Cuda(_)) => Err(own.into()),
             Err(TorchError::Aborted) => Err(GroupExit::Quiesced),
@@ -149,7 +150,7 @@ impl Meeting {
             announce(store.address().to_string());
             store
         } else {
-            let point = self.rendezvous("a rendezvous address")?;
+            let point = self.rendezvous("a rendezvous address (HOST:PORT)")?;
             let joined =
                 membership.run_detached(move || RendezvousStore::join(point, timeouts.connecting))?;
             joined.map_err(|error| {

@@ -193,6 +193,7 @@ fn by_folds(
         "{n_folds} folds of {n} images are too many; give fewer"
     );
     let permutation = Permutation::new(n, 0, 0);
+    // Without folds the loop is empty, and the held-out images stay fold 0.
     for (place, fold) in (0..n).zip((0..n_folds).cycle()) {
         fold_of[permutation.at(place) as usize] = Some(fold);
     }

@@ -31,10 +31,12 @@ pub(super) fn decode(bytes: &[u8], image: &mut Image) -> Result<(), DecodeError>
     let is_rgb = (color, depth) == (ColorType::Rgb, BitDepth::Eight);
     let of_rgb = if is_rgb { 0 } else { size as u64 };
     let _turn = image.afford(raw_size as u64 + of_rgb, &bytes)?;
-    image.pixels = vec![0; raw_size];
-    reader.next_frame(&mut image.pixels).map_err(error)?;
-    if !is_rgb {
-        let raw = std::mem::replace(&mut image.pixels, Vec::with_capacity(size));
+    let mut raw = vec![0; raw_size];
+    reader.next_frame(&mut raw).map_err(error)?;
+    if is_rgb {
+        image.pixels = raw;
+    } else {
+        image.pixels = Vec::with_capacity(size);
         let sample_bytes = if depth == BitDepth::Sixteen { 2 } else { 1 };
         for pixel in raw.chunks_exact(color.samples() * sample_bytes) {
             // Samples are big-endian: the first of two bytes is the high byte.

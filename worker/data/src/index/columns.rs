@@ -190,9 +190,11 @@ impl IndexColumns {
 
     /// Each folder that was walked, with its times before the walk.
     pub(super) fn folders(&self) -> impl ExactSizeIterator<Item = (&Path, FolderTimes)> {
-        let mut stamps = &self.stamps[..];
-        let mut time = move || [stamps.get_i64_le(), stamps.get_i64_le()];
-        (0..self.folders.len()).map(move |folder| (path(self.folders.get(folder)), [time(), time()]))
+        let stamps = self.stamps.chunks_exact(size_of::<FolderTimes>());
+        stamps.enumerate().map(|(folder, mut stamp)| {
+            let mut time = || [stamp.get_i64_le(), stamp.get_i64_le()];
+            (path(self.folders.get(folder)), [time(), time()])
+        })
     }
 }
 

@@ -89,6 +89,7 @@ pub(super) fn training_part(root: &Path) -> Result<Option<PathBuf>, IndexError> 
     let names: Vec<PartName> = parts.iter().filter_map(part).collect();
     let training = names.iter().position(|name| name.part == Part::Training);
     let is_alike = |name: &&PartName| name.data_set == names[training.unwrap_or(0)].data_set;
+    // Parts are one such folder alone, or at least two of the same data set.
     if names.len() != 1 && names.iter().filter(is_alike).count() < 2 {
         return Ok(None);
     }

@@ -45,7 +45,8 @@ impl EvaluationGroup<'_> {
                 tracing::warn!("the evaluation failed on this device: {error:#}");
                 return Err(EvaluationError::Failed(format!("{error:#}")));
             }
-            if let device @ 0.. = all[0] - 1 {
+            if all[0] > 0 {
+                let device = all[0] - 1;
                 let reason = format!("device {device} of the group could not do its part; see its log");
                 return Err(EvaluationError::Failed(reason));
             }

@@ -58,6 +58,7 @@ impl StridedTensor {
         }
     }
 
+    /// Needs a view that passed `checked`. Recurses once per dimension, whose number the unpickler limits.
     pub(super) fn gather(&self, storage: &Storage, file: &[u8]) -> NamedBytes {
         let (dtype, shape) = (storage.dtype, self.shape.clone());
         let (elements, width) = (&file[storage.range.clone()], dtype.bitsize() / 8);

@@ -83,6 +83,7 @@ fn combine_arriving(
     landings: &[Tensor],
     op: ReduceOp,
 ) -> Result<(), TorchError> {
+    // No more pieces than landings are under way, and they end in order, so a landing is free when its turn comes.
     let mut to_come = pieces.into_iter().zip(landings.iter().cycle());
     let mut arriving = VecDeque::new();
     loop {

@@ -42,6 +42,7 @@ fn release(groups: &[Arc<GroupState>]) {
 
 /// Aborts several communicators as one call, so that none waits for another.
 fn abort(remains: &mut [RunnerRemains]) -> Result<(), NcclError> {
+    // Only two or more communicators need a group call.
     let second = remains.iter().flat_map(|left| &left.communicator).nth(1);
     let Some(library) = second.map(|second| Arc::clone(&second.library)) else {
         return abort_each(remains);
