@@ -27,6 +27,8 @@ pub mod torch_message;
 pub mod trainer_protocol;
 mod usage_error;
 
+use itertools::Itertools;
+
 pub use gpu::GpuName;
 pub use ids::{DeviceId, DeviceIndex, Generation, MachineName, Rank, Step, Timestamp};
 pub use placement::{DevicePlacement, Placement};
@@ -36,6 +38,16 @@ pub use usage_error::UsageError;
 /// Formats a number of things whose plural is regular: "1 step", "2 steps".
 pub fn counted(n: u64, thing: &str) -> String {
     format!("{n} {thing}{}", if n == 1 { "" } else { "s" })
+}
+
+/// Names the first eight, and counts the others.
+pub fn some_of(mut items: impl Iterator<Item: std::fmt::Display>) -> String {
+    let named = items.by_ref().take(8).join(", ");
+    match items.count() {
+        0 if named.is_empty() => "none".to_owned(),
+        0 => named,
+        n => format!("{named} and {n} more"),
+    }
 }
 
 /// Joins an error and all its causes into one sentence.

@@ -17,3 +17,15 @@ impl UsageError {
         Self(crate::error_chain(&error))
     }
 }
+
+/// Formats a [`UsageError`], as `anyhow!` formats other errors.
+#[macro_export]
+macro_rules! usage {
+    ($($message:tt)+) => { $crate::UsageError::new(format!($($message)+)) };
+}
+
+/// Returns early with a [`UsageError`], as `bail!` does with other errors.
+#[macro_export]
+macro_rules! refuse {
+    ($($message:tt)+) => { return Err($crate::usage!($($message)+).into()) };
+}

@@ -41,12 +41,6 @@ pub use open::{OpenedRun, open};
 pub use security::{TlsArgs, TokenCommand};
 pub use server::serve;
 
-/// Like `anyhow!`, but creates a [`UsageError`](m2t_common::UsageError).
-macro_rules! usage {
-    ($($message:tt)+) => { m2t_common::UsageError::new(format!($($message)+)) };
-}
-use usage;
-
 /// Ignores a poisoned lock, because a panic while one client is served must not end the run.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

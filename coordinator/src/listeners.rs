@@ -4,10 +4,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 
 use anyhow::Context;
-use m2t_common::UsageError;
+use m2t_common::{UsageError, usage};
 use tokio::net::TcpListener;
 
-use crate::{Args, usage};
+use crate::Args;
 
 /// Port of the coordinator, which `m2t` uses by default.
 const USUAL_PORT: u16 = 7117;

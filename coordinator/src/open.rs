@@ -10,11 +10,12 @@ use m2t_common::access::Role;
 use m2t_common::coordinator_file::CoordinatorFile;
 use m2t_common::recipe::load;
 use m2t_common::timeouts::RunTimeouts;
-use m2t_common::{Recipe, Step, UsageError};
+use m2t_common::{Recipe, Step, UsageError, usage};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord, extend};
 use m2t_run_files::journal::{JOURNAL, STATE};
 use m2t_system::address_of_route;
 
+use crate::Args;
 use crate::checkpoints::Checkpoints;
 use crate::journal::{Journal, RedbJournal};
 use crate::listeners::{Listeners, PageAddress};
@@ -22,7 +23,6 @@ use crate::lost_journal::missing_records;
 use crate::output::OutputFolder;
 use crate::run_history::RunHistory;
 use crate::security::{self, Security};
-use crate::{Args, usage};
 
 pub struct OpenedRun {
     pub(crate) core: Core,

@@ -13,13 +13,12 @@ use std::path::{Path, PathBuf};
 use m2t_common::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
 use m2t_common::ledger::{LEDGER_FILE, RunLedger, SampleLine};
 use m2t_common::recipe::LedgerDetail;
-use m2t_common::{Recipe, Step, UsageError};
+use m2t_common::{Recipe, Step, UsageError, usage};
 use m2t_coordinator_core::CommittedStep;
 use m2t_run_files::seal::{SEAL, Seal};
 use m2t_run_files::{EVALUATIONS, EVENTS, LogLine, METRICS, RECIPE, TRAIN_LOG, if_found};
 use m2t_system::{LockOutcome, disk_advice};
 
-use crate::usage;
 use append_file::AppendFile;
 pub(crate) use events::logged_event;
 use samples::SamplesFile;

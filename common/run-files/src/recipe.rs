@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
-use m2t_common::{Recipe, UsageError};
+use m2t_common::{Recipe, UsageError, usage};
 use serde_json::Value;
 
 pub const RECIPE: &str = "recipe.json";
@@ -82,7 +82,7 @@ fn defaults() -> BTreeMap<String, String> {
 pub fn experiment(folder: &Path) -> Result<String, UsageError> {
     let path = folder.join(RECIPE);
     let read = std::fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
-    let object = read.map_err(|error| UsageError::new(format!("cannot read {}: {error}", path.display())))?;
+    let object = read.map_err(|error| usage!("cannot read {}: {error}", path.display()))?;
     // Numbers, lists and texts have the same form in JSON and in TOML.
     let set = keys(&object).into_iter().filter(|(_, value)| !value.is_null());
     Ok(set.map(|(key, value)| format!("{key} = {value}\n")).collect())

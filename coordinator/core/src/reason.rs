@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use m2t_common::machine_protocol::{RunOutcome, StateSource};
-use m2t_common::{DeviceId, Generation, MachineName, Step};
+use m2t_common::{DeviceId, Generation, MachineName, Step, some_of};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JoinRefusal {
@@ -161,12 +161,7 @@ impl RunFailure {
 
 /// Formats devices as text. Names the first eight and counts the rest.
 pub(crate) fn list(devices: &[DeviceId]) -> String {
-    const SHOWN: usize = 8;
-    let mut text: Vec<String> = devices.iter().take(SHOWN).map(ToString::to_string).collect();
-    if devices.len() > SHOWN {
-        text.push(format!("and {} more", devices.len() - SHOWN));
-    }
-    text.join(", ")
+    some_of(devices.iter())
 }
 
 fn list_machines(machines: &BTreeSet<MachineName>) -> String {

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use m2t_common::access::{Role, TokenId};
+use m2t_common::usage;
 
 use super::{SecurityFolder, TokenStore, now, random};
-use crate::usage;
 
 /// TLS certificates of the user's own
 #[derive(Args, Clone, Debug, Default)]

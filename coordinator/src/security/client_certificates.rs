@@ -4,11 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use m2t_common::access::Role;
+use m2t_common::usage;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{WebPkiClientVerifier, danger::ClientCertVerifier};
 
 use super::user_certificate::read_certificates;
-use crate::usage;
 
 pub(crate) struct ClientCertificates {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,

@@ -6,12 +6,10 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use m2t_common::UsageError;
 use m2t_common::access::{Role, Token};
+use m2t_common::{UsageError, usage};
 use m2t_run_files::if_found;
 use m2t_system::{Privacy, privacy};
-
-use crate::usage;
 
 /// Every file here is shorter; this limits the cost of reading a wrong one.
 const MAX_FILE_BYTES: u64 = 1 << 20;

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use m2t_common::access::{CERTIFICATE_LIFETIME, CERTIFICATE_NAME, Fingerprint};
+use m2t_common::usage;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
@@ -20,7 +21,7 @@ use rustls::sign::CertifiedKey;
 
 use super::ServerCertificate;
 use super::folder::{self, SecurityFolder};
-use crate::{lock, usage};
+use crate::lock;
 
 const CERTIFICATE: &str = "root.pem";
 const KEY: &str = "root.key";

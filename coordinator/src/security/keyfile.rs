@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-use m2t_common::UsageError;
 use m2t_common::access::Keys;
+use m2t_common::{UsageError, usage};
 
 use super::folder::{self, SecurityFolder};
-use crate::{lock, usage};
+use crate::lock;
 
 const NAME: &str = "keys.json";
 

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use m2t_common::UsageError;
 use m2t_common::access::Fingerprint;
+use m2t_common::{UsageError, usage};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -15,7 +15,7 @@ use webpki::EndEntityCert;
 
 use super::ServerCertificate;
 use super::folder::refuse_others;
-use crate::{lock, usage};
+use crate::lock;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 

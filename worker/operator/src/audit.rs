@@ -16,12 +16,11 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use m2t_common::Recipe;
 use m2t_common::ledger::{LEDGER_FILE, RunLedger, SampleAuditReport, audit};
+use m2t_common::{Recipe, refuse, usage};
 use m2t_run_files::RECIPE;
 use serde_json::json;
 
-use crate::usage::{refuse, usage};
 use digests::Digests;
 use steps::RunAudit;
 

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use m2t_common::MachineName;
 use m2t_common::access::Role;
 use m2t_common::operator_command::OperatorCommand;
+use m2t_common::{MachineName, refuse};
 use m2t_proto::wire;
 use m2t_worker::endpoint::CoordinatorEndpoint;
 use tonic::Code;
@@ -15,7 +15,6 @@ use wire::control_client::ControlClient;
 
 use super::CoordinatorArgs;
 use super::status::{channel, did_not_answer};
-use crate::usage::refuse;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum ControlCommand {

@@ -27,6 +27,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Args;
+use m2t_common::usage;
 use rustix::process::Signal;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -38,7 +39,6 @@ pub(crate) use plan::LaunchPlan;
 pub(crate) use protocol::{LISTENING, Program};
 
 use super::{event_loop, until};
-use crate::usage::usage;
 use launcher::{LaunchAction, LaunchInput, Launcher};
 use protocol::HostEvent;
 

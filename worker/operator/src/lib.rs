@@ -11,11 +11,11 @@ pub mod launch;
 pub mod metrics;
 pub mod progress;
 pub mod recipe;
+mod replaced_file;
 pub mod report;
 pub mod status;
 pub mod table;
 pub mod train;
-mod usage;
 pub mod watch;
 
 use std::ffi::OsString;

@@ -6,16 +6,15 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use itertools::Itertools;
-use m2t_common::UsageError;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{ResolvedEntry, ResolvedRecipe, load, presets, resolve_with_origins};
+use m2t_common::{UsageError, usage};
 use m2t_run_files::RECIPE;
 use m2t_worker::devices::Devices;
 use serde_json::json;
 
 use super::table::widest;
 use super::train::MachinePosition;
-use crate::usage::usage;
 
 #[derive(Args)]
 #[command(args_conflicts_with_subcommands = true, after_long_help = EXAMPLES)]

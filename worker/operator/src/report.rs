@@ -18,8 +18,9 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Args;
 use itertools::Itertools;
+use m2t_common::refuse;
 
-use crate::usage::{head_of_replaced, refuse};
+use crate::replaced_file::head_of_replaced;
 use run::RunReport;
 
 /// Number of runs whose lines can still be distinguished.

@@ -185,16 +185,6 @@ pub(super) fn widest(cells: impl Iterator<Item: AsRef<str>>) -> usize {
     cells.fold(0, |width, cell| width.max(cell.as_ref().chars().count()))
 }
 
-/// Names the first few, and counts the others.
-pub(super) fn some_of(mut items: impl Iterator<Item: std::fmt::Display>) -> String {
-    let named = items.by_ref().take(8).join(", ");
-    match items.count() {
-        0 if named.is_empty() => "none".to_owned(),
-        0 => named,
-        n => format!("{named} and {n} more"),
-    }
-}
-
 pub(super) fn short(digest: &str) -> String {
     digest.chars().take(16).collect()
 }

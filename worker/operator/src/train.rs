@@ -19,7 +19,7 @@ use anyhow::Context;
 use clap::{Args, Parser};
 use m2t_common::recipe::load;
 use m2t_common::recipe::presets::{self, DEFAULT_FILE};
-use m2t_common::{MachineName, Recipe, UsageError};
+use m2t_common::{MachineName, Recipe, UsageError, refuse, usage};
 use m2t_worker::daemon::SHARED_LOG;
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, SECURITY};
@@ -28,7 +28,6 @@ use m2t_worker::gpus;
 use super::launch::{LaunchPlan, Program, RunArgs};
 use super::recipe::read;
 use super::sibling_program;
-use crate::usage::{refuse, usage};
 use extension::RunExtension;
 pub(super) use position::MachinePosition;
 

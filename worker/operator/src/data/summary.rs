@@ -50,9 +50,11 @@ fn rows(report: &DatasetReport) -> Vec<(&'static str, String)> {
         let (part, complete) = (found.part, HumanCount(found.complete));
         rows.push(("ImageNet", format!("the {part} set of {complete}: {fate}")));
     }
-    rows.extend(some_of(&report.misnamed).map(|names| ("misnamed", names + " (read by their content)")));
-    rows.extend(some_of(&report.ignored).map(|names| ("ignored", names)));
-    rows.extend(some_of(&report.ignored_folders).map(|names| ("ignored", names)));
+    rows.extend(
+        count_and_names(&report.misnamed).map(|names| ("misnamed", names + " (read by their content)")),
+    );
+    rows.extend(count_and_names(&report.ignored).map(|names| ("ignored", names)));
+    rows.extend(count_and_names(&report.ignored_folders).map(|names| ("ignored", names)));
     if report.n_twins > 0 {
         let [all, across] = [report.n_twins, report.n_twins_across].map(HumanCount);
         let text = format!("{all} files equal an earlier one, {across} of them in another class");
@@ -93,17 +95,17 @@ pub(super) fn write_arranged(done: &Arranged, to: &Path, out: &mut impl Write) -
     let [classes, new, there] = [done.n_classes as u64, done.n_new, done.n_there].map(HumanCount);
     let counts = format!("{classes} classes, {new} images arranged, {there} already present");
     writeln!(out, "{}: {counts}", to.display())?;
-    if let Some(names) = some_of(&done.unlabelled) {
+    if let Some(names) = count_and_names(&done.unlabelled) {
         writeln!(out, "without a label, not arranged: {names}")?;
     }
-    if let Some(names) = some_of(&done.missing) {
+    if let Some(names) = count_and_names(&done.missing) {
         writeln!(out, "labelled, but missing: {names}")?;
     }
     Ok(())
 }
 
 /// Returns the number of names and the first few of them, if there are any.
-fn some_of(names: &[impl AsRef<Path>]) -> Option<String> {
+fn count_and_names(names: &[impl AsRef<Path>]) -> Option<String> {
     let n = HumanCount(names.len() as u64);
     let more = if names.len() > MAX_NAMES { ", …" } else { "" };
     let listed = names.iter().take(MAX_NAMES).map(|name| name.as_ref().display());

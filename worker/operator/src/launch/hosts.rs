@@ -3,10 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Parser;
-use m2t_common::{MachineName, UsageError};
+use m2t_common::{MachineName, UsageError, refuse, usage};
 use m2t_worker::devices::Devices;
-
-use crate::usage::{refuse, usage};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Host {

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, absolute};
 
+use m2t_common::refuse;
 use m2t_worker::endpoint::SECURITY;
 
 use super::LaunchOptions;
@@ -10,7 +11,6 @@ use super::host_connection::HostRoute;
 use super::hosts::Host;
 use super::protocol::Program;
 use crate::sibling_program;
-use crate::usage::refuse;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LaunchPlan {

@@ -7,10 +7,11 @@ use std::path::Path;
 use anyhow::Result;
 use csv::Writer;
 use m2t_common::evaluation::EvaluationLine;
+use m2t_common::refuse;
 use m2t_run_files::MetricsLine;
 
 use super::file::ExportFile;
-use crate::usage::{head_of_replaced, refuse};
+use crate::replaced_file::head_of_replaced;
 
 /// `time` is in seconds since 1970, and `regroup_seconds` the sum of `recovery`. The other names are those of
 /// `metrics.jsonl`.

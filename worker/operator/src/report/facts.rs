@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use itertools::Itertools;
 use m2t_common::evaluation::EvaluationLine;
+use m2t_common::some_of;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::kind;
 
 use super::run::RunReport;
-use crate::table::{short, some_of, span, utc};
+use crate::table::{short, span, utc};
 
 /// Computes one fact of a run. `None` if unknown.
 type Fact = fn(&RunReport) -> Option<String>;

@@ -6,14 +6,13 @@ use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context, bail};
-use m2t_common::UsageError;
 use m2t_common::sampler::Sample;
+use m2t_common::{UsageError, refuse, usage};
 use m2t_data::{Cache, Index, decode};
 use serde_json::{Value, json};
 
 use super::features::FeatureTable;
 use super::{ReportOptions, RunReport, pca, thumbnail};
-use crate::usage::{refuse, usage};
 
 /// Maximum number of dots. More would only hide each other.
 const MAX_DOTS: usize = 2000;

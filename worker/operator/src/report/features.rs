@@ -5,10 +5,8 @@ use std::path::Path;
 
 use anyhow::{bail, ensure};
 use itertools::Itertools;
-use m2t_common::UsageError;
+use m2t_common::{UsageError, refuse, usage};
 use safetensors::{Dtype, SafeTensors};
-
-use crate::usage::{refuse, usage};
 
 /// Features of N images, each normalised to unit length, so that products are cosines.
 pub(super) struct FeatureTable {

@@ -5,12 +5,10 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use m2t_common::machine_protocol::DatasetInfo;
-use m2t_common::{Recipe, Step, UsageError};
+use m2t_common::{Recipe, Step, UsageError, usage};
 use m2t_data::{Cache, Index, held_out};
 use m2t_run_files::{Warnings, account};
 use m2t_worker::daemon::preflight;
-
-use crate::usage::usage;
 
 /// Refuses images on which `recipe` cannot train or cannot be evaluated as it asks, and images other than those of
 /// the run that `output` holds.

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::{Args, ValueEnum};
 use m2t_common::evaluation::Method;
 use m2t_common::manifest::{MANIFEST_FILE, Manifest};
-use m2t_common::{Recipe, Step, UsageError};
+use m2t_common::{Recipe, Step, UsageError, refuse, usage};
 use m2t_data::held_out::HeldOutError;
 use m2t_data::{Cache, Index, held_out};
 use m2t_run_files::checkpoints::CheckpointFolder;
@@ -17,7 +17,6 @@ use m2t_run_files::{Warnings, account};
 use serde_json::json;
 
 use super::{SharedTrainOptions, TrainOptions, output, train};
-use crate::usage::{refuse, usage};
 use crate::value_name;
 
 const EXAMPLES: &str = "\

@@ -2,10 +2,8 @@
 
 use std::ffi::OsString;
 
-use m2t_common::UsageError;
+use m2t_common::{UsageError, refuse, usage};
 use m2t_worker::devices::Devices;
-
-use crate::usage::{refuse, usage};
 
 /// Number of this machine, from 0, and number of all machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,14 +4,13 @@ use std::io::{self, ErrorKind};
 
 use anyhow::Result;
 use indicatif::BinaryBytes;
-use m2t_common::{Recipe, counted};
+use m2t_common::{Recipe, counted, some_of};
 use m2t_data::check::DamagedFile;
 use m2t_data::index::IndexOrigin;
 
 use crate::doctor::Requirements;
 use crate::doctor::finding::{CheckStatus, Finding};
 use crate::doctor::probe::folders::{DatasetProbe, OutputProbe, Presence};
-use crate::table::some_of;
 
 const MAX_CHECKPOINT_SECONDS: f64 = 60.0;
 

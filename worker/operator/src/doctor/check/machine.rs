@@ -2,13 +2,12 @@
 
 use indicatif::BinaryBytes;
 use itertools::Itertools;
-use m2t_common::counted;
+use m2t_common::{counted, some_of};
 use m2t_worker::devices::Devices;
 use rustix::process::Resource;
 
 use crate::doctor::probe::machine::{ProcessInfo, Resources, SharedMemory};
 use crate::doctor::{Finding, Requirements};
-use crate::table::some_of;
 
 /// Files that a trainer opens besides its sockets.
 const FILES: u64 = 256;

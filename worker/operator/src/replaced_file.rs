@@ -1,19 +1,9 @@
-//! Refusals of options and input, which end the program with exit code 2.
+//! Looks at a file before a command replaces it.
 
 use std::io::Read;
 use std::path::Path;
 
-/// Formats a `UsageError`, as `anyhow!` formats other errors.
-macro_rules! usage {
-    ($($message:tt)+) => { m2t_common::UsageError::new(format!($($message)+)) };
-}
-
-/// Returns early with a `UsageError`, as `bail!` does with other errors.
-macro_rules! refuse {
-    ($($message:tt)+) => { return Err($crate::usage::usage!($($message)+).into()) };
-}
-
-pub(crate) use {refuse, usage};
+use m2t_common::refuse;
 
 /// Returns the beginning of the file that `option` would replace, which shows who wrote it. Refuses a folder.
 pub(crate) fn head_of_replaced(option: &str, path: &Path) -> anyhow::Result<Option<String>> {
