@@ -119,6 +119,8 @@ pub enum DrainReason {
     Stop,
     #[error("a machine is leaving")]
     Leaving,
+    #[error("the machine with the newest state cannot continue, and saves it")]
+    SaveState,
     #[error("the run was paused")]
     Pause,
     #[error("a machine is set aside")]

@@ -304,7 +304,7 @@ impl Core {
     /// Lets a device write the newest state to disk alone, because its machine is leaving or cut off from the others.
     pub(crate) fn save_state_of(&mut self, source: DeviceId, step: Step) {
         self.start_from_peer(source.clone(), step, &[source]);
-        self.begin_drain(DrainReason::Leaving);
+        self.begin_drain(DrainReason::SaveState);
     }
 
     pub(crate) fn start_from_peer(&mut self, source: DeviceId, step: Step, devices: &[DeviceId]) {

@@ -120,4 +120,6 @@ fn a_machine_that_is_cut_off_with_the_newest_state_writes_it_to_disk() {
         effects.contains(&"to 2: train 2 then stop".to_owned()),
         "{effects:?}"
     );
+    let reason = story.phase_and_reason();
+    assert!(reason.contains("cannot continue, and saves it"), "{reason}");
 }
