@@ -97,6 +97,8 @@ struct RunExport {
     /// `None` before the run's first step.
     lines: Option<(u64, JsonlReader<MetricsLine>)>,
     step_order: StepOrder,
+    /// Generation of the last exported step.
+    generation: Option<u64>,
     /// Last step exported before the metrics were opened again.
     resumed: u64,
     /// Evaluations still to be exported, by step.
@@ -170,7 +172,8 @@ impl RunExport {
     }
 
     fn step(&mut self, step: &MetricsLine, mut csv: Option<&mut Csv>) -> anyhow::Result<()> {
-        if !self.events.training_since.contains_key(&step.generation) {
+        let begins = self.generation.replace(step.generation) != Some(step.generation);
+        if begins && !self.events.training_since.contains_key(&step.generation) {
             self.events = EventSummary::read(&self.folder, &mut Warnings::default())?;
             self.clock.follow(&self.events);
         }

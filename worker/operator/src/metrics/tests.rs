@@ -183,3 +183,20 @@ fn a_name_that_is_a_path_stays_one_folder() {
     assert_eq!(safe("/runs/a/demo"), "runs-a-demo");
     assert_eq!(safe("demo"), "demo");
 }
+
+#[test]
+fn the_events_are_read_once_for_a_generation_that_they_lack() {
+    let root = made_run();
+    let folder = root.path().join("demo");
+    let mut export = RunExport::open(&folder, "demo".to_owned(), None).unwrap();
+    let mut step = |generation: u64| {
+        let line = format!(r#"{{"step":3,"loss":1.0,"generation":{generation}}}"#);
+        export.step(&serde_json::from_str(&line).unwrap(), None)
+    };
+    step(3).unwrap();
+    // From here on, reading fails.
+    fs::remove_file(folder.join("events.jsonl")).unwrap();
+    fs::create_dir(folder.join("events.jsonl")).unwrap();
+    step(3).unwrap();
+    step(4).unwrap_err();
+}
