@@ -31,6 +31,17 @@ pub struct Manifest {
     pub chain: Option<String>,
 }
 
+impl Manifest {
+    /// Fails with a clause if the recipe is not the one that m2t wrote.
+    pub fn check_recipe(&self) -> Result<(), String> {
+        if self.recipe_digest != self.recipe.digest() {
+            return Err("its recipe was changed: the manifest has the digest of another recipe".to_owned());
+        }
+        let checked = self.recipe.check_bounds();
+        checked.map_err(|problem| format!("its recipe is invalid: {problem}"))
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileEntry {
     pub name: String,

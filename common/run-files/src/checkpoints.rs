@@ -52,8 +52,10 @@ impl CheckpointFolder {
         let path = self.path(name).join(MANIFEST_FILE);
         let json =
             fs::read(path).map_err(|e| CheckpointDamage(format!("{MANIFEST_FILE} cannot be read: {e}")))?;
-        serde_json::from_slice(&json)
-            .map_err(|e| CheckpointDamage(format!("{MANIFEST_FILE} is not a manifest: {e}")))
+        let manifest: Manifest = serde_json::from_slice(&json)
+            .map_err(|e| CheckpointDamage(format!("{MANIFEST_FILE} is not a manifest: {e}")))?;
+        manifest.check_recipe().map_err(CheckpointDamage)?;
+        Ok(manifest)
     }
 
     /// Returns the manifest of a checkpoint that is complete and was made with `recipe`.

@@ -3,7 +3,7 @@
 use toml::Value;
 
 use super::layers::Layers;
-use super::{RecipeError, ResolvedEntry};
+use super::{Recipe, RecipeError, ResolvedEntry};
 
 pub(super) type Checked = Result<(), RecipeError>;
 
@@ -37,31 +37,54 @@ fn bounds(key: &str) -> Option<[f64; 2]> {
     })
 }
 
+impl Recipe {
+    /// Checks the numbers that decide the result, in a recipe that was read from a file and not resolved. The error is
+    /// a clause that names the setting.
+    pub fn check_bounds(&self) -> Result<(), String> {
+        for (path, text) in self.flat() {
+            let tables = ["model.", "training.", "length."];
+            let key = tables.into_iter().fold(&*path, str::trim_start_matches);
+            if let Some(problem) = text.parse().ok().and_then(|value| violation(key, &value)) {
+                return Err(format!("{key} = {text} {problem}"));
+            }
+        }
+        let (batch, lowest) = (self.global_batch(), 2 * u64::from(self.training.world));
+        if !(lowest..=u32::MAX.into()).contains(&batch) {
+            return Err(format!(
+                "batch = {batch} must lie between {lowest} and {}",
+                u32::MAX
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Returns what is wrong if the value, or a number in its list, lies outside the bounds of its key.
+fn violation(key: &str, value: &Value) -> Option<String> {
+    let [low, high] = bounds(key)?;
+    let (values, must) = match value {
+        Value::Array(values) => (values.as_slice(), "must hold numbers"),
+        value => (std::slice::from_ref(value), "must lie"),
+    };
+    let number = |value: &Value| value.as_float().or(value.as_integer().map(|n| n as f64));
+    let numbers: Vec<f64> = values.iter().filter_map(number).collect();
+    // No range contains NaN.
+    if !numbers.iter().all(|number| (low..=high).contains(number)) {
+        return Some(format!("{must} between {low} and {high}"));
+    }
+    match numbers[..] {
+        [from, to] if from > to && RANGES.contains(&key) => Some(format!(
+            "runs backwards; write the smaller number first, as in [{to}, {from}]"
+        )),
+        _ => None,
+    }
+}
+
 pub(super) struct Validator<'a>(pub(super) &'a Layers);
 
 impl Validator<'_> {
-    /// Checks that the value, or each number in its list, lies between the bounds of its key.
     pub(super) fn within_bounds(&self, ResolvedEntry { key, value, .. }: &ResolvedEntry) -> Checked {
-        let Some([low, high]) = bounds(key) else {
-            return Ok(());
-        };
-        let (values, must) = match value {
-            Value::Array(values) => (values.as_slice(), "must hold numbers"),
-            value => (std::slice::from_ref(value), "must lie"),
-        };
-        let number = |value: &Value| value.as_float().or(value.as_integer().map(|n| n as f64));
-        let numbers: Vec<f64> = values.iter().filter_map(number).collect();
-        // No range contains NaN.
-        if !numbers.iter().all(|number| (low..=high).contains(number)) {
-            return self.refuse(key, &[], format!("{must} between {low} and {high}"));
-        }
-        match numbers[..] {
-            [from, to] if from > to && RANGES.contains(&key.as_str()) => {
-                let problem = format!("runs backwards; write the smaller number first, as in [{to}, {from}]");
-                self.refuse(key, &[], problem)
-            }
-            _ => Ok(()),
-        }
+        violation(key, value).map_or(Ok(()), |problem| self.refuse(key, &[], problem))
     }
 
     /// Refuses the value of `key`, which conflicts with the values of `others`. The error names the highest

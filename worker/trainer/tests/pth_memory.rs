@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::io::{Cursor, Write};
+use std::path::Path;
 use std::sync::Mutex;
 
 use clap::Parser;
@@ -96,20 +97,24 @@ fn sharing(n: usize, n_elements: u32) -> Vec<u8> {
     file.finish().unwrap().into_inner()
 }
 
+/// Returns why the import of a file fails, and its peak memory.
+fn refusal(file: &Path) -> (String, usize) {
+    let command = ["import", file.to_str().unwrap(), "--to", "never-made"];
+    MEMORY.reset_peak_usage();
+    let before = MEMORY.current_usage();
+    let refused = import(&ImportCommand::parse_from(command).import).unwrap_err();
+    let most = MEMORY.peak_usage().saturating_sub(before);
+    (m2t_common::error_chain(&refused), most)
+}
+
 #[test]
 fn a_storage_that_tensors_share_is_in_memory_once() {
     let _alone = MEASURING.lock();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("sharing.pth");
     std::fs::write(&file, sharing(1000, 1 << 20)).unwrap();
-    let command = ["import", file.to_str().unwrap(), "--to", "never-made"];
-    MEMORY.reset_peak_usage();
-    let before = MEMORY.current_usage();
-    let refused = import(&ImportCommand::parse_from(command).import)
-        .unwrap_err()
-        .to_string();
+    let (refused, most) = refusal(&file);
     assert!(refused.contains("no conv1.weight"), "{refused}");
-    let most = MEMORY.peak_usage().saturating_sub(before);
     assert!(most < 16 << 20, "{most} bytes for a file of 4 MiB");
 }
 
@@ -167,5 +172,49 @@ fn damaged_files_take_no_more_memory_than_a_small_multiple_of_their_length() {
             "{most} bytes for {:?}",
             repeated.escape_ascii().to_string()
         );
+    }
+}
+
+#[test]
+fn a_name_or_a_dict_that_is_used_many_times_is_refused() {
+    let _alone = MEASURING.lock();
+    // Stores a text as object 0, and `None` as object 1.
+    let stored = |n: u32| {
+        [
+            b"\x80\x02X",
+            &n.to_le_bytes()[..],
+            &b"k".repeat(n as usize),
+            b"q\x00Nq\x01",
+        ]
+        .concat()
+    };
+    let dict = |entry: &[u8], n| [b"}(", &entry.repeat(n)[..], b"u"].concat();
+    let named = b"h\x00h\x01";
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("repeating.pth");
+    for (parts, problem) in [
+        (
+            vec![stored(1 << 20), dict(named, 1000)],
+            "a text (None) and 992 more;",
+        ),
+        (vec![stored(256), dict(named, 200_000)], "more entries"),
+        (
+            vec![
+                stored(1),
+                dict(named, 5000),
+                b"q\x02".to_vec(),
+                dict(b"h\x00h\x02", 5000),
+            ],
+            "more entries",
+        ),
+        (
+            vec![stored(1 << 20), b"h\x00h\x00\x930".repeat(1000)],
+            "a name that is not",
+        ),
+    ] {
+        std::fs::write(&file, pickled(&[&parts.concat()[..], b"."].concat())).unwrap();
+        let (refused, most) = refusal(&file);
+        assert!(refused.contains(problem), "{problem}: {refused:.200}");
+        assert!(most < 16 << 20, "{problem}: {most} bytes");
     }
 }

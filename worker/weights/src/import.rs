@@ -192,6 +192,9 @@ fn recipe(import: &Import, source: &ImportSource) -> Result<(Recipe, Step), Impo
         && import.sets.is_empty()
         && import.world.is_none()
     {
+        own.recipe.check_bounds().map_err(|problem| {
+            import.refuse(&format!("has an invalid recipe: {problem}; name another with -f"))
+        })?;
         return Ok((own.recipe.clone(), own.step));
     }
     let inferred = layers::network(source).map_err(|problem| {

@@ -62,9 +62,6 @@ impl RunAudit<'_> {
                 Err(_) if !folder.path(&name).join(MANIFEST_FILE).exists() => continue,
                 Err(damage) => bail!("checkpoint {name}: {damage}"),
             };
-            if manifest.recipe_digest != manifest.recipe.digest() {
-                bail!("checkpoint {name} has a recipe that was changed");
-            }
             let (theirs, ours) = (manifest.n_samples, self.account.n_samples);
             if theirs != ours {
                 bail!("checkpoint {name} was made with {theirs} images, but the ledger names {ours}");

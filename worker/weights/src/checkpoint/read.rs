@@ -21,6 +21,9 @@ pub fn manifest(folder: &Path) -> Result<Manifest, CheckpointError> {
         let problem = format!("its format is {}, this version reads {FORMAT}", manifest.format);
         return Err(damaged(folder, problem));
     }
+    manifest
+        .check_recipe()
+        .map_err(|problem| damaged(folder, problem))?;
     Ok(manifest)
 }
 

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::rc::Rc;
 
-use itertools::Itertools;
-use m2t_common::Step;
 use m2t_common::recipe::Recipe;
+use m2t_common::{Step, some_of};
 use safetensors::SafeTensors;
 use safetensors::tensor::Metadata;
 
@@ -23,6 +22,9 @@ const WRAPPED: &str = "module.";
 pub(super) const PUBLISHED: [&str; 2] = ["student_encoder.", "teacher_encoder."];
 /// Prefixes of both networks in a state of m2t.
 const OWN: [&str; 2] = ["student.", "teacher."];
+
+/// Limit for the descriptions of a file's entries. Those of a ResNet-152's whole state have 0.2 MB.
+const MAX_LISTED_BYTES: usize = 16 << 20;
 
 /// Parts of a ResNet that have tensors, in their order. The last may be missing.
 const PARTS: [&str; 7] = ["conv1", "bn1", "layer1", "layer2", "layer3", "layer4", "fc"];
@@ -206,6 +208,16 @@ fn state_dict<'a>(root: Node<'a>, key: Option<&str>) -> Result<(Option<&'a str>,
             root.kind()
         ));
     }
+    // A small pickle can hold one large dict under any number of keys.
+    let inner = entries(root).flat_map(|(_, value)| entries(value));
+    let mut listed = entries(root)
+        .chain(inner)
+        .map(|(key, value)| describe(key, value).len());
+    if listed.try_fold(MAX_LISTED_BYTES, usize::checked_sub).is_none() {
+        return Err(
+            "has more entries than any state dict; save the state dict alone with torch.save".to_owned(),
+        );
+    }
     let has_tensors = |dict| entries(dict).any(|(_, value)| value.shape().is_some());
     let dicts: Vec<_> = entries(root)
         .map(|(name, value)| (name.text(), value))
@@ -219,11 +231,16 @@ fn state_dict<'a>(root: Node<'a>, key: Option<&str>) -> Result<(Option<&'a str>,
         // A single dict of tensors needs no known name.
         (None, None) if dicts.len() == 1 => Ok(dicts[0]),
         (None, _) => {
-            let found = entries(root).map(|(key, value)| describe(key, value)).join(", ");
+            let (likely, others): (Vec<_>, Vec<_>) =
+                entries(root).partition(|&(_, value)| has_tensors(value));
+            let found = likely
+                .into_iter()
+                .chain(others)
+                .map(|(key, value)| describe(key, value));
             Err(format!(
                 "holds no state dict under {}: it has {}; name one of them with --key",
                 asked.join(" or "),
-                if found.is_empty() { "nothing" } else { &found }
+                some_of(found)
             ))
         }
     }

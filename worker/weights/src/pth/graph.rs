@@ -10,6 +10,9 @@ use safetensors::Dtype;
 use super::strided_tensor::{Storage, StridedTensor};
 use crate::snapshot::NamedBytes;
 
+/// Limit for the names of modules, their members, storages and dict entries, in bytes.
+pub(super) const LONGEST_NAME: usize = 256;
+
 /// Number of an object in its archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct ObjectId(pub(super) u32);
@@ -130,9 +133,12 @@ impl<'a> Node<'a> {
         }
     }
 
+    /// Returns a text that is short enough for a name. A pickle may use one long text a million times.
     pub fn text(self) -> Option<&'a str> {
         match self.object() {
-            Object::Text(range) => std::str::from_utf8(&self.file[range.clone()]).ok(),
+            Object::Text(range) if range.len() <= LONGEST_NAME => {
+                std::str::from_utf8(&self.file[range.clone()]).ok()
+            }
             _ => None,
         }
     }

@@ -9,7 +9,7 @@ mod stack;
 use std::collections::HashMap;
 use std::ops::Range;
 
-use super::graph::{Global, Graph, Node, Object, ObjectId};
+use super::graph::{Global, Graph, LONGEST_NAME, Node, Object, ObjectId};
 use super::opcode as op;
 use super::problem::{Parsed, PthProblem, PthProblem::Nonsense};
 use super::strided_tensor::{Storage, StridedTensor};
@@ -23,8 +23,6 @@ const MAX_OBJECTS: usize = 1 << 19;
 const MAX_PARTS: usize = 8;
 /// Limit for containers that are built within each other.
 const MAX_MARKS: usize = 1000;
-/// Limit for the names of modules, their members and storages, in bytes.
-const LONGEST_NAME: usize = 256;
 const HIGHEST_PROTOCOL: u8 = 5;
 
 #[derive(Default)]
@@ -240,8 +238,7 @@ impl<'b> Unpickler<'b> {
                 "a storage that is a view of another, as PyTorch wrote before 0.4",
             ));
         }
-        let key = key.text().filter(|key| key.len() <= LONGEST_NAME);
-        let (&Object::Global(Global::Storage(dtype)), Some(key)) = (class.object(), key) else {
+        let (&Object::Global(Global::Storage(dtype)), Some(key)) = (class.object(), key.text()) else {
             return Err(OTHER);
         };
         let storage = Storage {

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use m2t_common::Step;
+use m2t_common::manifest::{MANIFEST_FILE, Manifest};
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource as From;
 use m2t_weights::export::{Export, ExportEncoder, ExportScope};
@@ -12,6 +13,7 @@ use m2t_weights::import_record::ImportRecord;
 use m2t_weights::pth;
 use m2t_weights::snapshot::NamedBytes;
 use safetensors::Dtype;
+use serde_json::json;
 use tempfile::TempDir;
 
 use super::super::*;
@@ -468,4 +470,70 @@ fn safetensors_whose_first_byte_is_that_of_a_pickle_are_imported() {
     header.resize(header.len().next_multiple_of(256) + 0x80, b' ');
     fs::write(&file, [&header.len().to_le_bytes()[..], &header, data].concat()).unwrap();
     import(&order(&file, &output.path().join("imported"))).unwrap();
+}
+
+#[test]
+fn a_safetensors_header_whose_sizes_overflow_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let size = u64::MAX / 8;
+    let tensor =
+        |i: u64| json!({ "dtype": "U8", "shape": [size], "data_offsets": [i * size, (i + 1) * size] });
+    let header = serde_json::Value::from_iter((0..8).map(|i| (i.to_string(), tensor(i)))).to_string();
+    let file = folder.path().join("huge.safetensors");
+    fs::write(&file, [&header.len().to_le_bytes(), header.as_bytes()].concat()).unwrap();
+    let said = refusal(&order(&file, &folder.path().join("run")));
+    assert!(
+        said.contains("neither a file of torch.save nor safetensors"),
+        "{said}"
+    );
+}
+
+#[test]
+fn a_recipe_that_was_edited_in_an_export_or_a_manifest_is_refused() {
+    let (output, snapshot) = run(&small(""));
+    let tensors: Vec<_> = snapshot.tensors.into_iter().collect();
+    let (folder, file) = (checkpoint::find(output.path()), output.path().join("edited.pth"));
+    let original = checkpoint::manifest(&folder).unwrap();
+    let damage = |manifest: &Manifest| {
+        fs::write(folder.join(MANIFEST_FILE), json!(manifest).to_string()).unwrap();
+        checkpoint::read(&folder).unwrap_err().to_string()
+    };
+    for (place, value, problem) in [
+        (
+            "/model/channels",
+            json!(u32::MAX),
+            "channels = 4294967295 must lie",
+        ),
+        ("/training/world", json!(0), "world = 0 must lie"),
+        ("/training/pixels", json!(0), "pixels = 0 must lie"),
+        ("/training/length/steps", json!(0), "steps = 0 must lie"),
+        ("/training/batch_per_rank", json!(1), "batch = 2 must lie"),
+        (
+            "/training/batch_per_rank",
+            json!(u32::MAX),
+            "batch = 8589934590 must lie",
+        ),
+        ("/augment/crop_area", json!([0.5, 0.2]), "runs backwards"),
+    ] {
+        let mut recipe = json!(original.recipe);
+        *recipe.pointer_mut(place).unwrap() = value;
+        let about = json!({ "recipe_json": recipe.to_string(), "step": "7", "n_samples": "100" });
+        pth::write(
+            File::create(&file).unwrap(),
+            "archive",
+            &tensors,
+            &about.to_string(),
+        )
+        .unwrap();
+        let mut order = order(&file, &output.path().join("imported"));
+        order.sets.clear();
+        let said = refusal(&order);
+        assert!(said.contains(problem), "{said}");
+
+        let mut manifest = original.clone();
+        manifest.recipe = serde_json::from_value(recipe).unwrap();
+        assert!(damage(&manifest).contains("its recipe was changed"), "{place}");
+        manifest.recipe_digest = manifest.recipe.digest();
+        assert!(damage(&manifest).contains(problem), "{place}");
+    }
 }
