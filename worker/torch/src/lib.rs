@@ -3,6 +3,8 @@
 //! It adds what tch lacks: gradients as views of one buffer, with a hook for their completion ([`autograd`]),
 //! groups of devices ([`collective`]), optional CUDA ([`cuda`], [`stream`]), faster arithmetic and allocation on the CPU
 //! ([`norm`], [`flat`], [`memory`]), timing ([`profile`]) and version facts ([`facts`]).
+//!
+//! A program that uses this crate exits without libtorch's static destructors (`cpp/exit.cpp`).
 
 pub mod autograd;
 pub mod collective;

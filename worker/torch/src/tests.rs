@@ -1,4 +1,4 @@
-//! Copies between tensors and bytes.
+//! Copies between tensors and bytes, and the end of a process.
 
 use tch::{Kind, Tensor};
 
@@ -62,4 +62,20 @@ fn a_part_of_an_element_is_none() {
 fn a_tensor_whose_elements_are_apart_is_refused() {
     let whole = Tensor::zeros([4, 2], (Kind::Float, tch::Device::Cpu));
     put_bytes(&mut whole.select(1, 0), 0, &[0; 4]);
+}
+
+#[test]
+fn a_process_exits_without_the_destructors_of_libtorch() {
+    let mut this = std::process::Command::new(std::env::current_exe().unwrap());
+    let ended = this
+        .arg("--no-such-option")
+        .env("LD_DEBUG", "files")
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&ended.stderr);
+    assert_eq!(ended.status.code(), Some(101));
+    assert!(
+        said.contains("calling init") && !said.contains("calling fini"),
+        "{said}"
+    );
 }
