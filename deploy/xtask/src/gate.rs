@@ -114,7 +114,7 @@ impl Gate<'_> {
         nextest
             .args(["nextest", "run", "--release", "--profile", "gate"])
             // Tests of real processes mostly wait.
-            .args(["--test-threads", &(n_cores + 2).to_string()])
+            .args(["--test-threads", &(n_cores + 3).to_string()])
             // Page faults take a sixth of the tests' time unless malloc asks for huge pages.
             .env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
         let passed = workspace::run(nextest.args(selection));
