@@ -244,3 +244,31 @@ fn a_report_draws_its_runs_and_saves_plots_as_svg_and_png() {
     }
     assert_eq!(browser.complaints(), [""; 0]);
 }
+
+#[test]
+fn a_logarithmic_axis_has_round_ticks() {
+    let Some(program) = chromium() else { return };
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut browser = Browser::start(&program, DESK);
+    for (low, high, expected) in [
+        (0.25, 10.0, "0.5 1 2 5 10"),
+        (2.5, 9.0, "4 6 8"),
+        (0.03, 500.0, "0.1 1 10 100"),
+    ] {
+        let line = |step, norm| {
+            format!(r#"{{"step":{step},"loss":1,"gradient_norm":{norm},"generation":1}}"#) + "\n"
+        };
+        std::fs::write(folder.path().join("metrics.jsonl"), line(1, low) + &line(2, high))
+            .expect("a new file");
+        let mut m2t = std::process::Command::new(testbed::Binaries::get().path("m2t"));
+        m2t.current_dir(&folder).args(["report", "."]);
+        testbed::Process::start("m2t report", &mut m2t).expect_exit(0);
+        browser.open(&format!("file://{}/report.html", folder.path().display()));
+        browser.wait_for("body", |text| text.contains(&format!("(logarithmic)\n{high}")));
+        let labels = "document.querySelectorAll('[aria-label^=Gradient] [text-anchor=end]')";
+        let ticks = browser.evaluate(&format!(
+            "[...{labels}].map((label) => label.textContent).join(' ')"
+        ));
+        assert_eq!(ticks, expected);
+    }
+}

@@ -33,9 +33,9 @@ function extent(lists) {
 export const kindOf = (i) => `colour-${i % 6}${i % 12 >= 6 ? " dashed" : ""}`;
 
 export class Chart {
-  /** `format` applies to ticks and readings. The axis always includes `floor` and `ceiling`. */
-  constructor({ title, format = short, floor, ceiling }) {
-    this.options = { title, format, floor, ceiling };
+  /** `levels` chooses the ticks, and `format` applies to ticks and readings. The axis always includes `floor` and `ceiling`. */
+  constructor({ title, levels = ticks, format = short, floor, ceiling }) {
+    this.options = { title, levels, format, floor, ceiling };
     this.reading = element("output", { "aria-hidden": "true" });
     this.plot = shape("svg", { role: "img", height: heightOf(0) });
     this.figure = element("figure", {}, element("figcaption", {}, element("span", {}, title), this.reading), this.plot);
@@ -87,7 +87,7 @@ export class Chart {
 
   axes() {
     const { left, right, low, high } = this.range;
-    const across = ticks(low, high, this.height / 26).flatMap((value) => [
+    const across = this.options.levels(low, high, this.height / 26).flatMap((value) => [
       shape("line", { class: "grid", x1: EDGE.left, x2: this.right, y1: this.toY(value), y2: this.toY(value) }),
       shape("text", { x: EDGE.left - 6, y: this.toY(value) + 4, "text-anchor": "end" }, this.options.format(value)),
     ]);

@@ -1,6 +1,6 @@
 // Draws the report from the data that page.rs puts into it.
 
-import { Chart, kindOf } from "./chart.js";
+import { Chart, kindOf, ticks } from "./chart.js";
 import { byId, element, fillTable, shape } from "./elements.js";
 import { percent, short, span, whole } from "./words.js";
 
@@ -9,12 +9,21 @@ const several = runs.length > 1;
 
 const logarithm = (value) => (value > 0 ? Math.log10(value) : null);
 
+/** Returns the logarithms of about `n` round numbers, between the logarithms `low` and `high`. */
+function logarithmicTicks(low, high, n) {
+  if (high - low < 1) return ticks(10 ** low, 10 ** high, n / 2).map(Math.log10);
+  if (3 * (high - low) > n) return ticks(low, high, n).filter(Number.isInteger);
+  const decades = Array.from({ length: Math.ceil(high - low) + 1 }, (_, i) => Math.floor(low) + i);
+  const all = decades.flatMap((decade) => [1, 2, 5].map((factor) => decade + Math.log10(factor)));
+  return all.filter((power) => low <= power && power <= high);
+}
+
 /** Options of each chart; `place` turns a value into its place on the axis. */
 const PLOTS = [
   { id: "loss", title: "Loss" },
   { id: "accuracy", title: "Top-1 accuracy", format: percent },
   { id: "learning_rate", title: "Learning rate", floor: 0 },
-  { id: "gradient_norm", title: "Gradient norm (logarithmic)", place: logarithm, format: (power) => (power === null ? "–" : short(10 ** power)) },
+  { id: "gradient_norm", title: "Gradient norm (logarithmic)", place: logarithm, levels: logarithmicTicks, format: (power) => (power === null ? "–" : short(10 ** power)) },
   { id: "parameter_momentum", title: "Momentum of teacher parameters" },
   { id: "statistics_momentum", title: "Momentum of teacher statistics" },
   { id: "images_per_second", title: "Images per second", floor: 0 },
