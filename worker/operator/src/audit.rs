@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::Args;
 use m2t_common::ledger::{LEDGER_FILE, RunLedger, SampleAuditReport, audit};
-use m2t_common::{Recipe, refuse, usage};
+use m2t_common::{Recipe, counted, refuse, usage};
 use m2t_run_files::RECIPE;
 use serde_json::json;
 
@@ -91,9 +91,9 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
         text += &format!("the run is not finished: its last step will be {last}\n");
     }
     for span in &account.ledger.spans {
-        let n_devices = span.placement.devices.len();
+        let devices = counted(span.placement.devices.len() as u64, "device");
         let (generation, from, upto) = (span.generation, span.from, span.upto);
-        text += &format!("generation {generation}: steps {from} to {upto} on {n_devices} devices\n");
+        text += &format!("generation {generation}: steps {from} to {upto} on {devices}\n");
     }
     for step in &account.skipped {
         text += &format!("skipped: step {step}, which was not finite\n");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use itertools::Itertools;
 use m2t_common::evaluation::EvaluationLine;
-use m2t_common::some_of;
+use m2t_common::{counted, some_of};
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::kind;
 
@@ -159,10 +159,8 @@ fn machines(run: &RunReport) -> Option<String> {
     let spans = &run.account.as_ref()?.ledger.spans;
     let devices = spans.iter().flat_map(|span| &span.placement.devices);
     let names = some_of(devices.map(|placed| &placed.device.machine).sorted().dedup());
-    Some(format!(
-        "{names}; {} devices at the end",
-        spans.last()?.placement.devices.len()
-    ))
+    let at_the_end = counted(spans.last()?.placement.devices.len() as u64, "device");
+    Some(format!("{names}; {at_the_end} at the end"))
 }
 
 fn checkpoints(run: &RunReport) -> Option<String> {
