@@ -1,4 +1,4 @@
-//! A process under test. Its output is recorded, and dropping it kills the process.
+//! A process under test. Its output is recorded, and dropping it kills the process and its children.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -182,8 +182,13 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
+        // An orphaned coordinator would wait forever for the folder that the test removes.
+        let orphans = self.ended().map_or_else(|| self.children(), |_| Vec::new());
         let _ = self.child.kill();
         let _ = self.child.wait();
+        for pid in orphans {
+            signal(pid, Signal::KILL);
+        }
         if let Some(path) = &self.log_file
             && let Ok(mut file) = File::options().create(true).append(true).open(path)
         {
@@ -211,4 +216,18 @@ fn is_zombie(pid: i32) -> bool {
     // The state follows the name, which is in brackets and may itself contain brackets.
     stat.rsplit_once(')')
         .is_some_and(|(_, rest)| rest.trim_start().starts_with('Z'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dropped_process_leaves_no_child_behind() {
+        let script = "sleep 100 & echo $!; wait";
+        let shell = Process::start("sh", Command::new("sh").args(["-c", script]));
+        let child = shell.wait_for_line("its child", |line| line.parse().ok());
+        drop(shell);
+        wait_until_gone(child);
+    }
 }
