@@ -40,7 +40,7 @@ pub fn counted(n: u64, thing: &str) -> String {
     format!("{n} {thing}{}", if n == 1 { "" } else { "s" })
 }
 
-/// Names the first eight, and counts the others.
+/// Lists the first eight items and counts the others. Returns "none" for an empty list.
 pub fn some_of(mut items: impl Iterator<Item: std::fmt::Display>) -> String {
     let named = items.by_ref().take(8).join(", ");
     match items.count() {

@@ -32,7 +32,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// Fails with a clause if the recipe is not the one that m2t wrote.
+    /// Checks the recipe against its digest and its bounds. The error is a clause that follows the checkpoint's name.
     pub fn check_recipe(&self) -> Result<(), String> {
         if self.recipe_digest != self.recipe.digest() {
             return Err("its recipe was changed: the manifest has the digest of another recipe".to_owned());

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use crate::UsageError;
+use crate::{UsageError, usage};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunTimeouts {
@@ -112,10 +112,10 @@ impl RunTimeouts {
         let Some((lower, upper)) = out_of_order(&self.ascending()) else {
             return Ok(());
         };
-        Err(UsageError::new(format!(
+        Err(usage!(
             "with a heartbeat timeout of {:?} the timeout \"{lower}\" is longer than \"{upper}\"; choose another run.heartbeat_timeout",
             self.timeout
-        )))
+        ))
     }
 }
 

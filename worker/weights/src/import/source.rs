@@ -23,7 +23,7 @@ pub(super) const PUBLISHED: [&str; 2] = ["student_encoder.", "teacher_encoder."]
 /// Prefixes of both networks in a state of m2t.
 const OWN: [&str; 2] = ["student.", "teacher."];
 
-/// Limit for the descriptions of a file's entries. Those of a ResNet-152's whole state have 0.2 MB.
+/// Limit for the descriptions of all entries in a file's two outer levels of dicts.
 const MAX_LISTED_BYTES: usize = 16 << 20;
 
 /// Parts of a ResNet that have tensors, in their order. The last may be missing.
