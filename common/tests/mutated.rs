@@ -176,7 +176,7 @@ fn wholes() -> Vec<Whole> {
         chain: None,
     };
     let experiment = "base = \"32x_v100_100e\"\nsteps = 40\nmilestones = [3, 4]\n[augment]\nhue = 0.1\n[run]\nread_timeout = \"1s\"\n";
-    let status = include_str!("../../deploy/reference/status.json");
+    let status = include_str!("../../docs/status.json");
     from_trainers
         .chain(to_trainers)
         .chain([

@@ -74,7 +74,7 @@ fn shell(fixture: &CommandFixture, block: &str) -> Command {
 /// Returns the README, then the reference pages by name.
 fn pages() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let reference = std::fs::read_dir(root.join("deploy/reference")).unwrap();
+    let reference = std::fs::read_dir(root.join("docs")).unwrap();
     let mut pages: Vec<PathBuf> = reference.map(|entry| entry.unwrap().path()).collect();
     pages.retain(|page| {
         let name = page.file_name().unwrap().to_str().unwrap();

@@ -1,6 +1,6 @@
 //! Generated documentation of the programs: reference pages, shell completions and man pages.
 //!
-//! A test fails if a page in `deploy/reference/` differs from what the code gives. With `M2T_WRITE_REFERENCE`, which
+//! A test fails if a page in `docs/` differs from what the code gives. With `M2T_WRITE_REFERENCE`, which
 //! `cargo xtask reference` sets, it writes the page instead.
 
 mod json;
@@ -32,7 +32,7 @@ fn root() -> &'static Path {
 
 fn assert_current(name: &str, page: &str) {
     let (path, page) = (
-        root().join(format!("deploy/reference/{name}.md")),
+        root().join(format!("docs/{name}.md")),
         format!("{}\n", page.trim_end()),
     );
     if std::env::var_os("M2T_WRITE_REFERENCE").is_some() {
@@ -41,7 +41,7 @@ fn assert_current(name: &str, page: &str) {
     let is_current = std::fs::read_to_string(&path).is_ok_and(|shown| shown == page);
     assert!(
         is_current,
-        "deploy/reference/{name}.md is not current; run cargo xtask reference"
+        "docs/{name}.md is not current; run cargo xtask reference"
     );
 }
 

@@ -37,7 +37,7 @@ enum Task {
     Bench(PassedOn),
     /// Train under random faults, and compare the result with that of a run without faults
     Chaos(PassedOn),
-    /// Generate the reference pages in deploy/reference/ from the code
+    /// Generate the reference pages in docs/ from the code
     Reference,
     /// Write the packages of a release to target/release-files/
     Release {

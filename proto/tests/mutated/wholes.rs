@@ -226,7 +226,7 @@ fn to_machine() -> Vec<ToMachine> {
 }
 
 pub(crate) fn all() -> Vec<Whole> {
-    let status: Status = serde_json::from_str(include_str!("../../../deploy/reference/status.json")).unwrap();
+    let status: Status = serde_json::from_str(include_str!("../../../docs/status.json")).unwrap();
     let mut wholes: Vec<Whole> = Vec::new();
     for message in from_machine("a") {
         let name = format!("from a daemon: {message:.40?}");

@@ -8,7 +8,7 @@ use anyhow::Result;
 use super::types::{Described, describe};
 
 /// Example of a status, with every field.
-pub(super) const STATUS: &str = include_str!("../../../deploy/reference/status.json");
+pub(super) const STATUS: &str = include_str!("../../../docs/status.json");
 
 const HEAD: &str = "\
 <!-- Made by `cargo xtask reference` from the types that are written; do not edit. -->
