@@ -15,17 +15,16 @@ mod mapped;
 mod refusal;
 mod walk;
 
-use std::cell::RefCell;
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use itertools::Itertools;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::sampler::Sample;
 
 use crate::pack::{self, Shard};
+pub use crate::source::ChangedSize;
+use crate::source::{FolderSource, PackSource, Source};
 pub use cache::Cache;
 pub use columns::EntryRef;
 pub(crate) use columns::{DraftFile, IndexColumns, IndexDraft};
@@ -39,8 +38,7 @@ pub(crate) use walk::is_image;
 pub struct Index {
     root: PathBuf,
     pub(crate) columns: Arc<IndexColumns>,
-    /// Empty unless the folder is a pack.
-    shards: Arc<[Shard]>,
+    source: Arc<dyn Source>,
     origin: IndexOrigin,
     /// Original numbers of the samples that [`Index::pick`] selected, if it was used.
     picked: Option<Arc<[u64]>>,
@@ -55,14 +53,6 @@ pub enum IndexOrigin {
         not_kept: Option<String>,
     },
     Packed,
-}
-
-/// Error of [`Index::read_file`]: the file's size differs from the indexed one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("its size changed from {indexed} to {found} bytes since it was indexed")]
-pub struct ChangedSize {
-    pub indexed: u64,
-    pub found: u64,
 }
 
 impl Index {
@@ -106,10 +96,22 @@ impl Index {
     }
 
     fn new(dir: &Path, columns: IndexColumns, shards: Vec<Shard>, origin: IndexOrigin) -> Self {
+        let columns = Arc::new(columns);
+        let source: Arc<dyn Source> = match origin {
+            IndexOrigin::Packed => Arc::new(PackSource {
+                root: dir.to_owned(),
+                columns: Arc::clone(&columns),
+                shards,
+            }),
+            _ => Arc::new(FolderSource {
+                root: dir.to_owned(),
+                columns: Arc::clone(&columns),
+            }),
+        };
         Self {
             root: dir.to_owned(),
-            columns: Arc::new(columns),
-            shards: shards.into(),
+            columns,
+            source,
             origin,
             picked: None,
         }
@@ -186,7 +188,7 @@ impl Index {
 
     /// Returns the path of a sample's file. In a pack, no file exists at this path.
     pub fn locate(&self, sample: Sample) -> PathBuf {
-        self.root.join(self.entry(sample).path())
+        self.source.describe(self.row(sample))
     }
 
     /// Reads the file of a sample and replaces the content of `bytes`.
@@ -194,59 +196,22 @@ impl Index {
     /// # Errors
     /// The I/O error, which wraps [`ChangedSize`] if the file's size differs from the indexed one.
     pub fn read_file(&self, sample: Sample, bytes: &mut Vec<u8>) -> io::Result<()> {
-        bytes.clear();
-        let row = self.row(sample);
-        if let Some(shard) = self.columns.shard_of(row).and_then(|i| self.shards.get(i)) {
-            return shard.read(&self.columns, row, bytes);
-        }
-        // Each thread reuses one path buffer, because training reads millions of files.
-        PATH.with_borrow_mut(|path| {
-            let entry = self.entry(sample);
-            path.clear();
-            path.extend([self.root.as_path(), Path::new(entry.class_name), entry.below]);
-            read_whole(path, entry.size, bytes)
-        })
+        self.source.read(self.row(sample), bytes)
     }
 
     /// Whether the whole folder seems to be away, not a single file: none of some samples has a file.
     pub(crate) fn is_away(&self) -> bool {
-        const N_WITNESSES: u64 = 8;
-        let last = self.n_samples().saturating_sub(1);
-        let mut witnesses = (0..N_WITNESSES).map(|i| Sample(last * i / (N_WITNESSES - 1)));
-        // The files of a pack were there when it was opened.
-        self.origin == IndexOrigin::Packed || !witnesses.any(|sample| self.locate(sample).is_file())
+        self.source.is_away()
     }
 
     /// Returns the BLAKE3 that each file had when it was packed, in sample order; none for a plain folder.
     pub(crate) fn packed_hashes(&self) -> Result<Vec<pack::Hash>, IndexError> {
-        let hashes = self.shards.iter().map(|shard| shard.hashes(&self.columns));
-        hashes.flatten_ok().collect()
+        self.source.hashes()
     }
 
     fn row(&self, Sample(number): Sample) -> u64 {
         self.picked.as_ref().map_or(number, |rows| rows[number as usize])
     }
-}
-
-thread_local! {
-    static PATH: RefCell<PathBuf> = const { RefCell::new(PathBuf::new()) };
-}
-
-/// Reads up to one byte more than `size`, to detect a file that grew.
-fn read_whole(path: &Path, size: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
-    let file = File::open(path)?;
-    bytes.reserve(usize::try_from(size).map_err(io::Error::other)?.saturating_add(1));
-    (&file).take(size.saturating_add(1)).read_to_end(bytes)?;
-    if bytes.len() as u64 == size {
-        return Ok(());
-    }
-    let found = file.metadata()?.len();
-    if found == size {
-        // Another process is writing the file, or the disk returned less than the file's size.
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    let changed = ChangedSize { indexed: size, found };
-    Err(io::Error::new(io::ErrorKind::InvalidData, changed))
 }
 
 #[cfg(test)]

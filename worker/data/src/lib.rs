@@ -15,6 +15,7 @@ pub mod pack;
 mod parallel;
 mod parts;
 mod simd;
+mod source;
 pub mod spot_check;
 pub mod synth;
 mod temp_file;

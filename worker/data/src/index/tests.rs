@@ -3,7 +3,7 @@
 mod kept;
 mod scale;
 
-use std::fs;
+use std::fs::{self, File};
 
 use super::*;
 
