@@ -4,8 +4,9 @@
 //! file, `--set` (see `resolve`). The resolved form is [`Recipe`]: validated, typed and complete. Only this
 //! form leaves the module.
 //!
-//! The digest of a recipe covers what can change the result ([`Model`], [`Training`], [`Augment`]), but not
-//! [`RunConfig`]. A resumed run may therefore write checkpoints more often, but cannot train at another rate.
+//! The digest of a recipe covers what can change the result ([`Model`], [`Training`], [`Augment`],
+//! [`ImageRules`]), but not [`RunConfig`]. A resumed run may therefore write checkpoints more often, but cannot
+//! train at another rate.
 
 pub mod presets;
 pub mod resolve;
@@ -14,6 +15,7 @@ mod augment;
 mod diagnostics;
 mod duration;
 mod error;
+mod images;
 mod layers;
 mod linear_head;
 mod nearest;
@@ -36,6 +38,7 @@ use crate::schedule::{LearningRateSchedule, Schedule};
 pub use augment::{Augment, AugmentOn};
 pub use diagnostics::key_of_option;
 pub use error::RecipeError;
+pub use images::{Auto, ImageRules, RangeSetting, RulesVersion, ValueRange, ValueRanges};
 pub use linear_head::LinearHead;
 pub use origin::ValueOrigin;
 pub use resnet::{Arch, BlockKind, BlockShape, ConvShape, ResnetShape};
@@ -52,6 +55,12 @@ pub struct Recipe {
     pub model: Model,
     pub training: Training,
     pub augment: Augment,
+    #[serde(default = "ImageRules::first", skip_serializing_if = "ImageRules::is_first")]
+    pub images: ImageRules,
+    /// What the ranges of `images` that are "auto" came to on the training images. Trainers fill them in, and
+    /// checkpoints keep them. They follow from recipe and data, so the digest does not cover them.
+    #[serde(default, skip_serializing_if = "ValueRanges::is_empty")]
+    pub measured: ValueRanges,
     #[serde(deserialize_with = "run_config::with_defaults")]
     pub run: RunConfig,
 }
@@ -221,6 +230,11 @@ impl Recipe {
         self.run.evaluate != EvaluationMode::Off && (is_due || step.0 == plan.schedule.total_steps)
     }
 
+    /// Returns the ranges by which the run scales values of more than 8 bits, as far as they are known.
+    pub fn value_ranges(&self) -> ValueRanges {
+        self.images.fixed_ranges().or(self.measured)
+    }
+
     pub fn view_cycle(&self) -> ViewCycle {
         ViewCycle(self.training.linear.as_ref().map_or(0, |linear| linear.draws))
     }
@@ -279,8 +293,12 @@ impl Recipe {
     }
 
     pub fn digest(&self) -> RecipeDigest {
-        let json = serde_json::to_vec(&(&self.model, &self.training, &self.augment))
-            .expect("a recipe is plain data");
+        let json = if self.images.is_first() {
+            serde_json::to_vec(&(&self.model, &self.training, &self.augment))
+        } else {
+            serde_json::to_vec(&(&self.model, &self.training, &self.augment, &self.images))
+        };
+        let json = json.expect("a recipe is plain data");
         RecipeDigest(blake3::hash(&json).to_hex().to_string())
     }
 
@@ -301,6 +319,7 @@ impl Recipe {
         flatten("model", &json!(self.model), &mut flat);
         flatten("training", &json!(self.training), &mut flat);
         flatten("augment", &json!(self.augment), &mut flat);
+        flatten("images", &json!(self.images), &mut flat);
         flat
     }
 }

@@ -64,7 +64,10 @@ impl Checkpoints {
             if let Ok(mut manifest) = self.folder.manifest(&name)
                 && check_extension(recipe, &manifest.recipe).is_ok()
             {
-                manifest.recipe = recipe.clone();
+                manifest.recipe = Recipe {
+                    measured: manifest.recipe.measured,
+                    ..recipe.clone()
+                };
                 manifest.recipe_digest = recipe.digest();
                 self.replace_manifest(&name, &manifest)?;
             }

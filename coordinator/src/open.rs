@@ -8,7 +8,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use m2t_common::access::Role;
 use m2t_common::coordinator_file::CoordinatorFile;
-use m2t_common::recipe::load;
+use m2t_common::recipe::{ResolvedRecipe, load};
 use m2t_common::timeouts::RunTimeouts;
 use m2t_common::{Recipe, Step, UsageError, usage};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord, extend};
@@ -36,7 +36,10 @@ pub struct OpenedRun {
 
 /// Opens a new run, or one to be continued. Fails with [`UsageError`] if the input cannot be used.
 pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
-    let recipe = recipe(args)?;
+    let resolved = recipe(args)?;
+    let usual_output = Path::new("outputs").join(&resolved.recipe.name);
+    let output_folder = absolute("--output", args.output.as_ref().unwrap_or(&usual_output))?;
+    let recipe = resolved.continuing(m2t_run_files::image_rules(&output_folder));
     let world = recipe.training.world;
     let devices = |option: &str, n: u32| {
         let refuse = || usage!("{option} {n} is more than the world of {world} ranks; give at most {world}");
@@ -46,8 +49,6 @@ pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
     let min_devices = devices("--min-devices", args.min_devices)?;
     let timeouts = RunTimeouts::of(recipe.run.heartbeat_timeout);
     timeouts.check().map_err(UsageError::of)?;
-    let usual_output = Path::new("outputs").join(&recipe.name);
-    let output_folder = absolute("--output", args.output.as_ref().unwrap_or(&usual_output))?;
     let data = args.data.as_ref().map(|data| absolute("--data", data));
     let data = data.transpose()?.unwrap_or_default();
     let output = OutputFolder::open(&output_folder)?;
@@ -182,11 +183,11 @@ fn is_begun_anew(records: &[JournalRecord], recipe: &Recipe) -> bool {
     differs
 }
 
-fn recipe(args: &Args) -> anyhow::Result<Recipe> {
+fn recipe(args: &Args) -> anyhow::Result<ResolvedRecipe> {
     let experiment = args.experiment.as_deref().unwrap_or_default();
     let read = |path: &Path| std::fs::read_to_string(path);
     let resolved = load(experiment, &args.set, args.world, read);
-    Ok(resolved.map_err(|e| usage!("{e}"))?.recipe)
+    Ok(resolved.map_err(|e| usage!("{e}"))?)
 }
 
 /// Makes a path absolute, because other machines receive it as text. Refuses a path that is not UTF-8.

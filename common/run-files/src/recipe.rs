@@ -5,9 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use m2t_common::recipe::ImageRules;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
-use m2t_common::{Recipe, UsageError, usage};
-use serde_json::Value;
+use m2t_common::{Recipe, Step, UsageError, usage};
+use serde_json::{Value, json};
+
+use crate::checkpoints::CheckpointFolder;
+use crate::{METRICS, Warnings};
 
 pub const RECIPE: &str = "recipe.json";
 
@@ -78,6 +82,25 @@ fn defaults() -> BTreeMap<String, String> {
     written(&object)
 }
 
+/// Returns the rules by which the run in `folder` lists and decodes images. Returns `None` if there is no run, or one
+/// with neither a checkpoint nor a step, which begins anew.
+pub fn image_rules(folder: &Path) -> Option<ImageRules> {
+    let checkpoints = CheckpointFolder::of(folder);
+    let names = checkpoints.names().unwrap_or_default();
+    if let Some(manifest) = names
+        .iter()
+        .rev()
+        .find_map(|name| checkpoints.manifest(name).ok())
+    {
+        return Some(manifest.recipe.images);
+    }
+    let mut warnings = Warnings::default();
+    let recipe = crate::recipe(folder, &mut warnings)?.recipe?;
+    let has_metrics = folder.join(METRICS).metadata().is_ok_and(|file| file.len() > 0);
+    let has_steps = crate::account(folder, &mut warnings).is_some_and(|run| run.ledger.end() > Step(0));
+    (has_metrics || has_steps).then_some(recipe.images)
+}
+
 /// Reads a run's recipe as an experiment file.
 pub fn experiment(folder: &Path) -> Result<String, UsageError> {
     let path = folder.join(RECIPE);
@@ -101,8 +124,14 @@ fn written(object: &serde_json::Map<String, Value>) -> BTreeMap<String, String> 
 /// Returns the keys of an experiment file, which has the whole batch instead of the batch per rank.
 fn keys(object: &serde_json::Map<String, Value>) -> BTreeMap<String, Value> {
     let mut keys = BTreeMap::new();
-    for (part, value) in object.iter().filter(|(part, _)| *part != "name") {
-        flatten(part, value, &mut keys);
+    if object.contains_key("augment") {
+        // A recipe with the first rules is stored without them.
+        flatten("images", &json!(ImageRules::FIRST), &mut keys);
+    }
+    for (part, value) in object {
+        if part != "name" && part != "measured" {
+            flatten(part, value, &mut keys);
+        }
     }
     let number = |key: &str| keys.get(key).and_then(Value::as_u64);
     if let (Some(world), Some(images)) = (number("world"), number("batch_per_rank")) {

@@ -11,8 +11,8 @@ pub enum AugmentOn {
     /// On the loader's threads.
     #[default]
     Cpu,
-    /// The crop on the loader's threads; jitter, blur, greyscale, flip, solarisation and normalisation on the
-    /// trainer's device, one batch at a time.
+    /// The crop on the loader's threads; jitter, blur, greyscale, flips, turn, solarisation and normalisation
+    /// on the trainer's device, one batch at a time.
     Device,
 }
 
@@ -23,7 +23,7 @@ impl AugmentOn {
     }
 }
 
-/// The two views: RandomResizedCrop → jitter → blur → greyscale → flip → solarize → normalise.
+/// The two views: RandomResizedCrop → jitter → blur → greyscale → flips → turn → solarize → normalise.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Augment {
@@ -49,6 +49,12 @@ pub struct Augment {
     pub grayscale_p: f64,
     /// Probability of a horizontal flip.
     pub flip_p: f64,
+    /// Probability of a vertical flip.
+    #[serde(default, skip_serializing_if = "is_never")]
+    pub vertical_flip_p: f64,
+    /// Probability of a turn by 0 to 3 quarters, each as likely.
+    #[serde(default, skip_serializing_if = "is_never")]
+    pub quarter_turn_p: f64,
     /// Probability of solarisation, for each view.
     pub solarize_p: [f64; 2],
     /// Mean of the red, green and blue values that normalisation subtracts, 0 to 1.
@@ -61,6 +67,11 @@ pub struct Augment {
 
 /// Default of `mean` and `std`. Serde skips it, so that digests of older recipes do not change.
 const IMAGENET: [[f64; 3]; 2] = [[0.485, 0.456, 0.406], [0.229, 0.224, 0.225]];
+
+/// Serde skips such a probability, so that digests of older recipes do not change.
+fn is_never(probability: &f64) -> bool {
+    *probability == 0.0
+}
 
 fn imagenet_mean() -> [f64; 3] {
     IMAGENET[0]

@@ -14,8 +14,8 @@ use super::layers::{Layers, leaves};
 use super::origin::ValueOrigin;
 use super::validate::{Checked, Validator};
 use super::{
-    Arch, Augment, AugmentOn, Dtype, Length, LinearHead, Model, OptimizerKind, Recipe, Reduction, RunConfig,
-    Stem, TeacherStatistics, Training, diagnostics, presets,
+    Arch, Augment, AugmentOn, Dtype, ImageRules, Length, LinearHead, Model, OptimizerKind, Recipe, Reduction,
+    RulesVersion, RunConfig, Stem, TeacherStatistics, Training, ValueRanges, diagnostics, presets,
 };
 use crate::schedule::LearningRateSchedule;
 use crate::timeouts::RunTimeouts;
@@ -44,6 +44,28 @@ pub struct ResolvedEntry {
     pub key: String,
     pub value: Value,
     pub origin: ValueOrigin,
+}
+
+impl ResolvedRecipe {
+    /// Returns the recipe for a run that began with the rules `stored`, if it has begun. The versions of the rules
+    /// are the run's, unless a layer above the defaults names them.
+    pub fn continuing(self, stored: Option<ImageRules>) -> Recipe {
+        let Self { mut recipe, entries } = self;
+        let Some(stored) = stored else {
+            return recipe;
+        };
+        for entry in entries
+            .iter()
+            .filter(|entry| entry.origin == ValueOrigin::Default)
+        {
+            match entry.key.as_str() {
+                "images.listing" => recipe.images.listing = stored.listing,
+                "images.decoding" => recipe.images.decoding = stored.decoding,
+                _ => {}
+            }
+        }
+        recipe
+    }
 }
 
 impl ResolvedEntry {
@@ -138,6 +160,7 @@ struct RawRecipe {
     #[serde(skip_serializing_if = "Option::is_none")]
     linear: Option<LinearHead>,
     augment: Augment,
+    images: ImageRules,
     run: RunConfig,
 }
 
@@ -195,6 +218,8 @@ impl RawRecipe {
                 seed: self.seed,
             },
             augment: self.augment,
+            images: self.images,
+            measured: ValueRanges::default(),
             run: self.run,
         }
     }
@@ -204,7 +229,18 @@ impl RawRecipe {
         entries.iter().try_for_each(|entry| check.within_bounds(entry))?;
         self.check_batch(check)?;
         self.check_schedule(check)?;
+        self.check_images(check)?;
         self.check_durations(check)
+    }
+
+    fn check_images(&self, check: &Validator<'_>) -> Checked {
+        let is_plain = self.images.corrected() == ImageRules::FIRST.corrected();
+        if self.images.decoding == RulesVersion::V1 && !is_plain {
+            let others = ["images.integer_range", "images.float_range", "images.background"];
+            let problem = "knows neither ranges nor a background; leave out this key or those";
+            return check.refuse("images.decoding", &others, problem);
+        }
+        Ok(())
     }
 
     fn check_durations(&self, check: &Validator<'_>) -> Checked {

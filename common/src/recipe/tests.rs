@@ -1,5 +1,6 @@
 //! Tests of recipes: layers, digests and plans.
 
+mod images;
 mod origins;
 mod refusals;
 

@@ -25,6 +25,7 @@ fn bounds(key: &str) -> Option<[f64; 2]> {
         "linear.classes" => [2.0, 1_048_576.0],
         "linear.draws" => [0.0, 1_048_576.0],
         "augment.brightness" | "augment.contrast" | "augment.saturation" | "augment.mean" => [0.0, 1.0],
+        "images.background" => [0.0, 1.0],
         "augment.hue" => [0.0, 0.5],
         "augment.std" | "augment.crop_area" => [1e-3, 1.0],
         "augment.crop_ratio" => [0.1, 10.0],

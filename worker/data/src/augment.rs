@@ -56,6 +56,9 @@ pub struct ViewParameters {
     pub blur_sigma: Option<f64>,
     pub grayscale: bool,
     pub flip: bool,
+    pub vertical_flip: bool,
+    /// Counter-clockwise, 0 to 3.
+    pub quarter_turns: u8,
     /// Whether values of 128 and more are inverted.
     pub solarize: bool,
 }
@@ -64,7 +67,9 @@ impl ViewParameters {
     /// `size` is the width and height of the picture.
     pub fn draw(augment: &Augment, size: (u32, u32), key: ViewKey) -> Self {
         let view = key.view;
-        let mut stream = RandomStream::new("augment", &[key.seed, key.epoch, key.sample.0, view as u64]);
+        let numbers = [key.seed, key.epoch, key.sample.0, view as u64];
+        let (vertical_flip, quarter_turns) = draw_turn(augment, &numbers);
+        let mut stream = RandomStream::new("augment", &numbers);
         let jitter = draw_jitter(augment, &mut stream);
         let blur = stream.chance(augment.blur_p[view]);
         let sigma = stream.uniform(augment.blur_sigma[0], augment.blur_sigma[1]);
@@ -73,6 +78,8 @@ impl ViewParameters {
             blur_sigma: blur.then_some(sigma),
             grayscale: stream.chance(augment.grayscale_p),
             flip: stream.chance(augment.flip_p),
+            vertical_flip,
+            quarter_turns,
             solarize: stream.chance(augment.solarize_p[view]),
             crop: CropBox::draw(augment, size, &mut stream),
         }
@@ -106,6 +113,10 @@ impl ViewParameters {
         if self.flip {
             canvas.flip();
         }
+        if self.vertical_flip {
+            canvas.flip_vertically();
+        }
+        canvas.turn(self.quarter_turns);
         if self.solarize {
             canvas.solarize(128);
         }
@@ -124,6 +135,18 @@ impl ViewParameters {
 pub fn center_view(image: &Image, canvas: &mut Canvas, out: &mut [f32]) {
     canvas.resized_center(image);
     canvas.write_normalized(out);
+}
+
+/// Draws the vertical flip and the quarter turns from a stream of their own, so that they change no other parameter.
+fn draw_turn(augment: &Augment, key: &[u64]) -> (bool, u8) {
+    if augment.vertical_flip_p == 0.0 && augment.quarter_turn_p == 0.0 {
+        return (false, 0);
+    }
+    let mut stream = RandomStream::new("turn", key);
+    let vertical_flip = stream.chance(augment.vertical_flip_p);
+    let is_turned = stream.chance(augment.quarter_turn_p);
+    let quarter_turns = if is_turned { stream.below(4) as u8 } else { 0 };
+    (vertical_flip, quarter_turns)
 }
 
 /// Omits operations without a range: even a hue rotation by 0 would round the colours through HSV.

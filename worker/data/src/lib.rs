@@ -7,6 +7,7 @@ pub mod arrange;
 pub mod augment;
 pub mod check;
 pub mod decode;
+pub mod file_names;
 pub mod held_out;
 pub mod index;
 pub mod listing;

@@ -263,9 +263,12 @@ impl TrainOptions {
         presets::choose(&self.experiment, Some(n_ranks)).map_err(|error| usage!("{error}"))
     }
 
+    /// Returns the recipe as the coordinator resolves it, with the rules of a run that has begun.
     fn recipe(&self, experiment: &str) -> Result<Recipe, UsageError> {
         let resolved = load(experiment, &self.sets(), self.shared.run.world, read);
-        Ok(resolved.map_err(|error| usage!("{error}"))?.recipe)
+        let resolved = resolved.map_err(|error| usage!("{error}"))?;
+        let output = self.output(&resolved.recipe.name).ok();
+        Ok(resolved.continuing(output.and_then(|output| m2t_run_files::image_rules(&output))))
     }
 
     fn devices(&self) -> &Devices {

@@ -25,6 +25,13 @@ pub fn finish_views(levels: &Tensor, views: &[ViewParameters], normalization: No
         };
         images.change(those(|view| view.grayscale), |x, _| luma(x).expand_as(x));
         images.change(those(|view| view.flip), |x, _| x.flip([3]));
+        images.change(those(|view| view.vertical_flip), |x, _| x.flip([2]));
+        for quarters in 1..4 {
+            let turned = views
+                .iter()
+                .map(|view| (view.quarter_turns == quarters).then_some(1.0));
+            images.change(turned, |x, _| x.rot90(quarters.into(), [2, 3]));
+        }
         images.change(those(|view| view.solarize), |x, _| {
             x.where_self(&x.lt(128), &(255.0 - x))
         });

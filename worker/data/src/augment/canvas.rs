@@ -102,6 +102,40 @@ impl Canvas {
         }
     }
 
+    pub(super) fn flip_vertically(&mut self) {
+        let side = self.side as usize;
+        for plane in split(&mut self.planes) {
+            let (upper, lower) = plane.split_at_mut(side / 2 * side);
+            for (above, below) in upper.chunks_exact_mut(side).zip(lower.rchunks_exact_mut(side)) {
+                above.swap_with_slice(below);
+            }
+        }
+    }
+
+    /// Turns the picture counter-clockwise by 0 to 3 quarters.
+    pub(super) fn turn(&mut self, quarters: u8) {
+        if quarters % 2 == 1 {
+            self.transpose();
+        }
+        if matches!(quarters, 1 | 2) {
+            self.flip_vertically();
+        }
+        if matches!(quarters, 2 | 3) {
+            self.flip();
+        }
+    }
+
+    fn transpose(&mut self) {
+        let side = self.side as usize;
+        for plane in split(&mut self.planes) {
+            for row in 0..side {
+                for column in 0..row {
+                    plane.swap(row * side + column, column * side + row);
+                }
+            }
+        }
+    }
+
     pub(super) fn solarize(&mut self, threshold: u8) {
         color::solarize(self.level, &mut self.planes, threshold);
     }

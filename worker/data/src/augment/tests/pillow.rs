@@ -88,6 +88,8 @@ impl From<Chain> for ViewParameters {
             blur_sigma: Some(chain.sigma),
             grayscale: chain.grayscale,
             flip: chain.flip,
+            vertical_flip: false,
+            quarter_turns: 0,
             solarize: false,
         }
     }

@@ -1,0 +1,209 @@
+//! The table `[images]`: the rules by which a run lists and decodes its files.
+//!
+//! A correction of these rules changes the result of a run, so the rules have versions. A recipe that was stored
+//! without the table has version 1, and its digest does not cover the table. A run continues under the versions that
+//! it began with ([`ResolvedRecipe::continuing`](super::ResolvedRecipe::continuing)).
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::presets;
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ImageRules {
+    /// Decides which files are the run's images, and their classes.
+    pub listing: RulesVersion,
+    /// Decides which picture a file holds. Version 1 ignores the keys below.
+    pub decoding: RulesVersion,
+    /// Black and white of images with integers of more than 8 bits.
+    pub integer_range: RangeSetting,
+    /// Black and white of images with floating-point values.
+    pub float_range: RangeSetting,
+    /// Red, green and blue behind transparent pixels, 0 to 1.
+    pub background: [f64; 3],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "u32", into = "u32")]
+pub enum RulesVersion {
+    /// The rules of release 0.1.0.
+    V1,
+    V2,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(
+    untagged,
+    expecting = "write \"auto\", or the values of black and white, the smaller first, as in [0, 4095]"
+)]
+pub enum RangeSetting {
+    /// The range that the training images use.
+    Auto(Auto),
+    Fixed(ValueRange),
+}
+
+/// The word "auto".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Auto {
+    Auto,
+}
+
+/// The values that become black and white. Both are finite, and black is the smaller.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(try_from = "[f64; 2]", into = "[f64; 2]")]
+pub struct ValueRange {
+    black: f64,
+    white: f64,
+}
+
+/// A range for each kind of value; `None` where none is known.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ValueRanges {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub integer: Option<ValueRange>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub float: Option<ValueRange>,
+}
+
+impl Default for ImageRules {
+    /// Returns the rules of a new run.
+    fn default() -> Self {
+        let rules = presets::defaults()["images"].clone().try_into();
+        rules.expect("the built-in defaults have every key of the images")
+    }
+}
+
+impl ImageRules {
+    /// The rules of a recipe that was stored without the table.
+    pub const FIRST: Self = Self {
+        listing: RulesVersion::V1,
+        decoding: RulesVersion::V1,
+        integer_range: RangeSetting::AUTO,
+        float_range: RangeSetting::AUTO,
+        background: [1.0; 3],
+    };
+
+    /// Returns these rules in their newest versions, by which new evaluations of any encoder read images.
+    pub fn corrected(self) -> Self {
+        Self {
+            listing: RulesVersion::NEWEST,
+            decoding: RulesVersion::NEWEST,
+            ..self
+        }
+    }
+
+    /// Returns the ranges that are not left to the data.
+    pub fn fixed_ranges(&self) -> ValueRanges {
+        ValueRanges {
+            integer: self.integer_range.fixed(),
+            float: self.float_range.fixed(),
+        }
+    }
+
+    pub(super) fn first() -> Self {
+        Self::FIRST
+    }
+
+    pub(super) fn is_first(&self) -> bool {
+        *self == Self::FIRST
+    }
+}
+
+impl RulesVersion {
+    pub const NEWEST: Self = Self::V2;
+}
+
+impl From<RulesVersion> for u32 {
+    fn from(version: RulesVersion) -> Self {
+        match version {
+            RulesVersion::V1 => 1,
+            RulesVersion::V2 => 2,
+        }
+    }
+}
+
+impl TryFrom<u32> for RulesVersion {
+    type Error = String;
+
+    fn try_from(number: u32) -> Result<Self, String> {
+        match number {
+            1 => Ok(Self::V1),
+            2 => Ok(Self::V2),
+            _ => Err(format!(
+                "this release has the versions 1 and 2 of these rules, not {number}; leave the key out"
+            )),
+        }
+    }
+}
+
+impl RangeSetting {
+    pub const AUTO: Self = Self::Auto(Auto::Auto);
+
+    pub fn fixed(self) -> Option<ValueRange> {
+        match self {
+            Self::Auto(_) => None,
+            Self::Fixed(range) => Some(range),
+        }
+    }
+}
+
+impl ValueRange {
+    /// Returns `None` unless `black` is smaller than `white` by a finite amount.
+    pub fn new(black: f64, white: f64) -> Option<Self> {
+        (black < white && (white - black).is_finite()).then_some(Self { black, white })
+    }
+
+    pub fn black(self) -> f64 {
+        self.black
+    }
+
+    pub fn white(self) -> f64 {
+        self.white
+    }
+}
+
+/// Writes the range as TOML, JSON and Python read it: `[0, 4095]`.
+impl fmt::Display for ValueRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [black, white] = [self.black, self.white].map(|value| format!("{value:?}"));
+        let [black, white] = [&black, &white].map(|text| text.trim_end_matches(".0"));
+        write!(f, "[{black}, {white}]")
+    }
+}
+
+impl From<ValueRange> for [f64; 2] {
+    fn from(range: ValueRange) -> Self {
+        [range.black, range.white]
+    }
+}
+
+impl TryFrom<[f64; 2]> for ValueRange {
+    type Error = String;
+
+    fn try_from([black, white]: [f64; 2]) -> Result<Self, String> {
+        Self::new(black, white).ok_or_else(|| format!("[{black}, {white}] is not a range of values"))
+    }
+}
+
+impl ValueRanges {
+    /// Takes from `other` the ranges that these lack.
+    pub fn or(self, other: Self) -> Self {
+        Self {
+            integer: self.integer.or(other.integer),
+            float: self.float.or(other.float),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the known ranges, each with its key in `[images]`.
+    pub fn by_key(self) -> impl Iterator<Item = (&'static str, ValueRange)> {
+        let both = [("integer_range", self.integer), ("float_range", self.float)];
+        both.into_iter().filter_map(|(key, range)| Some((key, range?)))
+    }
+}
