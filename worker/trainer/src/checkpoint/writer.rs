@@ -133,7 +133,12 @@ fn work(requests: &Receiver<WriterRequest>, events: &dyn EventSink) {
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
-        unwritten = unwritten.filter(|attempt| !attempt());
+        if let Some(attempt) = &unwritten {
+            match attempt() {
+                AfterAttempt::Done => unwritten = None,
+                AfterAttempt::Retry => {}
+            }
+        }
         if unwritten.is_none() {
             for done in waiting.drain(..) {
                 // The caller may have stopped waiting.
@@ -143,20 +148,30 @@ fn work(requests: &Receiver<WriterRequest>, events: &dyn EventSink) {
     }
 }
 
+enum AfterAttempt {
+    /// The checkpoint is written, or given up.
+    Done,
+    Retry,
+}
+
 /// Brings the tensors into file order, once for all attempts. Each call of the result tries to write the checkpoint,
-/// reports how that went, and returns whether no further attempt is needed.
-fn attempts(job: CheckpointJob, events: &dyn EventSink) -> impl Fn() -> bool {
-    let (step, state) = (job.frozen.step, job.frozen.into_file_order());
+/// and reports how that went.
+fn attempts(job: CheckpointJob, events: &dyn EventSink) -> impl Fn() -> AfterAttempt {
+    let step = job.frozen.step;
+    let state = job.frozen.into_file_order();
     move || match write(&job.folder, &state.tensor_refs(), &job.metadata) {
         Ok(mut report) => {
             report.cost.stall = job.stall;
             events.send(job.generation, DeviceEvent::Checkpointed(report));
-            true
+            AfterAttempt::Done
         }
         Err(error) => {
             let reason = error.to_string();
             events.send(job.generation, DeviceEvent::CheckpointFailed { step, reason });
-            job.policy == WritePolicy::BestEffort
+            match job.policy {
+                WritePolicy::BestEffort => AfterAttempt::Done,
+                WritePolicy::Required => AfterAttempt::Retry,
+            }
         }
     }
 }

@@ -129,14 +129,20 @@ fn view_numbers(view: &BatchMoments, around: &Tensor) -> [Tensor; 2] {
 
 /// Returns a view's moments over all ranks, by the law of total variance around c.
 fn pooled(sums: &mut Sums, n: &Tensor, before: &Statistics) -> Statistics {
-    let (first, second, freedom) = (next(sums), next(sums), n - 1.0);
+    let first = next(sums);
+    let second = next(sums);
+    let freedom = n - 1.0;
     let unbiased = (second - &first * &first / n) / &freedom;
     before.with_values(&before.mean + first / n, unbiased * n / freedom)
 }
 
+/// Returns what [`pooled`] does, for a single rank. As there, the variance is corrected twice.
 fn own_moments(view: &BatchMoments) -> Statistics {
-    let (Statistics { mean, var, .. }, n) = (view.batch.map(|x| x.to_kind(Kind::Double)), counts(view));
-    view.batch.with_values(mean, var * (&n / (&n - 1.0)).square())
+    let mean = view.batch.mean.to_kind(Kind::Double);
+    let var = view.batch.var.to_kind(Kind::Double);
+    let n = counts(view);
+    let bessel_correction = &n / (&n - 1.0);
+    view.batch.with_values(mean, var * bessel_correction.square())
 }
 
 fn blend(statistics: &mut Statistics, views: &[Statistics; 2], weight: f64) {
