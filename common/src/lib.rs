@@ -5,6 +5,7 @@
 //! computed here, from the recipe and the step alone.
 
 pub mod access;
+mod backoff;
 pub mod coordinator_file;
 pub mod evaluation;
 pub mod gpu;
@@ -29,6 +30,7 @@ mod usage_error;
 
 use itertools::Itertools;
 
+pub use backoff::Backoff;
 pub use gpu::GpuName;
 pub use ids::{DeviceId, DeviceIndex, Generation, MachineName, Rank, Step, Timestamp};
 pub use placement::{DevicePlacement, Placement};

@@ -10,11 +10,11 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use m2t_common::Step;
 use m2t_common::coordinator_file::CoordinatorFile;
 use m2t_common::ledger::RunLedger;
 use m2t_common::machine_protocol::RunOutcome;
 use m2t_common::manifest::CheckpointName;
+use m2t_common::{Backoff, Step};
 use m2t_coordinator_core::{Backlog, Effect, Input, JournalRecord};
 
 use crate::checkpoints::Checkpoints;
@@ -22,9 +22,8 @@ use crate::driver::{DriverCommand, DriverHandle};
 use crate::journal::Journal;
 use crate::output::{OutputFolder, logged_event};
 
-/// Pause after the first failed attempt. Each further one doubles it, up to the limit.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// Pauses between attempts to write.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// While the journal takes longer than this, digests wait: their writes would delay the record of a regroup.
 const SLOW_WRITE: Duration = Duration::from_secs(1);
@@ -55,7 +54,7 @@ pub(crate) struct DiskWriter {
 #[derive(Clone, Copy)]
 struct Failure {
     next_attempt: Instant,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl DiskWriter {
@@ -149,9 +148,12 @@ impl DiskWriter {
         let journal = self.write_records();
         let output = self.output.write().map_err(anyhow::Error::from);
         if let Err(error) = journal.and(output).and_then(|()| self.write_digests()) {
-            let pause = LONGEST_PAUSE.min(self.failure.map_or(FIRST_PAUSE, |last| last.pause * 2));
-            let next_attempt = Instant::now() + pause;
-            self.failure = Some(Failure { next_attempt, pause });
+            let mut backoff = self.failure.map_or(BACKOFF, |last| last.backoff);
+            let next_attempt = Instant::now() + backoff.next_pause();
+            self.failure = Some(Failure {
+                next_attempt,
+                backoff,
+            });
             let n_lines: u64 = self.output.files().map(|file| file.n_waiting()).sum();
             self.driver.report(Input::Backlog(Some(Backlog {
                 n_waiting: n_lines + self.records.len() as u64,

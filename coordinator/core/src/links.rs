@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use m2t_common::machine_protocol::{Peer, Probe, ToMachine};
-use m2t_common::{MachineName, Timestamp};
+use m2t_common::{Backoff, MachineName, Timestamp};
 
 use crate::machine::Machine;
 use crate::{Core, Effect, Notice};
@@ -25,9 +25,8 @@ use crate::{Core, Effect, Notice};
 const N_PROBED: usize = 8;
 /// Time for all answers. Daemons give up earlier.
 pub(crate) const PROBE_TIME: Duration = Duration::from_secs(6);
-/// Time until a machine that is cut off is probed again. It doubles each time.
-const FIRST_RETRY: Duration = Duration::from_secs(5);
-const MAX_RETRY: Duration = Duration::from_secs(60);
+/// Time until a machine that is cut off is probed again.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
 
 #[derive(Debug, Default)]
 pub(crate) struct Links {
@@ -67,7 +66,7 @@ pub struct FailedLink {
 #[derive(Debug)]
 struct CutOff {
     link: FailedLink,
-    wait: Duration,
+    backoff: Backoff,
     retry: Timestamp,
 }
 
@@ -190,16 +189,18 @@ impl Core {
         let found = find_cut_off(failed, n_devices);
         let mut before = std::mem::take(&mut self.links.cut_off);
         for (machine, link) in found {
-            let wait = match before.remove(&machine) {
-                Some(cut) => (cut.wait * 2).min(MAX_RETRY),
+            let mut backoff = match before.remove(&machine) {
+                Some(cut) => cut.backoff,
                 None => {
                     let (machine, link) = (machine.clone(), link.clone());
                     self.notify(Notice::CutOff { machine, link });
-                    FIRST_RETRY
+                    BACKOFF
                 }
             };
-            let retry = now.after(wait);
-            self.links.cut_off.insert(machine, CutOff { link, wait, retry });
+            let retry = now.after(backoff.next_pause());
+            self.links
+                .cut_off
+                .insert(machine, CutOff { link, backoff, retry });
         }
         for machine in before.into_keys() {
             self.notify(Notice::BackInReach { machine });

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use m2t_common::access::Role;
-use m2t_common::error_chain;
 use m2t_common::machine_protocol::{FromMachine, RunOutcome, ToMachine};
 use m2t_common::random::RandomStream;
+use m2t_common::{Backoff, error_chain};
 use m2t_proto::{WireError, wire};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -25,7 +25,7 @@ use crate::supervisor::Input;
 /// and the whole value, so that the machines of a cluster do not all reconnect at once. The longest is well
 /// below the heartbeat timeout (3 s), because a restarted coordinator waits for its machines only for about
 /// two such timeouts.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// Interval at which an unchanged reason for waiting is logged again.
 const REPEAT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -75,7 +75,7 @@ enum StreamProgress {
 /// token file may be renewed.
 pub(super) async fn maintain(coordinator: CoordinatorEndpoint, seed: u64, events: Events) {
     let mut jitter = RandomStream::new("reconnection jitter", &[seed]);
-    let mut wait = BACKOFF.0;
+    let mut backoff = BACKOFF;
     let mut said: Option<(String, Instant)> = None;
     let mut was_let_in = false;
     let mut run = WelcomedRun::default();
@@ -90,7 +90,8 @@ pub(super) async fn maintain(coordinator: CoordinatorEndpoint, seed: u64, events
             StreamProgress::Farewell => return,
             StreamProgress::Something => {
                 was_let_in = true;
-                (wait, said) = (BACKOFF.0, None);
+                backoff = BACKOFF;
+                said = None;
             }
             StreamProgress::Nothing => {}
         }
@@ -119,8 +120,8 @@ pub(super) async fn maintain(coordinator: CoordinatorEndpoint, seed: u64, events
             tracing::warn!("waiting for the coordinator at {coordinator}: {reason}");
             said = Some((reason, Instant::now()));
         }
-        tokio::time::sleep(wait.mul_f64(jitter.uniform(0.5, 1.0))).await;
-        wait = (wait * 2).min(BACKOFF.1);
+        let pause = backoff.next_pause().mul_f64(jitter.uniform(0.5, 1.0));
+        tokio::time::sleep(pause).await;
     }
 }
 

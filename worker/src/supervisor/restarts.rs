@@ -4,8 +4,10 @@
 
 use std::time::Duration;
 
-const FIRST_DELAY: Duration = Duration::from_millis(500);
+use m2t_common::Backoff;
+
 const MAX_DELAY: Duration = Duration::from_secs(8);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), MAX_DELAY);
 
 /// Failures since a process last committed a step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,7 +35,7 @@ impl Restarts {
     pub(super) fn delay(self) -> Duration {
         match self.0 {
             0 | 1 => Duration::ZERO,
-            n => (FIRST_DELAY * 2u32.saturating_pow((n - 2).min(16))).min(MAX_DELAY),
+            n => BACKOFF.pause_after(n - 2),
         }
     }
 }

@@ -6,17 +6,18 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use m2t_common::Backoff;
+
 use super::pending_batch::ImageClaim;
 
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
-const MAX_PAUSE: Duration = Duration::from_secs(8);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
 
 #[derive(Default)]
 pub(super) struct Unreadable(BTreeMap<ImageClaim, Failure>);
 
 struct Failure {
     outage: Outage,
-    pause: Duration,
+    backoff: Backoff,
     /// `None` while a thread reads the image again.
     due: Option<Instant>,
 }
@@ -33,12 +34,13 @@ impl Unreadable {
     /// Records a failed or hanging read, and schedules the next one.
     pub(super) fn add(&mut self, claim: ImageClaim, reason: String) {
         let now = Instant::now();
-        let (since, pause) = match self.0.get(&claim) {
-            Some(last) => (last.outage.since, (last.pause * 2).min(MAX_PAUSE)),
-            None => (now, FIRST_PAUSE),
+        let (since, mut backoff) = match self.0.get(&claim) {
+            Some(last) => (last.outage.since, last.backoff),
+            None => (now, BACKOFF),
         };
-        let (outage, due) = (Outage { since, reason }, Some(now + pause));
-        self.0.insert(claim, Failure { outage, pause, due });
+        let outage = Outage { since, reason };
+        let due = Some(now + backoff.next_pause());
+        self.0.insert(claim, Failure { outage, backoff, due });
     }
 
     /// Removes an image that was read. Makes all others due, because the storage answers again.

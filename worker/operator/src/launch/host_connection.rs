@@ -10,6 +10,7 @@ use std::io::pipe;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use m2t_common::Backoff;
 use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -20,6 +21,7 @@ use super::protocol::{Commands, HostCommand, HostEvent, VERSION, forward_lines, 
 /// Those of `--ssh` come first and win. A connection that shared the socket of another would end with it.
 const SSH_OPTIONS: &str = "-T -oBatchMode=yes -oConnectTimeout=10 -oServerAliveInterval=5 -oServerAliveCountMax=3 \
      -oControlPath=none -oForwardX11=no -oForwardAgent=no -oEscapeChar=none";
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(32));
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How to reach the agent on a host.
@@ -70,7 +72,7 @@ struct HostConnection {
     /// Bytes of the program's log that were received.
     heard: u64,
     /// Failed attempts since the last connection.
-    n_failures: u32,
+    backoff: Backoff,
 }
 
 /// Carries commands and events between launcher and agent, and returns the agent's last event.
@@ -84,7 +86,7 @@ pub(super) async fn run(
         commands,
         sent: Vec::new(),
         heard: 0,
-        n_failures: 0,
+        backoff: BACKOFF,
     };
     loop {
         let ended = host.connect(&report).await;
@@ -92,8 +94,7 @@ pub(super) async fn run(
             return ended;
         };
         *heard = Some(host.heard);
-        let wait = Duration::from_secs(1 << host.n_failures.min(5));
-        host.n_failures += 1;
+        let wait = host.backoff.next_pause();
         report(HostEvent::Notice(format!(
             "{error:#}; its part of the run continues; reconnecting in {wait:?}"
         )));
@@ -137,7 +138,8 @@ impl HostConnection {
                     bail!(self.route.explain(None, &version))
                 }
                 Ok(hello @ HostEvent::Hello(_)) => {
-                    (is_greeted, self.n_failures) = (true, 0);
+                    is_greeted = true;
+                    self.backoff = BACKOFF;
                     let again = HostEvent::Notice("reconnected".to_owned());
                     report(if self.sent.is_empty() { hello } else { again });
                     self.sent

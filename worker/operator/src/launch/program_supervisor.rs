@@ -15,6 +15,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context;
+use m2t_common::Backoff;
 use m2t_system::PARENT_ENV_VAR;
 use m2t_worker::child::send_signal;
 use rustix::process::{Signal, setsid};
@@ -23,6 +24,9 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::protocol::{Commands, FAILED, HostCommand, HostEvent, Program, STOPPED, forward_lines};
+
+/// Pauses before the restarts of a killed program.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(32));
 use super::remote_folder::{ENDED, KEEPER, RemoteFolder};
 use crate::{event_loop, sibling_program, until};
 
@@ -109,7 +113,7 @@ async fn run(program: &Program, mut commands: Commands, mut log: File) -> anyhow
             );
             return Ok(FAILED);
         }
-        let wait = Duration::from_secs(1 << n_restarts);
+        let wait = BACKOFF.pause_after(n_restarts);
         n_restarts += 1;
         let _ = writeln!(log, "{killed}; restarting it in {wait:?}");
         tokio::select! {
