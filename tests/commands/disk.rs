@@ -1,7 +1,5 @@
 //! Full disks and damaged checkpoints: the run loses no step, and its log names the problem.
 
-#![expect(clippy::print_stdout, reason = "a skipped test says so")]
-
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -12,7 +10,7 @@ use crate::fixture::{CommandFixture, TINY};
 pub(crate) struct Mount(PathBuf);
 
 impl Mount {
-    /// Mounts a tmpfs. If this user may not mount, the test is skipped; with `CI=true` it fails.
+    /// Mounts a tmpfs. If this user may not mount, the test is skipped.
     pub(crate) fn tmpfs(at: &Path, options: &str) -> Option<Self> {
         std::fs::create_dir_all(at).unwrap();
         let mounted = Command::new("mount")
@@ -22,11 +20,7 @@ impl Mount {
         if mounted.as_ref().is_ok_and(|output| output.status.success()) {
             return Some(Self(at.to_owned()));
         }
-        assert!(
-            std::env::var("CI").as_deref() != Ok("true"),
-            "cannot mount: {mounted:?}"
-        );
-        println!("skipped: only root may mount a file system");
+        testbed::skip("cannot mount a file system, which only root may");
         None
     }
 }
@@ -46,7 +40,7 @@ fn digest(fixture: &CommandFixture, run: &str) -> String {
 
 #[test]
 fn a_full_disk_during_a_checkpoint_ends_nothing_and_the_last_one_waits_for_room() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let Some(_mount) = Mount::tmpfs(&fixture.path("outputs"), "size=64m") else {
         return;
@@ -87,7 +81,7 @@ fn a_full_disk_during_a_checkpoint_ends_nothing_and_the_last_one_waits_for_room(
 
 #[test]
 fn a_damaged_newest_checkpoint_is_set_aside_and_the_one_before_continues() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let line = format!("m2t train -d cpu:2 -f tiny.toml --data {}", data.display());
     let mut calm = fixture.start(&format!("{line} -expn calm"));

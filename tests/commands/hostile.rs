@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use testbed::{photographs, shared};
+use testbed::{hostile_images, photographs};
 
 use crate::fixture::{CommandFixture, TINY};
 
@@ -18,24 +18,15 @@ const EITHER: &str = "corrupt_middle.JPEG";
 
 #[test]
 fn damaged_files_are_replaced_and_named_once_and_too_many_end_the_run() {
-    let (Some(photographs), Some(hostile)) = (photographs(), shared("fixtures/hostile_images")) else {
+    let fixture = CommandFixture::new();
+    let Some(()) = hostile_images(&fixture.path("mixed/hostile")) else {
         return;
     };
-    let fixture = CommandFixture::new();
     fixture.write("tiny.toml", &TINY.replace("steps = 8", "epochs = 2"));
     std::fs::create_dir_all(fixture.path("mixed/good")).unwrap();
-    std::fs::create_dir_all(fixture.path("mixed/hostile")).unwrap();
-    for entry in std::fs::read_dir(photographs.join("hat")).unwrap().take(51) {
+    for entry in std::fs::read_dir(photographs().join("bricks")).unwrap().take(51) {
         let entry = entry.unwrap();
         std::fs::copy(entry.path(), fixture.path("mixed/good").join(entry.file_name())).unwrap();
-    }
-    for entry in std::fs::read_dir(hostile).unwrap() {
-        let entry = entry.unwrap();
-        std::fs::copy(
-            entry.path(),
-            fixture.path("mixed/hostile").join(entry.file_name()),
-        )
-        .unwrap();
     }
     std::fs::remove_file(fixture.path("mixed/hostile/expected.json")).unwrap();
 

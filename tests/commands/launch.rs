@@ -128,7 +128,7 @@ const TWO: &str = "# two machines\nfirst cpu:1\nme@second cpu:1 # with another u
 
 #[test]
 fn a_launch_outlives_its_connections_and_itself_and_stops_at_a_checkpoint_everywhere() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let site = Site::new(TWO);
     let endless = "--set steps=100000 --start-devices 1";
     let mut launched = site.launch(&data, endless);
@@ -173,7 +173,7 @@ fn a_launch_outlives_its_connections_and_itself_and_stops_at_a_checkpoint_everyw
 
 #[test]
 fn what_is_killed_on_a_host_is_started_again_and_the_run_finishes() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let site = Site::new(TWO);
     let mut launched = site.launch(&data, "--set steps=120 --start-devices 1");
     site.wait_past(&launched, 3);
@@ -262,12 +262,11 @@ fn a_launch_ends_with_what_its_coordinator_refuses_and_before_its_first_step() {
     site.nothing_is_left();
 }
 
-/// Starts a real sshd on a free port. Without sshd or root, prints that the test is skipped.
-#[expect(clippy::print_stdout, reason = "a skipped test says so")]
+/// Starts a real sshd on a free port. Without sshd or root, the test is skipped.
 fn sshd(site: &Site) -> Option<Process> {
     let program = Path::new("/usr/sbin/sshd");
     if !program.is_file() || !rustix::process::geteuid().is_root() {
-        println!("skipped: this test needs sshd and root");
+        testbed::skip("sshd is not installed (Debian: apt install openssh-server), or this user is not root");
         return None;
     }
     std::fs::create_dir_all("/run/sshd").unwrap();
@@ -309,7 +308,7 @@ fn sshd(site: &Site) -> Option<Process> {
 
 #[test]
 fn over_a_real_ssh_a_run_outlives_the_server_and_stops_at_a_checkpoint() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let site = Site::new("first cpu:1\nsecond cpu:1\n");
     let Some(mut server) = sshd(&site) else { return };
     let ssh = format!("ssh -F {}", site.fixture.path("ssh_config").display());

@@ -13,7 +13,7 @@ fn digest(mut run: Process) -> String {
 
 #[test]
 fn a_step_that_is_not_finite_pauses_the_run_and_can_be_skipped() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let train = format!(
         "m2t train -d cpu:2 --listen 127.0.0.1:0 --experiment-name wild -f tiny.toml --data {} --set steps=12 \
@@ -56,7 +56,7 @@ fn a_step_that_is_not_finite_pauses_the_run_and_can_be_skipped() {
 
 #[test]
 fn variables_that_change_arithmetic_do_not_reach_the_trainers() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let train = |variables: &str, name: &str| {
         fixture.start(&format!(

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use testbed::photographs;
+use testbed::{N_PHOTOGRAPHS, photographs};
 
 use crate::fixture::CommandFixture;
 
@@ -21,12 +21,12 @@ fn link_all(from: &Path, to: &Path) {
 
 #[test]
 fn of_three_machines_the_one_that_lacks_a_file_is_refused_and_two_go_on() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     std::fs::remove_dir_all(fixture.path("data")).unwrap();
     link_all(&data, &fixture.path("data"));
     link_all(&data, &fixture.path("less"));
-    let mut files: Vec<_> = std::fs::read_dir(fixture.path("less/dress"))
+    let mut files: Vec<_> = std::fs::read_dir(fixture.path("less/bricks"))
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .collect();
@@ -42,23 +42,23 @@ fn of_three_machines_the_one_that_lacks_a_file_is_refused_and_two_go_on() {
         ))
     };
     let mut odd = start("odd", "--data less");
-    odd.wait_for_text("ready: 3408 images");
+    let n_less = N_PHOTOGRAPHS - 1;
+    odd.wait_for_text(&format!("ready: {n_less} images"));
     let (mut a, mut b) = (start("a", ""), start("b", ""));
     odd.expect_exit(2);
     coordinator.expect_exit(0);
     a.expect_exit(0);
     b.expect_exit(0);
     let said = odd.output();
-    let expected = format!("dress/{lacking} is missing here");
+    let expected = format!("bricks/{lacking} is missing here");
     assert!(said.contains(&expected), "{said}");
     let output = coordinator.output();
     let refused = output
         .lines()
         .find(|line| line.contains("machine odd was refused"))
         .expect(&output);
-    assert!(
-        refused.contains(&expected) && refused.contains("3408") && refused.contains("3409"),
-        "{refused}"
-    );
+    for part in [expected, n_less.to_string(), N_PHOTOGRAPHS.to_string()] {
+        assert!(refused.contains(&part), "{refused}");
+    }
     assert!(output.contains("finished at step 8"), "{output}");
 }

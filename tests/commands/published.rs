@@ -15,7 +15,7 @@ fn digest(said: &str) -> String {
 
 #[test]
 fn four_machines_by_machine_and_machine_total_compute_what_one_does() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let data = data.display();
     let mut alone = fixture.start(&format!(
@@ -46,7 +46,7 @@ fn four_machines_by_machine_and_machine_total_compute_what_one_does() {
 #[test]
 fn a_signal_stops_all_of_it_and_the_same_command_goes_on() {
     use rustix::process::Signal;
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     fixture.write("tiny.toml", &TINY.replace("steps = 8", "steps = 40"));
     let line = format!(
@@ -70,7 +70,7 @@ fn a_signal_stops_all_of_it_and_the_same_command_goes_on() {
 #[test]
 fn what_is_left_of_it_when_it_is_killed_stops_by_itself() {
     use testbed::wait_until_gone;
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let mut trained = long_run(&fixture, &data);
     let own: Vec<i32> = trained.children();
@@ -85,7 +85,7 @@ fn what_is_left_of_it_when_it_is_killed_stops_by_itself() {
 
 #[test]
 fn a_daemon_that_is_stopped_by_hand_stops_the_run_of_one_machine() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let mut trained = long_run(&fixture, &data);
     let daemon = trained.children().into_iter().find(|pid| {
@@ -102,7 +102,7 @@ fn a_daemon_that_is_stopped_by_hand_stops_the_run_of_one_machine() {
 #[test]
 fn a_coordinator_that_is_killed_while_it_stops_is_no_clean_stop() {
     use rustix::process::Signal;
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let mut trained = long_run(&fixture, &data);
     let coordinator = trained.children()[0];

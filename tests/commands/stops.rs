@@ -7,7 +7,7 @@ use crate::fixture::{CommandFixture, listening_on};
 
 #[test]
 fn a_signal_to_every_process_of_a_run_at_once_loses_no_step() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let mut coordinator = fixture.start(&format!(
         "m2t-coordinator --experiment tiny.toml --data {} --output out --listen 127.0.0.1:0 --set steps=100000 --start-devices 2",

@@ -454,7 +454,7 @@ fn an_output_folder_that_cannot_be_written_is_named() {
 
 #[test]
 fn a_recipe_that_differs_on_resume_is_refused_by_its_keys_and_nothing_is_lost() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     std::fs::remove_dir_all(fixture.path("data")).unwrap();
     std::os::unix::fs::symlink(data, fixture.path("data")).unwrap();

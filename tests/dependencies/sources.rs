@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::root;
 
-const VISIBLE: [&str; 13] = [
+const VISIBLE: [&str; 14] = [
     "ARCHITECTURE.md",
     "CHANGELOG.md",
     "Cargo.lock",
@@ -16,6 +16,7 @@ const VISIBLE: [&str; 13] = [
     "common",
     "coordinator",
     "deploy",
+    "docs",
     "proto",
     "rust-toolchain.toml",
     "tests",

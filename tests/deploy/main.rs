@@ -1,8 +1,7 @@
 //! Checks that other programs accept the files under `deploy/`, and that the options and files they name
-//! exist. A test whose tools are missing prints that it is skipped.
+//! exist. A test whose tools are missing is skipped.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-#![expect(clippy::print_stdout, reason = "a skipped test says so")]
 
 mod config;
 mod gpu_check;

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use testbed::{Binaries, photographs};
+use testbed::{Binaries, photographs, skip};
 
 use crate::deploy;
 
@@ -10,7 +10,7 @@ use crate::deploy;
 const SKIPPED: i32 = 77;
 
 fn make(script: &str) {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let programs = Binaries::get().path("m2t");
     let made = Command::new(deploy(script))
         .arg(data)
@@ -22,10 +22,9 @@ fn make(script: &str) {
         String::from_utf8_lossy(&made.stdout),
         String::from_utf8_lossy(&made.stderr)
     );
-    println!("{said}");
     match made.status.code() {
         Some(0) => assert!(said.contains("all as it should be"), "{said}"),
-        Some(SKIPPED) => assert!(said.contains("skipped: "), "{said}"),
+        Some(SKIPPED) => skip(said.rsplit_once("skipped: ").expect(&said).1.trim()),
         code => panic!("{script} ended with {code:?}\n{said}"),
     }
 }

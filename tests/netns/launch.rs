@@ -18,11 +18,10 @@ struct Site {
 }
 
 impl Site {
-    /// If sshd is missing, prints that the test is skipped.
-    #[expect(clippy::print_stdout, reason = "a skipped test says so")]
+    /// If sshd is missing, the test is skipped.
     fn new(network: &Network) -> Option<Self> {
         if !Path::new("/usr/sbin/sshd").is_file() {
-            println!("skipped: sshd is not installed (Debian: apt install openssh-server)");
+            testbed::skip("sshd is not installed (Debian: apt install openssh-server)");
             return None;
         }
         let folder = tempfile::tempdir().unwrap();

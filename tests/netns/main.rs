@@ -1,6 +1,6 @@
 //! Machines that are cut off, slowed down and killed. They are network namespaces with two fake devices each.
 //!
-//! Where namespaces cannot be created, the tests are skipped with a message; with `CI=true` they fail.
+//! Where namespaces cannot be created, the tests are skipped.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::PATIENCE;
+use super::skip::{installed, skip};
 
 const LOOK: Duration = Duration::from_millis(20);
 
@@ -38,28 +39,12 @@ pub struct Browser {
 }
 
 /// Returns the browser named by `M2T_CHROMIUM`, or the first known one in `PATH`. If there is none, the test
-/// is skipped; with `CI=true` and `M2T_BROWSER=required` it fails.
-#[expect(clippy::print_stdout, reason = "a skipped test says so")]
+/// is skipped.
 pub fn chromium() -> Option<PathBuf> {
     let named = std::env::var_os("M2T_CHROMIUM").map(PathBuf::from);
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let in_path = || {
-        let folders: Vec<PathBuf> = std::env::split_paths(&path).collect();
-        let named = |name: &&str| {
-            folders
-                .iter()
-                .map(|folder| folder.join(name))
-                .find(|path| path.is_file())
-        };
-        NAMES.iter().find_map(named)
-    };
-    let found = named.or_else(in_path);
+    let found = named.or_else(|| NAMES.into_iter().find_map(installed));
     if found.is_none() {
-        let missing = "Chromium is not installed (Debian: apt install chromium; or set M2T_CHROMIUM)";
-        let variable = |name: &str| std::env::var(name).unwrap_or_default();
-        let is_required = variable("CI") == "true" && variable("M2T_BROWSER") == "required";
-        assert!(!is_required, "{missing}");
-        println!("skipped: {missing}");
+        skip("Chromium is not installed (Debian: apt install chromium; or set M2T_CHROMIUM)");
     }
     found
 }

@@ -42,14 +42,12 @@ pub struct Machine {
 
 impl Network {
     /// Creates the machines `m0`, `m1`, … and one for the coordinator. If namespaces cannot be created, the
-    /// test is skipped; with `CI=true` it fails.
+    /// test is skipped.
     pub fn new(n: usize) -> Option<Self> {
         match Self::make(n) {
             Ok(network) => Some(network),
             Err(error) => {
-                let missing = format!("cannot create network namespaces: {error:#}");
-                assert!(std::env::var("CI").as_deref() != Ok("true"), "{missing}");
-                eprintln!("skipped: {missing}");
+                crate::skip(format_args!("cannot create network namespaces: {error:#}"));
                 None
             }
         }

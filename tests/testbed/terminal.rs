@@ -1,6 +1,7 @@
 //! Runs a program in its own terminal (a pty), to test its screen, keys and resizing.
 
 use std::io::{Read, Write};
+use std::num::NonZero;
 use std::os::fd::{AsFd, OwnedFd};
 use std::process::{Child, Command};
 use std::sync::{Arc, Condvar, Mutex};
@@ -11,7 +12,6 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 
 use super::PATIENCE;
-use super::screen::Screen;
 
 pub struct Terminal {
     child: Child,
@@ -22,10 +22,48 @@ pub struct Terminal {
     seen: Arc<Seen>,
 }
 
-#[derive(Default)]
 struct Seen {
     screen: Mutex<Screen>,
     more: Condvar,
+}
+
+struct Screen {
+    emulator: vt100::Parser,
+    was_on_alternate: bool,
+}
+
+impl Screen {
+    fn new((columns, rows): (u16, u16)) -> Self {
+        Self {
+            emulator: vt100::Parser::new(cells(rows), cells(columns), 0),
+            was_on_alternate: false,
+        }
+    }
+
+    /// Takes byte by byte, because one read may hold both the entry to the alternate screen and the return.
+    fn write(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.emulator.process(&[*byte]);
+            self.was_on_alternate |= self.emulator.screen().alternate_screen();
+        }
+    }
+
+    /// Also clears the screen, so that a test sees only what the program draws for the new size.
+    fn resize(&mut self, (columns, rows): (u16, u16)) {
+        self.emulator.set_size(cells(rows), cells(columns));
+        self.emulator.process(b"\x1b[2J");
+    }
+
+    fn rows(&self) -> Vec<String> {
+        let screen = self.emulator.screen();
+        let (_, columns) = screen.size();
+        screen.rows(0, columns.get()).collect()
+    }
+
+    fn is_restored(&self) -> bool {
+        let screen = self.emulator.screen();
+        self.was_on_alternate && !screen.alternate_screen() && !screen.hide_cursor()
+    }
 }
 
 impl Terminal {
@@ -53,8 +91,10 @@ impl Terminal {
             .stderr(open())
             .spawn()
             .expect("the program starts");
-        let seen = Arc::new(Seen::default());
-        seen.screen.lock().expect("no reader panics").resize(size);
+        let seen = Arc::new(Seen {
+            screen: Mutex::new(Screen::new(size)),
+            more: Condvar::new(),
+        });
         let mut reader = std::fs::File::from(master.try_clone().expect("a descriptor can be copied"));
         let reads = Arc::clone(&seen);
         std::thread::spawn(move || {
@@ -145,7 +185,7 @@ impl Terminal {
         let deadline = Instant::now() + PATIENCE;
         let mut screen = self.seen.screen.lock().expect("no reader panics");
         loop {
-            if screen.was_on_second && !screen.is_on_second && screen.shows_cursor {
+            if screen.is_restored() {
                 return true;
             }
             // The program's last output may not have arrived yet.
@@ -161,6 +201,10 @@ impl Terminal {
                 .0;
         }
     }
+}
+
+fn cells(n: u16) -> NonZero<u16> {
+    NonZero::new(n).expect("a terminal has rows and columns")
 }
 
 fn set_size(terminal: &impl AsFd, (columns, rows): (u16, u16)) {

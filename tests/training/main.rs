@@ -9,7 +9,7 @@ mod regroup;
 use std::path::PathBuf;
 
 use rustix::process::Signal;
-use testbed::{Binaries, Cluster, ClusterSettings, photographs};
+use testbed::{Binaries, Cluster, ClusterSettings, photographs, real_photographs};
 
 /// Takes only seconds, but covers several epochs, all augmentations, float32 and the exact sum.
 const EXPERIMENT: &str = r#"
@@ -67,7 +67,12 @@ fn course(cluster: &Cluster) -> Course {
 
 #[test]
 fn photographs_train_to_the_same_bits_in_every_placement() {
-    let Some(data) = photographs() else { return };
+    for data in std::iter::once(photographs()).chain(real_photographs()) {
+        assert_same_bits_in_every_placement(data);
+    }
+}
+
+fn assert_same_bits_in_every_placement(data: PathBuf) {
     let four_devices = run(data.clone(), &[("a", "cpu:2"), ("b", "cpu:2")]);
     assert_eq!(four_devices.1.len(), 16);
     assert_eq!(four_devices.0.len(), 64, "a digest: {:?}", four_devices.0);
@@ -89,7 +94,7 @@ fn photographs_train_to_the_same_bits_in_every_placement() {
 
 #[test]
 fn a_run_killed_in_mid_epoch_goes_on_to_the_same_bits() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let calm = run(data.clone(), &[("a", "cpu:2"), ("b", "cpu:2")]);
     let mut cluster = cluster(data, Some(4));
     cluster.start_daemon("a", "cpu:2");

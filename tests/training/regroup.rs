@@ -22,7 +22,7 @@ pub(crate) fn assert_nothing_lost(cluster: &Cluster) {
 
 #[test]
 fn a_device_killed_at_any_time_is_replaced_and_the_bits_are_the_calm_ones() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let calm = run(data.clone(), &[("a", "cpu:2"), ("b", "cpu:2")]);
     for seed in 0..10 {
         let mut times = RandomStream::new("kill times", &[seed]);
@@ -49,7 +49,7 @@ fn a_device_killed_at_any_time_is_replaced_and_the_bits_are_the_calm_ones() {
 
 #[test]
 fn a_group_shrinks_and_grows_in_mid_epoch_without_a_trace_in_the_bits() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let calm = run(data.clone(), &[("a", "cpu:2"), ("b", "cpu:2")]);
     let mut cluster = cluster(data, Some(1));
     for (name, devices) in [("a", "cpu:2"), ("b", "cpu:1"), ("c", "cpu:1")] {
@@ -73,7 +73,7 @@ fn a_group_shrinks_and_grows_in_mid_epoch_without_a_trace_in_the_bits() {
 
 #[test]
 fn a_coordinator_that_is_killed_stops_no_trainer() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let calm = run(data.clone(), &[("a", "cpu:2"), ("b", "cpu:2")]);
     let mut cluster = cluster(data, Some(4));
     cluster.start_daemon("a", "cpu:2");

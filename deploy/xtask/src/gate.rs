@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::set_up::{self, Libtorch};
 use crate::test_counts::TestCounts;
@@ -32,6 +32,9 @@ pub(crate) struct Options {
     /// Also check dependencies for known vulnerabilities; downloads their database
     #[arg(long)]
     advisories: bool,
+    /// Fail if a test is skipped because this machine lacks a program or a permission
+    #[arg(long)]
+    no_skips: bool,
 }
 
 struct Gate<'a> {
@@ -64,7 +67,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
         std::thread::scope(|scope| {
             let python = scope.spawn(|| set_up::python(workspace));
             gate.check_sources();
-            // The tests that need the packages say that they are skipped, or fail in CI.
+            // The tests that need the packages are then skipped.
             if let Ok(Err(error)) = python.join() {
                 eprintln!("{error:#}");
             }
@@ -83,6 +86,9 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
             "dependencies",
             deny.args(options.advisories.then_some("advisories")),
         );
+    }
+    if options.no_skips {
+        gate.record("no skips", gate.ensure_no_skips());
     }
     Ok(gate.summarise(start))
 }
@@ -123,6 +129,15 @@ impl Gate<'_> {
         self.record(name, passed.and(counted));
     }
 
+    fn ensure_no_skips(&self) -> Result<()> {
+        let n_skips = self.counts.n_avoidable_skips();
+        ensure!(
+            n_skips == 0,
+            "{n_skips} skipped; the list below says what they lack"
+        );
+        Ok(())
+    }
+
     fn check(&mut self, name: &'static str, command: &mut Command) {
         self.record(name, workspace::run(command));
     }
@@ -144,8 +159,8 @@ impl Gate<'_> {
                 println!("passed");
             }
         }
-        println!("\n{}", self.counts.skipped_lines.join("\n"));
-        println!("\ngate: {verdict} in {}", duration(start.elapsed()));
+        print!("\n{}", self.counts.skips());
+        println!("gate: {verdict} in {}", duration(start.elapsed()));
         println!("{}", self.counts.closing_line());
         code
     }

@@ -1,93 +1,148 @@
-//! Reads nextest's results: how many tests passed, and the lines in which tests say what they skipped.
+//! Counts nextest's results. A test that prints a line which begins with `skipped:` has not passed, but is skipped.
+
+use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
+use quick_junit::{Report, TestCase, TestCaseStatus};
+
+/// Begins the lacks that no installation can supply.
+const HARDWARE: &str = "the processor lacks";
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct TestCounts {
-    passed: u64,
-    failed: u64,
-    /// Distinct lines that tests began with `skipped:`. Test runners hide what passing tests print.
-    pub(super) skipped_lines: Vec<String>,
+    n_passed: u64,
+    n_failed: u64,
+    /// What each skipped test lacks, by its name.
+    skipped: Vec<(String, Vec<String>)>,
 }
 
 impl TestCounts {
-    /// Returns the line that CI systems read the result from.
-    pub(super) fn closing_line(&self) -> String {
-        format!("tests: {} passed, {} failed", self.passed, self.failed)
-    }
-
     pub(super) fn add_junit(&mut self, xml: &str) -> Result<()> {
-        let start = xml
-            .find("<testsuites ")
-            .context("nextest's results have no <testsuites>")?;
-        let head = xml[start..].split('>').next().unwrap_or_default();
-        let number = |name: &str| -> Result<u64> {
-            let value = head
-                .split_once(&format!(" {name}=\""))
-                .and_then(|(_, rest)| rest.split('"').next())
-                .with_context(|| format!("nextest's results do not say {name}"))?;
-            value
-                .parse()
-                .with_context(|| format!("nextest's results say {name} = {value:?}"))
-        };
-        let failed = number("failures")? + number("errors")?;
-        self.failed += failed;
-        self.passed += number("tests")?.saturating_sub(failed);
-        // The output of a test is the text of an element, so a line may begin after a tag.
-        for line in xml.split(['\n', '>']) {
-            let text = line.split('<').next().unwrap_or_default();
-            self.add_if_skipped(&unescape(text));
+        let report = Report::deserialize_from_str(xml).context("cannot read nextest's results")?;
+        for case in report.test_suites.iter().flat_map(|suite| &suite.test_cases) {
+            let name = case.name.as_str();
+            let lacks = lacks_of(case);
+            match &case.status {
+                TestCaseStatus::NonSuccess { .. } => self.n_failed += 1,
+                TestCaseStatus::Skipped { .. } => self.add_skipped(name, "nextest did not run it"),
+                TestCaseStatus::Success { .. } if lacks.is_empty() => self.n_passed += 1,
+                TestCaseStatus::Success { .. } => self.skipped.push((name.to_owned(), lacks)),
+            }
         }
         Ok(())
     }
 
-    fn add_if_skipped(&mut self, line: &str) {
-        let line = line.trim();
-        if line.starts_with("skipped:") && !self.skipped_lines.iter().any(|known| known == line) {
-            self.skipped_lines.push(line.to_owned());
+    pub(super) fn add_skipped(&mut self, name: &str, lack: &str) {
+        self.skipped.push((name.to_owned(), vec![lack.to_owned()]));
+    }
+
+    /// Counts the skipped tests that would run on this hardware if something were installed or permitted.
+    pub(super) fn n_avoidable_skips(&self) -> usize {
+        let is_avoidable = |lacks: &[String]| lacks.iter().any(|lack| !lack.starts_with(HARDWARE));
+        self.skipped
+            .iter()
+            .filter(|(_, lacks)| is_avoidable(lacks))
+            .count()
+    }
+
+    /// Lists each lack, and below it the tests that were skipped for it.
+    pub(super) fn skips(&self) -> String {
+        let mut names_by_lack: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (name, lacks) in &self.skipped {
+            for lack in lacks {
+                names_by_lack.entry(lack).or_default().push(name);
+            }
         }
+        let mut text = String::new();
+        for (lack, names) in names_by_lack {
+            text += &format!("{} skipped: {lack}\n", names.len());
+            for name in names {
+                text += &format!("    {name}\n");
+            }
+        }
+        text
+    }
+
+    /// Returns the line that CI systems read the result from.
+    pub(super) fn closing_line(&self) -> String {
+        format!(
+            "tests: {} passed, {} failed, {} skipped",
+            self.n_passed,
+            self.n_failed,
+            self.skipped.len()
+        )
     }
 }
 
-fn unescape(text: &str) -> String {
-    text.replace("&lt;", "<")
-        .replace("&gt;", ">")
-        .replace("&quot;", "\"")
-        .replace("&apos;", "'")
-        .replace("&amp;", "&")
+fn lacks_of(case: &TestCase) -> Vec<String> {
+    let streams = case.system_out.iter().chain(&case.system_err);
+    let lines = streams.flat_map(|text| text.as_str().lines());
+    let mut lacks: Vec<String> = lines.filter_map(lack_in).map(str::to_owned).collect();
+    lacks.sort();
+    lacks.dedup();
+    lacks
+}
+
+fn lack_in(line: &str) -> Option<&str> {
+    // On a single core, the harness prints "test NAME ... " before the test's output, without ending the line.
+    let after_name = line
+        .strip_prefix("test ")
+        .and_then(|rest| rest.split_once(" ... "));
+    let own = after_name.map_or(line, |(_, own)| own);
+    own.strip_prefix("skipped:").map(str::trim)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn nextests_results_are_read_from_its_junit_file() {
-        let xml = r#"<?xml version="1.0" encoding="UTF-8"?>
-<testsuites name="gate" tests="3" failures="1" errors="0" uuid="c0" timestamp="2026-01-01T00:00:00.000+00:00" time="0.1">
-    <testsuite name="a" tests="3" disabled="0" errors="0" failures="1">
-        <testcase name="one" classname="a" timestamp="2026-01-01T00:00:00.000+00:00" time="0.0">
-            <system-out>
-running 1 test
-skipped: no data at &apos;../x&apos; &amp; none at y
-test one ... ok
-</system-out>
-            <system-err>skipped: no GPU
-</system-err>
-        </testcase>
-        <testcase name="two" classname="a" timestamp="2026-01-01T00:00:00.000+00:00" time="0.0">
-            <failure message="m" type="test failure">t</failure>
-        </testcase>
-    </testsuite>
-</testsuites>
-"#;
+    fn counted(cases: &[(&str, &str)]) -> TestCounts {
+        let case = |(name, body): &(&str, &str)| format!(r#"<testcase name="{name}">{body}</testcase>"#);
+        let cases: String = cases.iter().map(case).collect();
+        let xml = format!(r#"<testsuites name="gate"><testsuite name="a">{cases}</testsuite></testsuites>"#);
         let mut counts = TestCounts::default();
-        counts.add_junit(xml).unwrap();
-        assert_eq!(counts.closing_line(), "tests: 2 passed, 1 failed");
+        counts.add_junit(&xml).unwrap();
+        counts
+    }
+
+    #[test]
+    fn a_skip_is_no_pass_and_is_listed_under_what_it_lacks() {
+        let counts = counted(&[
+            ("ran", "<system-out>1 line was skipped: damaged\n</system-out>"),
+            (
+                "page",
+                "<system-out>running 1 test\nskipped: no &apos;a&apos;\nskipped: no b\n</system-out>",
+            ),
+            ("unit", "<system-err>skipped: no b\nskipped: no b\n</system-err>"),
+            (
+                "alone",
+                "<system-out>test alone ... skipped: no b\nok\n</system-out>",
+            ),
+            (
+                "broken",
+                r#"<failure type="test failure"/><system-out>skipped: no c</system-out>"#,
+            ),
+        ]);
+        assert_eq!(counts.closing_line(), "tests: 1 passed, 1 failed, 3 skipped");
         assert_eq!(
-            counts.skipped_lines,
-            ["skipped: no data at '../x' & none at y", "skipped: no GPU"]
+            counts.skips(),
+            "1 skipped: no 'a'\n    page\n3 skipped: no b\n    page\n    unit\n    alone\n"
         );
+        assert_eq!(counts.n_avoidable_skips(), 3);
+    }
+
+    #[test]
+    fn a_skip_for_lack_of_hardware_is_counted_but_cannot_be_avoided() {
+        let counts = counted(&[(
+            "wide",
+            "<system-out>skipped: the processor lacks AVX-512</system-out>",
+        )]);
+        assert_eq!(counts.closing_line(), "tests: 0 passed, 0 failed, 1 skipped");
+        assert_eq!(counts.n_avoidable_skips(), 0);
+    }
+
+    #[test]
+    fn other_files_are_no_results() {
         assert!(TestCounts::default().add_junit("<html>").is_err());
     }
 }

@@ -16,17 +16,16 @@ struct Desk {
 }
 
 impl Desk {
-    /// Returns `None` if the photographs are missing.
-    fn new() -> Option<Self> {
-        let shared = photographs()?;
+    fn new() -> Self {
+        let classes = fs::read_dir(photographs()).unwrap();
         let fixture = CommandFixture::new();
         fs::remove_dir_all(fixture.path("data")).unwrap();
         let mut photographs = Vec::new();
-        for class in ["hat", "shoes", "skirt"] {
-            let entries = fs::read_dir(shared.join(class)).unwrap();
+        for class in classes.take(3) {
+            let entries = fs::read_dir(class.unwrap().path()).unwrap();
             photographs.extend(entries.take(40).map(|entry| entry.unwrap().path()));
         }
-        Some(Self { fixture, photographs })
+        Self { fixture, photographs }
     }
 
     /// Copies the next photographs into `folder`.
@@ -47,7 +46,7 @@ impl Desk {
 
 #[test]
 fn photographs_without_classes_are_trained_on_and_what_needs_classes_says_so() {
-    let Some(mut desk) = Desk::new() else { return };
+    let mut desk = Desk::new();
     desk.put("photos", 40);
     desk.check(&[
         Case {
@@ -91,7 +90,7 @@ fn photographs_without_classes_are_trained_on_and_what_needs_classes_says_so() {
 
 #[test]
 fn the_parent_of_train_and_val_and_folders_of_systems_are_understood() {
-    let Some(mut desk) = Desk::new() else { return };
+    let mut desk = Desk::new();
     desk.put("own/train/a", 20);
     desk.put("own/train/b", 20);
     desk.put("own/val/a", 5);
@@ -131,7 +130,7 @@ fn the_parent_of_train_and_val_and_folders_of_systems_are_understood() {
 
 #[test]
 fn data_that_do_not_suit_are_refused_before_anything_starts() {
-    let Some(mut desk) = Desk::new() else { return };
+    let mut desk = Desk::new();
     for folder in ["hole/a", "alone/a", "alone/b", "few/a"] {
         desk.put(folder, 10);
     }
@@ -186,7 +185,7 @@ fn data_that_do_not_suit_are_refused_before_anything_starts() {
 
 #[test]
 fn damaged_images_are_left_out_of_evaluations_and_features() {
-    let Some(mut desk) = Desk::new() else { return };
+    let mut desk = Desk::new();
     // The published names of the folders.
     for class in ["a", "b"] {
         desk.put(&format!("data/imagenet_train/{class}"), 20);
@@ -213,7 +212,7 @@ fn damaged_images_are_left_out_of_evaluations_and_features() {
 
 #[test]
 fn photographs_that_were_rewritten_in_place_are_trained_on() {
-    let Some(mut desk) = Desk::new() else { return };
+    let mut desk = Desk::new();
     desk.put("photos/a", 40);
     let train = |name: &str| {
         let line = format!("m2t train -f tiny.toml -d cpu:1 --data photos --experiment-name {name}");
@@ -233,7 +232,7 @@ fn photographs_that_were_rewritten_in_place_are_trained_on() {
 
 #[test]
 fn of_two_machines_the_one_with_other_data_is_refused_by_the_first_file() {
-    let Some(mut desk) = Desk::new() else { return };
+    let mut desk = Desk::new();
     desk.put("here/a", 40);
     copy_all(&desk.fixture.path("here/a"), &desk.fixture.path("there/a"));
     fs::remove_file(desk.fixture.path("there/a/7.jpg")).unwrap();

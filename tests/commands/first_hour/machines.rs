@@ -14,8 +14,8 @@ struct TinyRun {
 }
 
 impl TinyRun {
-    fn new(more: &str) -> Option<Self> {
-        let data = photographs()?;
+    fn new(more: &str) -> Self {
+        let data = photographs();
         let fixture = CommandFixture::new();
         let coordinator = fixture.start(&format!(
             "m2t-coordinator --experiment tiny.toml --data {} --output out --listen 127.0.0.1:0 \
@@ -27,11 +27,11 @@ impl TinyRun {
             "m2t-worker --coordinator {address} --devices cpu:2 --name one"
         ));
         coordinator.wait_for_text("generation 1 trains");
-        Some(Self {
+        Self {
             fixture,
             coordinator,
             daemon,
-        })
+        }
     }
 
     fn kill_trainer(&self) {
@@ -57,7 +57,7 @@ fn trainers_find_their_own_libtorch_before_that_of_the_environment() {
 
 #[test]
 fn a_run_works_under_any_temporary_folder() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let long = "x".repeat(130);
     std::fs::create_dir(fixture.path(&long)).unwrap();
@@ -74,7 +74,7 @@ fn a_run_works_under_any_temporary_folder() {
 
 #[test]
 fn a_trainer_killed_by_the_kernel_is_explained_by_memory_and_what_to_lower() {
-    let Some(run) = TinyRun::new("") else { return };
+    let run = TinyRun::new("");
     run.kill_trainer();
     let line = run
         .coordinator
@@ -88,9 +88,7 @@ fn a_trainer_killed_by_the_kernel_is_explained_by_memory_and_what_to_lower() {
 
 #[test]
 fn a_lost_machine_is_named_and_not_the_neighbour_whose_connection_broke() {
-    let Some(run) = TinyRun::new("--set run.restarts=0") else {
-        return;
-    };
+    let run = TinyRun::new("--set run.restarts=0");
     let address = listening_on(&run.coordinator);
     let mut other = run.fixture.start(&format!(
         "m2t-worker --coordinator {address} --devices cpu:2 --name two"
@@ -112,7 +110,7 @@ fn a_lost_machine_is_named_and_not_the_neighbour_whose_connection_broke() {
 
 #[test]
 fn a_stopped_run_shows_its_status_and_goes_on_without_a_warning() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let line = format!(
         "m2t train -f tiny.toml -d cpu:2 -expn x --set steps=100000 --listen 127.0.0.1:0 --data {}",
@@ -144,7 +142,7 @@ fn a_stopped_run_shows_its_status_and_goes_on_without_a_warning() {
 
 #[test]
 fn trainers_exit_quietly_when_coordinator_and_daemon_are_gone() {
-    let Some(mut run) = TinyRun::new("") else { return };
+    let mut run = TinyRun::new("");
     run.coordinator.kill();
     run.daemon.wait_for_text("waiting for the coordinator");
     run.daemon.signal(Signal::TERM);

@@ -37,7 +37,7 @@ fn line(published: &str, file: &str) -> String {
 
 #[test]
 fn one_machine_trains_and_evaluates_and_a_finished_run_says_so() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     fs::remove_dir_all(fixture.path("data")).unwrap();
     fs::create_dir(fixture.path("data")).unwrap();

@@ -52,7 +52,7 @@ fn what_no_trainer_can_use_is_refused_once_and_no_machine_is_blamed() {
 
 #[test]
 fn a_refusal_is_said_once_and_the_corrected_command_trains() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let train = format!(
         "m2t train -f tiny.toml --data {} --listen 127.0.0.1:0 --set run.evaluate=light",

@@ -12,8 +12,8 @@ use crate::fixture::{CommandFixture, TINY, listening_on};
 const WITH_SIGNALS: &str = "env --default-signal";
 
 /// Starts a run of 40 steps, and waits until it trains. `before` precedes the command.
-fn train(fixture: &CommandFixture, before: &str) -> Option<Process> {
-    let data = photographs()?;
+fn train(fixture: &CommandFixture, before: &str) -> Process {
+    let data = photographs();
     fixture.write("tiny.toml", &TINY.replace("steps = 8", "steps = 40"));
     let line = format!(
         "{before} m2t train -d cpu:2 -f tiny.toml -expn x --data {}",
@@ -21,7 +21,7 @@ fn train(fixture: &CommandFixture, before: &str) -> Option<Process> {
     );
     let run = fixture.start(&line);
     run.wait_for_text("generation 1 trains");
-    Some(run)
+    run
 }
 
 fn n_steps(fixture: &CommandFixture) -> usize {
@@ -32,9 +32,7 @@ fn n_steps(fixture: &CommandFixture) -> usize {
 #[test]
 fn a_closed_terminal_does_not_end_a_run_under_nohup() {
     let fixture = CommandFixture::new();
-    let Some(mut run) = train(&fixture, "nohup") else {
-        return;
-    };
+    let mut run = train(&fixture, "nohup");
     for pid in run.children().into_iter().chain([run.pid()]) {
         kill_process(Pid::from_raw(pid).unwrap(), Signal::HUP).unwrap();
     }
@@ -45,9 +43,7 @@ fn a_closed_terminal_does_not_end_a_run_under_nohup() {
 #[test]
 fn a_closed_terminal_stops_a_run_with_its_last_checkpoint_however_often_it_signals() {
     let fixture = CommandFixture::new();
-    let Some(mut run) = train(&fixture, WITH_SIGNALS) else {
-        return;
-    };
+    let mut run = train(&fixture, WITH_SIGNALS);
     for _ in 0..3 {
         run.signal(Signal::HUP);
         std::thread::sleep(std::time::Duration::from_millis(5));
@@ -78,7 +74,7 @@ fn every_signal_that_asks_to_stop_is_obeyed_by_every_program() {
 
 #[test]
 fn a_full_or_closed_output_ends_no_run_and_loses_no_data_silently() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let data = data.display();
     for (name, script) in [
@@ -120,7 +116,7 @@ fn a_full_or_closed_output_ends_no_run_and_loses_no_data_silently() {
 
 #[test]
 fn a_log_that_nobody_reads_stops_no_run() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     // Many times the capacity of a pipe.
     let line = format!(
@@ -134,7 +130,7 @@ fn a_log_that_nobody_reads_stops_no_run() {
 
 #[test]
 fn two_runs_start_at_the_same_moment() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let start = |name: &str| {
         let line = format!(
@@ -237,7 +233,7 @@ fn the_port_of_the_page_is_told_from_that_of_the_coordinator() {
 
 #[test]
 fn the_pages_token_is_shown_in_a_terminal_and_never_logged() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     let data = data.display();
     for line in [

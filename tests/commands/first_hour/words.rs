@@ -1,8 +1,8 @@
 //! Commands that answer within milliseconds, with what the answer must say.
 
-use std::fs;
+use std::path::Path;
 
-use testbed::{photographs, shared};
+use testbed::{photographs, python};
 
 use super::Case;
 use crate::fixture::CommandFixture;
@@ -102,12 +102,16 @@ const AT_FIRST: &[Case] = &[
         0,
         &["6 classes"],
     ),
-    case("m2t data check webcam", 0, &["every image decodes"]),
     case(
         "m2t doctor -f tiny.toml --data data --set run.evaluate=full",
         1,
         &["bad   held-out", "val does not exist"],
     ),
+];
+
+/// On the files of `foreign_files.py`.
+const ON_FOREIGN_FILES: &[Case] = &[
+    case("m2t data check webcam", 0, &["every image decodes"]),
     case(
         "m2t import namespace.pth --to outputs/imported",
         2,
@@ -189,15 +193,6 @@ fn typing_errors_and_first_commands_get_an_answer() {
     fixture.write("others.csv", &names.replace("10.jpg,seal", "10.jpg,walrus"));
     fixture.write("order.txt", "a\nb\nc\nd\ne\nf\n");
     fixture.write("a-file", "");
-    let Some(cases) = shared("cases") else { return };
-    fs::create_dir_all(fixture.path("webcam/all")).unwrap();
-    for (from, to) in [
-        ("images/dht_missing.jpg", "webcam/all/1.jpg"),
-        ("pth/namespace.pth", "namespace.pth"),
-        ("pth/numpy_scalar.pth", "numpy_scalar.pth"),
-    ] {
-        fs::copy(cases.join(from), fixture.path(to)).unwrap();
-    }
     for case in AT_FIRST {
         case.check(&fixture);
     }
@@ -207,8 +202,26 @@ fn typing_errors_and_first_commands_get_an_answer() {
 }
 
 #[test]
+fn files_that_other_programs_wrote_get_an_answer() {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/foreign_files.py");
+    let Some(mut script) = python(&script) else { return };
+    let fixture = CommandFixture::new();
+    assert!(
+        script
+            .current_dir(fixture.folder.path())
+            .status()
+            .unwrap()
+            .success()
+    );
+    for case in ON_FOREIGN_FILES {
+        case.check(&fixture);
+    }
+    assert!(!fixture.path("outputs").exists());
+}
+
+#[test]
 fn a_finished_run_answers_every_command() {
-    let Some(data) = photographs() else { return };
+    let data = photographs();
     let fixture = CommandFixture::new();
     std::os::unix::fs::symlink(data, fixture.path("photographs")).unwrap();
     let mut trained = fixture.start("m2t train -d cpu:1 -f tiny.toml -expn x --data photographs");

@@ -2,14 +2,18 @@
 //! because the allocator would also count the memory of other tests.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-#![expect(
-    clippy::print_stdout,
-    reason = "a test prints what it measured, and that it is skipped"
-)]
+#![expect(clippy::print_stdout, reason = "a test prints what it measured")]
+
+#[expect(unreachable_pub, reason = "the module is shared with other tests")]
+#[path = "../../../tests/testbed/hostile_images.rs"]
+mod hostile_images;
+#[expect(unreachable_pub, reason = "the module is shared with other tests")]
+#[path = "../../../tests/testbed/python.rs"]
+mod python;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use m2t_data::decode;
 use peak_alloc::PeakAlloc;
@@ -22,25 +26,6 @@ static MEMORY: PeakAlloc = PeakAlloc;
 const MOST_PER_BYTE: usize = 3;
 /// Memory that a decoder needs for any picture, such as tables and row buffers.
 const MOST_AT_REST: usize = 1 << 20;
-
-/// Returns the folder of hostile pictures. If it is missing, the test is skipped; in CI it fails.
-fn fixtures() -> Option<PathBuf> {
-    let shared = std::env::var_os("M2T_SHARED").map_or_else(
-        || PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared")),
-        PathBuf::from,
-    );
-    let folder = shared.join("fixtures/hostile_images");
-    if folder.is_dir() {
-        return Some(folder);
-    }
-    assert!(
-        std::env::var("CI").as_deref() != Ok("true"),
-        "{} is missing; set M2T_SHARED to the shared folder",
-        folder.display()
-    );
-    println!("skipped: {} is missing", folder.display());
-    None
-}
 
 /// Returns the picture, and the peak memory of decoding in bytes, including the picture.
 fn peak_of_decoding(bytes: &[u8]) -> (Option<m2t_data::Image>, usize) {
@@ -78,12 +63,14 @@ fn each_hostile_picture_has_its_fate_in_bounded_memory() {
         println!("{name}: refused with {peak} bytes");
         assert!(image.is_none() && peak < MOST_AT_REST, "{name}: {peak} bytes");
     }
-    let Some(folder) = fixtures() else {
+    let scratch = tempfile::tempdir().unwrap();
+    let folder = scratch.path();
+    let Some(()) = hostile_images::hostile_images(folder) else {
         return;
     };
     let expected = fs::read_to_string(folder.join("expected.json")).unwrap();
     let expected: BTreeMap<String, String> = serde_json::from_str(&expected).unwrap();
-    let n_files = fs::read_dir(&folder).unwrap().count() - 1;
+    let n_files = fs::read_dir(folder).unwrap().count() - 1;
     assert_eq!(n_files, expected.len(), "a fate for each file");
     for (name, fate) in expected {
         let bytes = fs::read(folder.join(&name)).unwrap();
@@ -91,7 +78,7 @@ fn each_hostile_picture_has_its_fate_in_bounded_memory() {
         let bound = match &image {
             Some(image) => MOST_AT_REST + MOST_PER_BYTE * (bytes.len() + image.pixels.len()),
             // Some files are refused only after most of the picture was decoded.
-            None => MOST_AT_REST + MOST_PER_BYTE * (bytes.len() + largest_honest(&folder)),
+            None => MOST_AT_REST + MOST_PER_BYTE * (bytes.len() + largest_honest(folder)),
         };
         let made = image.as_ref().map(|image| (image.width, image.height));
         println!("{name}: {made:?}, {peak} bytes of {bound} allowed");

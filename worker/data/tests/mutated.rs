@@ -10,12 +10,18 @@
     reason = "what hangs is named before the process is ended"
 )]
 
+#[expect(unreachable_pub, reason = "the module is shared with other tests")]
+#[path = "../../../tests/testbed/hostile_images.rs"]
+mod hostile_images;
+#[expect(unreachable_pub, reason = "the module is shared with other tests")]
+#[path = "../../../tests/testbed/python.rs"]
+mod python;
+
 mod mutated {
     pub(crate) mod mutator;
     pub(crate) mod pictures;
 }
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -50,23 +56,13 @@ fn watch(current: &Current) {
     });
 }
 
-/// Returns the hostile pictures. If they are missing, the test uses only the others; in CI it fails.
+/// Returns the hostile pictures. Without Python, the test uses only the others, and counts as skipped.
 fn hostile() -> Vec<(String, Vec<u8>)> {
-    let shared = std::env::var_os("M2T_SHARED").map_or_else(
-        || PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared")),
-        PathBuf::from,
-    );
-    let folder = shared.join("fixtures/hostile_images");
-    if !folder.is_dir() {
-        assert!(
-            std::env::var("CI").as_deref() != Ok("true"),
-            "{} is missing; set M2T_SHARED to the shared folder",
-            folder.display()
-        );
-        println!("skipped: the hostile pictures, {} is missing", folder.display());
+    let folder = tempfile::tempdir().unwrap();
+    let Some(()) = hostile_images::hostile_images(folder.path()) else {
         return Vec::new();
-    }
-    let mut pictures: Vec<_> = std::fs::read_dir(folder)
+    };
+    let mut pictures: Vec<_> = std::fs::read_dir(folder.path())
         .unwrap()
         .map(|entry| entry.unwrap())
         .filter(|entry| entry.metadata().unwrap().len() < 100_000)

@@ -274,7 +274,7 @@ fn instruction_sets() -> Vec<&'static str> {
         if here.iter().all(|here| *here) {
             sets.push("avx512");
         } else {
-            println!("skipped: avx512, for which this processor lacks some of {wide:?}");
+            println!("skipped: the processor lacks one of {wide:?}, so the kernels for AVX-512 did not run");
         }
     }
     sets

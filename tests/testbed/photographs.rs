@@ -1,0 +1,56 @@
+//! Images for the tests that really train.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::Binaries;
+
+/// Images in [`photographs`]. No batch size of the tests divides it.
+pub const N_PHOTOGRAPHS: usize = 3410;
+const OPTIONS: &str = "--classes 10 --train-per-class 341 --val-per-class 37 --pixels 64";
+
+/// Returns a folder `train` of synthetic photographs in ten classes, with `val` beside it.
+///
+/// The first caller makes them in the build folder. All tests share them, so none may change them.
+pub fn photographs() -> PathBuf {
+    let this = std::env::current_exe().expect("a test knows where it lies");
+    let target = this
+        .ancestors()
+        .nth(3)
+        .expect("a test lies in target/PROFILE/deps");
+    let name = format!("photographs-{}", OPTIONS.replace("--", "").replace(' ', "-"));
+    let folder = target.join("tmp").join(name);
+    fs::create_dir_all(target.join("tmp")).expect("the build folder can be written");
+    let lock = File::create(folder.with_extension("lock")).expect("the build folder can be written");
+    lock.lock().expect("a file can be locked");
+    if !folder.is_dir() {
+        synthesise(&folder);
+    }
+    folder.join("train")
+}
+
+/// Returns real photographs, if the folder `M2T_SHARED` (default `../shared`) has them.
+///
+/// They are no part of the project. A test may use them in addition to [`photographs`], never instead.
+pub fn real_photographs() -> Option<PathBuf> {
+    let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared");
+    let shared = std::env::var_os("M2T_SHARED").map_or(beside, PathBuf::from);
+    let folder = shared.join("datasets/clothing/train");
+    folder.is_dir().then_some(folder)
+}
+
+/// Renames the folder into place, so that an interrupted test leaves none that looks complete.
+fn synthesise(folder: &Path) {
+    let draft = folder.with_extension("partial");
+    // Fails if there is nothing to remove.
+    let _ = fs::remove_dir_all(&draft);
+    let made = Command::new(Binaries::get().path("m2t"))
+        .args(["data", "synth"])
+        .arg(&draft)
+        .args(OPTIONS.split(' '))
+        .output()
+        .expect("m2t runs");
+    assert!(made.status.success(), "cannot make photographs: {made:?}");
+    fs::rename(draft, folder).expect("the build folder can be written");
+}
