@@ -9,6 +9,17 @@ using Store = c10::intrusive_ptr<c10d::Store>;
 using Group = c10::intrusive_ptr<c10d::ProcessGroupGloo>;
 using Work = c10::intrusive_ptr<c10d::Work>;
 
+namespace {
+
+// Gloo takes the tensor's memory as the host's, and has no connection from a device to itself.
+void check_message(const Group& group, const at::Tensor& tensor, int peer) {
+  TORCH_CHECK(tensor.is_cpu() && tensor.is_contiguous(), "a message must be contiguous and on the CPU");
+  TORCH_CHECK(0 <= peer && peer < group->getSize() && peer != group->getRank(), "device ", group->getRank(), " of ", group->getSize(),
+              " has no peer ", peer);
+}
+
+}  // namespace
+
 extern "C" {
 
 char* m2t_store_serve(const char* host, uint64_t timeout_ms, uint16_t* port, Store** out) {
@@ -51,6 +62,7 @@ void m2t_gloo_free(Group* group) { delete group; }
 
 char* m2t_gloo_send(Group* group, at::Tensor* tensor, int to, Work** out) {
   return m2t::guarded([&] {
+    check_message(*group, *tensor, to);
     std::vector<at::Tensor> tensors{*tensor};
     *out = new Work((*group)->send(tensors, to, 0));
   });
@@ -58,6 +70,7 @@ char* m2t_gloo_send(Group* group, at::Tensor* tensor, int to, Work** out) {
 
 char* m2t_gloo_receive(Group* group, at::Tensor* tensor, int from, int tag, Work** out) {
   return m2t::guarded([&] {
+    check_message(*group, *tensor, from);
     std::vector<at::Tensor> tensors{*tensor};
     *out = new Work((*group)->recv(tensors, from, tag));
   });

@@ -47,6 +47,38 @@ struct Activation {
   }
 };
 
+// The loops read raw memory, so every entry checks its tensors first. Other devices get the same refusals.
+void check_activation(const Tensor& x) {
+  TORCH_CHECK(x.defined() && (x.dim() == 2 || x.dim() == 4), "an activation must be [B, C] or [B, C, H, W]");
+}
+
+// For an activation whose moments are taken.
+void check_values_a_channel(const Tensor& x, int64_t least) {
+  TORCH_CHECK(x.size(1) > 0 && x.numel() / x.size(1) >= least, "an activation of ", x.sizes(), " has fewer than ", least,
+              " values per channel");
+}
+
+void check_per_channel(const Tensor& x, const Tensor& vector, const char* name) {
+  TORCH_CHECK(vector.defined() && vector.dim() == 1 && vector.size(0) == x.size(1) && vector.device() == x.device(), "the ", name,
+              " must be [", x.size(1), "] and on ", x.device(), ", as the activation's channels are");
+}
+
+void check_like(const Tensor& x, const Tensor& other, const char* name) {
+  TORCH_CHECK(other.defined() && other.sizes() == x.sizes() && other.scalar_type() == x.scalar_type() && other.device() == x.device(),
+              "the ", name, " must be ", x.sizes(), " of ", x.scalar_type(), " on ", x.device(), ", as the activation is");
+}
+
+// `residual` may be null.
+void check_layer(const Tensor& x, const Tensor& weight, const Tensor& bias, const Tensor& mean, const Tensor& variance,
+                 const Tensor* residual) {
+  check_activation(x);
+  check_per_channel(x, weight, "weight");
+  check_per_channel(x, bias, "bias");
+  check_per_channel(x, mean, "mean");
+  check_per_channel(x, variance, "variance");
+  if (residual) check_like(x, *residual, "residual");
+}
+
 Tensor dense(const Tensor& x) {
   return x.dim() == 4 ? x.contiguous(at::MemoryFormat::ChannelsLast) : x.contiguous();
 }
@@ -199,6 +231,10 @@ class BatchNorm : public torch::autograd::Function<BatchNorm> {
   static torch::autograd::variable_list backward(torch::autograd::AutogradContext* context, torch::autograd::variable_list gradients) {
     const auto saved = context->get_saved_variables();
     const Tensor &x = saved[0], &weight = saved[1], &bias = saved[2], &y = saved[3];
+    // `set_data` can replace a saved tensor without autograd noticing.
+    check_layer(x, weight, bias, saved[4], saved[5], y.defined() ? &y : nullptr);
+    check_like(x, gradients[0], "gradient");
+    TORCH_CHECK(dense(x).is_same(x) && (!y.defined() || dense(y).is_same(y)), "an activation was replaced after the forward pass");
     const Moments found{values(saved[4]), values(saved[5])};
     const double epsilon = context->saved_data["epsilon"].toDouble();
     const bool rectified = context->saved_data["rectified"].toBool(), has_residual = context->saved_data["residual"].toBool();
@@ -257,6 +293,8 @@ char* m2t_moments(at::Tensor* x, at::Tensor* mean, at::Tensor* variance) {
   return m2t::guarded([&] {
     at::NoGradGuard no_gradient;
     RECORD_FUNCTION("m2t::moments", c10::ArrayRef<const c10::IValue>{});
+    check_activation(*x);
+    check_values_a_channel(*x, 1);
     if (has_loops(*x)) {
       const Moments found = moments_of(dense(*x));
       *mean = at::empty({x->size(1)}, at::promote_types(x->scalar_type(), at::kFloat));
@@ -275,6 +313,7 @@ char* m2t_normalise(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Ten
   return m2t::guarded([&] {
     at::NoGradGuard no_gradient;
     RECORD_FUNCTION("m2t::normalise", c10::ArrayRef<const c10::IValue>{});
+    check_layer(*x, *weight, *bias, *mean, *variance, residual);
     const Tensor beside = residual ? *residual : Tensor();
     if (has_loops(*x)) {
       const Tensor y = dense(*x);
@@ -291,6 +330,9 @@ char* m2t_batch_norm(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Te
                      double momentum, double epsilon, at::Tensor* residual, uint8_t rectified, at::Tensor** out) {
   return m2t::guarded([&] {
     RECORD_FUNCTION("m2t::batch_norm", c10::ArrayRef<const c10::IValue>{});
+    check_layer(*x, *weight, *bias, *running_mean, *running_variance, residual);
+    // The unbiased variance divides by one less.
+    check_values_a_channel(*x, 2);
     if (has_loops(*x)) {
       const auto beside = residual ? std::optional<Tensor>(*residual) : std::nullopt;
       *out = new Tensor(BatchNorm::apply(*x, *weight, *bias, beside, *running_mean, *running_variance, momentum, epsilon, rectified != 0));

@@ -1,7 +1,8 @@
 //! Batch normalisation fused with the residual addition and ReLU that follow it, to save passes over memory.
 //!
 //! CPU tensors use the loops of `cpp/norm.cpp`, which work channels last and give equal bits for any number
-//! of threads. Other devices use libtorch's operations.
+//! of threads. Other devices use libtorch's operations. A tensor of another shape, kind or device than
+//! documented here is an error on every device.
 
 use std::ptr;
 
@@ -28,7 +29,7 @@ pub struct Statistics<'a> {
 pub enum Epilogue<'a> {
     Nothing,
     Relu,
-    /// Adds this tensor, which has the shape of the activations, then applies a ReLU.
+    /// Adds this tensor, which has the shape and kind of the activations, then applies a ReLU.
     AddRelu(&'a Tensor),
 }
 
@@ -52,7 +53,7 @@ pub fn moments(x: &Tensor) -> Result<[Tensor; 2], TorchError> {
 }
 
 /// Returns (x − mean)/√(variance + ε)·weight + bias after `epilogue`, without a backward pass. May reuse the
-/// memory of `x`. Shapes must fit: the CPU loops do not check them.
+/// memory of `x`.
 pub fn normalise(
     x: Tensor,
     affine: Affine<'_>,
@@ -63,7 +64,7 @@ pub fn normalise(
     let (residual, rectified) = epilogue.raw();
     let mut out = ptr::null_mut();
     // SAFETY: all pointers are to live tensors or null, and the shim keeps none. `x` is owned, so it may be
-    // overwritten. The caller guarantees the shapes. On success `out` is a new tensor without another owner.
+    // overwritten. The shim checks the shapes. On success `out` is a new tensor without another owner.
     unsafe {
         checked(m2t_normalise(
             x.as_ptr().cast_mut(),
@@ -81,8 +82,7 @@ pub fn normalise(
 }
 
 /// Normalises `x` by its own statistics, with a backward pass. Updates the running ones, with
-/// the unbiased variance: running ← (1 − momentum)·running + momentum·batch. Shapes must fit:
-/// the CPU loops do not check them.
+/// the unbiased variance: running ← (1 − momentum)·running + momentum·batch.
 pub fn batch_norm(
     x: &Tensor,
     affine: Affine<'_>,
@@ -93,7 +93,7 @@ pub fn batch_norm(
     let (residual, rectified) = epilogue.raw();
     let mut out = ptr::null_mut();
     // SAFETY: all pointers are to live tensors or null, and the shim counts its references for the backward
-    // pass. The caller guarantees the shapes. On success `out` is a new tensor without another owner.
+    // pass. It checks the shapes. On success `out` is a new tensor without another owner.
     unsafe {
         checked(m2t_batch_norm(
             x.as_ptr().cast_mut(),

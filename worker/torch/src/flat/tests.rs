@@ -151,3 +151,35 @@ fn what_is_no_flat_vector_is_refused() {
             .contains("have 6 elements")
     );
 }
+
+#[test]
+fn every_vector_of_a_call_is_checked() {
+    let good = || vector(&[1.0; 6], Kind::Float);
+    let strided = vector(&[1.0; 12], Kind::Float).slice(0, 0, 12, 2);
+    let by = SgdUpdate {
+        momentum: 0.9,
+        inner: 1.0,
+        decay: 0.0,
+        outer: 0.1,
+    };
+    for mut bad in [
+        vector(&[1.0; 5], Kind::Float),
+        vector(&[1.0; 6], Kind::Double),
+        strided,
+    ] {
+        assert!(
+            sgd_update([&mut good(), &mut bad], &good(), by).is_err(),
+            "{bad:?}"
+        );
+        assert!(
+            sgd_update([&mut good(), &mut good()], &bad, by).is_err(),
+            "{bad:?}"
+        );
+        assert!(ema_update(&mut good(), &bad, 0.5).is_err(), "{bad:?}");
+        assert!(dequantise(&bad, &number(1.0), &mut good()).is_err(), "{bad:?}");
+        assert!(
+            quantise(&good(), &number(1.0), Accumulation::Add, &mut bad).is_err(),
+            "{bad:?}"
+        );
+    }
+}

@@ -1,5 +1,7 @@
 //! Compares forward and backward with libtorch's operations in float64, for each instruction set.
 
+mod refusals;
+
 use std::process::Command;
 
 use tch::{Device, IndexOp, Kind, Tensor};

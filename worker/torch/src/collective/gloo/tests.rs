@@ -128,3 +128,22 @@ fn a_meeting_nobody_opened_is_an_error_in_time() {
     let nobody: SocketAddr = "127.0.0.1:1".parse().unwrap();
     assert!(RendezvousStore::join(nobody, Duration::from_millis(200)).is_err());
 }
+
+#[test]
+fn a_message_that_gloo_cannot_carry_is_an_error_and_not_a_crash() {
+    group_of_three(|group| {
+        let tensor = Tensor::zeros([2, 3], (Kind::Float, Device::Cpu));
+        let next = (group.index() + 1) % 3;
+        for (tensor, peer, words) in [
+            (&tensor, group.index(), "has no peer"),
+            (&tensor, 3, "has no peer 3"),
+            (&tensor.tr(), next, "contiguous and on the CPU"),
+        ] {
+            for started in [group.peers.send(tensor, peer), group.peers.receive(tensor, peer)] {
+                let error = started.err().expect(words).to_string();
+                assert!(error.contains(words), "{error}");
+            }
+        }
+        group.barrier().unwrap().wait().unwrap();
+    });
+}
