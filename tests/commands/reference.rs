@@ -121,4 +121,8 @@ fn completions_and_man_pages_are_of_every_program() {
     ] {
         assert!(folder.path().join(file).is_file(), "{file}");
     }
+    for file in ["_m2t", "m2t-knn.1"] {
+        let text = std::fs::read_to_string(folder.path().join(file)).unwrap();
+        assert!(text.contains("temperature"), "{file} lacks an option of m2t knn");
+    }
 }

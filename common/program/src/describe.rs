@@ -4,6 +4,7 @@
 //! and `cargo xtask reference` ask all programs in this way, so none needs to know the options of another.
 //! The argument is not meant for users and appears in no help text.
 
+mod outline;
 mod page;
 mod recipe_option;
 
@@ -15,6 +16,7 @@ use std::process::ExitCode;
 use clap::Command;
 use clap_complete::Shell;
 
+pub use outline::with_outline;
 pub use recipe_option::parse;
 
 use crate::log::{Results, write_stderr};
@@ -29,6 +31,8 @@ enum Topic {
     Man(OsString),
     /// A reference page in Markdown.
     Page,
+    /// The subcommands as JSON, for [`with_outline`].
+    Outline,
 }
 
 /// Answers a request for a description. Returns `None` if there is none, and the program goes on.
@@ -39,7 +43,7 @@ pub fn answer(command: impl FnOnce() -> Command) -> Option<ExitCode> {
     }
     let Some(topic) = Topic::read(arguments) else {
         write_stderr(&format!(
-            "{ASK} takes: completions bash|zsh|fish, man DIR, or page"
+            "{ASK} takes: completions bash|zsh|fish, man DIR, page, or outline"
         ));
         return Some(ExitCode::from(2));
     };
@@ -59,6 +63,7 @@ impl Topic {
             "completions" => Some(Self::Completions(arguments.next()?.to_str()?.parse().ok()?)),
             "man" => Some(Self::Man(arguments.next()?)),
             "page" => Some(Self::Page),
+            "outline" => Some(Self::Outline),
             _ => None,
         }
     }
@@ -73,6 +78,7 @@ impl Topic {
             }
             Self::Man(folder) => clap_mangen::generate_to(command, Path::new(folder)),
             Self::Page => out.write_all(page::page(command).as_bytes()),
+            Self::Outline => writeln!(out, "{}", outline::outline(command)),
         }
     }
 }

@@ -9,9 +9,11 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
-use m2t_program::describe::ASK;
+use m2t_program::describe::{ASK, with_outline};
 
 const PROGRAMS: [&str; 4] = ["m2t", "m2t-coordinator", "m2t-worker", "m2t-trainer"];
+/// The commands that `m2t` passes on to `m2t-trainer`, with all their arguments.
+const PASSED_ON: [&str; 5] = ["knn", "probe", "export", "features", "import"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Shell {
@@ -73,6 +75,17 @@ pub fn completions(options: &CompletionsOptions, out: &mut impl Write) -> Result
 pub fn man(options: &ManOptions) -> Result<ExitCode> {
     make(&options.dir)?;
     ask_all("man", options.dir.as_os_str(), |_, _| Ok(()))
+}
+
+/// Adds the options of the commands that `m2t-trainer` runs. Without a trainer that answers, they stay undescribed.
+pub fn with_trainers_options(command: clap::Command) -> clap::Command {
+    let Ok(trainer) = crate::sibling_program("m2t-trainer") else {
+        return command;
+    };
+    match Command::new(trainer).args([ASK, "outline"]).output() {
+        Ok(answer) => with_outline(command, &PASSED_ON, &answer.stdout),
+        Err(_) => command,
+    }
 }
 
 fn make(folder: &Path) -> Result<()> {

@@ -144,7 +144,7 @@ enum CheckpointCommand {
 }
 
 fn main() -> ExitCode {
-    if let Some(code) = m2t_program::describe::answer(Cli::command) {
+    if let Some(code) = m2t_program::describe::answer(|| describe::with_trainers_options(Cli::command())) {
         return code;
     }
     let arguments = std::env::args_os().map(train::published_spelling);

@@ -47,7 +47,7 @@ fn append(text: &mut String, command: &mut Command, level: usize) {
 }
 
 /// Returns whether the page lists an option. It omits `--help` and `--version`, which every program has.
-fn is_shown(arg: &Arg) -> bool {
+pub(super) fn is_shown(arg: &Arg) -> bool {
     !arg.is_hide_set() && !matches!(arg.get_id().as_str(), "help" | "version")
 }
 

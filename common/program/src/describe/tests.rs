@@ -113,3 +113,25 @@ fn what_cannot_be_asked_is_none() {
         assert_eq!(read(words), None, "{words:?}");
     }
 }
+
+#[test]
+fn a_command_that_is_passed_on_is_described_as_in_the_program_that_runs_it() {
+    let passed_on = || Command::new("paint").arg(Arg::new("arguments"));
+    let front = |below: Command| {
+        Command::new("front")
+            .subcommand(below)
+            .subcommand(Command::new("own"))
+    };
+    let options: Vec<Arg> = program().get_arguments().cloned().collect();
+    let real = Command::new("paint")
+        .about("Paints walls.")
+        .after_help("Exit codes: 0 painted.")
+        .args(options)
+        .arg(Arg::new("wall").required(true));
+    let outline = outline::outline(Command::new("back").subcommand(real.clone())).to_string();
+    let described = with_outline(front(passed_on()), &["paint"], outline.as_bytes());
+    assert_eq!(page::page(described), page::page(front(real)));
+
+    let without_answer = with_outline(front(passed_on()), &["paint"], b"");
+    assert_eq!(page::page(without_answer), page::page(front(passed_on())));
+}
