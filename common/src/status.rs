@@ -99,11 +99,50 @@ pub struct MachineStatus {
     pub address: String,
     /// What it is doing, for people, such as "training", "spare" or "checking data".
     pub state: String,
+    /// What it is doing, for programs.
+    #[serde(default)]
+    pub activity: MachineActivity,
     /// Time since its last message.
     #[serde(with = "crate::seconds")]
     pub silent_for: Duration,
     /// Its devices.
     pub devices: Vec<DeviceStatus>,
+}
+
+/// What a machine is doing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MachineActivity {
+    /// Its devices compute steps.
+    Training,
+    /// It is in the group, and cannot read its data.
+    WaitingForData,
+    /// Its trainers load the state and connect.
+    Starting,
+    /// Its devices stop at the next step boundary.
+    Draining,
+    /// It can train, and no group is training.
+    Ready,
+    /// It can train, and the group does not need it.
+    Spare,
+    /// Its daemon checks the data and output folders.
+    CheckingData,
+    /// It was drained, and its daemon is about to exit.
+    Leaving,
+    /// Its connection to the coordinator ended. It may still reconnect.
+    ConnectionLost,
+    /// Other machines cannot reach it.
+    CutOff,
+    /// Its trainers failed repeatedly. `m2t readmit` takes it back.
+    SetAside,
+    /// Its daemon found a problem, such as missing data.
+    CannotTrain,
+    /// It would compute other bits than the run.
+    CannotTakePart,
+    /// The coordinator is of another version, and names no activity that this one knows.
+    #[default]
+    #[serde(other)]
+    Unknown,
 }
 
 /// Status of one device.

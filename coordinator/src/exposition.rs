@@ -10,7 +10,7 @@ mod text;
 use std::collections::BTreeMap;
 
 use m2t_common::evaluation::EvaluationLine;
-use m2t_common::status::{MachineStatus, PhaseName, RunProgress, Status};
+use m2t_common::status::{MachineActivity, MachineStatus, PhaseName, RunProgress, Status};
 
 use crate::run_history::{CheckpointEntry, RECOVERY_BOUNDS, RunCounters, RunHistory};
 use text::{Histogram, MetricsText};
@@ -30,18 +30,21 @@ const PHASES: [PhaseName; 10] = [
     PhaseName::Failed,
 ];
 
-/// Beginnings of `MachineStatus::state`. All are always exported, because alerts need the zeros.
-const STATES: [&str; 10] = [
-    "training",
-    "starting",
-    "draining",
-    "ready",
-    "spare",
-    "checking data",
-    "leaving",
-    "connection lost",
-    "set aside",
-    "cannot train",
+/// With their labels. All are always exported, because alerts need the zeros.
+const ACTIVITIES: [(MachineActivity, &str); 13] = [
+    (MachineActivity::CannotTakePart, "cannot_take_part"),
+    (MachineActivity::CannotTrain, "cannot_train"),
+    (MachineActivity::CheckingData, "checking_data"),
+    (MachineActivity::ConnectionLost, "connection_lost"),
+    (MachineActivity::CutOff, "cut_off"),
+    (MachineActivity::Draining, "draining"),
+    (MachineActivity::Leaving, "leaving"),
+    (MachineActivity::Ready, "ready"),
+    (MachineActivity::SetAside, "set_aside"),
+    (MachineActivity::Spare, "spare"),
+    (MachineActivity::Starting, "starting"),
+    (MachineActivity::Training, "training"),
+    (MachineActivity::WaitingForData, "waiting_for_data"),
 ];
 
 /// Renders all metrics. Reads the file of evaluations, so it can block.
@@ -126,15 +129,11 @@ fn counts(text: &mut MetricsText, counters: &RunCounters) {
 }
 
 fn machines(text: &mut MetricsText, machines: &[MachineStatus]) {
-    let mut n_devices: BTreeMap<&str, usize> = STATES.iter().map(|state| (*state, 0)).collect();
-    for machine in machines {
-        // Reasons and times follow a colon or semicolon.
-        let state = machine.state.split([':', ';']).next().unwrap_or_default();
-        *n_devices.entry(state).or_default() += machine.devices.len();
-    }
     text.gauges("m2t_devices", "Devices by the state of their machine.");
-    for (state, n) in n_devices {
-        text.sample(&[("state", &state.replace(' ', "_"))], n as f64);
+    for (activity, label) in ACTIVITIES {
+        let doing_it = machines.iter().filter(|machine| machine.activity == activity);
+        let n_devices: usize = doing_it.map(|machine| machine.devices.len()).sum();
+        text.sample(&[("state", label)], n_devices as f64);
     }
     let devices = machines.iter().flat_map(|machine| &machine.devices);
     let hosting = devices.filter(|device| !device.ranks.is_empty()).count();

@@ -64,9 +64,11 @@ export const mood = (phase) => ({ training: "good", finished: "good", failed: "b
 
 export const isOver = (phase) => ["finished", "stopped", "failed"].includes(phase);
 
-/** Returns the CSS class of a machine, by the first words of its state. */
-export function health(machine) {
-  if (/^(connection lost|cannot train|set aside)/.test(machine.state)) return "bad";
-  if (/^(leaving|draining|starting|checking)/.test(machine.state)) return "warn";
-  return machine.state === "training" ? "good" : "idle";
-}
+const HEALTH = {
+  good: ["training"],
+  warn: ["waiting_for_data", "starting", "draining", "checking_data", "leaving"],
+  bad: ["connection_lost", "cut_off", "set_aside", "cannot_train", "cannot_take_part"],
+};
+
+/** Returns the CSS class of a machine. */
+export const health = (machine) => Object.keys(HEALTH).find((name) => HEALTH[name].includes(machine.activity)) ?? "idle";

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use m2t_common::machine_protocol::DeviceInfo;
 use m2t_common::recipe::TrainingPlan;
-use m2t_common::status::{DeviceStatus, MachineStatus, PhaseName, RunProgress, Status};
+use m2t_common::status::{DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunProgress, Status};
 use m2t_common::{DeviceId, Rank, counted};
 
 use crate::Core;
@@ -169,7 +169,7 @@ impl Core {
 
     fn machine_status(&self, machine: &Machine) -> MachineStatus {
         let device = |facts: &DeviceInfo| self.device_status(&machine.device(facts.index), &facts.kind);
-        let mut state = self.machine_state(machine);
+        let (activity, mut state) = self.machine_state(machine);
         for (gpu, reason) in &machine.quarantined {
             state += &format!("; GPU {gpu} is in quarantine: {reason}");
         }
@@ -177,35 +177,54 @@ impl Core {
             name: machine.name().clone(),
             address: machine.hello.address.to_string(),
             state,
+            activity,
             silent_for: self.out.now.since(machine.last_heard),
             devices: machine.hello.devices.iter().map(device).collect(),
         }
     }
 
-    fn machine_state(&self, machine: &Machine) -> String {
+    /// Returns what a machine is doing, for programs and for people.
+    fn machine_state(&self, machine: &Machine) -> (MachineActivity, String) {
         let (name, now) = (machine.name(), self.out.now);
         let is_member = self.phase.has_machine(name);
         let outage = self.members.outage(|device| device.machine == *name);
         match (&machine.state, self.phase.name()) {
             _ if let Connection::Down { until } = machine.connection => {
                 let left = until.since(now).as_secs_f64();
-                format!("connection lost; {left:.1} s left to reconnect")
+                (
+                    MachineActivity::ConnectionLost,
+                    format!("connection lost; {left:.1} s left to reconnect"),
+                )
             }
-            (MachineState::Checking, _) => "checking data".to_owned(),
-            (MachineState::Unable { reason }, _) => format!("cannot train: {reason}"),
-            (MachineState::Leaving, _) => "leaving".to_owned(),
-            _ if let Some(reason) = self.journal.set_aside.get(name) => format!("set aside: {reason}"),
-            _ if !is_member && let Some(link) = self.links.failed_link(name) => format!("cut off: {link}"),
-            _ if let Some(why) = self.other_arithmetic(machine) => format!("cannot take part: {why}"),
-            (_, PhaseName::Gathering | PhaseName::Regrouping | PhaseName::Paused) => "ready".to_owned(),
-            _ if !is_member => "spare".to_owned(),
-            (_, PhaseName::Forming) => "starting".to_owned(),
-            (_, PhaseName::Draining) => "draining".to_owned(),
+            (MachineState::Checking, _) => (MachineActivity::CheckingData, "checking data".to_owned()),
+            (MachineState::Unable { reason }, _) => {
+                (MachineActivity::CannotTrain, format!("cannot train: {reason}"))
+            }
+            (MachineState::Leaving, _) => (MachineActivity::Leaving, "leaving".to_owned()),
+            _ if let Some(reason) = self.journal.set_aside.get(name) => {
+                (MachineActivity::SetAside, format!("set aside: {reason}"))
+            }
+            _ if !is_member && let Some(link) = self.links.failed_link(name) => {
+                (MachineActivity::CutOff, format!("cut off: {link}"))
+            }
+            _ if let Some(why) = self.other_arithmetic(machine) => (
+                MachineActivity::CannotTakePart,
+                format!("cannot take part: {why}"),
+            ),
+            (_, PhaseName::Gathering | PhaseName::Regrouping | PhaseName::Paused) => {
+                (MachineActivity::Ready, "ready".to_owned())
+            }
+            _ if !is_member => (MachineActivity::Spare, "spare".to_owned()),
+            (_, PhaseName::Forming) => (MachineActivity::Starting, "starting".to_owned()),
+            (_, PhaseName::Draining) => (MachineActivity::Draining, "draining".to_owned()),
             (_, PhaseName::Training) if let Some((_, outage)) = outage => {
                 let seconds = now.since(outage.since).as_secs();
-                format!("waiting for its data for {seconds} s: {}", outage.reason)
+                (
+                    MachineActivity::WaitingForData,
+                    format!("waiting for its data for {seconds} s: {}", outage.reason),
+                )
             }
-            _ => "training".to_owned(),
+            _ => (MachineActivity::Training, "training".to_owned()),
         }
     }
 

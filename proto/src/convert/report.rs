@@ -10,7 +10,9 @@ use m2t_common::report::{
     CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, RankSamples, Rendezvous, ReplacedFile,
     StepReport,
 };
-use m2t_common::status::{DeviceStatus, MachineStatus, PhaseName, RunEvent, RunProgress, Status};
+use m2t_common::status::{
+    DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunEvent, RunProgress, Status,
+};
 
 use super::{Field, enumeration, message, name, one_of, value, wrapper};
 use crate::error::{WireError, invalid};
@@ -170,10 +172,16 @@ message!(
         name,
         address,
         state,
+        activity,
         silent_for,
         devices
     }
 );
+
+enumeration!(MachineActivity = MachineActivity {
+    Training, WaitingForData, Starting, Draining, Ready, Spare, CheckingData, Leaving, ConnectionLost, CutOff, SetAside,
+    CannotTrain, CannotTakePart
+} else Unknown);
 
 message!(DeviceStatus = DeviceStatus {
     index, kind, ranks, step, data_wait, bottleneck, slow_files | shard = (shard_from, shard_to)

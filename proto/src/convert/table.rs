@@ -46,8 +46,21 @@ macro_rules! message {
     };
 }
 
-/// `enumeration!(Ours = Theirs { Variant, …; Ours = Theirs, … })`
+/// `enumeration!(Ours = Theirs { Variant, …; Ours = Theirs, … })`. With `else Variant` at the end, that variant stands
+/// for an absent or unknown value, which is otherwise an error.
 macro_rules! enumeration {
+    ($ours:ident = $wire:ident { $($name:ident),* $(,)? } else $unknown:ident) => {
+        value!($ours => i32;
+            |ours| match ours {
+                $(Self::$name => wire::$wire::$name.into(),)*
+                Self::$unknown => wire::$wire::Unspecified.into(),
+            },
+            |number, _| match wire::$wire::try_from(number) {
+                $(Ok(wire::$wire::$name) => Ok(Self::$name),)*
+                _ => Ok(Self::$unknown),
+            }
+        );
+    };
     ($ours:ident = $wire:ident { $($name:ident),* $(,)? $(; $($own:ident = $their:ident),* $(,)?)? }) => {
         value!($ours => i32;
             |ours| match ours {

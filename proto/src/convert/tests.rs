@@ -14,7 +14,9 @@ use m2t_common::report::{
     StepReport,
 };
 use m2t_common::sampler::Sample;
-use m2t_common::status::{DeviceStatus, MachineStatus, PhaseName, RunEvent, RunProgress, Status};
+use m2t_common::status::{
+    DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunEvent, RunProgress, Status,
+};
 use m2t_common::{DeviceId, DeviceIndex, DevicePlacement, Generation, Placement, Rank, Step, Timestamp};
 use prost::Message;
 
@@ -293,6 +295,7 @@ fn status(phase: PhaseName) -> Status {
             name: "a".parse().unwrap(),
             address: "::1".into(),
             state: "training".into(),
+            activity: MachineActivity::Training,
             silent_for: Duration::from_millis(1),
             devices: vec![DeviceStatus {
                 index: DeviceIndex(0),
@@ -383,6 +386,16 @@ fn every_phase_of_a_status_survives_the_wire() {
         events: vec![],
         ..status(Gathering)
     });
+}
+
+#[test]
+fn a_machine_of_another_version_has_an_unknown_activity() {
+    for number in [0, 1000] {
+        let mut sent = wire::RunStatus::from(status(PhaseName::Training));
+        sent.machines[0].activity = number;
+        let received = Status::try_from(sent).unwrap();
+        assert_eq!(received.machines[0].activity, MachineActivity::Unknown);
+    }
 }
 
 fn field_of<T: std::fmt::Debug>(result: Result<T, WireError>) -> &'static str {

@@ -57,6 +57,7 @@ const PARTS: [Part; 4] = [
             ("common/src/status.rs", "Status"),
             ("common/src/status.rs", "PhaseName"),
             ("common/src/status.rs", "MachineStatus"),
+            ("common/src/status.rs", "MachineActivity"),
             ("common/src/status.rs", "DeviceStatus"),
             ("common/src/report.rs", "LoaderStage"),
             ("common/src/status.rs", "RunProgress"),

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use itertools::Itertools;
 use m2t_common::report::LoaderStage;
-use m2t_common::status::{DeviceStatus, MachineStatus, PhaseName, RunEvent, RunProgress, Status};
+use m2t_common::status::{
+    DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunEvent, RunProgress, Status,
+};
 use m2t_common::{Rank, counted};
 
 const SHOWN_EVENTS: usize = 8;
@@ -112,13 +114,7 @@ pub(super) fn machine(machine: &MachineStatus) -> Vec<String> {
     let MachineStatus {
         name, address, state, ..
     } = machine;
-    // By the first word of the state, as on the web page.
-    let sign = match state.split([' ', ':', ';', ',']).next() {
-        Some("connection" | "cannot" | "set") => BAD,
-        Some("leaving" | "draining" | "starting" | "checking") => PENDING,
-        Some("training") => GOOD,
-        _ => IDLE,
-    };
+    let sign = sign_of(machine.activity);
     let seen = span(machine.silent_for);
     let mut lines = vec![format!(
         "{sign} {name}  {address}  {state} (last seen {seen} ago)"
@@ -130,6 +126,17 @@ pub(super) fn machine(machine: &MachineStatus) -> Vec<String> {
         lines.extend(own.slow_files.iter().map(slow));
     }
     lines
+}
+
+/// The web page has the same colours.
+fn sign_of(activity: MachineActivity) -> char {
+    use MachineActivity::*;
+    match activity {
+        Training => GOOD,
+        WaitingForData | Starting | Draining | CheckingData | Leaving => PENDING,
+        ConnectionLost | CutOff | SetAside | CannotTrain | CannotTakePart => BAD,
+        Ready | Spare | Unknown => IDLE,
+    }
 }
 
 fn device(device: &DeviceStatus, sign: char) -> String {

@@ -41,6 +41,8 @@ fn a_machine_that_is_cut_off_is_left_out_and_returns() {
     );
     let state = story.core.status().machines[1].state.clone();
     assert_eq!(state, "cut off: machine a cannot reach machine b at 10.0.0.1:7");
+    let activity = story.core.status().machines[1].activity;
+    assert_eq!(activity, m2t_common::status::MachineActivity::CutOff);
 
     let rendezvous = Rendezvous(b"h:1".to_vec());
     story.news(1, 0, DeviceEvent::Rendezvous { rendezvous });

@@ -72,7 +72,7 @@ function fill(card, machine) {
     cell.title = inWords(device);
     say(cell, brief(device.ranks));
   });
-  card.readmit.hidden = !machine.state.startsWith("set aside");
+  card.readmit.hidden = machine.activity !== "set_aside";
   fillCard(card);
 }
 

@@ -19,11 +19,17 @@ pub(crate) fn device(index: u32, ranks: &[u32], shard: std::ops::Range<u64>) -> 
     }
 }
 
-pub(crate) fn machine(name: &str, state: &str, devices: Vec<DeviceStatus>) -> MachineStatus {
+pub(crate) fn machine(
+    name: &str,
+    activity: MachineActivity,
+    state: &str,
+    devices: Vec<DeviceStatus>,
+) -> MachineStatus {
     MachineStatus {
         name: name.parse().unwrap(),
         address: "10.0.0.1".to_owned(),
         state: state.to_owned(),
+        activity,
         silent_for: Duration::from_millis(400),
         devices,
     }
@@ -43,10 +49,16 @@ pub(crate) fn status() -> Status {
         machines: vec![
             machine(
                 "a",
+                MachineActivity::Training,
                 "training",
                 vec![device(0, &[0, 1], 0..32), device(1, &[2, 3], 32..64)],
             ),
-            machine("spare-machine", "spare", vec![device(0, &[], 0..0)]),
+            machine(
+                "spare-machine",
+                MachineActivity::Spare,
+                "spare",
+                vec![device(0, &[], 0..0)],
+            ),
         ],
         progress: Some(RunProgress {
             step: Step(128),
@@ -175,5 +187,18 @@ fn moments_are_those_of_the_calendar() {
         (u64::MAX, "9999-12-31"),
     ] {
         assert_eq!(utc(milliseconds).date().to_string(), day);
+    }
+}
+
+#[test]
+fn the_sign_of_a_machine_follows_its_activity_and_not_its_words() {
+    for (activity, sign) in [
+        (MachineActivity::Training, GOOD),
+        (MachineActivity::WaitingForData, PENDING),
+        (MachineActivity::CutOff, BAD),
+        (MachineActivity::Unknown, IDLE),
+    ] {
+        let lines = super::machine(&machine("a", activity, "set in other words", vec![]));
+        assert!(lines[0].starts_with(sign), "{activity:?}: {lines:?}");
     }
 }

@@ -6,7 +6,7 @@ use crossterm::event::KeyCode::{self, Char, Down, End, Esc, Home, PageUp, Tab};
 use crossterm::event::{KeyEvent, KeyModifiers};
 use itertools::Itertools;
 use m2t_common::operator_command::OperatorCommand;
-use m2t_common::status::{PhaseName, RunEvent, Status};
+use m2t_common::status::{MachineActivity, PhaseName, RunEvent, Status};
 
 use super::losses::LossChart;
 use super::view::{KeyAction, View};
@@ -88,6 +88,7 @@ fn a_hundred_and_twenty_eight_ranks_are_scrolled_through() {
     let machines = (0..16).map(|m| {
         machine(
             &format!("node-{m:02}"),
+            MachineActivity::Training,
             "training",
             (0..8).map(|d| device(d, &[m * 8 + d], 0..1)).collect(),
         )
