@@ -1,10 +1,10 @@
-//! Syntax and ShellCheck warnings of the shell scripts.
+//! Syntax and error handling of the shell scripts. `cargo xtask lint` runs ShellCheck on them.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use crate::deploy;
-use crate::tools::{succeed, tool};
+use crate::tools::succeed;
 
 fn scripts() -> Vec<PathBuf> {
     let mut found = Vec::new();
@@ -32,16 +32,4 @@ fn every_script_parses_and_stops_at_its_first_error() {
             script.display()
         );
     }
-}
-
-#[test]
-fn shellcheck_finds_nothing() {
-    let Some(shellcheck) = tool("shellcheck") else {
-        return;
-    };
-    succeed(
-        Command::new(shellcheck)
-            .args(["--shell=bash", "--severity=info"])
-            .args(scripts()),
-    );
 }

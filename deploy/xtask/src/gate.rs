@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
+use crate::lint::{Lint, Linter, Verdict};
 use crate::set_up::{self, Libtorch};
 use crate::test_counts::TestCounts;
 use crate::workspace::{self, Workspace};
@@ -35,6 +36,9 @@ pub(crate) struct Options {
     /// Fail if a test is skipped because this machine lacks a program or a permission
     #[arg(long)]
     no_skips: bool,
+    /// Also run this shell command at the end, and fail if it fails; may be repeated
+    #[arg(long, value_name = "COMMAND")]
+    also: Vec<String>,
 }
 
 struct Gate<'a> {
@@ -67,6 +71,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
         std::thread::scope(|scope| {
             let python = scope.spawn(|| set_up::python(workspace));
             gate.check_sources();
+            gate.lint();
             // The tests that need the packages are then skipped.
             if let Ok(Err(error)) = python.join() {
                 eprintln!("{error:#}");
@@ -87,6 +92,9 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
             deny.args(options.advisories.then_some("advisories")),
         );
     }
+    for line in &options.also {
+        gate.check("also", workspace.command("sh", "-c").arg(line));
+    }
     if options.no_skips {
         gate.record("no skips", gate.ensure_no_skips());
     }
@@ -98,6 +106,20 @@ impl Gate<'_> {
         self.check("fmt", &mut self.workspace.cargo("fmt --all --check"));
         let clippy = "clippy --release --workspace --all-targets -- -D warnings";
         self.check("clippy", &mut self.workspace.cargo(clippy));
+    }
+
+    fn lint(&mut self) {
+        let lint = match Lint::new(self.workspace, &[]) {
+            Ok(lint) => lint,
+            Err(error) => return self.record("linters", Err(error)),
+        };
+        for linter in Linter::ALL {
+            match lint.check(linter) {
+                Ok(Verdict::Passed) => self.record(linter.name(), Ok(())),
+                Ok(Verdict::Skipped { lack }) => self.counts.add_skipped(linter.name(), lack),
+                Err(error) => self.record(linter.name(), Err(error)),
+            }
+        }
     }
 
     fn nextest(&self) -> Command {

@@ -5,6 +5,7 @@
 #![expect(clippy::print_stdout, reason = "the gate's summary goes to standard output")]
 
 mod gate;
+mod lint;
 mod set_up;
 mod test_counts;
 mod workspace;
@@ -29,8 +30,13 @@ enum Task {
         #[arg(long)]
         cuda: bool,
     },
-    /// Run the gate: formatting, clippy, tests, documentation, dependencies
+    /// Run the gate: formatting, linters, tests, documentation, dependencies
     Test(gate::Options),
+    /// Run only the linters of Python, shell, JavaScript, C and C++
+    Lint {
+        /// Files to check [default: all of the clone]
+        files: Vec<PathBuf>,
+    },
     /// Build the programs and run `m2t demo` in target/demo/
     Demo,
     /// Measure the real programs, and print one line of JSON per result
@@ -79,6 +85,7 @@ fn run(task: Task) -> Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Task::Test(options) => gate::run(&workspace, &options),
+        Task::Lint { files } => lint::run(&workspace, &files),
         Task::Demo => {
             let folder = workspace.target.join("demo");
             std::fs::create_dir_all(&folder)?;

@@ -80,8 +80,7 @@ pub(crate) fn python(workspace: &Workspace) -> Result<()> {
     if std::env::var_os("M2T_PYTHON").is_some_and(|own| !own.is_empty()) {
         return Ok(());
     }
-    let question = "import sys; print('%d.%d' % sys.version_info[:2], sys.executable)";
-    let answer = String::from_utf8(Command::new("python3").args(["-c", question]).output()?.stdout)?;
+    let answer = python_version_and_path()?;
     let (_, executable) = answer.trim().split_once(' ').context("python3 does not run")?;
     let packages = requirements(workspace, "tests")?;
     provide(
@@ -93,6 +92,12 @@ pub(crate) fn python(workspace: &Workspace) -> Result<()> {
         },
     )
     .context("cannot install deploy/requirements/tests.txt (to use your own Python, set M2T_PYTHON)")
+}
+
+fn python_version_and_path() -> Result<String> {
+    let question = "import sys; print('%d.%d' % sys.version_info[:2], sys.executable)";
+    let answer = Command::new("python3").args(["-c", question]).output();
+    Ok(String::from_utf8(answer.context("python3 does not run")?.stdout)?)
 }
 
 fn write_launcher(path: &Path, python: &str) -> Result<()> {
@@ -109,6 +114,15 @@ pub(crate) fn gate_tools(workspace: &Workspace) -> Result<PathBuf> {
     let (tools, packages) = (workspace.target.join("tools"), requirements(workspace, "gate")?);
     provide(&tools, &packages, |folder| pip_native(&packages, folder))?;
     Ok(tools.join("bin"))
+}
+
+/// Provides the linters, and returns their folder. mypy is compiled for one version of Python.
+pub(crate) fn lint_tools(workspace: &Workspace) -> Result<PathBuf> {
+    let tools = workspace.target.join("lint-tools");
+    let packages = requirements(workspace, "lint")?;
+    let stamp = format!("{packages}python {}", python_version_and_path()?);
+    provide(&tools, &stamp, |folder| pip(&packages, folder)).context("cannot install the linters")?;
+    Ok(tools)
 }
 
 /// Provides the tools of `deploy/release/package.sh`, and returns their folder.
