@@ -82,7 +82,7 @@ After=basic.target
 UNIT
 for unit in systemd-udevd systemd-udev-trigger systemd-timesyncd systemd-networkd systemd-resolved systemd-logind systemd-binfmt \
     systemd-modules-load systemd-sysctl systemd-random-seed systemd-remount-fs systemd-firstboot systemd-update-utmp \
-    keyboard-setup console-setup ssh; do
+    systemd-repart systemd-pstore systemd-tmpfiles-setup-dev keyboard-setup console-setup ssh; do
     ln -sf /dev/null "$in/etc/systemd/system/$unit.service"
 done
 find "$in/etc/systemd/system" -name '*.socket' -o -name '*.timer' | while read -r unit; do rm -f "$unit"; done
@@ -92,7 +92,7 @@ rm -rf "$in/etc/fstab"
 cat >"$scratch/start" <<'START'
 set -e
 echo $$ >"$cgroup/cgroup.procs"
-exec unshare --cgroup --mount --pid --ipc --uts --fork --kill-child --propagation private bash -e -c '
+exec unshare --cgroup --mount --pid --ipc --uts --net --fork --kill-child --propagation private bash -e -c '
     in=$scratch/root
     mount -t proc proc "$in/proc"
     mount -t sysfs -o ro sysfs "$in/sys"

@@ -156,7 +156,21 @@ fn kubernetes_own_schema_takes_the_cluster() {
 #[test]
 fn kustomize_builds_the_cluster() {
     let Some(kubectl) = tool("kubectl") else { return };
-    let built = succeed(Command::new(kubectl).arg("kustomize").arg(deploy("kubernetes")));
+    // Some builds of kubectl ask the configured cluster for its version, whatever the command.
+    let folder = tempfile::tempdir().unwrap();
+    let nobody = std::net::TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
+    let config = serde_json::json!({
+        "clusters": [{"name": "none", "cluster": {"server": format!("http://{nobody}")}}],
+        "contexts": [{"name": "none", "context": {"cluster": "none"}}],
+        "current-context": "none",
+    });
+    std::fs::write(folder.path().join("config"), config.to_string()).unwrap();
+    let mut kubectl = Command::new(kubectl);
+    kubectl.env("KUBECONFIG", folder.path().join("config"));
+    let built = succeed(kubectl.arg("kustomize").arg(deploy("kubernetes")));
     let objects: Vec<Value> = serde_saphyr::from_multiple(&built).unwrap();
     assert_eq!(objects.len(), cluster().len());
     assert!(
