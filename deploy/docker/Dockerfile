@@ -3,7 +3,7 @@
 #   docker build -f deploy/docker/Dockerfile -t m2t .
 #   docker build -f deploy/docker/Dockerfile -t m2t:gpu --build-arg DEVICE=gpu .
 #
-# RUST and BASE may name mirrors. PROGRAMS may name an image with a built clone in /m2t, to skip compiling.
+# RUST and BASE may name mirrors. PROGRAMS may name an image with a clone in /m2t that has target/dist, to skip compiling.
 ARG RUST=docker.io/library/rust:1.95-bookworm
 ARG BASE=docker.io/library/debian:bookworm-slim
 ARG PROGRAMS=build
@@ -18,14 +18,14 @@ WORKDIR /m2t
 COPY . .
 ARG DEVICE
 RUN case "$DEVICE" in cpu) cargo xtask set-up ;; gpu) cargo xtask set-up --cuda ;; *) echo "DEVICE must be cpu or gpu"; exit 2 ;; esac
-RUN cargo build --release --locked -p m2t -p m2t-coordinator -p m2t-worker -p m2t-trainer
+RUN cargo build --profile dist --locked -p m2t -p m2t-coordinator -p m2t-worker -p m2t-trainer
 
 # --- programs: only the files needed at run time; libtorch finds CUDA by its relative path ---
 FROM ${PROGRAMS} AS programs
 ARG DEVICE
 RUN mkdir -p /opt/m2t/bin /opt/m2t/libtorch/torch \
-    && cp /m2t/target/release/m2t /m2t/target/release/m2t-coordinator /m2t/target/release/m2t-worker \
-        /m2t/target/release/m2t-trainer /opt/m2t/bin/ \
+    && cp /m2t/target/dist/m2t /m2t/target/dist/m2t-coordinator /m2t/target/dist/m2t-worker \
+        /m2t/target/dist/m2t-trainer /opt/m2t/bin/ \
     && cp -a /m2t/.libtorch/torch/lib /m2t/.libtorch/nvidia /opt/m2t/libtorch/ \
     && mv /opt/m2t/libtorch/lib /opt/m2t/libtorch/torch/lib \
     && rm -f /opt/m2t/libtorch/torch/lib/libtorch_python.so \

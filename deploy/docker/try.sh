@@ -47,8 +47,8 @@ if [ -n "${M2T_DEBOOTSTRAP:-}" ]; then
     arguments+=(--build-arg BASE=m2t-base:bookworm)
 fi
 if [ -n "${M2T_PREBUILT:-}" ]; then
-    mkdir -p "$scratch/m2t/target/release" "$scratch/m2t/.libtorch/torch"
-    cp "$bin"/m2t "$bin"/m2t-coordinator "$bin"/m2t-worker "$bin"/m2t-trainer "$scratch/m2t/target/release/"
+    mkdir -p "$scratch/m2t/target/dist" "$scratch/m2t/.libtorch/torch"
+    cp "$bin"/m2t "$bin"/m2t-coordinator "$bin"/m2t-worker "$bin"/m2t-trainer "$scratch/m2t/target/dist/"
     cp -a "$root/.libtorch/torch/lib" "$scratch/m2t/.libtorch/torch/lib"
     cp -a "$root/.libtorch/nvidia" "$scratch/m2t/.libtorch/nvidia"
     base=${M2T_DEBOOTSTRAP:+m2t-base:bookworm}

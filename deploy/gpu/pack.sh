@@ -9,7 +9,7 @@ set -euo pipefail
 out=$(realpath -m "${1:-$(dirname "${BASH_SOURCE[0]}")/../../target/gpu-check}")
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 cargo xtask set-up
-built=$(cargo build --release --workspace --bins --test parity --message-format json-render-diagnostics |
+built=$(cargo build --profile dist --workspace --bins --test parity --message-format json-render-diagnostics |
     sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
 mkdir -p "$out/bin" "$out/parity"
 for program in m2t m2t-coordinator m2t-worker m2t-trainer parity; do

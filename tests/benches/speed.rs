@@ -110,12 +110,20 @@ pub(super) fn checkpoint(folder: &Path, runs: u32, against: Option<&str>) -> Res
     Ok(())
 }
 
-/// Returns the command for a benchmark of another crate.
+/// Returns the command for a benchmark of another crate, in the profile that `cargo xtask bench` built the programs in.
 fn cargo_bench(name: &str) -> Command {
+    let profile = std::env::var("M2T_PROFILE").unwrap_or_else(|_| "release".to_owned());
     let mut cargo = testbed::cargo();
-    cargo
-        .current_dir(ROOT)
-        .args(["bench", "--quiet", "--workspace", "--bench", name, "--"]);
+    cargo.current_dir(ROOT).args([
+        "bench",
+        "--quiet",
+        "--workspace",
+        "--profile",
+        &profile,
+        "--bench",
+        name,
+        "--",
+    ]);
     cargo
 }
 

@@ -4,6 +4,7 @@
 
 mod edges;
 mod modules;
+mod profiles;
 mod sources;
 
 use std::path::{Path, PathBuf};

@@ -29,7 +29,7 @@ pub fn write(sources: &[&str]) {
         ("commit", commit(root, sources)),
         ("rustc", said(Command::new(variable("RUSTC")).arg("--version"))),
         ("target", Some(variable("TARGET"))),
-        ("profile", Some(variable("PROFILE"))),
+        ("profile", profile(Path::new(&variable("OUT_DIR")))),
     ];
     for (name, fact) in facts {
         if let Some(fact) = fact {
@@ -39,6 +39,12 @@ pub fn write(sources: &[&str]) {
     }
     let file = PathBuf::from(variable("OUT_DIR")).join("version.txt");
     fs::write(&file, text.trim_end()).expect("cargo gives build scripts a folder to write to");
+}
+
+/// Reads the profile from the folder `PROFILE/build/PACKAGE/out`. Cargo's own variable knows only two of them.
+fn profile(out: &Path) -> Option<String> {
+    let build = out.ancestors().find(|folder| folder.ends_with("build"))?;
+    Some(build.parent()?.file_name()?.to_string_lossy().into_owned())
 }
 
 fn variable(name: &str) -> String {

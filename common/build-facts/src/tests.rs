@@ -97,3 +97,9 @@ fn a_repository_without_logs_is_watched_by_its_branch() {
     in_git(root, &["commit", "--quiet", "--allow-empty", "-m", "two"]);
     assert_ne!(contents(), before);
 }
+
+#[test]
+fn the_profile_is_named_by_its_folder() {
+    let out = Path::new("/build/m2t/target/dist/build/m2t-0123/out");
+    assert_eq!(profile(out).as_deref(), Some("dist"));
+}

@@ -20,6 +20,9 @@ use clap::{Args, Parser};
 use set_up::Libtorch;
 use workspace::Workspace;
 
+const DIST: &str = "dist";
+const RELEASE: &str = "release";
+
 /// Development commands of m2t
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
@@ -40,7 +43,14 @@ enum Task {
     /// Build the programs and run `m2t demo` in target/demo/
     Demo,
     /// Measure the real programs, and print one line of JSON per result
-    Bench(PassedOn),
+    #[command(disable_help_flag = true)]
+    Bench {
+        /// Cargo's profile for the programs: `dist` as in packages, or `release` as in the tests
+        #[arg(long, default_value = DIST, value_parser = [DIST, RELEASE])]
+        profile: String,
+        #[command(flatten)]
+        passed_on: PassedOn,
+    },
     /// Train under random faults, and compare the result with that of a run without faults
     Chaos(PassedOn),
     /// Generate the reference pages in docs/ from the code
@@ -70,14 +80,15 @@ fn main() -> ExitCode {
 
 fn run(task: Task) -> Result<ExitCode> {
     let workspace = Workspace::find()?;
-    let build = || {
+    let build = |profile: &str| {
         set_up::libtorch(&workspace, Libtorch::Cpu)?;
         // Cargo would select other features for fewer packages, and rebuild their dependencies.
-        workspace::run(&mut workspace.cargo("build --release --workspace --bins"))?;
-        anyhow::Ok(workspace.programs())
+        workspace::run(workspace.cargo("build --workspace --bins --profile").arg(profile))?;
+        anyhow::Ok(workspace.target.join(profile))
     };
-    let test =
-        |name| build().map(|_| workspace.cargo(&format!("test --quiet --release --workspace --test {name}")));
+    let test = |name| {
+        build(RELEASE).map(|_| workspace.cargo(&format!("test --quiet --release --workspace --test {name}")))
+    };
     match task {
         Task::SetUp { cuda } => {
             set_up::libtorch(&workspace, if cuda { Libtorch::Cuda } else { Libtorch::Cpu })?;
@@ -89,12 +100,18 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Demo => {
             let folder = workspace.target.join("demo");
             std::fs::create_dir_all(&folder)?;
-            exec(Command::new(build()?.join("m2t")).arg("demo").current_dir(folder))
+            exec(
+                Command::new(build(RELEASE)?.join("m2t"))
+                    .arg("demo")
+                    .current_dir(folder),
+            )
         }
-        Task::Bench(PassedOn { options }) => {
-            build()?;
-            let mut cargo = workspace.cargo("bench --quiet --workspace --bench programs --");
-            exec(cargo.args(options).env("PWD", std::env::current_dir()?))
+        Task::Bench { profile, passed_on } => {
+            let programs = build(&profile)?;
+            let mut cargo = workspace.cargo(&format!("bench --quiet --workspace --profile {profile}"));
+            cargo.args(["--bench", "programs", "--"]).args(passed_on.options);
+            cargo.env("M2T_BINARIES", programs).env("M2T_PROFILE", profile);
+            exec(cargo.env("PWD", std::env::current_dir()?))
         }
         Task::Chaos(PassedOn { options }) => {
             let options = options.join(" ");
@@ -116,7 +133,7 @@ fn run(task: Task) -> Result<ExitCode> {
         ),
         Task::Release { programs } => {
             let folders = [
-                programs.map_or_else(build, Ok)?,
+                programs.map_or_else(|| build(DIST), Ok)?,
                 set_up::release_tools(&workspace)?,
                 workspace.target.join("release-files"),
             ];
