@@ -77,6 +77,29 @@ fn a_lost_trainer_is_seen_and_orders_are_carried_out() {
 }
 
 #[test]
+fn a_machine_that_is_set_aside_is_red_and_can_be_readmitted() {
+    const READMIT: &str = ".machine.bad .orders button:last-child";
+    let Some(program) = chromium() else { return };
+    let mut settings = settings();
+    settings.experiment += "restarts = 0\n";
+    let cluster = held(13, Cluster::new(settings));
+    let mut browser = Browser::start(&program, DESK);
+    browser.open(&cluster.page_of_operator());
+    browser.wait_for(".machine.good .state", |text| text.starts_with("training"));
+
+    let lost = cluster.control.pid("b:1").unwrap();
+    kill_process(Pid::from_raw(lost).unwrap(), Signal::KILL).unwrap();
+    browser.wait_for(".machine.bad .state", |text| text.starts_with("set aside"));
+    let shown = "document.querySelectorAll('.machine .orders button:last-child:not([hidden])').length";
+    assert_eq!(browser.evaluate(shown), 1, "only that machine can be readmitted");
+    browser.click(".machine.bad summary");
+    browser.wait_for(READMIT, |text| text == "Readmit this machine");
+    browser.click(READMIT);
+    browser.wait_for("#fleet", |text| !text.contains("set aside"));
+    assert_eq!(browser.complaints(), Vec::<String>::new());
+}
+
+#[test]
 fn a_coordinator_that_is_gone_is_told_of_and_one_that_comes_back_is_found() {
     let Some(program) = chromium() else { return };
     let mut cluster = held_at(13);
