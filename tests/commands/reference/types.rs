@@ -142,7 +142,7 @@ fn serde(attributes: &[Attribute]) -> Result<Serde> {
                 found.rename_all = value;
             } else if meta.path.is_ident("skip_serializing_if") {
                 found.is_left_out = true;
-            } else if !["default", "transparent", "deny_unknown_fields", "with"]
+            } else if !["default", "transparent", "deny_unknown_fields", "with", "other"]
                 .iter()
                 .any(|name| meta.path.is_ident(name))
             {
