@@ -1,0 +1,28 @@
+//! The two promises of `docs/compatibility.md`, against what each earlier release left in a folder beside this file.
+//!
+//! `store.sh` makes such a folder: `stored.tar.xz` with runs, data and exports, and lists of names.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod folder;
+mod names;
+mod stored;
+
+use std::path::{Path, PathBuf};
+
+/// Returns the root of the clone.
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+/// Returns the folders of the stored releases.
+fn releases() -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(root().join("tests/released")).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    let mut releases: Vec<PathBuf> = paths
+        .filter(|path| path.join(folder::ARCHIVE).is_file())
+        .collect();
+    assert!(!releases.is_empty(), "no release is stored");
+    releases.sort();
+    releases
+}

@@ -1,0 +1,98 @@
+#!/usr/bin/env bash
+# Stores what a release writes, and the names of its interface, in tests/released/VERSION for all later releases.
+#
+# Usage, in the clone of the release: tests/released/store.sh [FOLDER_OF_PROGRAMS]
+# Needs xz, and the Python of the tests: M2T_PYTHON, or .python/python.
+set -euo pipefail
+
+here=$(dirname "$(realpath "$0")")
+programs=$(realpath "${1:-$here/../../target/release}")
+python=${M2T_PYTHON:-$here/../../.python/python}
+version=$("$programs/m2t" -V | cut -d ' ' -f 2)
+# Runs record absolute paths, so they are made in a folder that says nothing about this machine.
+scratch=/tmp/m2t
+
+fail() {
+    echo "store.sh: $1" >&2
+    exit 1
+}
+
+m2t() {
+    M2T_TOKENS=$scratch/.tokens M2T_CACHE=$scratch/.cache "$programs/m2t" "$@"
+}
+
+n_steps() {
+    if [ -f "outputs/$1/metrics.jsonl" ]; then wc -l <"outputs/$1/metrics.jsonl"; else echo 0; fi
+}
+
+# Usage: finish_and_stop FINISHED STOPPED COMMAND…. Runs the command to its end under the name FINISHED. Then runs it
+# as it is, which must write to outputs/STOPPED, and stops it after a few steps.
+finish_and_stop() {
+    local finished=$1 stopped=$2 code=0 job
+    shift 2
+    m2t "$@" --experiment-name "$finished"
+    m2t "$@" &
+    job=$!
+    while [ "$(n_steps "$stopped")" -lt 4 ] && kill -0 "$job"; do sleep 0.01; done
+    m2t stop --coordinator "outputs/$stopped"
+    wait "$job" || code=$?
+    [ "$code" = 4 ] || fail "outputs/$stopped ended with $code before it was stopped; try again"
+    [ $(($(n_steps "$stopped") + 12)) -le "$(n_steps "$finished")" ] || fail "$stopped was stopped too late; try again"
+}
+
+[ ! -e "$here/$version" ] || fail "$here/$version exists, and what a release stored never changes"
+mkdir "$scratch"
+trap 'rm -rf "$scratch"' EXIT
+cd "$scratch"
+
+m2t data synth data --classes 2 --train-per-class 8 --val-per-class 4 --pixels 48
+cp -r data/val plain
+"$python" "$here/images.py" data/train
+"$python" "$here/images.py" data/val
+m2t data pack data/train data/pack
+m2t data unpack data/pack unpacked
+
+cat >tiny.toml <<'TOML'
+base = "8x_2080ti_100e"
+arch = "resnet18"
+channels = 8
+stem = "small"
+hidden_dim = 16
+low_dim = 8
+pixels = 32
+world = 2
+batch = 12
+epochs = 16
+warmup_epochs = 1
+
+[run]
+keep_checkpoints = 1
+ledger = "full"
+evaluate = "full"
+evaluate_every = 8
+knn_k = 3
+TOML
+m2t recipe tiny.toml >printed.toml
+
+here_only=(--data data/train --devices cpu:1 --name machine --listen 127.0.0.1:0)
+finish_and_stop finished tiny train -f tiny.toml "${here_only[@]}"
+finish_and_stop finished-linear finished-linear_byol-teacher eval outputs/finished "${here_only[@]}" \
+    --world 2 --batch-size 12 --epochs 30 --set run.keep_checkpoints=1
+
+m2t export outputs/finished --to encoder.safetensors
+m2t export outputs/finished --to encoder.pth
+m2t import encoder.safetensors --to outputs/imported -f tiny.toml
+m2t features outputs/finished --data plain --to features.safetensors
+m2t metrics outputs/finished --csv steps.csv
+
+rm -r .tokens .cache outputs/*/state/security
+if grep -rlF -e "$HOME/" -e "$programs" -e 'PRIVATE KEY' . || grep -rlIFw -e "$(uname -n)" outputs ./*.md; then
+    fail "the files above name this machine or hold a key"
+fi
+mkdir -p "$here/$version"
+# xz finds the weights that several files share only if its dictionary holds them all.
+tar --sort=name --owner=0 --group=0 --numeric-owner -cf - -- * | xz -9e >"$here/$version/stored.tar.xz"
+
+cd "$here"
+M2T_BINARIES=$programs M2T_PYTHON=$python M2T_STORE_NAMES=$version \
+    cargo test --release --workspace --test released -- names::

@@ -1,0 +1,217 @@
+//! What a release stored opens, and its stopped runs continue to the result of that release.
+//!
+//! Each stopped run has a twin that the release ran to its end. A processor of the same vendor and instruction set must
+//! reach the twin's bits. Any other processor is refused, and when it is allowed, its first losses must equal the twin's
+//! up to rounding. They cover a whole epoch, so an image that is listed or decoded in another way shows on every machine.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use safetensors::SafeTensors;
+use serde_json::Value;
+use testbed::{Process, python};
+
+use crate::folder::{EVAL, Folder, HERE_ONLY};
+use crate::{releases, root};
+
+const STEPS_PER_EPOCH: usize = 2;
+/// Largest relative difference that other instructions may cause in those steps, and in features. SSE4.1 and AVX2
+/// differ by 1e-6 after an epoch and by 1e-3 after three; one image that is 3 % brighter makes 3e-3 or more at once.
+const ROUNDING: f64 = 1e-4;
+const RUNS: [&str; 4] = [
+    "finished",
+    "tiny",
+    "finished-linear",
+    "finished-linear_byol-teacher",
+];
+
+#[test]
+fn a_stopped_run_continues_with_the_same_command() {
+    for release in releases() {
+        let line = "m2t train -f tiny.toml --data data/train";
+        assert_continues(&Folder::of(&release), line, "tiny", "finished");
+    }
+}
+
+#[test]
+fn a_stopped_run_continues_with_its_pack_and_its_printed_recipe() {
+    for release in releases() {
+        let line = "m2t train -f printed.toml --data data/pack --experiment-name tiny";
+        assert_continues(&Folder::of(&release), line, "tiny", "finished");
+    }
+}
+
+#[test]
+fn a_stopped_linear_evaluation_continues_with_the_same_command() {
+    for release in releases() {
+        let stopped = "finished-linear_byol-teacher";
+        assert_continues(&Folder::of(&release), EVAL, stopped, "finished-linear");
+    }
+}
+
+#[test]
+fn runs_verify_and_audit_clean_and_a_finished_one_stays_as_it_is() {
+    for release in releases() {
+        let folder = Folder::of(&release);
+        let line = format!("m2t train -f tiny.toml --data data/train --experiment-name finished {HERE_ONLY}");
+        let sealed = folder.read("outputs/finished/metrics.jsonl");
+        assert!(folder.run(&line).contains("finished"));
+        assert_eq!(folder.read("outputs/finished/metrics.jsonl"), sealed);
+        for run in RUNS {
+            assert_eq!(folder.digest(run), folder.manifest(run)["state_digest"], "{run}");
+            folder.run(&format!("m2t audit outputs/{run}"));
+        }
+        let said = folder.run(&format!("m2t report outputs/{}", RUNS.join(" outputs/")));
+        assert_eq!(said.lines().count(), 1, "no part is skipped: {said}");
+        folder.run("m2t recipe diff printed.toml tiny.toml");
+        folder.run("m2t metrics outputs/finished --csv again.csv");
+        for ending in ["csv", "evaluations.csv"] {
+            let [before, now] = ["steps", "again"].map(|name| folder.read(&format!("{name}.{ending}")));
+            assert_eq!(before.lines().count(), now.lines().count());
+            for (before, now) in before.lines().zip(now.lines()) {
+                assert!(
+                    format!("{now},").starts_with(&format!("{before},")),
+                    "{before}\n{now}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_pack_unpacks_to_the_same_files() {
+    for release in releases() {
+        let folder = Folder::of(&release);
+        folder.run("m2t data unpack data/pack again");
+        let files = folder.files("again");
+        assert_eq!(files, folder.files("unpacked"));
+        for file in files {
+            let read = |below: &str| fs::read(folder.path(below).join(&file)).unwrap();
+            assert!(read("again") == read("data/train"), "{file}");
+        }
+    }
+}
+
+#[test]
+fn checkpoints_exports_and_imports_hold_the_same_encoder() {
+    for release in releases() {
+        let folder = Folder::of(&release);
+        let stored = tensors(&folder.path("encoder.safetensors"));
+        folder.run("m2t import encoder.safetensors --to outputs/safetensors -f printed.toml");
+        folder.run("m2t import encoder.pth --to outputs/pth -f printed.toml");
+        for run in ["finished", "imported", "safetensors", "pth"] {
+            folder.run(&format!("m2t export outputs/{run} --to {run}.safetensors"));
+            let again = tensors(&folder.path(&format!("{run}.safetensors")));
+            assert!(again.keys().eq(stored.keys()), "{run}");
+            // An imported run begins at step 0.
+            let is_kept = |name: &&String| run == "finished" || !name.ends_with("num_batches_tracked");
+            for name in stored.keys().filter(is_kept) {
+                assert!(again[name] == stored[name], "{name} of {run}");
+            }
+        }
+        folder.run("m2t features outputs/finished --data plain --to again.safetensors");
+        let [before, now] =
+            ["features", "again"].map(|name| tensors(&folder.path(&format!("{name}.safetensors"))));
+        assert_eq!(now["labels"], before["labels"]);
+        assert_near(
+            &floats(&now["features"]),
+            &floats(&before["features"]),
+            "features",
+        );
+        folder.run("m2t report outputs/finished --features features.safetensors --data plain");
+    }
+}
+
+#[test]
+fn the_python_module_reads_exports_and_metrics() {
+    for release in releases() {
+        let Some(mut client) = python(&root().join("tests/released/client.py")) else {
+            return;
+        };
+        let folder = Folder::of(&release);
+        client
+            .arg("read")
+            .env("PYTHONPATH", root().join("deploy/release"));
+        client.current_dir(folder.path(""));
+        Process::start("client.py", &mut client).expect_exit(0);
+    }
+}
+
+/// Continues `outputs/STOPPED` with the command `line`, and compares it with `outputs/TWIN`.
+pub(crate) fn assert_continues(folder: &Folder, line: &str, stopped: &str, twin: &str) {
+    let metrics = |run: &str| folder.lines(&format!("outputs/{run}/metrics.jsonl"));
+    let before = metrics(stopped);
+    let has_same_bits = finish(folder, line);
+    let after = metrics(stopped);
+    let expected = metrics(twin);
+    assert_eq!(after[..before.len()], before, "it began anew");
+    assert_eq!(after.len(), expected.len());
+    let losses = |steps: &[Value]| -> Vec<f64> {
+        let of_ranks = steps
+            .iter()
+            .flat_map(|step| step["loss_by_rank"].as_array().unwrap());
+        of_ranks.map(|loss| loss.as_f64().unwrap()).collect()
+    };
+    let compared = before.len()..before.len().next_multiple_of(STEPS_PER_EPOCH) + STEPS_PER_EPOCH;
+    assert_near(
+        &losses(&after[compared.clone()]),
+        &losses(&expected[compared]),
+        "losses",
+    );
+    let evaluations = |run: &str, fields: &[&str]| -> Vec<Value> {
+        let lines = folder.lines(&format!("outputs/{run}/evaluations.jsonl"));
+        let row = |line: &Value| fields.iter().map(|&field| line[field].clone()).collect();
+        lines.iter().map(row).collect()
+    };
+    let counts = ["step", "encoder", "method", "n_images", "n_memory"];
+    assert_eq!(evaluations(stopped, &counts), evaluations(twin, &counts));
+    folder.run(&format!("m2t audit outputs/{stopped}"));
+    if has_same_bits {
+        assert_eq!(losses(&after), losses(&expected));
+        assert_eq!(folder.digest(stopped), folder.manifest(twin)["state_digest"]);
+        assert_eq!(
+            evaluations(stopped, &["n_correct"]),
+            evaluations(twin, &["n_correct"])
+        );
+    }
+}
+
+/// Runs the command to its end, and returns whether this processor computes the bits of the one that began the run.
+fn finish(folder: &Folder, line: &str) -> bool {
+    let mut process = folder.start(&format!("{line} {HERE_ONLY}"));
+    if process.output().contains("--set run.mixed_arithmetic=allow") {
+        folder.run(&format!("{line} {HERE_ONLY} --set run.mixed_arithmetic=allow"));
+        return false;
+    }
+    process.expect_exit(0);
+    true
+}
+
+fn assert_near(found: &[f64], expected: &[f64], what: &str) {
+    let size = expected
+        .iter()
+        .fold(0.0, |size: f64, value| size.max(value.abs()));
+    let is_near = |(found, expected): (&f64, &f64)| (found - expected).abs() <= ROUNDING * size;
+    assert!(
+        size > 0.0 && found.len() == expected.len() && found.iter().zip(expected).all(is_near),
+        "the {what} are {found:?}, and were {expected:?}"
+    );
+}
+
+/// Returns the bytes of each tensor of a safetensors file.
+fn tensors(path: &Path) -> BTreeMap<String, Vec<u8>> {
+    let bytes = fs::read(path).unwrap();
+    let all = SafeTensors::deserialize(&bytes).unwrap().tensors();
+    all.into_iter()
+        .map(|(name, view)| (name, view.data().to_vec()))
+        .collect()
+}
+
+fn floats(bytes: &[u8]) -> Vec<f64> {
+    let (numbers, _) = bytes.as_chunks();
+    numbers
+        .iter()
+        .map(|&number| f32::from_le_bytes(number).into())
+        .collect()
+}
