@@ -165,8 +165,8 @@ impl TlsSettings {
     }
 }
 
-/// Accepts a certificate whose key has a known fingerprint, and the certificate that a coordinator signed for itself
-/// with a known root. The host may have any name.
+/// Accepts a certificate with a known fingerprint, of its key or of the whole, and the certificate that a coordinator
+/// signed for itself with a known root. The host may have any name.
 #[derive(Debug)]
 struct PinnedVerifier {
     known: Vec<Fingerprint>,
@@ -188,8 +188,11 @@ impl ServerCertVerifier for PinnedVerifier {
         let key = Fingerprint::of(&parsed.subject_public_key_info());
         // An authority of others signs many certificates, but none for this name.
         let is_own = parsed.valid_dns_names().any(|name| name == CERTIFICATE_NAME);
-        let root = above.last().filter(|_| is_own && !self.known.contains(&key));
-        let fingerprint = root.map_or(key, |root| Fingerprint::of(root));
+        // Tokens of the first release name a certificate without a chain by the fingerprint of the whole.
+        let pins = [key, Fingerprint::of(shown)];
+        let pinned = pins.into_iter().find(|pin| self.known.contains(pin));
+        let root = above.last().filter(|_| is_own && pinned.is_none());
+        let fingerprint = root.map_or(pinned.unwrap_or(key), |root| Fingerprint::of(root));
         *self.met.lock().unwrap_or_else(PoisonError::into_inner) = Some(fingerprint);
         if !self.known.contains(&fingerprint) {
             return Err(CertificateError::ApplicationVerificationFailure.into());

@@ -91,6 +91,26 @@ fn a_fingerprint_of_an_authority_is_good_only_for_what_coordinators_sign_themsel
 }
 
 #[test]
+fn accepts_a_token_that_names_the_whole_certificate() {
+    let authority = Authority::new();
+    let own = authority.sign("node-1.example", &KeyPair::generate().unwrap());
+    let other = authority.sign("node-1.example", &KeyPair::generate().unwrap());
+    let known = Fingerprint::of(&own);
+    let verifier = PinnedVerifier {
+        known: vec![known],
+        met: Arc::default(),
+        provider: Arc::new(ring::default_provider()),
+    };
+    let name = ServerName::try_from("anything").unwrap();
+    let judge = |shown, above| verifier.verify_server_cert(shown, above, &name, &[], UnixTime::now());
+    assert!(judge(&own, &[]).is_ok());
+    // The client picks its token by this fingerprint.
+    assert_eq!(*verifier.met.lock().unwrap(), Some(known));
+    assert!(judge(&other, &[]).is_err());
+    assert!(judge(&other, std::slice::from_ref(&own)).is_err());
+}
+
+#[test]
 fn a_clock_that_is_off_is_named_with_the_days() {
     let root = Authority::new();
     let shown = root.sign(CERTIFICATE_NAME, &KeyPair::generate().unwrap());
