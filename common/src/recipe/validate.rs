@@ -15,8 +15,7 @@ fn bounds(key: &str) -> Option<[f64; 2]> {
     Some(match key {
         "epochs" | "run.evaluate_every" | "run.keep_checkpoints" => [1.0, 1e6],
         "steps" => [1.0, 1e9],
-        // oneDNN's AVX2 convolutions write vectors of eight channels, past the end of narrower weights.
-        "channels" => [8.0, 1024.0],
+        "channels" => [1.0, 1024.0],
         "hidden_dim" | "low_dim" | "world" => [1.0, 65_536.0],
         "pixels" => [8.0, 4096.0],
         "threads_per_device" | "run.loader_threads" | "run.loader_ahead" => [1.0, 1024.0],

@@ -74,9 +74,9 @@ const AT_FIRST: &[Case] = &[
         &["a-file: there is no host in it"],
     ),
     case(
-        "m2t recipe tiny.toml --set channels=4",
+        "m2t recipe tiny.toml --set channels=0",
         2,
-        &["channels = 4 must lie between 8 and 1024"],
+        &["channels = 0 must lie between 1 and 1024"],
     ),
     case(
         "m2t recipe tiny.toml --set augment.mean=[0.5,0.4,0.3]",

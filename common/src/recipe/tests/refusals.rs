@@ -107,7 +107,7 @@ fn impossible_values_are_refused_with_the_bounds() {
          | batch=8 | --set batch=8: | batch = 8 & BatchNorm groups of 1 for world = 8 & 16
          | batch=4 | --set batch=4: | batch = 4 & groups of 0 & 16
          | world=0 | --set world=0: | world = 0 & between 1 and
-         | channels=7 | --set channels=7: | channels = 7 & between 8 and 1024
+         | channels=0 | --set channels=0: | channels = 0 & between 1 and 1024
          | lr256=nan | --set lr256=nan: | lr256 = nan & between 0 and
          | lr256=-0.1 | --set lr256=-0.1: | lr256 = -0.1 & between 0 and
          | lr256=inf | --set lr256=inf: | lr256 = inf & between 0 and

@@ -7,9 +7,18 @@ use std::sync::LazyLock;
 
 use tch::{Kind, Tensor};
 
+static HAS_AVX512: LazyLock<bool> =
+    LazyLock::new(|| m2t_torch::facts::libtorch().instruction_set == "AVX512");
+
 pub(super) fn conv2d(x: &Tensor, weight: &Tensor, stride: i64, padding: i64) -> Tensor {
-    let (input, weight, bias) = (operand(x), operand(weight), None::<Tensor>);
-    let y = input.conv2d(&weight, bias, [stride; 2], [padding; 2], [1, 1], 1);
+    let mut input = operand(x);
+    let mut weight = operand(weight);
+    if let n_missing @ 1.. = n_missing_channels(&weight, stride) {
+        let after_channels = [0, 0, 0, 0, 0, n_missing];
+        input = input.constant_pad_nd(after_channels);
+        weight = weight.constant_pad_nd(after_channels);
+    }
+    let y = input.conv2d(&weight, None::<Tensor>, [stride; 2], [padding; 2], [1, 1], 1);
     y.to_kind(x.kind())
 }
 
@@ -19,9 +28,22 @@ pub(super) fn linear(x: &Tensor, weight: &Tensor, bias: &Tensor) -> Tensor {
         .to_kind(x.kind())
 }
 
+/// Returns how many input channels of zeros a convolution needs. They change no sum.
+///
+/// For the gradient of a strided 1×1 weight, oneDNN writes whole vectors of channels into a buffer that only holds
+/// the real ones (<https://github.com/uxlfoundation/oneDNN/issues/6035>). It does not compute in float64.
+fn n_missing_channels(weight: &Tensor, stride: i64) -> i64 {
+    let is_onednn = !weight.device().is_cuda() && weight.kind() != Kind::Double;
+    let n_lanes = if *HAS_AVX512 { 16 } else { 8 };
+    match weight.size()[..] {
+        [_, n_channels, 1, 1] if stride > 1 && is_onednn && weight.requires_grad() => {
+            (n_lanes - n_channels).max(0)
+        }
+        _ => 0,
+    }
+}
+
 fn operand(x: &Tensor) -> Tensor {
-    static HAS_AVX512: LazyLock<bool> =
-        LazyLock::new(|| m2t_torch::facts::libtorch().instruction_set == "AVX512");
     if x.kind() == Kind::BFloat16 && !x.device().is_cuda() && !*HAS_AVX512 {
         x.to_kind(Kind::Float)
     } else {
@@ -35,6 +57,24 @@ mod tests {
     use tch::Device;
 
     use super::*;
+
+    #[test]
+    fn narrow_strided_convolutions_have_the_gradients_of_float64() {
+        for n_channels in [1, 2, 4, 7, 8, 12] {
+            let random = |size| Tensor::randn(size, (Kind::Float, Device::Cpu)).permute([0, 3, 1, 2]);
+            let x = random([16, 64, 64, n_channels]);
+            let weight = random([2 * n_channels, 1, 1, n_channels]);
+            let [single, double] = [Kind::Float, Kind::Double].map(|kind| {
+                let leaves = [&x, &weight].map(|leaf| leaf.to_kind(kind).detach().set_requires_grad(true));
+                conv2d(&leaves[0], &leaves[1], 2, 0).square().sum(kind).backward();
+                leaves.map(|leaf| leaf.grad().to_kind(Kind::Double))
+            });
+            for (single, double) in single.iter().zip(&double) {
+                let error = ((single - double).norm() / double.norm()).double_value(&[]);
+                assert!(error < 1e-4, "{n_channels} channels: {error}");
+            }
+        }
+    }
 
     #[test]
     fn bfloat16_reaches_onednn_on_every_processor() {
