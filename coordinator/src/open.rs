@@ -187,6 +187,9 @@ fn recipe(args: &Args) -> anyhow::Result<ResolvedRecipe> {
     let experiment = args.experiment.as_deref().unwrap_or_default();
     let read = |path: &Path| std::fs::read_to_string(path);
     let resolved = load(experiment, &args.set, args.world, read);
+    if let Some(assumption) = m2t_common::recipe::presets::assumption(experiment, args.world) {
+        tracing::info!("{assumption}");
+    }
     Ok(resolved.map_err(|e| usage!("{e}"))?)
 }
 

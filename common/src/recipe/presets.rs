@@ -85,26 +85,49 @@ pub fn published(path: &str) -> Vec<String> {
 }
 
 /// Replaces the path of a published experiment file by its preset, and returns any other name as it is. If the
-/// file was published with several numbers of devices, `n_devices` decides.
+/// file was published with several numbers of devices, `n_devices` decides. Without one, the file means the largest
+/// of its runs, after which its folder is named, and [`assumption`] has a sentence for the user.
 pub fn choose(named: &str, n_devices: Option<u32>) -> Result<String, RecipeError> {
     let presets = published(named);
-    let fits = |preset: &&String| presets.len() == 1 || (n_devices.is_some() && n_ranks(preset) == n_devices);
-    if presets.is_empty() {
+    let Some(largest) = presets.last() else {
         return Ok(named.to_owned());
-    }
-    if let Some(preset) = presets.iter().find(fits) {
+    };
+    let (Some(n), 2..) = (n_devices, presets.len()) else {
+        return Ok(largest.clone());
+    };
+    if let Some(preset) = presets.iter().find(|preset| n_ranks(preset) == Some(n)) {
         return Ok(preset.clone());
     }
     let devices = |preset: &String| format!("{} devices (preset {preset})", n_ranks(preset).unwrap_or(0));
     let published = presets.iter().map(devices).join(" and with ");
-    let here = match n_devices {
-        Some(1) => "there is 1 device here".to_owned(),
-        Some(n) => format!("there are {n} devices here"),
-        None => "the number of devices here is unknown".to_owned(),
+    let here = match n {
+        1 => "there is 1 device here".to_owned(),
+        n => format!("there are {n} devices here"),
     };
     Err(RecipeError::Argument(format!(
         "{named} was published with {published}, but {here}; name one of these presets instead: each runs on any number of devices, with equal results"
     )))
+}
+
+/// Returns `n` if one of the runs of a published file has so many ranks. For numbers that may choose among the runs,
+/// but are no reason to refuse the file: `--world`, and the GPUs that a machine happens to have.
+pub fn if_published(named: &str, n: Option<u32>) -> Option<u32> {
+    n.filter(|&n| published(named).iter().any(|preset| n_ranks(preset) == Some(n)))
+}
+
+/// Says which run a file of several runs is taken for, if `n_devices` does not decide it.
+pub fn assumption(named: &str, n_devices: Option<u32>) -> Option<String> {
+    let presets = published(named);
+    let (largest, others) = presets.split_last()?;
+    if others.is_empty() || if_published(named, n_devices).is_some() {
+        return None;
+    }
+    let described = |preset: &String| format!("{preset} ({} ranks)", n_ranks(preset).unwrap_or(0));
+    Some(format!(
+        "{named} is taken for the preset {}; for {}, name that preset instead",
+        described(largest),
+        others.iter().map(described).join(" or ")
+    ))
 }
 
 fn n_ranks(preset: &str) -> Option<u32> {

@@ -118,7 +118,7 @@ pub fn load(
 ) -> Result<ResolvedRecipe, RecipeError> {
     let path = Path::new(named);
     if path.extension().is_none_or(|extension| extension != "toml") {
-        let name = presets::choose(named, world)?;
+        let name = presets::choose(named, presets::if_published(named, world))?;
         return resolve_with_origins(RecipeSource::Preset(&name), sets, world);
     }
     let toml = read(path).map_err(|source| RecipeError::Unreadable {

@@ -134,7 +134,6 @@ fn machines_and_devices_choose_the_recipe() {
             2,
             &["32x_v100_100e", "128x_2080ti_100e", "16 devices"],
         ),
-        (recipe("", ""), 2, &["32x_v100_100e", "128x_2080ti_100e"]),
     ] {
         let case = Case {
             command: command.leak(),

@@ -80,6 +80,7 @@ fn examine(options: &DoctorOptions) -> Result<Vec<Finding>, UsageError> {
     let experiment = options.experiment.as_deref().unwrap_or(USUAL_EXPERIMENT);
     let loaded = load(experiment, &options.set, options.world, crate::recipe::read);
     let recipe = loaded.map_err(UsageError::of)?.recipe;
+    crate::recipe::tell_assumption(experiment, options.world);
     let wanted = &Requirements {
         devices: options.devices.clone(),
         estimate: Estimate::of(&recipe),

@@ -87,8 +87,20 @@ pub fn run(options: &RecipeOptions, out: &mut impl Write) -> anyhow::Result<Exit
 fn choose(name: &str, options: &RecipeOptions) -> Result<ResolvedRecipe, UsageError> {
     let position = MachinePosition::of_environment()?;
     let n_devices = options.devices.as_ref().map(|here| position.n_devices(here));
-    let name = presets::choose(name, options.world.or(n_devices)).map_err(|error| usage!("{error}"))?;
-    find(&name, &options.set, options.world)
+    let deciding = match options.world {
+        Some(_) => presets::if_published(name, options.world),
+        None => n_devices,
+    };
+    let preset = presets::choose(name, deciding).map_err(|error| usage!("{error}"))?;
+    tell_assumption(name, deciding);
+    find(&preset, &options.set, options.world)
+}
+
+/// Says on standard error which run a published file is taken for, if `n_devices` leaves that open.
+pub(crate) fn tell_assumption(name: &str, n_devices: Option<u32>) {
+    if let Some(assumption) = presets::assumption(name, n_devices) {
+        m2t_program::log::write_stderr(&format!("m2t: {assumption}"));
+    }
 }
 
 /// Loads a recipe by name, from an experiment file, or from the output folder of a run.
@@ -207,6 +219,9 @@ fn rounded(number: f64) -> String {
 
 fn diff(names: [&str; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let (one, other) = (find(names[0], &[], None)?, find(names[1], &[], None)?);
+    for name in names {
+        tell_assumption(name, None);
+    }
     // The keys that differ, in the order of the defaults.
     let is_shared = |key: &String| one.entries.iter().any(|entry| entry.key == *key);
     let added = other.entries.iter().filter(|entry| !is_shared(&entry.key));

@@ -26,7 +26,7 @@ use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, SECURITY};
 use m2t_worker::gpus;
 
 use super::launch::{LaunchPlan, Program, RunArgs};
-use super::recipe::read;
+use super::recipe::{read, tell_assumption};
 use super::sibling_program;
 use extension::RunExtension;
 pub(super) use position::MachinePosition;
@@ -144,9 +144,16 @@ pub fn published_spelling(argument: OsString) -> OsString {
 pub fn train(options: &TrainOptions) -> anyhow::Result<ExitCode> {
     let trainer = sibling_program("m2t-trainer")?;
     let mut options = options.clone();
-    let usual = || gpus::default_devices(&trainer);
-    options.shared.devices.get_or_insert_with(usual);
-    match options.role(MachinePosition::of_environment()?)? {
+    let position = MachinePosition::of_environment()?;
+    if options.shared.devices.is_none() {
+        options.shared.devices = Some(gpus::default_devices(&trainer));
+        // Only devices that the user names are a reason to refuse a published file.
+        let n_devices = position.n_devices(options.devices());
+        options.settle_experiment(options.shared.run.world.unwrap_or(n_devices))?;
+    } else if let Some(world) = options.shared.run.world {
+        options.settle_experiment(world)?;
+    }
+    match options.role(position)? {
         MachineRole::Lead { plan, access, recipe } => {
             data::check(&options.shared.data, &recipe, &options.output(&recipe.name)?)?;
             // The daemon checks the devices too, but only after the coordinator has started.
@@ -261,6 +268,14 @@ impl TrainOptions {
         let n_devices = position.n_devices(self.devices());
         let n_ranks = self.shared.run.world.unwrap_or(n_devices);
         presets::choose(&self.experiment, Some(n_ranks)).map_err(|error| usage!("{error}"))
+    }
+
+    /// Replaces a published file by its run of `n_ranks` ranks or, if it has none, by its largest run.
+    fn settle_experiment(&mut self, n_ranks: u32) -> Result<(), UsageError> {
+        let deciding = presets::if_published(&self.experiment, Some(n_ranks));
+        tell_assumption(&self.experiment, deciding);
+        self.experiment = presets::choose(&self.experiment, deciding).map_err(UsageError::of)?;
+        Ok(())
     }
 
     /// Returns the recipe as the coordinator resolves it, with the rules of a run that has begun.

@@ -151,11 +151,7 @@ fn every_published_experiment_file_is_a_preset() {
 #[test]
 fn a_file_that_was_published_for_two_clusters_names_both_on_any_other() {
     let file = "exps/exp_128_2080ti/momentum2_teacher_200e_4096batch_16mm_exp.py";
-    for (n_devices, found) in [
-        (None, "unknown"),
-        (Some(1), "there is 1"),
-        (Some(64), "there are 64"),
-    ] {
+    for (n_devices, found) in [(Some(1), "there is 1"), (Some(64), "there are 64")] {
         let said = presets::choose(file, n_devices).unwrap_err().to_string();
         for words in [
             file,
