@@ -3,17 +3,19 @@
 //! It therefore works on several machines, survives failures and can be resumed. This module sets the recipe
 //! keys that depend on the encoder and on the data.
 
+mod folder;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 use m2t_common::evaluation::Method;
 use m2t_common::manifest::{MANIFEST_FILE, Manifest};
-use m2t_common::{Recipe, Step, UsageError, refuse, usage};
+use m2t_common::{UsageError, refuse, usage};
 use m2t_data::held_out::HeldOutError;
 use m2t_data::{Cache, Index, held_out};
+use m2t_run_files::Warnings;
 use m2t_run_files::checkpoints::CheckpointFolder;
-use m2t_run_files::{Warnings, account};
 use serde_json::json;
 
 use super::{SharedTrainOptions, TrainOptions, output, train};
@@ -102,28 +104,12 @@ pub fn eval(options: &EvalOptions, out: &mut impl std::io::Write) -> anyhow::Res
     };
     let training = options.training(&encoder)?;
     let folder = output(training.shared.experiment_name.as_deref().unwrap_or_default())?;
-    refuse_another_evaluation(&folder, &training.recipe(&training.experiment)?)?;
+    folder::refuse_another_evaluation(&folder, &training.recipe(&training.experiment)?)?;
     let code = train(&training)?;
     if code == ExitCode::SUCCESS {
         write!(out, "{}", accuracy_summary(&folder).unwrap_or_default())?;
     }
     Ok(code)
-}
-
-/// Refuses a folder with results of another encoder or of other images.
-fn refuse_another_evaluation(folder: &Path, recipe: &Recipe) -> Result<(), UsageError> {
-    let mut warnings = Warnings::default();
-    let is_begun = account(folder, &mut warnings).is_some_and(|account| account.ledger.end() > Step(0));
-    let before = m2t_run_files::recipe(folder, &mut warnings).and_then(|record| record.recipe);
-    let other = match before.filter(|_| is_begun) {
-        Some(before) if before.training.linear != recipe.training.linear => "of another state of the encoder",
-        Some(before) if before.run.evaluate_on != recipe.run.evaluate_on => "on other held-out images",
-        _ => return Ok(()),
-    };
-    Err(usage!(
-        "{} holds an evaluation {other}; give this one a name of its own: m2t eval RUN --experiment-name NAME",
-        folder.display()
-    ))
 }
 
 struct EncoderCheckpoint {
@@ -189,9 +175,20 @@ impl EvalOptions {
             // A checkpoint that was copied out of its run is named after its recipe.
             let run = run_name(&encoder.folder).unwrap_or(&encoder.manifest.recipe.name);
             let name = format!("{run}-{}-{}", recipe.name, value_name(&self.side));
-            options.shared.experiment_name = Some(name);
+            let former = self.former_name(encoder);
+            options.shared.experiment_name = Some(folder::choose_name(name, former, &recipe));
         }
         Ok(options)
+    }
+
+    /// Returns the name that the first release gave the evaluation: after the encoder's recipe and `--head`.
+    fn former_name(&self, encoder: &EncoderCheckpoint) -> String {
+        let recipe = &encoder.manifest.recipe.name;
+        format!(
+            "{recipe}-linear_{}-{}",
+            value_name(&self.head),
+            value_name(&self.side)
+        )
     }
 
     /// Returns the recipe keys that depend on the encoder, the data and the options.
