@@ -113,6 +113,7 @@ it as SVG or PNG. The page needs JavaScript.
 Examples:
   m2t report outputs/demo
   m2t report outputs/sgd outputs/lars --to compared.html
+  m2t report outputs/demo --plots plots
 
 Exit codes: 0 success; 1 failure; 2 a folder holds no run, or the options are
 invalid.";

@@ -8,6 +8,7 @@ mod feature_map;
 mod features;
 mod page;
 mod pca;
+mod plots;
 mod run;
 mod thumbnail;
 
@@ -48,6 +49,9 @@ pub struct ReportOptions {
     /// File that m2t features wrote for this run, instead of computing the features
     #[arg(long, value_name = "FILE")]
     features: Option<PathBuf>,
+    /// Also write each plot to this folder as an SVG file, such as loss.svg; replaces files of these names
+    #[arg(long, value_name = "DIR")]
+    plots: Option<PathBuf>,
 }
 
 pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
@@ -63,12 +67,24 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
     if head_of_replaced("--to", &options.to)?.is_some_and(|head| !head.contains(page::GENERATOR)) {
         refuse!("--to {to} exists and is not a report; name another file, or delete it");
     }
+    if let Some(plots) = &options.plots
+        && plots.ancestors().any(|place| place.exists() && !place.is_dir())
+    {
+        refuse!(
+            "--plots {} is a file, or lies below one; name a folder",
+            plots.display()
+        );
+    }
     let named = options.runs.iter().zip(m2t_run_files::names(&options.runs));
     let runs: Vec<_> = named
         .map(|(run, name)| RunReport::read(run, name))
         .try_collect()?;
     let views = runs.iter().map(|run| feature_map::view(run, options));
     let views: Vec<_> = views.flatten_ok().try_collect()?;
+    if let Some(folder) = &options.plots {
+        let n_plots = m2t_common::counted(plots::write(folder, &runs, &views)?, "plot");
+        writeln!(out, "wrote {n_plots} to {}, as SVG", folder.display())?;
+    }
     let page = page::page(&runs, &views);
     replace(&options.to, page.as_bytes()).with_context(|| format!("could not write {to}"))?;
     writeln!(out, "wrote {to}, {} kB", page.len().div_ceil(1000))?;

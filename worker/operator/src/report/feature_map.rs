@@ -21,8 +21,21 @@ const MAX_IMAGES: u64 = 200_000;
 const QUERIES: usize = 8;
 const NEIGHBOURS: usize = 5;
 
+#[derive(serde::Serialize)]
+pub(super) struct FeatureView {
+    /// Name of the run.
+    pub(super) name: String,
+    pub(super) points: Vec<(f64, f64)>,
+    /// Share of the variance along each axis, 0 to 1.
+    pub(super) shares: [f64; 2],
+    /// Index in `classes` of each point.
+    pub(super) labels: Vec<usize>,
+    pub(super) classes: Vec<String>,
+    examples: Vec<Value>,
+}
+
 /// Returns the view of a run, if the options ask for one. Refuses features that do not match the images.
-pub(super) fn view(run: &RunReport, options: &ReportOptions) -> anyhow::Result<Option<Value>> {
+pub(super) fn view(run: &RunReport, options: &ReportOptions) -> anyhow::Result<Option<FeatureView>> {
     let data = options.data.as_deref();
     let features = match (&options.features, data) {
         (Some(file), _) => FeatureTable::read(file)?,
@@ -32,14 +45,14 @@ pub(super) fn view(run: &RunReport, options: &ReportOptions) -> anyhow::Result<O
     let examples = data.map_or(Ok(Vec::new()), |data| examples(&features, data))?;
     let images = features.spread(MAX_DOTS);
     let plane = pca::plane(&features, &images);
-    Ok(Some(json!({
-        "name": run.name,
-        "points": plane.points,
-        "shares": plane.shares,
-        "labels": images.iter().map(|&image| features.labels[image]).collect::<Value>(),
-        "classes": features.classes,
-        "examples": examples,
-    })))
+    Ok(Some(FeatureView {
+        name: run.name.clone(),
+        points: plane.points,
+        shares: plane.shares,
+        labels: images.iter().map(|&image| features.labels[image]).collect(),
+        classes: features.classes,
+        examples,
+    }))
 }
 
 fn computed(folder: &Path, data: &Path) -> anyhow::Result<FeatureTable> {

@@ -5,6 +5,7 @@ use m2t_run_files::{RecipeRecord, charts, kind};
 use serde_json::{Value, json};
 
 use super::facts;
+use super::feature_map::FeatureView;
 use super::run::RunReport;
 
 /// Marks a page as a report, which `m2t report` may replace.
@@ -16,7 +17,7 @@ const SCRIPTS: [&str; 4] = [
     include_str!("report.js"),
 ];
 
-pub(super) fn page(runs: &[RunReport], features: &[Value]) -> String {
+pub(super) fn page(runs: &[RunReport], features: &[FeatureView]) -> String {
     let with_recipe = runs
         .iter()
         .filter_map(|run| Some((&run.name, run.recipe.as_ref()?)));

@@ -16,7 +16,7 @@ const LAST_LOSSES: usize = 100;
 /// The start of a new generation after another one.
 #[derive(serde::Serialize)]
 pub(super) struct Regroup {
-    step: u64,
+    pub(super) step: u64,
     generation: u64,
     /// Why the previous generation ended.
     reason: String,

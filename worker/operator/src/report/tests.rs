@@ -118,6 +118,62 @@ fn several_runs_are_told_apart_and_their_recipes_compared() {
 }
 
 #[test]
+fn plots_are_written_as_svg_files() {
+    let root = tempfile::tempdir().unwrap();
+    let text = |name: &str| root.path().join(name).display().to_string();
+    made_run(&root.path().join("long"), 5000, "lr256=0.3");
+    made_run(&root.path().join("a<b>&c"), 40, "lr256=0.1");
+    let report = |plots: &str| {
+        call(&[
+            &text("long"),
+            &text("a<b>&c"),
+            "--to",
+            &text("page.html"),
+            "--plots",
+            plots,
+        ])
+    };
+    let said = report(&text("new/plots")).unwrap();
+    assert!(said.contains("wrote 8 plots"), "{said}");
+    let plot = |name: &str| fs::read_to_string(root.path().join(format!("new/plots/{name}.svg"))).unwrap();
+    for name in [
+        "loss",
+        "accuracy",
+        "learning_rate",
+        "parameter_momentum",
+        "statistics_momentum",
+        "gradient_norm",
+        "images_per_second",
+        "data_wait",
+    ] {
+        let svg = plot(name);
+        assert!(
+            svg.starts_with("<svg") && svg.contains("a&lt;b&gt;&amp;c"),
+            "{name}: {svg}"
+        );
+    }
+    // The short run has a point for each step, the long one for each bucket of eight. Both losses fall.
+    let loss = plot("loss");
+    let polylines = loss.lines().filter(|line| line.starts_with("<polyline"));
+    let heights = |line: &str| -> Vec<i32> {
+        let points = line.rsplit('"').nth(1).unwrap().split_whitespace();
+        points
+            .map(|point| point.split_once(',').unwrap().1.parse().unwrap())
+            .collect()
+    };
+    let curves: Vec<_> = polylines.map(heights).filter(|curve| curve.len() > 2).collect();
+    assert_eq!(curves.iter().map(Vec::len).collect_vec(), [625, 40]);
+    assert!(
+        curves
+            .iter()
+            .all(|curve| curve.is_sorted() && curve.first() < curve.last())
+    );
+    for below_file in ["page.html", "page.html/plots"] {
+        assert!(report(&text(below_file)).unwrap_err().is::<UsageError>());
+    }
+}
+
+#[test]
 fn damage_is_told_and_the_rest_is_shown() {
     let root = tempfile::tempdir().unwrap();
     let (folder, to) = (root.path().join("run"), root.path().join("page.html"));
@@ -149,7 +205,8 @@ fn a_run_that_has_only_begun_and_a_folder_that_is_no_run() {
         fs::remove_file(folder.join(file)).unwrap();
     }
     let (run_text, to) = (folder.to_str().unwrap(), to.to_str().unwrap());
-    call(&[run_text, "--to", to]).unwrap();
+    let said = call(&[run_text, "--to", to, "--plots", run_text]).unwrap();
+    assert!(said.contains("wrote 0 plots"), "{said}");
     assert_eq!(data(to)["runs"][0]["series"]["last"].to_string(), "[]");
     let refused = call(&[root.path().to_str().unwrap(), "--to", to]).unwrap_err();
     assert!(refused.is::<UsageError>(), "{refused}");
@@ -193,7 +250,22 @@ fn features_make_a_map_and_with_the_photographs_pictures_and_their_neighbours() 
     fs::write(root.path().join("f.safetensors"), bytes).unwrap();
     let (run_text, to, file) = (text("run"), text("page.html"), text("f.safetensors"));
 
-    call(&[&run_text, "--to", &to, "--features", &file]).unwrap();
+    call(&[
+        &run_text,
+        "--to",
+        &to,
+        "--features",
+        &file,
+        "--plots",
+        &text("plots"),
+    ])
+    .unwrap();
+    let map = fs::read_to_string(text("plots/features-run.svg")).unwrap();
+    assert_eq!(
+        map.matches("<circle").count(),
+        20 + classes.len(),
+        "the dots and their legend"
+    );
     let view = &data(&to)["features"][0];
     assert_eq!(view["points"].as_array().unwrap().len(), 20);
     assert_eq!(view["examples"].to_string(), "[]", "no picture without --data");

@@ -1,0 +1,124 @@
+//! The report's plots as files, for `--plots`. This module says what each plot shows, and `svg` draws it.
+
+mod svg;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use anyhow::Context;
+use itertools::{Itertools, izip};
+use m2t_common::Step;
+use m2t_run_files::kind;
+
+use super::feature_map::FeatureView;
+use super::{RunReport, replace};
+use svg::{Curve, Plot, Style};
+
+/// Name in `metrics.jsonl` and of the file, title, and factor of the values.
+const QUANTITIES: [(&str, &str, f64); 7] = [
+    ("loss", "Loss", 1.0),
+    ("learning_rate", "Learning rate", 1.0),
+    ("gradient_norm", "Gradient norm", 1.0),
+    ("parameter_momentum", "Momentum of teacher parameters", 1.0),
+    ("statistics_momentum", "Momentum of teacher statistics", 1.0),
+    ("images_per_second", "Images per second", 1.0),
+    ("data_wait", "Waiting for data, % of a step", 100.0),
+];
+
+/// Writes the plots that have something to show, and returns their number.
+pub(super) fn write(folder: &Path, runs: &[RunReport], views: &[FeatureView]) -> anyhow::Result<u64> {
+    std::fs::create_dir_all(folder).with_context(|| format!("could not create {}", folder.display()))?;
+    let mut plots = vec![(
+        "accuracy".to_owned(),
+        over_steps("Top-1 accuracy, %", accuracies(runs), runs),
+    )];
+    for (name, title, factor) in QUANTITIES {
+        let curves = runs.iter().map(|run| quantity(run, name, factor)).collect();
+        plots.push((name.to_owned(), over_steps(title, curves, runs)));
+    }
+    for view in views {
+        plots.push((format!("features-{}", view.name.replace('/', "-")), map(view)));
+    }
+    plots.retain(|(_, plot)| plot.curves.iter().any(|curve| !curve.points.is_empty()));
+    for (name, plot) in &plots {
+        let path = folder.join(format!("{name}.svg"));
+        let drawing = svg::draw(plot).with_context(|| format!("could not draw {}", path.display()))?;
+        replace(&path, drawing.as_bytes()).with_context(|| format!("could not write {}", path.display()))?;
+    }
+    Ok(plots.len() as u64)
+}
+
+fn over_steps(title: &str, curves: Vec<Curve>, runs: &[RunReport]) -> Plot {
+    let regroups = runs.iter().flat_map(|run| &run.regroups);
+    Plot {
+        title: title.to_owned(),
+        x_title: "step".to_owned(),
+        curves,
+        marks: regroups.map(|regroup| regroup.step as f64).collect(),
+    }
+}
+
+/// Returns the means of a quantity's buckets, with a band between their extremes.
+fn quantity(run: &RunReport, name: &str, factor: f64) -> Curve {
+    let series = run.series.columns(Step(0));
+    let column = |prefix: &str| {
+        let values = series
+            .values
+            .get(&format!("{prefix}{name}"))
+            .into_iter()
+            .flatten();
+        let points =
+            izip!(&series.last, values).map(|(&step, &value)| (step as f64, factor * f64::from(value)));
+        points.filter(|(_, value)| value.is_finite()).collect_vec()
+    };
+    let mut band = Vec::new();
+    if series.stride > 1 {
+        band.extend(column("lowest_"));
+        band.extend(column("highest_").into_iter().rev());
+    }
+    Curve {
+        name: run.name.clone(),
+        style: Style::Line,
+        points: column(""),
+        band,
+    }
+}
+
+/// Returns a curve for each method and encoder of each run.
+fn accuracies(runs: &[RunReport]) -> Vec<Curve> {
+    let mut curves = Vec::new();
+    for run in runs {
+        let kinds: BTreeSet<String> = run.evaluations.iter().map(kind).collect();
+        for own in kinds {
+            let lines = run.evaluations.iter().filter(|line| kind(line) == own);
+            curves.push(Curve {
+                name: format!("{}: {own}", run.name),
+                style: Style::LineWithDots,
+                points: lines
+                    .map(|line| (line.step.0 as f64, 100.0 * line.top1))
+                    .collect(),
+                band: Vec::new(),
+            });
+        }
+    }
+    curves
+}
+
+fn map(view: &FeatureView) -> Plot {
+    let class = |(label, name): (usize, &String)| {
+        let own = izip!(&view.points, &view.labels).filter(|&(_, &other)| other == label);
+        Curve {
+            name: name.clone(),
+            style: Style::Dots,
+            points: own.map(|(&point, _)| point).collect(),
+            band: Vec::new(),
+        }
+    };
+    let [first, second] = view.shares.map(|share| 100.0 * share);
+    Plot {
+        title: format!("Features of {}", view.name),
+        x_title: format!("first two principal components, with {first:.0} % + {second:.0} % of the variance"),
+        curves: view.classes.iter().enumerate().map(class).collect(),
+        marks: Vec::new(),
+    }
+}
