@@ -5,6 +5,9 @@
 //! when the rendezvous is known. [`ToTrainer::Quiesce`] ends the generation, and the trainer waits for the
 //! next start. It drops lines of any other generation, and exits when the connection closes.
 //!
+//! Daemon and trainer must be of one release. The daemon names its [`VERSION`] on the command line of every trainer,
+//! because an upgrade may replace the trainer's program under a running daemon.
+//!
 //! `m2t-trainer run FILE` reads the same `Start` from a file and trains without a daemon.
 
 use std::net::IpAddr;
@@ -20,6 +23,31 @@ use crate::report::{DeviceEvent, Rendezvous};
 
 /// Longest line in bytes. A recipe with a placement of 1,024 devices is much shorter.
 pub const MAX_LINE: usize = 4 << 20;
+
+/// Version of the programs that are built from these sources.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// Version of the daemons that do not name theirs.
+pub const UNVERSIONED: &str = "0.1.0";
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "m2t-trainer is version {trainer} and its daemon is version {daemon}; install both from one release, and start m2t-worker again"
+)]
+pub struct VersionMismatch {
+    daemon: String,
+    trainer: String,
+}
+
+/// Fails unless a daemon and a trainer of these versions can work together.
+pub fn check_versions(daemon: &str, trainer: &str) -> Result<(), VersionMismatch> {
+    if daemon == trainer {
+        return Ok(());
+    }
+    Err(VersionMismatch {
+        daemon: daemon.to_owned(),
+        trainer: trainer.to_owned(),
+    })
+}
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case")]

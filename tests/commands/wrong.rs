@@ -316,7 +316,14 @@ const TRAINER: &[Row] = &[
     ("m2t-trainer run", 2, &["--link"]),
     ("m2t-trainer run missing.json", 1, &["missing.json"]),
     ("m2t-trainer run broken.toml", 1, &["broken.toml"]),
-    ("m2t-trainer run --link nowhere.socket", 1, &["nowhere.socket"]),
+    (
+        concat!(
+            "m2t-trainer run --link nowhere.socket --daemon-version ",
+            env!("CARGO_PKG_VERSION")
+        ),
+        1,
+        &["nowhere.socket"],
+    ),
 ];
 
 fn desk() -> CommandFixture {

@@ -195,6 +195,23 @@ async fn a_daemon_of_another_version_is_refused_and_told_what_to_do() {
     assert_eq!(other.next().await, None);
 }
 
+/// A field that later daemons must send would turn this refusal into a complaint about a malformed message.
+#[tokio::test]
+async fn the_hello_of_the_first_daemons_is_answered_with_both_versions() {
+    // Machine, version, instance, one device and address.
+    const HELLO: &[u8] =
+        b"\x0a\x25\x0a\x01a\x12\x050.1.0\x19\x01\0\0\0\0\0\0\0\x22\x05\x12\x03cpu\x2a\x09127.0.0.1";
+    let (_folder, output) = folder();
+    let running = start(&output).await;
+    let mut old = Daemon::attach_with(&running, prost::Message::decode(HELLO).unwrap()).await;
+    let Some(ToMachine::Refuse { reason }) = old.next().await else {
+        panic!("no refusal");
+    };
+    let ours = env!("CARGO_PKG_VERSION");
+    let expected = format!("this daemon is version 0.1.0 and the coordinator is version {ours};");
+    assert!(reason.starts_with(&expected), "{reason}");
+}
+
 #[tokio::test]
 async fn another_recipe_on_the_same_output_is_refused() {
     let (_folder, output) = folder();

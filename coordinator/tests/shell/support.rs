@@ -102,8 +102,6 @@ impl Daemon {
     }
 
     pub(crate) async fn attach_as(running: &Running, machine: &str, version: &str) -> Self {
-        let mut client = CoordinatorClient::connect(running.address.clone()).await.unwrap();
-        let (say, messages) = mpsc::channel(64);
         let hello = FromMachine::Hello(Hello {
             instruction_set: "AMD AVX2".into(),
             machine: machine.parse().unwrap(),
@@ -117,7 +115,13 @@ impl Daemon {
             probe_port: 7,
             trainers: BTreeMap::new(),
         });
-        say.send(hello.into()).await.unwrap();
+        Self::attach_with(running, hello.into()).await
+    }
+
+    pub(crate) async fn attach_with(running: &Running, hello: wire::FromMachine) -> Self {
+        let mut client = CoordinatorClient::connect(running.address.clone()).await.unwrap();
+        let (say, messages) = mpsc::channel(64);
+        say.send(hello).await.unwrap();
         let hear = client
             .attach(ReceiverStream::new(messages))
             .await

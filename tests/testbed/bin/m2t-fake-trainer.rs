@@ -17,6 +17,9 @@ enum Command {
     Run {
         #[arg(long)]
         link: PathBuf,
+        /// Version of the daemon; ignored
+        #[arg(long)]
+        daemon_version: Option<String>,
         /// GPU of the device; only printed
         #[arg(long)]
         gpu: Option<GpuName>,
@@ -28,7 +31,7 @@ enum Command {
 #[expect(clippy::print_stdout, reason = "printing the GPUs is what the command is for")]
 fn main() -> ExitCode {
     let done = match Cli::parse().command {
-        Command::Run { link, gpu } => {
+        Command::Run { link, gpu, .. } => {
             if let Some(gpu) = gpu {
                 eprintln!("this would be GPU {gpu}");
             }

@@ -5,6 +5,7 @@
 //! kernel to kill it when the daemon dies; dropping its handle here kills it as well.
 
 mod command;
+mod version;
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -110,6 +111,7 @@ impl Trainers {
         let (signals, signalled) = mpsc::unbounded_channel();
         let trainer = TrainerTask {
             key,
+            program: self.program.clone(),
             socket,
             outgoing: Some(outgoing),
             signalled,
@@ -149,6 +151,7 @@ impl Trainers {
 
 struct TrainerTask {
     key: TrainerKey,
+    program: PathBuf,
     socket: PathBuf,
     /// `None` once the trainer has connected.
     outgoing: Option<mpsc::UnboundedReceiver<ToTrainer>>,
@@ -187,7 +190,11 @@ impl TrainerTask {
         let last_words = last_words.lock().map(|words| words.clone()).unwrap_or_default();
         let by_itself = status.as_ref().is_ok_and(|status| status.code().is_some());
         let (kind, how) = if by_itself && self.outgoing.is_some() {
-            (ExitKind::NotStarted, describe_start(device, &last_words))
+            let how = match version::check(&self.program).await {
+                Ok(()) => describe_start(device, &last_words),
+                Err(mismatch) => format!("{} cannot train here: {mismatch}", self.program.display()),
+            };
+            (ExitKind::NotStarted, how)
         } else {
             (exit_kind(&status), describe(device, status, &last_words))
         };

@@ -13,7 +13,7 @@ use m2t_common::Generation;
 use m2t_common::evaluation::KnnSettings;
 use m2t_common::gpu::GpuName;
 use m2t_common::torch_message::plain_message;
-use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_common::trainer_protocol::{GenerationConfig, UNVERSIONED, VERSION, VersionMismatch, check_versions};
 use m2t_program::log::{Audience, LogOptions, Messages, Results};
 use m2t_torch::cuda::{CudaError, catch_failure};
 use m2t_trainer::check_gpu::check_gpu;
@@ -68,6 +68,9 @@ enum Command {
         /// Unix socket of the daemon
         #[arg(long, conflicts_with = "start", required_unless_present = "start")]
         link: Option<PathBuf>,
+        /// Version of the daemon, which must be that of this trainer
+        #[arg(long, value_name = "VERSION", requires = "link")]
+        daemon_version: Option<String>,
         /// JSON file with the configuration that a daemon would send: placement, recipe, paths
         start: Option<PathBuf>,
         /// Train on this GPU instead of the CPU; a number or UUID
@@ -149,7 +152,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             m2t_program::log::log_exit_reason(PROGRAM, &format!("{error:#}"));
-            if is_typed && InputError::mark(error).is::<InputError>() {
+            if error.is::<VersionMismatch>() || is_typed && InputError::mark(error).is::<InputError>() {
                 return ExitCode::from(2);
             }
             ExitCode::FAILURE
@@ -167,8 +170,16 @@ fn positive(text: &str) -> Result<f64, &'static str> {
 
 fn run(command: Command) -> anyhow::Result<()> {
     match command {
-        Command::Run { link, start, gpu } => match link {
-            Some(socket) => under_a_daemon(&socket, gpu.as_ref()),
+        Command::Run {
+            link,
+            daemon_version,
+            start,
+            gpu,
+        } => match link {
+            Some(socket) => {
+                check_versions(daemon_version.as_deref().unwrap_or(UNVERSIONED), VERSION)?;
+                under_a_daemon(&socket, gpu.as_ref())
+            }
             None => by_hand(&start.unwrap_or_default(), gpu.as_ref()),
         },
         Command::Gpus { names } => print_json(&hardware::gpus(&names)?),

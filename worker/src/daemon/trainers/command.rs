@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use m2t_common::GpuName;
+use m2t_common::trainer_protocol::VERSION;
 use tokio::process::Command;
 
 /// Beginnings of variables that change how libtorch and its libraries compute, and so the bits of the result. Trainers
@@ -67,6 +68,7 @@ pub(super) fn command(
         .arg("run")
         .arg("--link")
         .arg(socket)
+        .args(["--daemon-version", VERSION])
         .args(gpu.iter().flat_map(|gpu| ["--gpu".to_owned(), gpu.to_string()]))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -29,10 +29,15 @@ fn trainers_are_started_with_nvls_off() {
 #[test]
 fn only_the_trainer_of_a_gpu_is_told_of_one() {
     let gpu = GpuName::Number(3);
-    for (gpu, expected) in [
-        (Some(&gpu), vec!["run", "--link", "link", "--gpu", "3"]),
-        (None, vec!["run", "--link", "link"]),
-    ] {
+    let usual = [
+        "run",
+        "--link",
+        "link",
+        "--daemon-version",
+        env!("CARGO_PKG_VERSION"),
+    ];
+    for (gpu, more) in [(Some(&gpu), &["--gpu", "3"][..]), (None, &[])] {
+        let expected = [&usual, more].concat();
         let command = command(Path::new("trainer"), Path::new("link"), gpu, None);
         assert_eq!(command.as_std().get_args().collect::<Vec<_>>(), expected);
     }

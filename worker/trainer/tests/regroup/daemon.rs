@@ -119,7 +119,7 @@ impl Device {
             .make_in(run.folder.path(), |path| UnixListener::bind(path))
             .unwrap();
         let process = Command::new(env!("CARGO_BIN_EXE_m2t-trainer"))
-            .args(["run", "--link"])
+            .args(["run", "--daemon-version", env!("CARGO_PKG_VERSION"), "--link"])
             .arg(socket.path())
             .spawn()
             .unwrap();
