@@ -45,3 +45,9 @@ fn the_example_lies_on_top_of_its_base() {
     assert_eq!((example.augment.hue, example.augment.contrast), (0.05, 0.4));
     assert_eq!(example.run.heartbeat_timeout.as_secs(), 10);
 }
+
+#[test]
+fn the_demo_file_is_the_run_of_the_demo() {
+    let preset = resolve(RecipeSource::Preset("demo"), &[], None).unwrap();
+    assert_eq!(meant("demo", &shipped()["demo"]), preset);
+}

@@ -1,6 +1,7 @@
 //! Writes checkpoints while training continues, and loads them into a state.
 
 mod load;
+pub mod measure;
 mod writer;
 
 use std::path::Path;

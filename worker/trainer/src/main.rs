@@ -120,6 +120,8 @@ enum Command {
     Doctor,
     /// Measure the training step on generated images; prints a line of JSON
     Measure(StepBenchOptions),
+    /// Measure writing and reading the checkpoint of a recipe, without training; prints a line of JSON
+    MeasureCheckpoint(checkpoint::measure::CheckpointBenchOptions),
     /// Write a checkpoint's encoder or whole state for PyTorch, torchvision and timm, with a model card
     #[command(after_long_help = export::LOADING)]
     Export(export::Export),
@@ -195,6 +197,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Probe { of, ridge } => print_json(&classify(&of, FeatureClassifier::Probe { ridge })?),
         Command::Doctor => print_json(&doctor::torch_info()),
         Command::Measure(options) => print_json(&measure(&options, announce)?),
+        Command::MeasureCheckpoint(options) => print_json(&checkpoint::measure::measure(&options)?),
         Command::Import(order) => {
             let imported = weights::import(&order)?;
             Ok(writeln!(Messages, "{}", imported.summary.join("\n"))?)
