@@ -4,7 +4,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod first_release;
 mod folder;
+mod handshake;
 mod names;
 mod stored;
 

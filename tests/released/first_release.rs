@@ -1,0 +1,111 @@
+//! What commit 29c85ad did and 0.1.0 did not, so that the stored files of 0.1.0 cannot show it.
+
+use std::fs;
+
+use serde_json::Value;
+
+use crate::folder::{EVAL, Folder, HERE_ONLY};
+use crate::stored::assert_continues;
+
+const STOPPED: &str = "outputs/finished-linear_byol-teacher";
+/// The evaluation was named after the encoder's recipe, `tiny`, and not after its folder.
+const FORMER: &str = "outputs/tiny-linear_byol-teacher";
+const FILE_OF_TWO_RUNS: &str = "exps/arxiv/exp_128_2080ti/momentum2_teacher_100e_4096batch_16mm_exp.py";
+
+#[test]
+fn an_evaluation_continues_under_its_former_name() {
+    let folder = Folder::of_oldest_release();
+    fs::rename(folder.path(STOPPED), folder.path(FORMER)).unwrap();
+    assert_continues(&folder, EVAL, "tiny-linear_byol-teacher", "finished-linear");
+    assert!(!folder.path(STOPPED).exists());
+}
+
+#[test]
+fn the_evaluation_of_another_encoder_under_the_former_name_is_left_alone() {
+    let folder = Folder::of_oldest_release();
+    fs::rename(folder.path(STOPPED), folder.path(FORMER)).unwrap();
+    fs::rename(folder.path("outputs/tiny"), folder.path("outputs/other")).unwrap();
+    let before = folder.read(&format!("{FORMER}/metrics.jsonl"));
+    let line = EVAL.replace("outputs/finished", "outputs/other");
+    folder.run(&format!("{line} --epochs 1 {HERE_ONLY}"));
+    assert_eq!(folder.read(&format!("{FORMER}/metrics.jsonl")), before);
+    assert_eq!(
+        folder.lines("outputs/other-linear_byol-teacher/metrics.jsonl")[0]["step"],
+        1
+    );
+}
+
+#[test]
+fn a_run_of_four_channels_trains_continues_and_is_read() {
+    let folder = Folder::of_oldest_release();
+    let train =
+        format!("m2t train -f tiny.toml --data data/train --expn narrow --set channels=4 {HERE_ONLY}");
+    folder.run(&format!("{train} --epochs 1"));
+    let n_steps = folder.lines("outputs/narrow/metrics.jsonl").len();
+    folder.run(&format!("{train} --epochs 2 --extend"));
+    assert_eq!(folder.lines("outputs/narrow/metrics.jsonl").len(), 2 * n_steps);
+    assert_eq!(folder.digest("narrow"), folder.manifest("narrow")["state_digest"]);
+    folder.run("m2t audit outputs/narrow");
+    folder.run("m2t export outputs/narrow --to narrow.pth");
+    folder.run("m2t import narrow.pth --to outputs/again");
+    assert_eq!(folder.manifest("again")["recipe"]["model"]["channels"], 4);
+    folder.run("m2t knn outputs/narrow --data data --k 3");
+}
+
+#[test]
+fn a_published_file_without_a_device_count_means_128_ranks() {
+    let folder = Folder::of_oldest_release();
+    let assumption = "is taken for the preset 128x_2080ti_100e (128 ranks); for 32x_v100_100e";
+    let said = folder.run(&format!("m2t recipe {FILE_OF_TWO_RUNS}"));
+    assert!(
+        said.contains("world = 128 ") && said.contains(assumption),
+        "{said}"
+    );
+    let said = folder.run(&format!("m2t recipe {FILE_OF_TWO_RUNS} --world 64"));
+    assert!(
+        said.contains("world = 64 ") && said.contains(assumption),
+        "{said}"
+    );
+    let said = folder.run(&format!("m2t recipe {FILE_OF_TWO_RUNS} --world 32"));
+    assert!(
+        said.contains("# 32x_v100_100e") && !said.contains("is taken for"),
+        "{said}"
+    );
+    let options = format!("{FILE_OF_TWO_RUNS} --data data/train --listen 127.0.0.1:0");
+    // The images are fewer than a batch.
+    let said = folder.exits(2, &format!("m2t train -f {options}"));
+    assert!(said.contains(assumption) && said.contains("4096"), "{said}");
+    let coordinator = folder.start(&format!("m2t-coordinator --experiment {options}"));
+    coordinator.wait_for_text(assumption);
+    coordinator.wait_for_text("listening on");
+    let recipe: Value = folder
+        .read("outputs/128x_2080ti_100e/recipe.json")
+        .parse()
+        .unwrap();
+    assert_eq!(recipe["training"]["world"], 128);
+}
+
+#[test]
+fn checkpoints_are_measured() {
+    let folder = Folder::empty();
+    let sets = "--set arch=resnet18 --set channels=8 --set hidden_dim=16";
+    let answer = folder.json(&format!(
+        "m2t-trainer measure-checkpoint measured --runs 2 {sets}"
+    ));
+    for field in ["save", "load", "stall", "copy"] {
+        let seconds: Vec<f64> = answer[field]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter_map(Value::as_f64)
+            .collect();
+        assert!(
+            seconds.len() == 2 && seconds.iter().all(|&one| one > 0.0),
+            "{answer}"
+        );
+    }
+    let state = folder
+        .path(answer["checkpoint"].as_str().unwrap())
+        .join("state.safetensors");
+    assert_eq!(answer["n_bytes"], fs::metadata(state).unwrap().len());
+}
