@@ -94,8 +94,8 @@ fn draw_chart(area: &DrawingArea<SVGBackend<'_>, Shift>, plot: &Plot) -> anyhow:
         .max_light_lines(0)
         .bold_line_style(BLACK.mix(0.08))
         .label_style((FONT, 16))
-        .x_label_formatter(&|&x| number(x))
-        .y_label_formatter(&|&y| number(y))
+        .x_label_formatter(&|&x| number(x, &across))
+        .y_label_formatter(&|&y| number(y, &up))
         .x_desc(&plot.x_title)
         .draw()?;
     let marks = plot.marks.iter().filter(|x| across.contains(x));
@@ -141,16 +141,32 @@ fn range(values: impl Iterator<Item = f64>) -> Range<f64> {
 }
 
 /// Writes a tick without the rounding errors of its computation.
-fn number(tick: f64) -> String {
+fn number(tick: f64, axis: &Range<f64>) -> String {
+    if tick.abs() < 1e-9 * (axis.end - axis.start) {
+        return "0".to_owned();
+    }
     let rounded: f64 = format!("{tick:.8e}").parse().unwrap_or(tick);
-    if rounded != 0.0 && !(1e-4..1e8).contains(&rounded.abs()) {
+    if !(1e-4..1e8).contains(&rounded.abs()) {
         return format!("{rounded:e}");
     }
-    // Adding 0 turns −0 into 0.
-    (rounded + 0.0).to_string()
+    rounded.to_string()
 }
 
 /// XML has no way to write most control characters.
 fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ticks_are_round() {
+        let ticks = [0.1 + 0.2, 0.3 - 0.1 - 0.2, 250_000.0, 3e-6];
+        assert_eq!(
+            ticks.map(|tick| number(tick, &(-1.0..1.0))),
+            ["0.3", "0", "250000", "3e-6"]
+        );
+    }
 }
