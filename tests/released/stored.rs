@@ -1,8 +1,8 @@
 //! What a release stored opens, and its stopped runs continue to the result of that release.
 //!
 //! Each stopped run has a twin that the release ran to its end. A processor of the same vendor and instruction set must
-//! reach the twin's bits. Any other processor is refused, and when it is allowed, its first losses must equal the twin's
-//! up to rounding. They cover a whole epoch, so an image that is listed or decoded in another way shows on every machine.
+//! reach the twin's bits. On any other, the first losses must equal the twin's up to rounding.
+//! They cover a whole epoch, so an image that is listed or decoded in another way shows on every machine.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -142,7 +142,13 @@ fn the_python_module_reads_exports_and_metrics() {
 pub(crate) fn assert_continues(folder: &Folder, line: &str, stopped: &str, twin: &str) {
     let metrics = |run: &str| folder.lines(&format!("outputs/{run}/metrics.jsonl"));
     let before = metrics(stopped);
-    let has_same_bits = finish(folder, line);
+    let has_same_bits = has_same_processor(folder, stopped);
+    let mixed = if has_same_bits {
+        ""
+    } else {
+        "--set run.mixed_arithmetic=allow"
+    };
+    folder.run(&format!("{line} {HERE_ONLY} {mixed}"));
     let after = metrics(stopped);
     let expected = metrics(twin);
     assert_eq!(after[..before.len()], before, "it began anew");
@@ -177,15 +183,27 @@ pub(crate) fn assert_continues(folder: &Folder, line: &str, stopped: &str, twin:
     }
 }
 
-/// Runs the command to its end, and returns whether this processor computes the bits of the one that began the run.
-fn finish(folder: &Folder, line: &str) -> bool {
-    let mut process = folder.start(&format!("{line} {HERE_ONLY}"));
-    if process.output().contains("--set run.mixed_arithmetic=allow") {
-        folder.run(&format!("{line} {HERE_ONLY} --set run.mixed_arithmetic=allow"));
-        return false;
-    }
-    process.expect_exit(0);
-    true
+/// Whether this processor has the vendor and the instruction set of the one that began `outputs/RUN`. The programs are
+/// not asked, because they might wrongly say no.
+fn has_same_processor(folder: &Folder, run: &str) -> bool {
+    let ledger: Value = folder
+        .read(&format!("outputs/{run}/ledger.json"))
+        .parse()
+        .unwrap();
+    let (vendor, set) = ledger["instruction_set"]
+        .as_str()
+        .unwrap()
+        .split_once(' ')
+        .unwrap();
+    let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap();
+    let has = |flag: &str| cpuinfo.split_whitespace().any(|word| word == flag);
+    let has_vendor = has(&format!("Authentic{vendor}")) || has(&format!("Genuine{vendor}"));
+    let has_set = match set {
+        "AVX2" => has("avx2") && !has("avx512bw"),
+        "AVX-512" => has("avx512bw"),
+        _ => false,
+    };
+    has_vendor && has_set
 }
 
 fn assert_near(found: &[f64], expected: &[f64], what: &str) {
