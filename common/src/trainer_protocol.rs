@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{DeviceId, Generation};
-use crate::machine_protocol::{StateSource, StopRequest};
+use crate::machine_protocol::{DatasetInfo, StateSource, StopRequest};
 use crate::placement::Placement;
 use crate::recipe::Recipe;
 use crate::report::{DeviceEvent, Rendezvous};
@@ -87,6 +87,9 @@ pub struct Prepare {
     pub recipe: Recipe,
     /// Data folder on this machine.
     pub data: PathBuf,
+    /// The data set to which the run is bound, if it is. It decides by which of the earliest rules the data are listed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bound: Option<DatasetInfo>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -96,6 +99,9 @@ pub struct GenerationConfig {
     pub placement: Placement,
     pub recipe: Recipe,
     pub data: PathBuf,
+    /// See [`Prepare::bound`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bound: Option<DatasetInfo>,
     /// Number of images in the run's data set. The trainer refuses any other number.
     pub n_samples: u64,
     /// Output folder. Checkpoints go to `checkpoints/` below it.

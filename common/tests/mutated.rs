@@ -129,6 +129,7 @@ fn to_trainer() -> Vec<ToTrainer> {
         ToTrainer::Prepare(Box::new(Prepare {
             recipe: recipe(),
             data: "/data".into(),
+            bound: None,
         })),
         start(StateSource::Initial),
         start(StateSource::Checkpoint(CheckpointName::new(Step(400)))),

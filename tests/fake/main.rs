@@ -48,7 +48,11 @@ impl Trainer {
         let lines = BufReader::new(link.try_clone().unwrap()).lines();
         let mut trainer = Self { process, link, lines };
         let (recipe, data) = (recipe(), folder.to_owned());
-        trainer.tell(&ToTrainer::Prepare(Box::new(Prepare { recipe, data })));
+        trainer.tell(&ToTrainer::Prepare(Box::new(Prepare {
+            recipe,
+            data,
+            bound: None,
+        })));
         trainer.expect(0, &DeviceEvent::Standby);
         trainer
     }
@@ -125,6 +129,7 @@ fn start(
             placement: placement.clone(),
             recipe: recipe(),
             data: folder.to_owned(),
+            bound: None,
             n_samples: N_SAMPLES,
             output: folder.to_owned(),
             start_from: start_from.clone(),
@@ -243,6 +248,7 @@ fn one_that_waits_for_its_group_leaves_it_and_has_no_state_to_keep() {
         placement,
         recipe: recipe(),
         data: folder.path().to_owned(),
+        bound: None,
         n_samples: N_SAMPLES,
         output: folder.path().to_owned(),
         start_from: peer(0, 3),
@@ -262,6 +268,7 @@ fn start_alone_without_state(trainer: &mut Trainer, folder: &Path) {
         placement,
         recipe: recipe(),
         data: folder.to_owned(),
+        bound: None,
         n_samples: N_SAMPLES,
         output: folder.to_owned(),
         start_from: peer(0, 3),

@@ -53,9 +53,9 @@ struct Cli {
     /// Name of this machine in the run [default: its host name]
     #[arg(long, value_name = "NAME")]
     name: Option<MachineName>,
-    /// Data folder on this machine, if it differs from the coordinator's --data
+    /// Data folder on this machine, if it differs from the coordinator's --data. May be given several times
     #[arg(long, value_name = "DIR")]
-    data: Option<PathBuf>,
+    data: Vec<PathBuf>,
     /// Path of the trainer program [default: m2t-trainer next to m2t-worker]
     #[arg(long, value_name = "PATH")]
     trainer: Option<PathBuf>,
@@ -87,7 +87,9 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
     };
     let devices = options.devices.unwrap_or_else(|| default_devices(&trainer));
     let present = probe_devices(&devices, &trainer)?;
-    let data = options.data.map(std::path::absolute).transpose();
+    let data = m2t_system::data_paths::join_any(&options.data)
+        .map(std::path::absolute)
+        .transpose();
     let identity = MachineIdentity {
         machine: options.name.map_or_else(host_name, Ok)?,
         version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -2,6 +2,7 @@
 //! files, and addresses to listen on.
 
 mod clock;
+pub mod data_paths;
 mod disk_error;
 mod file_lock;
 mod instruction_set;

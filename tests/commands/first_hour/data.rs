@@ -101,7 +101,7 @@ fn the_parent_of_train_and_val_and_folders_of_systems_are_understood() {
     fs::create_dir(fixture.path("own/train/lost+found")).unwrap();
     let nobody = fs::Permissions::from_mode(0o700);
     fs::set_permissions(fixture.path("own/train/lost+found"), nobody).unwrap();
-    fs::write(fixture.path("own/train/a/scan.tif"), "II*").unwrap();
+    fs::write(fixture.path("own/train/a/scan.dcm"), "DICM").unwrap();
     symlink("nowhere", fixture.path("own/train/a/gone.jpg")).unwrap();
     symlink("..", fixture.path("own/train/b/circle")).unwrap();
     desk.check(&[
@@ -112,7 +112,7 @@ fn the_parent_of_train_and_val_and_folders_of_systems_are_understood() {
                 "own holds the parts of a data set; using",
                 "@eaDir (1), lost+found (1)",
                 ".thumbnails",
-                "tif (1)",
+                "dcm (1)",
                 "2 symbolic links",
                 "40 images",
                 "finished at step 8",
@@ -122,7 +122,7 @@ fn the_parent_of_train_and_val_and_folders_of_systems_are_understood() {
         Case {
             command: "m2t data check own/train",
             exit_code: 1,
-            says: &["a/gone.jpg", "b/circle", "scan.tif"],
+            says: &["a/gone.jpg", "b/circle", "scan.dcm"],
             omits: &["every image decodes"],
         },
     ]);
@@ -148,7 +148,7 @@ fn data_that_do_not_suit_are_refused_before_anything_starts() {
     }
     fs::create_dir_all(desk.fixture.path("hole/b")).unwrap();
     fs::create_dir_all(desk.fixture.path("none")).unwrap();
-    fs::create_dir_all(desk.fixture.path("parts/test/a")).unwrap();
+    desk.put("parts/test/a", 1);
     const NOTHING_RAN: &[&str] = &["experiment ", "listening on", "generation"];
     let refused = |command, says| Case {
         command,

@@ -2,6 +2,8 @@
 
 #![expect(clippy::print_stdout, reason = "a skipped test says so")]
 
+pub(crate) mod archives;
+
 use std::path::PathBuf;
 
 use m2t_common::sampler::Sample;

@@ -2,14 +2,16 @@
 //! images.
 
 use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
 use m2t_common::recipe::{EvaluationMode, Recipe};
 
-use crate::index::{Cache, Index, IndexError};
-use crate::parts::held_out_beside;
+use crate::index::{Cache, Index, IndexError, Opener};
+use crate::layout::{ArchiveName, ListingRules, earlier_held_out_among, held_out_among};
+use crate::location::Location;
 
-/// Default of `run.evaluate_on`. If this folder does not exist, other [usual names](crate::parts) are tried.
+/// Default of `run.evaluate_on`. If this folder does not exist, other usual names are tried.
 const DEFAULT: &str = "../val";
 
 #[derive(Debug, thiserror::Error)]
@@ -19,6 +21,11 @@ pub enum HeldOutError {
          or turn evaluations off with --set run.evaluate=off"
     )]
     Missing(PathBuf),
+    #[error(
+        "the held-out images in {0} are among those that --data names; leave them out of --data, or name other \
+         held-out images"
+    )]
+    TrainedOn(PathBuf),
     #[error(
         "the images in {0} have no classes, which an evaluation needs; put the images of each class into a folder \
          of its own (m2t data arrange does so with a file of labels)"
@@ -44,7 +51,12 @@ pub fn of_run(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<In
         return Ok(None);
     }
     require_labels(train)?;
-    let held_out = Index::open(&folder(train.root(), &recipe.run.evaluate_on)?, cache)?;
+    let folder = folder(train, &recipe.run.evaluate_on)?;
+    let held_out = Opener::new(cache)
+        .held_out()
+        .with_rules(train.about.rules)
+        .open(&folder)?
+        .labelled();
     require_same_classes(train, &held_out)?;
     Ok(Some(held_out))
 }
@@ -52,7 +64,38 @@ pub fn of_run(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<In
 /// Opens the images beside `train` that runs hold out by default.
 pub fn beside(train: &Index, cache: &Cache) -> Result<Index, HeldOutError> {
     require_labels(train)?;
-    Ok(Index::open(&folder(train.root(), Path::new(DEFAULT))?, cache)?)
+    Ok(open(&folder(train, Path::new(DEFAULT))?, cache)?)
+}
+
+/// Opens the labelled images at `data`; of the parts of a data set, the held-out one.
+pub fn open(data: &Path, cache: &Cache) -> Result<Index, IndexError> {
+    Ok(Opener::new(cache).held_out().open(data)?.labelled())
+}
+
+/// Returns where the images are that runs on `train` hold out by default. They are never among those of `train`.
+pub fn usual_path(train: &Index) -> Option<PathBuf> {
+    let given = &train.about.locations;
+    let mut found = Vec::from_iter(train.about.held_out.clone());
+    found.extend(named_beside(
+        train.root(),
+        train.root().file_name().unwrap_or_default(),
+    ));
+    found.extend(
+        given
+            .iter()
+            .filter_map(|location| named_beside(&location.path(), &location.name())),
+    );
+    let identity = |location: &Location| {
+        (
+            location.folder.join(".").canonicalize().ok(),
+            location.archives.clone(),
+            location.inner.clone(),
+        )
+    };
+    let is_given = |location: &Location| given.iter().any(|given| identity(given) == identity(location));
+    found
+        .into_iter()
+        .find(|path| Location::resolve(path).is_ok_and(|found| !found.iter().any(is_given)))
 }
 
 pub fn require_labels(index: &Index) -> Result<(), HeldOutError> {
@@ -70,7 +113,10 @@ pub fn require_same_classes(train: &Index, held_out: &Index) -> Result<(), HeldO
     }
     for (with, without) in [(train, held_out), (held_out, train)] {
         let known: BTreeSet<&str> = without.classes().collect();
-        if let Some(class) = with.classes().find(|class| !known.contains(class)) {
+        if let Some(class) = with
+            .classes()
+            .find(|class| !class.is_empty() && !known.contains(class))
+        {
             return Err(HeldOutError::OtherClasses {
                 class: class.to_owned(),
                 with: with.root().to_owned(),
@@ -81,20 +127,57 @@ pub fn require_same_classes(train: &Index, held_out: &Index) -> Result<(), HeldO
     Ok(())
 }
 
-/// Finds the folder `evaluate_on`, which is relative to the data folder `train`.
-fn folder(train: &Path, evaluate_on: &Path) -> Result<PathBuf, HeldOutError> {
-    let (mut from, mut rest) = (train, evaluate_on);
-    // `..` refers to the data folder's path as given, even if that is a symbolic link.
-    while let (Ok(below), Some(parent)) = (rest.strip_prefix(".."), from.parent()) {
-        (from, rest) = (parent, below);
+/// Finds the folder or archive `evaluate_on`, which is relative to the images of `train`.
+fn folder(train: &Index, evaluate_on: &Path) -> Result<PathBuf, HeldOutError> {
+    let named = relative_to(train.root(), evaluate_on);
+    if evaluate_on == Path::new(DEFAULT) {
+        let found = match train.about.rules {
+            ListingRules::Current => usual_path(train),
+            _ => earlier_usual_path(train.root()),
+        };
+        return match found {
+            Some(path) => Ok(path),
+            None if Index::exists(&named) => Err(HeldOutError::TrainedOn(named)),
+            None => Err(HeldOutError::Missing(named)),
+        };
     }
-    let named = from.join(rest);
-    let name = train.file_name().unwrap_or_default().to_string_lossy();
-    let found = match evaluate_on == Path::new(DEFAULT) {
-        true => held_out_beside(from, &name),
-        false => named.is_dir().then(|| named.clone()),
+    if Index::exists(&named) {
+        Ok(named)
+    } else {
+        Err(HeldOutError::Missing(named))
+    }
+}
+
+fn earlier_usual_path(train: &Path) -> Option<PathBuf> {
+    let parent = train.parent()?;
+    let entries = std::fs::read_dir(parent.join(".")).ok()?.flatten();
+    let folders = entries
+        .filter(|entry| entry.path().is_dir())
+        .map(|entry| entry.file_name());
+    Some(parent.join(earlier_held_out_among(
+        folders,
+        train.file_name().unwrap_or_default(),
+    )?))
+}
+
+/// `..` refers to the path of `folder` as given, even if that is a symbolic link.
+fn relative_to(mut folder: &Path, mut path: &Path) -> PathBuf {
+    while let (Ok(below), Some(parent)) = (path.strip_prefix(".."), folder.parent()) {
+        path = below;
+        folder = parent;
+    }
+    folder.join(path)
+}
+
+/// Finds the folder or the archives beside `train` that hold out images for a training part called `name`.
+fn named_beside(train: &Path, name: &OsStr) -> Option<PathBuf> {
+    let parent = train.parent()?;
+    let entries = std::fs::read_dir(parent.join(".")).ok()?.flatten();
+    let folder_name = |entry: std::fs::DirEntry| match entry.path().is_dir() {
+        true => Some(entry.file_name()),
+        false => ArchiveName::parse(&entry.file_name()).map(|archive| OsString::from(archive.folder)),
     };
-    found.ok_or(HeldOutError::Missing(named))
+    Some(parent.join(held_out_among(entries.filter_map(folder_name), name)?))
 }
 
 #[cfg(test)]
@@ -141,7 +224,7 @@ mod tests {
             assert_eq!(index.root(), place.path().join(held_out));
             assert!(matches!(found("../other"), Err(HeldOutError::Missing(_))));
         }
-        assert_eq!(folder(Path::new("a/b"), Path::new("/")).unwrap(), Path::new("/"));
+        assert_eq!(relative_to(Path::new("a/b"), Path::new("/")), Path::new("/"));
     }
 
     #[test]

@@ -1,19 +1,20 @@
-//! The index of a data folder: all image files of `DIR/CLASS/…/FILE`, ImageNet's layout, or of a [pack].
-//!
-//! Images that lie directly in the folder have no labels: they form one class without a name.
+//! The index of a data set: the names, classes and sizes of its images, and the [source](crate::source) of their bytes.
 //!
 //! A sample's number is its position in the index, so every machine must use the same order: classes by name,
-//! files by class and then by the bytes of their relative path. The index reads names and sizes. The loader
-//! and [`check`](crate::check) find files that do not decode.
+//! files by class and then by the bytes of their relative path. Images without a class come first, as a class
+//! without a name. The index reads names and sizes. The loader and [`check`](crate::check) find files that do not
+//! decode.
 //!
-//! [`Index::open`] walks a folder once. The processes of a machine share the result in the [cache](Cache).
+//! [`Index::open`] lists a folder or an archive once. The processes of a machine share the result in the
+//! [cache](Cache).
 
 mod cache;
 mod columns;
 mod left_out;
 mod mapped;
+mod merge;
+mod open;
 mod refusal;
-mod walk;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,31 +23,46 @@ use std::sync::Arc;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::sampler::Sample;
 
-use crate::pack::{self, Shard};
+use crate::layout::{ListingRules, Purpose};
+use crate::location::Location;
+use crate::note::Note;
+use crate::pack;
 pub use crate::source::ChangedSize;
-use crate::source::{FolderSource, PackSource, Source};
+use crate::source::Source;
 pub use cache::Cache;
 pub use columns::EntryRef;
-pub(crate) use columns::{DraftFile, IndexColumns, IndexDraft};
+pub(crate) use columns::{DraftFile, Holder, IndexColumns, IndexDraft, Times};
 pub use left_out::LeftOut;
 pub(crate) use mapped::map_file;
+pub use open::Opener;
 pub use refusal::IndexError;
-pub(crate) use walk::is_image;
 
-/// All image files of a data folder, in the order that numbers the samples. Clones share the data.
+/// All images of a data set, in the order that numbers the samples. Clones share the data.
 #[derive(Clone, Debug)]
 pub struct Index {
-    root: PathBuf,
     pub(crate) columns: Arc<IndexColumns>,
     source: Arc<dyn Source>,
-    origin: IndexOrigin,
+    pub(crate) about: Arc<About>,
     /// Original numbers of the samples that [`Index::pick`] selected, if it was used.
     picked: Option<Arc<[u64]>>,
 }
 
+/// How an index came about.
+#[derive(Clone, Debug)]
+pub(crate) struct About {
+    root: PathBuf,
+    origin: IndexOrigin,
+    pub(crate) locations: Vec<Location>,
+    pub(crate) rules: ListingRules,
+    purpose: Purpose,
+    /// The held-out part that the layout found.
+    pub(crate) held_out: Option<PathBuf>,
+    notes: Vec<Note>,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IndexOrigin {
-    /// Read from the cache; the folder has not changed since it was walked.
+    /// Read from the cache; the data have not changed since they were listed.
     Kept,
     Walked {
         /// Why the cache could not store the index; `None` if it did.
@@ -56,65 +72,19 @@ pub enum IndexOrigin {
 }
 
 impl Index {
-    /// Returns the cached index of the folder `dir` if nothing has changed. Otherwise walks the folder and
-    /// caches the result. A pack contains its own index. If `dir` holds the parts of a data set, such as train
-    /// and val, opens train.
-    pub fn open(dir: &Path, cache: &Cache) -> Result<Self, IndexError> {
-        Self::open_with(dir, cache, cache)
+    /// Opens the training images at `data`, which is whatever `--data` takes. See [`Opener::open`].
+    pub fn open(data: &Path, cache: &Cache) -> Result<Self, IndexError> {
+        Opener::new(cache).open(data)
     }
 
-    /// Like [`Self::open`], but always walks the folder.
-    pub fn open_anew(dir: &Path, cache: &Cache) -> Result<Self, IndexError> {
-        Self::open_with(dir, &Cache::none(), cache)
+    /// Like [`Self::open`], but always walks folders.
+    pub fn open_anew(data: &Path, cache: &Cache) -> Result<Self, IndexError> {
+        Opener::new(cache).anew().open(data)
     }
 
     /// Like [`Self::open_anew`], but without a cache.
-    pub fn read(dir: &Path) -> Result<Self, IndexError> {
-        Self::open_anew(dir, &Cache::none())
-    }
-
-    fn open_with(dir: &Path, find_in: &Cache, keep_in: &Cache) -> Result<Self, IndexError> {
-        let place = dir.canonicalize().ok().filter(|place| place.is_dir());
-        let place = place.ok_or_else(|| IndexError::Missing(dir.to_owned()))?;
-        if let Some((columns, shards)) = pack::open(dir)? {
-            return Ok(Self::new(dir, columns, shards, IndexOrigin::Packed));
-        }
-        if let Some(columns) = find_in.find(&place) {
-            return Ok(Self::new(dir, columns, vec![], IndexOrigin::Kept));
-        }
-        if let Some(train) = walk::training_part(dir)? {
-            return Self::open_with(&train, find_in, keep_in);
-        }
-        let mut draft = walk::walk(dir)?;
-        draft.root = place;
-        let walked = draft.finish();
-        let (columns, not_kept) = match keep_in.keep(&walked) {
-            Ok(kept) => (kept, None),
-            Err(error) => (walked, Some(error.to_string())),
-        };
-        Ok(Self::new(dir, columns, vec![], IndexOrigin::Walked { not_kept }))
-    }
-
-    fn new(dir: &Path, columns: IndexColumns, shards: Vec<Shard>, origin: IndexOrigin) -> Self {
-        let columns = Arc::new(columns);
-        let source: Arc<dyn Source> = match origin {
-            IndexOrigin::Packed => Arc::new(PackSource {
-                root: dir.to_owned(),
-                columns: Arc::clone(&columns),
-                shards,
-            }),
-            _ => Arc::new(FolderSource {
-                root: dir.to_owned(),
-                columns: Arc::clone(&columns),
-            }),
-        };
-        Self {
-            root: dir.to_owned(),
-            columns,
-            source,
-            origin,
-            picked: None,
-        }
+    pub fn read(data: &Path) -> Result<Self, IndexError> {
+        Self::open_anew(data, &Cache::none())
     }
 
     /// Returns an index of these samples only, renumbered in this order. For inspection, not for training.
@@ -125,12 +95,13 @@ impl Index {
         }
     }
 
+    /// The folder or archive whose folders are the classes. `--data` takes this path, even if it leads into an archive.
     pub fn root(&self) -> &Path {
-        &self.root
+        &self.about.root
     }
 
     pub fn origin(&self) -> &IndexOrigin {
-        &self.origin
+        &self.about.origin
     }
 
     pub fn n_samples(&self) -> u64 {
@@ -142,17 +113,17 @@ impl Index {
         self.columns.classes().len() as u32
     }
 
-    /// Number of class folders; 0 if the images lie directly in the data folder.
+    /// Number of classes that have a name.
     pub fn n_class_folders(&self) -> u32 {
-        self.n_classes() - u32::from(self.classes().eq([""]))
+        self.n_classes() - u32::from(self.classes().next() == Some(""))
     }
 
-    /// Whether the images have labels. A single class says as little about them as none.
+    /// Whether images have labels. A single class says as little about them as none.
     pub fn has_labels(&self) -> bool {
-        self.n_classes() > 1
+        self.n_class_folders() > 1
     }
 
-    /// Names of the class folders, sorted. The name is empty if there are none.
+    /// Names of the classes, sorted. The first is empty if there are images without a class.
     pub fn classes(&self) -> impl Iterator<Item = &str> {
         self.columns.classes()
     }
@@ -166,27 +137,17 @@ impl Index {
     }
 
     /// Number of samples and fingerprint: BLAKE3 over the classes' names and each file's relative path, class
-    /// and size. Two folders with equal facts number the same samples.
+    /// and size. Two data sets with equal facts number the same samples.
     pub fn facts(&self) -> DatasetInfo {
         self.columns.facts()
     }
 
-    /// Lists what the folder holds besides the samples. A pack holds nothing else.
-    pub fn left_out(&self) -> Result<LeftOut, IndexError> {
-        match self.origin {
-            IndexOrigin::Packed => Ok(LeftOut::default()),
-            _ => walk::list(&self.root).map(|(_, left_out)| left_out),
-        }
+    /// What was guessed about the data, and what this index leaves out of them. Every command tells people.
+    pub fn notes(&self) -> &[Note] {
+        &self.about.notes
     }
 
-    /// Tells people, in sentences, which part of the folder `dir` this index of it leaves out.
-    pub fn notes(&self, dir: &Path) -> Vec<String> {
-        let (whole, used) = (dir.display(), self.root.display());
-        let part = (self.root != dir).then(|| format!("{whole} holds the parts of a data set; using {used}"));
-        part.into_iter().chain(self.columns.notes()).collect()
-    }
-
-    /// Returns the path of a sample's file. In a pack, no file exists at this path.
+    /// Returns where people find a sample. In a pack or an archive, no file exists at this path.
     pub fn locate(&self, sample: Sample) -> PathBuf {
         self.source.describe(self.row(sample))
     }
@@ -199,12 +160,12 @@ impl Index {
         self.source.read(self.row(sample), bytes)
     }
 
-    /// Whether the whole folder seems to be away, not a single file: none of some samples has a file.
-    pub(crate) fn is_away(&self) -> bool {
-        self.source.is_away()
+    /// Whether the whole storage of a sample seems to be away, not a single file.
+    pub(crate) fn is_away(&self, sample: Sample) -> bool {
+        self.source.is_away(self.row(sample))
     }
 
-    /// Returns the BLAKE3 that each file had when it was packed, in sample order; none for a plain folder.
+    /// Returns the BLAKE3 that each file had when it was packed, in sample order; none unless all are in packs.
     pub(crate) fn packed_hashes(&self) -> Result<Vec<pack::Hash>, IndexError> {
         self.source.hashes()
     }
@@ -212,6 +173,10 @@ impl Index {
     fn row(&self, Sample(number): Sample) -> u64 {
         self.picked.as_ref().map_or(number, |rows| rows[number as usize])
     }
+}
+
+pub(crate) fn is_image(path: &Path) -> bool {
+    ListingRules::Current.is_image(path)
 }
 
 #[cfg(test)]

@@ -229,7 +229,9 @@ impl Loader {
         let now = Instant::now();
         let began = *self.waiting.get_or_insert(now);
         let batch = self.window.wait(began, now + limit)?;
-        self.waiting.take_if(|_| batch.is_some());
+        if batch.is_some() {
+            self.waiting = None;
+        }
         Ok(batch)
     }
 

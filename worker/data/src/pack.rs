@@ -11,6 +11,7 @@
 //! reader of a mapped file that is shortened or whose disk fails, while `pread` returns an error. Opening a
 //! pack compares sizes only; [`check`](crate::check) and [`unpack`](unpack::unpack) verify the contents.
 
+mod convert;
 pub mod make;
 pub mod unpack;
 
@@ -34,13 +35,11 @@ pub(crate) struct Shard {
     file: File,
 }
 
-/// Returns `None` if `dir` is not a pack.
-pub(crate) fn open(dir: &Path) -> Result<Option<(IndexColumns, Vec<Shard>)>, IndexError> {
-    let path = match index_name(dir) {
-        None => return Ok(None),
-        Some(UNFINISHED) => return Err(IndexError::UnfinishedPack(dir.to_owned())),
-        Some(name) => dir.join(name),
-    };
+pub(crate) fn open(dir: &Path) -> Result<(IndexColumns, Vec<Shard>), IndexError> {
+    if index_name(dir) == Some(UNFINISHED) {
+        return Err(IndexError::UnfinishedPack(dir.to_owned()));
+    }
+    let path = dir.join(INDEX);
     let bytes = File::open(&path).and_then(|file| map_file(&file));
     let bytes = bytes.map_err(|source| unreadable(&path, source))?;
     let columns = IndexColumns::parse(bytes).map_err(|what| damaged(&path, what))?;
@@ -49,7 +48,12 @@ pub(crate) fn open(dir: &Path) -> Result<Option<(IndexColumns, Vec<Shard>)>, Ind
     }
     let shards = (0..columns.n_shards()).map(|number| Shard::open(dir, &columns, number));
     let shards = shards.collect::<Result<_, _>>()?;
-    Ok(Some((columns, shards)))
+    Ok((columns, shards))
+}
+
+/// Whether a file of this name makes its folder a pack.
+pub(crate) fn is_index_name(name: &std::ffi::OsStr) -> bool {
+    name == INDEX || name == UNFINISHED
 }
 
 impl Shard {

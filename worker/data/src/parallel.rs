@@ -1,9 +1,10 @@
 //! Runs work on several threads. The results do not depend on the number of threads or their timing.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
 /// Number of threads for file access, which mostly waits for a disk or the network, not for a processor.
 const IO_THREADS: usize = 16;
@@ -75,6 +76,26 @@ pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
         Ok(text) => *text,
         Err(panic) => (*panic.downcast_ref().unwrap_or(&"no message")).to_owned(),
     })
+}
+
+/// Like [`catch_panic`], and prints nothing about the panic.
+pub(crate) fn catch_panic_quietly<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+    static HOOK: Once = Once::new();
+    thread_local! {
+        static IS_QUIET: Cell<bool> = const { Cell::new(false) };
+    }
+    HOOK.call_once(|| {
+        let usual = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            if !IS_QUIET.get() {
+                usual(panic);
+            }
+        }));
+    });
+    IS_QUIET.set(true);
+    let result = catch_panic(work);
+    IS_QUIET.set(false);
+    result
 }
 
 #[cfg(test)]

@@ -5,7 +5,9 @@
 //! result from every source. The tests of this module run on all of them.
 
 mod folder;
+mod merged;
 mod pack;
+mod places;
 
 use std::fmt::Debug;
 use std::io;
@@ -14,7 +16,9 @@ use std::path::PathBuf;
 use crate::index::IndexError;
 use crate::pack::Hash;
 pub(crate) use folder::FolderSource;
+pub(crate) use merged::MergedSource;
 pub(crate) use pack::PackSource;
+pub(crate) use places::PlacesSource;
 
 pub(crate) trait Source: Debug + Send + Sync {
     /// Replaces the content of `bytes` with the file in `row` of the index. A file that is no longer the indexed one
@@ -24,8 +28,8 @@ pub(crate) trait Source: Debug + Send + Sync {
     /// Returns where people find the file.
     fn describe(&self, row: u64) -> PathBuf;
 
-    /// Whether the whole storage seems to be away, not a single file.
-    fn is_away(&self) -> bool;
+    /// Whether the whole storage of `row` seems to be away, not a single file.
+    fn is_away(&self, row: u64) -> bool;
 
     /// Returns the BLAKE3 of each file in the order of the rows, or nothing if the source stores none.
     fn hashes(&self) -> Result<Vec<Hash>, IndexError> {
@@ -47,3 +51,6 @@ fn witnesses(n_rows: u64) -> impl Iterator<Item = u64> {
     let last = n_rows.saturating_sub(1);
     (0..N_WITNESSES).map(move |i| last * i / (N_WITNESSES - 1))
 }
+
+#[cfg(test)]
+mod tests;

@@ -6,13 +6,14 @@ mod summary;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use m2t_common::UsageError;
 use m2t_data::arrange::{self, Arrange, ArrangeError, Transfer};
-use m2t_data::{Cache, Index, check};
+use m2t_data::{Cache, Note, Opener, Progress, check};
 pub use packs::{PackOptions, UnpackOptions, pack, unpack};
 
 #[derive(Args)]
@@ -22,7 +23,7 @@ pub use packs::{PackOptions, UnpackOptions, pack, unpack};
                   not a data set."
 )]
 pub struct CheckOptions {
-    /// Data folder, with a folder per class, or a pack
+    /// Images: a folder, a pack or an archive
     dir: PathBuf,
     /// Number of threads that read and decode [default: one per core]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
@@ -64,19 +65,25 @@ pub struct ArrangeOptions {
 pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = options.threads.map_or(n_cores, usize::from);
-    let bar = bar("reading");
     // Ignore the cached index: it may not notice files that were overwritten in place.
-    let checked = Index::open_anew(&options.dir, &Cache::usual()).and_then(|index| {
-        bar.set_length(index.n_samples());
-        let report = check::check(&index, threads, &|| bar.inc(1))?;
-        Ok((index.root().to_owned(), report))
+    let cache = Cache::usual();
+    let index = with_archive_bar(|progress| {
+        Opener::new(&cache)
+            .anew()
+            .with_progress(progress)
+            .open(&options.dir)
     });
+    let index = index.map_err(UsageError::of)?;
+    tell(index.notes());
+    let bar = bar("reading");
+    bar.set_length(index.n_samples());
+    let checked = check::check(&index, threads, &|| bar.inc(1));
     bar.finish_and_clear();
-    let (folder, report) = checked.map_err(UsageError::of)?;
+    let report = checked.map_err(UsageError::of)?;
     if options.json {
         writeln!(out, "{}", serde_json::to_string(&report)?)?;
     } else {
-        summary::write(&report, &folder, out)?;
+        summary::write(&report, index.root(), out)?;
     }
     let is_sound = report.damaged.is_empty() && report.broken_links.is_empty();
     Ok(ExitCode::from(u8::from(!is_sound)))
@@ -113,20 +120,56 @@ fn arranged(dir: &std::path::Path) -> PathBuf {
     named.with_file_name(name)
 }
 
+/// Tells people, on standard error, what was guessed about their data and what is left out.
+pub(crate) fn tell(notes: &[Note]) {
+    for note in notes {
+        let level = if matches!(note, Note::Warning(_)) {
+            "warning"
+        } else {
+            "note"
+        };
+        m2t_program::log::write_stderr(&format!("{level}: {note}"));
+    }
+}
+
+/// Shows a progress bar from when `work` begins to read archives until it has read them.
+pub(crate) fn with_archive_bar<T>(work: impl FnOnce(Progress<'_>) -> T) -> T {
+    let shown = Mutex::new(None);
+    work(&|done, total| {
+        let mut shown = shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let bar = shown.get_or_insert_with(|| {
+            styled_bar("reading archives", "{msg} {bar:20} {bytes}/{total_bytes} {eta}")
+        });
+        bar.set_length(total);
+        bar.set_position(done);
+        if done >= total {
+            // Dropping a bar clears it.
+            *shown = None;
+        }
+    })
+}
+
 /// Does `work` under a progress bar on standard error. `work` reports the items done and their total.
 fn with_progress_bar<T>(doing: &'static str, work: impl FnOnce(&(dyn Fn(u64, u64) + Sync)) -> T) -> T {
-    let bar = bar(doing);
+    // It appears with the first item, because archives may be read before that, under a bar of their own.
+    let shown = std::sync::OnceLock::new();
     let result = work(&|done, total| {
+        let bar = shown.get_or_init(|| bar(doing));
         bar.set_length(total);
         bar.set_position(done);
     });
-    bar.finish_and_clear();
+    if let Some(bar) = shown.get() {
+        bar.finish_and_clear();
+    }
     result
 }
 
 fn bar(doing: &'static str) -> ProgressBar {
-    let style = ProgressStyle::with_template("{msg} {bar:20} {human_pos}/{human_len} {per_sec} {eta}")
-        .expect("the template of the progress bar is valid");
+    styled_bar(doing, "{msg} {bar:20} {human_pos}/{human_len} {per_sec} {eta}")
+}
+
+fn styled_bar(doing: &'static str, template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).expect("the template of the progress bar is valid");
     // Once a second, because a notebook keeps everything that is drawn.
     let target = ProgressDrawTarget::stderr_with_hz(1);
     let bar = ProgressBar::with_draw_target(Some(0), target)

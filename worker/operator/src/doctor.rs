@@ -26,9 +26,9 @@ const USUAL_EXPERIMENT: &str = "8x_v100_100e";
 #[derive(Args, Clone, Debug)]
 #[command(after_long_help = super::help::DOCTOR)]
 pub struct DoctorOptions {
-    /// Data folder or pack: check that it is valid and that its images decode
+    /// Folder, pack or archive: check that it is valid and that its images decode. May be given several times
     #[arg(long, value_name = "DIR")]
-    data: Option<PathBuf>,
+    data: Vec<PathBuf>,
     /// Output folder: check its speed and free space, by writing and deleting a file of 64 MiB
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
@@ -96,7 +96,8 @@ fn examine(options: &DoctorOptions) -> Result<Vec<Finding>, UsageError> {
     let processes = probe::machine::processes(Path::new("/proc"));
     let coordinator = coordinator.as_ref().map(probe::link::link);
     let probe_data = |folder| probe::folders::data(folder, &wanted.recipe);
-    let data = options.data.as_deref().map(probe_data);
+    let data = m2t_system::data_paths::join_any(&options.data);
+    let data = data.as_deref().map(probe_data);
     let output = options.output.as_deref().map(probe::folders::output);
     let joins = matches!(coordinator, Some(Ok(_)));
     let findings = itertools::chain![

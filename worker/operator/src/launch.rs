@@ -85,9 +85,9 @@ pub struct LaunchOptions {
     /// Recipe: a published run by name (`m2t recipe` lists them), or a .toml file on the first host
     #[arg(short = 'f', long, value_name = "PRESET|FILE.toml")]
     experiment: String,
-    /// Data folder on every host, unless its line in HOSTS names another
-    #[arg(long, value_name = "DIR")]
-    data: PathBuf,
+    /// Data folder on every host, unless its line in HOSTS names another. May be given several times
+    #[arg(long, value_name = "DIR", required = true)]
+    data: Vec<PathBuf>,
     /// Output folder, visible to all hosts
     #[arg(long, value_name = "DIR")]
     output: PathBuf,

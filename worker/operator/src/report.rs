@@ -42,10 +42,10 @@ pub struct ReportOptions {
         default_value = "report.html"
     )]
     to: PathBuf,
-    /// Data folder or pack: add a map of its features, and some images with their nearest neighbours. The
-    /// page then contains small copies of these images
+    /// Folder, pack or archive: add a map of its features, and some images with their nearest neighbours. The
+    /// page then contains small copies of these images. May be given several times
     #[arg(long, value_name = "DIR")]
-    data: Option<PathBuf>,
+    data: Vec<PathBuf>,
     /// File that m2t features wrote for this run, instead of computing the features
     #[arg(long, value_name = "FILE")]
     features: Option<PathBuf>,

@@ -20,6 +20,8 @@ use clap::{Args, Parser};
 use m2t_common::recipe::load;
 use m2t_common::recipe::presets::{self, DEFAULT_FILE};
 use m2t_common::{MachineName, Recipe, UsageError, refuse, usage};
+use m2t_data::Index;
+use m2t_system::data_paths;
 use m2t_worker::daemon::SHARED_LOG;
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, SECURITY};
@@ -84,9 +86,9 @@ pub struct SharedTrainOptions {
     /// Write the output to outputs/NAME [default: the name of the recipe]
     #[arg(long, visible_alias = "expn", alias = "experiment_name", value_name = "NAME")]
     experiment_name: Option<String>,
-    /// Training images, in one folder or in a folder per class, or a pack
+    /// Training images, in a folder, a pack or archives. May be given several times
     #[arg(long, value_name = "DIR", default_value = USUAL_DATA)]
-    data: PathBuf,
+    data: Vec<PathBuf>,
     #[command(flatten)]
     run: RunArgs,
     /// Length of the run in epochs [default: the recipe's]
@@ -155,7 +157,7 @@ pub fn train(options: &TrainOptions) -> anyhow::Result<ExitCode> {
     }
     match options.role(position)? {
         MachineRole::Lead { plan, access, recipe } => {
-            data::check(&options.shared.data, &recipe, &options.output(&recipe.name)?)?;
+            data::check(&options.shared.data(), &recipe, &options.output(&recipe.name)?)?;
             // The daemon checks the devices too, but only after the coordinator has started.
             gpus::probe_devices(options.devices(), &trainer).map_err(|error| usage!("{error}"))?;
             children::lead(&plan, &access)
@@ -172,6 +174,12 @@ pub fn train(options: &TrainOptions) -> anyhow::Result<ExitCode> {
     }
 }
 
+impl SharedTrainOptions {
+    fn data(&self) -> PathBuf {
+        data_paths::join(&self.data)
+    }
+}
+
 impl TrainOptions {
     fn role(&self, position: MachinePosition) -> Result<MachineRole, UsageError> {
         if position.machine > 0 {
@@ -182,10 +190,10 @@ impl TrainOptions {
                 "--coordinator {coordinator} is not allowed on machine 0, which runs the coordinator itself; to join another machine, set MACHINE and MACHINE_TOTAL, otherwise leave --coordinator out"
             );
         }
-        if !self.shared.data.is_dir() {
+        if !Index::exists(&self.shared.data()) {
             refuse!(
                 "the data folder {} does not exist; put the training images there, or name another folder with --data",
-                self.shared.data.display()
+                self.shared.data().display()
             );
         }
         let experiment = self.experiment(position)?;
@@ -209,7 +217,7 @@ impl TrainOptions {
         // A restarted coordinator might listen on another port.
         coordinator.n_restarts = 0;
         coordinator.option("--experiment", [experiment]);
-        coordinator.path("--data", &self.shared.data);
+        coordinator.path("--data", self.shared.data());
         coordinator.path("--output", &output);
         coordinator.option("--listen", listen);
         run.pass_to(&mut coordinator);
@@ -256,8 +264,8 @@ impl TrainOptions {
             }
         }
         daemon.arguments.extend(access.to_args());
-        if self.shared.data != Path::new(USUAL_DATA) || self.shared.data.is_dir() {
-            daemon.path("--data", &self.shared.data);
+        if self.shared.data() != Path::new(USUAL_DATA) || Index::exists(&self.shared.data()) {
+            daemon.path("--data", self.shared.data());
         }
         Ok(MachineRole::Follow { daemon, extension })
     }

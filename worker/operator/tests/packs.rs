@@ -61,7 +61,7 @@ fn a_pack_whose_maker_is_killed_goes_on_to_the_same_bytes() {
         match Index::open(&killed, &Cache::none()) {
             Ok(index) => assert_eq!(index.n_samples(), 120, "it was finished before it was killed"),
             Err(error) => assert!(
-                matches!(error, IndexError::UnfinishedPack(_) | IndexError::NoImage(_)),
+                matches!(error, IndexError::UnfinishedPack(_) | IndexError::NoImage { .. }),
                 "{error}"
             ),
         }

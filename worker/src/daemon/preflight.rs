@@ -10,9 +10,8 @@ use anyhow::{Context, bail, ensure};
 use m2t_common::error_chain;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::EvaluationMode;
-use m2t_data::held_out;
 use m2t_data::index::{Cache, Index, IndexOrigin};
-use m2t_data::listing;
+use m2t_data::{Note, Opener, held_out, listing};
 
 use crate::supervisor::{PreflightResult, RunFolders};
 
@@ -27,12 +26,16 @@ pub(super) fn run_preflight(folders: &RunFolders) -> anyhow::Result<PreflightRes
     }
     let cache = Cache::usual();
     // A new run uses what is in the folder now. The cached index may not notice files that were overwritten.
-    let index = match folders.bound {
-        None => Index::open_anew(&folders.data, &cache)?,
-        Some(_) => Index::open(&folders.data, &cache)?,
+    let opener = match folders.bound {
+        None => Opener::new(&cache).anew(),
+        Some(_) => Opener::new(&cache),
     };
+    let index = opener.open_for_run(&folders.data, &folders.recipe, folders.bound.as_ref())?;
     let held_out = held_out::of_run(&folders.recipe, &index, &cache)?;
-    report_index(&index, folders);
+    report_index(&index, &folders.data);
+    if let Some(held_out) = &held_out {
+        report_index(held_out, held_out.root());
+    }
     if held_out.is_none() && folders.recipe.run.evaluate != EvaluationMode::Off {
         tracing::warn!("the images have no classes, so the run does not evaluate its encoders");
     }
@@ -52,10 +55,13 @@ pub(super) fn run_preflight(folders: &RunFolders) -> anyhow::Result<PreflightRes
 }
 
 /// Logs what people should know about the data folder.
-fn report_index(index: &Index, folders: &RunFolders) {
-    let data = folders.data.display();
-    for note in index.notes(&folders.data) {
-        tracing::info!("data folder {data}: {note}");
+fn report_index(index: &Index, data: &Path) {
+    let data = data.display();
+    for note in index.notes() {
+        match note {
+            Note::Info(_) => tracing::info!("data folder {data}: {note}"),
+            Note::Warning(_) => tracing::warn!("data folder {data}: {note}"),
+        }
     }
     if let IndexOrigin::Walked {
         not_kept: Some(reason),

@@ -34,6 +34,7 @@ impl Supervisor {
         }
         let folders = &self.admission.as_ref()?.folders;
         let (recipe, data) = ((*folders.recipe).clone(), folders.data.clone());
+        let bound = folders.bound.clone();
         let machine = self.identity.machine.clone();
         let device = DeviceId { machine, index };
         let within = match &self.work {
@@ -44,6 +45,7 @@ impl Supervisor {
                     placement: group.placement.clone(),
                     recipe,
                     data,
+                    bound,
                     n_samples: group.n_samples,
                     output: folders.output.clone(),
                     start_from: group.start_from.clone(),
@@ -56,7 +58,7 @@ impl Supervisor {
             _ => self.timeouts.quiesce(),
         };
         // A machine that is leaving starts no new processes.
-        let prepare = matches!(self.lifecycle, Lifecycle::Running).then_some(Prepare { recipe, data });
+        let prepare = matches!(self.lifecycle, Lifecycle::Running).then_some(Prepare { recipe, data, bound });
         slot.stand_by(self.generation, prepare, within, &mut self.out)
     }
 

@@ -124,6 +124,8 @@ impl EvaluationObserver for NoObserver {}
 impl Evaluator {
     /// Creates the evaluation that a recipe asks for. Fails if the two folders have different classes.
     pub fn new(recipe: &Recipe, train: &Index, held_out: &Index) -> anyhow::Result<Self> {
+        let train = &train.labelled();
+        let held_out = &held_out.labelled();
         require_same_classes(train, held_out)?;
         let crop = CenterCrop::of(recipe);
         let images = |index, n_light| match recipe.run.evaluate {

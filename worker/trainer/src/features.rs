@@ -17,15 +17,14 @@ use m2t_common::evaluation::EncoderKind;
 use m2t_common::manifest::Manifest;
 use m2t_common::sampler::Sample;
 use m2t_data::loader::CenterCrop;
-use m2t_data::{Cache, Index};
 use m2t_torch::bytes_of;
 use m2t_weights::export::ExportEncoder;
 use m2t_weights::output_path;
 use serde_json::json;
 use tch::Kind;
 
-use crate::checkpoint;
 use crate::encoder::{CHUNK, ChunkImages, FrozenEncoder, ImageSet};
+use crate::{checkpoint, data_notes};
 pub use help::FEATURES as HELP;
 use table::{FeaturesFormat, FeaturesTable};
 
@@ -33,9 +32,9 @@ use table::{FeaturesFormat, FeaturesTable};
 pub struct FeaturesOptions {
     /// Output folder of a run, for its newest checkpoint, or folder of a checkpoint
     pub run: PathBuf,
-    /// Data folder: an ImageFolder, or a pack
-    #[arg(long, value_name = "DIR")]
-    pub data: PathBuf,
+    /// Images: a folder, a pack or an archive. May be given several times
+    #[arg(long, value_name = "DIR", required = true)]
+    pub data: Vec<PathBuf>,
     /// File to write, .safetensors or .npy
     #[arg(short = 'o', long, visible_alias = "output", value_name = "FILE")]
     pub to: PathBuf,
@@ -58,7 +57,7 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
     m2t_torch::set_threads(options.threads);
     let (manifest, encoder) = read(&options.run, options.side)?;
     let (recipe, step) = (&manifest.recipe, manifest.step);
-    let index = Index::open(&options.data, &Cache::usual())?;
+    let index = data_notes::open(&options.data)?.labelled();
     let about = json!({
         "format": "pt",
         "m2t_version": env!("CARGO_PKG_VERSION"),

@@ -11,18 +11,18 @@ use m2t_common::evaluation::{EncoderKind, KnnSettings, Method};
 use m2t_common::recipe::EvaluationMode;
 use m2t_common::sampler::Permutation;
 use m2t_data::loader::CenterCrop;
-use m2t_data::{Cache, Index, held_out};
+use m2t_data::{Cache, held_out};
 use m2t_torch::collective::SingleDevice;
 use serde::Serialize;
 use tch::{Kind, Tensor};
 
-use crate::checkpoint;
 use crate::encoder::FrozenEncoder;
 use crate::evaluation::accuracy::Accuracy;
 use crate::evaluation::knn::{Neighbour, largest, vote};
 use crate::evaluation::probe::{RIDGE, RidgeSums};
 use crate::evaluation::{EvaluationGroup, Evaluator, NoObserver};
 use crate::model::unit;
+use crate::{checkpoint, data_notes};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -57,9 +57,9 @@ pub struct ClassifyOptions {
     /// Features to classify by
     #[arg(long, default_value = "teacher")]
     features: FeatureSource,
-    /// Images to learn classes from, with one folder per class; or the folder that holds train and val
-    #[arg(long, visible_alias = "train", value_name = "DIR")]
-    data: PathBuf,
+    /// Images to learn classes from, with one folder per class; or the folder or archive that holds train and val. May be given several times
+    #[arg(long, visible_alias = "train", value_name = "DIR", required = true)]
+    data: Vec<PathBuf>,
     /// Images to classify, with the same classes [default: val, validation or test beside the others]
     #[arg(long, value_name = "DIR")]
     val: Option<PathBuf>,
@@ -114,11 +114,12 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
     m2t_torch::set_threads(recipe.run.loader_threads);
 
     let cache = Cache::usual();
-    let train = Index::open(&options.data, &cache)?;
+    let train = data_notes::open(&options.data)?.labelled();
     let val = match &options.val {
-        Some(val) => Index::open(val, &cache)?,
+        Some(val) => held_out::open(val, &cache)?,
         None => held_out::beside(&train, &cache)?,
     };
+    data_notes::tell(&val);
     let evaluator = Evaluator::new(&recipe, &train, &val)?;
     let encoder = |side| FrozenEncoder::restored(&recipe, &snapshot, &folder, side);
     let crop = CenterCrop::of(&recipe);

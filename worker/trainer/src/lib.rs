@@ -9,6 +9,7 @@ pub mod augment;
 pub mod check_gpu;
 pub mod checkpoint;
 pub mod daemon_link;
+mod data_notes;
 pub mod doctor;
 pub mod encoder;
 pub mod evaluation;

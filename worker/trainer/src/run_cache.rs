@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest};
-use m2t_data::{Cache, Index, held_out};
+use m2t_data::{Cache, Index, Opener, held_out};
 use parking_lot::Mutex;
 use tch::Device;
 
@@ -28,17 +29,24 @@ pub struct RunCache {
 
 impl RunCache {
     /// Returns the cache in `slot`, without what belongs to another recipe or data folder.
-    pub fn of<'a>(slot: &'a mut Option<Self>, recipe: &Recipe, folder: &Path) -> &'a mut Self {
+    pub fn of<'a>(
+        slot: &'a mut Option<Self>,
+        recipe: &Recipe,
+        folder: &Path,
+        bound: Option<&DatasetInfo>,
+    ) -> &'a mut Self {
         let digest = recipe.digest();
-        let known = slot.take().filter(|run| run.recipe == digest);
-        let run = slot.insert(known.unwrap_or_else(|| Self {
+        if slot.as_ref().is_some_and(|run| run.recipe != digest) {
+            *slot = None;
+        }
+        let run = slot.get_or_insert_with(|| Self {
             recipe: digest,
-            data: RunData::of(folder),
+            data: RunData::of(recipe, folder, bound),
             objective: None,
             state: None,
-        }));
+        });
         if run.data.folder != folder {
-            run.data = RunData::of(folder);
+            run.data = RunData::of(recipe, folder, bound);
         }
         run
     }
@@ -46,16 +54,20 @@ impl RunCache {
 
 /// Data that a process reads once, and only if the recipe needs it.
 pub struct RunData {
+    recipe: Recipe,
     folder: PathBuf,
+    bound: Option<DatasetInfo>,
     index: Mutex<Option<Arc<Index>>>,
     /// `Some(None)` if the images have no labels.
     held_out: Mutex<Option<Option<Index>>>,
 }
 
 impl RunData {
-    fn of(folder: &Path) -> Arc<Self> {
+    fn of(recipe: &Recipe, folder: &Path, bound: Option<&DatasetInfo>) -> Arc<Self> {
         Arc::new(Self {
+            recipe: recipe.clone(),
             folder: folder.to_owned(),
+            bound: bound.cloned(),
             index: Mutex::default(),
             held_out: Mutex::default(),
         })
@@ -63,7 +75,8 @@ impl RunData {
 
     pub fn index(&self) -> anyhow::Result<Arc<Index>> {
         once(&self.index, || {
-            let index = Index::open(&self.folder, &Cache::usual());
+            let index =
+                Opener::new(&Cache::usual()).open_for_run(&self.folder, &self.recipe, self.bound.as_ref());
             Ok(Arc::new(index.context("cannot read the data folder's index")?))
         })
     }
@@ -90,13 +103,16 @@ impl RunData {
 fn once<T: Clone>(slot: &Mutex<Option<T>>, read: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let (mut known, mut pause) = (slot.lock(), Duration::from_secs(1));
     loop {
-        match known.clone().map_or_else(&read, Ok) {
+        if let Some(value) = &*known {
+            return Ok(value.clone());
+        }
+        match read() {
             Err(error) if input_error::is_of_storage(&error) => {
                 tracing::warn!("{error:#}; trying again in {} s", pause.as_secs());
                 std::thread::sleep(pause);
                 pause = (pause * 2).min(MAX_PAUSE);
             }
-            result => return Ok(known.insert(result?).clone()),
+            result => *known = Some(result?),
         }
     }
 }

@@ -68,7 +68,12 @@ impl TrainerProcess {
 
     fn prepare(&mut self, prepare: &Prepare) -> anyhow::Result<()> {
         m2t_torch::set_threads(prepare.recipe.training.threads_per_device);
-        let run = RunCache::of(&mut self.run, &prepare.recipe, &prepare.data);
+        let run = RunCache::of(
+            &mut self.run,
+            &prepare.recipe,
+            &prepare.data,
+            prepare.bound.as_ref(),
+        );
         run.data.index()?;
         run.data.evaluator(&prepare.recipe)?;
         if run.objective.is_none() {
@@ -127,7 +132,7 @@ impl TrainerProcess {
         m2t_torch::set_threads(config.recipe.training.threads_per_device);
         cuda::configure(&config.recipe.run)?;
         update_log_context(config);
-        let run = RunCache::of(&mut self.run, &config.recipe, &config.data);
+        let run = RunCache::of(&mut self.run, &config.recipe, &config.data, config.bound.as_ref());
         let index = generation::open_index(config, Arc::clone(&run.data), membership)?;
         let context = GenerationContext::new(config, index, membership, &*self.events)?;
         generation::run(&context, run, &self.hardware, &mut self.writer)

@@ -74,6 +74,7 @@ impl Devices {
             placement: Placement::place(4, &devices, &PreferredRanks::new()).unwrap(),
             recipe: resolve(source, &[], None).unwrap(),
             data: PathBuf::new(),
+            bound: None,
             n_samples: 8,
             output: PathBuf::new(),
             start_from: StateSource::Initial,

@@ -24,7 +24,7 @@ use itertools::Itertools;
 use m2t_common::Step;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::recipe::{Arch, Recipe, RecipeError, load, resolve};
-use m2t_data::{Cache, Index, IndexError};
+use m2t_data::{Cache, IndexError, Opener};
 
 use crate::checkpoint::{self, CheckpointError, CheckpointMetadata};
 use crate::import_record::{self, ImportRecord};
@@ -57,9 +57,9 @@ pub struct Import {
     /// Number of ranks [default: the recipe's]
     #[arg(long, value_name = "N")]
     pub world: Option<u32>,
-    /// Data folder with which the run will continue; the checkpoint records its size
+    /// Data folder with which the run will continue; the checkpoint records its size. May be given several times
     #[arg(long, value_name = "DIR")]
-    pub data: Option<PathBuf>,
+    pub data: Vec<PathBuf>,
     /// Key of the state dict in a .pth file [default: model or state_dict, or the whole file]
     #[arg(long)]
     pub key: Option<String>,
@@ -131,8 +131,10 @@ pub fn import(
     if recipe.training.linear.is_some() {
         return Err(ImportError::LinearHead { recipe: recipe.name });
     }
-    let n_samples = match &import.data {
-        Some(data) => Index::open(data, &Cache::usual())?.n_samples(),
+    let n_samples = match m2t_system::data_paths::join_any(&import.data) {
+        Some(data) => Opener::new(&Cache::usual())
+            .open_for_run(&data, &recipe, None)?
+            .n_samples(),
         None => source.exported_run.as_ref().map_or(0, |own| own.n_samples),
     };
     let misfit = |mismatch| import.refuse(&format!("does not fit the network: {mismatch}"));

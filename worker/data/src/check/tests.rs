@@ -49,7 +49,7 @@ fn everything_in_a_folder_is_told() {
         ("b/2.png", &color),
         ("b/3.jpg", &color[..color.len() / 2]),
         ("b/notes.txt", b"hello"),
-        ("b/below/more.tif", b"hello"),
+        ("b/below/more.pdf", b"hello"),
         ("b/@eaDir/1.png", b"hello"),
         ("readme.md", b"hello"),
         (".hidden", b"hello"),
@@ -92,7 +92,7 @@ fn everything_in_a_folder_is_told() {
     ];
     assert_eq!(damaged, expected);
     assert!((report.damaged_share() - 2.0 / 9.0).abs() < 1e-12);
-    let ignored = ["b/below/more.tif", "b/notes.txt", "readme.md"].map(PathBuf::from);
+    let ignored = ["b/below/more.pdf", "b/notes.txt", "readme.md"].map(PathBuf::from);
     assert_eq!(report.ignored, ignored);
     assert_eq!(report.ignored_folders, [Path::new("b/@eaDir")]);
     assert!(report.broken_links.is_empty());

@@ -1,6 +1,6 @@
-//! The cache of indices, so that a folder is walked only once. All processes of a machine map the same file.
+//! The cache of indices, so that a folder or an archive is listed only once. All processes of a machine map the same file.
 //!
-//! A cached index is used if its checksum matches, it belongs to the folder, every folder that was walked still
+//! A cached index is used if its checksum matches, it belongs to the folder, every folder and archive that was read still
 //! has its old times, and the files that are sampled still have their sizes. Adding, removing or renaming a file
 //! changes the times of its folder. Overwriting files in place does not, but a script that rewrites a data set
 //! changes many sizes. If the sample misses a file, its reader reports the changed size.
@@ -13,8 +13,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use super::{IndexColumns, map_file, walk};
+use super::{IndexColumns, map_file};
+use crate::catalogue::Request;
+use crate::location::Location;
+use crate::place::Storage;
 use crate::spot_check::spread;
+use crate::tree::times_of;
 use crate::{parallel, temp_file};
 
 /// Coarsest resolution of file times. A later change within this period may leave a folder's times unchanged.
@@ -22,7 +26,7 @@ const COARSEST_TIMES: Duration = Duration::from_secs(2);
 /// Number of files whose sizes are compared, evenly spread over the index.
 const SAMPLED: u64 = 4096;
 /// Changes whenever a new version finds other images in a folder. Older indices are then not used.
-const RULES: &[u8] = b"2";
+const RULES: &[u8] = b"3";
 /// Age after which an unused index is removed.
 const UNUSED: Duration = Duration::from_secs(90 * 24 * 3600);
 /// Age after which a partial file of a killed process is removed.
@@ -36,6 +40,28 @@ const PREFIX_HALF_WRITTEN: &str = ".index-";
 pub struct Cache {
     folder: Option<PathBuf>,
     pub(super) coarsest: Duration,
+}
+
+/// What an index is cached under.
+pub(super) struct Key {
+    /// The folder's path without links.
+    pub(super) folder: PathBuf,
+    /// What is listed in it, and how.
+    pub(super) variant: String,
+}
+
+impl Key {
+    pub(super) fn of(location: &Location, request: Request<'_>) -> io::Result<Self> {
+        let Location { archives, inner, .. } = location;
+        let Request { rules, purpose, .. } = request;
+        Ok(Self {
+            folder: location.folder.join(".").canonicalize()?,
+            variant: format!(
+                "{archives:?} {inner:?} {rules:?} {purpose:?} {}",
+                location.is_part()
+            ),
+        })
+    }
 }
 
 impl Cache {
@@ -64,20 +90,25 @@ impl Cache {
         }
     }
 
-    /// `data` must be the folder's path without links.
-    pub(crate) fn file_of(&self, data: &Path) -> Option<PathBuf> {
+    pub(super) fn file_of(&self, key: &Key) -> Option<PathBuf> {
         // The name depends on the machine, because home folders are often shared. Another machine with other
         // data at this path would otherwise replace a mapped file and so kill the processes that read it.
         let machine = fs::read("/proc/sys/kernel/hostname").unwrap_or_default();
-        let hash = blake3::hash(&[RULES, &machine, b"\0", data.as_os_str().as_bytes()].concat());
+        let parts = [
+            RULES,
+            &machine,
+            key.folder.as_os_str().as_bytes(),
+            key.variant.as_bytes(),
+        ];
+        let hash = blake3::hash(&parts.join(&0));
         let name = format!("{PREFIX}{}{SUFFIX}", &hash.to_hex()[..24]);
         Some(self.folder.as_ref()?.join(name))
     }
 
-    pub(super) fn find(&self, data: &Path) -> Option<IndexColumns> {
-        let file = File::open(self.file_of(data)?).ok()?;
+    pub(super) fn find(&self, key: &Key) -> Option<IndexColumns> {
+        let file = File::open(self.file_of(key)?).ok()?;
         let columns = IndexColumns::parse(map_file(&file).ok()?).ok()?;
-        if columns.root() != data || !self.is_as_walked(&columns) {
+        if columns.root() != key.folder || !self.is_as_walked(&columns) {
             return None;
         }
         // Marks the index as used. Fails if another user owns the file, which does no harm.
@@ -88,25 +119,39 @@ impl Cache {
     fn is_as_walked(&self, columns: &IndexColumns) -> bool {
         let settled = Duration::from_nanos(columns.walked_at).saturating_sub(self.coarsest);
         let settled = [settled.as_secs().cast_signed(), settled.subsec_nanos().into()];
-        let metadata = |path: &Path| fs::metadata(columns.root().join(path)).map_err(drop);
-        let same_times = parallel::io(columns.folders(), |(folder, then)| {
-            let is_old = walk::times(&metadata(folder)?) == then && then.iter().all(|time| *time < settled);
+        let same_times = parallel::io(columns.folders(), |(path, then)| {
+            let is_old =
+                times_of(&columns.root().join(path)) == then && then.iter().all(|time| *time < settled);
             is_old.then_some(()).ok_or(())
         });
         let n = columns.n_samples().min(SAMPLED);
         let same_size = |number| {
-            let entry = columns.entry(spread(number, n, columns.n_samples()));
-            let is_old = metadata(&entry.path())?.len() == entry.size;
+            let sample = spread(number, n, columns.n_samples());
+            let entry = columns.entry(sample);
+            let path = match columns.has_places().then(|| columns.place(sample)) {
+                None => columns.part().join(entry.path()),
+                Some(place) if place.storage == Storage::File => columns.holder_file(place).to_owned(),
+                Some(_) => return Ok(()),
+            };
+            let is_old = fs::metadata(columns.root().join(path)).map_err(drop)?.len() == entry.size;
             is_old.then_some(()).ok_or(())
         };
         columns.folders().len() > 0 && same_times.is_ok() && parallel::io(0..n, same_size).is_ok()
     }
 
+    /// Returns the stored index or, with the reason, the one that could not be stored.
+    pub(super) fn keep_or_return(&self, key: &Key, columns: IndexColumns) -> (IndexColumns, Option<String>) {
+        match self.keep(key, &columns) {
+            Ok(kept) => (kept, None),
+            Err(error) => (columns, Some(error.to_string())),
+        }
+    }
+
     /// Stores an index and returns it as mapped from the file. Writes under a temporary name and renames, so
     /// that concurrent writers do not harm each other; the last one wins.
-    pub(super) fn keep(&self, columns: &IndexColumns) -> io::Result<IndexColumns> {
+    pub(super) fn keep(&self, key: &Key, columns: &IndexColumns) -> io::Result<IndexColumns> {
         let none = || io::Error::new(io::ErrorKind::NotFound, "no cache folder is set");
-        let path = self.file_of(columns.root()).ok_or_else(none)?;
+        let path = self.file_of(key).ok_or_else(none)?;
         let folder = path.parent().ok_or_else(none)?;
         fs::create_dir_all(folder)?;
         remove_unused(folder, &path);

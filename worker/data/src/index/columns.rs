@@ -6,8 +6,11 @@
 //!   class names, first sample of each class
 //!   starts                            sample i is at starts[i]..starts[i + 1] of all files laid end to end
 //!   paths                             relative to the class folder
-//!   folders, stamps                   cached index: each folder that was walked, and its times then
+//!   folders, stamps                   cached index: each folder or archive that was read, and its times then
 //!   shards                            pack: the first sample of each shard
+//! unless it is a pack's, also:
+//!   names                             the selected folder, the held-out one, and two paths for each holder
+//!   places                            where each sample lies, if it is not the file CLASS/PATH
 //! ```
 //! Numbers are little-endian with 64 bits. A text table consists of the end of each text, followed by the
 //! texts. An image of ImageNet takes 38 bytes. Starts are stored instead of sizes, because a pack lays its
@@ -27,14 +30,21 @@ use std::path::Path;
 use bytes::{Buf, Bytes};
 use m2t_common::machine_protocol::DatasetInfo;
 
-pub(crate) use draft::{DraftFile, IndexDraft};
+use crate::note::Note;
+use crate::place::{Place, Storage};
+pub(crate) use draft::{DraftFile, Holder, IndexDraft};
 use section::{Numbers, Texts, take};
 
-/// Ends with the version of this layout. The cache replaces files of another version.
-const MAGIC: [u8; 16] = *b"m2tindex\x01\0\0\0\0\0\0\0";
+/// Each ends with the version of the layout. Packs have version 1, which must stay readable. Version 2 is only cached.
+const MAGIC_OF_PACKS: [u8; 16] = *b"m2tindex\x01\0\0\0\0\0\0\0";
+const MAGIC: [u8; 16] = *b"m2tindex\x02\0\0\0\0\0\0\0";
 const CHECKSUM: Range<usize> = 16..48;
-const SECTIONS: usize = 8;
-const HEADER: usize = CHECKSUM.end + 32 + 8 + 8 * SECTIONS;
+const SECTIONS_OF_PACKS: usize = 8;
+const SECTIONS: usize = 10;
+/// The header up to the lengths of the sections.
+const HEADER: usize = CHECKSUM.end + 32 + 8;
+/// The texts in `names` before those of the holders.
+const N_FOLDER_NAMES: usize = 2;
 
 /// A validated index in its binary form. The columns are slices of `bytes`.
 pub(crate) struct IndexColumns {
@@ -51,6 +61,8 @@ pub(crate) struct IndexColumns {
     folders: Texts,
     stamps: Bytes,
     shards: Numbers,
+    names: Texts,
+    places: Bytes,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,20 +81,22 @@ impl EntryRef<'_> {
     }
 }
 
-/// Modification time and change time of a folder, each in seconds and nanoseconds.
-pub(crate) type FolderTimes = [[i64; 2]; 2];
+/// Modification time and change time of a folder or file, each in seconds and nanoseconds.
+pub(crate) type Times = [[i64; 2]; 2];
 
 impl IndexColumns {
     /// The error says what is wrong with the bytes.
     pub(crate) fn parse(bytes: Bytes) -> Result<Self, &'static str> {
         let mut rest = bytes.clone();
         let header = take(&mut rest, HEADER as u64).ok_or("it ends within its header")?;
-        if !header.starts_with(&MAGIC) {
-            return Err("it is not an index of this version of m2t");
-        }
-        let mut lengths = &header[HEADER - 8 * SECTIONS..];
+        let n_sections = match header.first_chunk() {
+            Some(&MAGIC_OF_PACKS) => SECTIONS_OF_PACKS,
+            Some(&MAGIC) => SECTIONS,
+            _ => return Err("it is not an index of this version of m2t"),
+        };
+        let mut lengths = take(&mut rest, 8 * n_sections as u64).ok_or("it ends within its header")?;
         let mut sections = [const { Bytes::new() }; SECTIONS];
-        for section in &mut sections {
+        for section in &mut sections[..n_sections] {
             *section = take(&mut rest, lengths.get_u64_le()).ok_or("it is truncated")?;
         }
         if !rest.is_empty() {
@@ -96,7 +110,18 @@ impl IndexColumns {
     }
 
     fn of_sections(bytes: Bytes, sections: [Bytes; SECTIONS]) -> Option<Self> {
-        let [root, classes, firsts, starts, paths, folders, stamps, shards] = sections;
+        let [
+            root,
+            classes,
+            firsts,
+            starts,
+            paths,
+            folders,
+            stamps,
+            shards,
+            names,
+            places,
+        ] = sections;
         let (fingerprint, mut walked_at) = bytes[CHECKSUM.end..].split_first_chunk()?;
         Some(Self {
             fingerprint: blake3::Hash::from_bytes(*fingerprint),
@@ -109,6 +134,12 @@ impl IndexColumns {
             folders: Texts::parse(folders)?,
             stamps,
             shards: Numbers::parse(shards)?,
+            names: if names.is_empty() {
+                Texts::default()
+            } else {
+                Texts::parse(names)?
+            },
+            places,
             bytes,
         })
     }
@@ -125,7 +156,15 @@ impl IndexColumns {
             && self.starts.get(0) == Some(0)
             && self.shards.n_at_most(self.n_samples()) == self.shards.len()
             && self.shards.get(0).is_none_or(|first| first == 0)
-            && self.stamps.len() == self.folders.len() * size_of::<FolderTimes>()
+            && self.stamps.len() == self.folders.len() * size_of::<Times>()
+            && (!self.has_places() || self.are_places_consistent())
+    }
+
+    fn are_places_consistent(&self) -> bool {
+        let n_holders = self.names.len().saturating_sub(N_FOLDER_NAMES) / 2;
+        let is_held = |bytes| Place::decode(bytes).is_some_and(|place| (place.holder as usize) < n_holders);
+        self.places.len() == self.paths.len() * Place::ENCODED
+            && self.places.as_chunks().0.iter().all(is_held)
     }
 
     pub(crate) fn facts(&self) -> DatasetInfo {
@@ -139,10 +178,47 @@ impl IndexColumns {
         path(self.root.split(|byte| *byte == 0).next().unwrap_or_default())
     }
 
-    /// What the walk left out, as sentences for people.
-    pub(super) fn notes(&self) -> impl Iterator<Item = String> {
-        let notes = self.root.split(|byte| *byte == 0).skip(1);
-        notes.map(|note| String::from_utf8_lossy(note).into_owned())
+    pub(super) fn notes(&self) -> impl Iterator<Item = Note> {
+        self.root.split(|byte| *byte == 0).skip(1).map(Note::decode)
+    }
+
+    /// The selected folder, relative to the top of the listing.
+    pub(super) fn part(&self) -> &Path {
+        self.name(0)
+    }
+
+    /// The held-out folder, relative to the top of the listing.
+    pub(super) fn held_out(&self) -> Option<&Path> {
+        Some(self.name(1)).filter(|folder| *folder != "")
+    }
+
+    pub(crate) fn has_places(&self) -> bool {
+        !self.places.is_empty()
+    }
+
+    pub(super) fn has_only_archives(&self) -> bool {
+        self.has_places() && (0..self.n_samples()).all(|row| self.place(row).storage != Storage::File)
+    }
+
+    pub(crate) fn place(&self, sample: u64) -> Place {
+        Place::decode(&self.places.as_chunks().0[sample as usize]).expect("as parsed")
+    }
+
+    /// See [`Holder`].
+    pub(crate) fn holder_file(&self, place: Place) -> &Path {
+        self.name(N_FOLDER_NAMES + 2 * place.holder as usize)
+    }
+
+    pub(crate) fn holder_name(&self, place: Place) -> &Path {
+        self.name(N_FOLDER_NAMES + 2 * place.holder as usize + 1)
+    }
+
+    fn name(&self, i: usize) -> &Path {
+        path(if i < self.names.len() {
+            self.names.get(i)
+        } else {
+            &[]
+        })
     }
 
     pub(crate) fn n_samples(&self) -> u64 {
@@ -188,9 +264,9 @@ impl IndexColumns {
         self.shards.n_at_most(sample).checked_sub(1)
     }
 
-    /// Each folder that was walked, with its times before the walk.
-    pub(super) fn folders(&self) -> impl ExactSizeIterator<Item = (&Path, FolderTimes)> {
-        let stamps = self.stamps.chunks_exact(size_of::<FolderTimes>());
+    /// Each folder or file that the index depends on, with its times before it was read.
+    pub(super) fn folders(&self) -> impl ExactSizeIterator<Item = (&Path, Times)> {
+        let stamps = self.stamps.chunks_exact(size_of::<Times>());
         stamps.enumerate().map(|(folder, mut stamp)| {
             let mut time = || [stamp.get_i64_le(), stamp.get_i64_le()];
             (path(self.folders.get(folder)), [time(), time()])

@@ -1,24 +1,64 @@
-//! Reasons why a folder cannot be used as a data set. Each message says what to do.
+//! Reasons why data cannot be used. Each message says what to do.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use crate::file_names::READABLE;
 
 #[derive(Debug, thiserror::Error)]
 pub enum IndexError {
-    #[error("the data folder {0} does not exist on this machine; with --data, pass a folder of images")]
+    #[error(
+        "the data folder {0} does not exist on this machine; with --data, pass a folder of images or an archive"
+    )]
     Missing(PathBuf),
     #[error(
-        "the data folder {0} holds no class folder and no image (.jpg, .png, .webp or .bmp); put the images of \
-         each class into a folder of its own, or images without classes directly into the data folder"
+        "{0} is a file, but its name is not that of a tar, zip or parquet file; pass a folder of images or an archive"
     )]
-    NoImage(PathBuf),
-    #[error("the class folder {0} holds no .jpg, .png, .webp or .bmp file; add images or remove the folder")]
+    NoArchive(PathBuf),
+    #[error("the pattern {pattern} cannot be used: {problem}; write it like train-{{0000..0145}}.tar")]
+    Pattern { pattern: PathBuf, problem: String },
+    #[error(
+        "the data folder {root} holds no class folder and no image ({READABLE}){found}; put the images of each class \
+         into a folder of its own, or images without classes directly into the data folder"
+    )]
+    NoImage {
+        root: PathBuf,
+        /// What it holds instead, as clauses that each begin with a semicolon.
+        found: String,
+    },
+    #[error("the class folder {0} holds no .jpg or other image file; add images or remove the folder")]
     EmptyClass(PathBuf),
     #[error(
         "the folders of {root} look like parts of a data set ({names}), not like classes, and none is called train; \
          pass one of them with --data"
     )]
     NoTrainingPart { root: PathBuf, names: String },
+    #[error(
+        "{root} holds parts of a data set, and it is not clear which images are meant; name one or more of these, \
+         each with --data: {candidates}"
+    )]
+    Ambiguous { root: PathBuf, candidates: String },
+    #[error("the archive {path} cannot be used: {problem}; download or copy it again")]
+    DamagedArchive { path: PathBuf, problem: String },
+    #[error(
+        "the archive {path} cannot be used: {problem}; unpack its images with another program, and pass their folder"
+    )]
+    UnsupportedArchive { path: PathBuf, problem: String },
+    #[error(
+        "{path} is {what}, whose images cannot be read in place; convert them once, and pass the pack instead: {command}"
+    )]
+    NeedsPack {
+        path: PathBuf,
+        what: &'static str,
+        /// As a shell takes it.
+        command: String,
+    },
+    #[error(
+        "the content of {path} cannot be written into the pack's folder; it needs twice the space of the images"
+    )]
+    Convert { path: PathBuf, source: io::Error },
+    #[error("the labels {path} cannot be used: {problem}; download them again, or move them away")]
+    Labels { path: PathBuf, problem: String },
     #[error("the pack {0} is not finished; run m2t data pack with the same two folders again to complete it")]
     UnfinishedPack(PathBuf),
     #[error("the pack's file {path} cannot be read; restore it, or make the pack again with m2t data pack")]
@@ -31,4 +71,13 @@ pub enum IndexError {
     Name(PathBuf),
     #[error("{path} cannot be read; check that it exists and that its permissions allow it")]
     Read { path: PathBuf, source: io::Error },
+}
+
+impl IndexError {
+    pub(crate) fn unreadable(path: &Path) -> impl Fn(io::Error) -> Self {
+        move |source| Self::Read {
+            path: path.to_owned(),
+            source,
+        }
+    }
 }

@@ -1,10 +1,13 @@
 //! Which files are indexed, their order, and the errors for folders that cannot be used.
 
+mod downloads;
+mod earlier;
 mod kept;
 mod scale;
 
 use std::fs::{self, File};
 
+use super::cache::Key;
 use super::*;
 
 impl Cache {
@@ -18,6 +21,21 @@ impl Cache {
         cache.coarsest = std::time::Duration::ZERO;
         cache
     }
+}
+
+/// What the training images of a whole folder are cached under.
+fn key(folder: &Path) -> Key {
+    let request = crate::catalogue::Request {
+        rules: ListingRules::Current,
+        purpose: Purpose::Training,
+        spool: None,
+        progress: &|_, _| {},
+    };
+    Key::of(&Location::resolve(folder).unwrap()[0], request).unwrap()
+}
+
+fn notes(index: &Index) -> String {
+    index.notes().iter().map(|note| format!("{note}\n")).collect()
 }
 
 /// Creates a folder with these files. The size of a file is its position in the list.
@@ -42,7 +60,6 @@ fn files_are_sorted_by_class_and_bytes() {
         "a/.hidden.jpg",
         "a/notes.txt",
         ".cache/1.jpg",
-        "readme.jpg",
     ]);
     let index = Index::read(dir.path()).unwrap();
     assert_eq!(index.classes().collect::<Vec<_>>(), ["a", "a-b", "b"]);
@@ -98,9 +115,11 @@ fn errors_name_the_place_and_the_cure() {
         error
     };
     assert!(error(&[], "nowhere").contains("does not exist"));
-    assert!(error(&["1.jpg"], "1.jpg").contains("does not exist"));
+    assert!(error(&["1.jpg"], "1.jpg").contains("is a file"));
     assert!(error(&["1.txt"], "").contains("no class folder and no image"));
-    assert!(error(&["a/1.jpg", "b/1.txt"], "").contains("/b holds no .jpg"));
+    assert!(
+        error(&["a/1.heic", "b/1.txt"], "").contains("heic (1), txt (1); leaving out 1 image: HEIC files")
+    );
     assert!(error(&["test/a/1.jpg", "val/a/1.jpg"], "").contains("(test, val)"));
 }
 
@@ -125,6 +144,23 @@ fn images_directly_in_the_folder_have_no_labels() {
 }
 
 #[test]
+fn images_beside_class_folders_are_trained_on_and_have_no_class() {
+    let dir = folder(&["a/1.jpg", "b/2.jpg", "3.jpg"]);
+    let index = Index::read(dir.path()).unwrap();
+    assert!(index.n_samples() == 3 && index.classes().eq(["", "a", "b"]));
+    assert!(notes(&index).contains("no class for 1 image, such as 3.jpg"));
+    let labelled = index.labelled();
+    let without = Index::read(folder(&["a/1.jpg", "b/2.jpg"]).path()).unwrap();
+    assert_eq!(labelled.facts(), without.facts());
+    assert_eq!(labelled.locate(Sample(1)), dir.path().join("b/2.jpg"));
+    assert!(
+        !Index::read(folder(&["1.jpg", "edited/2.jpg"]).path())
+            .unwrap()
+            .has_labels()
+    );
+}
+
+#[test]
 fn the_parts_of_a_data_set_are_no_classes() {
     for (files, part) in [
         (&["train/a/1.jpg", "val/a/1.jpg"][..], "train"),
@@ -141,7 +177,7 @@ fn the_parts_of_a_data_set_are_no_classes() {
         ] {
             let index = Index::open(dir.path(), &cache).unwrap();
             assert_eq!(index.root(), dir.path().join(part), "{files:?}");
-            let notes = index.notes(dir.path()).join("");
+            let notes = notes(&index);
             assert_eq!(
                 notes.contains("the parts of a data set"),
                 !part.is_empty(),
@@ -171,23 +207,23 @@ fn folders_of_systems_are_left_out_wherever_they_are() {
         "lost+found/1.jpg",
         "$RECYCLE.BIN/1.jpg",
         ".thumbnails/1.jpg",
-        "a/scan.tif",
-        "a/more.TIF",
-        "beside.jpg",
+        "a/scan.dcm",
+        "a/more.DCM",
+        "annotations/1.xml",
     ];
     let dir = folder(&[&plain[..], &others].concat());
     let kept = tempfile::tempdir().unwrap();
     for _ in 0..2 {
         let index = Index::open(dir.path(), &Cache::exact(kept.path())).unwrap();
         assert_eq!(index.facts(), Index::read(folder(&plain).path()).unwrap().facts());
-        let notes = index.notes(dir.path()).join("\n");
+        let notes = notes(&index);
         for expected in [
             "@eaDir (2)",
             "__MACOSX",
             ".thumbnails",
-            "tif (2)",
-            "1 image beside",
-            "beside.jpg",
+            "dcm (2)",
+            "leaving out 2 images: DICOM",
+            "no classes: annotations",
         ] {
             assert!(notes.contains(expected), "{expected}: {notes}");
         }
@@ -259,7 +295,7 @@ fn links_are_followed_and_broken_ones_named() {
         "a/2.jpg", "a/3.jpg", "a/circle", "b/2.jpg", "b/3.jpg", "b/circle", "c", "d",
     ];
     assert_eq!(index.left_out().unwrap().links, broken.map(PathBuf::from).into());
-    assert!(index.notes(dir.path())[0].contains("8 symbolic links"));
+    assert!(notes(&index).contains("8 symbolic links"));
 }
 
 #[test]

@@ -92,7 +92,7 @@ impl FileReader {
         let mut read = || timed(&mut times.read, || (self.read)(index, sample, bytes));
         while let Err(source) = scratch.watchdog.watch(sample, scratch.claim, &mut read) {
             let path = index.locate(sample);
-            if !may_pass(source.kind()) && index.is_away() {
+            if !may_pass(source.kind()) && index.is_away(sample) {
                 let folder = index.root().to_owned();
                 return Err(LoadError::Away { folder, source });
             }

@@ -1,4 +1,4 @@
-//! Packs a data folder.
+//! Packs a folder or archives.
 //!
 //! ```text
 //!  unfinished.m2t ──► each shard: written as .part, synced, renamed ──► unfinished.m2t renamed to index.m2t
@@ -13,9 +13,11 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::sampler::Sample;
 
+use super::convert::{SPOOL, convert};
 use super::{Hash, INDEX, Shard, UNFINISHED};
 use crate::index::{DraftFile, Index, IndexColumns, IndexDraft, IndexError, IndexOrigin};
-use crate::parallel;
+use crate::location::Location;
+use crate::{Cache, Note, Opener, Progress, parallel};
 
 /// Default size of a shard in bytes. Shards are larger if there would be too many of them.
 pub const SHARD_SIZE: u64 = 1 << 30;
@@ -42,6 +44,8 @@ pub struct Packed {
     /// Number of shards that an earlier call had finished.
     pub n_there: usize,
     pub fingerprint: String,
+    /// What the pack leaves out of the data, and where their held-out images went.
+    pub notes: Vec<Note>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -77,31 +81,54 @@ pub enum PackError {
 
 /// Calls `progress` with the number of finished images and their total.
 pub fn pack(what: &Pack, progress: &dyn Fn(u64, u64)) -> Result<Packed, PackError> {
-    pack_unless(what, progress, &|_| Ok(()))
+    pack_reading(what, &|_, _| {}, progress)
+}
+
+/// Like [`pack`], and calls `reading` while archives are listed or converted.
+pub fn pack_reading(
+    what: &Pack,
+    reading: Progress<'_>,
+    progress: &dyn Fn(u64, u64),
+) -> Result<Packed, PackError> {
+    let cache = Cache::none();
+    let opener = Opener::new(&cache).with_progress(reading);
+    match opener.open(&what.from) {
+        Err(IndexError::NeedsPack { .. }) => convert(what, opener, progress),
+        index => pack_index(&index?, what, progress, &|_| Ok(())),
+    }
 }
 
 /// Calls `before` ahead of each change on disk, so that tests can make any change fail.
-pub(super) fn pack_unless(
+pub(crate) fn pack_index(
+    index: &Index,
     what: &Pack,
     progress: &dyn Fn(u64, u64),
     before: &dyn Fn(&Path) -> io::Result<()>,
 ) -> Result<Packed, PackError> {
-    let index = Index::read(&what.from)?;
     if *index.origin() == IndexOrigin::Packed {
         return Err(PackError::IsPack(what.from.clone()));
     }
     let plan = plan(&index.columns, what.shard_size)?;
-    let (n_samples, to) = (plan.n_samples(), &what.to);
-    let out = Output { to, before };
+    let out = Output { to: &what.to, before };
     let _lock = out.enter(&what.from)?;
-    let index_name = out.begin(&plan)?;
+    write(index, &plan, &out, progress)
+}
+
+pub(super) fn write(
+    index: &Index,
+    plan: &IndexColumns,
+    out: &Output<'_>,
+    progress: &dyn Fn(u64, u64),
+) -> Result<Packed, PackError> {
+    let n_samples = plan.n_samples();
+    let index_name = out.begin(plan)?;
     let mut n_there = 0;
     for shard in 0..plan.n_shards() {
         // Size and checksums suffice, because a shard gets its name once it is on the disk.
-        if Shard::open(to, &plan, shard).is_ok_and(|there| there.hashes(&plan).is_ok()) {
+        if Shard::open(out.to, plan, shard).is_ok_and(|there| there.hashes(plan).is_ok()) {
             n_there += 1;
         } else {
-            out.write_shard(&index, &plan, shard, &|sample| progress(sample, n_samples))?;
+            out.write_shard(index, plan, shard, &|sample| progress(sample, n_samples))?;
         }
         progress(plan.shard(shard).end, n_samples);
     }
@@ -114,11 +141,12 @@ pub(super) fn pack_unless(
         n_shards: plan.n_shards(),
         n_there,
         fingerprint: plan.facts().fingerprint,
+        notes: index.notes().to_vec(),
     })
 }
 
 /// Returns the index with shards, each of which takes as many files as fit.
-fn plan(columns: &IndexColumns, shard_size: Option<u64>) -> Result<IndexColumns, PackError> {
+pub(super) fn plan(columns: &IndexColumns, shard_size: Option<u64>) -> Result<IndexColumns, PackError> {
     let total = columns.n_bytes(0..columns.n_samples());
     let size = shard_size.unwrap_or_else(|| SHARD_SIZE.max(total.div_ceil(MAX_SHARDS / 2)));
     let mut draft = IndexDraft::default();
@@ -138,21 +166,23 @@ fn plan(columns: &IndexColumns, shard_size: Option<u64>) -> Result<IndexColumns,
 }
 
 /// The folder of the pack.
-struct Output<'a> {
-    to: &'a Path,
-    before: &'a dyn Fn(&Path) -> io::Result<()>,
+pub(super) struct Output<'a> {
+    pub(super) to: &'a Path,
+    pub(super) before: &'a dyn Fn(&Path) -> io::Result<()>,
 }
 
 impl Output<'_> {
     /// Creates the folder, checks that it is outside the data folder `from`, and locks it.
-    fn enter(&self, from: &Path) -> Result<File, PackError> {
+    pub(super) fn enter(&self, from: &Path) -> Result<File, PackError> {
         let to = self.to;
         let created = (self.before)(to).and_then(|()| fs::create_dir_all(to));
         created.map_err(|source| unwritable(to, source))?;
         let place = |path: &Path| path.canonicalize().map_err(|source| unwritable(path, source));
-        if place(to)?.starts_with(place(from)?) {
-            let (to, from) = (to.to_owned(), from.to_owned());
-            return Err(PackError::Within { to, from });
+        for Location { folder, archives, .. } in Location::resolve(from)? {
+            if archives.is_empty() && place(to)?.starts_with(place(&folder)?) {
+                let to = to.to_owned();
+                return Err(PackError::Within { to, from: folder });
+            }
         }
         let lock = File::open(to).map_err(|source| unwritable(to, source))?;
         // File systems without locks are accepted.
@@ -173,7 +203,10 @@ impl Output<'_> {
         }
         let part = format!("{UNFINISHED}.part");
         let entries = fs::read_dir(self.to).map_err(|source| unwritable(self.to, source))?;
-        if entries.flatten().any(|entry| entry.file_name() != *part) {
+        if entries
+            .flatten()
+            .any(|entry| entry.file_name() != *part && entry.file_name() != SPOOL)
+        {
             return Err(PackError::Occupied(self.to.to_owned()));
         }
         let mut file = self.change(&part, |path| File::create(path))?;
@@ -231,7 +264,7 @@ fn read(index: &Index, sample: Sample) -> Result<(Hash, Vec<u8>), PackError> {
     }
 }
 
-fn unwritable(path: &Path, source: io::Error) -> PackError {
+pub(super) fn unwritable(path: &Path, source: io::Error) -> PackError {
     let path = path.to_owned();
     PackError::Write { path, source }
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 
 use m2t_common::sampler::Sample;
 
-use super::make::{Pack, PackError, Packed, pack, pack_unless};
+use super::make::{Pack, PackError, Packed, pack, pack_index};
 use super::unpack::{UnpackError, Unpacked, unpack};
 use super::*;
 use crate::check::check;
@@ -19,6 +19,15 @@ use crate::index::{Cache, Index, IndexError, IndexOrigin};
 struct Desk {
     data: tempfile::TempDir,
     room: tempfile::TempDir,
+}
+
+/// Calls `before` ahead of each change on disk.
+fn pack_unless(
+    what: &Pack,
+    progress: &dyn Fn(u64, u64),
+    before: &dyn Fn(&Path) -> io::Result<()>,
+) -> Result<Packed, PackError> {
+    pack_index(&Index::read(&what.from)?, what, progress, before)
 }
 
 impl Desk {
@@ -183,7 +192,7 @@ fn a_pack_that_ends_anywhere_goes_on_to_the_same_bytes() {
         }
         match Index::read(&desk.path(&name)) {
             Err(IndexError::UnfinishedPack(_)) => n_refused += 1,
-            Err(IndexError::NoImage(_) | IndexError::Missing(_)) => assert!(allowed < 6),
+            Err(IndexError::NoImage { .. } | IndexError::Missing(_)) => assert!(allowed < 6),
             other => panic!("after {allowed} changes: {other:?}"),
         }
         let packed = desk.pack(&name).unwrap();

@@ -1,5 +1,6 @@
 //! Restores and verifies the data folder of a pack. Never overwrites a file; a second call continues.
 
+use std::collections::HashSet;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Component, Path, PathBuf};
@@ -9,6 +10,9 @@ use m2t_common::sampler::Sample;
 
 use super::Hash;
 use crate::index::{Index, IndexError, IndexOrigin};
+use crate::layout::ListingRules;
+use crate::location::Location;
+use crate::tree::Tree;
 use crate::{parallel, temp_file};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,6 +34,10 @@ pub enum UnpackError {
         "the pack {pack} contains the path {image}, which leads out of the target folder; m2t did not make this pack"
     )]
     LeadsOut { image: PathBuf, pack: PathBuf },
+    #[error(
+        "{0} is a symbolic link, which may lead out of the target folder; move it away, or pass a new folder"
+    )]
+    Link(PathBuf),
     #[error("{0} exists and differs from the image in the pack; move it away and run the command again")]
     Occupied(PathBuf),
     #[error("{0} contains images that are not in the pack; pass a new folder")]
@@ -51,7 +59,7 @@ pub fn unpack(from: &Path, to: &Path, progress: &(dyn Fn(u64, u64) + Sync)) -> R
         place(&index, Sample(sample), hash, to)
             .inspect(|_| progress(n_done.fetch_add(1, Ordering::Relaxed) + 1, index.n_samples()))
     })?;
-    if Index::read(to)?.facts() != index.facts() {
+    if has_other_images(to, &index)? {
         return Err(UnpackError::Others(to.to_owned()));
     }
     let n_new = are_new.into_iter().map(u64::from).sum();
@@ -59,12 +67,26 @@ pub fn unpack(from: &Path, to: &Path, progress: &(dyn Fn(u64, u64) + Sync)) -> R
     Ok(Unpacked { n_new, n_there })
 }
 
+/// Compares names only. The rules of the layout may have changed since the pack was made.
+fn has_other_images(to: &Path, index: &Index) -> Result<bool, IndexError> {
+    let packed: HashSet<PathBuf> = index.entries().map(|entry| entry.path()).collect();
+    let tree = Tree::list(&Location::resolve(to)?[0], ListingRules::Current)?;
+    let mut images = tree.entries.iter().filter(|entry| entry.kind.is_image());
+    Ok(images.any(|entry| !packed.contains(&entry.path)))
+}
+
 /// Writes one image. Returns `false` if it already existed with equal bytes.
 fn place(index: &Index, sample: Sample, hash: Hash, to: &Path) -> Result<bool, UnpackError> {
     let (image, pack) = (index.entry(sample).path(), index.root().to_owned());
     let is_name = |part| matches!(part, Component::Normal(_));
-    if !image.components().all(is_name) {
+    if !image.components().all(is_name) || image == *"" {
         return Err(UnpackError::LeadsOut { image, pack });
+    }
+    let mut folders = image.ancestors().skip(1).filter(|folder| *folder != "");
+    if let Some(link) = folders.find(|folder| to.join(folder).is_symlink())
+        && !to.join(&image).exists()
+    {
+        return Err(UnpackError::Link(to.join(link)));
     }
     let (there, mut bytes) = (to.join(&image), Vec::new());
     let failed = |source| UnpackError::Access {

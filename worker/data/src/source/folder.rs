@@ -34,7 +34,7 @@ impl Source for FolderSource {
         self.root.join(self.columns.entry(row).path())
     }
 
-    fn is_away(&self) -> bool {
+    fn is_away(&self, _row: u64) -> bool {
         !witnesses(self.columns.n_samples()).any(|row| self.describe(row).is_file())
     }
 }

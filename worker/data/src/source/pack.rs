@@ -29,7 +29,7 @@ impl Source for PackSource {
     }
 
     /// The files of a pack were there when it was opened.
-    fn is_away(&self) -> bool {
+    fn is_away(&self, _row: u64) -> bool {
         true
     }
 

@@ -7,22 +7,26 @@ use std::process::ExitCode;
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 use m2t_common::UsageError;
+use m2t_data::IndexError;
 use m2t_data::pack::make::{self, Pack, PackError};
 use m2t_data::pack::unpack::{self, UnpackError};
 
-use super::with_progress_bar;
+use super::{tell, with_archive_bar, with_progress_bar};
 
 #[derive(Args)]
 #[command(
     after_help = "OUT can replace DIR in every command, with the same samples, the same fingerprint\n\
                   and the same training result. If packing is interrupted, repeat the command to\n\
                   continue.\n\n\
+                  Compressed tar files and parquet files are converted, which needs twice the\n\
+                  space of the images for a while. If they have held-out images, OUT gets the\n\
+                  packs train and val.\n\n\
                   m2t data check OUT verifies the pack; m2t data unpack restores DIR.\n\n\
                   Exit codes: 0 success; 1 failure, after which the same command continues; 2 a\n\
                   folder or the size is invalid, and nothing was changed."
 )]
 pub struct PackOptions {
-    /// Data folder, with a folder per class
+    /// Images: a folder or an archive, also a compressed tar file or parquet files
     dir: PathBuf,
     /// New or empty folder for the pack, or one of an interrupted command
     out: PathBuf,
@@ -50,8 +54,12 @@ pub fn pack(options: PackOptions, out: &mut impl Write) -> anyhow::Result<ExitCo
         to: options.out,
         shard_size: options.shard_size,
     };
-    match with_progress_bar("packing", |progress| make::pack(&what, progress)) {
+    let packed = with_archive_bar(|reading| {
+        with_progress_bar("packing", |packing| make::pack_reading(&what, reading, packing))
+    });
+    match packed {
         Ok(done) => {
+            tell(&done.notes);
             writeln!(
                 out,
                 "{}: {} images, {}, in {} files, {} of them from an earlier command; fingerprint {}",
@@ -64,9 +72,12 @@ pub fn pack(options: PackOptions, out: &mut impl Write) -> anyhow::Result<ExitCo
             )?;
             Ok(ExitCode::SUCCESS)
         }
-        Err(failed @ (PackError::Read { .. } | PackError::Write { .. } | PackError::Busy(_))) => {
-            Err(failed.into())
-        }
+        Err(
+            failed @ (PackError::Read { .. }
+            | PackError::Write { .. }
+            | PackError::Busy(_)
+            | PackError::Data(IndexError::Convert { .. })),
+        ) => Err(failed.into()),
         Err(refused) => Err(UsageError::of(refused).into()),
     }
 }

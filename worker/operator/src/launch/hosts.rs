@@ -14,8 +14,8 @@ pub(super) struct Host {
     pub(super) name: MachineName,
     /// `None` for the daemon's default.
     pub(super) devices: Option<Devices>,
-    /// Data folder, if it differs from the coordinator's.
-    pub(super) data: Option<PathBuf>,
+    /// Data, if they differ from the coordinator's.
+    pub(super) data: Vec<PathBuf>,
 }
 
 #[derive(Parser)]
@@ -24,7 +24,7 @@ struct HostLine {
     target: String,
     devices: Option<Devices>,
     #[arg(long)]
-    data: Option<PathBuf>,
+    data: Vec<PathBuf>,
     #[arg(long)]
     name: Option<MachineName>,
 }
@@ -98,7 +98,7 @@ mod tests {
                     host.address(),
                     host.name.as_str(),
                     devices,
-                    host.data.clone(),
+                    host.data.first().cloned(),
                 )
             })
             .collect();

@@ -59,7 +59,9 @@ impl LaunchPlan {
             daemon.key = format!("{run:08x}-worker-{}", host.name);
             daemon.option("--name", [&host.name]);
             daemon.option("--devices", &host.devices);
-            daemon.option("--data", host.data.iter().map(|data| data.display()));
+            for data in &host.data {
+                daemon.path("--data", data);
+            }
             daemon.flag("--insecure", options.insecure);
             plan.programs.push(daemon);
             plan.hosts.push((host.name.to_string(), route(host)));
@@ -84,7 +86,7 @@ fn coordinator(options: &LaunchOptions, output: &Path) -> std::io::Result<Progra
         file if file.ends_with(".toml") => program.path("--experiment", absolute(file)?),
         name => program.option("--experiment", [name]),
     }
-    program.path("--data", absolute(&options.data)?);
+    program.path("--data", absolute(m2t_system::data_paths::join(&options.data))?);
     program.path("--output", output);
     program.option("--listen", [options.listen]);
     program.option("--http", &options.http);

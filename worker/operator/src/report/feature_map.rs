@@ -36,7 +36,8 @@ pub(super) struct FeatureView {
 
 /// Returns the view of a run, if the options ask for one. Refuses features that do not match the images.
 pub(super) fn view(run: &RunReport, options: &ReportOptions) -> anyhow::Result<Option<FeatureView>> {
-    let data = options.data.as_deref();
+    let data = m2t_system::data_paths::join_any(&options.data);
+    let data = data.as_deref();
     let features = match (&options.features, data) {
         (Some(file), _) => FeatureTable::read(file)?,
         (None, Some(data)) => computed(&run.folder, data)?,

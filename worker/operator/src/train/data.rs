@@ -6,20 +6,35 @@ use std::time::Duration;
 
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::{Recipe, Step, UsageError, usage};
-use m2t_data::{Cache, Index, held_out};
+use m2t_data::{Cache, Note, Opener, held_out};
 use m2t_run_files::{Warnings, account};
 use m2t_worker::daemon::preflight;
+
+use crate::data::with_archive_bar;
 
 /// Refuses images on which `recipe` cannot train or cannot be evaluated as it asks, and images other than those of
 /// the run that `output` holds.
 pub(super) fn check(data: &Path, recipe: &Recipe, output: &Path) -> Result<(), UsageError> {
     let data = std::path::absolute(data).map_err(UsageError::of)?;
     let cache = Cache::usual();
+    let bound = data_of_run(output);
     let _listing = announce_if_slow(data.display().to_string());
-    let index = Index::open(&data, &cache).map_err(UsageError::of)?;
-    recipe.plan(index.n_samples()).map_err(UsageError::of)?;
+    let index = with_archive_bar(|progress| {
+        let opener = Opener::new(&cache).with_progress(progress);
+        opener.open_for_run(&data, recipe, bound.as_ref())
+    });
+    let index = index.map_err(UsageError::of)?;
+    if let Err(error) = recipe.plan(index.n_samples()) {
+        // What was left out may be the reason.
+        let warnings = index
+            .notes()
+            .iter()
+            .filter(|note| matches!(note, Note::Warning(_)));
+        let warnings: String = warnings.map(|warning| format!("; {warning}")).collect();
+        return Err(usage!("{error}{warnings}"));
+    }
     held_out::of_run(recipe, &index, &cache).map_err(UsageError::of)?;
-    match data_of_run(output).filter(|bound| *bound != index.facts()) {
+    match bound.filter(|bound| *bound != index.facts()) {
         Some(bound) => Err(usage!(
             "{} differs from the data of the run in {}: {}; restore the data, or begin another run with --experiment-name",
             data.display(),

@@ -11,14 +11,16 @@ use std::process::ExitCode;
 use clap::{Args, ValueEnum};
 use m2t_common::evaluation::Method;
 use m2t_common::manifest::{MANIFEST_FILE, Manifest};
+use m2t_common::recipe::RulesVersion;
 use m2t_common::{UsageError, refuse, usage};
 use m2t_data::held_out::HeldOutError;
-use m2t_data::{Cache, Index, held_out};
+use m2t_data::{Cache, Index, IndexError, Opener, held_out};
 use m2t_run_files::Warnings;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use serde_json::json;
 
 use super::{SharedTrainOptions, TrainOptions, output, train};
+use crate::data::with_archive_bar;
 use crate::value_name;
 
 const EXAMPLES: &str = "\
@@ -62,7 +64,7 @@ pub struct EvalOptions {
         value_name = "FILE"
     )]
     experiment: Option<String>,
-    /// Held-out images, with a folder per class [default: val, validation or test beside the data folder]
+    /// Held-out images with classes, in a folder, a pack or archives [default: val, validation or test beside the data folder]
     #[arg(long, value_name = "DIR")]
     val: Option<PathBuf>,
     /// Keep the features of the first EPOCHS epochs [without a value: 1] in the output folder, and train all
@@ -142,8 +144,27 @@ fn find(run: &Path) -> Result<EncoderCheckpoint, UsageError> {
 }
 
 impl EvalOptions {
-    /// Converts the options to those of `m2t train`.
+    /// Converts the options to those of `m2t train`. An evaluation that has begun keeps the classes that it found.
     fn training(&self, encoder: &EncoderCheckpoint) -> Result<TrainOptions, UsageError> {
+        let has_first_rules = |options: &TrainOptions| {
+            let recipe = options.recipe(&options.experiment);
+            recipe.is_ok_and(|recipe| recipe.images.listing == RulesVersion::V1)
+        };
+        match self.training_by(encoder, RulesVersion::NEWEST) {
+            Ok(options) if !has_first_rules(&options) => Ok(options),
+            newest => match self.training_by(encoder, RulesVersion::V1) {
+                Ok(options) if has_first_rules(&options) => Ok(options),
+                _ => newest,
+            },
+        }
+    }
+
+    /// Lists the images by this version of the rules.
+    fn training_by(
+        &self,
+        encoder: &EncoderCheckpoint,
+        listing: RulesVersion,
+    ) -> Result<TrainOptions, UsageError> {
         let preset = format!("linear_{}", value_name(&self.head));
         let (experiment, shared) = (self.experiment.clone().unwrap_or(preset), self.shared.clone());
         let mut options = TrainOptions { experiment, shared };
@@ -156,8 +177,14 @@ impl EvalOptions {
             );
         }
         let cache = Cache::usual();
-        let index = Index::open(&self.shared.data, &cache)
-            .map_err(|error| usage!("{error}; name the training images with --data"))?;
+        let index = with_archive_bar(|progress| {
+            let opener = Opener::new(&cache).with_listing(listing).with_progress(progress);
+            opener.open(&self.shared.data())
+        });
+        let index = index.map_err(|error| match error {
+            IndexError::Missing(_) => usage!("{error}; name the training images with --data"),
+            _ => UsageError::of(error),
+        })?;
         held_out::require_labels(&index).map_err(|error| usage!("{error}"))?;
         // The user's keys come later, and win.
         options.shared.run.set.splice(..0, self.sets(encoder, &index)?);
@@ -203,7 +230,7 @@ impl EvalOptions {
             format!("augment.std={:?}", recipe.augment.std),
             format!("linear.side={:?}", value_name(&self.side)),
             format!("linear.digest={:?}", encoder.manifest.state_digest),
-            format!("linear.classes={}", index.classes().count()),
+            format!("linear.classes={}", index.n_class_folders()),
             format!("run.encoder={}", quoted(&encoder.folder)?),
         ];
         if let Some(val) = &self.val {

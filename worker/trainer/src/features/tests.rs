@@ -60,7 +60,7 @@ fn stage() -> (TempDir, State) {
 fn question(folder: &TempDir, to: &str, side: ExportEncoder) -> FeaturesOptions {
     FeaturesOptions {
         run: folder.path().join("run"),
-        data: folder.path().join("photographs/train"),
+        data: vec![folder.path().join("photographs/train")],
         to: folder.path().join(to),
         side,
         threads: 1,
@@ -224,7 +224,7 @@ fn what_cannot_be_done_is_said_and_an_older_file_stays() {
     fs::create_dir_all(path("none/class")).unwrap();
     fs::write(path("none/class/1.jpg"), "no picture").unwrap();
     let none = FeaturesOptions {
-        data: path("none"),
+        data: vec![path("none")],
         ..question(&folder, "a.npy", ExportEncoder::Teacher)
     };
     assert!(format!("{:#}", write(&none).unwrap_err()).contains("no image in"));

@@ -172,6 +172,7 @@ fn start() -> GenerationConfig {
         placement: Placement::place(1, &[device(0)], &PreferredRanks::new()).unwrap(),
         recipe: recipe(),
         data: "data".into(),
+        bound: None,
         n_samples: 100,
         output: "output".into(),
         start_from: StateSource::Initial,

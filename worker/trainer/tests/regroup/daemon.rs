@@ -76,6 +76,7 @@ impl Run {
             placement: placement.clone(),
             recipe: self.recipe.clone(),
             data: self.data(),
+            bound: None,
             n_samples: self.n_samples,
             output: self.folder.path().join("output"),
             start_from: from.clone(),
@@ -153,6 +154,7 @@ impl Device {
         device.tell(&ToTrainer::Prepare(Box::new(Prepare {
             recipe: run.recipe.clone(),
             data: run.data(),
+            bound: None,
         })));
         assert_eq!(device.hear(), (Generation(0), DeviceEvent::Standby));
         device

@@ -7,7 +7,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use super::section::{Numbers, Texts, starts};
-use super::{CHECKSUM, FolderTimes, IndexColumns, MAGIC};
+use super::{CHECKSUM, IndexColumns, MAGIC, MAGIC_OF_PACKS, SECTIONS, SECTIONS_OF_PACKS, Times};
+use crate::note::Note;
+use crate::place::Place;
 
 const HASHED_AT_ONCE: usize = 1 << 16;
 
@@ -17,14 +19,28 @@ pub(crate) struct IndexDraft {
     pub(crate) root: PathBuf,
     /// Start of the walk, in nanoseconds since 1970.
     pub(crate) walked_at: u64,
-    /// What the walk left out, as sentences for people.
-    pub(crate) notes: Vec<String>,
+    pub(crate) notes: Vec<Note>,
     /// The sorted files of each class. Images without class folders belong to one class without a name.
     pub(crate) classes: BTreeMap<String, Vec<DraftFile>>,
     /// Each folder, relative to the root, with its times before it was read.
-    pub(crate) folders: Vec<(PathBuf, FolderTimes)>,
+    pub(crate) folders: Vec<(PathBuf, Times)>,
     /// First sample of each shard.
     pub(crate) shards: Vec<u64>,
+    /// The selected folder, and the held-out one or an empty path. Both are relative to the top of the listing.
+    pub(crate) part: PathBuf,
+    pub(crate) held_out: PathBuf,
+    pub(crate) holders: Vec<Holder>,
+    /// One for each file, or none if each is `CLASS/PATH` in the selected folder.
+    pub(crate) places: Vec<Place>,
+}
+
+/// An archive with samples, or a file that is one. Both paths are relative to the root.
+#[derive(Clone, Debug)]
+pub(crate) struct Holder {
+    /// The file on the disk.
+    pub(crate) file: PathBuf,
+    /// The archive as people know it, which may lie within that file.
+    pub(crate) name: PathBuf,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -37,9 +53,15 @@ pub(crate) struct DraftFile {
 impl IndexDraft {
     pub(crate) fn finish(self) -> IndexColumns {
         let fingerprint = self.fingerprint().expect("a hasher accepts all bytes");
-        let mut out = [&MAGIC[..], &[0; 32], &fingerprint, &self.walked_at.to_le_bytes()].concat();
-        let sections = self.into_sections();
+        let (magic, n_sections) = match self.shards.is_empty() {
+            true => (MAGIC, SECTIONS),
+            false => (MAGIC_OF_PACKS, SECTIONS_OF_PACKS),
+        };
+        let mut out = [&magic[..], &[0; 32], &fingerprint, &self.walked_at.to_le_bytes()].concat();
+        let mut sections = Vec::from(self.into_sections());
+        sections.truncate(n_sections);
         out.extend(Numbers::encode(sections.iter().map(|bytes| bytes.len() as u64)));
+        out.reserve_exact(sections.iter().map(Vec::len).sum());
         sections.into_iter().for_each(|section| out.extend(section));
         let checksum = blake3::hash(&out[CHECKSUM.end..]);
         out[CHECKSUM].copy_from_slice(checksum.as_bytes());
@@ -67,9 +89,18 @@ impl IndexDraft {
         Ok(hasher.into_inner()?.finalize().into())
     }
 
-    fn into_sections(self) -> [Vec<u8>; super::SECTIONS] {
-        let mut root = vec![self.root.as_os_str().as_bytes()];
-        root.extend(self.notes.iter().map(String::as_bytes));
+    fn into_sections(self) -> [Vec<u8>; SECTIONS] {
+        let mut places = Vec::with_capacity(self.places.len() * Place::ENCODED);
+        self.places
+            .into_iter()
+            .for_each(|place| place.encode(&mut places));
+        let holders = self
+            .holders
+            .iter()
+            .flat_map(|holder| [&holder.file, &holder.name]);
+        let names = [&self.part, &self.held_out].into_iter().chain(holders);
+        let mut root = vec![self.root.as_os_str().as_bytes().to_vec()];
+        root.extend(self.notes.iter().map(Note::encode));
         let firsts = starts(self.classes.values().map(|files| files.len() as u64));
         let files = self.classes.values().flatten();
         let stamps = self.folders.iter().flat_map(|(_, times)| times.concat());
@@ -82,6 +113,8 @@ impl IndexDraft {
             Texts::encode(self.folders.iter().map(|(path, _)| path.as_os_str().as_bytes())),
             stamps.flat_map(i64::to_le_bytes).collect(),
             Numbers::encode(self.shards),
+            Texts::encode(names.map(|name| name.as_os_str().as_bytes())),
+            places,
         ]
     }
 }

@@ -3,9 +3,11 @@
 use bytes::{Buf, Bytes};
 
 /// Numbers that never decrease.
+#[derive(Default)]
 pub(super) struct Numbers(Bytes);
 
 /// Stored as the number of texts, the end of each text, and all texts in a row.
+#[derive(Default)]
 pub(super) struct Texts {
     ends: Numbers,
     blob: Bytes,

@@ -24,8 +24,9 @@ impl Place {
     }
 
     fn file(&self) -> PathBuf {
-        let place = self.data.path().canonicalize().unwrap();
-        Cache::exact(self.kept.path()).file_of(&place).unwrap()
+        Cache::exact(self.kept.path())
+            .file_of(&key(self.data.path()))
+            .unwrap()
     }
 
     fn names_kept(&self) -> Vec<String> {
@@ -85,7 +86,7 @@ fn whatever_comes_goes_or_is_renamed_is_seen() {
     }
     fs::remove_dir_all(data.join("a")).unwrap();
     let error = Index::open(data, &Cache::exact(place.kept.path())).unwrap_err();
-    assert!(matches!(error, IndexError::NoImage(_)), "{error}");
+    assert!(matches!(error, IndexError::NoImage { .. }), "{error}");
 }
 
 #[test]
@@ -176,7 +177,7 @@ fn another_folders_index_is_not_taken() {
     fs::write(other.data.path().join("a/more.jpg"), "").unwrap();
     one.open();
     let kept_there = Cache::exact(one.kept.path())
-        .file_of(&other.data.path().canonicalize().unwrap())
+        .file_of(&key(other.data.path()))
         .unwrap();
     fs::copy(one.file(), &kept_there).unwrap();
     let index = Index::open(other.data.path(), &Cache::exact(one.kept.path())).unwrap();

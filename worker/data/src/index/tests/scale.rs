@@ -47,7 +47,8 @@ fn look_at(kept: &Path) {
     let bytes = map_file(&File::open(kept).unwrap()).unwrap();
     let columns = IndexColumns::parse(bytes).unwrap();
     let opened = start.elapsed();
-    let index = Index::new(Path::new("nowhere"), columns, vec![], IndexOrigin::Kept);
+    let location = Location::resolve(Path::new(".")).unwrap().remove(0);
+    let index = Opener::new(&Cache::none()).of_columns(location, columns, IndexOrigin::Kept);
     let start = Instant::now();
     let length: usize = index.entries().map(|entry| entry.path().as_os_str().len()).sum();
     let looked = start.elapsed();
@@ -66,12 +67,12 @@ fn imagenets_index_is_small_and_shared() {
         return look_at(kept.as_ref());
     }
     let dir = tempfile::tempdir().unwrap();
-    let (data, cache) = (dir.path().join("data"), Cache::exact(&dir.path().join("kept")));
+    let (data, cache) = (dir.path().to_owned(), Cache::exact(&dir.path().join("kept")));
     let mut draft = imagenet();
     draft.root.clone_from(&data);
     let start = Instant::now();
-    let columns = cache.keep(&draft.finish()).unwrap();
-    let kept = cache.file_of(&data).unwrap();
+    let columns = cache.keep(&key(&data), &draft.finish()).unwrap();
+    let kept = cache.file_of(&key(&data)).unwrap();
     let n_bytes = fs::metadata(&kept).unwrap().len();
     println!(
         "{N} entries were written in {:.1?}: {n_bytes} bytes",

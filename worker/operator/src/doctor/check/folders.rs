@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use anyhow::Result;
 use indicatif::BinaryBytes;
 use m2t_common::{Recipe, counted, some_of};
+use m2t_data::Note;
 use m2t_data::check::DamagedFile;
 use m2t_data::index::IndexOrigin;
 
@@ -31,7 +32,8 @@ pub(crate) fn data(data: Option<&Result<DatasetProbe>>, wanted: &Requirements) -
 
 fn index(data: &DatasetProbe, wanted: &Requirements) -> Finding {
     let (n, folders) = (data.n_samples, counted(data.n_classes.into(), "class folder"));
-    let found = format!("{n} images in {folders}, fingerprint {}", data.fingerprint);
+    let notes: String = data.notes.iter().map(|note| format!("; {note}")).collect();
+    let found = format!("{n} images in {folders}, fingerprint {}{notes}", data.fingerprint);
     let refused = |error| Finding::error("data", format!("{found}: {error}"));
     let linear = &wanted.recipe.training.linear;
     match (wanted.recipe.plan(n), linear, &data.origin) {
@@ -46,6 +48,9 @@ fn index(data: &DatasetProbe, wanted: &Requirements) -> Finding {
                 format!("the index could not be cached ({why}), so every trainer scans the folder again");
             let mend = "set M2T_CACHE to a writable folder";
             Finding::warn("data", format!("{found}; {cost}"), mend)
+        }
+        _ if data.notes.iter().any(|note| matches!(note, Note::Warning(_))) => {
+            Finding::warn("data", found, "check that these are the images that you mean")
         }
         _ => Finding::ok("data", found),
     }

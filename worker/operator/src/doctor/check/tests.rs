@@ -366,6 +366,7 @@ fn data(n_files: u64, n_damaged: usize) -> DatasetProbe {
         n_classes: 3,
         fingerprint: "f00".to_owned(),
         origin: IndexOrigin::Kept,
+        notes: Vec::new(),
         held_out: Ok(None),
         sampled: SpotCheck {
             n_files,

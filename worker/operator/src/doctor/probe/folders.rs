@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use m2t_common::{Recipe, error_chain};
 use m2t_data::index::IndexOrigin;
 use m2t_data::spot_check::{SpotCheck, spot_check};
-use m2t_data::{Cache, Index, held_out};
+use m2t_data::{Cache, Note, Opener, held_out};
 
 const SAMPLED: u64 = 256;
 const PROBE: usize = 64 << 20;
@@ -22,6 +22,7 @@ pub(crate) struct DatasetProbe {
     pub(crate) n_classes: u32,
     pub(crate) fingerprint: String,
     pub(crate) origin: IndexOrigin,
+    pub(crate) notes: Vec<Note>,
     /// Folder and number of the held-out images; `None` if the run evaluates nothing.
     pub(crate) held_out: Result<Option<(PathBuf, u64)>, String>,
     pub(crate) sampled: SpotCheck,
@@ -55,7 +56,7 @@ pub(crate) struct DiskProbe {
 pub(crate) fn data(folder: &Path, recipe: &Recipe) -> Result<DatasetProbe> {
     let cache = Cache::usual();
     // The held-out images lie beside the data folder, which may be given as `.`.
-    let index = Index::open(&std::path::absolute(folder)?, &cache)?;
+    let index = Opener::new(&cache).open_for_run(&std::path::absolute(folder)?, recipe, None)?;
     let held_out = held_out::of_run(recipe, &index, &cache).map_err(|error| error_chain(&error));
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     Ok(DatasetProbe {
@@ -63,6 +64,7 @@ pub(crate) fn data(folder: &Path, recipe: &Recipe) -> Result<DatasetProbe> {
         n_classes: index.n_class_folders(),
         fingerprint: index.facts().fingerprint,
         origin: index.origin().clone(),
+        notes: index.notes().to_vec(),
         held_out: held_out.map(|held_out| held_out.map(|index| (index.root().to_owned(), index.n_samples()))),
         sampled: spot_check(&index, SAMPLED, threads),
     })

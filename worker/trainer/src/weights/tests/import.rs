@@ -69,7 +69,7 @@ fn order(file: &Path, to: &Path) -> Import {
             .map(str::to_owned)
             .into(),
         world: None,
-        data: None,
+        data: Vec::new(),
         key: None,
         prefix: None,
         allow_missing: false,

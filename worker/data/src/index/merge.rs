@@ -1,0 +1,93 @@
+//! Indices that are made of others: several `--data` as one, and the labelled images of one.
+
+use std::collections::HashSet;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
+
+use m2t_common::counted;
+use m2t_common::sampler::Sample;
+
+use super::{About, Index, IndexOrigin};
+use crate::catalogue::{Row, Rows};
+use crate::note::Note;
+use crate::place::Place;
+use crate::source::MergedSource;
+
+impl Index {
+    /// Leaves out the images without a class, if others have classes. Whatever learns or measures classes uses this.
+    pub fn labelled(&self) -> Self {
+        if !self.has_labels() || self.n_class_folders() == self.n_classes() {
+            return self.clone();
+        }
+        let mut rows = Rows::default();
+        for sample in (0..self.n_samples()).map(Sample) {
+            if self.entry(sample).class > 0 {
+                add(&mut rows, self, 0, sample);
+            }
+        }
+        assemble(rows, std::slice::from_ref(self), About::clone(&self.about))
+    }
+}
+
+/// Merges the parts as if their files were copied into one folder. A file that two parts contain counts once.
+pub(super) fn all(parts: &[Index]) -> Index {
+    let mut about = About::clone(&parts[0].about);
+    for part in &parts[1..] {
+        about.locations.extend_from_slice(&part.about.locations);
+        about.notes.extend_from_slice(&part.about.notes);
+        about.held_out = about.held_out.or(part.about.held_out.clone());
+        if about.origin == IndexOrigin::Packed {
+            about.origin = part.about.origin.clone();
+        }
+    }
+    let mut rows = Rows::default();
+    let mut seen = HashSet::new();
+    for (number, part) in (0..).zip(parts) {
+        let given = &part.about.locations[0].folder;
+        let folder = given.join(".").canonicalize().unwrap_or_default();
+        for sample in (0..part.n_samples()).map(Sample) {
+            let path = part.locate(sample);
+            let path = folder.join(path.strip_prefix(given).unwrap_or(&path));
+            if seen.insert(blake3::hash(path.as_os_str().as_bytes())) {
+                add(&mut rows, part, number, sample);
+            }
+        }
+    }
+    let n_twice = parts.iter().map(Index::n_samples).sum::<u64>() - seen.len() as u64;
+    if n_twice > 0 {
+        let images = counted(n_twice, "image");
+        about.notes.push(Note::Info(format!(
+            "the paths overlap in {images}; each counts once"
+        )));
+    }
+    assemble(rows, parts, about)
+}
+
+fn add(rows: &mut Rows, part: &Index, number: u32, sample: Sample) {
+    let entry = part.entry(sample);
+    let row = Row {
+        class: rows.class(entry.class_name),
+        below: entry.below.into(),
+        size: entry.size,
+        place: Place {
+            holder: number,
+            offset: part.row(sample),
+            ..Place::default()
+        },
+    };
+    rows.rows.push(row);
+}
+
+fn assemble(rows: Rows, parts: &[Index], mut about: About) -> Index {
+    let mut draft = rows.into_draft();
+    let places = std::mem::take(&mut draft.places);
+    about.notes.append(&mut draft.notes);
+    let source = MergedSource {
+        parts: parts.iter().map(|part| Arc::clone(&part.source)).collect(),
+        rows: places
+            .into_iter()
+            .map(|place| (place.holder, place.offset))
+            .collect(),
+    };
+    Index::new(Arc::new(draft.finish()), Arc::new(source), about)
+}

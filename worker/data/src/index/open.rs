@@ -1,0 +1,286 @@
+//! Opens an index: from a pack, from the cache, or by listing. Only this module chooses a [`Source`].
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use itertools::Itertools;
+use m2t_common::Recipe;
+use m2t_common::machine_protocol::DatasetInfo;
+use m2t_common::recipe::RulesVersion;
+
+use super::cache::Key;
+use super::{About, Cache, Index, IndexColumns, IndexError, IndexOrigin, LeftOut, merge};
+use crate::catalogue::{self, Catalogue, Request};
+use crate::layout::{ArchiveName, ListingRules, Purpose, Selection};
+use crate::location::{Location, below};
+use crate::note::Note;
+use crate::pack;
+use crate::source::{FolderSource, PackSource, PlacesSource, Source};
+use crate::tree::Progress;
+
+/// How an index is opened.
+#[derive(Clone, Copy)]
+pub struct Opener<'a> {
+    cache: &'a Cache,
+    /// Whether folders are walked even if the cache has their index.
+    is_anew: bool,
+    request: Request<'a>,
+}
+
+impl<'a> Opener<'a> {
+    /// Opens training images by the newest rules.
+    pub fn new(cache: &'a Cache) -> Self {
+        let request = Request {
+            rules: ListingRules::Current,
+            purpose: Purpose::Training,
+            spool: None,
+            progress: &|_, _| {},
+        };
+        Self {
+            cache,
+            is_anew: false,
+            request,
+        }
+    }
+
+    /// Walks folders again, because the cache may not notice files that were overwritten in place.
+    pub fn anew(self) -> Self {
+        Self {
+            is_anew: true,
+            ..self
+        }
+    }
+
+    /// Of the parts of a data set, opens the held-out one.
+    pub fn held_out(mut self) -> Self {
+        self.request.purpose = Purpose::HeldOut;
+        self
+    }
+
+    pub fn with_progress(mut self, progress: Progress<'a>) -> Self {
+        self.request.progress = progress;
+        self
+    }
+
+    pub fn with_listing(self, version: RulesVersion) -> Self {
+        self.with_rules(ListingRules::of(version))
+    }
+
+    pub(crate) fn with_rules(mut self, rules: ListingRules) -> Self {
+        self.request.rules = rules;
+        self
+    }
+
+    /// Converts the archives that cannot be read in place into files in the absolute folder `spool`.
+    pub(crate) fn with_spool(mut self, spool: &'a Path) -> Self {
+        self.request.spool = Some(spool);
+        self
+    }
+
+    /// Returns the cached index of `data` if nothing has changed. Otherwise lists the data and caches the result. A
+    /// pack contains its own index.
+    pub fn open(self, data: &Path) -> Result<Index, IndexError> {
+        let locations = Location::resolve(data)?;
+        let parts: Vec<Index> = locations
+            .into_iter()
+            .map(|location| self.open_one(location))
+            .try_collect()?;
+        Ok(parts
+            .into_iter()
+            .exactly_one()
+            .unwrap_or_else(|parts| merge::all(&parts.collect_vec())))
+    }
+
+    /// Opens the images that a run trains on, by the rules that it began with. `bound` is its data set, if known.
+    ///
+    /// The recipes of the two earliest releases look alike, so the run's fingerprint tells their rules apart.
+    pub fn open_for_run(
+        self,
+        data: &Path,
+        recipe: &Recipe,
+        bound: Option<&DatasetInfo>,
+    ) -> Result<Index, IndexError> {
+        let rules = ListingRules::of(recipe.images.listing);
+        let opened = self.with_rules(rules).open(data);
+        let is_bound = |index: &Index| bound.is_none_or(|bound| *bound == index.facts());
+        if rules == ListingRules::Second
+            && !opened.as_ref().is_ok_and(is_bound)
+            && bound.is_some()
+            && let Ok(first) = self.with_rules(ListingRules::First).open(data)
+            && is_bound(&first)
+        {
+            return Ok(first);
+        }
+        match recipe.training.linear {
+            Some(_) => Ok(opened?.labelled()),
+            None => opened,
+        }
+    }
+
+    fn open_one(mut self, location: Location) -> Result<Index, IndexError> {
+        // No earlier release read archives, so there are no old rules to keep.
+        if !location.archives.is_empty() {
+            self.request.rules = ListingRules::Current;
+        }
+        let key = Key::of(&location, self.request).map_err(|_| IndexError::Missing(location.path()))?;
+        let kept = self.cache.find(&key);
+        if let Some(columns) = kept.filter(|columns| !self.is_anew || columns.has_only_archives()) {
+            return Ok(self.of_columns(location, columns, IndexOrigin::Kept));
+        }
+        let listed = catalogue::list(&location, self.request);
+        let mut draft = match listed.map_err(|error| offer_pack(error, &location))? {
+            Catalogue::Pack(selection) => return self.of_pack(location, selection),
+            Catalogue::Files(draft, _) => draft,
+        };
+        draft.root.clone_from(&key.folder);
+        let walked = draft.finish();
+        let (columns, not_kept) = self.cache.keep_or_return(&key, walked);
+        Ok(self.of_columns(location, columns, IndexOrigin::Walked { not_kept }))
+    }
+
+    pub(super) fn of_columns(self, location: Location, columns: IndexColumns, origin: IndexOrigin) -> Index {
+        let columns = Arc::new(columns);
+        let mut about = self.about(location, columns.part(), columns.held_out(), origin);
+        about.notes.extend(columns.notes());
+        let source: Arc<dyn Source> = match columns.has_places() {
+            true => Arc::new(PlacesSource {
+                folder: about.locations[0].folder.clone(),
+                columns: Arc::clone(&columns),
+            }),
+            false => Arc::new(FolderSource {
+                root: about.root.clone(),
+                columns: Arc::clone(&columns),
+            }),
+        };
+        Index::new(columns, source, about)
+    }
+
+    fn of_pack(self, location: Location, selection: Selection) -> Result<Index, IndexError> {
+        let mut about = self.about(
+            location,
+            &selection.folder,
+            selection.held_out.as_deref(),
+            IndexOrigin::Packed,
+        );
+        about.notes.extend(selection.notes);
+        let (columns, shards) = pack::open(&about.root)?;
+        let columns = Arc::new(columns);
+        let source = PackSource {
+            root: about.root.clone(),
+            columns: Arc::clone(&columns),
+            shards,
+        };
+        Ok(Index::new(columns, Arc::new(source), about))
+    }
+
+    fn about(self, location: Location, part: &Path, held_out: Option<&Path>, origin: IndexOrigin) -> About {
+        let root = below(&location.top, part);
+        let mut notes = Vec::new();
+        if part != location.inner {
+            let is_part = part
+                .iter()
+                .any(|name| crate::layout::PartName::parse(name).is_some());
+            let holds = if is_part {
+                "the parts of a data set"
+            } else {
+                "its images further down"
+            };
+            notes.push(Note::Info(format!(
+                "{} holds {holds}; using {}",
+                location.path().display(),
+                root.display()
+            )));
+        }
+        About {
+            root,
+            origin,
+            held_out: held_out.map(|held_out| location.top.join(held_out)),
+            locations: vec![location],
+            rules: self.request.rules,
+            purpose: self.request.purpose,
+            notes,
+        }
+    }
+}
+
+impl Index {
+    /// Whether `data` names anything, which need not be usable.
+    pub fn exists(data: &Path) -> bool {
+        !matches!(Location::resolve(data), Err(IndexError::Missing(path)) if path == data)
+    }
+
+    /// Lists the data again, for what they hold besides the samples. A pack holds nothing else.
+    pub fn left_out(&self) -> Result<LeftOut, IndexError> {
+        let request = Request {
+            rules: self.about.rules,
+            purpose: self.about.purpose,
+            spool: None,
+            progress: &|_, _| {},
+        };
+        let mut all = LeftOut::default();
+        for location in &self.about.locations {
+            if let Catalogue::Files(_, left_out) = catalogue::list(location, request)? {
+                all.append(left_out);
+            }
+        }
+        Ok(all)
+    }
+
+    pub(super) fn new(columns: Arc<IndexColumns>, source: Arc<dyn Source>, about: About) -> Self {
+        Self {
+            columns,
+            source,
+            about: Arc::new(about),
+            picked: None,
+        }
+    }
+}
+
+/// Adds the command that converts `location` to an error that asks for it.
+fn offer_pack(mut error: IndexError, location: &Location) -> IndexError {
+    if let IndexError::NeedsPack { command, .. } = &mut error {
+        let mut data = location.path();
+        if !location.is_archive() && !location.archives.is_empty() {
+            data.clone_from(&location.folder);
+        }
+        let quoted = |path: &Path| {
+            let path = if path.as_os_str().as_encoded_bytes().starts_with(b"-") {
+                Path::new(".").join(path)
+            } else {
+                path.to_owned()
+            };
+            shlex::try_quote(&path.to_string_lossy())
+                .map(String::from)
+                .unwrap_or_default()
+        };
+        *command = format!(
+            "m2t data pack {} {}",
+            quoted(&data),
+            quoted(&name_of_pack(location))
+        );
+    }
+    error
+}
+
+/// Proposes a folder for the pack: in the current folder, unless that belongs to the data.
+fn name_of_pack(location: &Location) -> PathBuf {
+    let folder = location.folder.join(".").canonicalize().unwrap_or_default();
+    let archive = location
+        .archives
+        .first()
+        .and_then(|name| ArchiveName::parse(name));
+    let name = archive.map(|name| name.folder).filter(|name| !name.is_empty());
+    let name = name.unwrap_or_else(|| {
+        folder
+            .file_name()
+            .unwrap_or("data".as_ref())
+            .to_string_lossy()
+            .into_owned()
+    });
+    let pack = format!("{name}-pack");
+    let is_inside = std::env::current_dir().is_ok_and(|current| current.starts_with(&folder));
+    match is_inside && location.archives.is_empty() {
+        true => folder.with_file_name(pack),
+        false => pack.into(),
+    }
+}

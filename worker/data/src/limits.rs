@@ -1,0 +1,31 @@
+//! Limits on what archives may declare and contain. They keep a damaged or crafted file from using up memory, disk
+//! or time. `docs/data.md` states them.
+
+/// Levels of archives: ImageNet's tar of tars has two.
+pub(crate) const MAX_NESTING: u8 = 3;
+/// Bytes of a member's name, as for paths on Linux.
+pub(crate) const MAX_NAME: usize = 4096;
+/// Bytes of a tar file's extended header.
+pub(crate) const MAX_EXTENDED_HEADER: u64 = 1 << 20;
+/// Zero bytes at the end of a tar file. Downloads that reserve their space leave more.
+pub(crate) const MAX_PADDING: u64 = 4 << 20;
+/// Bytes of an image in an archive.
+pub(crate) const MAX_IMAGE: u64 = 256 << 20;
+/// Bytes of a table of labels, or of the unpacked development kit.
+pub(crate) const MAX_TABLE: u64 = 64 << 20;
+/// Paths that a pattern stands for.
+pub(crate) const MAX_PATHS: usize = 100_000;
+
+const MAX_INFLATION: u64 = 200;
+/// Up to this size, any inflation is harmless.
+const HARMLESS: u64 = 16 << 20;
+
+/// Refuses compressed bytes that become too many. The error is a clause.
+pub(crate) fn check_inflation(compressed: u64, inflated: u64) -> Result<(), String> {
+    if inflated <= HARMLESS.max(compressed.saturating_mul(MAX_INFLATION)) {
+        return Ok(());
+    }
+    Err(format!(
+        "{compressed} bytes in it inflate to {inflated}, more than the limit of {MAX_INFLATION} times"
+    ))
+}

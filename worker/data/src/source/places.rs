@@ -1,0 +1,53 @@
+//! Samples whose index says where each lies: in an archive, or in a file that is not called after its class.
+
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::folder::{PATH, read_whole};
+use super::{Source, witnesses};
+use crate::index::IndexColumns;
+use crate::location::below;
+use crate::place::Storage;
+
+/// Opens an archive for each read, as a folder opens each file. So any number of shards fits under the limit on open
+/// files, and no handle goes stale.
+#[derive(Debug)]
+pub(crate) struct PlacesSource {
+    /// The folder to which the paths of the holders are relative.
+    pub(crate) folder: PathBuf,
+    pub(crate) columns: Arc<IndexColumns>,
+}
+
+impl Source for PlacesSource {
+    fn read(&self, row: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
+        let place = self.columns.place(row);
+        let size = self.columns.n_bytes(row..row + 1);
+        let file = PATH.with_borrow_mut(|path| {
+            path.clear();
+            path.extend([&self.folder, self.columns.holder_file(place)]);
+            File::open(path)
+        })?;
+        match place.storage {
+            Storage::File => read_whole(&file, size, bytes),
+            _ => place.read(&file, size, bytes),
+        }
+    }
+
+    fn describe(&self, row: u64) -> PathBuf {
+        let place = self.columns.place(row);
+        match place.storage {
+            Storage::File => self.folder.join(self.columns.holder_file(place)),
+            _ => below(&self.folder, self.columns.holder_name(place)).join(self.columns.entry(row).path()),
+        }
+    }
+
+    fn is_away(&self, _row: u64) -> bool {
+        let file = |row| {
+            self.folder
+                .join(self.columns.holder_file(self.columns.place(row)))
+        };
+        !witnesses(self.columns.n_samples()).any(|row| file(row).is_file())
+    }
+}

@@ -1,0 +1,159 @@
+//! Walks a folder in parallel: a network file system answers slowly, but many requests at once.
+
+use std::convert::Infallible;
+use std::fs::{self, DirEntry, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use crate::layout::ListingRules;
+
+use super::kind::{MARK_OF_RUNS, is_hidden, is_skipped_folder};
+use super::{Archive, Entry, Kind, Tree};
+use crate::index::{IndexError, Times};
+use crate::layout::ArchiveName;
+use crate::{pack, parallel};
+
+/// Number of folders whose entries are held twice at a time.
+const FOLDERS_AT_ONCE: usize = 256;
+
+/// A folder that is still to be read.
+#[derive(Default)]
+struct Pending {
+    path: PathBuf,
+    /// Device and inode of the folders above it, to detect links that lead in a circle.
+    ancestors: Vec<(u64, u64)>,
+}
+
+#[derive(Default)]
+struct Content {
+    times: Times,
+    /// The folder itself, and its files sorted by name.
+    entries: Vec<Entry>,
+    folders: Vec<Pending>,
+}
+
+impl Tree {
+    /// Lists everything below the folder. The order does not depend on the threads' timing.
+    pub(super) fn walk(&mut self) -> Result<(), IndexError> {
+        let mut pending = vec![Pending::default()];
+        while !pending.is_empty() {
+            let folders = pending.split_off(pending.len().saturating_sub(FOLDERS_AT_ONCE));
+            let read = |folder| Ok::<_, Infallible>(self.read_folder(folder));
+            let Ok(contents) = parallel::io(folders.iter(), read);
+            for (folder, content) in folders.into_iter().zip(contents) {
+                match content {
+                    Ok(content) => {
+                        self.stamps.push((folder.path, content.times));
+                        content
+                            .entries
+                            .into_iter()
+                            .for_each(|entry| self.add_found(entry));
+                        pending.extend(content.folders);
+                    }
+                    Err(error) if folder.path == *"" => return Err(error),
+                    Err(error) => {
+                        self.stamp(&folder.path);
+                        let kind = Kind::Unreadable(self.errors.len() as u32);
+                        self.errors.push(error);
+                        self.entries.push(Entry::on_disk(folder.path, kind));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_found(&mut self, entry: Entry) {
+        if entry.kind == Kind::Other
+            && self.rules == ListingRules::Current
+            && let Some(name) = ArchiveName::parse(entry.name())
+        {
+            let path = entry.path.clone();
+            self.add_archive(entry, Archive { path, name, level: 1 });
+        } else {
+            self.entries.push(entry);
+        }
+    }
+
+    fn read_folder(&self, folder: &Pending) -> Result<Content, IndexError> {
+        let at = self.folder.join(&folder.path);
+        let found = fs::metadata(&at).map_err(IndexError::unreadable(&at))?;
+        let ancestors = [&folder.ancestors[..], &[(found.dev(), found.ino())]].concat();
+        let listed = fs::read_dir(&at).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let mut listed = listed.map_err(IndexError::unreadable(&at))?;
+        listed.sort_by_cached_key(DirEntry::file_name);
+        let own_kind = listed.iter().find_map(|entry| self.marked_by(entry));
+        let mut content = Content {
+            times: times(&found),
+            entries: vec![Entry::on_disk(
+                folder.path.clone(),
+                own_kind.unwrap_or(Kind::Folder),
+            )],
+            folders: Vec::new(),
+        };
+        if own_kind.is_some() {
+            return Ok(content);
+        }
+        for entry in listed {
+            let path = folder.path.join(entry.file_name());
+            let kind = self.kind_of(&entry, &path, &ancestors);
+            match kind.map_err(|source| IndexError::unreadable(&entry.path())(source))? {
+                Some(Kind::Folder) => content.folders.push(Pending {
+                    path,
+                    ancestors: ancestors.clone(),
+                }),
+                Some(kind) => content.entries.push(Entry::on_disk(path, kind)),
+                None => {}
+            }
+        }
+        Ok(content)
+    }
+
+    /// Returns the kind that a file gives to its folder.
+    fn marked_by(&self, entry: &DirEntry) -> Option<Kind> {
+        let name = entry.file_name();
+        if name == MARK_OF_RUNS && self.rules != ListingRules::First {
+            return Some(Kind::SkippedFolder);
+        }
+        pack::is_index_name(&name).then_some(Kind::Pack)
+    }
+
+    /// Returns `None` for a hidden file.
+    fn kind_of(&self, entry: &DirEntry, path: &Path, ancestors: &[(u64, u64)]) -> io::Result<Option<Kind>> {
+        // Most file systems return the type together with the name. Only a link needs another request.
+        let file_type = entry.file_type()?;
+        let name = path.file_name().unwrap_or_default();
+        let mut is_folder = file_type.is_dir();
+        if file_type.is_symlink() && !is_hidden(name) {
+            match fs::metadata(entry.path()) {
+                Ok(target) if !ancestors.contains(&(target.dev(), target.ino())) => {
+                    is_folder = target.is_dir()
+                }
+                Err(error) if !leads_nowhere(&error) => return Err(error),
+                _ => return Ok(Some(Kind::BrokenLink)),
+            }
+        }
+        Ok(match is_folder {
+            true if is_skipped_folder(name, self.rules) => Some(Kind::SkippedFolder),
+            true => Some(Kind::Folder),
+            false if is_hidden(name) => None,
+            false => Some(Kind::of_file(path, self.rules)),
+        })
+    }
+}
+
+/// Whether a symbolic link has no target, or refers to itself. Other errors may be temporary.
+fn leads_nowhere(error: &io::Error) -> bool {
+    let circular = rustix::io::Errno::LOOP.raw_os_error();
+    error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(circular)
+}
+
+/// Returns zeros if there is nothing at `path`.
+pub(crate) fn times_of(path: &Path) -> Times {
+    fs::metadata(path).map(|found| times(&found)).unwrap_or_default()
+}
+
+fn times(of: &Metadata) -> Times {
+    [[of.mtime(), of.mtime_nsec()], [of.ctime(), of.ctime_nsec()]]
+}
