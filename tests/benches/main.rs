@@ -5,6 +5,7 @@
 #![expect(clippy::print_stdout, reason = "the results go to standard output")]
 
 mod gpu_counts;
+mod index;
 mod recovery;
 mod speed;
 
@@ -46,6 +47,8 @@ enum Benchmark {
     },
     /// Decoding an image and making its two views
     Loader(speed::LoaderOptions),
+    /// Indexing a tar of tars
+    Index,
     /// Training step
     Step {
         #[arg(long, value_parser = ["pytorch"])]
@@ -92,6 +95,7 @@ fn run(options: Options) -> Result<()> {
             torchrun(against).map(|lines| recovery::launch(folder, runs, &lines))
         }
         Benchmark::Loader(options) => speed::loader(folder, runs, &options),
+        Benchmark::Index => index::run(folder, runs),
         Benchmark::Step { against } => speed::step(runs, against.as_deref()),
         Benchmark::Checkpoint { against } => speed::checkpoint(folder, runs, against.as_deref()),
         Benchmark::GpuCounts => gpu_counts::run(folder),

@@ -81,6 +81,20 @@ pub(super) fn loader(folder: &Path, runs: u32, options: &LoaderOptions) -> Resul
         .as_f64()
         .context("decoding was not measured")?;
     println!("{}", line("floor", &[1000.0 / decode]));
+    let rate = |source: &str| {
+        ours[0]["sources"][source]
+            .as_f64()
+            .context("reading was not measured")
+    };
+    for source in ["folder", "tar", "zip"] {
+        let of_source = Measurement::new("loader", source, "images/s of CPU time", &[rate(source)?]);
+        println!(
+            "{}",
+            of_source
+                .with("runs", runs)
+                .with("of_folder", rate(source)? / rate("folder")?)
+        );
+    }
     Ok(())
 }
 
@@ -111,7 +125,7 @@ pub(super) fn checkpoint(folder: &Path, runs: u32, against: Option<&str>) -> Res
 }
 
 /// Returns the command for a benchmark of another crate, in the profile that `cargo xtask bench` built the programs in.
-fn cargo_bench(name: &str) -> Command {
+pub(super) fn cargo_bench(name: &str) -> Command {
     let profile = std::env::var("M2T_PROFILE").unwrap_or_else(|_| "release".to_owned());
     let mut cargo = testbed::cargo();
     cargo.current_dir(ROOT).args([

@@ -1,7 +1,8 @@
 //! Measures the loader's CPU time per image, without reading: decode, two views, normalise.
 //!
 //! `loader DIR [LIMIT [RUNS]]` processes the first LIMIT (300) files of DIR, RUNS (3) times after a warm-up,
-//! as the published pipeline was measured. It prints a line of JSON for `cargo xtask bench loader`.
+//! as the published pipeline was measured. It prints a line of JSON for `cargo xtask bench loader`. Its
+//! field `sources` has the rates with reading: see [`sources`].
 //!
 //! `loader --like-imagenet DIR OUT` first creates files of ImageNet's dimensions and size: see [`mosaics`].
 
@@ -9,6 +10,8 @@
 
 #[path = "loader/mosaics.rs"]
 mod mosaics;
+#[path = "loader/sources.rs"]
+mod sources;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -37,7 +40,10 @@ fn main() {
         ["--like-imagenet", dir, out] => mosaics::make(Path::new(dir), Path::new(out), LIMIT),
         [dir, ref rest @ ..] => {
             let files = read(Path::new(dir), number(rest.first(), LIMIT) as usize);
-            println!("{}", measure(&files, number(rest.get(1), RUNS)));
+            let runs = number(rest.get(1), RUNS);
+            let mut result = measure(&files, runs);
+            result["sources"] = measure_sources(&files, runs);
+            println!("{result}");
         }
         // `cargo test` and `cargo bench` pass no arguments, and only check that the benchmark builds.
         [] => println!("usage: loader DIR [LIMIT [RUNS]] | loader --like-imagenet DIR OUT"),
@@ -57,6 +63,29 @@ fn read(dir: &Path, limit: usize) -> Vec<Vec<u8>> {
 fn now() -> u64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     (time.tv_sec as u64) * 1_000_000_000 + time.tv_nsec as u64
+}
+
+fn measure_sources(files: &[Vec<u8>], runs: u64) -> serde_json::Value {
+    let room = tempfile::tempdir().expect("there is a temporary folder");
+    let augment = Augment::published();
+    let mut decoder = Decoder::default();
+    let mut image = Image::default();
+    let mut canvas = Canvas::new(PIXELS, Normalization::default());
+    let mut out = vec![0.0; 3 * (PIXELS as usize).pow(2)];
+    sources::measure(files, room.path(), runs, |file, sample| {
+        decoder.decode(file, &mut image).expect("a picture");
+        for view in 0..2 {
+            let key = ViewKey {
+                seed: 0,
+                epoch: 0,
+                sample,
+                view,
+            };
+            let parameters = ViewParameters::draw(&augment, (image.width, image.height), key);
+            parameters.render_watched(&image, &mut canvas, &mut |_| {});
+            canvas.write_normalized(&mut out);
+        }
+    })
 }
 
 fn measure(files: &[Vec<u8>], runs: u64) -> serde_json::Value {
