@@ -53,13 +53,7 @@ std::string setting(const char* name, const char* otherwise = "") {
   return value ? value : otherwise;
 }
 
-// Returns an empty path, which cannot be opened, if no folder is set.
-std::string path(const std::string& name) {
-  const std::string folder = setting("FAKE_GPU_FOLDER");
-  return folder.empty() ? "" : folder + "/" + name;
-}
-
-std::string path(int number, const char* extension) { return path("gpu" + std::to_string(number) + extension); }
+std::string path_of(int number, const char* extension) { return path("gpu" + std::to_string(number) + extension); }
 
 bool is_omitted(const std::string& call) { return setting("FAKE_GPU_OMIT") == call; }
 
@@ -115,9 +109,16 @@ std::string uuid(int number) { return "GPU-00000000-0000-0000-0000-00000000000" 
 
 void select(int number) { device.number = number; }
 
+int selected() { return device.number; }
+
+std::string path(const std::string& name) {
+  const std::string folder = setting("FAKE_GPU_FOLDER");
+  return folder.empty() ? "" : folder + "/" + name;
+}
+
 std::string injected(int number) {
   std::string text;
-  std::ifstream(path(number, ".fault")) >> text;
+  std::ifstream(path_of(number, ".fault")) >> text;
   return text;
 }
 
@@ -126,7 +127,7 @@ Fault fault() {
   if (device.fault != kNone) return device.fault;
   const std::string text = injected(device.number);
   device.fault = text == "launch" ? kLaunch : text == "ecc" ? kEcc : text == "hang" ? kHung : text == "lost" ? kLost : kNone;
-  if (device.fault != kNone && device.fault != kLost) unlink(path(device.number, ".fault").c_str());
+  if (device.fault != kNone && device.fault != kLost) unlink(path_of(device.number, ".fault").c_str());
   return device.fault;
 }
 
@@ -137,7 +138,7 @@ const char* describe(int code) {
 Counts& counts() {
   // Mapped, because trainers exit without running destructors.
   static Counts* counts = [] {
-    const int file = open(path(device.number, ".counts").c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644);
+    const int file = open(path_of(device.number, ".counts").c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644);
     if (file < 0 || ftruncate(file, sizeof(Counts)) != 0) return new Counts{};
     return static_cast<Counts*>(mmap(nullptr, sizeof(Counts), PROT_READ | PROT_WRITE, MAP_SHARED, file, 0));
   }();

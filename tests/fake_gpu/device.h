@@ -46,6 +46,9 @@ enum Fault { kNone = 0, kEcc = 214, kHung = 600, kLaunch = 719, kLost = 999 };
 const std::vector<int>& visible();
 std::string uuid(int number);
 void select(int number);
+int selected();
+// Returns a file of the machine's folder; without a folder an empty path, which cannot be opened.
+std::string path(const std::string& name);
 // Returns the text in the fault file of a device.
 std::string injected(int number);
 // Once a process has a fault, it keeps it.

@@ -6,6 +6,7 @@
 #include <ATen/ops/as_strided_native.h>
 #include <ATen/ops/from_blob.h>
 #include <ATen/ops/resize_native.h>
+#include <ATen/ops/scalar_tensor.h>
 #include <ATen/ops/view_native.h>
 #include <c10/core/impl/DeviceGuardImplInterface.h>
 #include <torch/library.h>
@@ -161,12 +162,37 @@ bool reads_back(const c10::FunctionSchema& schema, const c10::IValue* arguments)
   return returns_number || name == "aten::nonzero" || name == "aten::masked_select";
 }
 
+// CUDA divides by a number of the host through its reciprocal, which rounds twice. Returns the operator to run.
+c10::OperatorHandle as_on_cuda(const c10::OperatorHandle& op, c10::IValue* arguments) {
+  const auto& [name, overload] = op.operator_name();
+  const bool is_division = (name == "aten::div" || name == "aten::div_") && (overload == "Tensor" || overload == "out");
+  if (!is_division || !arguments[1].toTensor().is_cpu() || !arguments[0].toTensor().is_floating_point()) return op;
+  const Tensor reciprocal = at::scalar_tensor(1.0 / arguments[1].toTensor().item<double>(), at::kDouble);
+  reciprocal.unsafeGetTensorImpl()->set_wrapped_number(true);
+  arguments[1] = reciprocal;
+  return c10::Dispatcher::singleton().findSchemaOrThrow(name == "aten::div" ? "aten::mul" : "aten::mul_", overload.c_str());
+}
+
+// Faults that only some kernels have, and that leave the device usable.
+void check_kernel(const std::string& name, const c10::IValue& first) {
+  if (name == "aten::fill_") {
+    const bool has_none = fake::injected(fake::visible().at(first.toTensor().get_device())) == "no-kernels";
+    TORCH_CHECK(!has_none, "CUDA error: no kernel image is available for execution on the device");
+  } else if (name == "aten::convolution") {
+    const std::string fault = fake::injected(fake::selected());
+    const bool lacks_workspace = fault == "no-workspace" && first.toTensor().size(0) > 4;
+    TORCH_CHECK(fault != "no-engine" && !lacks_workspace, "FIND was unable to find an engine to execute this computation");
+  }
+}
+
 void run_on_cpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
   check_device();
   const auto& schema = op.schema();
   const std::string& name = schema.name();
   const size_t first = stack->size() - schema.arguments().size();
   c10::IValue* arguments = stack->data() + first;
+  check_kernel(name, arguments[0]);
+  const c10::OperatorHandle computed = as_on_cuda(op, arguments);
   const bool is_read = reads_back(schema, arguments);
   const bool is_foreach = name == "aten::_foreach_add_";
   counts().operations += is_foreach ? n_launches(arguments[0].toTensorVector(), arguments[1].toTensorVector()) : 1;
@@ -190,7 +216,7 @@ void run_on_cpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
     arguments[0] = arguments[0].toTensor().to(at::kFloat);
   }
   fake::launch(stream(), name, accesses);
-  op.callBoxed(stack);
+  computed.callBoxed(stack);
 
   const auto to_device = [&](const Tensor& result) {
     const auto given = std::find_if(aliases.begin(), aliases.end(), [&](const auto& pair) { return pair.second.is_same(result); });

@@ -1,11 +1,14 @@
 // NCCL between the processes of one host, over shared memory. As in the real library, calls return at once, and an
-// operation of a group that has lost a member never ends.
+// operation of a group that has lost a member does not end by itself. An aborted member stops waiting and still tells
+// the others that it has sent its part, so they end the same operations without an error, on old bytes.
 #include <fcntl.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
 #include <algorithm>
 #include <cstring>
+#include <fstream>
+#include <iterator>
 #include <random>
 #include <thread>
 
@@ -15,16 +18,26 @@ using namespace fake;
 
 namespace {
 
-constexpr int kSystemError = 2, kInvalidArgument = 4, kInProgress = 7;
-constexpr int kMaxMembers = 16;
+constexpr int kCudaError = 1, kSystemError = 2, kInvalidArgument = 4, kRemoteError = 6, kInProgress = 7;
+constexpr int kMaxMembers = 32;
 constexpr size_t kChunk = 1 << 20;
 
 struct UniqueId {
   char name[128];
 };
 
+// A link that fails, as a line of the file `cuts` describes it.
+struct Cut {
+  enum Kind { kNowhere, kSend, kReceive } kind;
+  size_t anchor_bytes;
+  int64_t offset;
+};
+
 struct Shared {
+  Cut cut;
   std::atomic<int> n_joined;
+  // Chunks that an aborted member has run through. Nobody waits for them any more.
+  std::atomic<uint64_t> n_run_through;
   std::atomic<uint64_t> n_chunks[kMaxMembers];
   // Chunks alternate between two slots, because a member can be one chunk ahead of the others.
   alignas(64) char slots[2][kMaxMembers][kChunk];
@@ -38,6 +51,12 @@ struct Communicator {
   // The newest operation. It first waits for the one before it.
   std::thread worker{};
   Event last{};
+  uint64_t n_chunks = 0;
+  // Operations since the anchor of the cut; negative before it.
+  int64_t n_since_anchor = -1;
+  std::atomic<bool> sees_cut{false};
+  // The error with which connecting fails.
+  int refusal = 0;
 };
 
 // Combines a member's bytes into the result.
@@ -49,6 +68,7 @@ struct Operation {
   size_t n_bytes;
   int root;
   Combine combine;
+  Cut::Kind cut = Cut::kNowhere;
 };
 
 template <typename T, bool kIsSum>
@@ -70,21 +90,38 @@ constexpr Type kType{sizeof(T), combine<T, true>, combine<T, false>};
 // By ncclDataType_t.
 constexpr Type kTypes[10] = {{}, kType<uint8_t>, kType<int32_t>, {}, kType<int64_t>, {}, {}, kType<float>, kType<double>};
 
+// The first member's data does not leave, or the last member's does not arrive.
+bool is_cut_off(const Communicator& group, const Operation& operation, Cut::Kind kind) {
+  return operation.cut == kind && group.rank == (kind == Cut::kSend ? 0 : group.size - 1);
+}
+
+// Only the member at the receiving end notices.
+bool notices(const Communicator& group, const Operation& operation) {
+  return (operation.cut == Cut::kSend && group.rank == 1) || is_cut_off(group, operation, Cut::kReceive);
+}
+
 void exchange(Communicator& group, const Operation& operation) {
   Shared& shared = *group.shared;
-  for (size_t at = 0; at < operation.n_bytes && !group.is_aborted; at += kChunk) {
+  for (size_t at = 0; at < operation.n_bytes; at += kChunk) {
     const size_t n_bytes = std::min(kChunk, operation.n_bytes - at);
-    const uint64_t chunk = shared.n_chunks[group.rank];
+    const uint64_t chunk = group.n_chunks++;
     auto& slots = shared.slots[chunk % 2];
-    if (fault() == kNone) {
+    if (fault() == kNone && !is_cut_off(group, operation, Cut::kSend)) {
       memcpy(slots[group.rank], mapped(operation.from) + at, n_bytes);
-      ++shared.n_chunks[group.rank];
+      shared.n_chunks[group.rank] = chunk + 1;
     }
-    for (int member = 0; member < group.size; ++member) {
-      for (int pause = 50; shared.n_chunks[member] <= chunk; pause = std::min(2 * pause, 2000)) {
-        if (group.is_aborted) return;
-        usleep(pause);
-      }
+    const auto has_all = [&] {
+      const auto has_sent = [&](const auto& n_chunks) { return n_chunks > chunk; };
+      return std::all_of(shared.n_chunks, shared.n_chunks + group.size, has_sent);
+    };
+    const auto is_stuck = [&] { return is_cut_off(group, operation, Cut::kReceive) || (!has_all() && shared.n_run_through <= chunk); };
+    for (int pause = 50; is_stuck() && !group.is_aborted; pause = std::min(2 * pause, 2000)) {
+      if (notices(group, operation) && (operation.cut == Cut::kSend || has_all())) group.sees_cut = true;
+      usleep(pause);
+    }
+    if (is_stuck()) {
+      shared.n_run_through = std::max<uint64_t>(shared.n_run_through, chunk + 1);
+      continue;
     }
     char* result = mapped(operation.to) + at;
     memcpy(result, slots[operation.root], n_bytes);
@@ -92,7 +129,31 @@ void exchange(Communicator& group, const Operation& operation) {
   }
 }
 
-int start(Communicator* group, Stream* stream, const Operation& operation) {
+// Takes the first line out of the file `cuts`.
+Cut next_cut() {
+  std::ifstream file(path("cuts"));
+  std::string kind;
+  Cut cut{};
+  if (!(file >> kind >> cut.anchor_bytes >> cut.offset)) return {};
+  cut.kind = kind == "send" ? Cut::kSend : Cut::kReceive;
+  const std::string rest(std::istreambuf_iterator<char>(file), {});
+  std::ofstream(path("cuts")) << rest;
+  return cut;
+}
+
+// Marks the operation if the group's cut hits it, and adds it to the file `collectives`.
+void follow(Communicator& group, Operation& operation) {
+  const Cut& cut = group.shared->cut;
+  const bool is_anchor = cut.anchor_bytes == 0 || (operation.combine && operation.n_bytes == cut.anchor_bytes);
+  if (group.n_since_anchor >= 0 || is_anchor) ++group.n_since_anchor;
+  if (group.n_since_anchor == cut.offset) operation.cut = cut.kind;
+  if (group.rank > 0 || group.size == 1) return;
+  std::ofstream(path("collectives"), std::ios::app)
+      << (operation.combine ? "all-reduce " : "broadcast ") << operation.n_bytes << (operation.cut ? " cut\n" : "\n");
+}
+
+int start(Communicator* group, Stream* stream, Operation operation) {
+  follow(*group, operation);
   launch(*stream, "NCCL", {{operation.from, operation.n_bytes, false}, {operation.to, operation.n_bytes, true}});
   ++counts().operations;
   stream->done = std::make_shared<std::atomic<bool>>(false);
@@ -108,7 +169,10 @@ int start(Communicator* group, Stream* stream, const Operation& operation) {
 }  // namespace
 
 ENTRY const char* ncclGetErrorString(int) { return "an error of the stand-in"; }
-ENTRY const char* ncclGetLastError(void*) { return ""; }
+ENTRY const char* ncclGetLastError(void*) {
+  return injected(selected()) == "no-peer-access" ? "Cuda failure 217 'peer access is not supported between these two devices'" : "";
+}
+
 ENTRY int ncclCommFinalize(Communicator*) { return 0; }
 ENTRY int ncclGroupStart() { return 0; }
 ENTRY int ncclGroupEnd() { return 0; }
@@ -131,13 +195,19 @@ ENTRY int ncclCommInitRankConfig(Communicator** group, int size, UniqueId id, in
   if (file < 0 || ftruncate(file, sizeof(Shared)) != 0) return kSystemError;
   auto* shared = static_cast<Shared*>(mmap(nullptr, sizeof(Shared), PROT_READ | PROT_WRITE, MAP_SHARED, file, 0));
   close(file);
-  if (++shared->n_joined == size) shm_unlink(id.name);
+  if (rank == 0 && size > 1) shared->cut = next_cut();
+  if (const char* log = getenv("NCCL_DEBUG_FILE")) std::ofstream(log) << "host:1:1 [0] NCCL INFO Using network Socket\n";
   *group = new Communicator{id, rank, size, shared};
+  if (injected(selected()) == "no-nvml") (*group)->refusal = kSystemError;
+  if (injected(selected()) == "no-peer-access" && size > 1) (*group)->refusal = kCudaError;
+  if (!(*group)->refusal && ++shared->n_joined == size) shm_unlink(id.name);
   return kInProgress;
 }
 
 ENTRY int ncclCommGetAsyncError(Communicator* group, int* state) {
   *state = group->shared->n_joined == group->size ? 0 : kInProgress;
+  if (group->sees_cut) *state = kRemoteError;
+  if (group->refusal) *state = group->refusal;
   return 0;
 }
 
@@ -151,12 +221,18 @@ ENTRY int ncclBroadcast(const void* from, void* to, size_t n, int type, int root
   return width ? start(group, stream, {from, to, n * width, root, nullptr}) : kInvalidArgument;
 }
 
-ENTRY int ncclCommAbort(Communicator* group) {
-  group->is_aborted = true;
+ENTRY int ncclCommDestroy(Communicator* group) {
   if (group->worker.joinable()) group->worker.join();
   shm_unlink(group->id.name);
   synchronize(group->last);
   munmap(group->shared, sizeof(Shared));
   delete group;
   return 0;
+}
+
+ENTRY int ncclCommAbort(Communicator* group) {
+  group->is_aborted = true;
+  // NCCL waits for its proxy thread, and meanwhile the peers go on.
+  if (group->sees_cut) usleep(100'000);
+  return ncclCommDestroy(group);
 }

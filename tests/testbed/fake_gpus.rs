@@ -23,6 +23,24 @@ pub struct StepCounts {
     pub bytes_to_device: i64,
 }
 
+/// A link that fails in the operation number `offset` of a group, counted from its first all-reduce of `anchor` bytes, or
+/// with 0 from its start.
+#[derive(Clone, Copy, Debug)]
+pub enum Cut {
+    /// The first device's data does not reach the second. After its abort, the others end the operation on old bytes.
+    Send { anchor: usize, offset: usize },
+    /// The last device gets nothing, and the others end the operation correctly.
+    Receive { anchor: usize, offset: usize },
+}
+
+/// An operation that a group has started.
+#[derive(Clone, Copy, Debug)]
+pub struct Collective {
+    pub is_broadcast: bool,
+    pub n_bytes: usize,
+    pub is_cut: bool,
+}
+
 impl FakeGpus {
     /// Compiles the stand-in if necessary, so that no deadline of a test includes that.
     pub fn new(folder: PathBuf) -> Self {
@@ -101,7 +119,29 @@ impl FakeGpus {
         }
     }
 
-    /// Injects `launch`, `ecc`, `hang`, `lost` or `busy`.
+    /// Gives each of the next groups one cut.
+    pub fn cut(&self, cuts: &[Cut]) {
+        let line = |cut: &Cut| match cut {
+            Cut::Send { anchor, offset } => format!("send {anchor} {offset}\n"),
+            Cut::Receive { anchor, offset } => format!("receive {anchor} {offset}\n"),
+        };
+        let text: String = cuts.iter().map(line).collect();
+        fs::write(self.folder.join("cuts"), text).expect("the temporary folder can be written");
+    }
+
+    pub fn collectives(&self) -> Vec<Collective> {
+        let text = fs::read_to_string(self.folder.join("collectives")).unwrap_or_default();
+        let parse = |line: &str| {
+            Some(Collective {
+                is_broadcast: line.starts_with("broadcast"),
+                n_bytes: line.split(' ').nth(1)?.parse().ok()?,
+                is_cut: line.ends_with(" cut"),
+            })
+        };
+        text.lines().filter_map(parse).collect()
+    }
+
+    /// Injects one of the faults that the stand-in's README lists.
     pub fn fail(&self, gpu: u64, fault: &str) {
         fs::write(self.folder.join(format!("gpu{gpu}.fault")), fault)
             .expect("the temporary folder can be written");

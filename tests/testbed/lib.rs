@@ -26,7 +26,7 @@ pub use bad_disk::{BadDisk, DiskFault};
 pub use binaries::{Binaries, cargo};
 pub use browser::{Browser, chromium};
 pub use cluster::{Cluster, ClusterSettings, pretend_data};
-pub use fake_gpus::{FakeGpus, StepCounts};
+pub use fake_gpus::{Collective, Cut, FakeGpus, StepCounts};
 pub use hostile_images::hostile_images;
 pub use netns::{Machine, Network};
 pub use photographs::{N_PHOTOGRAPHS, photographs, real_photographs};
