@@ -126,6 +126,11 @@ fn whole(x: &Tensor) -> Tensor {
     x.clamp(0.0, 255.0).floor()
 }
 
+/// Divides by a tensor. CUDA would multiply by the reciprocal of a plain number, which rounds twice.
+fn divided(x: &Tensor, by: f64) -> Tensor {
+    x / Tensor::full([1], by, (x.kind(), x.device()))
+}
+
 fn blend(a: &Tensor, b: &Tensor, factor: &Tensor) -> Tensor {
     whole(&(a + factor * (b - a)))
 }
@@ -138,7 +143,8 @@ fn luma(x: &Tensor) -> Tensor {
 }
 
 fn mean_luma(x: &Tensor) -> Tensor {
-    let mean = luma(x).mean_dim([1, 2, 3].as_slice(), true, Kind::Double);
+    let sum = luma(x).sum_dim_intlist([1, 2, 3].as_slice(), true, Kind::Double);
+    let mean = divided(&sum, (x.size()[2] * x.size()[3]) as f64);
     (mean + 0.5).floor().to_kind(Kind::Float)
 }
 
@@ -155,7 +161,7 @@ fn turn_hue(x: &Tensor, shift: &Tensor) -> Tensor {
     let rising = of_greatest(&b.eq_tensor(&min), &r.eq_tensor(&min), &g.eq_tensor(&min));
     let place = of_greatest(&r.zeros_like(), &r.full_like(2.0), &r.full_like(4.0));
     let sixths = (&place + 1.0 - &part).where_self(&rising, &(&place - 1.0 + &part));
-    let turn = sixths / 6.0;
+    let turn = divided(&sixths, 6.0);
     let turn = (&turn + 1.0).where_self(&turn.lt(0.0), &turn);
     let hue = ((turn * 255.0).floor() + shift).remainder(256.0);
     let saturation = (range / max.clamp_min(1.0) * 255.0).floor();
@@ -164,9 +170,9 @@ fn turn_hue(x: &Tensor, shift: &Tensor) -> Tensor {
 
 fn rgb(hue: &Tensor, saturation: &Tensor, value: &Tensor) -> Tensor {
     let sixths = hue * 6.0;
-    let sector = (&sixths / 255.0).floor();
-    let past = (sixths - &sector * 255.0) / 255.0;
-    let saturation = saturation / 255.0;
+    let sector = divided(&sixths, 255.0).floor();
+    let past = divided(&(sixths - &sector * 255.0), 255.0);
+    let saturation = divided(saturation, 255.0);
     let level = |part: Tensor| (value * part + 0.5).floor();
     let low = level(1.0 - &saturation);
     let falling = level(1.0 - &saturation * &past);

@@ -5,6 +5,7 @@ use m2t_common::sampler::Sample;
 use m2t_data::{Canvas, Image, ViewKey};
 
 use super::*;
+use crate::hardware::Hardware;
 
 const SIDE: u32 = 61;
 const N: u64 = 96;
@@ -58,10 +59,12 @@ fn difference(change: impl Fn(&mut ViewParameters)) -> (f64, f64) {
 
 #[test]
 fn all_but_the_blur_is_the_loaders_to_the_bit() {
+    let device = Hardware::of_tests().device();
     let (whole, crops, drawn) = views(|view| view.blur_sigma = None);
     let side = i64::from(SIDE);
     let levels = Tensor::from_slice(&crops).view([-1, 3, side, side]);
-    let ours = finish_views(&levels, &drawn, Normalization::default());
+    let ours = finish_views(&levels.to_device(device), &drawn, Normalization::default());
+    let ours = ours.to_device(tch::Device::Cpu);
     let theirs = Tensor::from_slice(&whole).view_as(&ours);
     assert!(drawn.iter().any(|view| view.solarize) && drawn.iter().any(|view| view.grayscale));
     assert!(ours.equal(&theirs));
