@@ -22,6 +22,38 @@ pub struct GpuInfo {
     pub name: String,
 }
 
+/// The network over which NCCL connects a machine's GPUs with those of other machines.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GpuNetwork {
+    /// NCCL's name for it: "Socket" for TCP, "IB" for InfiniBand and RoCE, or the name of a plugin.
+    pub name: String,
+    /// The machine's RDMA devices that have an active port, such as "mlx5_0".
+    pub rdma_devices: Vec<String>,
+}
+
+impl GpuNetwork {
+    /// Returns cause and remedy if NCCL uses TCP although the machine has a faster network.
+    pub fn warning(&self) -> Option<String> {
+        if self.name != "Socket" || self.rdma_devices.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "NCCL uses TCP between machines, although there is RDMA ({}); install libibverbs with its providers, or aws-ofi-nccl for EFA, and check that NCCL_IB_DISABLE is not set",
+            crate::some_of(self.rdma_devices.iter())
+        ))
+    }
+}
+
+impl std::fmt::Display for GpuNetwork {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.warning() {
+            Some(warning) => f.write_str(&warning),
+            None if self.name == "Socket" => f.write_str("NCCL uses TCP between machines"),
+            None => write!(f, "NCCL uses the network {} between machines", self.name),
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not the name of a GPU; give its number, or its UUID as nvidia-smi -L shows it (GPU-8a1f…, 36 characters after GPU-)"
@@ -48,6 +80,19 @@ impl FromStr for GpuName {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_tcp_beside_rdma_is_worth_a_warning() {
+        let warning = |name: &str, devices: &[&str]| {
+            let rdma_devices = devices.iter().map(|&device| device.to_owned()).collect();
+            let name = name.to_owned();
+            GpuNetwork { name, rdma_devices }.warning()
+        };
+        assert_eq!(warning("Socket", &[]), None);
+        assert_eq!(warning("IB", &["mlx5_0"]), None);
+        let said = warning("Socket", &["mlx5_0"]).unwrap();
+        assert!(said.contains("(mlx5_0); install libibverbs"), "{said}");
+    }
 
     #[test]
     fn gpus_are_named_by_number_or_uuid() {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::gpu::GpuNetwork;
 use crate::ids::{DeviceId, DeviceIndex, Generation, MachineName, Step};
 use crate::manifest::CheckpointName;
 use crate::placement::Placement;
@@ -55,6 +56,8 @@ pub struct Hello {
     /// Vector instructions of the processor, such as `AMD AVX2`; see `m2t_system::instruction_set`.
     pub instruction_set: String,
     pub devices: Vec<DeviceInfo>,
+    /// `None` without GPUs, or if NCCL did not say.
+    pub network: Option<GpuNetwork>,
     /// Address at which the other machines reach this one.
     pub address: IpAddr,
     /// Port at which the daemon answers the probes of others.

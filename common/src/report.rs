@@ -140,6 +140,10 @@ pub enum DeviceEvent {
     Rendezvous {
         rendezvous: Rendezvous,
     },
+    /// NCCL failed on this device while the group connected, and blames no peer. The device then leaves the group.
+    NotConnected {
+        reason: String,
+    },
     /// The state is loaded and the group is connected: the next step can begin.
     Ready {
         step: Step,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::evaluation::EvaluationLine;
+use crate::gpu::GpuNetwork;
 use crate::ids::{DeviceIndex, Generation, MachineName, Rank, Step, Timestamp};
 use crate::report::{CheckpointReport, LoaderStage};
 use crate::timeouts::RunTimeouts;
@@ -105,6 +106,9 @@ pub struct MachineStatus {
     /// Time since its last message.
     #[serde(with = "crate::seconds")]
     pub silent_for: Duration,
+    /// The network that NCCL chose for its GPUs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<GpuNetwork>,
     /// Its devices.
     pub devices: Vec<DeviceStatus>,
 }

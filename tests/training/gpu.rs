@@ -12,15 +12,15 @@ use crate::course;
 use crate::evaluation::{figures, pictures, pretraining};
 use crate::regroup::assert_nothing_lost;
 
-const SMALL: &str = "--set arch=resnet18 --set channels=8 --set hidden_dim=32 --set low_dim=16";
+pub(crate) const SMALL: &str = "--set arch=resnet18 --set channels=8 --set hidden_dim=32 --set low_dim=16";
 
-struct Machine {
+pub(crate) struct Machine {
     folder: TempDir,
-    data: PathBuf,
+    pub(crate) data: PathBuf,
 }
 
 impl Machine {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         Self {
             data: pictures(&folder.path().join("data")),
@@ -28,11 +28,11 @@ impl Machine {
         }
     }
 
-    fn gpus(&self, name: &str) -> FakeGpus {
+    pub(crate) fn gpus(&self, name: &str) -> FakeGpus {
         FakeGpus::new(self.folder.path().join(name))
     }
 
-    fn cluster(&self, world: u32, n_at_start: u32, experiment: &str) -> Cluster {
+    pub(crate) fn cluster(&self, world: u32, n_at_start: u32, experiment: &str) -> Cluster {
         let mut cluster = Cluster::new(ClusterSettings {
             world,
             min_devices: (n_at_start < world).then_some(n_at_start),
@@ -45,7 +45,7 @@ impl Machine {
         cluster
     }
 
-    fn finished(&self, world: u32, experiment: &str, devices: &str) -> Cluster {
+    pub(crate) fn finished(&self, world: u32, experiment: &str, devices: &str) -> Cluster {
         let mut cluster = self.cluster(world, 1, experiment);
         cluster.daemon_process("a", devices, &[]).expect_exit(0);
         cluster.expect_exit(0);
@@ -53,7 +53,7 @@ impl Machine {
     }
 }
 
-fn experiment(evaluate: &str, settings: &str) -> String {
+pub(crate) fn experiment(evaluate: &str, settings: &str) -> String {
     pretraining(evaluate).replace("steps = 25", settings)
 }
 

@@ -2,8 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod cut_links;
 mod evaluation;
 mod gpu;
+mod gpu_faults;
 mod regroup;
 
 use std::path::PathBuf;

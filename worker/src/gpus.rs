@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, bail};
 use m2t_common::gpu::GpuInfo;
@@ -15,6 +15,9 @@ use m2t_common::{DeviceIndex, GpuName};
 use m2t_program::log::{ENV_VAR, LogFormat};
 
 use crate::devices::Devices;
+
+/// How the trainer says that a machine simply has no GPU.
+const WITHOUT_GPUS: [&str; 2] = ["no NVIDIA driver", "sees no GPU"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AvailableDevices {
@@ -46,9 +49,14 @@ pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<Availa
 /// Returns the devices of a user who names none: all GPUs that the program `trainer` can use or, without any, one
 /// CPU share.
 pub fn default_devices(trainer: &Path) -> Devices {
-    let answer = Command::new(trainer).arg("gpus").stdin(Stdio::null()).output();
-    let said = answer.map(|answer| answer.stdout).unwrap_or_default();
-    let found: Vec<GpuInfo> = serde_json::from_slice(&said).unwrap_or_default();
+    let Ok(answer) = ask(trainer, &[]) else {
+        return Devices::Cpu(1);
+    };
+    let reason = last_words(&answer);
+    if !answer.status.success() && !WITHOUT_GPUS.iter().any(|words| reason.contains(words)) {
+        tracing::warn!("this machine trains on its CPU, because its GPUs cannot be used: {reason}");
+    }
+    let found: Vec<GpuInfo> = serde_json::from_slice(&answer.stdout).unwrap_or_default();
     if found.is_empty() {
         Devices::Cpu(1)
     } else {
@@ -58,19 +66,10 @@ pub fn default_devices(trainer: &Path) -> Devices {
 
 fn query_trainer(devices: &Devices, names: &[GpuName], trainer: &Path) -> anyhow::Result<Vec<GpuInfo>> {
     let program = trainer.display();
-    let answer = Command::new(trainer)
-        .arg("gpus")
-        .args(names.iter().map(ToString::to_string))
-        // The error is read below as a plain sentence.
-        .env(ENV_VAR, LogFormat::Human.name())
-        .stdin(Stdio::null())
-        .output()
-        .with_context(|| format!("cannot ask {program} for this machine's GPUs"))?;
+    let answer =
+        ask(trainer, names).with_context(|| format!("cannot ask {program} for this machine's GPUs"))?;
     if !answer.status.success() {
-        let said = String::from_utf8_lossy(&answer.stderr);
-        let last = said.lines().last().unwrap_or("it exited without a message");
-        let reason = last.trim_start_matches("m2t-trainer: ");
-        bail!("--devices {devices}: {reason}");
+        bail!("--devices {devices}: {}", last_words(&answer));
     }
     let said = String::from_utf8_lossy(&answer.stdout);
     match serde_json::from_str::<Vec<GpuInfo>>(said.trim()) {
@@ -81,6 +80,22 @@ fn query_trainer(devices: &Devices, names: &[GpuName], trainer: &Path) -> anyhow
             String::from_iter(said.trim().chars().take(200))
         ),
     }
+}
+
+fn ask(trainer: &Path, names: &[GpuName]) -> std::io::Result<Output> {
+    Command::new(trainer)
+        .arg("gpus")
+        .args(names.iter().map(ToString::to_string))
+        // An error is read as a plain sentence.
+        .env(ENV_VAR, LogFormat::Human.name())
+        .stdin(Stdio::null())
+        .output()
+}
+
+fn last_words(answer: &Output) -> String {
+    let said = String::from_utf8_lossy(&answer.stderr);
+    let last = said.lines().last().unwrap_or("it exited without a message");
+    last.trim_start_matches("m2t-trainer: ").to_owned()
 }
 
 #[cfg(test)]

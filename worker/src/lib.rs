@@ -9,4 +9,5 @@ pub mod daemon;
 pub mod devices;
 pub mod endpoint;
 pub mod gpus;
+pub mod nccl;
 pub mod supervisor;

@@ -12,6 +12,7 @@ use m2t_worker::daemon::{self, DaemonSettings};
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
 use m2t_worker::gpus::{default_devices, probe_devices};
+use m2t_worker::nccl;
 use m2t_worker::supervisor::{ExitReason, MachineIdentity};
 use rustix::rand::{GetRandomFlags, getrandom};
 
@@ -87,6 +88,8 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
     };
     let devices = options.devices.unwrap_or_else(|| default_devices(&trainer));
     let present = probe_devices(&devices, &trainer)?;
+    let first_gpu = present.gpus.values().next();
+    let network = first_gpu.and_then(|gpu| nccl::network(&trainer, gpu));
     let data = m2t_system::data_paths::join_any(&options.data)
         .map(std::path::absolute)
         .transpose();
@@ -96,6 +99,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         instance: draw_instance()?,
         instruction_set: m2t_system::instruction_set(),
         devices: present.facts,
+        network,
         data: data.context("cannot turn --data into an absolute path")?,
     };
     let machine = &identity.machine;

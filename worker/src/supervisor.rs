@@ -153,6 +153,7 @@ impl Supervisor {
             instance: self.identity.instance,
             instruction_set: self.identity.instruction_set.clone(),
             devices: self.identity.devices.clone(),
+            network: self.identity.network.clone(),
             address: address.ip(),
             probe_port: address.port(),
             trainers: self.slots.iter().filter_map(lived_in).collect(),

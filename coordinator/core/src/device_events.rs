@@ -18,6 +18,7 @@ impl Core {
             DeviceEvent::Quiesced { step, broken } => {
                 self.device_quiesced(device, generation, step, broken);
             }
+            DeviceEvent::NotConnected { reason } => self.device_not_connected(device, generation, &reason),
             DeviceEvent::Failed { reason } => self.device_failed(device, generation, reason),
             DeviceEvent::Refused { reason } => self.device_refused(device, generation, reason),
             DeviceEvent::Checkpointed(report) if !self.is_current(device, generation) => {
@@ -91,6 +92,7 @@ impl Core {
             DeviceEvent::Progress => self.postpone_deadline(),
             DeviceEvent::Standby
             | DeviceEvent::Quiesced { .. }
+            | DeviceEvent::NotConnected { .. }
             | DeviceEvent::Failed { .. }
             | DeviceEvent::Refused { .. } => {}
         }
@@ -151,6 +153,9 @@ impl Core {
         let group = self.phase.reporting_group_mut();
         if let Some(member) = group.and_then(|group| group.members.get_mut(device)) {
             member.stage = member.stage.max(MemberStage::Running);
+        }
+        if self.journal.placement.devices.len() > 1 {
+            self.regroup.connect_failures.connected(device);
         }
         self.train_when_ready();
     }

@@ -128,6 +128,9 @@ impl Core {
                 "{name} may still have step {step}, and has {seconds} s to return"
             ));
         }
+        if pending.is_empty() && self.is_beginning() && have < needed && needed > 1 {
+            pending.push("--start-devices lets the run begin with fewer, with equal results".to_owned());
+        }
         if pending.is_empty() {
             return format!("{have} of {wanted} devices; {next}");
         }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use m2t_common::MachineName;
+use m2t_common::gpu::GpuNetwork;
 use m2t_common::machine_protocol::{DatasetInfo, FromMachine, Hello, ToMachine, Welcome};
 
 use crate::input::StreamId;
@@ -66,8 +67,13 @@ impl Core {
             }
         } else {
             self.lose_machine(&name, LossCause::Restart);
+            let warning = hello.network.as_ref().and_then(GpuNetwork::warning);
             self.members.attach(stream, hello, self.out.now);
             self.notify(Notice::Attached { machine, n_devices });
+            if let Some(warning) = warning {
+                let machine = name.clone();
+                self.notify(Notice::SlowNetwork { machine, warning });
+            }
         }
         self.return_to_generation(&name, &trainers);
         let bound = self.bound().cloned();

@@ -49,6 +49,7 @@ mod arithmetic;
 mod assignments;
 mod checkpoints;
 mod commands;
+mod connect_failures;
 mod coordinator_restart;
 mod dataset;
 mod deadlines;

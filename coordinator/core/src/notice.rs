@@ -110,6 +110,8 @@ pub enum Notice {
     },
     #[error("machine {machine} attached with {}", counted(*.n_devices as u64, "device"))]
     Attached { machine: MachineName, n_devices: usize },
+    #[error("on machine {machine}, {warning}")]
+    SlowNetwork { machine: MachineName, warning: String },
     #[error("machine {machine} reconnected")]
     Reconnected { machine: MachineName },
     #[error("machine {machine} is ready to train")]

@@ -19,8 +19,9 @@ use std::time::Duration;
 use m2t_common::machine_protocol::StateSource;
 use m2t_common::recipe::TeacherStatistics;
 use m2t_common::status::PhaseName;
-use m2t_common::{DeviceId, Generation, MachineName, Step, Timestamp};
+use m2t_common::{Backoff, DeviceId, Generation, MachineName, Step, Timestamp};
 
+use crate::connect_failures::ConnectFailures;
 use crate::group::{LiveGroup, MemberStage};
 use crate::links::ProbeReason;
 use crate::machine::{Connection, Machine, MachineState};
@@ -28,8 +29,8 @@ use crate::phase::{GroupPhase, Phase, Survivors};
 use crate::regroup_timing::RegroupTimer;
 use crate::{Core, DrainReason, EndCause, JournalRecord, Notice};
 
-/// Longest pause before another generation is tried.
-const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// Pauses before another generation is tried.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// What outlives a generation.
 #[derive(Debug, Default)]
@@ -44,6 +45,7 @@ pub(crate) struct Regroup {
     pub(crate) not_before: Timestamp,
     /// Members of the last generation that were lost, each with the time until which its state is worth waiting for.
     pub(crate) lost: BTreeMap<MachineName, Timestamp>,
+    pub(crate) connect_failures: ConnectFailures,
 }
 
 impl Core {
@@ -90,9 +92,12 @@ impl Core {
         }
         if is_fruitless {
             // None after the first one, which may have been an accident.
-            let pause = Duration::from_secs((1 << self.regroup.n_fruitless.min(16)) / 2);
+            let pause = match self.regroup.n_fruitless {
+                0 => Duration::ZERO,
+                n => BACKOFF.pause_after(n - 1),
+            };
             self.regroup.n_fruitless += 1;
-            self.regroup.not_before = self.out.now.after(pause.min(MAX_PAUSE));
+            self.regroup.not_before = self.out.now.after(pause);
         }
         if hangs && !is_probed {
             self.probe_links(ProbeReason::Hang);
@@ -229,9 +234,10 @@ impl Core {
     /// Forms the next generation once every survivor has answered and there are enough devices.
     pub(crate) fn settle_regroup(&mut self) {
         let now = self.out.now;
-        let Phase::Generation(_, GroupPhase::Regrouping(survivors)) = &mut self.phase else {
+        let Phase::Generation(group, GroupPhase::Regrouping(survivors)) = &mut self.phase else {
             return;
         };
+        let made_no_step = self.progress.committed <= group.start();
         if survivors.until <= now {
             survivors.steps.retain(|_, step| step.is_some());
         }
@@ -255,8 +261,14 @@ impl Core {
         let Some((source, Some(step))) = donor.filter(|_| is_useful) else {
             return self.fall_back_to_checkpoint();
         };
+        // The only devices with the newest state are leaving, set aside or cut off from the others. They cannot hand
+        // it over, so one of them writes it to the disk, and the others continue from there.
         if !devices.contains(&source) {
             return self.save_state_of(source, step);
+        }
+        // Devices that did no step together may be unable to connect. One alone needs no connection to save the state.
+        if made_no_step && (self.regroup.stopping || self.journal.paused) && self.awaited().is_none() {
+            return self.start_from_peer(source.clone(), step, &[source]);
         }
         // The state of a machine that is leaving may have been needed when it asked.
         self.release_leaving();
@@ -291,14 +303,22 @@ impl Core {
     /// data set, wait for more: a machine that is gone for good must not hold up a run that has begun. One device
     /// is enough to save the state before the run stops or pauses.
     pub(crate) fn n_needed(&self) -> usize {
+        let min_devices = self.settings.min_devices as usize;
         let n_devices = if self.regroup.stopping || self.journal.paused {
             1
-        } else if self.journal.generation == Generation(0) || self.has_other_data() {
-            self.settings.start_devices
+        } else if self.is_beginning() {
+            // Nobody comes in place of a device that is there and has failed.
+            let n_usable = (self.settings.start_devices as usize).saturating_sub(self.n_set_aside());
+            n_usable.max(min_devices)
         } else {
-            self.settings.min_devices
+            min_devices
         };
-        n_devices.clamp(1, self.settings.recipe.training.world) as usize
+        n_devices.clamp(1, self.settings.n_wanted())
+    }
+
+    /// Whether the next generation waits for `--start-devices`.
+    pub(crate) fn is_beginning(&self) -> bool {
+        self.journal.generation == Generation(0) || self.has_other_data()
     }
 
     /// Lets a device write the newest state to disk alone, because its machine is leaving or cut off from the others.

@@ -6,7 +6,7 @@
 
 use m2t_common::{DeviceId, Generation, MachineName};
 
-use crate::machine::IdleTrainer;
+use crate::machine::{IdleTrainer, Machine};
 use crate::{Core, EndCause, JournalRecord, Notice, RunFailure};
 
 impl Core {
@@ -45,21 +45,29 @@ impl Core {
     /// Counts a failure against the restart budget of the device. Sets the machine aside if it
     /// exceeds the budget.
     pub(crate) fn count_failure(&mut self, device: &DeviceId, reason: &str) {
-        let machine = self.members.get(&device.machine);
-        if machine.is_some_and(|machine| machine.quarantined.contains_key(&device.index)) {
-            return;
-        }
         let run = &self.settings.recipe.run;
-        let (window, budget) = (run.restart_window, run.restarts as usize);
-        let n = self.members.count_failure(device, window, self.out.now);
-        let is_over = n > budget && !self.journal.set_aside.contains_key(&device.machine);
-        let Some(machine) = self.members.get_mut(&device.machine).filter(|_| is_over) else {
+        let n = self
+            .members
+            .count_failure(device, run.restart_window, self.out.now);
+        if n > run.restarts as usize {
+            let within = run.restart_window.as_secs();
+            let reason = format!(
+                "the trainer of device {device} failed {n} times within {within} s; last failure: {reason}"
+            );
+            self.set_aside(device, reason);
+        }
+    }
+
+    /// Stops using a device: a GPU alone while its machine has others, or else the whole machine.
+    pub(crate) fn set_aside(&mut self, device: &DeviceId, reason: String) {
+        let Some(machine) = self.members.get_mut(&device.machine) else {
             return;
         };
-        let within = window.as_secs();
-        let reason = format!(
-            "the trainer of device {device} failed {n} times within {within} s; last failure: {reason}"
-        );
+        if machine.quarantined.contains_key(&device.index)
+            || self.journal.set_aside.contains_key(&device.machine)
+        {
+            return;
+        }
         if machine.hello.has_gpus() && machine.devices().count() > 1 {
             machine.quarantined.insert(device.index, reason.clone());
             let device = device.clone();
@@ -77,7 +85,17 @@ impl Core {
     /// Gives a machine that an operator readmitted its whole budget again.
     pub(crate) fn readmit(&mut self, machine: &MachineName) {
         self.members.forget_failures(machine);
+        self.regroup.connect_failures.forget(machine);
         self.assign(machine);
+    }
+
+    /// Counts the attached devices that are in quarantine, or whose machine is set aside.
+    pub(crate) fn n_set_aside(&self) -> usize {
+        let of_machine = |machine: &Machine| match self.journal.set_aside.contains_key(machine.name()) {
+            true => machine.n_devices(),
+            false => machine.quarantined.len(),
+        };
+        self.members.machines().map(of_machine).sum()
     }
 
     /// Returns a failure if every machine that could train is set aside.

@@ -179,6 +179,7 @@ impl Core {
             state,
             activity,
             silent_for: self.out.now.since(machine.last_heard),
+            network: machine.hello.network.clone(),
             devices: machine.hello.devices.iter().map(device).collect(),
         }
     }

@@ -1,6 +1,7 @@
 //! Unit tests: each builds a state, passes one input and compares the effects as text. The text leaves out
 //! notices; `Story::notices` returns their kinds.
 
+mod connecting;
 mod data;
 mod ending;
 mod evaluations;
@@ -268,6 +269,7 @@ fn hello(machine: &str, instance: u64, n_devices: u32) -> Hello {
     };
     Hello {
         instruction_set: "AMD AVX2".into(),
+        network: None,
         machine: machine.parse().unwrap(),
         version: "1".into(),
         instance,

@@ -39,6 +39,7 @@ fn status() -> Status {
                 state: "training".into(),
                 activity: MachineActivity::Training,
                 silent_for: Duration::from_millis(250),
+                network: None,
                 devices: vec![device(0, vec![Rank(0)]), device(1, vec![Rank(1)])],
             },
             MachineStatus {
@@ -47,6 +48,7 @@ fn status() -> Status {
                 state: "connection lost; 2.0 s left to reconnect".into(),
                 activity: MachineActivity::ConnectionLost,
                 silent_for: Duration::from_secs(1),
+                network: None,
                 devices: vec![device(0, vec![])],
             },
         ],

@@ -30,6 +30,7 @@ message!(
         instance,
         instruction_set,
         devices,
+        network,
         address,
         probe_port,
         trainers

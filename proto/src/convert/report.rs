@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use m2t_common::Step;
 use m2t_common::evaluation::{EncoderKind, Evaluation, EvaluationLine, KnnSettings, Method};
+use m2t_common::gpu::GpuNetwork;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::report::{
     CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, RankSamples, Rendezvous, ReplacedFile,
@@ -24,6 +25,7 @@ one_of!(DeviceEvent = news::News {
     Standby {} = Warm: DeviceWarm,
     Quiesced { step, broken } = Held: DeviceHeld,
     Rendezvous[rendezvous] = Rendezvous,
+    NotConnected { reason } = NotConnected: NotConnected,
     Ready { step } = Ready: DeviceReady,
     Stepped(report) = Stepped,
     Checkpointed(report) = Checkpointed,
@@ -56,6 +58,7 @@ message!(
     }
 );
 
+message!(GpuNetwork = GpuNetwork { name, rdma_devices });
 message!(RankSamples = RankSamples { rank, samples });
 message!(
     ReplacedFile = ReplacedFile {
@@ -174,6 +177,7 @@ message!(
         state,
         activity,
         silent_for,
+        network,
         devices
     }
 );

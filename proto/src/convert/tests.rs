@@ -91,6 +91,9 @@ fn all_news() -> Vec<DeviceEvent> {
             }],
         }),
         DeviceEvent::Checkpointed(checkpoint()),
+        DeviceEvent::NotConnected {
+            reason: "no peer access".into(),
+        },
         DeviceEvent::SlowFiles {
             files: vec!["n01/a.JPEG".into()],
         },
@@ -146,6 +149,7 @@ fn every_message_of_a_daemon_survives_the_wire() {
     let mut messages = vec![
         FromMachine::Hello(Hello {
             instruction_set: "AVX2".into(),
+            network: None,
             machine: "node-1".parse().unwrap(),
             version: "0.1.0".into(),
             instance: u64::MAX,
@@ -297,6 +301,7 @@ fn status(phase: PhaseName) -> Status {
             state: "training".into(),
             activity: MachineActivity::Training,
             silent_for: Duration::from_millis(1),
+            network: None,
             devices: vec![DeviceStatus {
                 index: DeviceIndex(0),
                 kind: "cpu".into(),

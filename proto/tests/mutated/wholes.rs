@@ -30,6 +30,7 @@ pub(crate) fn from_machine(machine: &str) -> Vec<FromMachine> {
     let mut messages = vec![
         FromMachine::Hello(Hello {
             instruction_set: "AVX2".into(),
+            network: None,
             machine: machine.parse().unwrap(),
             version: env!("CARGO_PKG_VERSION").into(),
             instance: 1,

@@ -58,6 +58,7 @@ const PARTS: [Part; 4] = [
             ("common/src/status.rs", "PhaseName"),
             ("common/src/status.rs", "MachineStatus"),
             ("common/src/status.rs", "MachineActivity"),
+            ("common/src/gpu.rs", "GpuNetwork"),
             ("common/src/status.rs", "DeviceStatus"),
             ("common/src/report.rs", "LoaderStage"),
             ("common/src/status.rs", "RunProgress"),

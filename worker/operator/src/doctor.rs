@@ -104,6 +104,7 @@ fn examine(options: &DoctorOptions) -> Result<Vec<Finding>, UsageError> {
         check::programs::all(&programs),
         [Finding::ok("devices", &wanted.devices)],
         check::gpus::all(&programs.tensor, &wanted.devices),
+        check::gpus::network(probe::programs::network(&wanted.devices).as_ref()),
         check::machine::room(&resources, wanted),
         check::machine::limits(|limit| rustix::process::getrlimit(limit).current, wanted),
         check::machine::shared_memory(&shared, wanted),

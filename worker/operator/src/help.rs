@@ -83,9 +83,10 @@ measures the round trip to the coordinator, but not the throughput, because
 gradients do not pass through the coordinator.
 
 Checks: programs, libtorch, instruction-set, devices, driver, gpus, nccl,
-cpu-limit, threads, memory-limit, memory, open-files, process-limit,
-locked-memory, shared-memory, leftovers, strays, coordinator, clock, round-trip,
-data, decoding, held-out, output, output-space, output-shared.
+nccl-network, cpu-limit, threads, memory-limit, memory, open-files,
+process-limit, locked-memory, shared-memory, leftovers, strays, coordinator,
+clock, round-trip, data, decoding, held-out, output, output-space,
+output-shared.
 
 --json prints an array on one line, with an object per check, in this order. The
 objects have the keys \"check\", \"state\" and \"found\", and for warn and bad also

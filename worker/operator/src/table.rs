@@ -119,6 +119,10 @@ pub(super) fn machine(machine: &MachineStatus) -> Vec<String> {
     let mut lines = vec![format!(
         "{sign} {name}  {address}  {state} (last seen {seen} ago)"
     )];
+    if let Some(network) = &machine.network {
+        let sign = network.warning().map_or(IDLE, |_| PENDING);
+        lines.push(format!("  {sign} {network}"));
+    }
     for own in &machine.devices {
         lines.push(device(own, sign));
         let id = format!("{name}/{}", own.index);

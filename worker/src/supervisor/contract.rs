@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use m2t_common::gpu::GpuNetwork;
 use m2t_common::machine_protocol::{
     DatasetInfo, DeviceInfo, FromMachine, Peer, Probe, RunOutcome, ToMachine,
 };
@@ -17,6 +18,7 @@ pub struct MachineIdentity {
     /// Vector instructions of the processor.
     pub instruction_set: String,
     pub devices: Vec<DeviceInfo>,
+    pub network: Option<GpuNetwork>,
     /// Data folder on this machine, if it differs from the coordinator's.
     pub data: Option<PathBuf>,
 }

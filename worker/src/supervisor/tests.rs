@@ -38,6 +38,7 @@ impl Bench {
         });
         let supervisor = Supervisor::new(MachineIdentity {
             instruction_set: "AVX2".into(),
+            network: None,
             machine: "a".parse().unwrap(),
             version: "1".to_owned(),
             instance: 7,

@@ -4,10 +4,14 @@
 //! Every device starts the same operations in the same order. c10d's backend class is not used, because the
 //! trainer needs only a few operations, which own their tensor and return errors as values.
 //!
+//! An operation that ends without an error may still have delivered wrong bytes. Its result counts only after a
+//! [`Proof`].
+//!
 //! A group is never repaired. After a loss or a new placement, the devices abort it and form another.
 
 mod gloo;
 pub mod nccl;
+mod proof;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Receiver;
@@ -19,6 +23,7 @@ use tch::{Device, Tensor};
 
 pub use gloo::{Gloo, GlooTimeouts, RendezvousStore};
 pub use nccl::Nccl;
+pub use proof::Proof;
 
 use crate::TorchError;
 
@@ -46,31 +51,36 @@ pub trait Collective: Send + Sync {
     /// Starts an operation on a contiguous tensor, in place.
     fn start(&self, operation: Operation, tensor: &Tensor) -> Result<Handle, TorchError>;
 
-    /// Combines a contiguous tensor in place and waits. A tensor on another device than the group's, such as
-    /// a CPU vector among GPUs, is copied there and back.
+    /// Combines a contiguous tensor in place, waits, and proves the result. A tensor on another device than the
+    /// group's, such as a CPU vector among GPUs, is copied there and back.
     fn all_reduce_blocking(&self, tensor: &mut Tensor, op: ReduceOp) -> Result<(), TorchError> {
         match self.tensor_device() {
             Some(device) if device != tensor.device() => {
                 let there = tensor.to_device(device);
                 self.all_reduce(&there, op)?.wait()?;
                 tensor.copy_(&there);
-                Ok(())
             }
-            _ => self.all_reduce(tensor, op)?.wait(),
+            _ => self.all_reduce(tensor, op)?.wait()?,
         }
+        self.prove()?.check()
     }
 
-    /// Combines a contiguous tensor in place. Read it only after [`Handle::wait`].
+    /// Combines a contiguous tensor in place. Read it only after [`Handle::wait`], and trust it only after
+    /// [`Self::prove`].
     fn all_reduce(&self, tensor: &Tensor, op: ReduceOp) -> Result<Handle, TorchError> {
         self.start(Operation::AllReduce(op), tensor)
     }
 
-    /// Overwrites a contiguous tensor, of equal shape and kind on all devices, with that of device `root`.
+    /// Overwrites a contiguous tensor, of equal shape and kind on all devices, with that of device `root`. Trust it
+    /// only after [`Self::prove`].
     fn broadcast(&self, tensor: &Tensor, root: usize) -> Result<Handle, TorchError> {
         self.start(Operation::Broadcast { root }, tensor)
     }
 
-    /// Completes when every device has started it.
+    /// Returns the proof of all operations so far, which the caller has waited for. Every device must call it.
+    fn prove(&self) -> Result<Proof, TorchError>;
+
+    /// Completes when every device has started it. The call itself may wait for that.
     fn barrier(&self) -> Result<Handle, TorchError>;
 
     /// Returns an error if the group is known to be broken or aborted.
@@ -140,6 +150,10 @@ impl Collective for SingleDevice {
 
     fn start(&self, _: Operation, _: &Tensor) -> Result<Handle, TorchError> {
         self.barrier()
+    }
+
+    fn prove(&self) -> Result<Proof, TorchError> {
+        Ok(Proof::needless())
     }
 
     fn barrier(&self) -> Result<Handle, TorchError> {

@@ -7,6 +7,7 @@ mod context;
 mod driver;
 mod gpu;
 mod memory;
+mod nvrtc;
 mod stream;
 
 use std::ffi::c_int;
@@ -16,10 +17,10 @@ use std::ptr;
 use std::sync::Arc;
 
 pub use arithmetic::configure;
-pub use context::Context;
+pub use context::{Context, MAX_USED_VARIABLE, max_used_mib};
 pub use driver::Driver;
 pub(crate) use driver::RawStream;
-pub use gpu::{find, gpus};
+pub use gpu::{check_kernels, find, gpus};
 pub use memory::{GpuMemory, PeakMemory};
 pub(crate) use stream::{CudaEvent, CudaStream};
 
@@ -47,9 +48,18 @@ pub enum CudaError {
     #[error("there is no GPU {wanted} here; this machine has {present}")]
     UnknownGpu { wanted: String, present: String },
     #[error(
-        "GPU {ordinal} already has {used_mib} MiB of its memory in use; find the process with nvidia-smi and end it, or use another GPU"
+        "GPU {ordinal} already has {used_mib} MiB of its memory in use; find the process with nvidia-smi and end it, use another GPU, or set {MAX_USED_VARIABLE} to the MiB that may be in use, such as those of a desktop"
     )]
     InUse { ordinal: u32, used_mib: u64 },
+    #[error("{MAX_USED_VARIABLE} is {0:?}; set it to a number of MiB, such as 4096")]
+    MaxUsed(String),
+    #[error(
+        "this libtorch has no kernels for GPU {ordinal} ({name}); for a V100 or an older card install torch's build for CUDA 12.6 (torch==2.11.0+cu126), and for a newer one its build for CUDA 13"
+    )]
+    NoKernels { ordinal: u32, name: String },
+    /// ATen says this after any error of cuDNN. Too little memory for a workspace is only one of them.
+    #[error("cuDNN found no algorithm that runs a convolution")]
+    NoEngine,
     /// A kernel, the memory or the whole GPU failed. The process cannot use the GPU again.
     #[error("{0}")]
     Failed(String),
@@ -71,12 +81,13 @@ impl CudaError {
             "CUDA error: out of memory",
             "_ALLOC_FAILED",
             "_ALLOCATION_FAILED",
-            // cuDNN has tried all its algorithms, and found room for the workspace of none.
-            "was unable to find an engine",
             "Cuda(OutOfMemory)",
         ];
         if of_memory.iter().any(|words| text.contains(words)) {
             return Some(Self::OutOfMemory);
+        }
+        if text.contains("was unable to find an engine") || text.contains("Cuda(NoEngine)") {
+            return Some(Self::NoEngine);
         }
         let marks = ["CUDA error: ", "CUDA driver error: ", "cuDNN error: "];
         let from = marks.iter().find_map(|mark| text.find(mark))?;
@@ -116,7 +127,11 @@ impl std::fmt::Display for CudaRelease {
 /// # Errors
 /// If the driver is missing or too old, there is no GPU, or libtorch was installed without CUDA.
 pub fn load() -> Result<Arc<Driver>, CudaError> {
-    load_from(&["libcuda.so.1".into()], &places_of_libtorch())
+    let driver = load_from(&["libcuda.so.1".into()], &places_of_libtorch())?;
+    if let Some(libtorch) = folder_of_libtorch() {
+        nvrtc::preload(&libtorch);
+    }
+    Ok(driver)
 }
 
 /// Checks that libtorch has its CUDA library, whether or not the machine has a driver.

@@ -33,6 +33,9 @@ pub enum TorchError {
     /// This device aborted the group. No peer is at fault.
     #[error("the group of devices was aborted")]
     Aborted,
+    /// A proof of the group's operations does not hold.
+    #[error("a peer left during an operation, whose result is therefore dropped")]
+    Spoiled,
     #[error(transparent)]
     Cuda(#[from] CudaError),
     /// An error from NCCL. In a collective operation it may mean that a peer is lost.

@@ -8,6 +8,9 @@ use std::path::{Path, PathBuf};
 use itertools::Itertools;
 use libloading::os::unix::{Library, RTLD_GLOBAL, RTLD_LOCAL, RTLD_NOW};
 
+/// From glibc's dlfcn.h.
+const RTLD_DEEPBIND: std::ffi::c_int = 0x8;
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LibraryError {
     /// `reason` is the loader's message for the first path that is a file, or else for the last path.
@@ -20,6 +23,8 @@ pub enum LibraryError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     Own,
+    /// As `Own`, and the library calls its own functions even if another release of it is open for the whole process.
+    Apart,
     /// Makes the library's functions visible to the whole process, as if it had been linked.
     Process,
 }
@@ -35,6 +40,7 @@ impl OpenLibrary {
     pub(crate) fn open(places: &[PathBuf], scope: Scope) -> Result<Self, LibraryError> {
         let visibility = match scope {
             Scope::Own => RTLD_LOCAL,
+            Scope::Apart => RTLD_LOCAL | RTLD_DEEPBIND,
             Scope::Process => RTLD_GLOBAL,
         };
         let (mut reason, mut is_of_file) = ("no path was given".to_owned(), false);

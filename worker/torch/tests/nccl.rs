@@ -16,3 +16,5 @@ mod gpus;
 mod libraries;
 #[path = "nccl/operations.rs"]
 mod operations;
+#[path = "nccl/proofs.rs"]
+mod proofs;

@@ -8,13 +8,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use m2t_common::gpu::GpuName;
+use m2t_common::timeouts::RunTimeouts;
 use m2t_torch::collective::nccl::NcclBackend;
 use m2t_torch::collective::{Collective, DeviceRelease, Nccl, ReduceOp};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tch::{Kind, Tensor};
 
-use crate::hardware::Hardware;
+use crate::group::connect_alone;
+use crate::hardware::{GpuSharing, Hardware};
 use crate::measure::GroupOptions;
 
 /// 25 MiB of float32, the size of a gradient bucket.
@@ -79,6 +81,14 @@ pub fn check_gpu(name: &GpuName, options: &GroupOptions, say: impl Fn(Value)) ->
         aborted_seconds: aborted.as_secs_f64(),
         made_anew_seconds: made_anew.as_secs_f64(),
     })
+}
+
+/// Forms a group of one GPU, whatever else runs on it.
+pub fn connect(name: &GpuName) -> anyhow::Result<()> {
+    let Hardware::Gpu(backend) = Hardware::named(Some(name), GpuSharing::Shared)? else {
+        unreachable!("a GPU was named");
+    };
+    connect_alone(&backend, RunTimeouts::default())
 }
 
 /// NCCL may not notice a dead peer, so a thread aborts the group, as the daemon's request does in training.

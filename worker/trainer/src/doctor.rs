@@ -42,6 +42,7 @@ fn gpu_facts(driver: &Arc<Driver>, gpu: GpuInfo) -> GpuStatus {
     let context = Context::retain(driver, gpu.number);
     let memory = context.and_then(|context| Ok((context.memory()?.total, context.check_unused().err())));
     let (memory, trouble) = memory.unwrap_or_else(|error| (0, Some(error)));
+    let trouble = trouble.or_else(|| cuda::check_kernels(&gpu).err());
     GpuStatus {
         number: gpu.number,
         uuid: gpu.uuid,

@@ -17,7 +17,7 @@ use m2t_common::report::{DeviceEvent, Rendezvous};
 use m2t_common::timeouts::RunTimeouts;
 use m2t_common::trainer_protocol::GenerationConfig;
 use m2t_torch::TorchError;
-use m2t_torch::collective::nccl::{NcclBackend, NcclError, NcclTimeouts, UniqueId};
+use m2t_torch::collective::nccl::{CallFault, NcclBackend, NcclError, NcclTimeouts, UniqueId};
 use m2t_torch::collective::{
     Collective, DeviceRelease, Gloo, GlooTimeouts, Nccl, RendezvousStore, SingleDevice,
 };
@@ -66,6 +66,22 @@ pub fn join_group(
         let rendezvous = Rendezvous(text.into_bytes());
         context.send(DeviceEvent::Rendezvous { rendezvous });
     })
+}
+
+/// Forms a group of one GPU, and leaves it. A failure here is this device's own, while in a larger group it could be
+/// a peer's.
+pub fn connect_alone(gpu: &NcclBackend, timeouts: RunTimeouts) -> anyhow::Result<()> {
+    let timeouts = NcclTimeouts {
+        connecting: timeouts.gpu_connect(),
+        operation: timeouts.gpu_connect(),
+        parting: timeouts.gpu_abort(),
+    };
+    let connect = || {
+        let group = Nccl::start_connecting(gpu, UniqueId::fresh(&gpu.library)?, (0, 1), timeouts)?;
+        group.wait_connected()?;
+        group.barrier()?.wait()
+    };
+    connect().context("NCCL cannot form a group even of this GPU alone; it needs all GPUs of a machine to work, so look at nvidia-smi, and at NCCL's log with NCCL_DEBUG=INFO")
 }
 
 /// Does `work` in the group. If it fails, aborts the group, which informs the peers and ends all pending
@@ -127,7 +143,10 @@ impl Meeting {
         };
         let group = Nccl::start_connecting(gpu, id, (self.index, self.size), self.timeouts)?;
         let group = self.until_quiesced(group)?;
-        match group.wait_connected() {
+        // NCCL opens the connections between GPUs only in the first operation.
+        let first_operation = || group.barrier()?.wait();
+        let connected = group.wait_connected();
+        match connected.and_then(|()| first_operation().map_err(|error| group.give_up(error))) {
             // Quiescing may have begun as the group connected.
             Ok(()) => Ok(self.membership.check().map(|()| group)?),
             Err(own @ TorchError::Cuda(_)) => Err(own.into()),
@@ -178,6 +197,17 @@ impl Meeting {
 
     fn unconnected(&self, error: &TorchError) -> GroupExit {
         let device = format!("device {} of {}", self.index, self.size);
-        GroupExit::Broken(format!("{device} cannot connect with the others: {error}"))
+        let reason = format!("{device} cannot connect with the others: {error}");
+        match error {
+            TorchError::Nccl(NcclError::Call { fault, .. }) => match fault {
+                // A trainer sees only its own GPU, so NCCL cannot ask CUDA whether it reaches the memory of others.
+                CallFault::Cuda if self.size > 1 => GroupExit::NotConnected(format!(
+                    "{reason}; if the GPUs of this machine have no peer access, start its worker with NCCL_P2P_DISABLE=1"
+                )),
+                CallFault::Cuda | CallFault::Other => GroupExit::NotConnected(reason),
+                CallFault::Remote => GroupExit::Broken(reason),
+            },
+            _ => GroupExit::Broken(reason),
+        }
     }
 }

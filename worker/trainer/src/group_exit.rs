@@ -16,6 +16,9 @@ pub enum GroupExit {
     /// A peer failed; the reason as a sentence.
     #[error("{0}")]
     Broken(String),
+    /// NCCL failed on this device while the group connected, and blames no peer.
+    #[error("{0}")]
+    NotConnected(String),
     /// This device cannot continue, in this generation or any other.
     #[error(transparent)]
     Failed(#[from] anyhow::Error),

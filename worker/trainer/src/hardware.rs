@@ -1,5 +1,6 @@
 //! What a trainer computes on: a share of the CPU, or a GPU. It decides how devices communicate.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 use std::process::Command;
@@ -7,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use itertools::Itertools;
 use m2t_common::gpu::{GpuInfo, GpuName};
 use m2t_torch::collective::nccl::{Library, NcclBackend, clear_stale};
 use m2t_torch::cuda::{self, Context, CudaError, Driver};
@@ -134,14 +136,24 @@ fn users(gpu: &GpuInfo) -> Option<String> {
     }))
 }
 
-/// Returns the named GPUs in their order, or all GPUs. Fails if libtorch cannot use them.
+/// Returns the named GPUs in their order, or all GPUs. Fails if libtorch cannot use them. Only the named
+/// ones run a kernel.
 pub fn gpus(names: &[GpuName]) -> anyhow::Result<Vec<GpuInfo>> {
     let driver: Arc<Driver> = cuda::load()?;
     let all = cuda::gpus(&driver)?;
     if names.is_empty() {
         return Ok(all);
     }
-    names.iter().map(|name| Ok(cuda::find(&all, name)?)).collect()
+    // A wrong limit would otherwise fail one trainer after another.
+    cuda::max_used_mib()?;
+    let named: Vec<GpuInfo> = names.iter().map(|name| cuda::find(&all, name)).try_collect()?;
+    let mut models = BTreeSet::new();
+    for gpu in &named {
+        if models.insert(&gpu.name) {
+            cuda::check_kernels(gpu)?;
+        }
+    }
+    Ok(named)
 }
 
 #[cfg(test)]

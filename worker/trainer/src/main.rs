@@ -16,7 +16,7 @@ use m2t_common::torch_message::plain_message;
 use m2t_common::trainer_protocol::{GenerationConfig, UNVERSIONED, VERSION, VersionMismatch, check_versions};
 use m2t_program::log::{Audience, LogOptions, Messages, Results};
 use m2t_torch::cuda::{CudaError, catch_failure};
-use m2t_trainer::check_gpu::check_gpu;
+use m2t_trainer::check_gpu::{check_gpu, connect};
 use m2t_trainer::daemon_link::{DaemonConnection, EventSink, StdoutSink, TrainerTask};
 use m2t_trainer::hardware::{self, GpuSharing, Hardware};
 use m2t_trainer::input_error::{InputError, last_event};
@@ -81,6 +81,12 @@ enum Command {
     Gpus {
         /// Print only these GPUs, by number or UUID; fails if one is missing
         names: Vec<GpuName>,
+    },
+    /// Form a group of one GPU and leave it; m2t-worker reads from NCCL's log which network it chooses
+    Connect {
+        /// GPU of the group, by number or UUID
+        #[arg(long, value_name = "NAME", default_value = "0")]
+        gpu: GpuName,
     },
     /// Check NCCL on one GPU: create a group, use it, abort it, create another; prints a line of JSON
     ///
@@ -185,6 +191,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             None => by_hand(&start.unwrap_or_default(), gpu.as_ref()),
         },
         Command::Gpus { names } => print_json(&hardware::gpus(&names)?),
+        Command::Connect { gpu } => connect(&gpu),
         Command::CheckGpu { gpu, group } => print_json(&check_gpu(&gpu, &group, announce)?),
         Command::Digest { path } => {
             let (_, snapshot) = checkpoint::read(&checkpoint::find(&path))?;
@@ -285,7 +292,7 @@ fn install_panic_hook() {
         let what = info.payload_as_str().unwrap_or("no message");
         match CudaError::in_message(what) {
             // `catch_failure` returns it as an error.
-            Some(CudaError::OutOfMemory) => return,
+            Some(CudaError::OutOfMemory | CudaError::NoEngine) => return,
             // The process may not get that far: libtorch aborts if it cannot free a tensor.
             Some(error) => return m2t_program::log::log_exit_reason(PROGRAM, &error.to_string()),
             None => {}

@@ -1,8 +1,8 @@
 //! Peer recovery: a device that has the whole state in memory sends it to devices with an older one or none.
 //!
 //! A small all-reduce finds out whether any device needs the state. If so, a broadcast reaches
-//! every device. Those that have the state already receive it into a spare buffer, so that an
-//! interruption does not damage theirs.
+//! every device. Those that have the state already, the source too, take part with a copy, so that an
+//! interruption cannot damage theirs.
 
 use itertools::Itertools;
 use m2t_common::machine_protocol::StateSource;
@@ -73,9 +73,8 @@ impl StateTransfer {
             return Ok(());
         }
         match kept {
-            Some(state) if group.index() == self.root => broadcast(&vectors(state), self.root, group),
             Some(state) if has_it(state) => {
-                let aside: Vec<Tensor> = vectors(state).iter().map(Tensor::empty_like).collect();
+                let aside: Vec<Tensor> = vectors(state).iter().map(Tensor::copy).collect();
                 broadcast(&aside, self.root, group)
             }
             _ => {
@@ -100,7 +99,8 @@ pub fn drop_desynced(config: &GenerationConfig, kept: &mut Option<State>) {
 
 fn broadcast(vectors: &[Tensor], root: usize, group: &dyn Collective) -> Result<(), TorchError> {
     let started: Vec<_> = vectors.iter().map(|x| group.broadcast(x, root)).try_collect()?;
-    started.into_iter().try_for_each(Handle::wait)
+    started.into_iter().try_for_each(Handle::wait)?;
+    group.prove()?.check()
 }
 
 /// Returns everything but the step, sharing the memory.

@@ -3,6 +3,7 @@
 //! [`Reduction::Exact`] adds integers at one power-of-two scale per segment, so that every placement and
 //! order gives equal bits. [`Reduction::Float`] adds in floating point. Neither reads a number back from
 //! the device: a value that is not finite makes the sum so, and the step checks its sums once, before the commit.
+//! The same read has the group's proof, without which no sum of this module counts.
 //! Gradients are summed in [`buckets`] while the last rank's backward pass runs. Everything else that a step needs
 //! from all ranks is in one vector of float64 ([`statistics`]).
 
@@ -110,7 +111,12 @@ impl Summation {
         for (_, part) in &parts[1..] {
             *sum += part;
         }
-        self.group.all_reduce_blocking(sum, ReduceOp::Sum)
+        self.all_reduce(sum, ReduceOp::Sum)
+    }
+
+    /// Leaves the proof to the step, which has one for all its sums.
+    fn all_reduce(&self, tensor: &Tensor, op: ReduceOp) -> Result<(), TorchError> {
+        self.group.all_reduce(tensor, op)?.wait()
     }
 }
 

@@ -1,7 +1,7 @@
 //! One training step as a transaction.
 //!
 //! ```text
-//! begin ─► forward_backward (each hosted rank) ─► reduce (sums over all ranks) ─► commit
+//! begin ─► forward_backward (each hosted rank) ─► reduce (sums over all ranks, and their proof) ─► commit
 //!   └─────── any failure: drop `PendingStep` ───────┘
 //! ```
 //! Nothing changes the state before `commit`, and `commit` cannot fail. A device runs its ranks one after the
@@ -202,7 +202,7 @@ impl<'a> Trainer<'a> {
         self.ranks.iter().copied().zip(gradients).collect()
     }
 
-    /// Reduces over all ranks. Every device of the group must call it.
+    /// Reduces over all ranks, and proves the sums. Every device of the group must call it.
     pub fn reduce(
         &self,
         mut pending: PendingStep,
@@ -220,7 +220,7 @@ impl<'a> Trainer<'a> {
             vectors: output.statistics.numbers(&self.state.statistics),
         });
         let sums = SummedValues::of(&values.collect::<Vec<_>>(), stop_request, &self.summation)?;
-        let values = sums.read(&gradient)?;
+        let values = sums.read(&gradient, self.group().prove()?)?;
         if !values.is_finite {
             let mut checked = self
                 .summation

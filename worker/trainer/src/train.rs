@@ -207,7 +207,11 @@ impl TrainingLoop<'_> {
             samples: of_rank.samples.clone(),
         });
         let samples = (recipe.run.ledger == LedgerDetail::Full).then(|| consumed.collect());
-        let digest = recipe.is_desync_check(state.step).then(|| state.digest());
+        let state_digest = if recipe.is_desync_check(state.step) {
+            state.digest()
+        } else {
+            None
+        };
         let is_worth_a_word = batch.waited.as_secs_f64() > DATA_WAIT_THRESHOLD * duration.as_secs_f64();
         StepReport {
             step: state.step,
@@ -218,7 +222,7 @@ impl TrainingLoop<'_> {
             data_wait: batch.waited,
             bottleneck: is_worth_a_word.then(|| batch.times.bottleneck()),
             replaced: replaced.collect(),
-            state_digest: digest.flatten(),
+            state_digest,
             samples: samples.unwrap_or_default(),
         }
     }
@@ -284,11 +288,13 @@ impl EvaluationObserver for ProgressReporter<'_> {
         let loaded = loop {
             let images = images.clone();
             let loaded = context.membership.run_detached(move || images.images(chunk))?;
-            let may_pass = |error: &&anyhow::Error| error.downcast_ref().is_some_and(LoadError::may_pass);
-            let away = loaded.as_ref().err().filter(may_pass);
-            let Some(reason) = away.filter(|_| self.stop_request() == StopRequest::Continue) else {
+            let Err(reason) = &loaded else {
                 break loaded;
             };
+            let may_pass = reason.downcast_ref().is_some_and(LoadError::may_pass);
+            if !may_pass || self.stop_request() != StopRequest::Continue {
+                break loaded;
+            }
             if !is_away {
                 let reason = Some(format!("{reason:#}"));
                 context.send(DeviceEvent::DataAway { reason });

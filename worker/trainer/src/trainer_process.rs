@@ -9,14 +9,15 @@
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
-use m2t_common::Generation;
+use anyhow::Context;
 use m2t_common::report::DeviceEvent;
+use m2t_common::timeouts::RunTimeouts;
 use m2t_common::trainer_protocol::{GenerationConfig, Prepare};
+use m2t_common::{Generation, Recipe};
 use m2t_torch::cuda::{self, CudaError};
 
 use crate::checkpoint::CheckpointWriter;
 use crate::daemon_link::{EventSink, TrainerTask};
-use crate::generation;
 use crate::generation_context::GenerationContext;
 use crate::group_exit::GroupExit;
 use crate::hardware::Hardware;
@@ -26,12 +27,15 @@ use crate::membership::Membership;
 use crate::progress::ProgressReports;
 use crate::run_cache::RunCache;
 use crate::train::GenerationEnd;
+use crate::{generation, group};
 
 pub struct TrainerProcess {
     pub events: Arc<dyn EventSink>,
     pub hardware: Hardware,
     /// The current or the last generation; 0 before the first.
     pub generation: Generation,
+    /// Whether NCCL has formed a group of this GPU alone.
+    has_connected_alone: bool,
     writer: CheckpointWriter,
     /// `None` before the first task.
     run: Option<RunCache>,
@@ -44,6 +48,7 @@ impl TrainerProcess {
             events,
             hardware,
             generation: Generation(0),
+            has_connected_alone: false,
             run: None,
         }
     }
@@ -54,6 +59,7 @@ impl TrainerProcess {
         for task in tasks {
             match task {
                 TrainerTask::Prepare(prepare) => {
+                    self.check_nccl(&prepare.recipe)?;
                     cuda::catch_failure(|| self.prepare(&prepare))?.map_err(InputError::mark)?;
                 }
                 TrainerTask::Start(config, membership) => match self.run_generation(&config, &membership)? {
@@ -62,6 +68,21 @@ impl TrainerProcess {
                 },
                 TrainerTask::ReportAgain => self.report_state(None),
             }
+        }
+        Ok(())
+    }
+
+    /// Tries NCCL once before the first group, unless the run has only one rank and so no use for it.
+    fn check_nccl(&mut self, recipe: &Recipe) -> anyhow::Result<()> {
+        if let Hardware::Gpu(gpu) = &self.hardware
+            && recipe.training.world > 1
+            && !self.has_connected_alone
+        {
+            let timeouts = RunTimeouts::of(recipe.run.heartbeat_timeout);
+            let connected = cuda::catch_failure(|| group::connect_alone(gpu, timeouts));
+            let connected = connected.unwrap_or_else(|error| Err(error.into()));
+            connected.with_context(|| format!("{} failed", self.hardware))?;
+            self.has_connected_alone = true;
         }
         Ok(())
     }
@@ -89,6 +110,7 @@ impl TrainerProcess {
         membership: &Arc<Membership>,
     ) -> anyhow::Result<GenerationEnd> {
         self.generation = config.generation;
+        self.check_nccl(&config.recipe)?;
         let _reports = ProgressReports::start(Arc::clone(&self.events), config.generation);
         let end = cuda::catch_failure(|| self.train(config, membership));
         let end = end.unwrap_or_else(|error| Err(GroupExit::Failed(error.into())));
@@ -96,10 +118,25 @@ impl TrainerProcess {
         match end {
             Ok(end) => Ok(end),
             Err(GroupExit::Failed(error)) => Err(match error.downcast_ref() {
-                Some(CudaError::OutOfMemory) => self.out_of_memory(config),
+                Some(CudaError::OutOfMemory) => {
+                    let fitting = self.fitting_batch(config);
+                    self.out_of_memory(config, fitting)
+                }
+                Some(CudaError::NoEngine) => match self.fitting_batch(config) {
+                    Some(n) if n < config.recipe.training.batch_per_rank => self.out_of_memory(config, Some(n)),
+                    _ => error.context(format!(
+                        "{} failed, and not for lack of memory (CUDNN_LOGLEVEL_DBG=2 CUDNN_LOGDEST_DBG=stderr shows why)",
+                        self.hardware
+                    )),
+                },
                 Some(_) => error.context(format!("{} failed", self.hardware)),
                 None => error,
             }),
+            Err(GroupExit::NotConnected(reason)) => {
+                let broken = Some(reason.clone());
+                self.events.send(config.generation, DeviceEvent::NotConnected { reason });
+                Ok(GenerationEnd::LeftGroup { broken })
+            }
             Err(GroupExit::Broken(reason)) if !was_quiesced => {
                 Ok(GenerationEnd::LeftGroup { broken: Some(reason) })
             }
@@ -107,11 +144,16 @@ impl TrainerProcess {
         }
     }
 
-    /// Finds out what would fit into the GPU's memory. Another trainer would run out of it, too.
-    fn out_of_memory(&mut self, config: &GenerationConfig) -> anyhow::Error {
+    /// Frees the GPU's memory, and finds out with how many images per rank a step works.
+    fn fitting_batch(&mut self, config: &GenerationConfig) -> Option<u32> {
         self.run = None;
+        fitting_batch(&config.recipe, self.hardware.device())
+    }
+
+    /// Returns a refusal, because another trainer would run out of memory, too.
+    fn out_of_memory(&self, config: &GenerationConfig, fitting: Option<u32>) -> anyhow::Error {
         let (training, gpu) = (&config.recipe.training, &self.hardware);
-        let advice = match fitting_batch(&config.recipe, gpu.device()) {
+        let advice = match fitting {
             Some(n) if n < training.batch_per_rank => format!(
                 "{n} would fit: lower the batch to {}, or split it among more ranks with --world",
                 n * training.world

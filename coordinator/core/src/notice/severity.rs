@@ -59,6 +59,7 @@ impl Notice {
             Self::Evaluated { .. } => ("evaluated", Info),
             Self::EvaluationFailed { .. } => ("evaluation_failed", Warning),
             Self::Attached { .. } => ("machine_attached", Info),
+            Self::SlowNetwork { .. } => ("network_slow", Warning),
             Self::Reconnected { .. } => ("machine_reconnected", Info),
             Self::Ready { .. } => ("machine_ready", Info),
             Self::Unable { .. } => ("machine_unable", Warning),

@@ -201,7 +201,7 @@ fn only_the_first_generation_waits_for_the_devices_to_begin_with() {
     story.wait(3_000, &[1]);
     assert_eq!(
         story.phase_and_reason(),
-        "Gathering: 2 of 4 devices; waiting for 2"
+        "Gathering: 2 of 4 devices; waiting for 2 (--start-devices lets the run begin with fewer, with equal results)"
     );
     story.join(2, "b");
     story.meet();

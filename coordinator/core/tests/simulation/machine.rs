@@ -82,6 +82,7 @@ impl Machine {
         };
         Some(Hello {
             instruction_set: "AMD AVX2".into(),
+            network: None,
             machine: self.name.clone(),
             version: "1".into(),
             instance: daemon.instance,

@@ -31,6 +31,7 @@ pub(crate) fn machine(
         state: state.to_owned(),
         activity,
         silent_for: Duration::from_millis(400),
+        network: None,
         devices,
     }
 }

@@ -8,6 +8,8 @@ use m2t_common::GpuName;
 use m2t_common::trainer_protocol::VERSION;
 use tokio::process::Command;
 
+use crate::nccl;
+
 /// Beginnings of variables that change how libtorch and its libraries compute, and so the bits of the result. Trainers
 /// do not get them. Settings of NCCL remain, because networks need them.
 const OF_ARITHMETIC: [&str; 13] = [
@@ -25,11 +27,18 @@ const OF_ARITHMETIC: [&str; 13] = [
     "TORCH_ALLOW_TF32_",
     "TORCH_CUDNN_",
 ];
+/// These only switch on logs.
+const OF_LOGS: [&str; 2] = ["CUBLAS_LOG", "CUDNN_LOG"];
 
 /// Returns the names of the variables in this environment that trainers must not get.
 pub(super) fn arithmetic_variables() -> impl Iterator<Item = String> {
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    names.filter(|name| OF_ARITHMETIC.iter().any(|beginning| name.starts_with(beginning)))
+    names.filter(|name| changes_arithmetic(name))
+}
+
+fn changes_arithmetic(name: &str) -> bool {
+    let begins = |beginning: &&str| name.starts_with(beginning);
+    OF_ARITHMETIC.iter().any(begins) && !OF_LOGS.iter().any(begins)
 }
 
 /// `address` is that with which the machine joined the run.
@@ -57,11 +66,8 @@ pub(super) fn command(
     command.env("NCCL_NVLS_ENABLE", "0");
     if let Some(gpu) = gpu {
         command.env("CUDA_VISIBLE_DEVICES", gpu.to_string());
-        // NCCL would take the first interface, which is often a bridge that no other machine reaches.
-        if std::env::var_os("NCCL_SOCKET_IFNAME").is_none()
-            && let Some(name) = address.and_then(interface_of)
-        {
-            command.env("NCCL_SOCKET_IFNAME", format!("={name}"));
+        if let Some(interface) = address.and_then(nccl::interface) {
+            command.env(nccl::INTERFACE_VARIABLE, interface);
         }
     }
     command
@@ -78,8 +84,20 @@ pub(super) fn command(
     command
 }
 
-fn interface_of(address: IpAddr) -> Option<String> {
-    let mut interfaces = if_addrs::get_if_addrs().ok()?.into_iter();
-    let found = interfaces.find(|interface| interface.ip() == address.to_canonical())?;
-    Some(found.name)
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_of_logs_are_passed_on() {
+        for name in [
+            "CUDNN_LOGLEVEL_DBG",
+            "CUDNN_LOGDEST_DBG",
+            "CUBLAS_LOGINFO_DBG",
+            "NCCL_DEBUG",
+        ] {
+            assert!(!changes_arithmetic(name), "{name}");
+        }
+        assert!(changes_arithmetic("CUDNN_CONV_WSCAP_DBG") && changes_arithmetic("OMP_NUM_THREADS"));
+    }
 }

@@ -30,7 +30,7 @@ use tch::{Device, Kind, Tensor};
 pub use rendezvous_store::RendezvousStore;
 
 use self::peers::{PeerWatch, Peers};
-use super::{Collective, Handle, Operation, ReduceOp, spawn};
+use super::{Collective, Handle, Operation, Proof, ReduceOp, spawn};
 use crate::TorchError;
 
 pub struct Gloo {
@@ -144,6 +144,10 @@ impl Collective for Gloo {
         let (ended, end) = channel();
         self.order(RunnerCommand::Run(operation, tensor.shallow_clone(), ended));
         Ok(Handle(Some(end)))
+    }
+
+    fn prove(&self) -> Result<Proof, TorchError> {
+        Ok(Proof::needless())
     }
 
     fn barrier(&self) -> Result<Handle, TorchError> {

@@ -3,11 +3,13 @@
 //! NCCL's C functions are called directly, because libtorch's process group and existing crates block, hide
 //! the communicator, or panic if NCCL is missing. The rules, with the module that keeps each:
 //! 1. A communicator is nonblocking. After each call, poll until NCCL is done with it (`runner`).
-//! 2. One thread calls NCCL with a communicator, and none during its abort: `runner` hands it to `abort`.
-//! 3. A communicator is aborted, never destroyed, which would wait for dead peers (`communicator`).
+//! 2. One thread at a time calls NCCL with a communicator, and none after its abort has begun (`group_state`).
+//! 3. A communicator is destroyed only after a clean finalize. Any other is aborted, because destroying it would wait
+//!    for dead peers (`communicator`).
 //! 4. An abort wakes the waiting threads itself, since NCCL may not notice a dead peer (`group_state`).
 //! 5. Each group has its own [`UniqueId`]. [`Library`] refuses releases with faulty aborts, and NVLS.
 //! 6. Operations run on their own stream, between events on libtorch's stream (`runner`).
+//! 7. A peer's abort lets an operation end on wrong bytes, so results count only after a [`Proof`].
 //!
 //! The CPU waits for the end of each operation, because a step may commit only when its sums are complete.
 
@@ -21,10 +23,11 @@ mod unique_id;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-use tch::{Device, Kind, Tensor};
+use tch::{Device, Tensor};
 
 pub use library::{Library, NVLS_VARIABLE, PATH_VARIABLE, Version};
 pub use shared_memory::{Cleared, clear_stale};
@@ -33,7 +36,7 @@ pub use unique_id::UniqueId;
 use self::communicator::Communicator;
 use self::group_state::GroupState;
 use self::runner::{RunnerCommand, StartedOperation};
-use super::{Collective, DeviceRelease, Handle, Operation, ReduceOp, spawn};
+use super::{Collective, DeviceRelease, Handle, Operation, Proof, spawn};
 use crate::TorchError;
 use crate::cuda::{Context, CudaEvent};
 use crate::library::LibraryError;
@@ -57,7 +60,11 @@ pub enum NcclError {
     )]
     NvlsNotOff,
     #[error("NCCL: {call}: {message}")]
-    Call { call: &'static str, message: String },
+    Call {
+        call: &'static str,
+        fault: CallFault,
+        message: String,
+    },
     #[error("NCCL: timed out after {deadline:?} while waiting for {waits_for}")]
     Late {
         waits_for: &'static str,
@@ -69,6 +76,16 @@ pub enum NcclError {
     NoUniqueId { n_characters: usize },
     #[error("NCCL: the tensor {fault}")]
     Tensor { fault: String },
+}
+
+/// What NCCL blames for a failed call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CallFault {
+    /// A call of CUDA failed in this process.
+    Cuda,
+    /// A peer left, or the network to it failed.
+    Remote,
+    Other,
 }
 
 /// The library and the GPU that all groups of this process use.
@@ -97,13 +114,11 @@ pub struct Nccl {
     context: Context,
     timeouts: NcclTimeouts,
     place: (usize, usize),
-    /// Operand of a barrier.
-    nothing: Tensor,
+    device: Device,
+    /// Equal on all devices of the group, and different for the next group.
+    name: u64,
+    n_proofs: AtomicU64,
 }
-
-// SAFETY: only the tensor is not `Sync` by itself. Threads share its atomic reference count, and only the
-// runner's operations write its values, one after the other.
-unsafe impl Sync for Nccl {}
 
 impl Nccl {
     /// Starts to connect device `place.0` of `place.1` with the group of `id`, which serves only one group. The
@@ -114,15 +129,14 @@ impl Nccl {
         place: (usize, usize),
         timeouts: NcclTimeouts,
     ) -> Result<Self, TorchError> {
-        let nothing = Tensor::zeros([1], (Kind::Uint8, backend.tensors));
         let state = Arc::new(GroupState::default());
         let (commands, received) = channel();
         let (shared, of_runner) = (Arc::clone(&state), backend.clone());
         spawn("collectives", move || {
-            let begin = || Communicator::begin(&of_runner.library, id, place);
+            let begin = || Communicator::begin(&of_runner, id, place);
             let body = || runner::run(&shared, &of_runner.context, begin, timeouts, &received);
             if catch_unwind(AssertUnwindSafe(body)).is_err() {
-                // The runner may still be inside NCCL, so no thread may abort. The group counts as stuck.
+                // What the runner left is unknown, so the group counts as stuck.
                 shared.broken_by(TorchError::Libtorch("the collectives thread panicked".to_owned()));
                 shared.end(DeviceRelease::Stuck);
             }
@@ -133,23 +147,26 @@ impl Nccl {
             context: backend.context.clone(),
             timeouts,
             place,
-            nothing,
+            device: backend.tensors,
+            name: id.hash(),
+            n_proofs: AtomicU64::new(0),
         })
     }
 
-    /// Waits until all devices are connected. If that fails, aborts the group, and returns
-    /// [`NcclError::Stuck`] if the abort fails too.
+    /// Waits until all devices are connected. If that fails, [gives up](Self::give_up) the group.
     pub fn wait_connected(&self) -> Result<(), TorchError> {
-        self.state
-            .until_formed(self.timeouts.connecting)
-            .map_err(|error| {
-                self.abort();
-                let reason = error.to_string();
-                match self.wait_released(self.timeouts.parting) {
-                    DeviceRelease::Released => error,
-                    DeviceRelease::Stuck => NcclError::Stuck { reason }.into(),
-                }
-            })
+        let formed = self.state.until_formed(self.timeouts.connecting);
+        formed.map_err(|error| self.give_up(error))
+    }
+
+    /// Aborts the group after `error`, and waits. Returns that error, or [`NcclError::Stuck`] if the abort fails too.
+    pub fn give_up(&self, error: TorchError) -> TorchError {
+        self.abort();
+        let reason = error.to_string();
+        match self.wait_released(self.timeouts.parting) {
+            DeviceRelease::Released => error,
+            DeviceRelease::Stuck => NcclError::Stuck { reason }.into(),
+        }
     }
 
     /// Aborts several groups of this process, one per GPU, together, so that none waits for another.
@@ -180,12 +197,12 @@ impl Collective for Nccl {
     }
 
     fn tensor_device(&self) -> Option<Device> {
-        Some(self.nothing.device())
+        Some(self.device)
     }
 
     fn start(&self, operation: Operation, tensor: &Tensor) -> Result<Handle, TorchError> {
         self.state.working()?;
-        communicator::check(tensor, self.nothing.device())?;
+        communicator::check(tensor, self.device)?;
         let ready = CudaEvent::of_libtorch(&self.context, tensor.device())?;
         let (number, end) = self.state.start()?;
         self.order(RunnerCommand::Run(StartedOperation {
@@ -197,8 +214,14 @@ impl Collective for Nccl {
         Ok(Handle(Some(end)))
     }
 
+    fn prove(&self) -> Result<Proof, TorchError> {
+        self.state.until_idle()?;
+        Proof::sum(self, [self.name, self.n_proofs.fetch_add(1, Ordering::SeqCst)])
+    }
+
     fn barrier(&self) -> Result<Handle, TorchError> {
-        self.start(Operation::AllReduce(ReduceOp::Max), &self.nothing)
+        self.prove()?.check()?;
+        Ok(Handle(None))
     }
 
     fn check_health(&self) -> Result<(), TorchError> {

@@ -8,8 +8,10 @@ use m2t_common::gpu::GpuInfo;
 use super::driver::RawContext;
 use super::{CudaError, Driver, GpuMemory};
 
+/// Environment variable that replaces [`MAX_USED_MIB`], for a GPU that also drives a desktop.
+pub const MAX_USED_VARIABLE: &str = "M2T_GPU_MAX_USED_MIB";
 /// Upper limit of the GPU memory that the context and modules of this process take.
-const CONTEXT_BYTES: u64 = 1 << 30;
+const MAX_USED_MIB: u64 = 1024;
 
 /// The primary context of a GPU. It is never released, because libtorch uses it until the process exits.
 #[derive(Clone)]
@@ -55,13 +57,25 @@ impl Context {
 
     /// Fails if another process, such as an earlier trainer, uses the GPU. Call it before the first tensor.
     pub fn check_unused(&self) -> Result<(), CudaError> {
-        let used = self.memory()?.used();
-        if used <= CONTEXT_BYTES {
+        let used_mib = self.memory()?.used().div_ceil(1 << 20);
+        if used_mib <= max_used_mib()? {
             return Ok(());
         }
         Err(CudaError::InUse {
             ordinal: self.gpu.number,
-            used_mib: used >> 20,
+            used_mib,
         })
     }
+}
+
+/// Returns how much of a GPU's memory may be in use when a trainer starts.
+pub fn max_used_mib() -> Result<u64, CudaError> {
+    let Some(typed) = std::env::var_os(MAX_USED_VARIABLE).filter(|typed| !typed.is_empty()) else {
+        return Ok(MAX_USED_MIB);
+    };
+    let typed = typed.to_string_lossy();
+    typed
+        .trim()
+        .parse()
+        .map_err(|_| CudaError::MaxUsed(typed.into_owned()))
 }

@@ -4,11 +4,27 @@ use std::ffi::CStr;
 
 use itertools::Itertools;
 use m2t_common::gpu::{GpuInfo, GpuName};
+use tch::{Device, Kind, Tensor};
 
 use super::{CudaError, Driver};
 
 pub fn gpus(driver: &Driver) -> Result<Vec<GpuInfo>, CudaError> {
     (0..driver.n_gpus()?).map(|number| gpu(driver, number)).collect()
+}
+
+/// Runs one kernel, and fails if libtorch was not built for this kind of GPU. The driver lists such a GPU like any
+/// other. Other failures may pass, so they are left to the trainer.
+pub fn check_kernels(gpu: &GpuInfo) -> Result<(), CudaError> {
+    let one = Tensor::f_ones([1], (Kind::Float, Device::Cuda(gpu.number as usize)));
+    match one.and_then(|one| one.f_double_value(&[0])) {
+        Err(error) if error.to_string().contains("no kernel image is available") => {
+            Err(CudaError::NoKernels {
+                ordinal: gpu.number,
+                name: gpu.name.clone(),
+            })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Ignores upper and lower case in a UUID.

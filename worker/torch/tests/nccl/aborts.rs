@@ -147,6 +147,19 @@ fn no_abort_begins_while_a_thread_is_inside() {
     std::mem::forget(group);
 }
 
+#[test]
+fn an_abort_does_not_wait_for_a_call_of_cuda_behind_the_hung_kernel() {
+    let fake = Fake::new();
+    let group = fake.group(1);
+    fake.tell(&["ncclAllReduce 0 hang", "cuEventQuery * behind_kernel"]);
+    let errors = abort_while_waiting(&group, || {
+        until(|| !fake.calls_of("cuEventQuery blocks").is_empty());
+        group[0].abort();
+    });
+    assert!(matches!(errors[..], [TorchError::Aborted]), "{errors:?}");
+    assert_eq!(group[0].wait_released(NEVER), DeviceRelease::Released);
+}
+
 /// Each abort alone would wait for the other for ever.
 #[test]
 fn groups_of_one_process_are_aborted_as_one() {
@@ -327,7 +340,8 @@ fn survivors_of_a_death_go_on_in_a_new_group_in_the_same_process() {
     }
     assert_eq!(fake.calls_of("ncclGetUniqueId").len(), 20);
     assert_eq!(fake.calls_of("ncclCommInitRankConfig").len(), 50);
-    assert_eq!(fake.calls_of("ncclCommAbort").len(), 50);
+    assert_eq!(fake.calls_of("ncclCommAbort").len(), 30);
+    assert_eq!(fake.calls_of("ncclCommDestroy").len(), 20);
     assert_eq!(fake.calls_of("cuStreamDestroy").len(), 50);
 }
 
@@ -366,4 +380,17 @@ fn a_group_given_up_in_peace_does_not_wait_for_ever_to_be_finalized() {
     drop(group);
     until(|| fake.calls_of("ncclCommAbort").len() == 1);
     assert_eq!(fake.calls_of("ncclCommFinalize").len(), 1);
+}
+
+#[test]
+fn a_destroy_that_hangs_is_given_up_in_time() {
+    let fake = Fake::new();
+    fake.tell(&["ncclCommDestroy 0 block"]);
+    let timeouts = NcclTimeouts {
+        parting: SOON,
+        ..PATIENT
+    };
+    drop(fake.connect(1, [0], timeouts).remove(0).unwrap());
+    until(|| fake.calls_of("ncclCommDestroy").len() == 1);
+    assert!(fake.calls_of("cuStreamDestroy").is_empty());
 }

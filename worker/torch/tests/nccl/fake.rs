@@ -183,7 +183,7 @@ fn compile(folder: &Path, source: &str, library: &str) {
         .args([
             "-shared",
             "-fPIC",
-            "-Wl,-Bsymbolic",
+            "-Wl,-Bsymbolic,--export-dynamic-symbol=fake_release",
             "-pthread",
             "-o",
             library,

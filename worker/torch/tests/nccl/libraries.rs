@@ -54,10 +54,17 @@ fn bad_releases_are_refused_by_their_number() {
         error.contains("nvidia-nccl-cu13==2.28.9") && error.contains("M2T_NCCL="),
         "{error}"
     );
-    fake.tell(&["ncclGetVersion * value 21403"]);
-    assert!(refusal(&[path]).contains("is older than 2.17.0"));
+    fake.tell(&["ncclGetVersion * value 22605"]);
+    assert!(refusal(&[path]).contains("is older than 2.27.0"));
     fake.tell(&["ncclGetVersion * value 22809"]);
     assert_eq!(fake.library().version(), Version(22_809));
+}
+
+#[test]
+fn a_library_calls_its_own_functions_beside_the_nccl_of_libtorch() {
+    let fake = Fake::new();
+    fake.driver().unwrap();
+    assert_eq!(fake.library().version(), Version(23_004));
 }
 
 #[test]

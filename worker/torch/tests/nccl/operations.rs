@@ -94,9 +94,9 @@ fn calls_come_in_the_order_of_the_rules() {
         "ncclBroadcast 0: 2 of type 7, root 0, stream 1",
         "cuEventRecord on 1",
         "cuStreamWaitEvent of 1 on 0",
-        // A normal end flushes to the peers, then aborts. The communicator is never destroyed.
+        // An abort here could keep a peer from the end of its last operation.
         "ncclCommFinalize 0",
-        "ncclCommAbort 0",
+        "ncclCommDestroy 0",
         "cuStreamDestroy 1",
     ];
     assert_eq!(fake.calls(), expected);

@@ -8,7 +8,7 @@ use m2t_common::evaluation::EncoderKind;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_data::Cache;
 use m2t_data::synth::{Synth, generate};
-use m2t_torch::collective::{Handle, Operation, SingleDevice};
+use m2t_torch::collective::{Handle, Operation, Proof, SingleDevice};
 use tch::Device;
 
 use super::*;
@@ -73,6 +73,10 @@ impl Collective for Together {
 
     fn start(&self, _: Operation, _: &Tensor) -> Result<Handle, TorchError> {
         unreachable!("evaluations use all_reduce_blocking")
+    }
+
+    fn prove(&self) -> Result<Proof, TorchError> {
+        Ok(Proof::needless())
     }
 
     fn barrier(&self) -> Result<Handle, TorchError> {

@@ -6,7 +6,7 @@ use m2t_common::placement::{Placement, PreferredRanks};
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Recipe, resolve};
 use m2t_common::{DeviceIndex, Generation, Rank};
-use m2t_torch::collective::{Operation, SingleDevice};
+use m2t_torch::collective::{Operation, Proof, SingleDevice};
 use tch::{Device, Kind};
 
 use super::*;
@@ -92,6 +92,10 @@ impl Collective for Played {
             let _ = tensor.shallow_clone().fill_(7.0);
         }
         SingleDevice::default().broadcast(tensor, root)
+    }
+
+    fn prove(&self) -> Result<Proof, TorchError> {
+        Ok(Proof::needless())
     }
 
     fn barrier(&self) -> Result<Handle, TorchError> {

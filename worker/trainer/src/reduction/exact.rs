@@ -32,8 +32,8 @@ pub fn sum(parts: RankVectors<'_>, segments: &[i64], summation: &Summation) -> R
     let integers = parts
         .iter()
         .map(|(_, part)| (part * &scales).round_().to_kind(Kind::Int64));
-    let mut total = integers.reduce(|total, part| total + part).expect(HOSTS_A_RANK);
-    summation.group.all_reduce_blocking(&mut total, ReduceOp::Sum)?;
+    let total = integers.reduce(|total, part| total + part).expect(HOSTS_A_RANK);
+    summation.all_reduce(&total, ReduceOp::Sum)?;
     Ok((total / scales).to_kind(first.kind()))
 }
 
@@ -48,7 +48,7 @@ pub fn mean(parts: RankVectors<'_>, summation: &Summation, into: &mut Tensor) ->
     for (_, part) in &parts[1..] {
         flat::quantise(part, &scale, Accumulation::Add, &mut total)?;
     }
-    summation.group.all_reduce_blocking(&mut total, ReduceOp::Sum)?;
+    summation.all_reduce(&total, ReduceOp::Sum)?;
     flat::dequantise(&total, &(scale * f64::from(summation.world)).reciprocal_(), into)
 }
 
@@ -59,7 +59,7 @@ fn scales(maxima: Vec<Tensor>, summation: &Summation) -> Result<Tensor, TorchErr
         .into_iter()
         .reduce(|one, other| one.maximum(&other))
         .expect(HOSTS_A_RANK);
-    summation.group.all_reduce_blocking(&mut largest, ReduceOp::Max)?;
+    summation.all_reduce(&largest, ReduceOp::Max)?;
     let n_bits = 62 - summation.world.next_power_of_two().ilog2().cast_signed();
     let largest = largest.clamp_min_(2f64.powi(n_bits - MAX_EXPONENT - 1));
     // largest = mantissa·2^e with ½ ≤ mantissa < 1, so the quotient is exactly 2^(n_bits − e).

@@ -7,11 +7,12 @@
 
 use m2t_common::Rank;
 use m2t_common::machine_protocol::StopRequest;
+use m2t_torch::collective::Proof;
 use m2t_torch::flat;
 use m2t_torch::stream::upload;
 use tch::Tensor;
 
-use super::{StepError, Summation, to_vec};
+use super::{StepError, Summation};
 
 /// Requests that are counted, each in a slot of its own.
 const STOP_REQUESTS: [StopRequest; 2] = [StopRequest::Quiesce, StopRequest::Stop];
@@ -80,11 +81,11 @@ impl SummedValues {
         Ok(Self { parts, sum, lengths })
     }
 
-    /// Reads all numbers that the host needs of a step, in one copy.
-    pub fn read(&self, gradient: &Tensor) -> Result<ReducedValues, StepError> {
+    /// Reads all numbers that the host needs of a step, in one copy. Fails unless `proof` holds.
+    pub fn read(&self, gradient: &Tensor, proof: Proof) -> Result<ReducedValues, StepError> {
         let mut vectors = self.sum.split_with_sizes(&self.lengths, 0);
         let (norm, largest) = (flat::norm(gradient)?, flat::largest(&self.sum)?);
-        let numbers: Vec<f64> = to_vec(&Tensor::cat(&[norm, largest, vectors.remove(0)], 0));
+        let numbers = proof.read(vec![norm, largest, vectors.remove(0)])?;
         let (loss_by_rank, n_requests) = numbers[2..].split_at(numbers.len() - 2 - STOP_REQUESTS.len());
         let requests = STOP_REQUESTS.into_iter().zip(n_requests);
         let requests = requests.filter_map(|(request, n)| (*n > 0.0).then_some(request));

@@ -6,7 +6,7 @@ use m2t_common::Step;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Dtype, Reduction, TeacherStatistics, resolve};
 use m2t_torch::TorchError;
-use m2t_torch::collective::{Handle, Operation, SingleDevice};
+use m2t_torch::collective::{Handle, Operation, Proof, SingleDevice};
 use tch::Device;
 
 use super::*;
@@ -62,6 +62,10 @@ impl Collective for Breaking {
     fn start(&self, operation: Operation, tensor: &Tensor) -> Result<Handle, TorchError> {
         self.operation()?;
         self.1.start(operation, tensor)
+    }
+
+    fn prove(&self) -> Result<Proof, TorchError> {
+        Ok(Proof::needless())
     }
 
     fn barrier(&self) -> Result<Handle, TorchError> {

@@ -3,6 +3,7 @@
 use indicatif::BinaryBytes;
 use itertools::Itertools;
 use m2t_common::GpuName;
+use m2t_common::gpu::GpuNetwork;
 use m2t_common::torch_info::{CudaStatus, GpuStatus, NcclStatus, TorchInfo};
 use m2t_worker::devices::Devices;
 
@@ -26,6 +27,14 @@ pub(crate) fn all(tensor: &anyhow::Result<TorchInfo>, devices: &Devices) -> [Fin
             [Finding::error("driver", error), gpus, nccl]
         }
     }
+}
+
+pub(crate) fn network(chosen: Option<&GpuNetwork>) -> Option<Finding> {
+    let chosen = chosen?;
+    Some(match chosen.warning() {
+        Some(warning) => Finding::error("nccl-network", &warning).at_most(CheckStatus::Warn),
+        None => Finding::ok("nccl-network", chosen),
+    })
 }
 
 fn for_cpu(tensor: &TorchInfo) -> [Finding; 3] {

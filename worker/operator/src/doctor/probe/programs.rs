@@ -3,7 +3,9 @@
 use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, bail};
+use m2t_common::gpu::GpuNetwork;
 use m2t_common::torch_info::{COMMAND, TorchInfo};
+use m2t_worker::devices::Devices;
 
 pub(crate) const BESIDE: [&str; 3] = ["m2t-worker", "m2t-trainer", "m2t-coordinator"];
 
@@ -27,6 +29,14 @@ pub(crate) fn programs() -> Programs {
         tensor: output_of("m2t-trainer", COMMAND).and_then(parse),
         cpu_flags: flags(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default()),
     }
+}
+
+/// Returns the network that NCCL chooses for the first of these GPUs.
+pub(crate) fn network(devices: &Devices) -> Option<GpuNetwork> {
+    let Devices::Gpus(names) = devices else {
+        return None;
+    };
+    m2t_worker::nccl::network(&crate::sibling_program("m2t-trainer").ok()?, names.first()?)
 }
 
 /// Returns a program's output, or fails with the last line of its error output.

@@ -123,6 +123,36 @@ fn a_lost_device_breaks_the_operation_of_the_others() {
     assert_eq!(errors.iter().flatten().count(), 2, "{errors:?}");
 }
 
+/// This is why Gloo needs no proof.
+#[test]
+fn an_operation_beside_an_abort_fails_or_is_right() {
+    const N: i64 = 600_000;
+    for round in 0..12 {
+        group_of_three(|group| {
+            let values = |value: i64| Tensor::full([N], value, (Kind::Int64, Device::Cpu));
+            let own = group.index() as i64;
+            let exchange = |number: i64| {
+                let sum = values(number << (16 * own));
+                group.all_reduce(&sum, ReduceOp::Sum)?.wait()?;
+                assert!(sum.equal(&values(number * 0x1_0001_0001)));
+                let given = values(number + own);
+                group.broadcast(&given, 1)?.wait()?;
+                assert!(given.equal(&values(number + 1)));
+                Ok::<(), TorchError>(())
+            };
+            thread::scope(|scope| {
+                if round % 3 == own {
+                    scope.spawn(|| {
+                        thread::sleep(Duration::from_millis(3 * round.cast_unsigned()));
+                        group.abort();
+                    });
+                }
+                assert!((1..).map(exchange).any(|result| result.is_err()));
+            });
+        });
+    }
+}
+
 #[test]
 fn a_meeting_nobody_opened_is_an_error_in_time() {
     let nobody: SocketAddr = "127.0.0.1:1".parse().unwrap();

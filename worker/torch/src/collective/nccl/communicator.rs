@@ -1,7 +1,7 @@
 //! A communicator of NCCL, with errors as values.
 //!
-//! Only its owner calls NCCL with it. Threads hand it over and never share it. It is aborted, never
-//! destroyed, because destroying waits for the peers, and one may be dead.
+//! One thread at a time calls NCCL with it. After a clean finalize it is destroyed, which lets the peers finish their
+//! last operation. Otherwise it is aborted, because destroying waits for the peers, and one may be dead.
 
 use std::ffi::c_int;
 use std::ptr;
@@ -9,15 +9,18 @@ use std::sync::Arc;
 
 use tch::{Kind, Tensor};
 
-use super::NcclError;
 use super::library::{Config, IN_PROGRESS, Library, RawComm};
 use super::unique_id::UniqueId;
+use super::{CallFault, NcclBackend, NcclError};
 use crate::collective::{Operation, ReduceOp, int};
-use crate::cuda::CudaStream;
+use crate::cuda::{Context, CudaStream};
 
 pub(super) struct Communicator {
     pub(super) library: Arc<Library>,
+    context: Context,
     raw: *mut RawComm,
+    /// Whether NCCL has finished a finalize without an error.
+    pub(super) is_finalized: bool,
 }
 
 // SAFETY: a communicator is not tied to a thread, because callers set the device, and it has one owner.
@@ -26,10 +29,11 @@ unsafe impl Send for Communicator {}
 impl Communicator {
     /// Starts to create this device's part, number `index` of `size`. The caller polls [`Self::is_settled`].
     pub(super) fn begin(
-        library: &Arc<Library>,
+        backend: &NcclBackend,
         id: UniqueId,
         (index, size): (usize, usize),
     ) -> Result<Self, NcclError> {
+        let library = Arc::clone(&backend.library);
         let mut config = Config::nonblocking();
         let mut raw = ptr::null_mut();
         // SAFETY: both pointers refer to live locals. Since NCCL 2.18 neither is used after the call returns.
@@ -37,18 +41,23 @@ impl Communicator {
         if raw.is_null() {
             return Err(NcclError::Call {
                 call: "ncclCommInitRankConfig",
+                fault: CallFault::Other,
                 message: "no communicator".to_owned(),
             });
         }
-        let library = Arc::clone(library);
-        Ok(Self { library, raw })
+        Ok(Self {
+            library,
+            context: backend.context.clone(),
+            raw,
+            is_finalized: false,
+        })
     }
 
     /// Whether the last call is over; only then may the next one begin. An error is that of the call, or of the group
     /// since then.
     pub(super) fn is_settled(&self) -> Result<bool, NcclError> {
         let mut state = 0;
-        // SAFETY: the communicator lives until `abort` consumes it, and `state` is a live local.
+        // SAFETY: the communicator lives until `end` consumes it, and `state` is a live local.
         unsafe { self.library.state(self.raw, &raw mut state) }?;
         self.library.checked("the group", state)?;
         Ok(state != IN_PROGRESS)
@@ -72,14 +81,22 @@ impl Communicator {
 
     /// Starts to flush everything to the peers. The caller polls [`Self::is_settled`].
     pub(super) fn finalize(&self) -> Result<(), NcclError> {
-        // SAFETY: the communicator is alive. Afterwards the runner only polls and aborts it.
+        // SAFETY: the communicator is alive. Afterwards it is only polled and ended.
         unsafe { self.library.finalize(self.raw) }
     }
 
-    /// Stops the device's work and frees the communicator, even during a call. May hang.
-    pub(super) fn abort(self) -> Result<(), NcclError> {
+    /// Frees the communicator. Stops the device's work first, even during a call, unless it is finalized. May hang.
+    pub(super) fn end(self) -> Result<(), NcclError> {
+        // If the context cannot become current, NCCL reports the error.
+        let _ = self.context.enter();
         // SAFETY: the communicator is alive, and no other thread uses it, because `self` is its only owner.
-        unsafe { self.library.abort(self.raw) }
+        unsafe {
+            if self.is_finalized {
+                self.library.destroy(self.raw)
+            } else {
+                self.library.abort(self.raw)
+            }
+        }
     }
 }
 

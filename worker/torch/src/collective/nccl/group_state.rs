@@ -5,7 +5,7 @@
 //!    │         │                                 │
 //!    └─────────┴───────────── abort ─────────────┴─► aborted: each fails with `TorchError::Aborted`
 //!
-//! the communicator:  run ─► left (the runner no longer uses NCCL) ─► being aborted ─► ended: released or stuck
+//! the runner:  running ─► left ─► its remains are being freed ─► ended: released or stuck
 //! ```
 
 use std::collections::BTreeMap;
@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use super::communicator::Communicator;
 use super::runner::RunnerRemains;
 use super::{DeviceRelease, NcclError};
 use crate::TorchError;
@@ -22,12 +23,14 @@ use crate::TorchError;
 pub(super) struct GroupState {
     state: Mutex<GroupStateInner>,
     changed: Condvar,
+    /// Locked during each call of NCCL and for nothing else. `None` before it is created, and once an abort has it.
+    communicator: Mutex<Option<Communicator>>,
 }
 
 #[derive(Default)]
 struct GroupStateInner {
     phase: GroupPhase,
-    communicator: CommunicatorState,
+    runner: RunnerState,
     /// Where to send the result of each pending operation.
     waiting: BTreeMap<u64, Sender<Result<(), TorchError>>>,
     n_started: u64,
@@ -43,11 +46,11 @@ enum GroupPhase {
 }
 
 #[derive(Default)]
-enum CommunicatorState {
+enum RunnerState {
     #[default]
-    Run,
+    Running,
     Left(RunnerRemains),
-    BeingAborted,
+    BeingFreed,
     Ended(DeviceRelease),
 }
 
@@ -57,6 +60,33 @@ impl GroupState {
     /// Returns an error if the group is broken or aborted.
     pub(super) fn working(&self) -> Result<(), TorchError> {
         self.state.lock().working()
+    }
+
+    /// Creates the communicator, unless the group was aborted first.
+    pub(super) fn create(
+        &self,
+        begin: impl FnOnce() -> Result<Communicator, NcclError>,
+    ) -> Result<(), TorchError> {
+        let mut communicator = self.communicator.lock();
+        self.working()?;
+        *communicator = Some(begin()?);
+        Ok(())
+    }
+
+    /// Calls NCCL, unless an abort has taken the communicator.
+    pub(super) fn call<T>(
+        &self,
+        call: impl FnOnce(&mut Communicator) -> Result<T, NcclError>,
+    ) -> Result<T, TorchError> {
+        match &mut *self.communicator.lock() {
+            Some(communicator) => Ok(call(communicator)?),
+            None => Err(TorchError::Aborted),
+        }
+    }
+
+    /// Waits for a call that is under way. Requires that the group is aborted, so that none is created later.
+    pub(super) fn take_communicator(&self) -> Option<Communicator> {
+        self.communicator.lock().take()
     }
 
     /// Registers an operation. Returns its number and the receiver of its result.
@@ -72,7 +102,7 @@ impl GroupState {
     }
 
     pub(super) fn succeed(&self, number: u64) {
-        if let Some(ended) = self.state.lock().waiting.remove(&number) {
+        if let Some(ended) = self.change().waiting.remove(&number) {
             // Fails if the handle was dropped.
             let _ = ended.send(Ok(()));
         }
@@ -114,18 +144,24 @@ impl GroupState {
         state.working()
     }
 
-    /// Records that the runner no longer uses NCCL, and takes over what it had.
-    pub(super) fn leave(&self, remains: RunnerRemains) {
-        self.change().communicator = CommunicatorState::Left(remains);
+    /// Waits until all operations have ended. Fails unless they did so while the group worked.
+    pub(super) fn until_idle(&self) -> Result<(), TorchError> {
+        self.wait_while(Duration::MAX, |state| !state.waiting.is_empty())
+            .working()
     }
 
-    /// Waits until the runner has left. Returns `None` if another abort has taken its remains.
+    /// Records that the runner has returned, and takes over what it had.
+    pub(super) fn leave(&self, remains: RunnerRemains) {
+        self.change().runner = RunnerState::Left(remains);
+    }
+
+    /// Waits until the runner has left. Returns `None` if it panicked.
     pub(super) fn take_remains(&self) -> Option<RunnerRemains> {
         let mut state = self.wait_while(Duration::MAX, GroupStateInner::is_running);
-        match std::mem::replace(&mut state.communicator, CommunicatorState::BeingAborted) {
-            CommunicatorState::Left(remains) => Some(remains),
+        match std::mem::replace(&mut state.runner, RunnerState::BeingFreed) {
+            RunnerState::Left(remains) => Some(remains),
             other => {
-                state.communicator = other;
+                state.runner = other;
                 None
             }
         }
@@ -133,7 +169,7 @@ impl GroupState {
 
     /// Records how the abort ended. One that failed is not repeated.
     pub(super) fn end(&self, release: DeviceRelease) {
-        self.change().communicator = CommunicatorState::Ended(release);
+        self.change().runner = RunnerState::Ended(release);
     }
 
     pub(super) fn until_left(&self, within: Duration) {
@@ -147,9 +183,9 @@ impl GroupState {
             GroupPhase::Aborted(since) => within.saturating_sub(since.elapsed()),
             _ => within,
         };
-        let goes_on = |state: &GroupStateInner| !matches!(state.communicator, CommunicatorState::Ended(_));
-        match self.wait_while(left, goes_on).communicator {
-            CommunicatorState::Ended(release) => release,
+        let goes_on = |state: &GroupStateInner| !matches!(state.runner, RunnerState::Ended(_));
+        match self.wait_while(left, goes_on).runner {
+            RunnerState::Ended(release) => release,
             _ => DeviceRelease::Stuck,
         }
     }
@@ -183,7 +219,7 @@ impl GroupStateInner {
     }
 
     fn is_running(&self) -> bool {
-        matches!(self.communicator, CommunicatorState::Run)
+        matches!(self.runner, RunnerState::Running)
     }
 
     /// Enters a phase in which the group does not work, and sends its error to all pending operations.

@@ -1,13 +1,14 @@
 //! Finds and opens `libnccl.so.2`, and refuses releases that cannot be used.
 
 use std::ffi::{CStr, OsString, c_char, c_int, c_void};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::ptr;
 
 use m2t_common::torch_message::plain_message;
 
-use super::NcclError;
 use super::unique_id::UniqueId;
+use super::{CallFault, NcclError};
 use crate::cuda::RawStream;
 use crate::library::{OpenLibrary, Scope, folder_of_libtorch, functions};
 
@@ -17,6 +18,8 @@ pub const PATH_VARIABLE: &str = "M2T_NCCL";
 pub const NVLS_VARIABLE: &str = "NCCL_NVLS_ENABLE";
 
 pub(super) const SUCCESS: c_int = 0;
+const UNHANDLED_CUDA_ERROR: c_int = 1;
+const REMOTE_ERROR: c_int = 6;
 pub(super) const IN_PROGRESS: c_int = 7;
 
 #[repr(C)]
@@ -42,7 +45,7 @@ impl Config {
         Self {
             size: size_of::<Self>(),
             magic: 0xcafe_beef,
-            version: LEAST.0.cast_unsigned(),
+            version: 21_700,
             blocking: 0,
             cga_cluster_size: UNDEFINED,
             min_ctas: UNDEFINED,
@@ -79,13 +82,10 @@ functions! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version(pub i32);
 
-/// The first release with [`Config`].
-const LEAST: Version = Version(21_700);
-/// First and last releases in which an abort may hang or crash.
-const BAD: [(Version, Version); 2] = [
-    (Version(22_501), Version(22_501)),
-    (Version(22_803), Version(22_808)),
-];
+/// Earlier releases keep a pending job in the memory of the thread that started it, which may end before the abort.
+const LEAST: Version = Version(22_700);
+/// Releases in which an abort may hang or crash.
+const BAD: RangeInclusive<Version> = Version(22_803)..=Version(22_808);
 
 impl std::fmt::Display for Version {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -99,17 +99,21 @@ impl Version {
         if self < LEAST {
             return Some(format!("is older than {LEAST}, the first supported release"));
         }
-        let is_bad = BAD.iter().any(|(first, last)| (*first..=*last).contains(&self));
-        is_bad.then(|| {
-            "may hang or crash when a group is aborted, as 2.25.1 and 2.28.3 to 2.28.8 do".to_owned()
-        })
+        if BAD.contains(&self) {
+            return Some("may hang or crash when a group is aborted, as 2.28.3 to 2.28.8 do".to_owned());
+        }
+        None
     }
 }
 
 pub struct Library {
     functions: Functions,
+    /// `ncclCommDestroy`. An abort takes its place in a library that lacks it.
+    destroy: Option<Destroy>,
     version: Version,
 }
+
+type Destroy = unsafe extern "C" fn(*mut RawComm) -> c_int;
 
 impl Library {
     /// Opens the library that [`PATH_VARIABLE`] names, or else the one beside libtorch or the system's. Fails
@@ -124,11 +128,17 @@ impl Library {
 
     /// Opens the first library that loads. Fails if its release cannot be used.
     pub fn open(places: &[PathBuf]) -> Result<Self, NcclError> {
-        let library = OpenLibrary::open(places, Scope::Own).map_err(NcclError::NoLibrary)?;
+        let library = OpenLibrary::open(places, Scope::Apart).map_err(NcclError::NoLibrary)?;
         // SAFETY: the declared types are those of nccl.h, unchanged since 2.14.
         let functions = unsafe { Functions::of(&library) }.map_err(NcclError::NoLibrary)?;
+        // SAFETY: so is this one.
+        let destroy = unsafe { library.function::<Destroy>("ncclCommDestroy") }.ok();
         let mut version = Version(0);
-        let opened = Self { functions, version };
+        let opened = Self {
+            functions,
+            destroy,
+            version,
+        };
         // SAFETY: the out-pointer refers to a live local, and the call touches no device.
         unsafe { opened.get_version(&raw mut version.0) }?;
         match version.refusal() {
@@ -145,6 +155,14 @@ impl Library {
         self.version
     }
 
+    /// # Safety
+    /// The communicator must be alive, and this must be its last use.
+    pub(super) unsafe fn destroy(&self, comm: *mut RawComm) -> Result<(), NcclError> {
+        let destroy = self.destroy.unwrap_or(self.functions.abort);
+        // SAFETY: the caller guarantees the communicator.
+        self.checked("ncclCommDestroy", unsafe { destroy(comm) })
+    }
+
     /// Converts a return code to a result. A call in progress has not failed.
     pub(super) fn checked(&self, call: &'static str, code: c_int) -> Result<(), NcclError> {
         if matches!(code, SUCCESS | IN_PROGRESS) {
@@ -158,7 +176,12 @@ impl Library {
             detail if detail.is_empty() => kind,
             detail => format!("{kind}: {detail}"),
         };
-        Err(NcclError::Call { call, message })
+        let fault = match code {
+            UNHANDLED_CUDA_ERROR => CallFault::Cuda,
+            REMOTE_ERROR => CallFault::Remote,
+            _ => CallFault::Other,
+        };
+        Err(NcclError::Call { call, fault, message })
     }
 }
 
@@ -200,11 +223,9 @@ mod tests {
     fn known_bad_releases_are_refused() {
         for (version, is_refused) in [
             (2_804, true),
-            (21_602, true),
-            (21_700, false),
-            (22_500, false),
-            (22_501, true),
-            (22_502, false),
+            (21_700, true),
+            (22_605, true),
+            (22_700, false),
             (22_802, false),
             (22_803, true),
             (22_808, true),

@@ -1,4 +1,4 @@
-//! The thread that owns a group's communicator and alone calls NCCL with it.
+//! The thread that calls NCCL with a group's communicator, until [`super::abort`] takes it.
 //!
 //! It connects the group and launches operations in the order they were started. It reports each result when
 //! the GPU is done. When the group is aborted or closed, it leaves its [`RunnerRemains`] to [`super::abort`].
@@ -41,9 +41,8 @@ struct InFlight {
 }
 
 /// What a runner leaves behind. It must not be freed before the abort is over.
+#[derive(Default)]
 pub(super) struct RunnerRemains {
-    pub(super) communicator: Option<Communicator>,
-    pub(super) context: Context,
     _in_flight: VecDeque<InFlight>,
     _stream: Option<CudaStream>,
 }
@@ -60,36 +59,29 @@ pub(super) fn run(
 ) {
     // Creating the stream makes the context current, which NCCL needs.
     let stream = CudaStream::new(context).map_err(TorchError::from);
-    let (communicator, stream, in_flight) = match stream.and_then(|stream| Ok((begin()?, stream))) {
-        Ok((communicator, stream)) => {
+    let created = stream.and_then(|stream| state.create(begin).map(|()| stream));
+    let mut remains = RunnerRemains::default();
+    match created {
+        Ok(stream) => {
             let mut runner = Runner {
                 state,
                 timeouts,
-                communicator,
                 stream,
                 in_flight: VecDeque::new(),
                 backoff: PollBackoff::default(),
             };
             runner.serve(commands);
-            (Some(runner.communicator), Some(runner.stream), runner.in_flight)
+            remains._in_flight = runner.in_flight;
+            remains._stream = Some(runner.stream);
         }
-        Err(error) => {
-            state.broken_by(error);
-            (None, None, VecDeque::new())
-        }
-    };
-    state.leave(RunnerRemains {
-        communicator,
-        context: context.clone(),
-        _in_flight: in_flight,
-        _stream: stream,
-    });
+        Err(error) => state.broken_by(error),
+    }
+    state.leave(remains);
 }
 
 struct Runner<'a> {
     state: &'a GroupState,
     timeouts: NcclTimeouts,
-    communicator: Communicator,
     stream: CudaStream,
     in_flight: VecDeque<InFlight>,
     backoff: PollBackoff,
@@ -130,8 +122,8 @@ impl Runner<'_> {
     fn launch(&mut self, started: StartedOperation) -> Result<(), TorchError> {
         self.backoff = PollBackoff::default();
         self.stream.wait(&started.ready)?;
-        self.communicator
-            .queue(started.operation, &started.tensor, &self.stream)?;
+        self.state
+            .call(|nccl| nccl.queue(started.operation, &started.tensor, &self.stream))?;
         let settled = self.settle(self.timeouts.operation);
         // Even a failed call may have started work on the GPU, so the tensor must be kept.
         self.in_flight.push_back(InFlight {
@@ -155,7 +147,7 @@ impl Runner<'_> {
             self.in_flight.pop_front();
             self.backoff = PollBackoff::default();
         }
-        self.communicator.is_settled()?;
+        self.state.call(|nccl| nccl.is_settled())?;
         let deadline = self.timeouts.operation;
         match self.in_flight.front() {
             Some(first) if first.launched.elapsed() > deadline => {
@@ -171,7 +163,7 @@ impl Runner<'_> {
         let (begun, mut backoff) = (Instant::now(), PollBackoff::default());
         loop {
             self.state.working()?;
-            if self.communicator.is_settled()? {
+            if self.state.call(|nccl| nccl.is_settled())? {
                 return Ok(());
             }
             if begun.elapsed() > deadline {
@@ -189,8 +181,12 @@ impl Runner<'_> {
             thread::sleep(self.backoff.next());
         }
         self.state.working()?;
-        self.communicator.finalize()?;
-        self.settle(self.timeouts.parting)
+        self.state.call(|nccl| nccl.finalize())?;
+        self.settle(self.timeouts.parting)?;
+        self.state.call(|nccl| {
+            nccl.is_finalized = true;
+            Ok(())
+        })
     }
 }
 

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use m2t_common::random::RandomStream;
+
 use super::NcclError;
 use super::library::Library;
 
@@ -19,6 +21,11 @@ impl UniqueId {
         let mut id = Self([0; N_BYTES]);
         // SAFETY: like ncclUniqueId, the type has 128 bytes and alignment 1, and `id` is a live local.
         unsafe { library.unique_id(&raw mut id) }.map(|()| id)
+    }
+
+    /// Returns a number that is equal for equal ids in every build.
+    pub(super) fn hash(self) -> u64 {
+        RandomStream::new("group", &self.0.map(u64::from)).bits()
     }
 }
 

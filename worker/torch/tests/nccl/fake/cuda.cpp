@@ -25,6 +25,9 @@ int number(Stream* stream) { return stream ? stream->number : 0; }
 /// Lets the fake NCCL check that the calling thread has a context.
 ENTRY void* fake_current() noexcept { return current; }
 
+/// Stands for the NCCL that libtorch_cuda.so opens for the whole process.
+ENTRY int fake_release() noexcept { return 22809; }
+
 ENTRY int cudaRuntimeGetVersion(int* release) noexcept {
   *release = static_cast<int>(value("cudaRuntimeGetVersion", 0, 13000));
   return 0;
@@ -117,6 +120,10 @@ ENTRY int cuEventRecord(Event* event, Stream* stream) noexcept {
 ENTRY int cuEventQuery(Event* event) noexcept {
   if (!current) return INVALID_CONTEXT;
   if (int code = failure("cuEventQuery")) return code;
+  if (auto action = told("cuEventQuery"); action && action->name == "behind_kernel") {
+    note("cuEventQuery blocks");
+    while (event->stream && event->stream->done.load() < event->over_at) usleep(1000);
+  }
   return !event->stream || event->stream->done.load() >= event->over_at ? 0 : NOT_READY;
 }
 

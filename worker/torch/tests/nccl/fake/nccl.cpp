@@ -5,7 +5,7 @@
 //
 // Callers that break a rule of nonblocking communicators are logged as VIOLATION: a call while the previous
 // one is in progress, two threads in one communicator, a call after the abort, an id used twice, no CUDA
-// context, a destroy.
+// context, a destroy without a finalize.
 #include "fake.h"
 
 #include <algorithm>
@@ -35,6 +35,7 @@ struct Comm {
   uint64_t n_operations = 0;
   bool never_joins = false;
   bool aborted = false;
+  bool finalized = false;
   Clock::time_point busy_until = Clock::now();
   std::atomic<int> n_inside{0};
   std::vector<Stream*> streams;
@@ -53,6 +54,7 @@ struct Round {
   int op = -1;
   int root = -1;
   bool hangs = false;
+  bool is_stale = false;
   Clock::time_point ready = Clock::now();
   std::vector<Part> parts;
 };
@@ -189,7 +191,7 @@ void pump(World* world) {
       }).detach();
       return;
     }
-    perform(round);
+    if (!round.is_stale) perform(round);
     for (auto& part : round.parts) part.stream->done++;
     world->rounds.erase(world->rounds.begin());
   }
@@ -210,6 +212,8 @@ int enqueue(const char* call, Comm* comm, Stream* stream, Round wanted, const vo
     violation(call, comm->member, "the members pass different arguments");
   if (auto action = told(call, comm->member)) {
     round.hangs |= action->name == "hang";
+    // As after the abort of a peer, the operation ends without its result. The number counts operations from 1.
+    round.is_stale |= action->name == "stale" && action->numbers.at(0) == static_cast<long>(comm->n_operations);
     if (action->name == "lag") round.ready = Clock::now() + Milliseconds(action->numbers.at(0));
   }
   stream->queued++;
@@ -233,9 +237,12 @@ int end(Comm* comm) {
 }
 }  // namespace
 
+// The fake libtorch_cuda.so has this function too, as the real one brings its own NCCL.
+ENTRY int fake_release() noexcept { return 23004; }
+
 ENTRY int ncclGetVersion(int* version) noexcept {
   auto action = told("ncclGetVersion");
-  *version = action ? static_cast<int>(action->numbers.at(0)) : 23004;
+  *version = action ? static_cast<int>(action->numbers.at(0)) : fake_release();
   return SUCCESS;
 }
 
@@ -308,6 +315,7 @@ ENTRY int ncclCommFinalize(Comm* comm) noexcept {
   for (Stream* stream : comm->streams)
     if (stream->done != stream->queued) violation("ncclCommFinalize", comm->member, "operations are unfinished");
   busy(comm);
+  comm->finalized = true;
   auto action = told("ncclCommFinalize", comm->member);
   comm->never_joins = action && action->name == "hang";
   return IN_PROGRESS;
@@ -321,8 +329,11 @@ ENTRY int ncclCommAbort(Comm* comm) noexcept {
 }
 
 ENTRY int ncclCommDestroy(Comm* comm) noexcept {
-  violation("ncclCommDestroy", comm->member, "must not be called");
-  return SUCCESS;
+  note("ncclCommDestroy %d", comm->member);
+  Inside inside(comm, "ncclCommDestroy");
+  need_context("ncclCommDestroy", comm->member);
+  if (!comm->finalized || state(comm) != SUCCESS) violation("ncclCommDestroy", comm->member, "no finalize has succeeded");
+  return failure("ncclCommDestroy", comm->member);
 }
 
 ENTRY int ncclGroupStart() noexcept {

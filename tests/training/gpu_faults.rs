@@ -1,0 +1,137 @@
+//! GPUs that cannot connect, that libtorch was not built for, or whose convolutions fail.
+
+use std::process::Command;
+
+use m2t_common::status::PhaseName;
+use testbed::{Binaries, Process};
+
+use crate::course;
+use crate::gpu::{Machine, SMALL, experiment};
+
+/// Trains on four GPUs of which the last has a lasting fault, and returns what the coordinator said.
+fn goes_on_without_the_last(fault: &str) -> String {
+    let machine = Machine::new();
+    let experiment = experiment("off", "steps = 2") + "restarts = 1\n";
+    let mut cluster = machine.cluster(4, 4, &experiment);
+    cluster.gpus("a").fail(3, fault);
+    cluster.start_daemon("a", "gpu:4");
+    cluster.expect_exit(0);
+    assert_eq!(
+        course(&cluster),
+        course(&machine.finished(4, &experiment, "gpu:1"))
+    );
+    cluster.coordinator().output()
+}
+
+#[test]
+fn a_gpu_that_cannot_form_a_group_alone_never_joins_one() {
+    let said = goes_on_without_the_last("no-nvml");
+    assert!(
+        said.contains("GPU a:3 is in quarantine") && said.contains("of this GPU alone"),
+        "{said}"
+    );
+    assert!(!said.contains("generation 2"), "{said}");
+}
+
+#[test]
+fn a_gpu_that_alone_fails_to_connect_three_times_goes_into_quarantine() {
+    let said = goes_on_without_the_last("no-peer-access");
+    let line = said
+        .lines()
+        .find(|line| line.contains("is in quarantine"))
+        .unwrap();
+    assert!(
+        line.contains("device a:3 failed to connect 3 times in a row"),
+        "{line}"
+    );
+    assert!(line.contains("NCCL_P2P_DISABLE=1"), "{line}");
+}
+
+#[test]
+fn a_stop_request_ends_a_run_that_cannot_form_a_group() {
+    let machine = Machine::new();
+    let mut cluster = machine.cluster(2, 2, &experiment("off", "steps = 2"));
+    for gpu in 0..2 {
+        cluster.gpus("a").fail(gpu, "no-peer-access");
+    }
+    cluster.start_daemon("a", "gpu:2");
+    let status = cluster.wait_for("a second failed generation", |status| {
+        status.generation.0 >= 2 && status.phase == PhaseName::Regrouping
+    });
+    assert_eq!(status.machines[0].network.as_ref().unwrap().name, "Socket");
+    assert!(
+        cluster
+            .m2t(&["status"])
+            .output()
+            .contains("NCCL uses TCP between machines")
+    );
+    cluster.m2t(&["stop"]).expect_exit(0);
+    cluster.expect_exit(4);
+}
+
+fn doctor(command: &mut Command) -> String {
+    Process::start("m2t doctor", command.args(["doctor", "--devices", "gpu:2"])).output()
+}
+
+#[test]
+fn a_gpu_without_kernels_is_refused_with_the_build_to_install() {
+    let machine = Machine::new();
+    let gpus = machine.gpus("a");
+    let program = |name| gpus.command(&Binaries::get().path(name));
+    assert!(doctor(&mut program("m2t")).contains("NCCL uses TCP between machines"));
+    gpus.fail(0, "no-kernels");
+    // A worker that was not told its devices must not fall back to the CPU without a word.
+    for devices in [&["--devices", "gpu:2"][..], &[]] {
+        let mut command = program("m2t-worker");
+        let mut worker = Process::start(
+            "m2t-worker",
+            command.args(["--coordinator", "127.0.0.1:1"]).args(devices),
+        );
+        worker.expect_exit(2);
+        let said = worker.output();
+        assert!(
+            said.contains("no kernels for GPU 0") && said.contains("cu126"),
+            "{said}"
+        );
+    }
+    assert!(doctor(&mut program("m2t")).contains("cu126"));
+}
+
+#[test]
+fn a_missing_engine_counts_as_memory_only_if_a_smaller_batch_works() {
+    let machine = Machine::new();
+    let train = |fault: &str, code| {
+        let gpus = machine.gpus(fault);
+        gpus.fail(0, fault);
+        let options = format!("-d gpu:1 --world 1 -b 16 --set pixels=16 --set run.restarts=0 {SMALL}");
+        let mut run = Process::start("m2t train", &mut gpus.train("run", &machine.data, &options));
+        run.expect_exit(code);
+        run.output()
+    };
+    let said = train("no-workspace", 2);
+    assert!(
+        said.contains("ran out of memory with 16 images per rank; 4 would fit"),
+        "{said}"
+    );
+    let said = train("no-engine", 3);
+    assert!(
+        said.contains("not for lack of memory") && !said.contains("ran out of memory"),
+        "{said}"
+    );
+}
+
+#[test]
+fn a_variable_admits_a_gpu_whose_memory_is_in_use() {
+    let machine = Machine::new();
+    let gpus = machine.gpus("a");
+    gpus.fail(0, "busy");
+    let train = |limit: &str| {
+        let options = format!("-d gpu:1 --world 1 -b 4 --set pixels=16 --set steps=1 {SMALL}");
+        let mut command = gpus.train(limit, &machine.data, &options);
+        Process::start("m2t train", command.env("M2T_GPU_MAX_USED_MIB", limit))
+    };
+    train("16384").expect_exit(0);
+    let mut refused = train("much");
+    refused.expect_exit(2);
+    assert!(refused.output().contains("M2T_GPU_MAX_USED_MIB is \"much\""));
+}

@@ -1,0 +1,134 @@
+//! The network of NCCL on this machine: the interface that trainers use, and the transport that NCCL chooses.
+
+use std::fs;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use m2t_common::gpu::{GpuName, GpuNetwork};
+use nix::unistd::{Uid, User};
+
+pub(crate) const INTERFACE_VARIABLE: &str = "NCCL_SOCKET_IFNAME";
+/// NCCL tells its choice only in its log, at the level INFO.
+const CHOICE: &str = "NCCL INFO Using network ";
+
+/// Returns the value of [`INTERFACE_VARIABLE`] for trainers, unless the site or NCCL itself knows better. Left alone,
+/// NCCL takes InfiniBand, or else the first interface, which is often a bridge that no other machine reaches.
+/// `address` is that with which the machine joined the run.
+pub(crate) fn interface(address: IpAddr) -> Option<String> {
+    if std::env::var_os(INTERFACE_VARIABLE).is_some() {
+        return None;
+    }
+    let files = configuration_files();
+    let texts: Vec<String> = files.iter().flat_map(fs::read_to_string).collect();
+    let interfaces = if_addrs::get_if_addrs().ok()?;
+    let running = interfaces
+        .iter()
+        .filter(|interface| interface.is_oper_up() || interface.ip() == address.to_canonical());
+    let named: Vec<_> = running
+        .map(|interface| (interface.name.as_str(), interface.ip()))
+        .collect();
+    choose_interface(address, &texts, &named)
+}
+
+fn choose_interface(
+    address: IpAddr,
+    configuration: &[String],
+    interfaces: &[(&str, IpAddr)],
+) -> Option<String> {
+    // NCCL never lets these files override the environment.
+    let mut lines = configuration.iter().flat_map(|text| text.lines());
+    let is_configured = lines.any(|line| {
+        line.split_once('=')
+            .is_some_and(|(name, _)| name == INTERFACE_VARIABLE)
+    });
+    if is_configured || interfaces.iter().any(|(name, _)| name.starts_with("ib")) {
+        return None;
+    }
+    let (name, _) = interfaces.iter().find(|(_, ip)| *ip == address.to_canonical())?;
+    Some(format!("={name}"))
+}
+
+/// Returns the files that NCCL reads. It takes the home folder from the account, not from `HOME`.
+fn configuration_files() -> Vec<PathBuf> {
+    let own = match std::env::var_os("NCCL_CONF_FILE") {
+        Some(named) if !named.is_empty() => Some(PathBuf::from(named)),
+        _ => {
+            let user = User::from_uid(Uid::current()).ok().flatten();
+            user.map(|user| user.dir.join(".nccl.conf"))
+        }
+    };
+    own.into_iter().chain(["/etc/nccl.conf".into()]).collect()
+}
+
+/// Lets the program `trainer` form a group of one GPU, and returns the network that NCCL chose for it. `None` if NCCL
+/// does not get that far.
+pub fn network(trainer: &Path, gpu: &GpuName) -> Option<GpuNetwork> {
+    let output = Command::new(trainer)
+        .args(["connect", "--gpu", &gpu.to_string()])
+        .envs([
+            ("NCCL_NVLS_ENABLE", "0"),
+            ("NCCL_DEBUG", "INFO"),
+            ("NCCL_DEBUG_SUBSYS", "INIT"),
+            ("NCCL_DEBUG_FILE", "/dev/stdout"),
+        ])
+        .stdin(Stdio::null())
+        .output()
+        .ok()?;
+    let log = String::from_utf8_lossy(&output.stdout);
+    let (_, name) = log.lines().find_map(|line| line.split_once(CHOICE))?;
+    Some(GpuNetwork {
+        name: name.trim().to_owned(),
+        rdma_devices: rdma_devices(Path::new("/sys/class/infiniband")),
+    })
+}
+
+/// Returns the devices with an active port. The kernel lists InfiniBand, RoCE and EFA in this one folder.
+fn rdma_devices(class: &Path) -> Vec<String> {
+    let entries = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten();
+    let is_active = |port: fs::DirEntry| {
+        fs::read_to_string(port.path().join("state")).is_ok_and(|state| state.trim().ends_with("ACTIVE"))
+    };
+    let active = entries(class).filter(|device| entries(&device.path().join("ports")).any(is_active));
+    let mut names: Vec<String> = active
+        .map(|device| device.file_name().to_string_lossy().into_owned())
+        .collect();
+    names.sort();
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_interface_is_named_only_if_no_file_does_and_no_infiniband_is_up() {
+        let address: IpAddr = [10, 0, 0, 2].into();
+        let ethernet = [("docker0", [172, 17, 0, 1].into()), ("eth1", address)];
+        let choose = |text: &str, interfaces: &[_]| choose_interface(address, &[text.to_owned()], interfaces);
+        for other in ["", "NCCL_DEBUG=WARN\n", "#NCCL_SOCKET_IFNAME=eth0\n"] {
+            assert_eq!(choose(other, &ethernet).as_deref(), Some("=eth1"), "{other}");
+        }
+        assert_eq!(
+            choose("NCCL_DEBUG=WARN\nNCCL_SOCKET_IFNAME=^docker", &ethernet),
+            None
+        );
+        assert_eq!(choose("", &[ethernet[1], ("ibp5s0", [10, 1, 0, 2].into())]), None);
+    }
+
+    #[test]
+    fn rdma_devices_count_if_a_port_is_active() {
+        let class = tempfile::tempdir().unwrap();
+        for (port, state) in [
+            ("mlx5_1/ports/1", "1: DOWN\n"),
+            ("mlx5_0/ports/1", "1: DOWN\n"),
+            ("mlx5_0/ports/2", "4: ACTIVE\n"),
+            ("efa_0/ports/1", "4: ACTIVE\n"),
+        ] {
+            fs::create_dir_all(class.path().join(port)).unwrap();
+            fs::write(class.path().join(port).join("state"), state).unwrap();
+        }
+        assert_eq!(rdma_devices(class.path()), ["efa_0", "mlx5_0"]);
+        assert!(rdma_devices(&class.path().join("absent")).is_empty());
+    }
+}
