@@ -20,14 +20,17 @@ Exit codes:
 
 const EXAMPLES: &str = "\
 Examples:
+  Four machines of 8 GPUs, with the published recipe for 32 ranks:
+    m2t-coordinator --world 32
+    m2t-worker --coordinator HOST:7117    # on each machine
+
+  The same run, for which 8 devices are enough to start, with equal results:
+    m2t-coordinator --world 32 --start-devices 8 \\
+        --data /data/imagenet/train --output /shared/runs/resnet50
+
   One machine (`m2t train` does both in one command):
     m2t-coordinator --experiment demo --data photographs/train
     m2t-worker --coordinator 127.0.0.1:7117 --devices cpu:4
-
-  Four machines, 32 ranks; 8 devices are enough to start, with equal results:
-    m2t-coordinator --experiment 32x_v100_100e --start-devices 8 \\
-        --data /data/imagenet/train --output /shared/runs/resnet50 \\
-        --listen 10.0.0.1:7117
 
 To join, watch or control a run, a token is needed. STATE/security/ has one per role;
 programs of the same user find them. `m2t-coordinator token` makes others.
@@ -57,18 +60,23 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub world: Option<u32>,
     /// Published run by name (see `m2t recipe`) or by the path of its experiment file, or your own .toml file
-    #[arg(long, value_name = "PRESET|FILE.toml", required = true)]
+    /// [default: the published run of 100 epochs whose number of ranks is nearest to --world, with its batch per rank]
+    #[arg(long, value_name = "PRESET|FILE.toml", required_unless_present = "world")]
     pub experiment: Option<String>,
-    /// Data folder on every machine, with one subfolder per class; a worker's own --data takes precedence
+    /// Data folder on every machine, with one subfolder per class; a worker's own --data takes precedence [default:
+    /// data/imagenet_train]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Output folder, visible to every machine [default: outputs/EXPERIMENT]
     #[arg(long, value_name = "DIR")]
     pub output: Option<PathBuf>,
-    /// Address to listen on; port 0 picks a free one [default: 127.0.0.1:7117, or a free port if that is
-    /// taken]
+    /// Address to listen on; port 0 picks a free one [default: port 7117 on all interfaces, or on 127.0.0.1 with
+    /// --insecure; a free port if that is taken]
     #[arg(long, value_name = "HOST:PORT", value_parser = m2t_system::listen_address)]
     pub listen: Option<SocketAddr>,
+    /// Listen on 127.0.0.1 only, on port 7117 or a free one, as `m2t train` does on one machine
+    #[arg(long, conflicts_with = "listen")]
+    pub loopback: bool,
     /// Address of the page that shows the run and serves /metrics for Prometheus; `off` disables it [default:
     /// 127.0.0.1, and the port after that of --listen]
     #[arg(long, value_name = "HOST:PORT|off")]
@@ -83,12 +91,12 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     pub keyring: Option<PathBuf>,
     /// Number of devices with which a new run begins; fewer than --world host several ranks each [default:
-    /// world]
+    /// --min-devices if that is given, else world]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub start_devices: Option<u32>,
-    /// Smallest number of devices with which a run that has begun continues, after others were lost
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
-    pub min_devices: u32,
+    /// Smallest number of devices with which a run that has begun continues, after others were lost [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub min_devices: Option<u32>,
     /// Time to wait for replacements after devices are lost, such as 30s. With 0s, the run continues at once
     /// on the remaining devices and grows when others join. The result is bit-identical either way
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration)]

@@ -43,7 +43,9 @@ impl Listeners {
     pub async fn bind(args: &Args) -> anyhow::Result<Self> {
         let grpc = match args.listen {
             Some(address) => bind("--listen", address).await?,
-            None => on_loopback(USUAL_PORT).await?,
+            // Without access control, only somebody who names an address opens the run to the network.
+            None if args.insecure || args.loopback => on_some_port(Ipv4Addr::LOCALHOST, USUAL_PORT).await?,
+            None => on_some_port(Ipv4Addr::UNSPECIFIED, USUAL_PORT).await?,
         };
         let address = grpc
             .local_addr()
@@ -57,14 +59,14 @@ impl Listeners {
     }
 }
 
-/// Listens on loopback. If another program has the preferred port, takes a free one.
-async fn on_loopback(preferred: u16) -> Result<TcpListener, UsageError> {
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, preferred));
+/// Takes a free port if another program has the preferred one.
+async fn on_some_port(ip: Ipv4Addr, preferred: u16) -> Result<TcpListener, UsageError> {
+    let address = SocketAddr::from((ip, preferred));
     match TcpListener::bind(address).await {
         Ok(listener) => return Ok(listener),
         Err(error) => tracing::debug!("could not listen on {address}: {error}; choosing a free port"),
     }
-    bind("--listen", (Ipv4Addr::LOCALHOST, 0).into()).await
+    bind("--listen", (ip, 0).into()).await
 }
 
 async fn bind(flag: &str, address: SocketAddr) -> Result<TcpListener, UsageError> {
@@ -74,7 +76,7 @@ async fn bind(flag: &str, address: SocketAddr) -> Result<TcpListener, UsageError
 
 /// Listens on loopback, preferably on the port after gRPC's. Only logs a failure, as the page is optional.
 async fn page_listener(grpc: SocketAddr) -> Option<TcpListener> {
-    let listener = on_loopback(grpc.port().wrapping_add(1)).await;
+    let listener = on_some_port(Ipv4Addr::LOCALHOST, grpc.port().wrapping_add(1)).await;
     let listener = listener.inspect_err(|error| tracing::debug!("{error}")).ok();
     if listener.is_none() {
         tracing::warn!(

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use m2t_common::access::Role;
 use m2t_common::coordinator_file::CoordinatorFile;
+use m2t_common::recipe::presets::{self, USUAL_DATA};
 use m2t_common::recipe::{ResolvedRecipe, load};
 use m2t_common::timeouts::RunTimeouts;
 use m2t_common::{Recipe, Step, UsageError, usage};
@@ -45,12 +46,14 @@ pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
         let refuse = || usage!("{option} {n} is more than the world of {world} ranks; give at most {world}");
         (n <= world).then_some(n).ok_or_else(refuse)
     };
-    let start_devices = devices("--start-devices", args.start_devices.unwrap_or(world))?;
-    let min_devices = devices("--min-devices", args.min_devices)?;
+    let min_devices = devices("--min-devices", args.min_devices.unwrap_or(1))?;
+    let start_devices = devices(
+        "--start-devices",
+        args.start_devices.or(args.min_devices).unwrap_or(world),
+    )?;
     let timeouts = RunTimeouts::of(recipe.run.heartbeat_timeout);
     timeouts.check().map_err(UsageError::of)?;
-    let data = args.data.as_ref().map(|data| absolute("--data", data));
-    let data = data.transpose()?.unwrap_or_default();
+    let data = absolute("--data", args.data.as_deref().unwrap_or(Path::new(USUAL_DATA)))?;
     let output = OutputFolder::open(&output_folder)?;
     let settings = CoreSettings {
         start_devices: start_devices.max(min_devices),
@@ -184,10 +187,16 @@ fn is_begun_anew(records: &[JournalRecord], recipe: &Recipe) -> bool {
 }
 
 fn recipe(args: &Args) -> anyhow::Result<ResolvedRecipe> {
-    let experiment = args.experiment.as_deref().unwrap_or_default();
+    let (experiment, sets) = match &args.experiment {
+        Some(experiment) => (experiment.as_str(), args.set.clone()),
+        None => {
+            let choice = presets::for_world(args.world.unwrap_or_default());
+            (choice.preset, choice.below(&args.set))
+        }
+    };
     let read = |path: &Path| std::fs::read_to_string(path);
-    let resolved = load(experiment, &args.set, args.world, read);
-    if let Some(assumption) = m2t_common::recipe::presets::assumption(experiment, args.world) {
+    let resolved = load(experiment, &sets, args.world, read);
+    if let Some(assumption) = presets::assumption(experiment, args.world) {
         tracing::info!("{assumption}");
     }
     Ok(resolved.map_err(|e| usage!("{e}"))?)
@@ -224,16 +233,16 @@ impl OpenedRun {
     }
 
     /// Returns the text that is printed at the start: the run in a few lines, and how to join it.
-    pub fn startup_message(&self, listeners: &Listeners) -> io::Result<String> {
+    pub fn startup_message(&self, args: &Args, listeners: &Listeners) -> io::Result<String> {
         let address = listeners.grpc.local_addr()?;
         let (recipe, settings) = (&self.settings.recipe, &self.settings);
         let (world, per_rank) = (recipe.training.world, recipe.training.batch_per_rank);
         let batch = recipe.global_batch();
         let (start, min) = (settings.start_devices, settings.min_devices);
-        let data = if settings.data.as_os_str().is_empty() {
-            "each worker's own --data".to_owned()
-        } else {
-            settings.data.display().to_string()
+        let data = settings.data.display();
+        let experiment = match &args.experiment {
+            Some(_) => recipe.name.clone(),
+            None => presets::for_world(world).to_string(),
         };
         let grpc = reachable(address);
         let access = |role| match &self.security {
@@ -246,7 +255,7 @@ impl OpenedRun {
         };
         let (join, watch) = (access(Role::Worker), access(Role::Operator));
         let mut lines = vec![
-            format!("experiment {}", recipe.name),
+            format!("experiment {experiment}"),
             format!("world {world} ranks, batch {batch} images, batch_per_rank {per_rank}"),
             format!("devices {start} to begin, at least {min} to continue"),
             format!("data {data}"),

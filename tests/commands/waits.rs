@@ -45,8 +45,24 @@ fn a_run_that_waits_for_devices_says_so_in_its_log() {
         "m2t train -d cpu:1 --start-devices 2 --min-devices 2 -f tiny.toml --data data --listen 127.0.0.1:0";
     says_and_stops(
         fixture.start(line),
-        &["the run waits: 1 of 4 devices; waiting for at least 1 more"],
+        &["the run waits: 1 of 4 devices; waiting for at least 1 more (--start-devices"],
     );
+}
+
+#[test]
+fn a_minimum_that_is_given_is_enough_to_begin() {
+    let fixture = CommandFixture::new();
+    for (options, expected) in [
+        ("", "devices 4 to begin, at least 1"),
+        ("--min-devices 2", "devices 2 to begin, at least 2"),
+        (
+            "--min-devices 2 --start-devices 3",
+            "devices 3 to begin, at least 2",
+        ),
+    ] {
+        let line = format!("m2t-coordinator --experiment tiny.toml --world 4 --listen 127.0.0.1:0 {options}");
+        fixture.start(&line).wait_for_text(expected);
+    }
 }
 
 #[test]
@@ -137,7 +153,7 @@ fn a_run_without_data_and_an_output_folder_that_is_not_seen_are_named() {
     let coordinator = desk.start("m2t-coordinator --experiment tiny.toml --output out --listen 127.0.0.1:0");
     let address = listening_on(&coordinator);
     let daemon = desk.start(&format!("m2t-worker --coordinator {address}"));
-    says_and_stops(daemon, &["no data folder was named", "--data"]);
+    says_and_stops(daemon, &["data/imagenet_train", "--data"]);
     std::fs::write(desk.path("out/.probe"), "another's").unwrap();
     let daemon = desk.start(&format!("m2t-worker --coordinator {address} --data data"));
     says_and_stops(daemon, &["out here is not the coordinator's", "mount"]);

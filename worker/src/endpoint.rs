@@ -116,7 +116,7 @@ pub enum ConnectError {
     )]
     OtherCertificate { met: String, wanted: String },
     #[error(
-        "there is no token for it here (its certificate is {met}); pass {}'s token with --token-file FILE or M2T_TOKEN_FILE; the coordinator keeps it in STATE/security/{role}.token", .role.with_article()
+        "there is no token for it here (its certificate is {met}); copy ~/.config/m2t/tokens/{met}.{role}.token from the coordinator's machine to the same path here, with mode 600; the same token is STATE/security/{role}.token there, by default in OUTPUT/state, and --token-file FILE or M2T_TOKEN_FILE names a copy at any other place"
     )]
     NoToken { met: String, role: Role },
     #[error(transparent)]

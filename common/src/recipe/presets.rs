@@ -64,6 +64,9 @@ const FILES: [(&str, &[&str]); 6] = [
 /// Experiment file that the published program trains if none is named.
 pub const DEFAULT_FILE: &str = "momentum2_teacher_exp.py";
 
+/// Where the published program looks for its training images.
+pub const USUAL_DATA: &str = "data/imagenet_train";
+
 /// Numbers of epochs, as file names contain them.
 const LENGTHS: [&str; 3] = ["100", "200", "300"];
 
@@ -128,6 +131,53 @@ pub fn assumption(named: &str, n_devices: Option<u32>) -> Option<String> {
         described(largest),
         others.iter().map(described).join(" or ")
     ))
+}
+
+/// The published run that stands in for a recipe of which only the world is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WorldChoice {
+    pub preset: &'static str,
+    world: u32,
+}
+
+/// Returns the published run of 100 epochs with the nearest number of ranks; of two equally near, the smaller.
+pub fn for_world(world: u32) -> WorldChoice {
+    let presets = ["8x_v100_100e", "32x_v100_100e", "128x_2080ti_100e"].into_iter();
+    let nearest = presets.min_by_key(|preset| n_ranks(preset).map(|n| n.abs_diff(world)));
+    let preset = nearest.expect("the list is not empty");
+    WorldChoice { preset, world }
+}
+
+impl WorldChoice {
+    /// Returns the user's `sets`, after one that keeps the preset's batch per rank if the worlds differ.
+    pub fn below(self, sets: &[String]) -> Vec<String> {
+        let number = |key| find(self.preset)?.get(key)?.as_integer();
+        let per_rank = number("batch")
+            .zip(number("world"))
+            .map(|(batch, world)| batch / world);
+        let batch = per_rank.expect("a published run has both") * i64::from(self.world);
+        let own = (!self.is_published()).then(|| format!("batch={batch}"));
+        own.into_iter().chain(sets.iter().cloned()).collect()
+    }
+
+    fn is_published(self) -> bool {
+        n_ranks(self.preset) == Some(self.world)
+    }
+}
+
+impl std::fmt::Display for WorldChoice {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { preset, world } = self;
+        if self.is_published() {
+            write!(f, "{preset}, the published recipe for {world} ranks")?;
+        } else {
+            write!(
+                f,
+                "{preset}, the published recipe nearest to a world of {world}, with its batch per rank"
+            )?;
+        }
+        f.write_str("; --experiment names another")
+    }
 }
 
 fn n_ranks(preset: &str) -> Option<u32> {

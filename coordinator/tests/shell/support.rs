@@ -56,7 +56,7 @@ pub(crate) async fn start(output: &Path) -> Running {
     let listeners = Listeners::bind(&args).await.unwrap();
     let address = listeners.grpc.local_addr().unwrap();
     let page = listeners.page.as_ref().unwrap().local_addr().unwrap();
-    let greeting = opened.startup_message(&listeners).unwrap();
+    let greeting = opened.startup_message(&args, &listeners).unwrap();
     assert!(
         greeting.ends_with(&format!("page at http://{page}/\nlistening on {address}")),
         "{greeting}"
@@ -104,6 +104,7 @@ impl Daemon {
     pub(crate) async fn attach_as(running: &Running, machine: &str, version: &str) -> Self {
         let hello = FromMachine::Hello(Hello {
             instruction_set: "AMD AVX2".into(),
+            network: None,
             machine: machine.parse().unwrap(),
             version: version.into(),
             instance: 1,

@@ -18,6 +18,7 @@ use std::process::{Command, ExitCode};
 use anyhow::Context;
 use clap::{Args, Parser};
 use m2t_common::recipe::load;
+use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::recipe::presets::{self, DEFAULT_FILE};
 use m2t_common::{MachineName, Recipe, UsageError, refuse, usage};
 use m2t_data::Index;
@@ -37,7 +38,6 @@ pub(super) use position::MachinePosition;
 const USUAL_PORT: u16 = 7117;
 
 /// Default data folder of the published scripts.
-const USUAL_DATA: &str = "data/imagenet_train";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -220,6 +220,7 @@ impl TrainOptions {
         coordinator.path("--data", self.shared.data());
         coordinator.path("--output", &output);
         coordinator.option("--listen", listen);
+        coordinator.flag("--loopback", listen.is_none());
         run.pass_to(&mut coordinator);
         coordinator.flag("--extend", self.shared.extend);
         coordinator.flag("--insecure", insecure);
