@@ -194,7 +194,8 @@ echo "stopped at a checkpoint: $(find "$scratch/above/srv/m2t/runs/try/checkpoin
 
 sed -i 's/^M2T_EXPERIMENT=.*/M2T_EXPERIMENT=no-such-run/' "$in/etc/m2t/coordinator.env"
 inside systemctl start m2t-coordinator || true
-sleep 4
+for _ in $(seq 300); do [ "$(exit_of m2t-coordinator)" = 2 ] && break; sleep 0.2; done
+sleep 3      # longer than RestartSec
 [ "$(exit_of m2t-coordinator) $(inside systemctl show -p NRestarts --value m2t-coordinator)" = "2 0" ] || fail "the coordinator was restarted after invalid input"
 echo "invalid input: exit code 2 and no restart"
 for unit in m2t-coordinator m2t-worker; do

@@ -139,16 +139,17 @@ fn every_policy_and_service_means_pods_that_there_are() {
 
 #[test]
 fn kubernetes_own_schema_takes_the_cluster() {
-    let Some(validate) = tool("kubernetes-validate") else {
+    // The oldest version that the README allows, and the newest that the validator knows.
+    const VERSIONS: [&str; 2] = ["-k1.31", "-k1.37"];
+    let Some(mut command) = testbed::python(Path::new("-m")) else {
         return;
     };
-    let mut command = Command::new(validate);
-    command.arg("--strict");
+    command.args(["kubernetes_validate", "--strict"]).args(VERSIONS);
     command.args(KUBERNETES.map(|file| deploy("kubernetes").join(file)));
     let said = succeed(&mut command);
     assert_eq!(
         said.matches(" passed for resource ").count(),
-        cluster().len(),
+        VERSIONS.len() * cluster().len(),
         "{said}"
     );
 }
