@@ -170,7 +170,7 @@ fn a_file_system_without_flock_is_locked_in_another_way() {
         .status()
         .is_ok_and(|status| status.success());
     if !is_traceable {
-        return;
+        return testbed::skip("strace is not installed (Debian: apt install strace), or may not trace");
     }
     let line = "m2t-coordinator --experiment tiny.toml --data data --output out --listen 127.0.0.1:0";
     let first = fixture.start(&format!("{strace} {line}"));
@@ -194,9 +194,7 @@ fn a_file_system_that_ignores_modes_is_used_with_a_warning() {
     let compiled = fixture
         .command(&format!("cc -shared -fPIC -o fixed_modes.so {source}"))
         .status();
-    if !compiled.is_ok_and(|status| status.success()) {
-        return;
-    }
+    assert!(compiled.unwrap().success(), "cannot compile {source}");
     let folder = fixture.folder.path().display();
     let before = format!("LD_PRELOAD={folder}/fixed_modes.so FIXED_MODES={folder}/out");
     let coordinator = fixture.start(&format!(
