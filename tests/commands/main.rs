@@ -9,6 +9,7 @@ mod documentation;
 mod first_hour;
 mod fixture;
 mod hostile;
+mod images;
 mod launch;
 mod metrics;
 mod numbers;

@@ -35,11 +35,10 @@ const OWN_LINTS: &str = "worker/torch";
 /// Crate with the lints of the workspace, except that single modules can allow `unsafe_code`.
 const LOWERED_LINTS: &str = "worker/data";
 
-/// The module that writes to standard output and standard error, the output of build scripts and that of skipped tests.
-const PRINTING: [&str; 3] = [
+/// The module that writes to standard output and standard error, and the output of build scripts.
+const PRINTING: [&str; 2] = [
     "common/program/src/log/streams.rs",
     "common/build-facts/src/lib.rs",
-    "worker/data/src/fixtures.rs",
 ];
 /// Crates of the four programs.
 const PROGRAMS: [&str; 4] = ["common", "coordinator", "proto", "worker"];

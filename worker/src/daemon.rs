@@ -15,6 +15,7 @@ mod lines;
 mod output;
 pub mod preflight;
 mod probes;
+mod survey;
 mod trainers;
 
 use std::collections::BTreeMap;

@@ -33,7 +33,7 @@ pub use evaluations::{EVALUATIONS, evaluations, kind};
 pub use events::{EVENTS, EventSummary, LoggedEvent, Severity};
 pub use jsonl::{JsonlReader, LineStats, MAX_LINE_BYTES};
 pub use metrics::{METRICS, MetricsLine, RegroupPhases, StepOrder};
-pub use recipe::{KeyDifference, RECIPE, RecipeRecord, experiment, image_rules};
+pub use recipe::{KeyDifference, RECIPE, RecipeRecord, checkpoint_recipe, experiment, image_rules};
 pub use train_log::{LogLine, TRAIN_LOG};
 
 /// What was skipped while reading, as sentences.

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use m2t_common::manifest::{MANIFEST_FILE, Manifest};
 use m2t_common::recipe::ImageRules;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::{Recipe, Step, UsageError, usage};
@@ -85,20 +86,27 @@ fn defaults() -> BTreeMap<String, String> {
 /// Returns the rules by which the run in `folder` lists and decodes images. Returns `None` if there is no run, or one
 /// with neither a checkpoint nor a step, which begins anew.
 pub fn image_rules(folder: &Path) -> Option<ImageRules> {
-    let checkpoints = CheckpointFolder::of(folder);
-    let names = checkpoints.names().unwrap_or_default();
-    if let Some(manifest) = names
-        .iter()
-        .rev()
-        .find_map(|name| checkpoints.manifest(name).ok())
-    {
-        return Some(manifest.recipe.images);
+    if let Some(recipe) = checkpoint_recipe(folder) {
+        return Some(recipe.images);
     }
     let mut warnings = Warnings::default();
     let recipe = crate::recipe(folder, &mut warnings)?.recipe?;
     let has_metrics = folder.join(METRICS).metadata().is_ok_and(|file| file.len() > 0);
     let has_steps = crate::account(folder, &mut warnings).is_some_and(|run| run.ledger.end() > Step(0));
     (has_metrics || has_steps).then_some(recipe.images)
+}
+
+/// Returns the recipe of a checkpoint, or of the newest in a run's folder. Unlike `recipe.json`, it has the ranges that
+/// were measured.
+pub fn checkpoint_recipe(folder: &Path) -> Option<Recipe> {
+    let checkpoints = CheckpointFolder::of(folder);
+    let names = checkpoints.names().unwrap_or_default();
+    let newest = names
+        .iter()
+        .rev()
+        .find_map(|name| checkpoints.manifest(name).ok());
+    let own = || serde_json::from_slice::<Manifest>(&std::fs::read(folder.join(MANIFEST_FILE)).ok()?).ok();
+    newest.or_else(own).map(|manifest| manifest.recipe)
 }
 
 /// Reads a run's recipe as an experiment file.

@@ -95,6 +95,15 @@ impl ImageRules {
         }
     }
 
+    /// Returns these rules with one setting for integers and floats.
+    pub fn with_range(self, range: RangeSetting) -> Self {
+        Self {
+            integer_range: range,
+            float_range: range,
+            ..self
+        }
+    }
+
     /// Returns the ranges that are not left to the data.
     pub fn fixed_ranges(&self) -> ValueRanges {
         ValueRanges {
@@ -146,6 +155,24 @@ impl RangeSetting {
         match self {
             Self::Auto(_) => None,
             Self::Fixed(range) => Some(range),
+        }
+    }
+}
+
+/// Reads an option of the command line: "auto" or "0,4095".
+impl std::str::FromStr for RangeSetting {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let range = || {
+            let (black, white) = text.trim_matches(['[', ']']).split_once(',')?;
+            ValueRange::new(black.trim().parse().ok()?, white.trim().parse().ok()?)
+        };
+        match text {
+            "auto" => Ok(Self::AUTO),
+            _ => range()
+                .map(Self::Fixed)
+                .ok_or("write the values of black and white, the smaller first, as in 0,4095"),
         }
     }
 }

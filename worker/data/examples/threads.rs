@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use m2t_common::recipe::{Augment, AugmentOn};
 use m2t_common::sampler::{DistributedSampler, ViewCycle};
 use m2t_common::{Rank, Step};
+use m2t_data::decode::DecodeRules;
 use m2t_data::loader::PrecomputedFeatures;
 use m2t_data::{ElementType, Index, Loader, LoaderSettings};
 
@@ -32,6 +33,7 @@ fn load(folder: &Path, threads: u32, seed: u64) -> f64 {
             batch_per_rank: BATCH,
         },
         index,
+        decoding: DecodeRules::default(),
         augment: Augment::published(),
         ranks: vec![Rank(0)],
         pixels: 224,

@@ -3,15 +3,17 @@
 //! All labels are checked before any file changes. No file is overwritten or lost: an image that is already
 //! in place stays there, and another file in its place is an error. A second call continues the first.
 
-mod labels;
+pub mod labels;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::index::is_image;
-use labels::Labels;
+use m2t_common::recipe::RulesVersion;
+
+use crate::file_names::{READABLE, is_image};
+use labels::{LabelFile, Labels, TableOptions};
 
 /// How an image gets into its class folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +30,7 @@ pub struct Arrange {
     /// Parent of the class folders; created if it does not exist.
     pub to: PathBuf,
     pub labels: PathBuf,
+    pub table: TableOptions,
     pub transfer: Transfer,
 }
 
@@ -41,14 +44,14 @@ pub struct Arranged {
     pub unlabelled: Vec<String>,
     /// Names with a label but without an image, sorted.
     pub missing: Vec<String>,
+    /// Sentences about what was assumed, changed or skipped in the labels.
+    pub notes: Vec<String>,
 }
 
 /// Only `Occupied`, `Relabelled` and `Access` can occur after files were moved. A second call then continues.
 #[derive(Debug, thiserror::Error)]
 pub enum ArrangeError {
-    #[error(
-        "the folder {0} holds no .jpg, .jpeg or .png file; pass the folder that directly contains the images"
-    )]
+    #[error("the folder {0} holds no {READABLE} file; pass the folder that directly contains the images")]
     NoImage(PathBuf),
     #[error("the labels {path} cannot be read; pass a text file with --labels")]
     ReadLabels { path: PathBuf, source: io::Error },
@@ -78,10 +81,12 @@ pub fn arrange(what: &Arrange, progress: &dyn Fn(u64, u64)) -> Result<Arranged, 
     let all: BTreeSet<&String> = flat.iter().chain(placed.keys()).collect();
     let no_image = || ArrangeError::NoImage(what.from.clone());
     let first = all.first().ok_or_else(no_image)?;
-    let path = what.labels.clone();
-    let text = fs::read_to_string(&path).map_err(|source| ArrangeError::ReadLabels { path, source })?;
-    let (file, from) = (what.labels.display().to_string(), what.from.display());
-    let Labels { classes, missing } = labels::parse(&file, &text, &all).map_err(ArrangeError::Labels)?;
+    let (file, from) = (what.labels.display(), what.from.display());
+    let Labels {
+        classes,
+        missing,
+        notes,
+    } = read_labels(what, &all)?;
     if let Some(label) = missing.first().filter(|_| classes.is_empty()) {
         return Err(ArrangeError::Labels(format!(
             "no label in {file} matches an image in {from}; the first label is for {label}, the first image \
@@ -111,7 +116,21 @@ pub fn arrange(what: &Arrange, progress: &dyn Fn(u64, u64)) -> Result<Arranged, 
         n_there,
         unlabelled: Vec::from_iter(flat.into_iter().filter(|name| !classes.contains_key(name))),
         missing: Vec::from_iter(missing),
+        notes,
     })
+}
+
+fn read_labels(what: &Arrange, images: &BTreeSet<&String>) -> Result<Labels, ArrangeError> {
+    let path = what.labels.clone();
+    let bytes = fs::read(&path).map_err(|source| ArrangeError::ReadLabels { path, source })?;
+    let file = LabelFile {
+        name: &what.labels.display().to_string(),
+        bytes: &bytes,
+        options: &what.table,
+    };
+    let from = std::path::absolute(&what.from).unwrap_or_default();
+    let folder = from.file_name().unwrap_or_default().to_string_lossy();
+    labels::parse(file, &folder, images).map_err(ArrangeError::Labels)
 }
 
 /// Lists the entries of a folder for whose name and path `keep` holds.
@@ -127,7 +146,7 @@ fn names(folder: &Path, keep: impl Fn(&str, &Path) -> bool) -> Result<BTreeSet<S
 }
 
 fn is_visible_image(name: &str, path: &Path) -> bool {
-    !name.starts_with('.') && is_image(path) && path.is_file()
+    !name.starts_with('.') && is_image(path, RulesVersion::NEWEST) && path.is_file()
 }
 
 /// Maps each image in a class folder to its class. `from` may lie among the class folders.

@@ -5,12 +5,14 @@ use std::path::PathBuf;
 
 use m2t_common::error_chain;
 pub use m2t_common::recipe::REPLACED_LIMIT;
+use m2t_common::recipe::{ImageRules, ValueRanges};
 use m2t_common::sampler::Sample;
 use serde::Serialize;
 
-use crate::decode::{Image, ImageKind, decode, kind};
+use crate::decode::{DecodeRules, Decoder, Image, ImageKind, kind};
+use crate::findings::{Appearance, Findings};
 use crate::index::{Index, IndexError};
-use crate::parallel;
+use crate::{parallel, survey};
 
 const IMAGENET_CLASSES: usize = 1_000;
 /// Number of images in ImageNet 2012's training and validation set.
@@ -27,6 +29,9 @@ pub struct DatasetReport {
     pub pixels: Option<ImageSizes>,
     /// `None` if no file decodes.
     pub colors: Option<ColorStatistics>,
+    /// Black and white of the images with more than 8 bits, as a run would use them.
+    pub ranges: ValueRanges,
+    pub findings: Findings,
     pub kinds: BTreeMap<ImageKind, u64>,
     /// Files whose extension contradicts their content. The content decides how they are decoded.
     pub misnamed: Vec<PathBuf>,
@@ -92,19 +97,33 @@ struct FileCheck {
 
 struct Picture {
     size: (u32, u32),
+    appearance: Appearance,
     /// Mean of the values and of their squares, for each channel.
     moments: [[f64; 2]; 3],
 }
 
-/// Checks every file on `threads` threads. Calls `progress` after each file.
+/// Checks every file by the rules of a new run, on `threads` threads. Calls `progress` after each file.
 pub fn check(
     index: &Index,
     threads: usize,
     progress: &(dyn Fn() + Sync),
 ) -> Result<DatasetReport, IndexError> {
+    check_by(index, &ImageRules::default(), threads, progress)
+}
+
+/// Like [`check`], by the rules `images`.
+pub fn check_by(
+    index: &Index,
+    images: &ImageRules,
+    threads: usize,
+    progress: &(dyn Fn() + Sync),
+) -> Result<DatasetReport, IndexError> {
     let (left_out, packed) = (index.left_out()?, index.packed_hashes()?);
+    // A file that cannot be read is reported below.
+    let rules = DecodeRules::new(images, survey::measure_ranges(index, images).unwrap_or_default());
     let looked = parallel::map(threads, index.n_samples(), |bytes, sample| {
-        let looked = read(index, Sample(sample), bytes).map(|()| look(bytes, packed.get(sample as usize)));
+        let looked =
+            read(index, Sample(sample), bytes).map(|()| look(bytes, rules, packed.get(sample as usize)));
         progress();
         looked
     });
@@ -116,6 +135,7 @@ pub fn check(
         ignored: left_out.files.union(&left_out.beside).cloned().collect(),
         ignored_folders: Vec::from_iter(left_out.folders),
         imagenet: imagenet(index.classes(), index.n_samples()),
+        ranges: rules.ranges,
         ..report_of_files(index, looked)
     })
 }
@@ -127,17 +147,19 @@ pub(crate) fn read(index: &Index, sample: Sample, bytes: &mut Vec<u8>) -> Result
 }
 
 /// `packed` is the hash that the file had when it was packed, if it comes from a pack.
-fn look(bytes: &[u8], packed: Option<&[u8; 32]>) -> FileCheck {
+fn look(bytes: &[u8], rules: DecodeRules, packed: Option<&[u8; 32]>) -> FileCheck {
     let content = blake3::hash(bytes);
+    let mut decoder = Decoder::new(rules);
     let image = match packed {
         Some(packed) if content != *packed => Err("it changed since it was packed".to_owned()),
-        _ => decode(bytes).map_err(|error| error_chain(&error)),
+        _ => decoder.picture(bytes).map_err(|error| error_chain(&error)),
     };
     FileCheck {
         content,
         kind: kind(bytes),
         picture: image.map(|image| Picture {
             size: (image.width, image.height),
+            appearance: Appearance::of(&image, decoder.traits()),
             moments: moments(&image),
         }),
     }
@@ -171,7 +193,9 @@ fn report_of_files(index: &Index, looked: Vec<Result<FileCheck, String>>) -> Dat
             if file.kind.is_some_and(|kind| !kind.has_extension(extension)) {
                 report.misnamed.push(path.clone());
             }
-            pictures.push(file.picture?);
+            let picture = file.picture?;
+            report.findings.add(&path, picture.appearance);
+            pictures.push(picture);
             Ok(file.kind.unwrap_or(ImageKind::Jpeg))
         });
         match counted {

@@ -1,32 +1,43 @@
-//! Test data: the shared reference pictures, which are not in the repository, and small generated data sets.
+//! Test data: small generated data sets, files that Python's libraries write, and real photographs where there are any.
 
-#![expect(clippy::print_stdout, reason = "a skipped test says so")]
+#[expect(unreachable_pub, reason = "the module is shared with other tests")]
+#[path = "../../../tests/testbed/hostile_images.rs"]
+mod hostile_images;
+#[expect(unreachable_pub, reason = "the module is shared with other tests")]
+#[path = "../../../tests/testbed/python.rs"]
+mod python;
 
 pub(crate) mod archives;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use m2t_common::sampler::Sample;
 
 use crate::index::Index;
 
-/// Returns a folder of the shared material. If it is missing, the test counts as skipped; in CI it fails.
+/// Returns a folder of photographs below `M2T_SHARED`. They are an addition: without them, no test is skipped.
 pub(crate) fn shared(name: &str) -> Option<PathBuf> {
-    let root = std::env::var_os("M2T_SHARED").map_or_else(
-        || PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared")),
-        PathBuf::from,
-    );
-    let folder = root.join(name);
-    if folder.is_dir() {
-        return Some(folder);
-    }
-    let missing = format!(
-        "{} is missing; set M2T_SHARED to the shared folder",
-        folder.display()
-    );
-    assert!(std::env::var("CI").as_deref() != Ok("true"), "{missing}");
-    println!("skipped: {missing}");
-    None
+    let folder = Path::new(&std::env::var_os("M2T_SHARED")?).join(name);
+    folder.is_dir().then_some(folder)
+}
+
+/// Returns a folder of unusual and damaged files. Without Python, the test is skipped.
+pub(crate) fn hostile_images() -> Option<tempfile::TempDir> {
+    let folder = tempfile::tempdir().unwrap();
+    hostile_images::hostile_images(folder.path())?;
+    Some(folder)
+}
+
+/// Returns a folder with what a script in `tests/references` writes. Without Python, the test is skipped.
+pub(crate) fn references(script: &str) -> Option<tempfile::TempDir> {
+    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/references");
+    let folder = tempfile::tempdir().unwrap();
+    let made = python::python(&scripts.join(script))?
+        .arg(folder.path())
+        .output()
+        .unwrap();
+    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    Some(folder)
 }
 
 pub(crate) fn gradient(width: u32, height: u32, number: u32) -> Vec<u8> {

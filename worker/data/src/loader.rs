@@ -27,6 +27,7 @@ use m2t_common::recipe::{Augment, AugmentOn};
 use m2t_common::sampler::{DistributedSampler, Sample, ViewCycle};
 use m2t_common::{Rank, Step};
 
+use crate::decode::DecodeRules;
 use crate::index::Index;
 pub use evaluate::{CenterCrop, CenterViews, center_views};
 use files::FileReader;
@@ -39,6 +40,7 @@ use window::{FOREVER, Window};
 #[derive(Clone)]
 pub struct LoaderSettings {
     pub index: Arc<Index>,
+    pub decoding: DecodeRules,
     pub augment: Augment,
     pub shards: DistributedSampler,
     /// Ranks to load for, in the order of a batch.

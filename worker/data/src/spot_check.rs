@@ -77,10 +77,7 @@ mod tests {
         let some = spot_check(&index, 5, 2);
         let paths: Vec<_> = some.damaged.iter().map(|file| &file.path).collect();
         assert_eq!((some.n_files, paths), (5, vec![&undecodable, &missing]));
-        assert!(
-            some.damaged[0].reason.contains("not JPEG, PNG, WebP or BMP"),
-            "{some:?}"
-        );
+        assert!(some.damaged[0].reason.contains("not JPEG, PNG, WebP"), "{some:?}");
         assert!(some.damaged[1].reason.contains("cannot be read"), "{some:?}");
     }
 }

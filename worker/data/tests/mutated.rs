@@ -22,6 +22,7 @@ mod mutated {
     pub(crate) mod pictures;
 }
 
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -56,13 +57,29 @@ fn watch(current: &Current) {
     });
 }
 
+/// Returns files of Pillow and tifffile: TIFF, GIF and PNM of every kind, and pictures with an orientation.
+fn of_libraries() -> Vec<(String, Vec<u8>)> {
+    let folder = tempfile::tempdir().unwrap();
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/references/decoding.py");
+    if let Some(mut script) = python::python(&script) {
+        assert!(script.arg(folder.path()).status().unwrap().success());
+    }
+    let mut pictures = files(folder.path());
+    pictures.retain(|(_, bytes)| decode(bytes).is_ok());
+    pictures
+}
+
 /// Returns the hostile pictures. Without Python, the test uses only the others, and counts as skipped.
 fn hostile() -> Vec<(String, Vec<u8>)> {
     let folder = tempfile::tempdir().unwrap();
     let Some(()) = hostile_images::hostile_images(folder.path()) else {
         return Vec::new();
     };
-    let mut pictures: Vec<_> = std::fs::read_dir(folder.path())
+    files(folder.path())
+}
+
+fn files(folder: &Path) -> Vec<(String, Vec<u8>)> {
+    let mut pictures: Vec<_> = std::fs::read_dir(folder)
         .unwrap()
         .map(|entry| entry.unwrap())
         .filter(|entry| entry.metadata().unwrap().len() < 100_000)
@@ -87,9 +104,17 @@ fn mutants_neither_crash_nor_hang_nor_take_memory() {
     pictures.extend(hostile());
     let current = Arc::new(Mutex::new((String::new(), Instant::now())));
     watch(&current);
+    decode_mutants(&pictures, n, &current);
+    let of_libraries = of_libraries();
+    if !of_libraries.is_empty() {
+        decode_mutants(&of_libraries, 2 * n, &current);
+    }
+}
+
+fn decode_mutants(pictures: &[(String, Vec<u8>)], n: u64, current: &Current) {
     let (mut n_decoded, mut n_panicked, mut most, mut longest) = (0, 0, (0, String::new()), Duration::ZERO);
     for number in 0..n {
-        let (name, bytes) = mutant(&pictures, number);
+        let (name, bytes) = mutant(pictures, number);
         *current.lock().unwrap() = (name.clone(), Instant::now());
         let (before, began) = (MEMORY.current_usage(), Instant::now());
         MEMORY.reset_peak_usage();

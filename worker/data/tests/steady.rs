@@ -16,6 +16,7 @@ use m2t_common::recipe::{Augment, AugmentOn};
 use m2t_common::sampler::{DistributedSampler, Sample, ViewCycle};
 use m2t_common::{Rank, Step};
 use m2t_data::augment::Normalization;
+use m2t_data::decode::DecodeRules;
 use m2t_data::loader::PrecomputedFeatures;
 use m2t_data::{Canvas, Decoder, ElementType, Image, Index, Loader, LoaderSettings, ViewKey, ViewParameters};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
@@ -72,6 +73,7 @@ fn data_set(folder: &Path) -> Arc<Index> {
 fn settings(index: &Arc<Index>, batch: u32) -> LoaderSettings {
     LoaderSettings {
         index: Arc::clone(index),
+        decoding: DecodeRules::default(),
         augment: Augment::published(),
         shards: DistributedSampler {
             seed: 3,

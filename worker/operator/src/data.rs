@@ -1,5 +1,6 @@
 //! `m2t data`: options, progress bar and output of its commands. `m2t_data` does the work.
 
+mod decode;
 mod packs;
 mod summary;
 
@@ -10,8 +11,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use clap::Args;
+pub use decode::{DecodeOptions, decode};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use m2t_common::UsageError;
+use m2t_common::recipe::{ImageRules, RangeSetting};
+use m2t_data::arrange::labels::TableOptions;
 use m2t_data::arrange::{self, Arrange, ArrangeError, Transfer};
 use m2t_data::{Cache, Note, Opener, Progress, check};
 pub use packs::{PackOptions, UnpackOptions, pack, unpack};
@@ -28,6 +32,14 @@ pub struct CheckOptions {
     /// Number of threads that read and decode [default: one per core]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
+    /// Black and white of images with more than 8 bits, such as 0,4095
+    #[arg(
+        long,
+        value_name = "BLACK,WHITE|auto",
+        default_value = "auto",
+        allow_hyphen_values = true
+    )]
+    range: RangeSetting,
     /// Print one line of JSON instead of text
     #[arg(long)]
     json: bool,
@@ -35,7 +47,8 @@ pub struct CheckOptions {
 
 #[derive(Args)]
 #[command(after_help = "The file of labels has one of these forms:\n  \
-                  IMG_1.jpg,polar bear                       on each line; also with a tab or space\n  \
+                  IMG_1.jpg,polar bear                       on each line; also with ; | a tab or a space\n  \
+                  a table with a header                      any order of columns, and further ones\n  \
                   LOC_val_solution.csv                       ImageNet's, as Kaggle provides it\n  \
                   a class on each line                       in the order of the images' numbers\n\n\
                   Never overwrites a file. If the command is interrupted, repeat it to finish.\n\n\
@@ -48,6 +61,16 @@ pub struct ArrangeOptions {
     /// File with the class of each image
     #[arg(long, value_name = "FILE")]
     labels: PathBuf,
+    /// Column with the names or paths of the images: its header, or its number from 1 [default: the one that names
+    /// them]
+    #[arg(long, value_name = "HEADER|N")]
+    image_column: Option<String>,
+    /// Column with the classes [default: the one called label, class or the like, or the only other one]
+    #[arg(long, visible_alias = "label-column", value_name = "HEADER|N")]
+    class_column: Option<String>,
+    /// Encoding of the labels, such as windows-1251 or shift_jis [default: UTF-8 or UTF-16, else Windows-1252]
+    #[arg(long, value_name = "NAME")]
+    encoding: Option<String>,
     /// Folder for the class folders, which may be DIR itself [default: DIR-arranged]
     #[arg(short = 'o', long, visible_alias = "output", value_name = "DIR")]
     to: Option<PathBuf>,
@@ -77,7 +100,8 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
     tell(index.notes());
     let bar = bar("reading");
     bar.set_length(index.n_samples());
-    let checked = check::check(&index, threads, &|| bar.inc(1));
+    let images = ImageRules::default().with_range(options.range);
+    let checked = check::check_by(&index, &images, threads, &|| bar.inc(1));
     bar.finish_and_clear();
     let report = checked.map_err(UsageError::of)?;
     if options.json {
@@ -94,6 +118,11 @@ pub fn arrange(options: ArrangeOptions, out: &mut impl Write) -> anyhow::Result<
         to: options.to.unwrap_or_else(|| arranged(&options.dir)),
         from: options.dir,
         labels: options.labels,
+        table: TableOptions {
+            image_column: options.image_column,
+            class_column: options.class_column,
+            encoding: options.encoding,
+        },
         transfer: match (options.moved, options.copy) {
             (true, _) => Transfer::Move,
             (_, true) => Transfer::Copy,

@@ -103,6 +103,8 @@ enum DataCommand {
     Synth(SynthOptions),
     /// Read and decode every image of a data folder, and report what was found
     Check(data::CheckOptions),
+    /// Write the picture that training makes of an image file
+    Decode(data::DecodeOptions),
     /// Sort a flat folder of labelled images into one folder per class
     Arrange(data::ArrangeOptions),
     /// Copy a data folder into a few large files, which can be used in its place
@@ -174,6 +176,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Man(options) => describe::man(&options),
         Command::Data(DataCommand::Synth(options)) => make_data(options),
         Command::Data(DataCommand::Check(options)) => data::check(&options, &mut Messages),
+        Command::Data(DataCommand::Decode(options)) => data::decode(&options),
         Command::Data(DataCommand::Arrange(options)) => data::arrange(options, &mut Messages),
         Command::Data(DataCommand::Pack(options)) => data::pack(options, &mut Messages),
         Command::Data(DataCommand::Unpack(options)) => data::unpack(options, &mut Messages),

@@ -51,6 +51,9 @@ pub(super) fn run_preflight(folders: &RunFolders) -> anyhow::Result<PreflightRes
     }
     let bound = folders.bound.as_ref().filter(|&bound| *bound != info);
     let difference = bound.map(|bound| difference(&index, &folders.output, bound));
+    if difference.is_none() {
+        super::survey::report_images(index, folders.recipe.images);
+    }
     Ok(PreflightResult { info, difference })
 }
 

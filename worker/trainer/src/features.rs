@@ -24,6 +24,7 @@ use serde_json::json;
 use tch::Kind;
 
 use crate::encoder::{CHUNK, ChunkImages, FrozenEncoder, ImageSet};
+use crate::image_rules::RangeOption;
 use crate::{checkpoint, data_notes};
 pub use help::FEATURES as HELP;
 use table::{FeaturesFormat, FeaturesTable};
@@ -41,6 +42,8 @@ pub struct FeaturesOptions {
     /// Network whose encoder to use
     #[arg(long, default_value = "teacher")]
     pub side: ExportEncoder,
+    #[command(flatten)]
+    pub range: RangeOption,
     /// Threads for decoding and for tensors
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub threads: u32,
@@ -55,10 +58,11 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
         output_path::check_writable(&file)?;
     }
     m2t_torch::set_threads(options.threads);
-    let (manifest, encoder) = read(&options.run, options.side)?;
-    let (recipe, step) = (&manifest.recipe, manifest.step);
+    let (mut manifest, encoder) = read(&options.run, options.side)?;
     let index = data_notes::open(&options.data)?.labelled();
-    let about = json!({
+    options.range.settle(&mut manifest.recipe, &[&index])?;
+    let (recipe, step) = (&manifest.recipe, manifest.step);
+    let mut about = json!({
         "format": "pt",
         "m2t_version": env!("CARGO_PKG_VERSION"),
         "arch": recipe.model.arch.to_string(),
@@ -69,6 +73,9 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
         "pixels": recipe.training.pixels.to_string(),
         "data_fingerprint": index.facts().fingerprint,
     });
+    for (key, range) in recipe.value_ranges().by_key() {
+        about[key] = range.to_string().into();
+    }
     let width = recipe.model.feature_width().unsigned_abs();
     let table = FeaturesTable { format, about, width };
     let crop = CenterCrop {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::{AugmentOn, Dtype};
 use m2t_common::report::DeviceEvent;
+use m2t_data::decode::DecodeRules;
 use m2t_data::loader::Outage;
 use m2t_data::{Batch, ElementType, LoadError, Loader, LoaderSettings};
 use tch::Device;
@@ -48,6 +49,7 @@ impl Feed {
         let recipe = &config.recipe;
         let loader = Loader::start(LoaderSettings {
             index: Arc::clone(&context.index),
+            decoding: DecodeRules::of(recipe),
             augment: recipe.augment.clone(),
             shards: plan.sampler,
             ranks: context.ranks.clone(),

@@ -103,6 +103,20 @@ pub fn open_index(
     Ok(index)
 }
 
+/// Returns `config` with the ranges of the data in its recipe, from where loader, evaluator and checkpoints take them.
+pub fn with_ranges(
+    config: &GenerationConfig,
+    data: Arc<RunData>,
+    membership: &Arc<Membership>,
+) -> Result<GenerationConfig, GroupExit> {
+    let recipe = config.recipe.clone();
+    let measured = membership.run_detached(move || data.with_ranges(&recipe))?;
+    Ok(GenerationConfig {
+        recipe: measured.map_err(input_error)?,
+        ..config.clone()
+    })
+}
+
 fn input_error(error: anyhow::Error) -> GroupExit {
     GroupExit::Failed(InputError::mark(error))
 }

@@ -21,6 +21,7 @@ use crate::evaluation::accuracy::Accuracy;
 use crate::evaluation::knn::{Neighbour, largest, vote};
 use crate::evaluation::probe::{RIDGE, RidgeSums};
 use crate::evaluation::{EvaluationGroup, Evaluator, NoObserver};
+use crate::image_rules::RangeOption;
 use crate::model::unit;
 use crate::{checkpoint, data_notes};
 
@@ -69,6 +70,8 @@ pub struct ClassifyOptions {
     /// Side of the images in pixels [default: the recipe's]
     #[arg(long, value_parser = clap::value_parser!(u32).range(8..=4096))]
     pixels: Option<u32>,
+    #[command(flatten)]
+    range: RangeOption,
     /// Threads for decoding and for tensors [default: the recipe's threads_per_device]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024))]
     threads: Option<u32>,
@@ -120,6 +123,7 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
         None => held_out::beside(&train, &cache)?,
     };
     data_notes::tell(&val);
+    options.range.settle(&mut recipe, &[&train, &val])?;
     let evaluator = Evaluator::new(&recipe, &train, &val)?;
     let encoder = |side| FrozenEncoder::restored(&recipe, &snapshot, &folder, side);
     let crop = CenterCrop::of(&recipe);

@@ -21,6 +21,7 @@ pub mod generation_context;
 pub mod group;
 pub mod group_exit;
 pub mod hardware;
+pub mod image_rules;
 pub mod input_error;
 pub mod knn;
 pub mod measure;

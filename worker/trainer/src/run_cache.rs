@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use m2t_common::machine_protocol::DatasetInfo;
-use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest};
-use m2t_data::{Cache, Index, Opener, held_out};
+use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest, ValueRanges};
+use m2t_data::{Cache, Index, Opener, held_out, survey};
 use parking_lot::Mutex;
 use tch::Device;
 
@@ -58,6 +58,7 @@ pub struct RunData {
     folder: PathBuf,
     bound: Option<DatasetInfo>,
     index: Mutex<Option<Arc<Index>>>,
+    measured: Mutex<Option<ValueRanges>>,
     /// `Some(None)` if the images have no labels.
     held_out: Mutex<Option<Option<Index>>>,
 }
@@ -69,6 +70,7 @@ impl RunData {
             folder: folder.to_owned(),
             bound: bound.cloned(),
             index: Mutex::default(),
+            measured: Mutex::default(),
             held_out: Mutex::default(),
         })
     }
@@ -78,6 +80,16 @@ impl RunData {
             let index =
                 Opener::new(&Cache::usual()).open_for_run(&self.folder, &self.recipe, self.bound.as_ref());
             Ok(Arc::new(index.context("cannot read the data folder's index")?))
+        })
+    }
+
+    /// Returns `recipe` with the ranges that it leaves to the training images. Every device measures the same.
+    pub fn with_ranges(&self, recipe: &Recipe) -> anyhow::Result<Recipe> {
+        let index = self.index()?;
+        let measure = || Ok(survey::measure_ranges(&index, &recipe.images)?);
+        Ok(Recipe {
+            measured: once(&self.measured, measure)?,
+            ..recipe.clone()
         })
     }
 

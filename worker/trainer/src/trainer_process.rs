@@ -95,10 +95,10 @@ impl TrainerProcess {
             &prepare.data,
             prepare.bound.as_ref(),
         );
-        run.data.index()?;
-        run.data.evaluator(&prepare.recipe)?;
+        let recipe = run.data.with_ranges(&prepare.recipe)?;
+        run.data.evaluator(&recipe)?;
         if run.objective.is_none() {
-            run.objective = Some(run.data.objective(&prepare.recipe, self.hardware.device())?);
+            run.objective = Some(run.data.objective(&recipe, self.hardware.device())?);
         }
         self.report_state(None);
         Ok(())
@@ -176,6 +176,7 @@ impl TrainerProcess {
         update_log_context(config);
         let run = RunCache::of(&mut self.run, &config.recipe, &config.data, config.bound.as_ref());
         let index = generation::open_index(config, Arc::clone(&run.data), membership)?;
+        let config = &generation::with_ranges(config, Arc::clone(&run.data), membership)?;
         let context = GenerationContext::new(config, index, membership, &*self.events)?;
         generation::run(&context, run, &self.hardware, &mut self.writer)
     }

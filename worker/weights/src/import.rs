@@ -127,7 +127,10 @@ pub fn import(
 ) -> Result<Imported, ImportError> {
     require_new(&import.to)?;
     let source = ImportSource::read(import)?;
-    let (recipe, step) = recipe(import, &source)?;
+    let (mut recipe, step) = recipe(import, &source)?;
+    if recipe.value_ranges().is_empty() {
+        recipe.measured = source.ranges;
+    }
     if recipe.training.linear.is_some() {
         return Err(ImportError::LinearHead { recipe: recipe.name });
     }

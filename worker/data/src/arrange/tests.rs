@@ -25,6 +25,7 @@ impl Flat {
             from: self.dir.path().join("val"),
             to: self.dir.path().join("to"),
             labels: self.dir.path().join("labels"),
+            table: TableOptions::default(),
             transfer,
         }
     }
@@ -142,7 +143,7 @@ fn classes_are_taken_as_written_and_numbers_give_the_order() {
         (
             ["a.jpg", "b.jpg"],
             "a.jpg,x,train\nb.jpg,y,val\n",
-            "is not a label",
+            "does not say which column has the classes",
         ),
     ] {
         let refused = class_of(&files, labels).unwrap_err();

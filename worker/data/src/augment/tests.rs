@@ -281,3 +281,31 @@ fn every_level_of_instructions_makes_the_same_bits() {
         }
     }
 }
+
+#[test]
+fn flips_and_turns_give_all_eight_orientations_equally_often_and_change_no_other_parameter() {
+    let published = Augment::published();
+    let without_up = Augment {
+        vertical_flip_p: 0.5,
+        quarter_turn_p: 1.0,
+        ..published.clone()
+    };
+    let mut counts = [[0; 4]; 2];
+    for sample in (0..8000).map(Sample) {
+        let key = ViewKey {
+            seed: 1,
+            epoch: 2,
+            sample,
+            view: 0,
+        };
+        let mut view = ViewParameters::draw(&without_up, (500, 375), key);
+        let is_flipped = std::mem::take(&mut view.vertical_flip);
+        let quarters = std::mem::take(&mut view.quarter_turns);
+        counts[usize::from(is_flipped)][usize::from(quarters)] += 1;
+        assert_eq!(view, ViewParameters::draw(&published, (500, 375), key));
+    }
+    assert!(
+        counts.as_flattened().iter().all(|n| (900..1100).contains(n)),
+        "{counts:?}"
+    );
+}

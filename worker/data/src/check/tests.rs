@@ -87,7 +87,10 @@ fn everything_in_a_folder_is_told() {
         .map(|file| (file.path.to_str().unwrap(), file.reason.as_str()))
         .collect();
     let expected = [
-        ("a/6.jpg", "the content is not JPEG, PNG, WebP or BMP"),
+        (
+            "a/6.jpg",
+            "the content is not JPEG, PNG, WebP, BMP, TIFF, GIF or PNM",
+        ),
         ("b/3.jpg", "the file is truncated"),
     ];
     assert_eq!(damaged, expected);

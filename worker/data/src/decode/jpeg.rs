@@ -9,16 +9,37 @@
 
 mod markers;
 
+use std::ops::RangeInclusive;
+
+use m2t_common::recipe::RulesVersion;
 use zune_jpeg::JpegDecoder;
 use zune_jpeg::zune_core::bytestream::ZCursor;
 use zune_jpeg::zune_core::colorspace::ColorSpace;
 use zune_jpeg::zune_core::options::DecoderOptions;
 
-use super::{DecodeError, Decoder, Image, ImageKind};
-pub(super) use markers::{Frame, Markers};
+use super::orientation::Orientation;
+use super::raster::rgb_of_inks;
+use super::{DecodeError, Image, ImageKind};
+use markers::{Frame, Markers};
 
 /// Larger buffers are not kept for the next picture, so that one huge picture does not occupy memory forever.
 const MAX_REUSED_BYTES: usize = 32 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Buffers {
+    markers: Markers,
+    /// Copy of a file, reduced to the image.
+    alone: Vec<u8>,
+}
+
+/// What a TIFF page expects of the JPEG in one of its strips or tiles.
+pub(super) struct Chunk {
+    pub(super) width: u32,
+    pub(super) heights: RangeInclusive<u32>,
+    pub(super) n_channels: usize,
+    /// Whether the page says that three components are red, green and blue.
+    pub(super) is_rgb: bool,
+}
 
 /// Colour space of the stored components.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,14 +51,58 @@ enum Colors {
     Ycck,
 }
 
-pub(super) fn decode(bytes: &[u8], memory: &mut Decoder, image: &mut Image) -> Result<(), DecodeError> {
-    let Decoder { markers, alone } = memory;
+/// Returns the orientation from which the picture was turned upright.
+pub(super) fn decode(
+    bytes: &[u8],
+    version: RulesVersion,
+    buffers: &mut Buffers,
+    image: &mut Image,
+) -> Result<Orientation, DecodeError> {
+    let markers = &mut buffers.markers;
     markers.read(bytes)?;
     let frame = markers.frame.as_ref().ok_or(DecodeError::Truncated)?;
     let size = image.set_size(frame.width, frame.height)?;
     let colors = colors(markers, frame)?;
-    let _turn = image.afford(frame.memory(markers.n_scans), bytes)?;
-    let pixels = &mut image.pixels;
+    let orientation = markers.orientation.filter(|_| version > RulesVersion::V1);
+    let orientation = orientation.unwrap_or_default();
+    let _turn = image.afford(frame.memory(markers.n_scans) + orientation.memory(size), bytes)?;
+    decode_frame(bytes, colors, buffers, &mut image.pixels)?;
+    orientation.apply(image);
+    Ok(orientation)
+}
+
+/// Decodes a strip or tile of a TIFF page to RGB. The caller has afforded the memory for a JPEG as `expected`.
+pub(super) fn decode_chunk(
+    bytes: &[u8],
+    expected: &Chunk,
+    buffers: &mut Buffers,
+    pixels: &mut Vec<u8>,
+) -> Result<(), DecodeError> {
+    let markers = &mut buffers.markers;
+    markers.read(bytes)?;
+    let frame = markers.frame.as_ref().ok_or(DecodeError::Truncated)?;
+    let has_size = frame.width == expected.width && expected.heights.contains(&frame.height);
+    if !has_size || frame.components.len() != expected.n_channels {
+        return Err(DecodeError::Tiff("a JPEG in it does not fit its strip or tile"));
+    }
+    let is_unmarked = !markers.jfif && markers.adobe.is_none();
+    let colors = match colors(markers, frame)? {
+        Colors::YCbCr if expected.is_rgb && is_unmarked => Colors::Rgb,
+        colors => colors,
+    };
+    decode_frame(bytes, colors, buffers, pixels)
+}
+
+/// Decodes the file whose markers are in `buffers`.
+fn decode_frame(
+    bytes: &[u8],
+    colors: Colors,
+    buffers: &mut Buffers,
+    pixels: &mut Vec<u8>,
+) -> Result<(), DecodeError> {
+    let Buffers { markers, alone } = buffers;
+    let frame = markers.frame.as_ref().ok_or(DecodeError::Truncated)?;
+    let size = 3 * frame.width as usize * frame.height as usize;
     // Where a file ends early, the picture must be black, not show the previous picture.
     pixels.clear();
     if pixels.capacity() > MAX_REUSED_BYTES.max(size) {
@@ -114,18 +179,8 @@ fn decode_rare(image: &[u8], colors: Colors, size: usize, rgb: &mut Vec<u8>) -> 
         Colors::Grey => rgb.extend(pixels.iter().flat_map(|&value| [value; 3])),
         Colors::YCbCr | Colors::Rgb => rgb.extend(&pixels),
         Colors::Cmyk | Colors::Ycck => {
-            rgb.extend(pixels.as_chunks().0.iter().flat_map(|&ink| rgb_of(ink)));
+            rgb.extend(pixels.as_chunks().0.iter().flat_map(|&ink| rgb_of_inks(ink)));
         }
     }
     (rgb.len() == size).then_some(()).ok_or(DecodeError::Truncated)
-}
-
-/// Converts cyan, magenta, yellow and black by Pillow's formula, including its rounding.
-fn rgb_of([c, m, y, k]: [u8; 4]) -> [u8; 3] {
-    let paper = 255 - k;
-    [c, m, y].map(|ink| {
-        let product = u32::from(ink) * u32::from(paper) + 128;
-        // A 255th of a product of two bytes is a byte.
-        paper - (((product >> 8) + product) >> 8) as u8
-    })
 }

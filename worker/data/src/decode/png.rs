@@ -1,28 +1,38 @@
-//! Decodes PNGs of any colour type and depth, with the result of Pillow's `convert("RGB")`.
+//! Decodes PNGs of any colour type and depth.
 //!
-//! Transparency is dropped, not blended. Of 16-bit samples the high byte is used, except for plain 16-bit
-//! grey, where Pillow clips values above 255. Of an animation, the first picture is used. A missing closing
-//! chunk is accepted; picture data that are incomplete or have a wrong checksum are errors.
+//! Of an animation, the first picture is used. A missing closing chunk is accepted; picture data that are incomplete
+//! or have a wrong checksum are errors.
 
 use std::borrow::Cow;
 use std::io::{Cursor, ErrorKind};
 
+use m2t_common::recipe::RulesVersion;
 use png::{BitDepth, ColorType, Decoder, DecodingError, Limits, Transformations};
 
-use super::{DecodeError, Image};
+use super::orientation::Orientation;
+use super::raster::{PixelFormat, Raster};
+use super::values::ValueType;
+use super::{DecodeError, Image, Stored};
 
 const END: [u8; 12] = *b"\0\0\0\0IEND\xAE\x42\x60\x82";
+/// Position of the bit depth in a file.
+const DEPTH_AT: usize = 24;
 
-pub(super) fn decode(bytes: &[u8], image: &mut Image) -> Result<(), DecodeError> {
+pub(super) fn is_deep(bytes: &[u8]) -> bool {
+    bytes.get(DEPTH_AT) == Some(&16)
+}
+
+pub(super) fn read(bytes: &[u8], version: RulesVersion, image: &mut Image) -> Result<Stored, DecodeError> {
     let bytes = closed(bytes);
     let mut decoder = Decoder::new_with_limits(Cursor::new(bytes.as_ref()), Limits { bytes: 1 << 31 });
     decoder.set_transformations(Transformations::EXPAND);
     decoder.set_ignore_text_chunk(true);
     decoder.set_ignore_iccp_chunk(true);
     let header = decoder.read_header_info().map_err(error)?;
-    let (width, height) = (header.width, header.height);
-    let plain_deep_grey = header.color_type == ColorType::Grayscale && header.bit_depth == BitDepth::Sixteen;
+    let (width, height, stored_color) = (header.width, header.height, header.color_type);
     let size = image.set_size(width, height)?;
+    let exif = chunk(&bytes, *b"eXIf").filter(|_| version > RulesVersion::V1);
+    let orientation = exif.map_or(Orientation::UPRIGHT, Orientation::of_exif);
 
     let mut reader = decoder.read_info().map_err(error)?;
     let too_large = DecodeError::TooLarge { width, height };
@@ -30,25 +40,57 @@ pub(super) fn decode(bytes: &[u8], image: &mut Image) -> Result<(), DecodeError>
     let (color, depth) = reader.output_color_type();
     let is_rgb = (color, depth) == (ColorType::Rgb, BitDepth::Eight);
     let of_rgb = if is_rgb { 0 } else { size as u64 };
-    let _turn = image.afford(raw_size as u64 + of_rgb, &bytes)?;
+    let turn = image.afford(raw_size as u64 + of_rgb + orientation.memory(size), &bytes)?;
     let mut raw = vec![0; raw_size];
     reader.next_frame(&mut raw).map_err(error)?;
-    if is_rgb {
-        image.pixels = raw;
-    } else {
-        image.pixels = Vec::with_capacity(size);
-        let sample_bytes = if depth == BitDepth::Sixteen { 2 } else { 1 };
-        for pixel in raw.chunks_exact(color.samples() * sample_bytes) {
-            // Samples are big-endian: the first of two bytes is the high byte.
-            image.pixels.extend_from_slice(&match color {
-                ColorType::Rgb | ColorType::Rgba => [pixel[0], pixel[sample_bytes], pixel[2 * sample_bytes]],
-                _ if plain_deep_grey && pixel[0] == 0 => [pixel[1]; 3],
-                _ if plain_deep_grey => [255; 3],
-                _ => [pixel[0]; 3],
-            });
+    let value_type = match (depth, version) {
+        (BitDepth::Sixteen, RulesVersion::V1) => {
+            narrow(&mut raw, stored_color);
+            ValueType::U8
         }
+        (BitDepth::Sixteen, _) => {
+            raw.chunks_exact_mut(2).for_each(<[u8]>::reverse);
+            ValueType::U16
+        }
+        _ => ValueType::U8,
+    };
+    let format = PixelFormat::plain(value_type, color.samples());
+    Ok(Stored {
+        raster: Raster { bytes: raw, format },
+        orientation,
+        has_more_pages: reader
+            .info()
+            .animation_control
+            .is_some_and(|all| all.num_frames > 1),
+        _turn: turn,
+    })
+}
+
+/// Makes bytes of 16-bit values as Pillow's `convert("RGB")` does: it clips plain grey, and else takes the high byte.
+fn narrow(raw: &mut Vec<u8>, stored: ColorType) {
+    let n_values = raw.len() / 2;
+    for at in 0..n_values {
+        raw[at] = match (stored, raw[2 * at]) {
+            (ColorType::Grayscale, 0) => raw[2 * at + 1],
+            (ColorType::Grayscale, _) => 255,
+            (_, high) => high,
+        };
     }
-    Ok(())
+    raw.truncate(n_values);
+}
+
+/// Returns the content of the first chunk of that name. It may follow the picture data.
+fn chunk(file: &[u8], name: [u8; 4]) -> Option<&[u8]> {
+    let mut rest = file.get(8..)?;
+    while !rest.starts_with(&END) {
+        let (length, after) = rest.split_first_chunk()?;
+        let length = u32::from_be_bytes(*length) as usize;
+        if let Some(content) = after.strip_prefix(&name) {
+            return content.get(..length);
+        }
+        rest = after.get(length + 8..)?;
+    }
+    None
 }
 
 /// Completes the closing chunk if it is missing or cut off.

@@ -3,6 +3,7 @@
 #![expect(clippy::print_stdout, reason = "a test prints what it measured")]
 
 mod formats;
+mod references;
 mod wild;
 
 use std::path::Path;
@@ -10,7 +11,7 @@ use std::path::Path;
 use ::png::{BitDepth, ColorType};
 
 use super::*;
-use crate::fixtures::{gradient, png, shared};
+use crate::fixtures::{gradient, hostile_images, png};
 
 fn files(folder: &Path, extension: &str) -> Vec<std::path::PathBuf> {
     let mut files: Vec<_> = std::fs::read_dir(folder)
@@ -22,12 +23,9 @@ fn files(folder: &Path, extension: &str) -> Vec<std::path::PathBuf> {
     files
 }
 
-#[test]
-fn jpegs_are_what_pillow_decodes() {
-    let Some(folder) = shared("fixtures/decode") else {
-        return;
-    };
-    let pictures = files(&folder, "jpg");
+/// Compares each JPEG with the PNG beside it, which holds what Pillow decodes.
+fn compare_photographs(folder: &Path) {
+    let pictures = files(folder, "jpg");
     assert!(!pictures.is_empty());
     let mut worst_mean = 0f64;
     for path in pictures {
@@ -57,10 +55,10 @@ fn jpegs_are_what_pillow_decodes() {
 
 #[test]
 fn hostile_files_decode_or_are_errors() {
-    let Some(folder) = shared("fixtures/hostile_images") else {
+    let Some(folder) = hostile_images() else {
         return;
     };
-    for path in files(&folder, "JPEG") {
+    for path in files(folder.path(), "JPEG") {
         let name = path.file_stem().unwrap().to_str().unwrap();
         let result = decode(&std::fs::read(&path).unwrap());
         match &result {
@@ -79,6 +77,10 @@ fn hostile_files_decode_or_are_errors() {
     }
 }
 
+fn first_rules() -> Decoder {
+    Decoder::new(DecodeRules::new(&ImageRules::FIRST, ValueRanges::default()))
+}
+
 fn jpeg(size: (u16, u16), write: impl FnOnce(&mut jpeg_encoder::Encoder<&mut Vec<u8>>)) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut encoder = jpeg_encoder::Encoder::new(&mut bytes, 90);
@@ -91,7 +93,7 @@ fn jpeg(size: (u16, u16), write: impl FnOnce(&mut jpeg_encoder::Encoder<&mut Vec
 }
 
 #[test]
-fn any_png_becomes_rgb_as_pillow_converts_it() {
+fn first_rules_convert_any_png_as_pillow_does() {
     use BitDepth::{Eight, Four, One, Sixteen, Two};
     use ColorType::{Grayscale, GrayscaleAlpha, Indexed, Rgb, Rgba};
     // Two pixels each. The palette of `png` is (1, 2, 3), (4, 5, 6), … with a transparent first entry.
@@ -126,7 +128,7 @@ fn any_png_becomes_rgb_as_pillow_converts_it() {
         (Rgba, Eight, &[1, 2, 3, 0, 4, 5, 6, 255], [1, 2, 3, 4, 5, 6]),
     ];
     for (color, depth, data, expected) in cases {
-        let image = decode(&png((2, 1), color, depth, data)).unwrap();
+        let image = first_rules().picture(&png((2, 1), color, depth, data)).unwrap();
         assert_eq!(image.pixels, expected, "{color:?} {depth:?}");
     }
 }

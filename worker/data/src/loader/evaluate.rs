@@ -9,6 +9,7 @@ use super::LoadError;
 use super::files::{DecodeScratch, FileReader};
 use crate::augment::{Canvas, Normalization, center_view};
 use crate::check::DamagedFile;
+use crate::decode::DecodeRules;
 use crate::index::Index;
 use crate::parallel::{catch_panic, try_map};
 
@@ -24,6 +25,7 @@ pub struct CenterViews {
 /// How evaluations see images.
 #[derive(Clone, Copy, Debug)]
 pub struct CenterCrop {
+    pub decoding: DecodeRules,
     pub pixels: u32,
     pub normalization: Normalization,
     /// Number of threads that decode; 0 counts as 1.
@@ -33,6 +35,7 @@ pub struct CenterCrop {
 impl CenterCrop {
     pub fn of(recipe: &Recipe) -> Self {
         Self {
+            decoding: DecodeRules::of(recipe),
             pixels: recipe.training.pixels,
             normalization: Normalization::of(&recipe.augment),
             threads: recipe.run.loader_threads,
@@ -47,7 +50,7 @@ pub fn center_views(index: &Index, samples: Range<u64>, crop: CenterCrop) -> Res
     let mut views = vec![0.0; samples.clone().count() * size];
     let places = samples.map(Sample).zip(views.chunks_exact_mut(size));
     let canvas = || Canvas::new(crop.pixels, crop.normalization);
-    let memory = || (DecodeScratch::default(), canvas());
+    let memory = || (DecodeScratch::new(crop.decoding), canvas());
     let load = |(scratch, canvas): &mut (DecodeScratch, Canvas), (sample, out)| {
         if let Err(error) = reader.decode(index, sample, scratch)? {
             let (path, reason) = (index.entry(sample).path(), error_chain(&error));

@@ -15,7 +15,7 @@ use super::pending_batch::ImageClaim;
 use super::read_watchdog::ReadWatchdog;
 use super::stages::{StageTimes, timed};
 use super::{LoadError, Replacement};
-use crate::decode::{DecodeError, Decoder, Image};
+use crate::decode::{DecodeError, DecodeRules, Decoder, Image};
 use crate::index::{ChangedSize, Index};
 
 /// Number of damaged files in a row after which the data folder counts as damaged.
@@ -42,6 +42,15 @@ pub(super) struct DecodeScratch {
     /// The image in a batch; `None` in an evaluation.
     pub(super) claim: Option<ImageClaim>,
     pub(super) watchdog: ReadWatchdog,
+}
+
+impl DecodeScratch {
+    pub(super) fn new(rules: DecodeRules) -> Self {
+        Self {
+            decoder: Decoder::new(rules),
+            ..Self::default()
+        }
+    }
 }
 
 impl FileReader {

@@ -27,6 +27,7 @@ fn settings(index: Index) -> LoaderSettings {
             batch_per_rank: 3,
         },
         index: Arc::new(index),
+        decoding: DecodeRules::default(),
         augment: Augment::published(),
         ranks: vec![Rank(1), Rank(2)],
         pixels: PIXELS,
@@ -139,7 +140,10 @@ fn a_damaged_file_is_replaced_and_its_augmentation_kept() {
         .find(|replaced| replaced.sample == damaged)
         .unwrap();
     assert_eq!((replacement.by, &replacement.path), (by, &path));
-    assert_eq!(replacement.reason, "the content is not JPEG, PNG, WebP or BMP");
+    assert_eq!(
+        replacement.reason,
+        "the content is not JPEG, PNG, WebP, BMP, TIFF, GIF or PNM"
+    );
 
     let bytes = std::fs::read(index.locate(by)).unwrap();
     let image = crate::decode(&bytes).unwrap();
@@ -289,6 +293,7 @@ fn another_data_set_is_refused() {
 fn evaluation_takes_every_image_once_and_names_damaged_ones() {
     let (_dir, index) = data_set(20);
     let crop = |threads| CenterCrop {
+        decoding: DecodeRules::default(),
         pixels: PIXELS,
         normalization: Normalization::default(),
         threads,

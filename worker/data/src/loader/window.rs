@@ -135,7 +135,8 @@ impl Window {
             self.work.notify_one();
         }
         for _ in state.threads.len()..self.n_threads() + state.n_slow().min(MAX_SUBSTITUTES) {
-            let (window, scratch) = (Arc::clone(self), DecodeScratch::default());
+            let window = Arc::clone(self);
+            let scratch = DecodeScratch::new(self.settings.decoding);
             let watchdog = scratch.watchdog.clone();
             // A panic ends the window, so that the owner gets an error instead of waiting.
             let life = move || {

@@ -49,6 +49,8 @@ fn change(bytes: &mut Vec<u8>, other: &[u8], stream: &mut RandomStream) {
             let end = (at + 1 + below(stream, 16)).min(bytes.len());
             bytes.drain(at..end);
         }
+        6 | 7 if bytes.starts_with(b"II*\0") => change_a_tag(bytes, stream),
+        7 if bytes.starts_with(b"GIF8") => change_a_side_of_a_gif(bytes, stream),
         6 => change_a_length(bytes, stream),
         _ => lie_about_the_size(bytes, stream),
     }
@@ -104,6 +106,28 @@ fn lie_about_the_size(bytes: &mut [u8], stream: &mut RandomStream) {
                 field.copy_from_slice(&side.to_be_bytes());
             }
         }
+    }
+}
+
+/// Changes the count or the value of a tag of a little-endian TIFF: a size, an offset, or the code of a format.
+fn change_a_tag(bytes: &mut [u8], stream: &mut RandomStream) {
+    let is_entry = |at: &usize| matches!(bytes[*at..], [_, 1, 3 | 4, 0, 1..=9, 0, 0, 0, _, _, _, _, ..]);
+    let entries: Vec<usize> = (0..bytes.len()).filter(is_entry).collect();
+    if entries.is_empty() {
+        return;
+    }
+    let at = entries[below(stream, entries.len())] + [4, 8, 8, 8][below(stream, 4)];
+    let values = [SIDES[below(stream, SIDES.len())], below(stream, 17) as u32];
+    bytes[at..at + 4].copy_from_slice(&values[below(stream, 2)].to_le_bytes());
+}
+
+/// Changes the width or height of the screen or of the first frame.
+fn change_a_side_of_a_gif(bytes: &mut [u8], stream: &mut RandomStream) {
+    let frame = bytes.windows(5).position(|start| start == b",\0\0\0\0");
+    let sizes = [6, frame.map_or(6, |at| at + 5)];
+    let at = sizes[below(stream, 2)] + 2 * below(stream, 2);
+    if let Some(field) = bytes.get_mut(at..at + 2) {
+        field.copy_from_slice(&(SIDES[below(stream, SIDES.len())] as u16).to_le_bytes());
     }
 }
 

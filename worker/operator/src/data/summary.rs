@@ -6,11 +6,13 @@ use std::path::Path;
 use indicatif::{HumanBytes, HumanCount};
 use itertools::Itertools;
 use m2t_data::arrange::Arranged;
-use m2t_data::check::{DatasetReport, REPLACED_LIMIT};
+use m2t_data::check::{ColorStatistics, DatasetReport, REPLACED_LIMIT};
 use m2t_data::decode::ImageKind;
 
 /// Number of names shown of a long list.
 const MAX_NAMES: usize = 5;
+/// Smallest standard deviation of a channel that is advised: two and a half levels.
+const MIN_STD: f64 = 0.01;
 
 /// Writes the report of a check: every damaged file with its reason, and what a run would do about them.
 pub(super) fn write(report: &DatasetReport, dir: &Path, out: &mut impl Write) -> io::Result<()> {
@@ -35,12 +37,16 @@ fn rows(report: &DatasetReport) -> Vec<(&'static str, String)> {
         rows.push(("pixels", format!("smallest {min}, median {mid}, largest {max}")));
     }
     if let Some(colors) = report.colors {
-        let [mean, std] = [colors.mean, colors.std].map(|values| values.into_iter().format(","));
-        let options = format!("--set augment.mean=[{mean:.3}] --set augment.std=[{std:.3}]");
-        rows.push(("colours", options));
+        rows.push(("colours", normalization(colors)));
     }
     let kind = |(kind, n): (&ImageKind, &u64)| format!("{} {}", name(*kind), HumanCount(*n));
     rows.push(("kinds", report.kinds.iter().map(kind).join(", ")));
+    let notes = report.findings.notes(report.ranges);
+    rows.extend(notes.into_iter().map(|note| ("decoding", note)));
+    let warnings = report
+        .findings
+        .warnings("--range here, and images.integer_range or images.float_range in a run");
+    rows.extend(warnings.into_iter().map(|warning| ("warning", warning)));
     if let Some(found) = report.imagenet {
         let fate = match found.complete.abs_diff(n_samples) {
             0 => "complete".to_owned(),
@@ -70,10 +76,25 @@ fn rows(report: &DatasetReport) -> Vec<(&'static str, String)> {
     rows
 }
 
+/// Returns the options that normalise these colours, unless a channel hardly varies: its noise would be all that is left.
+fn normalization(colors: ColorStatistics) -> String {
+    let [mean, std] = [colors.mean, colors.std].map(|values| values.into_iter().format(","));
+    if colors.std.iter().any(|std| *std < MIN_STD) {
+        return format!(
+            "mean [{mean:.3}], but a channel hardly varies; keep augment.mean and augment.std as they are"
+        );
+    }
+    format!("--set augment.mean=[{mean:.3}] --set augment.std=[{std:.3}]")
+}
+
 fn verdict(report: &DatasetReport) -> String {
     let [n, all] = [report.damaged.len() as u64, report.n_samples].map(HumanCount);
     if report.damaged.is_empty() {
+        let n_flat = report.findings.one_color.n;
         return match HumanCount((report.ignored.len() + report.broken_links.len()) as u64) {
+            HumanCount(0) if n_flat > 0 => {
+                format!("every image decodes, but {n_flat} of {all} are of one colour")
+            }
             HumanCount(0) => "every image decodes".to_owned(),
             unused => format!("all {all} images decode, but m2t does not use {unused} other files"),
         };
@@ -95,6 +116,9 @@ pub(super) fn write_arranged(done: &Arranged, to: &Path, out: &mut impl Write) -
     let [classes, new, there] = [done.n_classes as u64, done.n_new, done.n_there].map(HumanCount);
     let counts = format!("{classes} classes, {new} images arranged, {there} already present");
     writeln!(out, "{}: {counts}", to.display())?;
+    for note in &done.notes {
+        writeln!(out, "note: {note}")?;
+    }
     if let Some(names) = count_and_names(&done.unlabelled) {
         writeln!(out, "without a label, not arranged: {names}")?;
     }
@@ -120,5 +144,8 @@ fn name(kind: ImageKind) -> &'static str {
         ImageKind::Png => "PNG",
         ImageKind::Webp => "WebP",
         ImageKind::Bmp => "BMP",
+        ImageKind::Tiff => "TIFF",
+        ImageKind::Gif => "GIF",
+        ImageKind::Pnm => "PNM",
     }
 }

@@ -63,7 +63,7 @@ fn a_check_tells_what_is_there_and_ends_by_what_it_found() {
     let damaged = damaged.to_str().unwrap();
     let (code, said) = call(&["check", &train]);
     assert!(is(code, 1), "{said}");
-    let line = format!("damaged      {damaged}: the content is not JPEG, PNG, WebP or BMP\n");
+    let line = format!("damaged      {damaged}: the content is not JPEG, PNG, WebP, BMP, TIFF, GIF or PNM\n");
     assert!(
         said.contains(&line) && said.contains("run.replaced_limit"),
         "{said}"

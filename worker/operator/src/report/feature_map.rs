@@ -8,7 +8,8 @@ use std::process::Stdio;
 use anyhow::{Context, bail};
 use m2t_common::sampler::Sample;
 use m2t_common::{UsageError, refuse, usage};
-use m2t_data::{Cache, Index, decode};
+use m2t_data::decode::DecodeRules;
+use m2t_data::{Cache, Decoder, Index, survey};
 use serde_json::{Value, json};
 
 use super::features::FeatureTable;
@@ -43,7 +44,7 @@ pub(super) fn view(run: &RunReport, options: &ReportOptions) -> anyhow::Result<O
         (None, Some(data)) => computed(&run.folder, data)?,
         (None, None) => return Ok(None),
     };
-    let examples = data.map_or(Ok(Vec::new()), |data| examples(&features, data))?;
+    let examples = data.map_or(Ok(Vec::new()), |data| examples(&features, data, &run.folder))?;
     let images = features.spread(MAX_DOTS);
     let plane = pca::plane(&features, &images);
     Ok(Some(FeatureView {
@@ -79,9 +80,10 @@ fn computed(folder: &Path, data: &Path) -> anyhow::Result<FeatureTable> {
 }
 
 /// Returns rows of photographs: an image, then its neighbours, the nearest first.
-fn examples(features: &FeatureTable, data: &Path) -> anyhow::Result<Vec<Value>> {
+fn examples(features: &FeatureTable, data: &Path, run: &Path) -> anyhow::Result<Vec<Value>> {
     let index = images(features, &open(data)?)?;
-    let picture = |image| address(&index, image).map_err(|error| format!("{error:#}"));
+    let rules = decode_rules(run, &index)?;
+    let picture = |image| address(&index, rules, image).map_err(|error| format!("{error:#}"));
     let photo = |image| json!({ "label": features.class(image), "image": picture(image) });
     let row = |query| [query].into_iter().chain(features.neighbours(query, NEIGHBOURS));
     let queries = features.spread(QUERIES).into_iter();
@@ -92,10 +94,20 @@ fn open(data: &Path) -> Result<Index, UsageError> {
     Index::open(data, &Cache::usual()).map_err(|error| usage!("{error}"))
 }
 
-fn address(index: &Index, image: usize) -> anyhow::Result<String> {
+/// Returns the rules by which `m2t features` decodes `index` for the run.
+fn decode_rules(run: &Path, index: &Index) -> anyhow::Result<DecodeRules> {
+    let recipe = m2t_run_files::checkpoint_recipe(run);
+    let (images, known) = recipe
+        .map(|run| (run.images.corrected(), run.measured))
+        .unwrap_or_default();
+    let measured = survey::measure_ranges(index, &images)?;
+    Ok(DecodeRules::new(&images, known.or(measured)))
+}
+
+fn address(index: &Index, rules: DecodeRules, image: usize) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     index.read_file(Sample(image as u64), &mut bytes)?;
-    thumbnail::address(&decode(&bytes)?)
+    thumbnail::address(&Decoder::new(rules).picture(&bytes)?)
 }
 
 /// Returns the images that the rows of the features belong to. Images that cannot be decoded have no row.

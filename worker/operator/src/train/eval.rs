@@ -228,11 +228,14 @@ impl EvalOptions {
             format!("pixels={}", recipe.training.pixels),
             format!("augment.mean={:?}", recipe.augment.mean),
             format!("augment.std={:?}", recipe.augment.std),
+            format!("images.background={:?}", recipe.images.background),
             format!("linear.side={:?}", value_name(&self.side)),
             format!("linear.digest={:?}", encoder.manifest.state_digest),
             format!("linear.classes={}", index.n_class_folders()),
             format!("run.encoder={}", quoted(&encoder.folder)?),
         ];
+        let ranges = recipe.value_ranges().by_key();
+        sets.extend(ranges.map(|(key, range)| format!("images.{key}={range}")));
         if let Some(val) = &self.val {
             sets.push(format!("run.evaluate_on={}", quoted(&absolute(val)?)?));
         }

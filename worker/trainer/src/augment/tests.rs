@@ -24,6 +24,11 @@ fn picture(number: u32) -> Image {
 fn views(change: impl Fn(&mut ViewParameters)) -> (Vec<f32>, Vec<u8>, Vec<ViewParameters>) {
     let mut canvas = Canvas::new(SIDE, Normalization::default());
     let (mut whole, mut crops, mut drawn) = (Vec::new(), Vec::new(), Vec::new());
+    let augment = Augment {
+        vertical_flip_p: 0.5,
+        quarter_turn_p: 1.0,
+        ..Augment::published()
+    };
     for sample in 0..N {
         let image = picture(sample as u32);
         let key = ViewKey {
@@ -32,7 +37,7 @@ fn views(change: impl Fn(&mut ViewParameters)) -> (Vec<f32>, Vec<u8>, Vec<ViewPa
             sample: Sample(sample),
             view: (sample % 2) as usize,
         };
-        let mut view = ViewParameters::draw(&Augment::published(), (image.width, image.height), key);
+        let mut view = ViewParameters::draw(&augment, (image.width, image.height), key);
         change(&mut view);
         let mut out = vec![0.0; 3 * (SIDE as usize).pow(2)];
         view.apply(&image, &mut canvas, &mut out);

@@ -59,6 +59,7 @@ fn stage() -> (TempDir, State) {
 
 fn question(folder: &TempDir, to: &str, side: ExportEncoder) -> FeaturesOptions {
     FeaturesOptions {
+        range: RangeOption::default(),
         run: folder.path().join("run"),
         data: vec![folder.path().join("photographs/train")],
         to: folder.path().join(to),

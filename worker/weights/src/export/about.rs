@@ -38,8 +38,13 @@ pub(super) fn metadata(manifest: &Manifest, export: &Export) -> BTreeMap<&'stati
         ("pixels", recipe.training.pixels.to_string()),
         ("mean", format!("{:?}", recipe.augment.mean)),
         ("std", format!("{:?}", recipe.augment.std)),
+        ("background", format!("{:?}", recipe.images.background)),
     ];
-    common.into_iter().chain(of).collect()
+    let ranges = recipe
+        .value_ranges()
+        .by_key()
+        .map(|(key, range)| (key, range.to_string()));
+    common.into_iter().chain(ranges).chain(of).collect()
 }
 
 /// Returns the reason, if no class of the library can load the file as it is.

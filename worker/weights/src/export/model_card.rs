@@ -73,6 +73,7 @@ pub(super) fn write(export: &Export, format: ExportFormat, manifest: &Manifest, 
     let note = super::misfit_of(export, manifest).map_or_else(String::new, |why| format!("\nNote: {why}.\n"));
     let Augment { mean, std, .. } = manifest.recipe.augment;
     let pixels = manifest.recipe.training.pixels;
+    let options = image_options(&manifest.recipe);
     let recipe = serde_json::to_string_pretty(&manifest.recipe).expect("a recipe is plain data");
     format!(
         "{BEGINNING}\n# {file}\n\nThis is {what}, {made}.\n\n\
@@ -80,9 +81,20 @@ pub(super) fn write(export: &Export, format: ExportFormat, manifest: &Manifest, 
          ## Results\n\n{results}\n\
          ## How to load it\n\n{loading}{note}\n\
          The network expects RGB images between 0 and 1, minus the mean {mean:?}, divided by the standard deviation \
-         {std:?}, at {pixels} × {pixels} pixels.\n\n\
+         {std:?}, at {pixels} × {pixels} pixels. In Python, `m2t.load_image(path{options})` reads a file as m2t \
+         does.\n\n\
          ## Recipe\n\n```json\n{recipe}\n```\n"
     )
+}
+
+/// Returns the arguments of `m2t.load_image` that differ from its defaults, each after a comma.
+fn image_options(recipe: &m2t_common::Recipe) -> String {
+    let ranges = recipe.value_ranges().by_key();
+    let mut options: String = ranges.map(|(key, range)| format!(", {key}={range}")).collect();
+    if recipe.images.background != [1.0; 3] {
+        options += &format!(", background={:?}", recipe.images.background);
+    }
+    options
 }
 
 fn began(from: &ImportRecord) -> String {

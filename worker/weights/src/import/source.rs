@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::rc::Rc;
 
-use m2t_common::recipe::Recipe;
+use m2t_common::recipe::{Recipe, ValueRanges};
 use m2t_common::{Step, some_of};
 use safetensors::SafeTensors;
 use safetensors::tensor::Metadata;
@@ -73,6 +73,8 @@ pub(super) struct ImportSource {
     /// Epoch after which the file was saved.
     pub(super) epoch: Option<i64>,
     pub(super) exported_run: Option<ExportedRun>,
+    /// Black and white of the images that the weights have learnt from, if m2t exported them.
+    pub(super) ranges: ValueRanges,
     /// Digest of the file.
     pub(super) blake3: String,
 }
@@ -96,6 +98,11 @@ impl ImportSource {
                 }
                 Err(source) => return Err(ImportError::Pth { file: file(), source }),
             },
+        };
+        let range = |key: &str| serde_json::from_str(about.as_ref()?.get(key)?).ok();
+        source.ranges = ValueRanges {
+            integer: range("integer_range"),
+            float: range("float_range"),
         };
         if let Some(prefix) = &import.prefix {
             if !source.has(prefix) {

@@ -8,9 +8,9 @@ use std::path::Path;
 use serde::Deserialize;
 
 use super::super::*;
-use crate::fixtures::shared;
+use crate::fixtures::{references, shared};
 
-/// A picture of `fixtures/augment`, made from another by one operation.
+/// A picture that was made from another by one operation.
 #[derive(Deserialize)]
 struct Case {
     file: String,
@@ -31,6 +31,8 @@ enum Operation {
     Grayscale,
     Solarize { threshold: u8 },
     HorizontalFlip,
+    VerticalFlip,
+    Turn { quarters: u8 },
     Chain(Chain),
 }
 
@@ -127,6 +129,8 @@ impl Operation {
             Self::Grayscale => canvas.grayscale(),
             Self::Solarize { threshold } => canvas.solarize(threshold),
             Self::HorizontalFlip => canvas.flip(),
+            Self::VerticalFlip => canvas.flip_vertically(),
+            Self::Turn { quarters } => canvas.turn(quarters),
             Self::Chain(chain) => ViewParameters::from(chain).render(image, canvas),
         }
     }
@@ -142,6 +146,8 @@ impl Operation {
             Self::Grayscale => "grayscale",
             Self::Solarize { .. } => "solarize",
             Self::HorizontalFlip => "horizontal_flip",
+            Self::VerticalFlip => "vertical_flip",
+            Self::Turn { .. } => "turn",
             Self::Chain(_) => "chain",
         }
     }
@@ -162,16 +168,22 @@ fn load(folder: &Path, name: &str) -> Image {
 
 #[test]
 fn operations_are_pillows() {
-    let Some(folder) = shared("fixtures/augment") else {
-        return;
-    };
+    if let Some(folder) = references("augment.py") {
+        compare(folder.path());
+    }
+    if let Some(photographs) = shared("fixtures/augment") {
+        compare(&photographs);
+    }
+}
+
+fn compare(folder: &Path) {
     let index = std::fs::read(folder.join("index.json")).unwrap();
     let cases: Vec<Case> = serde_json::from_slice(&index).unwrap();
     assert!(!cases.is_empty());
     let mut worst: BTreeMap<&str, Worst> = BTreeMap::new();
     let mut failed = Vec::new();
     for case in cases {
-        let (from, expected) = (load(&folder, &case.from), load(&folder, &case.file));
+        let (from, expected) = (load(folder, &case.from), load(folder, &case.file));
         let mut canvas = Canvas::new(expected.width, Normalization::default());
         let name = case.operation.name();
         case.operation.perform(&from, &mut canvas);

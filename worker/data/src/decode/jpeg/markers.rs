@@ -5,13 +5,16 @@ use std::ops::Range;
 use arrayvec::ArrayVec;
 
 use super::super::DecodeError;
+use super::super::orientation::Orientation;
 
 #[derive(Debug, Default)]
-pub(crate) struct Markers {
+pub(super) struct Markers {
     pub(super) frame: Option<Frame>,
     pub(super) jfif: bool,
     /// Colour transform of the Adobe segment.
     pub(super) adobe: Option<u8>,
+    /// That of the first EXIF segment.
+    pub(super) orientation: Option<Orientation>,
     pub(super) n_scans: u32,
     has_huffman_tables: bool,
     /// Each table and frame header before the first scan, without the leading 0xFF.
@@ -21,7 +24,7 @@ pub(crate) struct Markers {
 }
 
 #[derive(Debug)]
-pub(crate) struct Frame {
+pub(super) struct Frame {
     pub(super) width: u32,
     pub(super) height: u32,
     /// At most five are read, because more than four are not supported.
@@ -102,6 +105,10 @@ impl Markers {
     fn take(&mut self, code: u8, body: &[u8], segment: Range<usize>) -> Result<(), DecodeError> {
         match (code, body) {
             (0xE0, [b'J', b'F', b'I', b'F', 0, ..]) => self.jfif = true,
+            (0xE1, [b'E', b'x', b'i', b'f', 0, _, block @ ..]) => {
+                self.orientation
+                    .get_or_insert_with(|| Orientation::of_exif(block));
+            }
             (0xEE, _) if body.starts_with(b"Adobe") && body.len() > 11 => self.adobe = Some(body[11]),
             (0xC0..=0xC2, [8, h1, h0, w1, w0, _, components @ ..]) => {
                 self.frame.get_or_insert_with(|| Frame {

@@ -31,7 +31,11 @@ fn webp_and_bmp_are_what_pillow_decodes() {
         for (pixels, colors) in [(&rgb, ExtendedColorType::Rgb8), (&rgba, ExtendedColorType::Rgba8)] {
             let mut file = Vec::new();
             write_buffer_with_format(&mut Cursor::new(&mut file), pixels, 7, 5, colors, format).unwrap();
-            assert_eq!(decode(&file).unwrap().pixels, rgb, "{format:?} {colors:?}");
+            assert_eq!(
+                super::first_rules().picture(&file).unwrap().pixels,
+                rgb,
+                "{format:?} {colors:?}"
+            );
             assert!(decode(&file[..file.len() / 2]).is_err());
         }
     }

@@ -220,7 +220,7 @@ fn unfinished_and_unsupported_files_are_refused_by_kind() {
     }
     let deep = decode(&changed(frame + 4, 12)).unwrap_err();
     assert!(matches!(deep, DecodeError::Unsupported("12-bit JPEGs")), "{deep}");
-    for other in [&b"GIF89a\x01\0\x01\0"[..], b"II*\0", b"RIFF\0\0\0\0WAVE"] {
+    for other in [&b"%PDF-1.7"[..], b"P1ease", b"RIFF\0\0\0\0WAVE"] {
         assert!(matches!(decode(other), Err(DecodeError::Unrecognised)));
     }
 }

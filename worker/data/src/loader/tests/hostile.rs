@@ -8,15 +8,16 @@ use m2t_common::sampler::{DistributedSampler, Sample};
 use m2t_common::{Rank, Step};
 
 use super::settings;
-use crate::fixtures::shared;
+use crate::fixtures::hostile_images;
 use crate::index::Index;
 use crate::loader::{Loader, LoaderSettings, Views};
 
 #[test]
 fn hostile_pictures_are_replaced_and_told_once_for_each_place() {
-    let Some(folder) = shared("fixtures/hostile_images") else {
+    let Some(written) = hostile_images() else {
         return;
     };
+    let folder = written.path();
     let fates = fs::read_to_string(folder.join("expected.json")).unwrap();
     let fates: BTreeMap<String, String> = serde_json::from_str(&fates).unwrap();
     let dir = tempfile::tempdir().unwrap();

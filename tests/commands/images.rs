@@ -1,0 +1,91 @@
+//! Images that are not plain JPEGs, through real training, evaluation, export and the Python module.
+
+use std::path::Path;
+
+use testbed::python;
+
+use crate::fixture::CommandFixture;
+
+const TRAIN: &str = "m2t train -f tiny.toml --listen 127.0.0.1:0 --set steps=3 --set world=2";
+
+/// Runs a command line that must succeed, and returns all that it says.
+fn run(fixture: &CommandFixture, line: &str) -> String {
+    let output = fixture.command(line).output().unwrap();
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "{line}\n{said}");
+    said
+}
+
+/// Runs a command of `clients/images.py` in the fixture's folder, with the programs in its PATH.
+fn client(fixture: &CommandFixture, command: &str) -> Option<()> {
+    let mut client = python(&Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/images.py"))?;
+    let programs = fixture.command("m2t");
+    client.envs(
+        programs
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
+    let output = client
+        .arg(command)
+        .current_dir(fixture.folder.path())
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Some(())
+}
+
+#[test]
+fn turned_12_bit_scans_train_and_evaluate_as_their_upright_8_bit_copies() {
+    let fixture = CommandFixture::new();
+    if client(&fixture, "write").is_none() {
+        return;
+    }
+    let train = |name: &str, options: &str| {
+        let said = run(&fixture, &format!("{TRAIN} --experiment-name {name} {options}"));
+        (
+            run(&fixture, &format!("m2t checkpoint digest outputs/{name}")),
+            said,
+        )
+    };
+    let on_device =
+        "--set augment_on=device --set augment.vertical_flip_p=0.5 --set augment.quarter_turn_p=1";
+    let (of_bytes, _) = train("bytes", &format!("-d cpu:1 --data bytes {on_device}"));
+    let (of_scans, said) = train("scans", &format!("-d cpu:2 --data scans {on_device}"));
+    assert_eq!(of_scans, of_bytes);
+    assert!(said.contains("images.integer_range = [0, 4095]"), "{said}");
+    assert!(
+        said.contains("1 of 32 images, such as b/31.tif: all of one colour"),
+        "{said}"
+    );
+
+    // The dark scans use 10 bits. They must stay dark, unless the range is measured anew.
+    let features = |options: &str| {
+        run(
+            &fixture,
+            &format!("m2t features outputs/scans --to features.npy {options}"),
+        );
+        std::fs::read(fixture.path("features.npy")).unwrap()
+    };
+    let of_dark_bytes = features("--data dark_bytes");
+    assert!(features("--data dark_scans") == of_dark_bytes);
+    assert!(features("--data dark_scans --range auto") != of_dark_bytes);
+
+    run(&fixture, "m2t export outputs/scans --to encoder.safetensors");
+    let card = std::fs::read_to_string(fixture.path("encoder.md")).unwrap();
+    assert!(
+        card.contains("m2t.load_image(path, integer_range=[0, 4095])"),
+        "{card}"
+    );
+    fixture.write("m2t.py", include_str!("../../deploy/release/m2t/__init__.py"));
+    client(&fixture, "compare");
+
+    let said = run(&fixture, "m2t data check blank");
+    assert!(
+        said.contains("2 of 2 are of one colour") && !said.contains("std=["),
+        "{said}"
+    );
+}

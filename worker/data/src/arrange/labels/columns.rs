@@ -1,0 +1,297 @@
+//! Finds in a table the header, the rows with labels, and the columns of images and classes.
+
+use std::collections::HashSet;
+
+use itertools::Itertools;
+
+use super::TableOptions;
+use super::images::{ImageNames, Match, is_image};
+use super::table::{Row, Table};
+
+/// Headers, in lower case and without anything but letters and digits.
+const OF_IMAGES: [&str; 14] = [
+    "imageid",
+    "image",
+    "imagename",
+    "imagepath",
+    "img",
+    "filename",
+    "filenames",
+    "filepath",
+    "file",
+    "fname",
+    "path",
+    "photo",
+    "name",
+    "id",
+];
+/// One of the first group wins over those of the second.
+const OF_CLASSES: [&[&str]; 2] = [
+    &["label", "labels", "class", "predictionstring"],
+    &[
+        "classname",
+        "labelname",
+        "category",
+        "classid",
+        "categoryid",
+        "target",
+        "species",
+        "breed",
+        "wnid",
+        "synset",
+    ],
+];
+/// Columns beyond these are not looked at.
+const MAX_COLUMNS: usize = 1024;
+/// A header lies within so many rows.
+const MAX_TITLE_ROWS: usize = 64;
+
+pub(super) struct Columns<'a> {
+    pub(super) image: usize,
+    pub(super) class: usize,
+    /// The rows with labels.
+    pub(super) rows: Vec<&'a Row<'a>>,
+    pub(super) notes: Vec<String>,
+}
+
+/// A table, divided at its header.
+struct Body<'a> {
+    header: Option<&'a Row<'a>>,
+    rows: Vec<&'a Row<'a>>,
+    n_columns: usize,
+    /// The row that messages about the whole table quote.
+    example: &'a Row<'a>,
+}
+
+impl<'a> Columns<'a> {
+    /// The table must have a row.
+    pub(super) fn find(
+        table: &'a Table<'a>,
+        names: &ImageNames<'_>,
+        options: &TableOptions,
+    ) -> Result<Self, String> {
+        let mut body = Body::of(table, names, options);
+        let image = match &options.image_column {
+            Some(wanted) => body.named(wanted, "--image-column")?,
+            None => body.image_column(names)?,
+        };
+        let mut notes = Vec::from_iter(body.keep_labels(image, names));
+        let class = match &options.class_column {
+            Some(wanted) => body.named(wanted, "--class-column")?,
+            None => body.class_column(image)?,
+        };
+        if class == image {
+            return Err(body.ambiguous(
+                "needs one column for images and another for classes",
+                "--class-column",
+            ));
+        }
+        if let Some(header) = body.header
+            && let Some(long) = body
+                .rows
+                .iter()
+                .find(|row| row.fields.len() > header.fields.len())
+            && class + 1 >= header.fields.len()
+            && options.class_column.is_none()
+        {
+            let advice =
+                "put a class that contains the separator in quotes, or choose a column with --class-column";
+            return Err(long.refuse("has more cells than the header", advice));
+        }
+        if body.others(image).len() > 1 {
+            let [image, class] = [image, class].map(|column| body.title(column));
+            notes.push(format!(
+                "the images are those of column {image}, the classes those of column {class}"
+            ));
+        }
+        Ok(Self {
+            image,
+            class,
+            rows: body.rows,
+            notes,
+        })
+    }
+}
+
+impl<'a> Body<'a> {
+    /// The header is the last row with a known title before the first image. Title rows precede it.
+    fn of(table: &'a Table<'a>, names: &ImageNames<'_>, options: &TableOptions) -> Self {
+        let wanted = [&options.image_column, &options.class_column]
+            .into_iter()
+            .flatten();
+        let wanted: Vec<String> = wanted
+            .filter(|title| !is_number(title))
+            .map(|title| key(title))
+            .collect();
+        let is_title = |cell: &String| {
+            let key = key(cell);
+            let mut known = OF_IMAGES.iter().chain(OF_CLASSES.iter().copied().flatten());
+            known.any(|known| *known == key) || wanted.contains(&key)
+        };
+        let names_file =
+            |cell: &String| is_image(cell) || (!is_number(cell) && names.find(cell) != Match::None);
+        let above = table
+            .rows
+            .iter()
+            .take_while(|row| !row.fields.iter().any(names_file));
+        let is_header = |row: &Row<'_>| {
+            let is_label = row.fields.iter().any(|cell| names.find(cell) != Match::None);
+            row.n_cells() > 1 && !is_label && row.fields.iter().any(is_title)
+        };
+        let at = above.take(MAX_TITLE_ROWS).positions(is_header).last();
+        let rows: Vec<_> = table.rows[at.map_or(0, |at| at + 1)..].iter().collect();
+        let header = at.map(|at| &table.rows[at]);
+        let n_columns = table.rows.iter().map(|row| row.fields.len()).max().unwrap_or(0);
+        Self {
+            example: header.or(rows.first().copied()).expect("the table has a row"),
+            header,
+            rows,
+            n_columns: n_columns.min(MAX_COLUMNS),
+        }
+    }
+
+    fn named(&self, wanted: &str, option: &str) -> Result<usize, String> {
+        let by_title = self.titled(&[&key(wanted)]).first().copied();
+        let by_number = wanted
+            .parse::<usize>()
+            .ok()
+            .filter(|number| (1..=self.n_columns).contains(number));
+        let column = by_number.map(|number: usize| number - 1).or(by_title);
+        column.ok_or_else(|| self.ambiguous(&format!("has no column {wanted}"), option))
+    }
+
+    /// Whole file names count most, then a known header, then the number of images that a column names.
+    fn image_column(&self, names: &ImageNames<'_>) -> Result<usize, String> {
+        let titled = self.titled(&OF_IMAGES);
+        let merit = |column: usize| {
+            let cells: HashSet<&str> = self.rows.iter().map(|row| row.field(column)).collect();
+            let matches = cells.into_iter().map(|cell| names.find(cell)).collect_vec();
+            let n_exact = matches
+                .iter()
+                .filter(|found| matches!(found, Match::Exact(_)))
+                .count();
+            let n_any = matches.iter().filter(|found| **found != Match::None).count();
+            (n_exact, n_any > 0 && titled.contains(&column), n_any)
+        };
+        let merits: Vec<_> = (0..self.n_columns).map(merit).collect();
+        let best = merits.iter().max().copied().unwrap_or_default();
+        let columns = merits.iter().positions(|merit| *merit == best).collect_vec();
+        let (n_exact, is_titled, n_any) = best;
+        if n_any == 0 {
+            return Ok(titled.first().copied().unwrap_or(0));
+        }
+        // Numbers may be those of images, rows or classes. Without a header, only the first of two columns is clear.
+        let column = columns[0];
+        let is_first_of_two = column == 0 && self.n_columns == 2 && self.titled(OF_CLASSES[0]) != [0];
+        let has_names = self.rows.iter().any(|row| {
+            let cell = row.field(column);
+            !is_number(cell) && names.find(cell) != Match::None
+        });
+        let agrees = |other: &usize| {
+            let image = |row: &Row<'_>, column| names.find(row.field(column));
+            self.rows
+                .iter()
+                .all(|row| image(row, column) == image(row, *other))
+        };
+        if is_first_of_two || (columns.iter().all(agrees) && (n_exact > 0 || is_titled || has_names)) {
+            return Ok(column);
+        }
+        Err(self.ambiguous("does not say which column has the images", "--image-column"))
+    }
+
+    /// Drops titles, repeated headers, totals and comments: rows whose cell is not like the names of the images.
+    /// Returns a note if any but the header was dropped.
+    fn keep_labels(&mut self, image: usize, names: &ImageNames<'_>) -> Option<String> {
+        let has_digit = |cell: &str| cell.bytes().any(|byte| byte.is_ascii_digit());
+        let is_found = |row: &Row<'_>| names.find(row.field(image)) != Match::None;
+        let found = self
+            .rows
+            .iter()
+            .filter(|row| is_found(row))
+            .map(|row| row.field(image))
+            .collect_vec();
+        let need_extension = !found.is_empty() && found.iter().all(|cell| is_image(cell));
+        let need_digit = !found.is_empty() && found.iter().all(|cell| has_digit(cell));
+        let is_label = |row: &&Row<'_>| {
+            let cell = row.field(image);
+            let is_alike = !need_extension && (!need_digit || has_digit(cell)) && !cell.is_empty();
+            let is_header = self.header.is_some_and(|header| header.fields == row.fields);
+            is_found(row)
+                || (!is_header && !cell.starts_with('#') && row.n_cells() > 1 && (is_image(cell) || is_alike))
+        };
+        let n_above = self.rows.iter().take_while(|row| !is_label(row)).count();
+        let (labels, mut skipped): (Vec<_>, Vec<_>) = self.rows.iter().copied().partition(is_label);
+        if self.header.is_none() && n_above > 0 && skipped[n_above - 1].n_cells() > 1 {
+            // A header in other words than the known ones.
+            self.header = Some(skipped.remove(n_above - 1));
+        }
+        self.example = self.header.or(labels.first().copied()).unwrap_or(self.example);
+        self.rows = labels;
+        let (n, first) = (skipped.len(), skipped.first()?.cite());
+        Some(format!(
+            "lines that name no image are skipped: {n}, such as {first}"
+        ))
+    }
+
+    fn class_column(&self, image: usize) -> Result<usize, String> {
+        let mut groups = OF_CLASSES.iter().map(|titles| self.titled(titles));
+        let candidates = groups
+            .find(|columns| !columns.is_empty())
+            .unwrap_or_else(|| self.others(image));
+        let are_numbers = |column: &usize| self.rows.iter().all(|row| is_number(row.field(*column)));
+        match candidates[..] {
+            [] => Ok(image + 1),
+            [column] => Ok(column),
+            // Tiny-ImageNet's class and box.
+            [column, ref corners @ ..]
+                if corners.len() == 4 && !are_numbers(&column) && corners.iter().all(are_numbers) =>
+            {
+                Ok(column)
+            }
+            _ => Err(self.ambiguous("does not say which column has the classes", "--class-column")),
+        }
+    }
+
+    /// Returns the columns that may hold classes: not the images, not empty, and not the row numbers of pandas or R.
+    fn others(&self, image: usize) -> Vec<usize> {
+        let is_used = |column: &usize| self.rows.iter().any(|row| !row.field(*column).is_empty());
+        let is_index = |column: &usize| {
+            let title = self.header.map(|header| key(header.field(*column)));
+            *column < image && title.is_some_and(|title| matches!(&*title, "" | "unnamed0" | "index"))
+        };
+        let columns = (0..self.n_columns).filter(is_used);
+        columns
+            .filter(|column| *column != image && !is_index(column))
+            .collect()
+    }
+
+    fn titled(&self, titles: &[&str]) -> Vec<usize> {
+        let cells = self.header.iter().flat_map(|header| &header.fields);
+        cells.positions(|cell| titles.contains(&&*key(cell))).collect()
+    }
+
+    fn title(&self, column: usize) -> String {
+        match self.header.map(|header| header.field(column)) {
+            None | Some("") => (column + 1).to_string(),
+            Some(title) => format!("{} ({})", column + 1, title.escape_debug()),
+        }
+    }
+
+    fn ambiguous(&self, problem: &str, option: &str) -> String {
+        let advice = format!("give {option} a header, or a number from 1 to {}", self.n_columns);
+        self.example.refuse(problem, &advice)
+    }
+}
+
+/// Whether `cell` is the known header of a column of classes.
+pub(super) fn is_class_title(cell: &str) -> bool {
+    OF_CLASSES.iter().any(|titles| titles.contains(&&*key(cell)))
+}
+
+fn key(title: &str) -> String {
+    title.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "")
+}
+
+fn is_number(cell: &str) -> bool {
+    cell.starts_with(|c: char| c.is_ascii_digit()) && cell.parse::<f64>().is_ok()
+}

@@ -1,0 +1,210 @@
+//! A picture as its file stores it, and the one way from there to 8-bit RGB: scale, convert, blend.
+
+use m2t_common::recipe::ValueRange;
+
+use super::values::{Scale, ValueKind, ValueType};
+use super::{DecodeRules, Traits};
+
+/// Number of pixels that are converted at a time.
+const RUN: usize = 1024;
+/// Most pixels of a picture that [`Raster::extent`] looks at.
+const MAX_MEASURED: usize = 1 << 16;
+/// Programs mark missing data with the largest floats, such as −3.4e38. No measurement is this large.
+const LARGEST: f64 = 1e30;
+
+pub(super) struct Raster {
+    /// Pixel by pixel from the top left: the colours, alpha if there is one, and other channels.
+    pub(super) bytes: Vec<u8>,
+    pub(super) format: PixelFormat,
+}
+
+#[derive(Clone)]
+pub(super) struct PixelFormat {
+    pub(super) value_type: ValueType,
+    /// All that a value can be. It applies to alpha and inks, and to colours whose range is not known.
+    pub(super) nominal: ValueRange,
+    pub(super) n_channels: usize,
+    pub(super) colors: Colors,
+    pub(super) alpha: Alpha,
+    /// A value that marks missing data, which become black.
+    pub(super) no_data: Option<f64>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Colors {
+    Grey,
+    /// The smallest value is white.
+    InvertedGrey,
+    Rgb,
+    Cmyk,
+    /// Has a colour for each value that can occur.
+    Palette(Vec<[u8; 3]>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Alpha {
+    Opaque,
+    Straight,
+    /// The colours are multiplied by it already.
+    Premultiplied,
+}
+
+/// The values that a picture uses, without the lowest and the highest thousandth, such as hot pixels.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Extent {
+    pub kind: ValueKind,
+    pub low: f64,
+    pub high: f64,
+}
+
+impl PixelFormat {
+    /// Grey, grey with alpha, RGB or RGB with alpha, by the number of channels.
+    pub(super) fn plain(value_type: ValueType, n_channels: usize) -> Self {
+        let has_alpha = n_channels.is_multiple_of(2);
+        Self {
+            value_type,
+            nominal: value_type.nominal_range(8 * value_type.size() as u32),
+            n_channels,
+            colors: if n_channels < 3 { Colors::Grey } else { Colors::Rgb },
+            alpha: if has_alpha { Alpha::Straight } else { Alpha::Opaque },
+            no_data: None,
+        }
+    }
+
+    /// Returns `None` unless the range of the data set applies to the colours.
+    pub(super) fn kind(&self) -> Option<ValueKind> {
+        self.value_type.kind().filter(|_| self.colors != Colors::Cmyk)
+    }
+
+    /// Bytes per pixel.
+    pub(super) fn size(&self) -> usize {
+        self.n_channels * self.value_type.size()
+    }
+
+    fn n_colors(&self) -> usize {
+        match self.colors {
+            Colors::Grey | Colors::InvertedGrey | Colors::Palette(_) => 1,
+            Colors::Rgb => 3,
+            Colors::Cmyk => 4,
+        }
+    }
+
+    fn is_data(&self, value: f64) -> bool {
+        value.abs() < LARGEST && Some(value) != self.no_data
+    }
+
+    /// Replaces `levels` with those of the pixels `values`. Returns the number of colour values outside `range`.
+    fn scale(&self, values: &[f64], range: ValueRange, levels: &mut Vec<u8>) -> usize {
+        let (of_colors, of_alpha) = (Scale::of(range), Scale::of(self.nominal));
+        let (n_colors, mut n_clipped) = (self.n_colors(), 0);
+        levels.clear();
+        for pixel in values.chunks_exact(self.n_channels) {
+            let (colors, others) = pixel.split_at(n_colors);
+            for &value in colors {
+                let is_data = self.is_data(value);
+                n_clipped += usize::from(is_data && (value < range.black() || value > range.white()));
+                levels.push(if is_data { of_colors.level(value) } else { 0 });
+            }
+            levels.extend(others.iter().map(|&value| of_alpha.level(value)));
+        }
+        n_clipped
+    }
+
+    /// Converts pixels of levels, and lays them over `background`. Returns whether any of it shows.
+    fn blend(&self, levels: &[u8], background: [u8; 3], rgb: &mut Vec<[u8; 3]>) -> bool {
+        let pixels = levels.chunks_exact(self.n_channels);
+        let first = rgb.len();
+        match &self.colors {
+            Colors::Grey => rgb.extend(pixels.clone().map(|p| [p[0]; 3])),
+            Colors::InvertedGrey => rgb.extend(pixels.clone().map(|p| [255 - p[0]; 3])),
+            Colors::Rgb => rgb.extend(pixels.clone().map(|p| [p[0], p[1], p[2]])),
+            Colors::Cmyk => rgb.extend(pixels.clone().map(|p| rgb_of_inks([p[0], p[1], p[2], p[3]]))),
+            Colors::Palette(colors) => rgb.extend(pixels.clone().map(|p| colors[usize::from(p[0])])),
+        }
+        if self.alpha == Alpha::Opaque {
+            return false;
+        }
+        let (n_colors, mut is_transparent) = (self.n_colors(), false);
+        for (color, pixel) in rgb[first..].iter_mut().zip(pixels) {
+            let alpha = u32::from(pixel[n_colors]);
+            if alpha == 255 {
+                continue;
+            }
+            is_transparent = true;
+            let weight = if self.alpha == Alpha::Straight { alpha } else { 255 };
+            for (level, behind) in color.iter_mut().zip(background) {
+                let sum = u32::from(*level) * weight + u32::from(behind) * (255 - alpha);
+                *level = ((sum + 127) / 255).min(255) as u8;
+            }
+        }
+        is_transparent
+    }
+}
+
+impl Raster {
+    /// Returns the picture in RGB, and notes in `traits` what the conversion met.
+    pub(super) fn into_rgb(self, rules: &DecodeRules, traits: &mut Traits) -> Vec<u8> {
+        let Self { bytes, format } = self;
+        if format.colors == Colors::Rgb && format.value_type == ValueType::U8 && format.n_channels == 3 {
+            return bytes;
+        }
+        let n_pixels = bytes.len() / format.size();
+        let known = format.kind().and_then(|kind| kind.range(rules.ranges));
+        let range = known.unwrap_or(format.nominal);
+        let mut rgb = Vec::with_capacity(n_pixels);
+        let (mut values, mut scaled, mut n_clipped) = (Vec::new(), Vec::new(), 0);
+        for run in bytes.chunks(RUN * format.size()) {
+            let levels = if format.value_type == ValueType::U8 {
+                run
+            } else {
+                format.value_type.read(run, &mut values);
+                n_clipped += format.scale(&values, range, &mut scaled);
+                &scaled
+            };
+            traits.is_transparent |= format.blend(levels, rules.background, &mut rgb);
+        }
+        traits.values = format.kind();
+        traits.is_clipped = 10 * n_clipped > n_pixels * format.n_colors();
+        traits.has_other_channel = format.alpha == Alpha::Opaque && format.n_channels > format.n_colors();
+        rgb.into_flattened()
+    }
+
+    /// Returns `None` if no range applies to the picture, or if all of it is missing or transparent.
+    pub(super) fn extent(&self) -> Option<Extent> {
+        let format = &self.format;
+        let kind = format.kind()?;
+        let pixels = self.bytes.chunks_exact(format.size());
+        // An odd step does not stay in a few columns of the usual widths.
+        let step = pixels.len().div_ceil(MAX_MEASURED) | 1;
+        let mut used: Vec<f64> = Vec::new();
+        let mut values = Vec::new();
+        for pixel in pixels.step_by(step) {
+            format.value_type.read(pixel, &mut values);
+            let (colors, others) = values.split_at(format.n_colors());
+            if format.alpha == Alpha::Opaque || others[0] > format.nominal.black() {
+                used.extend(colors.iter().filter(|value| format.is_data(**value)));
+            }
+        }
+        used.sort_unstable_by(f64::total_cmp);
+        let last = used.len().checked_sub(1)?;
+        let outliers = used.len().div_ceil(1000).min(last / 2);
+        // On an even ground, the few other values are the picture.
+        let is_even = used[outliers] == used[last - outliers];
+        let outliers = if is_even { 0 } else { outliers };
+        Some(Extent {
+            kind,
+            low: used[outliers],
+            high: used[last - outliers],
+        })
+    }
+}
+
+/// Converts cyan, magenta, yellow and black by Pillow's formula, including its rounding.
+pub(super) fn rgb_of_inks([c, m, y, k]: [u8; 4]) -> [u8; 3] {
+    let paper = 255 - k;
+    [c, m, y].map(|ink| {
+        let product = u32::from(ink) * u32::from(paper) + 128;
+        // A 255th of a product of two bytes is a byte.
+        paper - (((product >> 8) + product) >> 8) as u8
+    })
+}

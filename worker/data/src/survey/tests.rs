@@ -1,0 +1,100 @@
+//! Ranges of data sets, and the remarks about their images.
+
+use std::fs;
+
+use png::{BitDepth, ColorType};
+
+use super::*;
+use crate::fixtures::png;
+
+/// Returns a folder of 16-bit grey pictures, each a ramp between two values with one hot pixel.
+fn scans(ramps: &[[u16; 2]]) -> (tempfile::TempDir, Index) {
+    let dir = tempfile::tempdir().unwrap();
+    for (number, [low, high]) in ramps.iter().enumerate() {
+        let ramp = (0..32).map(|x| (u32::from(*low) + u32::from(high - low) * x / 31) as u16);
+        let mut values: Vec<u16> = ramp.cycle().take(32 * 32).collect();
+        values[500] = if low < high { u16::MAX } else { *low };
+        let bytes: Vec<u8> = values.into_iter().flat_map(u16::to_be_bytes).collect();
+        let file = png((32, 32), ColorType::Grayscale, BitDepth::Sixteen, &bytes);
+        fs::write(dir.path().join(format!("{number:03}.png")), file).unwrap();
+    }
+    let index = Index::read(dir.path()).unwrap();
+    (dir, index)
+}
+
+fn integer_range(ramps: &[[u16; 2]]) -> Option<[f64; 2]> {
+    let measured = measure_ranges(&scans(ramps).1, &ImageRules::default()).unwrap();
+    assert_eq!(measured.float, None);
+    measured.integer.map(Into::into)
+}
+
+#[test]
+fn range_is_that_of_the_bits_in_use_whatever_hot_pixels_and_rare_images_hold() {
+    assert_eq!(integer_range(&[[300, 900], [20, 3000]]), Some([0.0, 4095.0]));
+    assert_eq!(integer_range(&[[0, 4095]]), Some([0.0, 4095.0]));
+    assert_eq!(integer_range(&[[0, 4096]]), Some([0.0, 8191.0]));
+    assert_eq!(integer_range(&[[5000, 60_000]]), Some([0.0, 65_535.0]));
+    assert_eq!(integer_range(&[[0, 1000], [65_535; 2]]), Some([0.0, 1023.0]));
+    let mut many = vec![[0, 1000]; 49];
+    many.push([0, 60_000]);
+    assert_eq!(integer_range(&many), Some([0.0, 1023.0]));
+    // Temperatures in hundredths of a kelvin.
+    assert_eq!(
+        integer_range(&[[29_000, 30_000], [29_500, 31_000]]),
+        Some([29_000.0, 31_000.0])
+    );
+    assert_eq!(integer_range(&[[7, 7]]), None);
+}
+
+#[test]
+fn range_of_floats_is_the_usual_one_near_their_extent() {
+    let kind = ValueKind::Float;
+    for ([low, high], expected) in [
+        ([0.1, 0.9], [0.0, 1.0]),
+        ([0.0, 1.02], [0.0, 1.0]),
+        ([0.0, 0.2], [0.0, 0.25]),
+        ([3.0, 250.0], [0.0, 255.0]),
+        ([-1024.0, 2000.0], [-1024.0, 2000.0]),
+    ] {
+        let found = range(&[Extent { kind, low, high }], kind);
+        assert_eq!(found.map(Into::into), Some(expected), "{low} to {high}");
+    }
+}
+
+#[test]
+fn nothing_is_measured_for_a_fixed_range_or_the_first_rules_and_a_missing_file_is_an_error() {
+    let (_dir, index) = scans(&[[0, 4000], [0, 100]]);
+    let fixed = ImageRules::default().with_range("0,100".parse().unwrap());
+    assert!(measure_ranges(&index, &fixed).unwrap().is_empty());
+    assert!(measure_ranges(&index, &ImageRules::FIRST).unwrap().is_empty());
+    fs::remove_file(index.locate(Sample(1))).unwrap();
+    let error = measure_ranges(&index, &ImageRules::default()).unwrap_err();
+    assert!(error.to_string().contains("001.png cannot be read"), "{error}");
+}
+
+#[test]
+fn remarks_name_the_range_and_the_images_that_it_spoils() {
+    let (_dir, index) = scans(&[[0, 4000], [0, 60_000], [900, 900]]);
+    let images = ImageRules {
+        integer_range: "0,4095".parse().unwrap(),
+        ..ImageRules::default()
+    };
+    let remarks = remarks(
+        &index,
+        DecodeRules::new(&images, ValueRanges::default()),
+        "--range",
+    );
+    assert!(
+        remarks.notes[0].ends_with("images.integer_range = [0, 4095]"),
+        "{remarks:?}"
+    );
+    let expected = [
+        "1 of 3 images, such as 002.png: all of one colour",
+        "1 of 3 images, such as 002.png: scaled to fewer than 16 levels",
+        "1 of 3 images, such as 001.png: more than a tenth of the values lie outside",
+    ];
+    assert_eq!(remarks.warnings.len(), expected.len(), "{remarks:?}");
+    for (warning, expected) in remarks.warnings.iter().zip(expected) {
+        assert!(warning.starts_with(expected), "{warning}");
+    }
+}

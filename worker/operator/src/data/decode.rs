@@ -1,0 +1,99 @@
+//! `m2t data decode`: writes the picture that training makes of a file.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::Context;
+use clap::Args;
+use m2t_common::recipe::RangeSetting;
+use m2t_common::recipe::resolve::{RecipeSource, resolve};
+use m2t_common::{Recipe, UsageError, error_chain, refuse, usage};
+use m2t_data::Decoder;
+use m2t_data::decode::DecodeRules;
+use m2t_program::log::write_stderr;
+
+#[derive(Args)]
+#[command(after_help = "Examples:\n  \
+                  m2t data decode scans/0001.tif --run outputs/mine --to seen.png\n  \
+                  m2t data decode scans/0001.tif --range 0,4095 --to seen.png\n\n\
+                  Exit codes: 0 the picture is written; 1 it cannot be written; 2 the file cannot be\n\
+                  decoded, or the options are invalid.")]
+pub struct DecodeOptions {
+    /// Image file
+    file: PathBuf,
+    /// New PNG file to write; - writes a PPM to standard output
+    #[arg(short = 'o', long, visible_alias = "output", value_name = "FILE")]
+    to: PathBuf,
+    /// Use the ranges and the background of this run, or of one of its checkpoints
+    #[arg(long, value_name = "RUN")]
+    run: Option<PathBuf>,
+    /// Set a key of the recipe's table [images], as in images.background=[0,0,0]
+    #[arg(long, value_name = "KEY=VALUE", conflicts_with = "run")]
+    set: Vec<String>,
+    /// Black and white of an image with more than 8 bits, such as 0,4095 [default: all values of its type]
+    #[arg(
+        long,
+        value_name = "BLACK,WHITE",
+        allow_hyphen_values = true,
+        conflicts_with = "run"
+    )]
+    range: Option<RangeSetting>,
+}
+
+pub fn decode(options: &DecodeOptions) -> anyhow::Result<ExitCode> {
+    let (file, to) = (options.file.display(), options.to.display());
+    let is_piped = options.to == Path::new("-");
+    if !is_piped
+        && options
+            .to
+            .extension()
+            .is_none_or(|end| !end.eq_ignore_ascii_case("png"))
+    {
+        refuse!("--to {to} must end in .png, or be - for standard output");
+    }
+    if !is_piped && options.to.exists() {
+        refuse!("{to} exists; remove it, or give --to another name");
+    }
+    let rules = DecodeRules::of(&options.recipe()?);
+    let bytes = std::fs::read(&options.file).map_err(|error| usage!("cannot read {file}: {error}"))?;
+    let mut decoder = Decoder::new(rules);
+    let image = decoder.picture(&bytes);
+    let image = image.map_err(|error| usage!("cannot decode {file}: {}", error_chain(&error)))?;
+    if decoder
+        .traits()
+        .values
+        .is_some_and(|kind| kind.range(rules.ranges).is_none())
+    {
+        write_stderr(&format!(
+            "m2t: no range is given for the values of {file}, so that of their type applies; a run measures one on its data"
+        ));
+    }
+    let written = if is_piped {
+        let header = format!("P6\n{} {}\n255\n", image.width, image.height);
+        io::stdout().write_all(&[header.as_bytes(), &image.pixels].concat())
+    } else {
+        std::fs::write(&options.to, image.to_png()?)
+    };
+    written.with_context(|| format!("cannot write {to}"))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+impl DecodeOptions {
+    fn recipe(&self) -> Result<Recipe, UsageError> {
+        if let Some(run) = &self.run {
+            let advice = "give a run's output folder, or the folder of one of its checkpoints";
+            let recipe = m2t_run_files::checkpoint_recipe(run);
+            return recipe.ok_or_else(|| usage!("{} holds no checkpoint; {advice}", run.display()));
+        }
+        let defaults = RecipeSource::Experiment {
+            name: "defaults",
+            toml: "",
+        };
+        let mut recipe = resolve(defaults, &self.set, None).map_err(|error| usage!("{error}"))?;
+        if let Some(range) = self.range {
+            recipe.images = recipe.images.with_range(range);
+        }
+        Ok(recipe)
+    }
+}
