@@ -175,9 +175,5 @@ impl Index {
     }
 }
 
-pub(crate) fn is_image(path: &Path) -> bool {
-    ListingRules::Current.is_image(path)
-}
-
 #[cfg(test)]
 mod tests;
