@@ -79,7 +79,10 @@ impl Findings {
             (&mut self.several_pages, traits.has_more_pages),
             (&mut self.other_channel, traits.has_other_channel),
             (&mut self.one_color, span <= ONE_COLOR),
-            (&mut self.faint, traits.values.is_some() && span < FAINT),
+            (
+                &mut self.faint,
+                traits.values.is_some() && span < FAINT && !traits.is_clipped,
+            ),
             (&mut self.clipped, traits.is_clipped),
         ];
         for (tally, applies) in tallies {
@@ -109,6 +112,8 @@ impl Findings {
         let mut notes = Vec::new();
         for (tally, values, key, range) in scaled {
             match range {
+                // An option sets one range for both kinds of values.
+                Some(_) if tally.n == 0 && ranges.integer == ranges.float => {}
                 Some(range) => notes.push(format!("{values} go from black to white over {key} = {range}")),
                 None => notes.extend(self.sentence(
                     tally,
