@@ -36,8 +36,12 @@ The keys of `[run]` do not affect the result, and may change when a run is resum
 same.
 ";
 
-/// Valid values of the keys whose range depends on other keys.
-const BESIDE_OTHERS: [(&str, &str); 2] = [
+/// Valid values of the keys whose range depends on other keys, or is no interval.
+const BESIDE_OTHERS: [(&str, &str); 6] = [
+    ("images.listing", "1, 2"),
+    ("images.decoding", "1, 2"),
+    ("images.integer_range", "`\"auto\"`, or a pair of numbers"),
+    ("images.float_range", "`\"auto\"`, or a pair of numbers"),
     ("batch", "a multiple of `world`, at least 2 × `world`"),
     (
         "warmup_epochs",
