@@ -71,6 +71,8 @@ impl Run {
             let (_, address) = line.split_once("page at http://")?;
             address.split('/').next().map(str::to_owned)
         });
+        // So that `data check` has a file to list as ignored.
+        std::fs::write(folder.path("data/train/notes.txt"), "").unwrap();
         let worker = folder.start("m2t-worker --coordinator outputs/run --devices cpu:1");
         let run = Self {
             _processes: [coordinator, worker],
