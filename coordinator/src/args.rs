@@ -63,10 +63,10 @@ pub struct Args {
     /// [default: the published run of 100 epochs whose number of ranks is nearest to --world, with its batch per rank]
     #[arg(long, value_name = "PRESET|FILE.toml", required_unless_present = "world")]
     pub experiment: Option<String>,
-    /// Data folder on every machine, with one subfolder per class; a worker's own --data takes precedence [default:
-    /// data/imagenet_train]
+    /// Images on every machine: a folder, a pack or archives. May be given several times; a worker's own --data takes
+    /// precedence [default: data/imagenet_train]
     #[arg(long, value_name = "DIR")]
-    pub data: Option<PathBuf>,
+    pub data: Vec<PathBuf>,
     /// Output folder, visible to every machine [default: outputs/EXPERIMENT]
     #[arg(long, value_name = "DIR")]
     pub output: Option<PathBuf>,

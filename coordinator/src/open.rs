@@ -53,7 +53,8 @@ pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
     )?;
     let timeouts = RunTimeouts::of(recipe.run.heartbeat_timeout);
     timeouts.check().map_err(UsageError::of)?;
-    let data = absolute("--data", args.data.as_deref().unwrap_or(Path::new(USUAL_DATA)))?;
+    let data = m2t_system::data_paths::join_any(&args.data);
+    let data = absolute("--data", data.as_deref().unwrap_or(Path::new(USUAL_DATA)))?;
     let output = OutputFolder::open(&output_folder)?;
     let settings = CoreSettings {
         start_devices: start_devices.max(min_devices),

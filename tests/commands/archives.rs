@@ -125,6 +125,8 @@ fn weights_are_equal(fixture: &CommandFixture) {
         ));
     }
     assert!(results.iter().all(|result| *result == results[0]), "{results:?}");
+    let (coordinator, _) = fixture.coordinator("--data down/set.zip");
+    coordinator.wait_for_text(&format!("data + {}", fixture.path("down/set.zip").display()));
     let said = run(fixture, "m2t knn outputs/0 --data down/imagenet", 0);
     assert!(
         said.contains("\"n\":9") && said.contains("ILSVRC2012_devkit_t12.tar.gz"),

@@ -24,7 +24,7 @@ pub fn join(paths: &[PathBuf]) -> PathBuf {
 
 /// Like [`join`], for an option that may be left out.
 pub fn join_any(paths: &[PathBuf]) -> Option<PathBuf> {
-    Some(join(paths)).filter(|_| !paths.is_empty())
+    if paths.is_empty() { None } else { Some(join(paths)) }
 }
 
 /// Reverses [`join`].

@@ -10,6 +10,7 @@ mod archives;
 mod devkit;
 mod labels;
 mod mat;
+mod notes;
 mod rows;
 
 use std::collections::BTreeSet;
@@ -21,12 +22,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use itertools::Itertools;
 
 use crate::index::{IndexDraft, IndexError, LeftOut};
-use crate::layout::{ListingRules, PartName, Purpose, Selection, some_of, training_part_of_second_rules};
+use crate::layout::{ListingRules, Purpose, Selection, some_of, training_part_of_second_rules};
 use crate::location::{Location, below};
 use crate::note::Note;
 use crate::parallel;
 use crate::place::Storage;
 use crate::tree::{Entry, Kind, Progress, Tree};
+use notes::{describe_classes, doubt_classes};
 pub(crate) use rows::{Row, Rows};
 
 /// Number of files whose sizes a thread reads before it claims the next ones.
@@ -86,7 +88,9 @@ pub(crate) fn list(location: &Location, request: Request<'_>) -> Result<Catalogu
     draft.notes.extend(without_images);
     if request.rules == ListingRules::Current {
         let is_guess = selection.folder != location.inner || !tree.archives.is_empty();
-        draft.notes.extend(describe_classes(&draft).filter(|_| is_guess));
+        if is_guess {
+            draft.notes.extend(describe_classes(&draft));
+        }
         draft.notes.extend(doubt_classes(&draft));
     }
     draft.folders = tree.stamps;
@@ -186,11 +190,14 @@ fn folders_without_images(tree: &Tree, selection: &Selection) -> Result<Option<N
     if let Some(empty) = without_images.iter().find(|name| !with_files.contains(**name)) {
         return Err(IndexError::EmptyClass(below(&selection.path(), empty.as_ref())));
     }
+    if without_images.is_empty() {
+        return Ok(None);
+    }
     let names = some_of(without_images.iter().map(|name| name.display()));
     let note = Note::Info(format!(
         "these folders hold no images, so they are no classes: {names}"
     ));
-    Ok(Some(note).filter(|_| !without_images.is_empty()))
+    Ok(Some(note))
 }
 
 fn read_sizes(tree: &mut Tree) -> Result<(), IndexError> {
@@ -206,33 +213,4 @@ fn read_sizes(tree: &mut Tree) -> Result<(), IndexError> {
         Ok(())
     })?;
     Ok(())
-}
-
-fn describe_classes(draft: &IndexDraft) -> Option<Note> {
-    let classes = draft.classes.keys().filter(|name| !name.is_empty());
-    let n_classes = classes.clone().count();
-    (n_classes > 1).then(|| Note::Info(format!("{n_classes} classes: {}", some_of(classes))))
-}
-
-/// Tells of images without a class beside classes, and of classes that might be parts.
-fn doubt_classes(draft: &IndexDraft) -> Vec<Note> {
-    let mut notes = Vec::new();
-    if let Some(files) = draft.classes.get("").filter(|_| draft.classes.len() > 2) {
-        let images = m2t_common::counted(files.len() as u64, "image");
-        let first = files[0].below.display();
-        let consequence = "pretraining uses all images, but what needs classes leaves these out";
-        notes.push(Note::Info(format!(
-            "there is no class for {images}, such as {first}; {consequence}"
-        )));
-    }
-    let is_like_part = |name: &&String| {
-        let is_few = draft.classes.len() <= 4;
-        PartName::parse(name).is_some_and(|name| is_few || (name.is_plain() && name.is_held_out()))
-    };
-    let like_parts = draft.classes.keys().filter(is_like_part).join(", ");
-    if !like_parts.is_empty() {
-        let advice = "if that is wrong, name the training images with --data";
-        notes.push(Note::Warning(format!("these are taken for classes, not for held-out or other parts of a data set: {like_parts}; {advice}")));
-    }
-    notes
 }

@@ -54,9 +54,9 @@ impl Location {
     /// The name of what was given. That of archives is the folder that they stand for.
     pub(crate) fn name(&self) -> OsString {
         let archive = self.archives.first().and_then(|name| ArchiveName::parse(name));
-        match archive.filter(|_| self.is_archive() && self.inner == *"") {
-            Some(archive) => archive.folder.into(),
-            None => self.path().file_name().unwrap_or_default().to_owned(),
+        match archive {
+            Some(archive) if self.is_archive() && self.inner == *"" => archive.folder.into(),
+            _ => self.path().file_name().unwrap_or_default().to_owned(),
         }
     }
 

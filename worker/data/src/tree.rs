@@ -8,6 +8,7 @@ mod convert;
 mod kind;
 mod members;
 mod parquet;
+mod reader;
 mod region;
 mod tar;
 mod walk;

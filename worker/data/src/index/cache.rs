@@ -128,11 +128,14 @@ impl Cache {
         let same_size = |number| {
             let sample = spread(number, n, columns.n_samples());
             let entry = columns.entry(sample);
-            let path = match columns.has_places().then(|| columns.place(sample)) {
-                None => columns.part().join(entry.path()),
-                Some(place) if place.storage == Storage::File => columns.holder_file(place).to_owned(),
-                Some(_) => return Ok(()),
-            };
+            let mut path = columns.part().join(entry.path());
+            if columns.has_places() {
+                let place = columns.place(sample);
+                if place.storage != Storage::File {
+                    return Ok(());
+                }
+                path = columns.holder_file(place).to_owned();
+            }
             let is_old = fs::metadata(columns.root().join(path)).map_err(drop)?.len() == entry.size;
             is_old.then_some(()).ok_or(())
         };

@@ -161,6 +161,24 @@ fn images_beside_class_folders_are_trained_on_and_have_no_class() {
 }
 
 #[test]
+fn what_may_be_held_out_and_is_used_is_told() {
+    for (files, warning) in [
+        (&["train_1.jpg", "test_1.jpg"][..], "test_1.jpg may be held out"),
+        (
+            &["a/1.jpg", "b/2.jpg", "meta/test.txt"],
+            "meta/test.txt may name held-out images",
+        ),
+        (
+            &["cats/1.jpg", "more test images/2.jpg"],
+            "parts of a data set: more test images",
+        ),
+    ] {
+        let notes = notes(&Index::read(folder(files).path()).unwrap());
+        assert!(notes.contains(warning), "{notes}");
+    }
+}
+
+#[test]
 fn the_parts_of_a_data_set_are_no_classes() {
     for (files, part) in [
         (&["train/a/1.jpg", "val/a/1.jpg"][..], "train"),

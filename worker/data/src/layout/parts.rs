@@ -118,7 +118,10 @@ impl<'a> Level<'a> {
         let [train] = &self.training[..] else { return None };
         let is_all =
             self.n_others == 0 && self.held_out.is_empty() && self.folder.n_own < train.outline.weight();
-        is_all.then(|| Parts {
+        if !is_all {
+            return None;
+        }
+        Some(Parts {
             training: vec![train.name],
             held_out: Vec::new(),
             unlabelled: self.unlabelled.clone(),
@@ -135,7 +138,10 @@ impl<'a> Level<'a> {
         let held_out = self.held_out.iter().filter(is_part);
         let held_out = held_out.sorted_by_key(|named| named.part.distance(None));
         let held_out = held_out.map(|named| named.name).collect_vec();
-        (!held_out.is_empty()).then(|| Parts {
+        if held_out.is_empty() {
+            return None;
+        }
+        Some(Parts {
             held_out,
             ..Parts::default()
         })

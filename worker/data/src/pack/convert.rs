@@ -37,9 +37,9 @@ pub(super) fn convert(
         )
     };
     let train = opener.open(&what.from)?;
-    let Some(held_out) = held_out::usual_path(&train).filter(|_| !train.about.locations[0].is_held_out())
-    else {
-        return pack_into(&what.to, &train);
+    let held_out = match held_out::usual_path(&train) {
+        Some(held_out) if !train.about.locations[0].is_held_out() => held_out,
+        _ => return pack_into(&what.to, &train),
     };
     // First, so that the folder is refused as unfinished until both are complete.
     let val = what.to.join(VAL);

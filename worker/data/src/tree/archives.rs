@@ -1,18 +1,18 @@
 //! Replaces archives by their members.
 
 use std::fs::{self, File};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use m2t_common::counted;
 
 use super::convert::Compression;
-use super::members::{Content, Member, as_unpacked};
-use super::region::{FileRange, Flaw, Region};
-use super::{Archive, Entry, Kind, Progress, Tree, parquet, tar, zip};
+use super::members::{Content, Member};
+use super::reader::{Listed, Reader, refusal};
+use super::region::{FileRange, Flaw};
+use super::{Archive, Entry, Kind, Progress, Tree};
 use crate::index::{Holder, IndexError};
-use crate::layout::{ArchiveName, Format};
+use crate::layout::ArchiveName;
 use crate::limits::{MAX_IMAGE, MAX_NESTING, check_inflation};
 use crate::note::Note;
 use crate::parallel;
@@ -24,28 +24,6 @@ const ARCHIVES_AT_ONCE: usize = 32;
 const CONVERSIONS_AT_ONCE: usize = 2;
 /// Bytes after which progress is reported.
 const REPORTED_STEP: u64 = 1 << 20;
-
-/// An archive whose members can be read in place.
-struct Listed {
-    /// Relative to the tree's folder, or absolute.
-    file: PathBuf,
-    /// Where the archive begins in that file.
-    start: u64,
-    members: Vec<Member>,
-    /// Images that a later member of their name replaces.
-    replaced: Vec<PathBuf>,
-}
-
-/// One archive while it is listed.
-struct Reader<'a> {
-    archive: &'a Archive,
-    /// The archive as people know it.
-    path: PathBuf,
-    /// The folder for converted archives, if conversions are allowed.
-    spool: Option<&'a Path>,
-    file: PathBuf,
-    range: FileRange,
-}
 
 impl Tree {
     /// Adds the members of `archives`. Converts those that cannot be read in place into files in `spool`, or refuses
@@ -216,91 +194,5 @@ impl Tree {
         };
         checked.map_err(|problem| refusal(&self.folder.join(archive), Flaw::Unsupported(problem)))?;
         Ok(kind)
-    }
-}
-
-impl Reader<'_> {
-    fn list(mut self, reached: &mut dyn FnMut(u64)) -> Result<Listed, IndexError> {
-        let format = self.archive.name.format;
-        if format == Format::Parquet {
-            return self.extract_parquet(reached);
-        }
-        if format == Format::Other {
-            return Err(self.refuse(Flaw::Unsupported("m2t does not read its format".to_owned())));
-        }
-        if let Some(compression) = Compression::of(&self.range).map_err(|flaw| self.refuse(flaw))? {
-            self.inflate(compression, reached)?;
-        }
-        let members = match format {
-            Format::Zip => zip::list(&self.range),
-            _ => tar::list(&self.range, reached),
-        };
-        let (members, replaced) = as_unpacked(members.map_err(|flaw| self.refuse(flaw))?);
-        Ok(Listed {
-            members,
-            replaced,
-            file: self.file,
-            start: self.range.start,
-        })
-    }
-
-    /// Continues with the inflated content. An archive that holds both parts of a data set is inflated only once.
-    fn inflate(&mut self, compression: Compression, reached: &mut dyn FnMut(u64)) -> Result<(), IndexError> {
-        let file = self.spool_file("a compressed archive")?;
-        let mut inflate = || {
-            if !file.exists() {
-                compression.inflate(&self.range, File::create(&file).map_err(Flaw::Spool)?, reached)?;
-            }
-            Ok(FileRange::whole(File::open(&file)?)?)
-        };
-        self.range = inflate().map_err(|flaw| self.refuse(flaw))?;
-        self.file = file;
-        Ok(())
-    }
-
-    fn extract_parquet(self, reached: &mut dyn FnMut(u64)) -> Result<Listed, IndexError> {
-        let file = self.spool_file("a parquet file")?;
-        let out = File::create(&file).map_err(Flaw::Spool);
-        let members =
-            out.and_then(|out| parquet::extract(&self.range, &self.archive.name.stem, out, reached));
-        Ok(Listed {
-            members: members.map_err(|flaw| self.refuse(flaw))?,
-            replaced: Vec::new(),
-            file,
-            start: 0,
-        })
-    }
-
-    /// Names the file for the next conversion of this archive, which is `what`.
-    fn spool_file(&self, what: &'static str) -> Result<PathBuf, IndexError> {
-        let Some(spool) = self.spool else {
-            return Err(IndexError::NeedsPack {
-                path: self.path.clone(),
-                what,
-                command: String::new(),
-            });
-        };
-        let size = self.range.size().to_le_bytes();
-        let key = [
-            self.path.as_os_str().as_bytes(),
-            self.file.as_os_str().as_bytes(),
-            &size,
-        ]
-        .concat();
-        Ok(spool.join(&blake3::hash(&key).to_hex()[..32]))
-    }
-
-    fn refuse(&self, flaw: Flaw) -> IndexError {
-        refusal(&self.path, flaw)
-    }
-}
-
-fn refusal(archive: &Path, flaw: Flaw) -> IndexError {
-    let path = archive.to_owned();
-    match flaw {
-        Flaw::Disk(source) => IndexError::Read { path, source },
-        Flaw::Spool(source) => IndexError::Convert { path, source },
-        Flaw::Damaged(problem) => IndexError::DamagedArchive { path, problem },
-        Flaw::Unsupported(problem) => IndexError::UnsupportedArchive { path, problem },
     }
 }
