@@ -131,7 +131,7 @@ fn data_that_cannot_be_used_are_named_with_the_way_out() {
         ("empty", ["empty holds no class folder", "folder of its own"]),
         (
             "no-image",
-            ["no-image/class holds no", "add images or remove the folder"],
+            ["no-image holds no class folder", "by extension: txt (1)"],
         ),
         ("splits", ["test, val", "--data"]),
         ("a\u{301}ndere", ["a\u{301}ndere does not exist", "--data"]),
