@@ -9,12 +9,13 @@ use itertools::Itertools;
 use m2t_common::counted;
 
 use super::devkit;
+use crate::arrange::labels::{LabelFile, TableOptions, parse};
 use crate::index::IndexError;
 use crate::layout::{ListingRules, Selection};
 use crate::limits::MAX_TABLE;
 use crate::note::Note;
 use crate::parallel;
-use crate::tree::{DEVKIT, Entry, GROUND_TRUTH, KAGGLE_TABLE, Kind, META, TINY_TABLE, Tree, class_name};
+use crate::tree::{DEVKIT, Entry, GROUND_TRUTH, KAGGLE_TABLE, Kind, META, TINY_TABLE, Tree};
 
 /// Bytes of a `.cls` file; a larger one holds something else.
 const MAX_LABEL: u64 = 64;
@@ -103,7 +104,7 @@ fn find_table(tree: &mut Tree, images: &[usize]) -> Result<Option<Table>, IndexE
     };
     if are_called(TINY_PREFIX) {
         let table = find_file(tree, images[0], &[TINY_TABLE.into()]);
-        return table.map(|entry| read_table(tree, &entry)).transpose();
+        return table.map(|entry| read_table(tree, &entry, images)).transpose();
     }
     if !are_called(IMAGENET_PREFIX) {
         return Ok(None);
@@ -123,7 +124,7 @@ fn find_table(tree: &mut Tree, images: &[usize]) -> Result<Option<Table>, IndexE
     let (entry, classes) = match (&files, &archive, &kaggle) {
         (Some((truth, meta)), _, _) => (truth, devkit::classes(&read(truth)?, &read(meta)?)),
         (_, Some(archive), _) => (archive, devkit::classes_in_archive(&read(archive)?)),
-        (_, _, Some(kaggle)) => return read_table(tree, kaggle).map(Some),
+        (_, _, Some(kaggle)) => return read_table(tree, kaggle, images).map(Some),
         _ => {
             let advice = format!("for their classes, put {DEVKIT}.tar.gz or {KAGGLE_TABLE} beside them");
             tree.notes.push(Note::Warning(format!(
@@ -168,30 +169,24 @@ fn find_file(tree: &mut Tree, image: usize, names: &[PathBuf]) -> Option<Entry> 
     None
 }
 
-/// Reads lines that begin with an image and its class. Boxes follow, and Kaggle's table has a header.
-fn read_table(tree: &Tree, entry: &Entry) -> Result<Table, IndexError> {
+/// Reads a table as `m2t data arrange` does.
+fn read_table(tree: &Tree, entry: &Entry, images: &[usize]) -> Result<Table, IndexError> {
     let path = tree.describe(entry);
-    let text = tree.read_small(entry, MAX_TABLE)?;
-    let text = String::from_utf8_lossy(&text);
-    let mut classes = HashMap::new();
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
-        let separators: &[char] = if line.contains('\t') { &['\t'] } else { &[',', ' '] };
-        let mut fields = line.split(separators).map(|field| field.trim().trim_matches('"'));
-        let problem = match (fields.next(), fields.next()) {
-            _ if line.trim().is_empty() => continue,
-            (Some(image), Some(class)) if !class.is_empty() => {
-                let class = class_name(class);
-                match classes.insert(stem(image.as_ref()).to_owned(), class.clone()) {
-                    Some(earlier) if earlier != class => "gives an image another class than an earlier line",
-                    _ => continue,
-                }
-            }
-            _ => "is not an image and its class",
-        };
-        let problem = format!("its line {number} {problem}");
-        return Err(IndexError::Labels { path, problem });
+    let file = LabelFile {
+        name: &entry.name().to_string_lossy(),
+        bytes: &tree.read_small(entry, MAX_TABLE)?,
+        options: &TableOptions::default(),
+    };
+    let name = |image: &usize| tree.entries[*image].name().to_string_lossy().into_owned();
+    let names = images.iter().map(name).collect_vec();
+    match parse(file, "", &names.iter().collect()) {
+        Ok(labels) => {
+            let by_stem = |(image, class): (String, String)| (stem(image.as_ref()).to_owned(), class);
+            let classes = labels.classes.into_iter().map(by_stem).collect();
+            Ok(Table { path, classes })
+        }
+        Err(problem) => Err(IndexError::Labels { path, problem }),
     }
-    Ok(Table { path, classes })
 }
 
 fn stem(path: &Path) -> &str {
