@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use m2t_common::Backoff;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest, ValueRanges};
 use m2t_data::{Cache, Index, Opener, held_out, survey};
@@ -16,8 +17,8 @@ use crate::input_error;
 use crate::objective::{self, Objective};
 use crate::state::State;
 
-/// Longest pause before data that could not be read are read again. Shorter than any deadline of a step.
-pub const MAX_PAUSE: Duration = Duration::from_secs(8);
+/// Pauses before data that could not be read are read again. The longest is shorter than any deadline of a step.
+pub const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 
 pub struct RunCache {
     recipe: RecipeDigest,
@@ -113,16 +114,17 @@ impl RunData {
 /// Returns the value in `slot`, which it reads if nobody has. Waits for other callers that are reading it, and as long
 /// as the storage is away.
 fn once<T: Clone>(slot: &Mutex<Option<T>>, read: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let (mut known, mut pause) = (slot.lock(), Duration::from_secs(1));
+    let mut known = slot.lock();
+    let mut backoff = BACKOFF;
     loop {
         if let Some(value) = &*known {
             return Ok(value.clone());
         }
         match read() {
             Err(error) if input_error::is_of_storage(&error) => {
+                let pause = backoff.next_pause();
                 tracing::warn!("{error:#}; trying again in {} s", pause.as_secs());
                 std::thread::sleep(pause);
-                pause = (pause * 2).min(MAX_PAUSE);
             }
             result => *known = Some(result?),
         }

@@ -22,7 +22,7 @@ use crate::group_exit::GroupExit;
 use crate::progress;
 use crate::rank_images::RankImages;
 use crate::reduction::{StepError, stop_request_of};
-use crate::run_cache::MAX_PAUSE;
+use crate::run_cache::BACKOFF;
 use crate::step::{Committed, Trainer};
 
 /// Interval between progress events during an evaluation.
@@ -283,7 +283,7 @@ impl EvaluationObserver for ProgressReporter<'_> {
 
     fn load(&self, images: &ImageSet, chunk: u64) -> anyhow::Result<ChunkImages> {
         let context = self.training.context;
-        let mut pause = Duration::from_secs(1);
+        let mut backoff = BACKOFF;
         let mut is_away = false;
         let loaded = loop {
             let images = images.clone();
@@ -301,10 +301,10 @@ impl EvaluationObserver for ProgressReporter<'_> {
             }
             is_away = true;
             progress::made();
+            let pause = backoff.next_pause();
             context
                 .membership
                 .run_detached(move || std::thread::sleep(pause))?;
-            pause = (pause * 2).min(MAX_PAUSE);
         };
         if is_away {
             context.send(DeviceEvent::DataAway { reason: None });
