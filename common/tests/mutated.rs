@@ -105,6 +105,7 @@ fn to_trainer() -> Vec<ToTrainer> {
         ToTrainer::Start(Box::new(GenerationConfig {
             generation,
             device: device(0),
+            bound: None,
             placement: Placement {
                 devices: vec![
                     DevicePlacement {

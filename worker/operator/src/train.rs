@@ -37,8 +37,6 @@ pub(super) use position::MachinePosition;
 /// Default port of the coordinator, which `m2t status` also uses.
 const USUAL_PORT: u16 = 7117;
 
-/// Default data folder of the published scripts.
-
 const EXAMPLES: &str = "\
 Examples:
   m2t train -b 256 -d 0-7 --experiment-name my_run -f 8x_2080ti_100e

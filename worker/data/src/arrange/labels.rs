@@ -75,7 +75,7 @@ pub fn parse(file: LabelFile<'_>, folder: &str, images: &BTreeSet<&String>) -> R
         labels.notes.extend(columns.notes.iter().cloned());
         for row in rows_of_folder(&columns, folder, &mut labels.notes) {
             let class = class_names.folder(row, without_boxes(row.field(columns.class)))?;
-            labels.add(row, row.field(columns.image), class, &names)?;
+            labels.add(row, row.field(columns.image), &class, &names)?;
         }
     }
     labels.notes.extend(class_names.notes());
@@ -83,13 +83,7 @@ pub fn parse(file: LabelFile<'_>, folder: &str, images: &BTreeSet<&String>) -> R
 }
 
 impl Labels {
-    fn add(
-        &mut self,
-        row: &Row<'_>,
-        name: &str,
-        class: String,
-        names: &ImageNames<'_>,
-    ) -> Result<(), String> {
+    fn add(&mut self, row: &Row<'_>, name: &str, class: &str, names: &ImageNames<'_>) -> Result<(), String> {
         let image = match names.find(name) {
             Match::Exact(image) | Match::Similar(image) => image,
             Match::None => {
@@ -101,7 +95,7 @@ impl Labels {
                 return Err(row.refuse("does not say which image it means", &advice));
             }
         };
-        if *self.classes.entry(image.to_owned()).or_insert(class.clone()) != class {
+        if self.classes.entry(image.to_owned()).or_insert(class.to_owned()) != class {
             let problem = format!("gives {image} another class than an earlier line");
             return Err(row.refuse(&problem, "remove the wrong one"));
         }

@@ -128,7 +128,7 @@ impl Tree {
         if file_type.is_symlink() && !is_hidden(name) {
             match fs::metadata(entry.path()) {
                 Ok(target) if !ancestors.contains(&(target.dev(), target.ino())) => {
-                    is_folder = target.is_dir()
+                    is_folder = target.is_dir();
                 }
                 Err(error) if !leads_nowhere(&error) => return Err(error),
                 _ => return Ok(Some(Kind::BrokenLink)),

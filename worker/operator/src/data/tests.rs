@@ -5,6 +5,7 @@ use std::path::Path;
 
 use clap::Parser;
 use m2t_common::sampler::Sample;
+use m2t_data::Index;
 use m2t_data::synth::{Synth, generate};
 
 use super::*;

@@ -5,6 +5,7 @@ use std::fs;
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::{Rank, Step};
+use m2t_data::Index;
 use m2t_data::loader::center_views;
 use m2t_data::synth::{Synth, generate};
 use m2t_torch::collective::SingleDevice;
