@@ -132,10 +132,16 @@ fn unpack(row: &[u8], bits: u32, size: usize, values: &mut Vec<u8>) {
 }
 
 /// Adds to each integer of `N` bytes the one `distance` places before it.
+///
+/// The sum stays in a variable. Rust 1.95 vectorises a loop that reads it back from the row as if the values did not
+/// depend on each other, which gives wrong pixels.
 fn accumulate<const N: usize>(row: &mut [u8], distance: usize) {
     let (values, _) = row.as_chunks_mut::<N>();
-    for at in distance..values.len() {
-        let [before, own] = [at - distance, at].map(|at| ByteOrder::Little.number(&values[at]));
-        values[at].copy_from_slice(&before.wrapping_add(own).to_le_bytes()[..N]);
+    for channel in 0..distance {
+        let mut sum = 0u64;
+        for value in values.iter_mut().skip(channel).step_by(distance) {
+            sum = sum.wrapping_add(ByteOrder::Little.number(value));
+            value.copy_from_slice(&sum.to_le_bytes()[..N]);
+        }
     }
 }
