@@ -134,7 +134,8 @@ impl CheckpointCost {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "news", rename_all = "snake_case")]
 pub enum DeviceEvent {
-    /// The trainer is on standby: started, in no group, without a state. Belongs to no generation.
+    /// The trainer is on standby: started, in no group, without a state. Belongs to a generation only if the trainer
+    /// has left that before it had a state.
     #[serde(rename = "warm")]
     Standby,
     Rendezvous {

@@ -14,7 +14,7 @@ use crate::{Core, DrainReason, EndCause, JournalRecord, Notice};
 impl Core {
     pub(crate) fn device_event(&mut self, device: &DeviceId, generation: Generation, event: DeviceEvent) {
         match event {
-            DeviceEvent::Standby => self.trainer_on_standby(device),
+            DeviceEvent::Standby => self.device_without_state(device, generation),
             DeviceEvent::Quiesced { step, broken } => {
                 self.device_quiesced(device, generation, step, broken);
             }
@@ -196,6 +196,18 @@ impl Core {
             let reason = broken.unwrap_or_else(|| "it reported no error".to_owned());
             self.end_generation(EndCause::CollectiveFailed { device, reason });
         }
+    }
+
+    /// Handles a trainer on standby. If it names the current generation, it has left that before it had received the
+    /// state. Its peers may not notice, and it does not answer again.
+    fn device_without_state(&mut self, device: &DeviceId, generation: Generation) {
+        if self.is_current(device, generation) {
+            self.end_generation(EndCause::CollectiveFailed {
+                device: device.clone(),
+                reason: "the group broke before it had received the state".to_owned(),
+            });
+        }
+        self.trainer_on_standby(device);
     }
 
     /// Handles a trainer that failed. If it had finished its work, the failure has no effect.

@@ -105,6 +105,19 @@ fn one_device_saves_the_state_at_once_if_the_group_did_no_step() {
 }
 
 #[test]
+fn a_device_that_leaves_without_a_state_ends_the_generation_and_is_not_awaited() {
+    let mut story = forming();
+    story.hold(&ALL, 0);
+    await_next_generation(&mut story);
+    story.news(2, 1, DeviceEvent::Standby);
+    assert_eq!(story.core.status().phase, PhaseName::Regrouping);
+    story.hold(&ALL[..3], 0);
+    story.wait(0, &[1, 2]);
+    let reason = story.core.status().reason;
+    assert!(!reason.contains("to quiesce"), "{reason}");
+}
+
+#[test]
 fn tcp_beside_rdma_is_a_warning() {
     let mut story = Story::new(4);
     let network = Some(GpuNetwork {
