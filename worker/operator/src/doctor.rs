@@ -91,6 +91,7 @@ fn examine(options: &DoctorOptions) -> Result<Vec<Finding>, UsageError> {
     let coordinator = options.coordinator.clone().map(endpoint).transpose()?;
 
     let programs = probe::programs::programs();
+    let network = probe::programs::network(&wanted.devices);
     let resources = probe::machine::room();
     let shared = probe::machine::shared_memory(Path::new("/dev/shm"), Path::new("/proc"));
     let processes = probe::machine::processes(Path::new("/proc"));
@@ -104,7 +105,7 @@ fn examine(options: &DoctorOptions) -> Result<Vec<Finding>, UsageError> {
         check::programs::all(&programs),
         [Finding::ok("devices", &wanted.devices)],
         check::gpus::all(&programs.tensor, &wanted.devices),
-        check::gpus::network(probe::programs::network(&wanted.devices).as_ref()),
+        [check::gpus::network(network.as_ref())],
         check::machine::room(&resources, wanted),
         check::machine::limits(|limit| rustix::process::getrlimit(limit).current, wanted),
         check::machine::shared_memory(&shared, wanted),

@@ -29,12 +29,14 @@ pub(crate) fn all(tensor: &anyhow::Result<TorchInfo>, devices: &Devices) -> [Fin
     }
 }
 
-pub(crate) fn network(chosen: Option<&GpuNetwork>) -> Option<Finding> {
-    let chosen = chosen?;
-    Some(match chosen.warning() {
+pub(crate) fn network(chosen: Option<&GpuNetwork>) -> Finding {
+    let Some(chosen) = chosen else {
+        return Finding::skip("nccl-network", "NCCL formed no group on a GPU of --devices");
+    };
+    match chosen.warning() {
         Some(warning) => Finding::error("nccl-network", &warning).at_most(CheckStatus::Warn),
         None => Finding::ok("nccl-network", chosen),
-    })
+    }
 }
 
 fn for_cpu(tensor: &TorchInfo) -> [Finding; 3] {
