@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use m2t_common::error_chain;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::EvaluationMode;
@@ -21,9 +21,6 @@ const PROBE_FILE: &str = ".probe";
 /// Checks that the output folder is the coordinator's, and returns what the data folder contains.
 pub(super) fn run_preflight(folders: &RunFolders) -> anyhow::Result<PreflightResult> {
     check_probe(&folders.output, &folders.probe)?;
-    if folders.data.as_os_str().is_empty() {
-        bail!("no data folder was named; pass --data to the coordinator or to this daemon");
-    }
     let cache = Cache::usual();
     // A new run uses what is in the folder now. The cached index may not notice files that were overwritten.
     let opener = match folders.bound {
