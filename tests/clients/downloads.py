@@ -40,7 +40,9 @@ def write_parquet(part: Path, classes: list[str], out: Path) -> None:
         "label": [classes.index(image.parent.name) for image in files],
     }
     features = datasets.Features({"image": datasets.Image(), "label": datasets.ClassLabel(names=classes)})
-    table = datasets.Dataset.from_dict(rows, features=features)
+    stored = datasets.table.InMemoryTable.from_pydict(rows, schema=features.arrow_schema)
+    # Without a fingerprint, the package pickles the table, which fails unless pyarrow is in a site-packages folder.
+    table = datasets.Dataset(stored, info=datasets.DatasetInfo(features=features), fingerprint=part.name)
     name = {"val": "validation"}.get(part.name, part.name)
     for shard in range(2):
         table.shard(2, shard).to_parquet(str(out / "data" / f"{name}-{shard:05}-of-00002.parquet"), batch_size=3)

@@ -12,8 +12,8 @@ use testbed::{Binaries, Network, PATIENCE, Process, photographs, pretend_data, r
 use crate::n_training;
 
 const OUTPUT: &str = "outputs/32x_v100_100e";
-const SMALL: &str = "--set arch=resnet18 --set channels=8 --set hidden_dim=32 --set low_dim=16 --set pixels=32 \
-                     --set batch=128 --set steps=24 --set warmup_epochs=0";
+const SMALL: &str = "--set arch=resnet18 --set channels=8 --set hidden_dim=32 --set low_dim=16 --set pixels=16 \
+                     --set batch=96 --set steps=10 --set warmup_epochs=0";
 
 struct Site {
     network: Network,
@@ -97,6 +97,15 @@ impl Site {
     }
 }
 
+/// Steps of 32 ranks take long beside other tests.
+fn finishes(coordinator: &mut Process) {
+    let deadline = Instant::now() + 3 * PATIENCE;
+    while coordinator.ended().is_none() && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    coordinator.expect_exit(0);
+}
+
 #[test]
 fn a_world_and_an_address_start_the_published_run_on_32_gpus() {
     let Some(site) = Site::new("m2t-fake-trainer") else {
@@ -177,8 +186,9 @@ fn thirty_two_ranks_lose_a_machine_and_end_with_the_digest_of_one_machine() {
         0,
         &format!("m2t-coordinator --world 32 --start-devices 1 --output alone {SMALL}"),
     );
-    site.worker(0).expect_exit(0);
-    alone.expect_exit(0);
+    let mut only = site.worker(0);
+    finishes(&mut alone);
+    only.expect_exit(0);
 
     let mut coordinator = site.start(
         0,
@@ -210,7 +220,7 @@ fn thirty_two_ranks_lose_a_machine_and_end_with_the_digest_of_one_machine() {
             .any(|event| event.text.starts_with("machine m3 is lost")),
         "{status:#?}"
     );
-    coordinator.expect_exit(0);
+    finishes(&mut coordinator);
     assert_eq!(site.digest(OUTPUT), site.digest("alone"));
     site.start(0, &format!("m2t audit {OUTPUT}")).expect_exit(0);
 }

@@ -14,6 +14,7 @@ from safetensors.torch import load_file
 
 # Keeps the clone free of bytecode.
 sys.dont_write_bytecode = True
+sys.path.insert(0, str(Path(__file__).parents[2] / "deploy/release"))
 import m2t  # noqa: E402
 
 

@@ -64,9 +64,7 @@ fn functions_of_the_python_module_remain() {
     let Some(mut client) = python(&root().join("tests/released/client.py")) else {
         return;
     };
-    client
-        .arg("names")
-        .env("PYTHONPATH", root().join("deploy/release"));
+    client.arg("names");
     let mut client = Process::start("client.py", &mut client);
     client.expect_exit(0);
     let said = client.output();

@@ -130,10 +130,7 @@ fn the_python_module_reads_exports_and_metrics() {
             return;
         };
         let folder = Folder::of(&release);
-        client
-            .arg("read")
-            .env("PYTHONPATH", root().join("deploy/release"));
-        client.current_dir(folder.path(""));
+        client.arg("read").current_dir(folder.path(""));
         Process::start("client.py", &mut client).expect_exit(0);
     }
 }

@@ -194,13 +194,14 @@ fn a_hold_ends_an_operation_and_the_same_processes_meet_anew() {
             .map_err(|leave| format!("{leave:?}"))
             .unwrap()
     });
+    let n_of_connecting = fake.calls_of("ncclAllReduce").len();
     // The third device never starts the operation.
     thread::scope(|scope| {
         let waiters: Vec<_> = groups[..2]
             .iter()
             .map(|group| scope.spawn(|| sum(&**group, 1)))
             .collect();
-        until(|| fake.calls_of("ncclAllReduce").len() == 2);
+        until(|| fake.calls_of("ncclAllReduce").len() == n_of_connecting + 2);
         for membership in &devices.memberships {
             membership.quiesce();
         }
@@ -244,6 +245,9 @@ fn a_gpu_that_is_not_let_go_ends_its_process_and_a_peer_that_does_not_come_does_
     };
     assert!(error.to_string().contains("end this process"), "{error}");
     fake.tell(&["ncclCommInitRankConfig 0 fail 2"]);
+    let own = Devices::new(&hardware, 2).join(0).map(drop);
+    assert!(matches!(own, Err(GroupExit::NotConnected(_))), "{own:?}");
+    fake.tell(&["ncclCommInitRankConfig 0 fail 6"]);
     let broken = Devices::new(&hardware, 2).join(0).map(drop);
     let Err(GroupExit::Broken(reason)) = broken else {
         panic!("{broken:?}");

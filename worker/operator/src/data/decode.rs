@@ -1,6 +1,6 @@
 //! `m2t data decode`: writes the picture that training makes of a file.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -71,7 +71,7 @@ pub fn decode(options: &DecodeOptions) -> anyhow::Result<ExitCode> {
     }
     let written = if is_piped {
         let header = format!("P6\n{} {}\n255\n", image.width, image.height);
-        io::stdout().write_all(&[header.as_bytes(), &image.pixels].concat())
+        m2t_program::log::Results.write_all(&[header.as_bytes(), &image.pixels].concat())
     } else {
         std::fs::write(&options.to, image.to_png()?)
     };
