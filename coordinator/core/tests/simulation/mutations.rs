@@ -318,6 +318,8 @@ fn place_cut_off(seen: &Observed, effects: &mut [Effect]) {
                 };
                 if let (Some(last), Some(machine)) = (placement.devices.last_mut(), &machine)
                     && source != Some(&last.device)
+                    // Placing such a machine would violate a second invariant.
+                    && !seen.set_aside.contains(machine)
                 {
                     last.device.machine = machine.clone();
                 }
