@@ -1,4 +1,4 @@
-//! The index of a data set: the names, classes and sizes of its images, and the [source](crate::source) of their bytes.
+//! The index of a data set: the names, classes and sizes of its images, and the source of their bytes.
 //!
 //! A sample's number is its position in the index, so every machine must use the same order: classes by name,
 //! files by class and then by the bytes of their relative path. Images without a class come first, as a class

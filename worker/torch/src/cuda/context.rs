@@ -8,7 +8,7 @@ use m2t_common::gpu::GpuInfo;
 use super::driver::RawContext;
 use super::{CudaError, Driver, GpuMemory};
 
-/// Environment variable that replaces [`MAX_USED_MIB`], for a GPU that also drives a desktop.
+/// Environment variable with the MiB that may be in use, for a GPU that also drives a desktop.
 pub const MAX_USED_VARIABLE: &str = "M2T_GPU_MAX_USED_MIB";
 /// Upper limit of the GPU memory that the context and modules of this process take.
 const MAX_USED_MIB: u64 = 1024;
