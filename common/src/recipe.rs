@@ -24,6 +24,7 @@ mod resnet;
 mod run_config;
 mod toml_reader;
 mod validate;
+mod warm_start;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,6 +48,7 @@ pub use run_config::{
     EvaluationMode, LIGHT_HELD_OUT, LIGHT_MEMORY, LedgerDetail, MAX_SKIPPED_STEPS, MixedArithmetic,
     OnNotFinite, REPLACED_LIMIT, RunConfig,
 };
+pub use warm_start::{EncoderStatistics, WarmStart};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Recipe {
@@ -173,6 +175,8 @@ pub struct Training {
     pub threads_per_device: u32,
     /// Seed of initialisation, sample order and augmentation.
     pub seed: u64,
+    #[serde(flatten)]
+    pub warm_start: WarmStart,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

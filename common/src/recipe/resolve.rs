@@ -14,8 +14,8 @@ use super::layers::{Layers, leaves};
 use super::origin::ValueOrigin;
 use super::validate::{Checked, Validator};
 use super::{
-    Arch, Augment, AugmentOn, Dtype, ImageRules, Length, LinearHead, Model, OptimizerKind, Recipe, Reduction,
-    RulesVersion, RunConfig, Stem, TeacherStatistics, Training, ValueRanges, diagnostics, presets,
+    Arch, Augment, AugmentOn, Dtype, EncoderStatistics, ImageRules, Length, LinearHead, Model, OptimizerKind, Recipe, Reduction,
+    RulesVersion, RunConfig, Stem, TeacherStatistics, Training, ValueRanges, WarmStart, diagnostics, presets,
 };
 use crate::schedule::LearningRateSchedule;
 use crate::timeouts::RunTimeouts;
@@ -157,6 +157,9 @@ struct RawRecipe {
     augment_on: AugmentOn,
     threads_per_device: u32,
     seed: u64,
+    encoder_statistics: EncoderStatistics,
+    frozen_steps: u64,
+    encoder_lr_share: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
     linear: Option<LinearHead>,
     augment: Augment,
@@ -216,6 +219,11 @@ impl RawRecipe {
                 augment_on: self.augment_on,
                 threads_per_device: self.threads_per_device,
                 seed: self.seed,
+                warm_start: WarmStart {
+                    encoder_statistics: self.encoder_statistics,
+                    frozen_steps: self.frozen_steps,
+                    encoder_lr_share: self.encoder_lr_share,
+                },
             },
             augment: self.augment,
             images: self.images,

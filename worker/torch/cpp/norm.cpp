@@ -198,26 +198,30 @@ Tensor with_what_follows(Tensor y, const Tensor& residual, bool rectified) {
   return rectified ? y.relu_() : y;
 }
 
-// Batch normalisation with a backward pass, for training.
+// Moves running statistics towards the moments of a batch with n values per channel.
+void follow(const Tensor& running_mean, const Tensor& running_variance, const Moments& found, double n, double momentum) {
+  std::vector<double> mean = values(running_mean), variance = values(running_variance);
+  for (size_t c = 0; c < mean.size(); ++c) {
+    mean[c] = (1 - momentum) * mean[c] + momentum * found.mean[c];
+    variance[c] = (1 - momentum) * variance[c] + momentum * found.variance[c] * n / (n - 1);
+  }
+  assign(running_mean, mean);
+  assign(running_variance, variance);
+}
+
+// Batch normalisation with a backward pass, for training. Without a momentum it normalises by the running statistics,
+// which stay as they are.
 class BatchNorm : public torch::autograd::Function<BatchNorm> {
  public:
   static Tensor forward(torch::autograd::AutogradContext* context, const Tensor& input, const Tensor& weight, const Tensor& bias,
                         const std::optional<Tensor>& beside, const Tensor& running_mean, const Tensor& running_variance,
-                        double momentum, double epsilon, bool rectified) {
+                        std::optional<double> momentum, double epsilon, bool rectified) {
     const Tensor x = dense(input);
     const Tensor residual = beside ? dense(*beside) : Tensor();
-    const Moments found = moments_of(x);
+    const Moments found = momentum ? moments_of(x) : Moments{values(running_mean), values(running_variance)};
     Tensor y = at::empty_like(x);
     normalise_into(y, x, weight, bias, found, epsilon, residual, rectified);
-
-    const double n = static_cast<double>(x.numel()) / x.size(1);
-    std::vector<double> mean = values(running_mean), variance = values(running_variance);
-    for (size_t c = 0; c < mean.size(); ++c) {
-      mean[c] = (1 - momentum) * mean[c] + momentum * found.mean[c];
-      variance[c] = (1 - momentum) * variance[c] + momentum * found.variance[c] * n / (n - 1);
-    }
-    assign(running_mean, mean);
-    assign(running_variance, variance);
+    if (momentum) follow(running_mean, running_variance, found, static_cast<double>(x.numel()) / x.size(1), *momentum);
 
     // The backward pass computes the ReLU's mask from x, unless a residual was added: then it needs y.
     const bool keeps_y = rectified && residual.defined();
@@ -225,6 +229,7 @@ class BatchNorm : public torch::autograd::Function<BatchNorm> {
     context->saved_data["epsilon"] = epsilon;
     context->saved_data["rectified"] = rectified;
     context->saved_data["residual"] = residual.defined();
+    context->saved_data["by_batch"] = momentum.has_value();
     return y;
   }
 
@@ -238,6 +243,7 @@ class BatchNorm : public torch::autograd::Function<BatchNorm> {
     const Moments found{values(saved[4]), values(saved[5])};
     const double epsilon = context->saved_data["epsilon"].toDouble();
     const bool rectified = context->saved_data["rectified"].toBool(), has_residual = context->saved_data["residual"].toBool();
+    const bool is_by_batch = context->saved_data["by_batch"].toBool();
     const Tensor dy = dense(gradients[0]);
     const Tensor g = y.defined() ? at::empty_like(x) : Tensor();
     Tensor dx = at::empty_like(x);
@@ -259,8 +265,11 @@ class BatchNorm : public torch::autograd::Function<BatchNorm> {
       std::vector<A> slope(shape.channels), level(shape.channels);
       for (int64_t c = 0; c < shape.channels; ++c) {
         const double inverse = 1 / std::sqrt(found.variance[c] + epsilon);
-        slope[c] = static_cast<A>(scaling.scale[c] * inverse * inverse * sums.second[c] / shape.rows);
-        level[c] = static_cast<A>(scaling.scale[c] * sums.first[c] / shape.rows);
+        // These are the paths through the batch's variance and mean.
+        if (is_by_batch) {
+          slope[c] = static_cast<A>(scaling.scale[c] * inverse * inverse * sums.second[c] / shape.rows);
+          level[c] = static_cast<A>(scaling.scale[c] * sums.first[c] / shape.rows);
+        }
         sums.second[c] *= inverse;
       }
       const Tensor& upper = g.defined() ? g : dy;
@@ -335,10 +344,27 @@ char* m2t_batch_norm(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Te
     check_values_a_channel(*x, 2);
     if (has_loops(*x)) {
       const auto beside = residual ? std::optional<Tensor>(*residual) : std::nullopt;
-      *out = new Tensor(BatchNorm::apply(*x, *weight, *bias, beside, *running_mean, *running_variance, momentum, epsilon, rectified != 0));
+      *out = new Tensor(BatchNorm::apply(*x, *weight, *bias, beside, *running_mean, *running_variance, std::optional<double>(momentum), epsilon,
+                                         rectified != 0));
       return;
     }
     const Tensor y = at::batch_norm(*x, *weight, *bias, *running_mean, *running_variance, true, momentum, epsilon, true);
+    *out = new Tensor(with_what_follows(y, residual ? *residual : Tensor(), rectified));
+  });
+}
+
+// As m2t_normalise, with a backward pass.
+char* m2t_fixed_norm(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Tensor* mean, at::Tensor* variance, double epsilon,
+                     at::Tensor* residual, uint8_t rectified, at::Tensor** out) {
+  return m2t::guarded([&] {
+    RECORD_FUNCTION("m2t::fixed_norm", c10::ArrayRef<const c10::IValue>{});
+    check_layer(*x, *weight, *bias, *mean, *variance, residual);
+    if (has_loops(*x)) {
+      const auto beside = residual ? std::optional<Tensor>(*residual) : std::nullopt;
+      *out = new Tensor(BatchNorm::apply(*x, *weight, *bias, beside, *mean, *variance, std::optional<double>(), epsilon, rectified != 0));
+      return;
+    }
+    const Tensor y = at::batch_norm(*x, *weight, *bias, *mean, *variance, false, 0.0, epsilon, true);
     *out = new Tensor(with_what_follows(y, residual ? *residual : Tensor(), rectified));
   });
 }

@@ -9,7 +9,7 @@ use std::ptr;
 use tch::Tensor;
 
 use crate::TorchError;
-use crate::shim::{checked, m2t_batch_norm, m2t_moments, m2t_normalise};
+use crate::shim::{checked, m2t_batch_norm, m2t_fixed_norm, m2t_moments, m2t_normalise};
 
 /// Weight and bias of a normalisation, `[C]` each.
 #[derive(Clone, Copy)]
@@ -102,6 +102,34 @@ pub fn batch_norm(
             running.mean.as_ptr().cast_mut(),
             running.variance.as_ptr().cast_mut(),
             momentum,
+            epsilon,
+            residual,
+            rectified,
+            &raw mut out,
+        ))?;
+        Ok(Tensor::from_ptr(out))
+    }
+}
+
+/// Returns what [`normalise`] does, with a backward pass. The statistics have no gradient.
+pub fn fixed_norm(
+    x: &Tensor,
+    affine: Affine<'_>,
+    by: Statistics<'_>,
+    epsilon: f64,
+    epilogue: Epilogue<'_>,
+) -> Result<Tensor, TorchError> {
+    let (residual, rectified) = epilogue.raw();
+    let mut out = ptr::null_mut();
+    // SAFETY: all pointers are to live tensors or null, and the shim counts its references for the backward
+    // pass. It checks the shapes. On success `out` is a new tensor without another owner.
+    unsafe {
+        checked(m2t_fixed_norm(
+            x.as_ptr().cast_mut(),
+            affine.weight.as_ptr(),
+            affine.bias.as_ptr(),
+            by.mean.as_ptr(),
+            by.variance.as_ptr(),
             epsilon,
             residual,
             rectified,

@@ -94,6 +94,17 @@ unsafe extern "C" {
         rectified: u8,
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
+    pub(crate) fn m2t_fixed_norm(
+        x: *mut C_tensor,
+        weight: *const C_tensor,
+        bias: *const C_tensor,
+        mean: *const C_tensor,
+        variance: *const C_tensor,
+        epsilon: f64,
+        residual: *const C_tensor,
+        rectified: u8,
+        out: *mut *mut C_tensor,
+    ) -> *mut c_char;
 
     pub(crate) fn m2t_largest(x: *const C_tensor, out: *mut f64) -> *mut c_char;
     pub(crate) fn m2t_square(x: *const C_tensor, out: *mut f64) -> *mut c_char;

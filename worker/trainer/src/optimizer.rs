@@ -7,7 +7,7 @@ use std::fmt::Debug;
 
 use m2t_common::Step;
 use m2t_common::recipe::{OptimizerKind, Training};
-use m2t_weights::layout::ParameterLayout;
+use m2t_weights::layout::{LayoutPrefix, ParameterLayout};
 use tch::Tensor;
 
 pub trait Optimizer: Debug + Send {
@@ -28,6 +28,10 @@ pub struct Update<'a> {
     pub buffers: Vec<&'a mut Tensor>,
     pub gradient: &'a Tensor,
     pub learning_rate: f64,
+    /// The encoder's part of the layout.
+    pub encoder: LayoutPrefix,
+    /// The encoder's share of the learning rate; `None` while it is frozen, with buffers that are still zero.
+    pub encoder_share: Option<f64>,
     /// Number of earlier updates.
     pub step: Step,
 }

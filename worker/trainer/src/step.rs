@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use m2t_common::Rank;
 use m2t_common::machine_protocol::StopRequest;
-use m2t_common::recipe::Recipe;
+use m2t_common::recipe::{Recipe, WarmStart};
 use m2t_common::schedule::Schedule;
 use m2t_torch::autograd;
 use m2t_torch::collective::Collective;
@@ -33,6 +33,7 @@ pub struct Trainer<'a> {
     ranks: Vec<Rank>,
     activations: Kind,
     optimizer: Box<dyn Optimizer>,
+    warm_start: WarmStart,
     summation: Summation,
     readiness: Arc<BucketReadiness>,
     /// Of each hosted rank.
@@ -93,6 +94,7 @@ impl<'a> Trainer<'a> {
         Self {
             gradients: ranks.iter().map(gradient).collect(),
             optimizer: optimizer::of(training),
+            warm_start: training.warm_start,
             summation: Summation {
                 reduction: training.reduction,
                 world: training.world,
@@ -158,6 +160,8 @@ impl<'a> Trainer<'a> {
             if is_last {
                 let (parts, summation) = (self.gradients_by_rank(), self.summation.clone());
                 pending.reducer = Some(GradientReducer::start(&self.readiness, parts, summation));
+                // The gradients of frozen parameters are complete: they stay zero.
+                (0..self.n_frozen()).for_each(|i| self.readiness.mark_ready(i, self.state.device()));
             }
         });
         let output = self.objective.forward_backward(&model, &inputs, backward);
@@ -166,7 +170,8 @@ impl<'a> Trainer<'a> {
     }
 
     /// Returns the weights with their gradients' buffers attached. A GPU adds the gradients of a whole bucket with one
-    /// kernel. A CPU adds each while it is in the cache.
+    /// kernel. A CPU adds each while it is in the cache. Frozen weights get no buffer, so the backward pass ends
+    /// before them.
     fn attach(&self, weights: &[Tensor], buffers: &[Tensor]) -> Result<Vec<Tensor>, StepError> {
         let device = self.state.device();
         let groups: Vec<_> = if device.is_cuda() {
@@ -175,14 +180,24 @@ impl<'a> Trainer<'a> {
         } else {
             (0..weights.len()).map(|i| i..i + 1).collect()
         };
-        let mut attached = Vec::with_capacity(weights.len());
-        for group in groups {
+        let n_frozen = self.n_frozen();
+        let mut attached = Vec::from_iter(weights[..n_frozen].iter().map(Tensor::shallow_clone));
+        for group in groups.into_iter().filter(|group| group.end > n_frozen) {
+            let group = group.start.max(n_frozen)..group.end;
             let (weights, buffers) = (&weights[group.clone()], &buffers[group.clone()]);
             let readiness = Arc::clone(&self.readiness);
             let ready = move || group.clone().for_each(|i| readiness.mark_ready(i, device));
             attached.extend(autograd::accumulate(weights, buffers, ready).map_err(StepError::Gradients)?);
         }
         Ok(attached)
+    }
+
+    /// Returns how many of the first parameters are frozen in the next step.
+    fn n_frozen(&self) -> usize {
+        match self.warm_start.share_at(self.state.step) {
+            Some(_) => 0,
+            None => self.state.spec.encoder.n_parameters,
+        }
     }
 
     fn on_device(&self, input: &Tensor) -> Tensor {
@@ -251,6 +266,8 @@ impl<'a> Trainer<'a> {
                 buffers: state.buffers.iter_mut().map(|(_, buffer)| buffer).collect(),
                 gradient: &reduced.gradient,
                 learning_rate: at.at(step).learning_rate,
+                encoder: state.spec.encoder,
+                encoder_share: self.warm_start.share_at(step),
                 step,
             });
             batch_statistics::commit(&mut state.statistics, reduced.changes, values.vectors, world);

@@ -82,6 +82,13 @@ impl Statistics {
         Self { mean, var, layers }
     }
 
+    /// Takes the values of the first `n_channels` from `other`.
+    pub fn copy_first(&mut self, n_channels: i64, other: &Self) {
+        for (own, other) in [(&self.mean, &other.mean), (&self.var, &other.var)] {
+            own.narrow(0, 0, n_channels).copy_(&other.narrow(0, 0, n_channels));
+        }
+    }
+
     /// Returns the number of channels of each layer.
     pub fn widths(&self) -> Vec<i64> {
         self.layers.iter().map(|&(_, channels)| channels).collect()
@@ -174,6 +181,28 @@ impl Normalise for FrozenNorm<'_> {
     fn normalise(&mut self, layer: NormId, x: Tensor, affine: Affine<'_>, epilogue: Epilogue<'_>) -> Tensor {
         let [mean, var] = self.statistics.layer(layer);
         norm::normalise(x, affine, statistics(&mean, &var), EPSILON, epilogue).expect(SHAPES)
+    }
+}
+
+/// Normalises the first layers of a network by fixed statistics, and leaves the others to `rest`.
+pub struct PartlyFixedNorm<'a, N> {
+    pub n_fixed: usize,
+    pub fixed: &'a Statistics,
+    pub rest: N,
+}
+
+impl<N: Normalise> Normalise for PartlyFixedNorm<'_, N> {
+    fn normalise(&mut self, layer: NormId, x: Tensor, affine: Affine<'_>, epilogue: Epilogue<'_>) -> Tensor {
+        if layer.0 >= self.n_fixed {
+            return self.rest.normalise(layer, x, affine, epilogue);
+        }
+        let [mean, var] = self.fixed.layer(layer);
+        let by = statistics(&mean, &var);
+        if affine.weight.requires_grad() {
+            norm::fixed_norm(&x, affine, by, EPSILON, epilogue).expect(SHAPES)
+        } else {
+            norm::normalise(x, affine, by, EPSILON, epilogue).expect(SHAPES)
+        }
     }
 }
 

@@ -12,13 +12,15 @@ use tch::{Kind, Tensor};
 
 use crate::model::norm::{BatchMoments, Statistics};
 use crate::reduction::statistics::Segmented;
-use crate::state::RunningStatistics;
+use crate::state::{RunningStatistics, StatisticsSet};
 
 /// The changes that a rank's images make.
 #[derive(Debug)]
 pub struct StatisticsChanges {
     pub student: StatisticsChange,
     pub teacher: StatisticsChange,
+    /// The first channels, which keep their statistics to the bit, whatever the changes say.
+    pub n_fixed: i64,
 }
 
 /// The change of a network's statistics. All ranks make changes of the same kind.
@@ -59,19 +61,35 @@ pub fn commit(
         RunningStatistics::Shared(shared) => {
             let (mut sums, world) = (sums.into_iter(), f64::from(world));
             let (_, kind) = changes.first().expect("a device hosts at least one rank");
-            kind.teacher.commit_sums(&mut shared.teacher, &mut sums, world);
-            kind.student.commit_sums(&mut shared.student, &mut sums, world);
+            change_all_but(kind.n_fixed, shared, |shared| {
+                kind.teacher.commit_sums(&mut shared.teacher, &mut sums, world);
+                kind.student.commit_sums(&mut shared.student, &mut sums, world);
+            });
         }
         RunningStatistics::PerRank(by_rank) => {
             for (rank, changes) in changes {
                 let own = by_rank
                     .get_mut(&rank)
                     .expect("a device has the statistics of its own ranks");
-                changes.teacher.commit(&mut own.teacher);
-                changes.student.commit(&mut own.student);
+                change_all_but(changes.n_fixed, own, |own| {
+                    changes.teacher.commit(&mut own.teacher);
+                    changes.student.commit(&mut own.student);
+                });
             }
         }
     }
+}
+
+/// Calls `change`, and restores the first `n_fixed` channels.
+fn change_all_but(n_fixed: i64, statistics: &mut StatisticsSet, change: impl FnOnce(&mut StatisticsSet)) {
+    if n_fixed == 0 {
+        return change(statistics);
+    }
+    let student = statistics.student.map(Tensor::copy);
+    let teacher = statistics.teacher.map(Tensor::copy);
+    change(statistics);
+    statistics.student.copy_first(n_fixed, &student);
+    statistics.teacher.copy_first(n_fixed, &teacher);
 }
 
 impl StatisticsChange {

@@ -100,6 +100,7 @@ impl Objective for LinearProbe {
                 student: StatisticsChange::Replace(running),
                 // A linear head has no teacher, so these are empty.
                 teacher: StatisticsChange::Replace(model.statistics.teacher.map(Tensor::copy)),
+                n_fixed: 0,
             },
         }
     }

@@ -34,13 +34,19 @@ impl Lars {
     }
 
     /// Returns a = lr·η·‖p‖/(‖g‖ + wd·‖p‖) for convolution and linear weights if ‖p‖·‖g‖ > 1e-8, otherwise
-    /// lr. Norms and rates have one float64 per parameter.
+    /// lr; in the encoder, times its share. Norms and rates have one float64 per parameter.
     fn rates(&self, update: &Update<'_>, norms: impl Fn(&Tensor) -> Tensor) -> Tensor {
         let (p, g) = (norms(update.parameters), norms(update.gradient));
         let lr = update.learning_rate;
         let adapts: Vec<bool> = update.layout.parameters.iter().map(is_adapted).collect();
         let adapts = upload(&adapts, p.device()).logical_and(&(&p * &g).gt(1e-8));
-        (&p * (lr * self.trust_coefficient) / (g + p * self.weight_decay)).where_scalarother(&adapts, lr)
+        let adapted = &p * (lr * self.trust_coefficient) / (g + p * self.weight_decay);
+        let rates = adapted.where_scalarother(&adapts, lr);
+        if update.encoder_share != Some(1.0) {
+            let mut of_encoder = rates.narrow(0, 0, update.encoder.n_parameters as i64);
+            of_encoder *= update.encoder_share.unwrap_or(0.0);
+        }
+        rates
     }
 
     /// Needs few passes over memory, for a CPU.

@@ -1,7 +1,10 @@
 //! SGD as published, with weight decay on every parameter.
 
+use std::ops::Range;
+
 use m2t_common::recipe::Training;
 use m2t_torch::flat::{self, SgdUpdate};
+use tch::Tensor;
 
 use super::{Optimizer, Update};
 
@@ -19,6 +22,19 @@ impl Sgd {
             weight_decay: training.weight_decay,
         }
     }
+
+    fn update_part(&self, update: &Update<'_>, elements: Range<i64>, share: f64) {
+        let factors = SgdUpdate {
+            momentum: self.momentum,
+            inner: 1.0,
+            decay: self.weight_decay,
+            outer: update.learning_rate * share,
+        };
+        let part = |flat: &Tensor| flat.narrow(0, elements.start, elements.end - elements.start);
+        let changed = [&mut part(update.parameters), &mut part(update.buffers[0])];
+        flat::sgd_update(changed, &part(update.gradient), factors)
+            .expect("parameters, buffer and gradient are flat vectors of one layout");
+    }
 }
 
 impl Optimizer for Sgd {
@@ -26,14 +42,14 @@ impl Optimizer for Sgd {
         &["momentum"]
     }
 
-    fn update(&self, mut update: Update<'_>) {
-        let factors = SgdUpdate {
-            momentum: self.momentum,
-            inner: 1.0,
-            decay: self.weight_decay,
-            outer: update.learning_rate,
-        };
-        flat::sgd_update([update.parameters, update.buffers[0]], update.gradient, factors)
-            .expect("parameters, buffer and gradient are flat vectors of one layout");
+    fn update(&self, update: Update<'_>) {
+        let (border, end) = (update.encoder.n_elements, update.layout.prefix().n_elements);
+        if update.encoder_share == Some(1.0) {
+            return self.update_part(&update, 0..end, 1.0);
+        }
+        if let Some(share) = update.encoder_share {
+            self.update_part(&update, 0..border, share);
+        }
+        self.update_part(&update, border..end, 1.0);
     }
 }

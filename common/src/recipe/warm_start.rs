@@ -1,0 +1,60 @@
+//! How a run treats an encoder that was trained before.
+//!
+//! Statistics of augmented views in place of the imported ones ruin such an encoder even if no weight changes, and
+//! so do the gradients of heads that are still random. The defaults are those of a run from scratch. Stored recipes
+//! leave them out, so that the digests of earlier recipes stay the same.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::Step;
+
+/// The statistics by which the encoder's BatchNorm layers normalise. The heads always use those of the batch, which
+/// prevents a collapse.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum EncoderStatistics {
+    /// Those of the batch in the student, and momentum statistics in the teacher. As published.
+    #[default]
+    Batch,
+    /// Those that the run began with, in student and teacher. They never change.
+    Fixed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WarmStart {
+    #[serde(skip_serializing_if = "is_default")]
+    pub encoder_statistics: EncoderStatistics,
+    /// First steps, in which the encoder has no gradient and no update.
+    #[serde(skip_serializing_if = "is_default")]
+    pub frozen_steps: u64,
+    /// The encoder's learning rate, as a share of that of the heads.
+    #[serde(skip_serializing_if = "is_whole")]
+    pub encoder_lr_share: f64,
+}
+
+impl Default for WarmStart {
+    fn default() -> Self {
+        Self {
+            encoder_statistics: EncoderStatistics::Batch,
+            frozen_steps: 0,
+            encoder_lr_share: 1.0,
+        }
+    }
+}
+
+impl WarmStart {
+    /// Returns the encoder's share of the learning rate in the step that begins at `step`; `None` while it is frozen.
+    pub fn share_at(&self, step: Step) -> Option<f64> {
+        (step.0 >= self.frozen_steps).then_some(self.encoder_lr_share)
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+fn is_whole(share: &f64) -> bool {
+    share.to_bits() == 1f64.to_bits()
+}
