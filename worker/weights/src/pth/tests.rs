@@ -52,6 +52,13 @@ fn problem(bytes: Vec<u8>) -> PthProblem {
 }
 
 #[test]
+fn a_written_file_does_not_claim_the_layout_from_which_pytorch_calculates_offsets() {
+    let zip = zip::ZipArchive::new(Cursor::new(written())).unwrap();
+    assert!(zip.index_for_name("encoder/data.pkl").is_some());
+    assert_eq!(zip.index_for_name("encoder/.format_version"), None);
+}
+
+#[test]
 fn what_is_written_is_read_and_equal_tensors_make_equal_files() {
     let file = written();
     assert_eq!(file, written());

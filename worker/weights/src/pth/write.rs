@@ -2,6 +2,9 @@
 //!
 //! The zip's records are uncompressed and in PyTorch's order, each tensor at a multiple of 64 bytes. The file
 //! has no time or host name, so equal tensors give equal files. PyTorch ignores the record `m2t.json`.
+//!
+//! There is no record `.format_version`. It promises the very headers of PyTorch's own zip writer, and
+//! `torch.load(mmap=True)` may then calculate where the tensors are instead of looking them up.
 
 use std::io::{self, Seek, Write};
 
@@ -18,7 +21,6 @@ const ALIGNMENT: u16 = 64;
 const PADDING: u16 = u16::from_le_bytes(*b"FB");
 /// Versions of PyTorch's container.
 const CONTAINER_VERSION: &[u8] = b"3\n";
-const FORMAT_VERSION: &[u8] = b"1";
 /// The record with the metadata of m2t.
 pub(super) const ABOUT: &str = "m2t.json";
 /// Digits of `serialization_id`, which tells files apart.
@@ -45,7 +47,6 @@ pub fn write(
         io::Result::Ok(hasher.update(what.as_bytes()).update(bytes).finalize_xof())
     };
     record("data.pkl", &pickle(tensors))?;
-    record(".format_version", FORMAT_VERSION)?;
     record(".storage_alignment", ALIGNMENT.to_string().as_bytes())?;
     record("byteorder", b"little")?;
     for (i, (_, tensor)) in tensors.iter().enumerate() {
