@@ -2,6 +2,7 @@
 
 pub mod checkpoint;
 pub mod export;
+pub mod hub;
 pub mod import;
 pub mod import_record;
 pub mod layout;

@@ -1,0 +1,253 @@
+//! Requests to the hub: what a file is, and its bytes.
+//!
+//! Redirects are followed here and not by the library, because the hub describes a file in the headers of the
+//! redirect, and because only the hub's own address may get the token.
+
+use std::io;
+use std::sync::Arc;
+
+use ureq::http::{HeaderMap, Method, Request, Response, Uri};
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use ureq::{Agent, Body};
+
+use super::name::{Commit, is_plain};
+use super::{HubError, HubSettings, ModelName};
+
+const MAX_REDIRECTS: usize = 10;
+/// Headers with the ETag and size of the file to which a redirect leads.
+const LINKED_ETAG: &str = "x-linked-etag";
+const LINKED_SIZE: &str = "x-linked-size";
+const COMMIT: &str = "x-repo-commit";
+
+pub(super) struct Client {
+    agent: Agent,
+    endpoint: Uri,
+    pub(super) settings: HubSettings,
+    pub(super) model: ModelName,
+}
+
+pub(super) enum Lookup {
+    Found(RemoteFile),
+    /// Some mirrors do not name the commit that lacks the file.
+    Absent(Option<Commit>),
+}
+
+pub(super) struct RemoteFile {
+    pub(super) name: String,
+    pub(super) commit: Commit,
+    /// Identifies the content. For large files it is their SHA-256.
+    pub(super) etag: String,
+    pub(super) size: Option<u64>,
+}
+
+/// The bytes of a file from `start` on.
+pub(super) struct FilePart {
+    pub(super) start: u64,
+    pub(super) body: Body,
+}
+
+impl Lookup {
+    pub(super) fn commit(&self) -> Option<&Commit> {
+        match self {
+            Self::Found(remote) => Some(&remote.commit),
+            Self::Absent(commit) => commit.as_ref(),
+        }
+    }
+}
+
+impl Client {
+    pub(super) fn new(settings: &HubSettings, model: &ModelName) -> Result<Self, HubError> {
+        let Some(endpoint) = web_address(&settings.endpoint) else {
+            return Err(HubError::Settings(
+                "HF_ENDPOINT is not a web address; write it as https://huggingface.co",
+            ));
+        };
+        // At the level "trace", the library logs the bytes of each request, with the token.
+        log::set_max_level(log::max_level().min(log::LevelFilter::Debug));
+        let config = Agent::config_builder()
+            .http_status_as_error(false)
+            .max_redirects(0)
+            .https_only(endpoint.scheme_str() == Some("https"))
+            .proxy(settings.proxy.clone())
+            .tls_config(tls())
+            .user_agent(concat!("m2t/", env!("CARGO_PKG_VERSION")))
+            .timeout_resolve(Some(settings.timeout))
+            .timeout_connect(Some(settings.timeout))
+            .timeout_per_read(Some(settings.timeout))
+            .timeout_per_write(Some(settings.timeout));
+        Ok(Self {
+            agent: config.build().new_agent(),
+            endpoint,
+            settings: settings.clone(),
+            model: model.clone(),
+        })
+    }
+
+    pub(super) fn host(&self) -> String {
+        self.endpoint.host().unwrap_or_default().to_owned()
+    }
+
+    pub(super) fn look_up(&self, revision: &str, file: &str) -> Result<Lookup, HubError> {
+        let (response, linked) = self.follow(&Method::HEAD, self.address(revision, file), 0)?;
+        let header = |name: &str| text(&linked, name).or_else(|| text(response.headers(), name));
+        let commit = header(COMMIT).and_then(Commit::parse);
+        match (response.status().as_u16(), header("x-error-code")) {
+            (200..400, _) => {}
+            (404, None | Some("EntryNotFound")) => return Ok(Lookup::Absent(commit)),
+            (status, _) => return Err(self.refusal(status)),
+        }
+        let etag = header(LINKED_ETAG).or_else(|| header("etag"));
+        let etag = etag.map(|etag| etag.trim_start_matches("W/").trim_matches('"'));
+        let (Some(commit), Some(etag)) = (commit, etag.filter(|etag| is_plain(etag))) else {
+            return Err(
+                self.unreachable("its answer names no commit or no ETag, so it is not from a model hub")
+            );
+        };
+        let size = header(LINKED_SIZE).or_else(|| header("content-length"));
+        Ok(Lookup::Found(RemoteFile {
+            name: file.to_owned(),
+            commit,
+            etag: etag.to_owned(),
+            size: size.and_then(|size| size.parse().ok()),
+        }))
+    }
+
+    /// Asks for the bytes from `start` on. The answer may begin at 0 instead.
+    pub(super) fn read(&self, remote: &RemoteFile, start: u64) -> Result<FilePart, HubError> {
+        let address = self.address(remote.commit.as_str(), &remote.name);
+        let (response, _) = self.follow(&Method::GET, address, start)?;
+        let range = text(response.headers(), "content-range").unwrap_or_default();
+        let start = match response.status().as_u16() {
+            200 => 0,
+            206 if range.starts_with(&format!("bytes {start}-")) => start,
+            206 | 416 if start > 0 => return self.read(remote, 0),
+            status => return Err(self.refusal(status)),
+        };
+        let body = response.into_body();
+        Ok(FilePart { start, body })
+    }
+
+    pub(super) fn unreachable(&self, cause: impl std::fmt::Display) -> HubError {
+        HubError::Unreachable {
+            host: self.host(),
+            model: self.model.clone(),
+            source: io::Error::other(cause.to_string()),
+        }
+    }
+
+    pub(super) fn not_found(&self) -> HubError {
+        HubError::NotFound {
+            host: self.host(),
+            model: self.model.clone(),
+        }
+    }
+
+    fn refusal(&self, status: u16) -> HubError {
+        match status {
+            401 | 403 => HubError::Denied {
+                host: self.host(),
+                model: self.model.clone(),
+                status,
+            },
+            404 => self.not_found(),
+            _ => self.unreachable(format!("it answers with status {status}")),
+        }
+    }
+
+    fn address(&self, revision: &str, file: &str) -> String {
+        let ModelName { owner, name, .. } = &self.model;
+        let revision = revision.replace('/', "%2F");
+        format!(
+            "{}/{owner}/{name}/resolve/{revision}/{file}",
+            self.settings.endpoint
+        )
+    }
+
+    /// Returns the last response, and what the redirects before it said of the file. A `HEAD` request ends at a
+    /// redirect that describes the file fully.
+    fn follow(
+        &self,
+        method: &Method,
+        mut address: String,
+        start: u64,
+    ) -> Result<(Response<Body>, HeaderMap), HubError> {
+        let mut linked = HeaderMap::new();
+        for _ in 0..=MAX_REDIRECTS {
+            let uri =
+                web_address(&address).ok_or_else(|| self.unreachable("it redirects to no web address"))?;
+            let response = self
+                .send(method, &uri, start)
+                .map_err(|error| self.unreachable(error))?;
+            if !response.status().is_redirection() {
+                return Ok((response, linked));
+            }
+            for name in [COMMIT, LINKED_ETAG, LINKED_SIZE] {
+                if let Some(value) = response.headers().get(name) {
+                    linked.entry(name).or_insert(value.clone());
+                }
+            }
+            if method == Method::HEAD && linked.len() == 3 {
+                return Ok((response, linked));
+            }
+            let location = text(response.headers(), "location");
+            let location = location.ok_or_else(|| self.unreachable("it redirects to no address"))?;
+            address = resolved(&uri, location);
+        }
+        Err(self.unreachable("it redirects in a circle"))
+    }
+
+    fn send(&self, method: &Method, uri: &Uri, start: u64) -> Result<Response<Body>, ureq::Error> {
+        // Sizes and ranges refer to the file, not to a compressed form.
+        let mut request = Request::builder()
+            .method(method)
+            .uri(uri)
+            .header("accept-encoding", "identity");
+        if start > 0 {
+            request = request.header("range", format!("bytes={start}-"));
+        }
+        let is_hub = uri.scheme() == self.endpoint.scheme() && uri.authority() == self.endpoint.authority();
+        if is_hub && let Some(token) = &self.settings.token {
+            request = request.header("authorization", token.bearer());
+        }
+        self.agent.run(request.body(())?)
+    }
+}
+
+/// Trusts the system's certificates, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
+fn tls() -> TlsConfig {
+    let found = rustls_native_certs::load_native_certs().certs;
+    let roots: Vec<_> = found
+        .iter()
+        .map(|der| Certificate::from_der(der).to_owned())
+        .collect();
+    TlsConfig::builder()
+        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .root_certs(RootCerts::new_with_certs(&roots))
+        .build()
+}
+
+fn web_address(text: &str) -> Option<Uri> {
+    let uri: Uri = text.parse().ok()?;
+    let is_web = matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some();
+    is_web.then_some(uri)
+}
+
+/// Returns the address that the header `Location` means in the response to `base`.
+fn resolved(base: &Uri, location: &str) -> String {
+    let scheme = base.scheme_str().unwrap_or_default();
+    let authority = base.authority().map_or("", |authority| authority.as_str());
+    if web_address(location).is_some() {
+        location.to_owned()
+    } else if location.starts_with("//") {
+        format!("{scheme}:{location}")
+    } else if location.starts_with('/') {
+        format!("{scheme}://{authority}{location}")
+    } else {
+        let (folder, _) = base.path().rsplit_once('/').unwrap_or_default();
+        format!("{scheme}://{authority}{folder}/{location}")
+    }
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}

@@ -1,0 +1,238 @@
+//! Downloads from a hub on loopback, the cache, and the settings.
+
+pub(crate) mod server;
+
+use std::path::Path;
+use std::{fs, thread};
+
+use m2t_common::error_chain;
+use tempfile::TempDir;
+
+use super::*;
+use server::{COMMIT, Hub};
+
+const FILE: &str = "model.safetensors";
+
+fn content() -> Vec<u8> {
+    (0..10_000u32).map(|i| (i % 251) as u8).collect()
+}
+
+fn hub() -> (Hub, TempDir) {
+    (Hub::serve(&[(FILE, &content())]), tempfile::tempdir().unwrap())
+}
+
+/// Returns the path of the weights and the sentence on their origin.
+fn fetch(name: &str, settings: HubSettings) -> Result<(PathBuf, String), HubError> {
+    let mut repository = Repository::new(ModelName::bare(name).unwrap(), settings)?;
+    assert_eq!(repository.file("config.json")?, None);
+    match repository.file(FILE)? {
+        Some(path) => Ok((path, repository.finish())),
+        None => Err(repository.why_missing().unwrap()),
+    }
+}
+
+fn fetched(settings: HubSettings) -> Vec<u8> {
+    fs::read(fetch("acme/net", settings).unwrap().0).unwrap()
+}
+
+fn refusal(name: &str, settings: HubSettings) -> String {
+    error_chain(&fetch(name, settings).unwrap_err())
+}
+
+#[test]
+fn stores_a_download_in_the_layout_of_huggingface_hub_and_does_not_repeat_it() {
+    let (hub, cache) = hub();
+    let (path, _) = fetch("acme/net", hub.settings(cache.path())).unwrap();
+    let model = cache.path().join("models--acme--net");
+    assert_eq!(path, model.join("snapshots").join(COMMIT).join(FILE));
+    let blob = Path::new("../../blobs").join(cache::sha256(&content()[..]).unwrap());
+    assert_eq!(fs::read_link(&path).unwrap(), blob);
+    assert_eq!(fs::read_to_string(model.join("refs/main")).unwrap(), COMMIT);
+    assert!(model.join(".no_exist").join(COMMIT).join("config.json").exists());
+    assert_eq!(fetched(hub.settings(cache.path())), content());
+    assert_eq!(hub.downloads(), [0]);
+}
+
+#[test]
+fn continues_a_download_as_often_as_it_breaks_off() {
+    let (hub, cache) = hub();
+    hub.state().cut_after = Some(2000);
+    assert_eq!(fetched(hub.settings(cache.path())), content());
+    assert_eq!(hub.downloads(), [0, 2000, 4000, 6000, 8000]);
+}
+
+#[test]
+fn continues_the_download_of_an_earlier_process_even_if_the_server_ignores_ranges() {
+    for ignores_ranges in [false, true] {
+        let (hub, cache) = hub();
+        hub.state().cut_at = Some(3000);
+        let said = refusal("acme/net", hub.settings(cache.path()));
+        assert!(said.contains("cannot download acme/net"), "{said}");
+        hub.state().cut_at = None;
+        hub.state().ignores_ranges = ignores_ranges;
+        hub.state().requests.clear();
+        assert_eq!(fetched(hub.settings(cache.path())), content());
+        assert_eq!(hub.downloads(), [3000]);
+    }
+}
+
+#[test]
+fn keeps_nothing_of_a_download_with_another_checksum() {
+    let (hub, cache) = hub();
+    hub.state().flips_a_bit = true;
+    let said = refusal("acme/net", hub.settings(cache.path()));
+    assert!(said.contains("another size or SHA-256"), "{said}");
+    let blobs = fs::read_dir(cache.path().join("models--acme--net/blobs")).unwrap();
+    assert_eq!(blobs.count(), 0);
+}
+
+#[test]
+fn refuses_a_damaged_cache_offline_and_repairs_it_online() {
+    let (hub, cache) = hub();
+    let (path, _) = fetch("acme/net", hub.settings(cache.path())).unwrap();
+    fs::write(path, vec![0; content().len()]).unwrap();
+    let offline = HubSettings {
+        is_offline: true,
+        ..hub.settings(cache.path())
+    };
+    assert!(matches!(fetch("acme/net", offline), Err(HubError::Damaged(_))));
+    assert_eq!(fetched(hub.settings(cache.path())), content());
+}
+
+#[test]
+fn downloads_once_for_several_clients_at_a_time() {
+    let (hub, cache) = hub();
+    thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| assert_eq!(fetched(hub.settings(cache.path())), content()));
+        }
+    });
+    assert_eq!(hub.downloads(), [0]);
+}
+
+#[test]
+fn makes_no_request_offline() {
+    let (hub, cache) = hub();
+    let offline = HubSettings {
+        is_offline: true,
+        ..hub.settings(cache.path())
+    };
+    let said = refusal("acme/net", offline.clone());
+    assert!(
+        said.contains("is not in the cache") && said.contains("HF_HUB_OFFLINE"),
+        "{said}"
+    );
+    assert!(hub.state().requests.is_empty());
+    fetched(hub.settings(cache.path()));
+    hub.state().requests.clear();
+    assert_eq!(fetched(offline), content());
+    assert!(hub.state().requests.is_empty());
+}
+
+#[test]
+fn falls_back_to_the_last_complete_commit_when_the_hub_fails() {
+    let (hub, cache) = hub();
+    fetched(hub.settings(cache.path()));
+    hub.state().commit = "f".repeat(40);
+    hub.state().files.insert(FILE.to_owned(), vec![7; 100]);
+    hub.state().cut_at = Some(10);
+    assert!(fetch("acme/net", hub.settings(cache.path())).is_err());
+    // The second is the login page of a network.
+    for status in [503, 200] {
+        hub.state().status = Some(status);
+        let (path, said) = fetch("acme/net", hub.settings(cache.path())).unwrap();
+        assert_eq!(fs::read(path).unwrap(), content());
+        assert!(said.contains("from the cache") && said.contains(COMMIT), "{said}");
+    }
+    hub.state().status = None;
+    hub.state().cut_at = None;
+    assert_eq!(fetched(hub.settings(cache.path())), [7; 100]);
+}
+
+#[test]
+fn sends_the_token_to_the_hub_only() {
+    let (hub, cache) = hub();
+    hub.state().token = Some("right".to_owned());
+    let with = |token| HubSettings {
+        token: Some(Token::new(token).unwrap()),
+        ..hub.settings(cache.path())
+    };
+    let said = refusal("acme/net", with("mistaken"));
+    assert!(
+        said.contains("401") && said.contains("HF_TOKEN") && !said.contains("mistaken"),
+        "{said}"
+    );
+    fetch("acme/renamed", with("right\n")).unwrap();
+    assert_eq!(hub.downloads(), [0]);
+    for request in &hub.state().requests {
+        let is_storage = request.path.starts_with("/storage/");
+        assert_eq!(request.authorization.is_none(), is_storage, "{request:?}");
+        assert!(!is_storage || request.method == "GET", "{request:?}");
+    }
+}
+
+#[test]
+fn finds_revisions_and_names_unknown_ones() {
+    let (hub, cache) = hub();
+    for name in ["acme/net@refs/pr/1", &format!("acme/net@{COMMIT}")] {
+        let (_, said) = fetch(name, hub.settings(cache.path())).unwrap();
+        assert!(said.contains(COMMIT), "{said}");
+    }
+    for name in ["acme/other", "acme/net@v9"] {
+        let said = refusal(name, hub.settings(cache.path()));
+        assert!(said.contains(&format!("has no model {name};")), "{said}");
+    }
+}
+
+#[test]
+fn accepts_no_name_that_leaves_its_folder() {
+    for name in [
+        "net",
+        "a/b/c",
+        "../net",
+        "a/..",
+        "a/b@../../c",
+        "a/b@",
+        "/a",
+        "a/b c",
+        "a--b/c",
+    ] {
+        assert_eq!(ModelName::bare(name), None, "{name}");
+    }
+}
+
+#[test]
+fn reads_the_variables_of_huggingface_hub_in_their_order() {
+    let home = tempfile::tempdir().unwrap();
+    let settings = |variables: &[(&str, &str)]| {
+        let variable = |name: &str| Some(variables.iter().find(|(own, _)| *own == name)?.1.to_owned());
+        HubSettings::from_variables(variable, Some(home.path())).unwrap()
+    };
+    let all = [
+        ("HF_HUB_CACHE", "~/a"),
+        ("HF_HOME", "~/b"),
+        ("XDG_CACHE_HOME", "~/c"),
+    ];
+    for (i, cache) in ["a", "b/hub", "c/huggingface/hub", ".cache/huggingface/hub"]
+        .iter()
+        .enumerate()
+    {
+        assert_eq!(settings(&all[i..]).cache, home.path().join(cache));
+    }
+    fs::write(home.path().join("token"), "of-home\n").unwrap();
+    fs::write(home.path().join("other"), "of-path").unwrap();
+    let all = [
+        ("HF_TOKEN", "of-variable"),
+        ("HF_TOKEN_PATH", "~/other"),
+        ("HF_HOME", "~/"),
+    ];
+    for (i, token) in ["of-variable", "of-path", "of-home"].iter().enumerate() {
+        assert_eq!(
+            settings(&all[i..]).token.unwrap().bearer(),
+            format!("Bearer {token}")
+        );
+    }
+    assert!(settings(&[("HF_TOKEN", "")]).token.is_none());
+    assert!(settings(&[("HF_HUB_OFFLINE", "TRUE")]).is_offline);
+    assert!(!settings(&[("HF_HUB_OFFLINE", "0")]).is_offline);
+}
