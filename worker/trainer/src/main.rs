@@ -131,7 +131,7 @@ enum Command {
     /// Write a checkpoint's encoder or whole state for PyTorch, torchvision and timm, with a model card
     #[command(after_long_help = export::LOADING)]
     Export(export::Export),
-    /// Create a run folder with a checkpoint from another program's weights, in a .pth or safetensors file
+    /// Create a run folder with a checkpoint from weights in a file, a folder or on the Hugging Face hub
     #[command(after_long_help = import::HELP)]
     Import(import::Import),
     /// Write the features of every image of a folder to a safetensors or .npy file
@@ -205,6 +205,9 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Doctor => print_json(&doctor::torch_info()),
         Command::Measure(options) => print_json(&measure(&options, announce)?),
         Command::MeasureCheckpoint(options) => print_json(&checkpoint::measure::measure(&options)?),
+        Command::Import(order) if order.describe => {
+            print_json(&import::describe(&order, m2t_trainer::state::spec)?)
+        }
         Command::Import(order) => {
             let imported = weights::import(&order)?;
             Ok(writeln!(Messages, "{}", imported.summary.join("\n"))?)

@@ -1,4 +1,4 @@
-//! Makes checkpoints from weights of the published implementation, torchvision and timm, and from exports.
+//! Makes checkpoints from weights of the published implementation, torchvision, timm and transformers, and from m2t's own.
 //!
 //! The result is a run's output folder, which `m2t knn` and `m2t export` accept, and from which `m2t train`
 //! continues. The import reports how it fills in what a file lacks. With an encoder alone, student and
@@ -8,47 +8,65 @@
 //! error unless an option allows it. Tensors that never matter, such as a classifier, are listed. Only files
 //! that cannot execute code are read ([`crate::pth`]).
 //!
+//! `location` finds the file, `selection` the part of it that has the networks, `names` translates that part's
+//! names, and `tensor_mapping` compares it with the network of the recipe.
+//!
 //! An imported run starts at step 0. Published checkpoints have neither their schedule nor the mapping from
 //! the optimizer's buffers to parameters. Only the whole state of an m2t run keeps its step.
 
 mod help;
 mod layers;
+mod location;
+mod model_config;
+mod names;
+mod recipe;
+mod selection;
 mod source;
+mod state_dicts;
 mod tensor_mapping;
+mod tensors;
 
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use itertools::Itertools;
 use m2t_common::Step;
 use m2t_common::manifest::CheckpointName;
-use m2t_common::recipe::{Arch, Recipe, RecipeError, load, resolve};
+use m2t_common::recipe::{Recipe, RecipeError};
 use m2t_data::{Cache, IndexError, Opener};
 
 use crate::checkpoint::{self, CheckpointError, CheckpointMetadata};
+use crate::hub::{HubError, HubSettings};
 use crate::import_record::{self, ImportRecord};
 use crate::layout::StateSpec;
 use crate::output_path::{self, OutputPathError};
 use crate::pth::PthProblem;
 use crate::snapshot::Snapshot;
 pub use help::IMPORT as HELP;
-use source::{ImportSource, SourceKind};
-use tensor_mapping::TensorMapping;
+use location::Location;
+use selection::SourceKind;
+use source::ImportSource;
+use tensor_mapping::{TensorMapping, TensorMismatch};
 
-/// Default preset of the recipe.
-const USUAL: &str = "8x_v100_100e";
 /// Files by which the output folder of a run is recognised.
 const RUN_FILES: [&str; 4] = ["checkpoints", "ledger.json", "metrics.jsonl", "state"];
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Import {
-    /// File to import, .pth or safetensors; recognised by its content
+    /// What to import: a .pth or safetensors file, the folder of a model, a run or checkpoint of m2t, or owner/name
+    /// on the Hugging Face hub
+    #[arg(value_name = "SOURCE")]
     pub file: PathBuf,
     /// Output folder to create for the run
-    #[arg(short = 'o', long, visible_alias = "output", value_name = "RUN")]
-    pub to: PathBuf,
-    /// Recipe of the run: a published name, or a .toml file [default: 8x_v100_100e with the file's network]
+    #[arg(
+        short = 'o',
+        long,
+        visible_alias = "output",
+        value_name = "RUN",
+        required_unless_present = "describe"
+    )]
+    pub to: Option<PathBuf>,
+    /// Recipe of the run: a published name, or a .toml file [default: 8x_v100_100e with the source's network and normalisation]
     #[arg(short = 'f', long, value_name = "PRESET|FILE.toml")]
     pub experiment: Option<String>,
     /// Override one key of the recipe, with dots for tables; may be given many times
@@ -57,13 +75,16 @@ pub struct Import {
     /// Number of ranks [default: the recipe's]
     #[arg(long, value_name = "N")]
     pub world: Option<u32>,
+    /// Complete recipe of the run as JSON, such as a run's recipe.json
+    #[arg(long, value_name = "FILE.json", conflicts_with_all = ["experiment", "sets", "world"])]
+    pub recipe: Option<PathBuf>,
     /// Data folder with which the run will continue; the checkpoint records its size. May be given several times
     #[arg(long, value_name = "DIR")]
     pub data: Vec<PathBuf>,
-    /// Key of the state dict in a .pth file [default: model or state_dict, or the whole file]
+    /// Key of the state dict in a .pth file, with dots for nested dicts [default: the one with an encoder]
     #[arg(long)]
     pub key: Option<String>,
-    /// Import only tensors with this prefix, such as module.encoder_q. for MoCo, and remove the prefix
+    /// Import only tensors with this prefix, such as module.encoder_q. for MoCo, and remove the prefix [default: that of the only encoder]
     #[arg(long)]
     pub prefix: Option<String>,
     /// Keep the initial values of tensors that the file lacks; each is named
@@ -72,6 +93,22 @@ pub struct Import {
     /// Leave out tensors that the network does not know; each is named
     #[arg(long)]
     pub allow_extra: bool,
+    /// Take only the teacher's encoder from a source that has more; the run starts at step 0
+    #[arg(long)]
+    pub encoder_only: bool,
+    /// Fetch and check the source's encoder, and print its file, digest and recipe keys as JSON; creates no run
+    #[arg(long, conflicts_with = "allow_missing")]
+    pub describe: bool,
+}
+
+/// The output of `--describe`.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+pub struct Description {
+    /// Absolute path of the file with the tensors. Importing it gives the same encoder as importing the source.
+    pub file: PathBuf,
+    pub blake3: String,
+    /// The encoder's network and normalisation, as for `--set`.
+    pub sets: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +122,8 @@ type BoxedError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
+    #[error("no folder is named for the run; name one with --to")]
+    NoFolder,
     #[error("{} holds a run already; name a new folder with --to", to.display())]
     Taken { to: PathBuf },
     #[error("cannot make the folder {}", to.display())]
@@ -93,6 +132,10 @@ pub enum ImportError {
     Place(#[from] OutputPathError),
     #[error("cannot read {}", file.display())]
     Read { file: PathBuf, source: io::Error },
+    #[error("cannot read {}: no such file or folder; check the path, or name a model on the hub as hf://owner/name", file.display())]
+    NoSuchFile { file: PathBuf },
+    #[error(transparent)]
+    Hub(#[from] HubError),
     #[error("{} cannot be loaded", file.display())]
     Pth { file: PathBuf, source: PthProblem },
     /// The file can be read, but holds no weights that fit.
@@ -102,6 +145,8 @@ pub enum ImportError {
     LinearHead { recipe: String },
     #[error(transparent)]
     Recipe(#[from] RecipeError),
+    #[error("{} is not a valid recipe: {problem}; give the recipe.json of a run, or a .toml file with -f", file.display())]
+    InvalidRecipe { file: PathBuf, problem: String },
     #[error("cannot use --data")]
     Data(#[from] IndexError),
     #[error("cannot create the checkpoint")]
@@ -115,6 +160,14 @@ impl Import {
     fn refuse(&self, problem: &str) -> ImportError {
         ImportError::Content(format!("{} {problem}", self.file.display()))
     }
+
+    fn misfit(&self, mismatch: &TensorMismatch) -> ImportError {
+        self.refuse(&format!("does not fit the network: {mismatch}"))
+    }
+
+    fn wants_encoder_only(&self) -> bool {
+        self.encoder_only || self.describe
+    }
 }
 
 /// Reads the file, and writes the checkpoint completely or not at all.
@@ -125,9 +178,11 @@ pub fn import(
     spec: impl Fn(&Recipe) -> StateSpec,
     initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
 ) -> Result<Imported, ImportError> {
-    require_new(&import.to)?;
-    let source = ImportSource::read(import)?;
-    let (mut recipe, step) = recipe(import, &source)?;
+    let to = import.to.as_deref().ok_or(ImportError::NoFolder)?;
+    require_new(to)?;
+    let location = Location::find(import, HubSettings::from_environment)?;
+    let source = ImportSource::read(import, &location)?;
+    let (mut recipe, step) = recipe::choose(import, &source)?;
     if recipe.value_ranges().is_empty() {
         recipe.measured = source.ranges;
     }
@@ -140,38 +195,62 @@ pub fn import(
             .n_samples(),
         None => source.exported_run.as_ref().map_or(0, |own| own.n_samples),
     };
-    let misfit = |mismatch| import.refuse(&format!("does not fit the network: {mismatch}"));
+    let misfit = |mismatch| import.misfit(&mismatch);
     let mapping = TensorMapping::new(&source, &recipe, &spec(&recipe), import).map_err(misfit)?;
     // The file's tensors overwrite it.
     let mut snapshot = initial(&recipe).map_err(ImportError::State)?;
     mapping.copy(&source, &mut snapshot).map_err(misfit)?;
     snapshot.step = step;
     let metadata = CheckpointMetadata { recipe, n_samples };
-    let folder = import.to.join("checkpoints");
+    let folder = to.join("checkpoints");
     let checkpoint = folder.join(CheckpointName::new(snapshot.step).as_str());
-    let summary = summary(&source, &mapping, &metadata, &checkpoint, step);
+    let mut summary = summary(&source, &mapping, &metadata, &checkpoint, step);
+    summary.extend_from_slice(&source.notes);
+    summary.extend(recipe::other_normalisation(&source, &metadata.recipe));
     // Written first, so that no checkpoint is without it.
-    record(import, &source, &summary)?;
+    record(to, &location, &source, &summary)?;
     // Reports and audits read it, as in every run.
-    write_json(&import.to.join("recipe.json"), &metadata.recipe)?;
+    write_json(&to.join("recipe.json"), &metadata.recipe)?;
     checkpoint::write(&folder, &snapshot.tensor_refs(), &metadata, || ())?;
     Ok(Imported { checkpoint, summary })
 }
 
-fn record(import: &Import, source: &ImportSource, summary: &[String]) -> Result<(), ImportError> {
-    let name = import.file.file_name().unwrap_or_default();
+/// Fetches the source and checks its encoder as an import would. Writes only to the hub's cache.
+pub fn describe(import: &Import, spec: impl Fn(&Recipe) -> StateSpec) -> Result<Description, ImportError> {
+    let location = Location::find(import, HubSettings::from_environment)?;
+    let source = ImportSource::read(import, &location)?;
+    let sets = recipe::stated_sets(import, &source)?;
+    let recipe = recipe::of_sets(import, &sets)?;
+    let misfit = |mismatch| import.misfit(&mismatch);
+    let mapping = TensorMapping::new(&source, &recipe, &spec(&recipe), import).map_err(misfit)?;
+    mapping.check(&source).map_err(misfit)?;
+    Ok(Description {
+        file: location.file,
+        blake3: source.blake3,
+        sets,
+    })
+}
+
+fn record(
+    to: &Path,
+    location: &Location,
+    source: &ImportSource,
+    summary: &[String],
+) -> Result<(), ImportError> {
+    let name = location.file.file_name().unwrap_or_default();
     let record = ImportRecord {
         file: name.to_string_lossy().into_owned(),
+        source: location.source.clone(),
         blake3: source.blake3.clone(),
         held: source.kind.to_string(),
         // The first line has the path of the checkpoint.
         summary: summary[1..].to_vec(),
     };
-    fs::create_dir_all(&import.to).map_err(|source| ImportError::Folder {
-        to: import.to.clone(),
+    fs::create_dir_all(to).map_err(|source| ImportError::Folder {
+        to: to.to_owned(),
         source,
     })?;
-    Ok(write_json(&import.to.join(import_record::FILE), &record)?)
+    Ok(write_json(&to.join(import_record::FILE), &record)?)
 }
 
 fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<(), OutputPathError> {
@@ -184,33 +263,6 @@ fn require_new(to: &Path) -> Result<(), ImportError> {
         return Err(ImportError::Taken { to: to.to_owned() });
     }
     Ok(())
-}
-
-/// Returns the recipe, and the step to continue from. Both are the file's unless an option changes them.
-fn recipe(import: &Import, source: &ImportSource) -> Result<(Recipe, Step), ImportError> {
-    if let Some(experiment) = &import.experiment {
-        let read = |path: &Path| fs::read_to_string(path);
-        let loaded = load(experiment, &import.sets, import.world, read)?;
-        return Ok((loaded.recipe, Step(0)));
-    }
-    if let Some(own) = &source.exported_run
-        && import.sets.is_empty()
-        && import.world.is_none()
-    {
-        own.recipe.check_bounds().map_err(|problem| {
-            import.refuse(&format!("has an invalid recipe: {problem}; name another with -f"))
-        })?;
-        return Ok((own.recipe.clone(), own.step));
-    }
-    let inferred = layers::network(source).map_err(|problem| {
-        import.refuse(&format!(
-            "has none of the networks {} with torchvision's names: {problem}; --prefix selects a part of the file",
-            Arch::ALL.iter().format(", ")
-        ))
-    })?;
-    let sets: Vec<String> = inferred.into_iter().chain(import.sets.iter().cloned()).collect();
-    let recipe = resolve(resolve::RecipeSource::Preset(USUAL), &sets, import.world)?;
-    Ok((recipe, Step(0)))
 }
 
 fn summary(
@@ -260,3 +312,6 @@ fn summary(
     }
     lines
 }
+
+#[cfg(test)]
+mod tests;

@@ -10,6 +10,9 @@ pub(crate) const FILE: &str = "imported.json";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportRecord {
     pub file: String,
+    /// The name of a model as it was typed, or an absolute path. Empty in the records of earlier releases.
+    #[serde(default)]
+    pub source: String,
     pub blake3: String,
     /// Description of the file's content.
     pub held: String,

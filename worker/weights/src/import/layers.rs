@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use itertools::Itertools;
 use m2t_common::recipe::{Arch, BlockKind, ResnetShape};
 
-use super::source::{ImportSource, PUBLISHED, SourceKind};
+use super::selection::{PUBLISHED, SourceKind};
+use super::source::ImportSource;
 
 /// Returns the network as settings for `--set`, or a clause that says why it is unknown.
 pub(super) fn network(source: &ImportSource) -> Result<Vec<String>, String> {

@@ -1,47 +1,26 @@
-//! Reads a file's named tensors, and recognises which program named them.
+//! Reads the tensors that an import takes from its source, and what the source says about them.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::fs;
+use std::path::Path;
 use std::rc::Rc;
 
+use m2t_common::manifest::STATE_FILE;
 use m2t_common::recipe::{Recipe, ValueRanges};
 use m2t_common::{Step, some_of};
 use safetensors::SafeTensors;
-use safetensors::tensor::Metadata;
 
-use super::{Import, ImportError};
-use crate::pth::{Archive, Node, PthProblem};
-use crate::snapshot::NamedBytes;
+use super::location::{Holder, Location};
+use super::model_config::{CONFIG, Normalisation};
+use super::selection::{self, Candidate, OWN, PUBLISHED, Selection, SourceKind};
+use super::state_dicts::{self, StateDict, USUAL_KEYS};
+use super::tensors::{self, SourceTensors, take_prefix};
+use super::{Import, ImportError, names};
+use crate::checkpoint;
+use crate::pth::{Archive, PthProblem};
 
-const KEYS: [&str; 2] = ["model", "state_dict"];
-/// Keys of the epoch in checkpoints of the published implementation and similar programs.
-const EPOCHS: [&str; 2] = ["start_epoch", "epoch"];
-/// Prefix that DistributedDataParallel adds to every name.
-const WRAPPED: &str = "module.";
-/// Prefixes of both networks in the published `M2Teacher`.
-pub(super) const PUBLISHED: [&str; 2] = ["student_encoder.", "teacher_encoder."];
-/// Prefixes of both networks in a state of m2t.
-const OWN: [&str; 2] = ["student.", "teacher."];
-
-/// Limit for the descriptions of all entries in a file's two outer levels of dicts.
-const MAX_LISTED_BYTES: usize = 16 << 20;
-
-/// Parts of a ResNet that have tensors, in their order. The last may be missing.
-const PARTS: [&str; 7] = ["conv1", "bn1", "layer1", "layer2", "layer3", "layer4", "fc"];
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, derive_more::Display)]
-pub(super) enum SourceKind {
-    /// An encoder with the names of torchvision and timm.
-    #[default]
-    #[display("an encoder alone")]
-    Encoder,
-    /// Student and teacher with their heads, from the published implementation.
-    #[display("student and teacher of the published implementation")]
-    Published,
-    /// A whole state of m2t, from `m2t export --what all`.
-    #[display("the whole state of a run of m2t")]
-    Whole,
-}
+/// Prefix of the teacher's statistics that count, in a state where each rank has its own.
+const FIRST_RANKS_TEACHER: &str = "rank0.teacher.";
 
 /// The run from which m2t exported a file, according to its metadata.
 #[derive(Clone, Debug, PartialEq)]
@@ -54,217 +33,249 @@ pub(super) struct ExportedRun {
 /// The metadata of a file.
 type About = HashMap<String, String>;
 
-/// Tensors by name.
-pub(super) type SourceTensors = BTreeMap<String, SourceTensor>;
-
-/// A tensor of the file. Its elements are copied only when they are needed, because any number of tensors may
-/// share the same bytes.
-pub(super) struct SourceTensor {
-    pub(super) shape: Vec<usize>,
-    pub(super) read: Box<dyn Fn() -> NamedBytes>,
-}
-
 #[derive(Default)]
 pub(super) struct ImportSource {
     pub(super) kind: SourceKind,
+    /// With torchvision's names.
     pub(super) tensors: SourceTensors,
     /// Entries of the file that are not tensors, and tensors without the prefix.
     pub(super) beside: Vec<String>,
+    /// What the import chose or assumed, one sentence each.
+    pub(super) notes: Vec<String>,
     /// Epoch after which the file was saved.
     pub(super) epoch: Option<i64>,
     pub(super) exported_run: Option<ExportedRun>,
     /// Black and white of the images that the weights have learnt from, if m2t exported them.
     pub(super) ranges: ValueRanges,
+    /// Of the images that the weights have learnt from, if the source states it.
+    pub(super) normalisation: Option<Normalisation>,
     /// Digest of the file.
     pub(super) blake3: String,
 }
 
 impl ImportSource {
-    pub(super) fn read(import: &Import) -> Result<Self, ImportError> {
-        let file = || import.file.clone();
-        let bytes = fs::read(file()).map_err(|source| ImportError::Read { file: file(), source })?;
-        let mut source = Self {
-            blake3: blake3::hash(&bytes).to_string(),
-            ..Self::default()
+    pub(super) fn read(import: &Import, location: &Location) -> Result<Self, ImportError> {
+        let mut source = Self::default();
+        source.notes.extend(location.note.clone());
+        let selection = match &location.holder {
+            Holder::Checkpoint(folder) => source.add_checkpoint(import, folder)?,
+            Holder::Nothing | Holder::Model(_) => source.add_file(import, &location.file)?,
         };
-        // Safetensors come first, because the length of their header may look like the beginning of a pickle.
-        let about = match SafeTensors::read_metadata(&bytes) {
-            Ok((_, header)) => source.add_safetensors(&header, &Rc::new(bytes)),
-            Err(error) => match Archive::parse(bytes) {
-                Ok(archive) => source.add_pth(import, &Rc::new(archive))?,
-                Err(PthProblem::NotPyTorch) => {
-                    let problem = format!("is neither a file of torch.save nor safetensors: {error}");
-                    return Err(import.refuse(&problem));
-                }
-                Err(source) => return Err(ImportError::Pth { file: file(), source }),
-            },
-        };
-        let range = |key: &str| serde_json::from_str(about.as_ref()?.get(key)?).ok();
-        source.ranges = ValueRanges {
-            integer: range("integer_range"),
-            float: range("float_range"),
-        };
-        if let Some(prefix) = &import.prefix {
-            if !source.has(prefix) {
-                return Err(ImportError::Content(format!(
-                    "no tensor of {} has a name that begins with {prefix}; the first is {}",
-                    import.file.display(),
-                    source.tensors.into_keys().next().unwrap_or_default()
-                )));
-            }
-            source.take_part(prefix);
-        } else if source.tensors.keys().all(|name| name.starts_with(WRAPPED)) {
-            source.take_part(WRAPPED);
+        source.take(import, &selection)?;
+        source.add_config(&location.holder);
+        source.tensors = names::translated(source.tensors);
+        if import.wants_encoder_only() || matches!(location.holder, Holder::Checkpoint(_)) {
+            source.keep_teachers_encoder();
         }
-        source.tensors = name_parts(source.tensors);
-        if PUBLISHED.iter().all(|prefix| source.has(prefix)) {
-            source.kind = SourceKind::Published;
-        } else if OWN.iter().all(|prefix| source.has(prefix)) {
-            source.kind = SourceKind::Whole;
-            source.exported_run = about.as_ref().and_then(ExportedRun::from_metadata);
+        if source.kind != SourceKind::Whole {
+            source.exported_run = None;
         }
         Ok(source)
     }
 
-    /// Adds the tensors of a file whose header is verified, and returns its metadata.
-    fn add_safetensors(&mut self, header: &Metadata, file: &Rc<Vec<u8>>) -> Option<About> {
-        let data = file.len() - header.data_len();
-        for (name, info) in header.tensors() {
-            let (file, info, shape) = (Rc::clone(file), info.clone(), info.shape.clone());
-            let read = Box::new(move || NamedBytes {
-                dtype: info.dtype,
-                shape: info.shape.clone(),
-                bytes: file[data..][info.data_offsets.0..info.data_offsets.1].to_vec(),
-            });
-            self.tensors.insert(name, SourceTensor { shape, read });
+    fn add_checkpoint(&mut self, import: &Import, folder: &Path) -> Result<Selection, ImportError> {
+        let (manifest, snapshot) = checkpoint::read(folder)?;
+        if manifest.recipe.training.linear.is_some() {
+            return Err(
+                import.refuse("has a linear head and no encoder; give the run whose encoder it evaluates")
+            );
         }
-        header.metadata().clone()
+        let state = manifest.files.iter().find(|file| file.name == STATE_FILE);
+        self.blake3 = state.map(|file| file.blake3.clone()).unwrap_or_default();
+        self.ranges = manifest.recipe.value_ranges();
+        self.normalisation = Some(Normalisation::of_recipe(&manifest.recipe.augment));
+        self.notes
+            .push(format!("took the checkpoint of step {}", manifest.step));
+        self.add_flat(import, tensors::of_snapshot(snapshot))
     }
 
-    /// Adds the tensors of an archive's state dict, and returns its metadata.
-    fn add_pth(&mut self, import: &Import, archive: &Rc<Archive>) -> Result<Option<About>, ImportError> {
-        let root = archive.root();
-        let (key, dict) =
-            state_dict(root, import.key.as_deref()).map_err(|problem| import.refuse(&problem))?;
-        for (name, value) in entries(dict) {
-            if let Some(shape) = value.shape() {
-                let (archive, id) = (Rc::clone(archive), value.id);
-                let read = Box::new(move || archive.node(id).tensor().expect("it has a shape"));
-                self.tensors.insert(key_name(name), SourceTensor { shape, read });
-            } else {
-                self.beside.push(describe(name, value));
+    fn add_file(&mut self, import: &Import, file: &Path) -> Result<Selection, ImportError> {
+        let bytes = fs::read(file).map_err(|source| ImportError::Read {
+            file: file.to_owned(),
+            source,
+        })?;
+        self.blake3 = blake3::hash(&bytes).to_string();
+        // Safetensors come first, because the length of their header may look like the beginning of a pickle.
+        let not_safetensors = match SafeTensors::read_metadata(&bytes) {
+            Ok((_, header)) => {
+                self.add_metadata(&header.metadata().clone().unwrap_or_default());
+                return self.add_flat(import, tensors::of_safetensors(&header, &Rc::new(bytes)));
             }
+            Err(error) => error,
+        };
+        match Archive::parse(bytes) {
+            Ok(archive) => self.add_pth(import, &Rc::new(archive)),
+            Err(PthProblem::NotPyTorch) => Err(import.refuse(&format!(
+                "is neither a file of torch.save nor safetensors: {not_safetensors}"
+            ))),
+            Err(source) => Err(ImportError::Pth {
+                file: import.file.clone(),
+                source,
+            }),
         }
-        if key.is_some() {
-            let others = entries(root).filter(|(name, _)| name.text() != key);
+    }
+
+    /// Adds the tensors of a format that has no keys.
+    fn add_flat(&mut self, import: &Import, tensors: SourceTensors) -> Result<Selection, ImportError> {
+        let within = import.prefix.as_deref().unwrap_or_default();
+        let candidates = selection::candidates(&tensors, None, within);
+        self.tensors = tensors;
+        let selection = selection::select(&candidates, import).map_err(|problem| import.refuse(&problem))?;
+        Ok(selection.unwrap_or_default())
+    }
+
+    /// Adds the tensors of the archive's state dict that has the encoder.
+    fn add_pth(&mut self, import: &Import, archive: &Rc<Archive>) -> Result<Selection, ImportError> {
+        let refuse = |problem: String| import.refuse(&problem);
+        let root = archive.root();
+        let all = state_dicts::all(root).map_err(refuse)?;
+        let dicts = under_key(&all, import.key.as_deref());
+        let within = import.prefix.as_deref().unwrap_or_default();
+        let candidates = dicts
+            .iter()
+            .flat_map(|dict| selection::candidates(&dict.tensors(archive), dict.key().as_deref(), within));
+        let selection = selection::select(&candidates.collect::<Vec<_>>(), import).map_err(refuse)?;
+        let dict = match &selection {
+            Some(selection) => dicts
+                .iter()
+                .rfind(|dict| dict.key() == selection.taken.key)
+                .copied(),
+            None => likeliest(&dicts),
+        };
+        let Some(dict) = dict else {
+            let found = state_dicts::overview(root, &all);
+            return Err(refuse(match &import.key {
+                Some(key) => format!("holds no state dict under {key}: it has {found}; leave out --key"),
+                None => format!("holds no ResNet: it has {found}; give a file with the state dict of one"),
+            }));
+        };
+        self.tensors = dict.tensors(archive);
+        self.beside = dict.beside(root);
+        self.epoch = state_dicts::epoch(root);
+        let about = archive.about().and_then(|json| serde_json::from_slice(json).ok());
+        self.add_metadata(&about.unwrap_or_default());
+        Ok(selection.unwrap_or_default())
+    }
+
+    /// Reads what `m2t export` wrote.
+    fn add_metadata(&mut self, about: &About) {
+        self.ranges = ValueRanges {
+            integer: json(about, "integer_range"),
+            float: json(about, "float_range"),
+        };
+        if about.contains_key("m2t_version") {
+            let stated = json(about, "mean").zip(json(about, "std"));
+            self.normalisation = stated.map(|(mean, std)| Normalisation { mean, std });
+        }
+        self.exported_run = ExportedRun::from_metadata(about);
+    }
+
+    fn add_config(&mut self, holder: &Holder) {
+        let is_checked = match holder {
+            Holder::Model(config) => {
+                let is_export = self.normalisation.is_some();
+                self.normalisation = config.normalisation.or(self.normalisation);
+                config.is_checked || is_export
+            }
+            _ => !self.tensors.contains_key(names::TRANSFORMERS_STEM),
+        };
+        if !is_checked {
+            self.notes.push(format!(
+                "no {CONFIG} came with the weights, so they are taken for a plain ResNet with ReLU and torchvision's strides"
+            ));
+        }
+    }
+
+    /// Keeps the tensors of the selection without their prefix, and says what was chosen.
+    fn take(&mut self, import: &Import, selection: &Selection) -> Result<(), ImportError> {
+        let taken = &selection.taken;
+        let given = import.prefix.as_deref().unwrap_or_default();
+        // Without a candidate, the error about the tensors follows later.
+        let prefix = if taken.prefix.is_empty() {
+            given
+        } else {
+            &taken.prefix
+        };
+        let mut outside = std::mem::take(&mut self.tensors);
+        self.tensors = take_prefix(&mut outside, prefix);
+        self.kind = taken.kind;
+        if self.tensors.is_empty() && !prefix.is_empty() {
+            return Err(ImportError::Content(format!(
+                "no tensor of {} has a name that begins with {prefix}; the first is {}",
+                import.file.display(),
+                outside.into_keys().next().unwrap_or_default()
+            )));
+        }
+        if prefix != given {
+            let named = outside
+                .iter()
+                .map(|(name, tensor)| format!("{name} {:?}", tensor.shape));
+            self.beside.extend(named);
+        } else if !outside.is_empty() {
             self.beside
-                .extend(others.map(|(name, value)| describe(name, value)));
-            self.epoch = EPOCHS.iter().find_map(|epoch| root.get(epoch)?.number());
+                .push(format!("{} tensors without {prefix}", outside.len()));
         }
-        Ok(archive.about().and_then(|json| serde_json::from_slice(json).ok()))
+        if prefix != given || taken.key.is_some() && taken.key != import.key {
+            self.notes.push(format!("took the tensors {}", taken.place()));
+        }
+        if !selection.others.is_empty() {
+            let others = some_of(selection.others.iter().map(Candidate::options));
+            self.notes
+                .push(format!("other encoders of the file are selected by: {others}"));
+        }
+        Ok(())
     }
 
-    fn has(&self, prefix: &str) -> bool {
-        self.tensors.keys().any(|name| name.starts_with(prefix))
-    }
-
-    /// Keeps the tensors whose names begin with `prefix`, and removes it from the names.
-    fn take_part(&mut self, prefix: &str) {
-        let all = std::mem::take(&mut self.tensors);
-        let n_all = all.len();
-        let strip = |(name, tensor): (String, _)| Some((name.strip_prefix(prefix)?.to_owned(), tensor));
-        self.tensors = all.into_iter().filter_map(strip).collect();
-        if let n_others @ 1.. = n_all - self.tensors.len() {
-            self.beside.push(format!("{n_others} tensors without {prefix}"));
+    fn keep_teachers_encoder(&mut self) {
+        let prefixes: &[&str] = match self.kind {
+            SourceKind::Encoder => return,
+            SourceKind::Published => &[PUBLISHED[1]],
+            SourceKind::Whole => &[OWN[1], FIRST_RANKS_TEACHER],
+        };
+        let mut others = std::mem::take(&mut self.tensors);
+        for prefix in prefixes {
+            self.tensors.extend(take_prefix(&mut others, prefix));
         }
+        let n_others = others.len() + take_prefix(&mut self.tensors, "fc.").len();
+        self.beside
+            .push(format!("{n_others} tensors outside the teacher's encoder"));
+        self.notes
+            .push(format!("took only the teacher's encoder from {}", self.kind));
+        self.kind = SourceKind::Encoder;
     }
 }
 
 impl ExportedRun {
     fn from_metadata(about: &About) -> Option<Self> {
         Some(Self {
-            recipe: serde_json::from_str(about.get("recipe_json")?).ok()?,
-            step: Step(about.get("step")?.parse().ok()?),
-            n_samples: about.get("n_samples")?.parse().ok()?,
+            recipe: json(about, "recipe_json")?,
+            step: Step(json(about, "step")?),
+            n_samples: json(about, "n_samples")?,
         })
     }
 }
 
-/// Names the parts of an encoder that was saved as `torch.nn.Sequential(*resnet.children())`, where each has
-/// a number: `4.0.conv1.weight` becomes `layer1.0.conv1.weight`. The numbers have gaps, because other parts
-/// have no tensors.
-fn name_parts(tensors: SourceTensors) -> SourceTensors {
-    let number = |name: &str| name.split_once('.')?.0.parse::<u32>().ok();
-    let numbers: BTreeSet<_> = tensors.keys().map(|name| number(name)).collect();
-    if numbers.contains(&None) || !(PARTS.len() - 1..=PARTS.len()).contains(&numbers.len()) {
-        return tensors;
-    }
-    let parts: BTreeMap<_, _> = numbers.into_iter().zip(PARTS).collect();
-    let named = |(name, tensor): (String, SourceTensor)| {
-        let (_, rest) = name.split_once('.').unwrap_or_default();
-        (format!("{}.{rest}", parts[&number(&name)]), tensor)
+fn json<T: serde::de::DeserializeOwned>(about: &About, key: &str) -> Option<T> {
+    serde_json::from_str(about.get(key)?).ok()
+}
+
+/// Returns the dict that `--key` names, and those below it.
+fn under_key<'a, 'b>(all: &'a [StateDict<'b>], key: Option<&str>) -> Vec<&'a StateDict<'b>> {
+    let Some(key) = key else {
+        return all.iter().collect();
     };
-    tensors.into_iter().map(named).collect()
+    let below = format!("{key}.");
+    let is_under = |dict: &&StateDict<'_>| {
+        dict.key()
+            .is_some_and(|own| own == key || own.starts_with(&below))
+    };
+    all.iter().filter(is_under).collect()
 }
 
-/// Finds the dict of tensors, and the key under which it is stored, if any. The error follows the file's name.
-fn state_dict<'a>(root: Node<'a>, key: Option<&str>) -> Result<(Option<&'a str>, Node<'a>), String> {
-    if root.entries().is_none() {
-        return Err(format!(
-            "holds {}, not a dict of tensors; load it with the program that wrote it, and save its state_dict() with torch.save",
-            root.kind()
-        ));
-    }
-    // A small pickle can hold one large dict under any number of keys.
-    let inner = entries(root).flat_map(|(_, value)| entries(value));
-    let mut listed = entries(root)
-        .chain(inner)
-        .map(|(key, value)| describe(key, value).len());
-    if listed.try_fold(MAX_LISTED_BYTES, usize::checked_sub).is_none() {
-        return Err(
-            "has more entries than any state dict; save the state dict alone with torch.save".to_owned(),
-        );
-    }
-    let has_tensors = |dict| entries(dict).any(|(_, value)| value.shape().is_some());
-    let dicts: Vec<_> = entries(root)
-        .map(|(name, value)| (name.text(), value))
-        .filter(|&(name, value)| name.is_some() && has_tensors(value))
-        .collect();
-    let asked = if key.is_some() { key.as_slice() } else { &KEYS };
-    let under = |&key| dicts.iter().rfind(|(name, _)| *name == Some(key));
-    match (asked.iter().find_map(under), key) {
-        (Some(&found), _) => Ok(found),
-        (None, None) if has_tensors(root) => Ok((None, root)),
-        // A single dict of tensors needs no known name.
-        (None, None) if dicts.len() == 1 => Ok(dicts[0]),
-        (None, _) => {
-            let (likely, others): (Vec<_>, Vec<_>) =
-                entries(root).partition(|&(_, value)| has_tensors(value));
-            let found = likely
-                .into_iter()
-                .chain(others)
-                .map(|(key, value)| describe(key, value));
-            Err(format!(
-                "holds no state dict under {}: it has {}; name one of them with --key",
-                asked.join(" or "),
-                some_of(found)
-            ))
-        }
-    }
-}
-
-fn entries(dict: Node<'_>) -> impl Iterator<Item = (Node<'_>, Node<'_>)> {
-    dict.entries().into_iter().flatten()
-}
-
-fn describe(key: Node<'_>, value: Node<'_>) -> String {
-    format!("{} ({})", key_name(key), value.kind())
-}
-
-fn key_name(key: Node<'_>) -> String {
-    let number = key.number().map(|number| number.to_string());
-    key.text()
-        .map(str::to_owned)
-        .or(number)
-        .unwrap_or_else(|| key.kind())
+/// Returns the dict about which a refusal should speak, if none has an encoder.
+fn likeliest<'a, 'b>(dicts: &[&'a StateDict<'b>]) -> Option<&'a StateDict<'b>> {
+    let usual = dicts
+        .iter()
+        .find(|dict| dict.key().is_some_and(|key| USUAL_KEYS.contains(&&*key)));
+    usual.or(dicts.first()).copied()
 }

@@ -3,13 +3,19 @@
 use std::collections::BTreeMap;
 
 use m2t_common::recipe::Recipe;
+use m2t_common::some_of;
+use safetensors::Dtype;
 
 use super::Import;
-use super::source::{ImportSource, PUBLISHED, SourceKind};
-use crate::layout::StateSpec;
-use crate::snapshot::Snapshot;
+use super::selection::{OWN, PUBLISHED, SourceKind};
+use super::source::ImportSource;
+use crate::layout::{ParameterRole, StateSpec};
+use crate::snapshot::{NamedBytes, Snapshot};
 use crate::tensor_table::{TensorEntry, of_network, of_spec, state_names};
 use crate::values::{converted, floats};
+
+/// Prefixes of the classifier in torchvision and timm, and in transformers.
+const CLASSIFIERS: [&str; 2] = ["fc.", "classifier."];
 
 /// Which tensors of a file set which of the state. Names are followed by their shapes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,6 +32,14 @@ pub(super) struct TensorMapping {
 /// Why a file does not fit, with all names and shapes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum TensorMismatch {
+    #[error(
+        "it has only {n_found} of the encoder's {n_needed} convolutions, and its names are {names}; give the weights of the recipe's network"
+    )]
+    NoEncoder {
+        n_found: usize,
+        n_needed: usize,
+        names: String,
+    },
     #[error("{} tensors have other shapes than the recipe's network: {}; name its recipe with -f, or its network with --set", .0.len(), .0.join(", "))]
     Shapes(Vec<String>),
     #[error("it lacks {} tensors of the network: {}; --allow-missing keeps their initial values", .0.len(), .0.join(", "))]
@@ -33,7 +47,7 @@ pub(super) enum TensorMismatch {
     #[error("it has {} tensors that the network does not know: {}; --allow-extra leaves them out", .0.len(), .0.join(", "))]
     Extra(Vec<String>),
     #[error("its tensor {0} holds {1}, but weights must be floats")]
-    NoFloats(String, safetensors::Dtype),
+    NoFloats(String, Dtype),
     #[error("its tensor {0} holds values that are not finite")]
     NotFinite(String),
 }
@@ -55,6 +69,7 @@ impl TensorMapping {
         spec: &StateSpec,
         import: &Import,
     ) -> Result<Self, TensorMismatch> {
+        require_encoder(source, spec)?;
         let mut mapping = Self::default();
         mapping.aside.clone_from(&source.beside);
         let mut left: BTreeMap<_, _> = source.tensors.iter().collect();
@@ -73,7 +88,9 @@ impl TensorMapping {
             match source.kind {
                 _ if name.ends_with(".num_batches_tracked") => n_counts += 1,
                 // The classifier of an encoder that was trained with labels.
-                SourceKind::Encoder if name.starts_with("fc.") => mapping.aside.push(named),
+                SourceKind::Encoder if CLASSIFIERS.iter().any(|head| name.starts_with(head)) => {
+                    mapping.aside.push(named);
+                }
                 _ => mapping.extra.push(named),
             }
         }
@@ -96,16 +113,56 @@ impl TensorMapping {
         for TensorTarget { from, to, .. } in &self.taken {
             let found = (source.tensors[from].read)();
             for name in to {
-                let tensor = converted(&found, state.tensors[name].dtype);
-                let tensor = tensor.ok_or_else(|| TensorMismatch::NoFloats(from.clone(), found.dtype))?;
-                if !floats(&tensor).into_iter().flatten().all(f64::is_finite) {
-                    return Err(TensorMismatch::NotFinite(from.clone()));
-                }
+                let tensor = checked(from, &found, state.tensors[name].dtype)?;
                 state.tensors.insert(name.clone(), tensor);
             }
         }
         Ok(())
     }
+
+    /// Checks the values as [`Self::copy`] does, without a state.
+    pub(super) fn check(&self, source: &ImportSource) -> Result<(), TensorMismatch> {
+        for TensorTarget { from, .. } in &self.taken {
+            checked(from, &(source.tensors[from].read)(), Dtype::F32)?;
+        }
+        Ok(())
+    }
+}
+
+fn checked(name: &str, found: &NamedBytes, dtype: Dtype) -> Result<NamedBytes, TensorMismatch> {
+    let tensor =
+        converted(found, dtype).ok_or_else(|| TensorMismatch::NoFloats(name.to_owned(), found.dtype))?;
+    if !floats(&tensor).into_iter().flatten().all(f64::is_finite) {
+        return Err(TensorMismatch::NotFinite(name.to_owned()));
+    }
+    Ok(tensor)
+}
+
+/// Refuses a source that has at most half of the encoder's convolutions. No option allows that, because the result
+/// would be a random network that passes for a trained one.
+fn require_encoder(source: &ImportSource, spec: &StateSpec) -> Result<(), TensorMismatch> {
+    let prefixes = match source.kind {
+        SourceKind::Encoder => &[""],
+        SourceKind::Published => &PUBLISHED[..],
+        SourceKind::Whole => &OWN[..2],
+    };
+    let encoder = spec.layout.parameters[..spec.encoder.n_parameters].iter();
+    let convolutions = encoder.filter(|parameter| parameter.role == ParameterRole::Convolution);
+    let n_needed = convolutions.clone().count();
+    for prefix in prefixes {
+        let names = convolutions
+            .clone()
+            .map(|parameter| format!("{prefix}{}", parameter.name));
+        let n_found = names.filter(|name| source.tensors.contains_key(name)).count();
+        if 2 * n_found <= n_needed {
+            return Err(TensorMismatch::NoEncoder {
+                n_found,
+                n_needed,
+                names: some_of(source.tensors.keys()),
+            });
+        }
+    }
+    Ok(())
 }
 
 /// Returns the targets of the tensors in a file of this kind.

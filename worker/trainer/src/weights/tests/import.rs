@@ -63,7 +63,8 @@ fn run(recipe: &Recipe) -> (TempDir, Snapshot) {
 fn order(file: &Path, to: &Path) -> Import {
     Import {
         file: file.to_owned(),
-        to: to.to_owned(),
+        to: Some(to.to_owned()),
+        recipe: None,
         experiment: None,
         sets: ["hidden_dim=8", "low_dim=4", "pixels=32", "world=2", "batch=8"]
             .map(str::to_owned)
@@ -74,6 +75,8 @@ fn order(file: &Path, to: &Path) -> Import {
         prefix: None,
         allow_missing: false,
         allow_extra: false,
+        encoder_only: false,
+        describe: false,
     }
 }
 
@@ -103,7 +106,7 @@ fn saved(folder: &TempDir, tensors: impl IntoIterator<Item = (String, NamedBytes
 
 fn refusal(order: &Import) -> String {
     let said = format!("{:#}", anyhow::Error::from(import(order).unwrap_err()));
-    assert!(!order.to.join("checkpoints").exists(), "{said}");
+    assert!(!order.to.as_ref().unwrap().join("checkpoints").exists(), "{said}");
     assert_eq!(said.lines().count(), 1, "{said}");
     said
 }

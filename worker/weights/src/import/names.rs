@@ -1,0 +1,154 @@
+//! The names that libraries give the tensors of a ResNet, and their translation to torchvision's.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use itertools::Itertools;
+
+use super::tensors::SourceTensors;
+
+/// Parts that wrappers of PyTorch put into names, at any depth.
+const WRAPPERS: [&str; 3] = ["_orig_mod", "_checkpoint_wrapped_module", "_fsdp_wrapped_module"];
+/// Tensors of early blocks, by which an encoder is found: in torchvision, in `torch.nn.Sequential` and in
+/// transformers. `#` is any number.
+const LANDMARKS: [&str; 4] = [
+    "layer1.0.conv1.weight",
+    "layer2.0.conv1.weight",
+    "#.0.conv1.weight",
+    "encoder.stages.#.layers.0.layer.0.convolution.weight",
+];
+/// The first convolution in the same three schemes.
+const STEMS: [&str; 3] = ["conv1.weight", "0.weight", TRANSFORMERS_STEM];
+pub(super) const TRANSFORMERS_STEM: &str = "embedder.embedder.convolution.weight";
+/// Parts of a ResNet that have tensors, in their order. The last may be missing.
+const PARTS: [&str; 7] = ["conv1", "bn1", "layer1", "layer2", "layer3", "layer4", "fc"];
+
+/// Returns the prefixes under which there are blocks of a ResNet.
+pub(super) fn encoder_prefixes(tensors: &SourceTensors) -> BTreeSet<&str> {
+    let pairs = tensors.keys().cartesian_product(LANDMARKS);
+    pairs
+        .filter_map(|(name, landmark)| prefix_before(name, landmark))
+        .collect()
+}
+
+/// Whether there is a first convolution under the prefix.
+pub(super) fn has_stem(tensors: &SourceTensors, prefix: &str) -> bool {
+    STEMS
+        .iter()
+        .any(|stem| tensors.contains_key(&format!("{prefix}{stem}")))
+}
+
+/// Gives the tensors torchvision's names.
+pub(super) fn translated(tensors: SourceTensors) -> SourceTensors {
+    let tensors = renamed(tensors, |name| {
+        Some(name.split('.').filter(|part| !WRAPPERS.contains(part)).join("."))
+    });
+    let tensors = renamed(tensors, from_transformers);
+    let parts = numbered_parts(&tensors);
+    renamed(tensors, |name| {
+        let (number, rest) = split_number(name)?;
+        Some(format!("{}.{rest}", parts.get(&number)?))
+    })
+}
+
+/// A tensor keeps its name if the new one is taken, so that none is lost and the import reports it.
+fn renamed(mut tensors: SourceTensors, new_name: impl Fn(&str) -> Option<String>) -> SourceTensors {
+    let names: Vec<String> = tensors.keys().cloned().collect();
+    for old in names {
+        if let Some(new) = new_name(&old)
+            && !tensors.contains_key(&new)
+            && let Some(tensor) = tensors.remove(&old)
+        {
+            tensors.insert(new, tensor);
+        }
+    }
+    tensors
+}
+
+fn prefix_before<'a>(name: &'a str, landmark: &str) -> Option<&'a str> {
+    let mut parts = name.rsplit('.');
+    // Of the parts so far, each with a dot.
+    let mut length = 0;
+    for expected in landmark.rsplit('.') {
+        let part = loop {
+            let part = parts.next()?;
+            length += part.len() + 1;
+            if !WRAPPERS.contains(&part) {
+                break part;
+            }
+        };
+        let fits = match expected {
+            "#" => part.parse::<u32>().is_ok(),
+            _ => part == expected,
+        };
+        if !fits {
+            return None;
+        }
+    }
+    Some(&name[..name.len() + 1 - length])
+}
+
+/// Translates a name of transformers' `ResNetModel`, which counts stages and layers from 0.
+fn from_transformers(name: &str) -> Option<String> {
+    let next = |number: &str| number.parse::<u32>().ok()?.checked_add(1);
+    let either = |kind: &str, of_convolution: &'static str, of_norm: &'static str| match kind {
+        "convolution" => Some(of_convolution),
+        "normalization" => Some(of_norm),
+        _ => None,
+    };
+    let parts: Vec<&str> = name.splitn(10, '.').collect();
+    match parts[..] {
+        ["embedder", "embedder", kind, tensor] => Some(format!("{}1.{tensor}", either(kind, "conv", "bn")?)),
+        [
+            "encoder",
+            "stages",
+            stage,
+            "layers",
+            block,
+            "shortcut",
+            kind,
+            tensor,
+        ] => {
+            let position = either(kind, "0", "1")?;
+            Some(format!(
+                "layer{}.{block}.downsample.{position}.{tensor}",
+                next(stage)?
+            ))
+        }
+        [
+            "encoder",
+            "stages",
+            stage,
+            "layers",
+            block,
+            "layer",
+            layer,
+            kind,
+            tensor,
+        ] => {
+            let kind = either(kind, "conv", "bn")?;
+            Some(format!(
+                "layer{}.{block}.{kind}{}.{tensor}",
+                next(stage)?,
+                next(layer)?
+            ))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the names of the parts of an encoder that was saved as `torch.nn.Sequential(*resnet.children())`, where
+/// each has a number: `4.0.conv1.weight` is `layer1.0.conv1.weight`. The numbers have gaps, because other parts
+/// have no tensors.
+fn numbered_parts(tensors: &SourceTensors) -> BTreeMap<u32, &'static str> {
+    let numbers = tensors.keys().filter_map(|name| Some(split_number(name)?.0));
+    let numbers: BTreeSet<u32> = numbers.collect();
+    if numbers.len() < PARTS.len() - 1 {
+        return BTreeMap::new();
+    }
+    numbers.into_iter().zip(PARTS).collect()
+}
+
+fn split_number(name: &str) -> Option<(u32, &str)> {
+    let (first, rest) = name.split_once('.')?;
+    Some((first.parse().ok()?, rest))
+}

@@ -1,0 +1,91 @@
+//! Chooses the recipe of an imported run: the one that the options name, the source's own, or one with its network.
+
+use std::fs;
+use std::path::Path;
+
+use itertools::Itertools;
+use m2t_common::Step;
+use m2t_common::recipe::{Arch, Recipe, load, resolve};
+
+use super::model_config::Normalisation;
+use super::source::ImportSource;
+use super::{Import, ImportError, layers};
+
+/// Default preset of the recipe.
+const USUAL: &str = "8x_v100_100e";
+/// Largest difference of two normalisations that is only rounding.
+const ROUNDING: f64 = 1e-4;
+
+/// Returns the recipe, and the step to continue from. Both are the file's unless an option changes them.
+pub(super) fn choose(import: &Import, source: &ImportSource) -> Result<(Recipe, Step), ImportError> {
+    if let Some(file) = &import.recipe {
+        return Ok((read_resolved(file)?, Step(0)));
+    }
+    if let Some(experiment) = &import.experiment {
+        let read = |path: &Path| fs::read_to_string(path);
+        let loaded = load(experiment, &import.sets, import.world, read)?;
+        return Ok((loaded.recipe, Step(0)));
+    }
+    if let Some(own) = &source.exported_run
+        && import.sets.is_empty()
+        && import.world.is_none()
+    {
+        own.recipe.check_bounds().map_err(|problem| {
+            import.refuse(&format!("has an invalid recipe: {problem}; name another with -f"))
+        })?;
+        return Ok((own.recipe.clone(), own.step));
+    }
+    let sets = [stated_sets(import, source)?, import.sets.clone()].concat();
+    let recipe = resolve(resolve::RecipeSource::Preset(USUAL), &sets, import.world)?;
+    Ok((recipe, Step(0)))
+}
+
+/// Returns the source's network and normalisation as settings for `--set`.
+pub(super) fn stated_sets(import: &Import, source: &ImportSource) -> Result<Vec<String>, ImportError> {
+    let mut sets = layers::network(source).map_err(|problem| {
+        import.refuse(&format!(
+            "has none of the networks {} with the names of torchvision, timm or transformers: {problem}; give the weights of one of them",
+            Arch::ALL.iter().format(", ")
+        ))
+    })?;
+    sets.extend(source.normalisation.into_iter().flat_map(Normalisation::sets));
+    Ok(sets)
+}
+
+/// Returns the default recipe with the settings that the source states.
+pub(super) fn of_sets(import: &Import, sets: &[String]) -> Result<Recipe, ImportError> {
+    resolve(resolve::RecipeSource::Preset(USUAL), sets, None)
+        .map_err(|problem| import.refuse(&format!("states what no recipe can have: {problem}")))
+}
+
+/// Returns a sentence if the recipe normalises images otherwise than the weights expect.
+pub(super) fn other_normalisation(source: &ImportSource, recipe: &Recipe) -> Option<String> {
+    let stated = source.normalisation?;
+    let used = Normalisation::of_recipe(&recipe.augment);
+    let mut pairs = [stated.mean, stated.std]
+        .concat()
+        .into_iter()
+        .zip([used.mean, used.std].concat());
+    if pairs.all(|(one, other)| (one - other).abs() <= ROUNDING) {
+        return None;
+    }
+    Some(format!(
+        "the weights expect {}, but the recipe has {}; set these keys to keep the encoder's features",
+        stated.sets().join(" and "),
+        used.sets().join(" and ")
+    ))
+}
+
+fn read_resolved(file: &Path) -> Result<Recipe, ImportError> {
+    let bytes = fs::read(file).map_err(|source| ImportError::Read {
+        file: file.to_owned(),
+        source,
+    })?;
+    let invalid = |problem: String| ImportError::InvalidRecipe {
+        file: file.to_owned(),
+        problem,
+    };
+    let recipe: Recipe = serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
+    recipe.check_bounds().map_err(invalid)?;
+    Ok(recipe)
+}

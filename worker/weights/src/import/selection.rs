@@ -1,0 +1,136 @@
+//! Finds the key and the prefix under which a file has its networks, and chooses where the choice is clear.
+
+use std::collections::BTreeSet;
+
+use m2t_common::some_of;
+
+use super::state_dicts::USUAL_KEYS;
+use super::tensors::SourceTensors;
+use super::{Import, names};
+
+/// Prefixes of both networks in the published `M2Teacher`.
+pub(super) const PUBLISHED: [&str; 2] = ["student_encoder.", "teacher_encoder."];
+/// Prefixes in a state of m2t: both networks, and the optimizer's buffer.
+pub(super) const OWN: [&str; 3] = ["student.", "teacher.", "momentum."];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, derive_more::Display)]
+pub(super) enum SourceKind {
+    /// An encoder with the names of torchvision, timm or transformers.
+    #[default]
+    #[display("an encoder alone")]
+    Encoder,
+    /// Student and teacher with their heads, from the published implementation.
+    #[display("student and teacher of the published implementation")]
+    Published,
+    /// A whole state of m2t, from `m2t export --what all`.
+    #[display("the whole state of a run of m2t")]
+    Whole,
+}
+
+/// A part of a file that can be imported.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Candidate {
+    /// Of the state dict in a `.pth` file, unless that is the outermost dict.
+    pub(super) key: Option<String>,
+    pub(super) prefix: String,
+    pub(super) kind: SourceKind,
+    /// Blocks without a first convolution may be a decoder.
+    has_stem: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Selection {
+    pub(super) taken: Candidate,
+    /// Those that would have fitted, too.
+    pub(super) others: Vec<Candidate>,
+}
+
+/// Returns the parts of a state dict whose prefix begins with `within`.
+pub(super) fn candidates(tensors: &SourceTensors, key: Option<&str>, within: &str) -> Vec<Candidate> {
+    let mut prefixes = names::encoder_prefixes(tensors);
+    prefixes.retain(|prefix| prefix.starts_with(within));
+    let candidate = |prefix: &str, kind| Candidate {
+        key: key.map(str::to_owned),
+        prefix: prefix.to_owned(),
+        kind,
+        has_stem: kind != SourceKind::Encoder || names::has_stem(tensors, prefix),
+    };
+    let mut found = Vec::new();
+    let mut grouped = BTreeSet::new();
+    for (kind, parts) in [
+        (SourceKind::Published, &PUBLISHED[..]),
+        (SourceKind::Whole, &OWN[..]),
+    ] {
+        for outer in prefixes.iter().filter_map(|prefix| prefix.strip_suffix(parts[0])) {
+            let members: Vec<String> = parts.iter().map(|part| format!("{outer}{part}")).collect();
+            if outer.starts_with(within) && members.iter().all(|member| prefixes.contains(member.as_str())) {
+                found.push(candidate(outer, kind));
+                grouped.extend(members);
+            }
+        }
+    }
+    let single = prefixes.iter().filter(|prefix| !grouped.contains(**prefix));
+    found.extend(single.map(|prefix| candidate(prefix, SourceKind::Encoder)));
+    found
+}
+
+/// Returns the one candidate that is meant, or `None` if there is none. The error follows the file's name.
+pub(super) fn select(all: &[Candidate], import: &Import) -> Result<Option<Selection>, String> {
+    let mut fitting: Vec<&Candidate> = all.iter().collect();
+    prefer(&mut fitting, |one| one.key.is_some() && one.key == import.key);
+    prefer(&mut fitting, |one| Some(&one.prefix) == import.prefix.as_ref());
+    prefer(&mut fitting, |one| one.has_stem);
+    let mut best = fitting.clone();
+    // The documented default of `--key`. The summary names the others, such as an average of the weights.
+    prefer(&mut best, |one| {
+        one.key.as_deref().is_some_and(|key| USUAL_KEYS.contains(&key))
+    });
+    prefer(&mut best, |one| one.key.is_none());
+    match best[..] {
+        [] => Ok(None),
+        [taken] => Ok(Some(Selection {
+            taken: taken.clone(),
+            others: fitting.into_iter().filter(|one| *one != taken).cloned().collect(),
+        })),
+        _ => Err(format!(
+            "holds {} encoders; choose with one of these options: {}",
+            fitting.len(),
+            some_of(fitting.iter().map(|one| one.options()))
+        )),
+    }
+}
+
+/// Keeps the preferred candidates, if there are any.
+fn prefer(candidates: &mut Vec<&Candidate>, is_preferred: impl Fn(&Candidate) -> bool) {
+    if candidates.iter().any(|one| is_preferred(one)) {
+        candidates.retain(|one| is_preferred(one));
+    }
+}
+
+impl Candidate {
+    /// Says where in the file it is.
+    pub(super) fn place(&self) -> String {
+        match (&self.key, self.prefix.as_str()) {
+            (None, prefix) => format!("with the prefix {prefix}"),
+            (Some(key), "") => format!("under the key {key}"),
+            (Some(key), prefix) => format!("under the key {key} with the prefix {prefix}"),
+        }
+    }
+
+    /// Returns the options that select it, as a shell takes them.
+    pub(super) fn options(&self) -> String {
+        let prefix = format!("--prefix {}", quoted(&self.prefix));
+        match &self.key {
+            Some(key) => format!("--key {} {prefix}", quoted(key)),
+            None => prefix,
+        }
+    }
+}
+
+fn quoted(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
