@@ -43,6 +43,35 @@ impl Log {
     }
 }
 
+/// The end of a wait. A process that still prints is at work, and on a loaded machine its work may take any time. So the
+/// wait ends after [`PATIENCE`] of silence, and only much later for a process that prints in an endless loop.
+struct Patience {
+    began: Instant,
+    last_line: Instant,
+    n_lines: usize,
+}
+
+impl Patience {
+    fn new() -> Self {
+        let now = Instant::now();
+        Self {
+            began: now,
+            last_line: now,
+            n_lines: 0,
+        }
+    }
+
+    /// Returns the time left, given the number of lines that the process has printed.
+    fn left(&mut self, n_lines: usize) -> Duration {
+        if n_lines > self.n_lines {
+            self.n_lines = n_lines;
+            self.last_line = Instant::now();
+        }
+        let deadline = (self.last_line + PATIENCE).min(self.began + 5 * PATIENCE);
+        deadline.saturating_duration_since(Instant::now())
+    }
+}
+
 impl Process {
     pub fn start(name: &str, command: &mut Command) -> Self {
         let mut child = command
@@ -82,7 +111,7 @@ impl Process {
 
     /// Returns the first result of `wanted` over all lines, past and future.
     pub fn wait_for_line<T>(&self, what: &str, wanted: impl Fn(&str) -> Option<T>) -> T {
-        let deadline = Instant::now() + PATIENCE;
+        let mut patience = Patience::new();
         let mut lines = self.log.lines();
         let mut seen = 0;
         loop {
@@ -90,7 +119,7 @@ impl Process {
                 return found;
             }
             seen = lines.len();
-            let left = deadline.saturating_duration_since(Instant::now());
+            let left = patience.left(seen);
             if left.is_zero() {
                 drop(lines);
                 panic!("{} did not print {what}\n{}", self.name, self.tail());
@@ -129,17 +158,13 @@ impl Process {
 
     /// Waits for the exit code, which is `None` if a signal ended the process.
     pub fn wait(&mut self) -> Option<i32> {
-        let deadline = Instant::now() + PATIENCE;
+        let mut patience = Patience::new();
         loop {
             if let Some(status) = self.ended() {
                 return status.code();
             }
-            assert!(
-                Instant::now() < deadline,
-                "{} did not exit\n{}",
-                self.name,
-                self.tail()
-            );
+            let left = patience.left(self.log.lines().len());
+            assert!(!left.is_zero(), "{} did not exit\n{}", self.name, self.tail());
             std::thread::sleep(EXIT_POLL);
         }
     }
