@@ -5,6 +5,7 @@
 
 use std::sync::LazyLock;
 
+use itertools::iproduct;
 use tch::{Kind, Tensor};
 
 static HAS_AVX512: LazyLock<bool> =
@@ -13,6 +14,9 @@ static HAS_AVX512: LazyLock<bool> =
 pub(super) fn conv2d(x: &Tensor, weight: &Tensor, stride: i64, padding: i64) -> Tensor {
     let mut input = operand(x);
     let mut weight = operand(weight);
+    if is_faster_as_product(&input, &weight, stride) {
+        return as_product(&input, &weight, stride).to_kind(x.kind());
+    }
     if let n_missing @ 1.. = n_missing_channels(&weight, stride) {
         let after_channels = [0, 0, 0, 0, 0, n_missing];
         input = input.constant_pad_nd(after_channels);
@@ -26,6 +30,41 @@ pub(super) fn linear(x: &Tensor, weight: &Tensor, bias: &Tensor) -> Tensor {
     operand(x)
         .linear(&operand(weight), Some(operand(bias)))
         .to_kind(x.kind())
+}
+
+/// Returns whether a convolution is a wide 3×3 one with at most 2×2 outputs, as in the last stages for small images.
+/// oneDNN spends most of their time on rearranging the weights, and takes two to eighteen times as long as a product.
+fn is_faster_as_product(x: &Tensor, weight: &Tensor, stride: i64) -> bool {
+    let is_small = x.size()[2..].iter().all(|&side| side <= 2 * stride);
+    let is_wide = matches!(weight.size()[..], [_, channels, 3, 3] if channels >= 128);
+    is_small && is_wide && !x.device().is_cuda() && x.kind() != Kind::BFloat16
+}
+
+/// Computes a 3×3 convolution with a padding of 1 as a matrix product of its windows.
+fn as_product(x: &Tensor, weight: &Tensor, stride: i64) -> Tensor {
+    let (n, channels, height, width) = x
+        .size4()
+        .expect("an activation of the encoder has four dimensions");
+    let [n_rows, n_columns] = [height, width].map(|side| (side - 1) / stride + 1);
+    let mut taps = weight.permute([0, 2, 3, 1]); // [out, 3, 3, C]
+    let x = x.permute([0, 2, 3, 1]); // [B, H, W, C]
+    let windows = if (n_rows, n_columns) == (1, 1) {
+        // The only window covers the whole input, and its other taps see the padding.
+        taps = taps.narrow(1, 1, height).narrow(2, 1, width);
+        x
+    } else {
+        let padded = x.constant_pad_nd([0, 0, 1, 1, 1, 1]).reshape([n, -1, channels]);
+        let place =
+            |(row, column, down, across)| (row * stride + down) * (width + 2) + column * stride + across;
+        let places: Vec<i64> = iproduct!(0..n_rows, 0..n_columns, 0..3, 0..3)
+            .map(place)
+            .collect();
+        padded.index_select(1, &Tensor::from_slice(&places))
+    };
+    let y = windows
+        .reshape([n * n_rows * n_columns, -1])
+        .linear(&taps.flatten(1, -1), None::<Tensor>);
+    y.view([n, n_rows, n_columns, -1]).permute([0, 3, 1, 2])
 }
 
 /// Returns how many input channels of zeros a convolution needs. They change no sum.
@@ -57,6 +96,28 @@ mod tests {
     use tch::Device;
 
     use super::*;
+
+    #[test]
+    fn a_product_of_windows_equals_the_convolution_and_has_its_gradients() {
+        let random =
+            |size: [i64; 4]| Tensor::randn(size, (Kind::Double, Device::Cpu)).set_requires_grad(true);
+        for (stride, height, width) in iproduct!(1..=2, 1..=4, 1..=4) {
+            let (x, weight) = (random([3, 5, height, width]), random([4, 5, 3, 3]));
+            let expected = x.conv2d(&weight, None::<Tensor>, [stride; 2], [1; 2], [1, 1], 1);
+            let [found, expected] = [as_product(&x, &weight, stride), expected].map(|y| {
+                let mut all = Tensor::run_backward(&[y.sin().sum(None)], &[&x, &weight], false, false);
+                all.push(y);
+                all
+            });
+            for (found, expected) in found.iter().zip(&expected) {
+                assert_eq!(found.size(), expected.size());
+                assert!(
+                    found.allclose(expected, 0.0, 1e-12, false),
+                    "{stride} {height} {width}"
+                );
+            }
+        }
+    }
 
     #[test]
     fn narrow_strided_convolutions_have_the_gradients_of_float64() {
