@@ -36,7 +36,7 @@ pub enum Method {
 }
 
 /// Result of one encoder and one method. [`EvaluationLine`] explains the fields.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Evaluation {
     pub step: Step,
     pub encoder: EncoderKind,
@@ -47,6 +47,42 @@ pub struct Evaluation {
     pub n_memory: u64,
     #[serde(with = "crate::seconds")]
     pub duration: Duration,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub context: Option<AccuracyContext>,
+}
+
+/// What is needed to judge a top-1 accuracy.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct AccuracyContext {
+    /// √(p(1−p)/n), where p is the top-1 accuracy on n images.
+    pub standard_error: f64,
+    /// Mean of the top-1 accuracies of the classes, 0 to 1. Large classes count no more than small ones.
+    pub mean_class_top1: f64,
+    /// Share of the largest class among the held-out images: the accuracy of a blind guess.
+    pub largest_class_share: f64,
+    /// Held-out images that are training images, too, or have the pixels of one that the evaluation read.
+    pub n_also_trained: u64,
+}
+
+impl std::fmt::Display for AccuracyContext {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "standard error {:.1}, mean over classes {:.1} %, largest class {:.1} %",
+            100.0 * self.standard_error,
+            100.0 * self.mean_class_top1,
+            100.0 * self.largest_class_share
+        )?;
+        if self.n_also_trained > 0 {
+            write!(f, ", {} also among the training images", self.n_also_trained)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the context as the end of a sentence about an accuracy; nothing if it is unknown.
+pub fn context_clause(context: Option<AccuracyContext>) -> String {
+    context.map_or_else(String::new, |context| format!("; {context}"))
 }
 
 impl Evaluation {
@@ -77,7 +113,7 @@ pub struct KnnSettings {
 
 /// A line of `evaluations.jsonl`: the result of one encoder and one method.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Display)]
-#[display("{encoder} {method} {:.2} % ({n_correct} of {n_images} images)", 100.0 * top1)]
+#[display("{encoder} {method} {:.2} % ({n_correct} of {n_images} images{})", 100.0 * top1, context_clause(*context))]
 pub struct EvaluationLine {
     /// Step of the evaluated state.
     pub step: Step,
@@ -106,6 +142,9 @@ pub struct EvaluationLine {
     /// Parameters of the classifier, for `knn` only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<KnnSettings>,
+    /// What is needed to judge `top1`; absent in lines of release 0.1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub context: Option<AccuracyContext>,
 }
 
 impl EvaluationLine {
@@ -128,6 +167,7 @@ impl EvaluationLine {
             n_memory: evaluation.n_memory,
             seconds: evaluation.duration.as_secs_f64(),
             settings: (evaluation.method == Method::Knn).then_some(settings),
+            context: evaluation.context,
         }
     }
 
@@ -151,6 +191,7 @@ mod tests {
             n_correct5: 186,
             n_memory: 3409,
             duration: Duration::from_millis(1500),
+            context: None,
         };
         let settings = KnnSettings {
             k: 20,

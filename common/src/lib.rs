@@ -13,6 +13,7 @@ pub mod ids;
 pub mod ledger;
 pub mod machine_protocol;
 pub mod manifest;
+pub mod measures;
 pub mod operator_command;
 pub mod placement;
 pub mod random;
@@ -27,6 +28,7 @@ pub mod torch_info;
 pub mod torch_message;
 pub mod trainer_protocol;
 mod usage_error;
+pub mod verdict;
 
 use itertools::Itertools;
 

@@ -8,13 +8,17 @@
 //! [`ImageRules`]), but not [`RunConfig`]. A resumed run may therefore write checkpoints more often, but cannot
 //! train at another rate.
 
+pub mod automatic;
 pub mod presets;
+pub mod pretrained;
 pub mod resolve;
 
 mod augment;
+mod choice;
 mod diagnostics;
 mod duration;
 mod error;
+mod follow;
 mod images;
 mod layers;
 mod linear_head;
@@ -37,6 +41,7 @@ use crate::ids::Step;
 use crate::sampler::{DistributedSampler, ViewCycle};
 use crate::schedule::{LearningRateSchedule, Schedule};
 pub use augment::{Augment, AugmentOn};
+pub use choice::Choice;
 pub use diagnostics::key_of_option;
 pub use error::RecipeError;
 pub use images::{Auto, ImageRules, RangeSetting, RulesVersion, ValueRange, ValueRanges};
@@ -175,6 +180,7 @@ pub struct Training {
     pub threads_per_device: u32,
     /// Seed of initialisation, sample order and augmentation.
     pub seed: u64,
+    /// How an encoder that was trained before is treated.
     #[serde(flatten)]
     pub warm_start: WarmStart,
 }
@@ -226,12 +232,24 @@ impl Recipe {
         is_whole && every > 0 && step.0 > 0 && step.0.is_multiple_of(every)
     }
 
-    /// Returns whether the encoders are evaluated at `step`, which includes the last step.
+    /// Returns whether the encoders are evaluated at `step`, which includes the first and the last state. A linear
+    /// head has nothing to show before its first step.
     pub fn is_evaluation(&self, step: Step, plan: &TrainingPlan) -> bool {
         let per_epoch = plan.sampler.steps_per_epoch();
         let every = self.run.evaluate_every.saturating_mul(per_epoch);
-        let is_due = step.0 > 0 && every > 0 && step.0.is_multiple_of(every);
+        let is_due = match step.0 {
+            0 => self.training.linear.is_none(),
+            step => every > 0 && step.is_multiple_of(every),
+        };
         self.run.evaluate != EvaluationMode::Off && (is_due || step.0 == plan.schedule.total_steps)
+    }
+
+    /// Returns whether the teacher's features are measured at `step`: first, last and after each epoch.
+    pub fn is_measurement(&self, step: Step, plan: &TrainingPlan) -> bool {
+        let is_due = plan.sampler.step_in_epoch(step) == 0 || step.0 == plan.schedule.total_steps;
+        // The rank of fewer images would look like a collapse.
+        let has_enough = plan.sampler.n_samples.min(self.run.measured_images.into()) >= 8;
+        is_due && has_enough && self.training.linear.is_none()
     }
 
     /// Returns the ranges by which the run scales values of more than 8 bits, as far as they are known.

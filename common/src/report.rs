@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::evaluation::Evaluation;
 use crate::ids::{Rank, Step};
 use crate::manifest::CheckpointName;
+use crate::measures::Measures;
 use crate::sampler::Sample;
 
 /// Reads a number. JSON has null for those that are not finite.
@@ -53,6 +54,12 @@ pub struct StepReport {
     /// Samples of this device's ranks. Empty unless the recipe has `run.ledger = "full"`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<RankSamples>,
+    /// Measures of the state after the commit, if any are due.
+    #[serde(default, skip_serializing_if = "Measures::is_empty")]
+    pub measures: Measures,
+    /// In the report of the run's first step: measures of the state before it.
+    #[serde(default, skip_serializing_if = "Measures::is_empty")]
+    pub initial_measures: Measures,
 }
 
 /// Data wait, as a share of the step, above which the loader's slowest stage is reported.

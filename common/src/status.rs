@@ -8,14 +8,19 @@ use serde::{Deserialize, Serialize};
 use crate::evaluation::EvaluationLine;
 use crate::gpu::GpuNetwork;
 use crate::ids::{DeviceIndex, Generation, MachineName, Rank, Step, Timestamp};
+use crate::measures::Measures;
 use crate::report::{CheckpointReport, LoaderStage};
 use crate::timeouts::RunTimeouts;
+use crate::verdict::Verdict;
 
 /// The status of a run at one moment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Status {
-    /// Name of the experiment.
+    /// Name of the recipe.
     pub experiment: String,
+    /// Name of the run, which is that of its output folder.
+    #[serde(default)]
+    pub name: String,
     /// Time of this status.
     pub at: Timestamp,
     /// The run's phase.
@@ -42,11 +47,26 @@ pub struct Status {
     /// The newest result of each encoder and method.
     #[serde(default)]
     pub evaluations: Vec<EvaluationLine>,
+    /// The newest value of each measure since the coordinator started, by name.
+    #[serde(default)]
+    pub measures: Measures,
+    /// What is wrong with the encoder; empty if nothing is known to be.
+    #[serde(default)]
+    pub verdicts: Vec<Verdict>,
     /// The newest events, oldest first.
     pub events: Vec<RunEvent>,
 }
 
 impl Status {
+    /// Returns what people call the run. A coordinator of release 0.1 names only its recipe.
+    pub fn title(&self) -> &str {
+        if self.name.is_empty() {
+            &self.experiment
+        } else {
+            &self.name
+        }
+    }
+
     /// Returns the timeouts that a recipe changed. That of a step is left out, because it follows the
     /// measured steps.
     pub fn changed_timeouts(&self) -> impl Iterator<Item = &(String, Duration)> {

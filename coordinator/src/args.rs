@@ -67,6 +67,10 @@ pub struct Args {
     /// precedence [default: data/imagenet_train]
     #[arg(long, value_name = "DIR")]
     pub data: Vec<PathBuf>,
+    /// Begin with pretrained weights: a file, a folder, a run, or a model's name on the Hugging Face hub. Network and
+    /// rates follow the weights, unless an experiment file or --set names them
+    #[arg(long, value_name = "WEIGHTS")]
+    pub init: Option<String>,
     /// Output folder, visible to every machine [default: outputs/EXPERIMENT]
     #[arg(long, value_name = "DIR")]
     pub output: Option<PathBuf>,

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use m2t_common::evaluation::EvaluationLine;
 use m2t_common::status::{MachineActivity, MachineStatus, PhaseName, RunProgress, Status};
+use m2t_common::verdict::VerdictKind;
 
 use crate::run_history::{CheckpointEntry, RECOVERY_BOUNDS, RunCounters, RunHistory};
 use text::{Histogram, MetricsText};
@@ -60,6 +61,7 @@ pub(crate) fn render(status: &Status, history: &RunHistory) -> String {
         newest_checkpoint(&mut text, &checkpoint);
     }
     evaluations(&mut text, &history.evaluations());
+    quality(&mut text, status);
     text.out
 }
 
@@ -170,6 +172,22 @@ fn newest_checkpoint(text: &mut MetricsText, newest: &CheckpointEntry) {
     text.gauge("m2t_checkpoint_last_stall_seconds", help, newest.stall_seconds);
     let help = "Size of the newest checkpoint's state.";
     text.gauge("m2t_checkpoint_last_bytes", help, newest.bytes as f64);
+}
+
+fn quality(text: &mut MetricsText, status: &Status) {
+    let help = "What is wrong with the encoder: 1 for each kind that holds, 0 for the others.";
+    text.gauges("m2t_verdict", help);
+    for kind in [VerdictKind::BelowStart, VerdictKind::Collapsed] {
+        let holds = status.verdicts.iter().any(|verdict| verdict.kind == kind);
+        text.sample(&[("kind", &kind.to_string())], f64::from(holds));
+    }
+    if !status.measures.is_empty() {
+        let help = "Newest value of each measure, such as feature_spread and effective_rank.";
+        text.gauges("m2t_measure", help);
+    }
+    for (name, value) in &status.measures {
+        text.sample(&[("name", name)], *value);
+    }
 }
 
 /// Exports the newest evaluation of each encoder and method.

@@ -22,6 +22,7 @@ mod connections;
 mod disk_writer;
 mod driver;
 mod exposition;
+mod init;
 mod journal;
 mod listeners;
 mod lost_journal;

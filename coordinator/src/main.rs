@@ -42,8 +42,15 @@ fn run(args: &Args) -> anyhow::Result<RunOutcome> {
         let _ = writeln!(m2t_program::log::Results, "{message}");
         return Ok(RunOutcome::Finished);
     }
+    let ending = opened.ending();
     let runtime = tokio::runtime::Runtime::new().context("could not start the runtime")?;
-    runtime.block_on(listen(opened, args))
+    let outcome = runtime.block_on(listen(opened, args))?;
+    if outcome == RunOutcome::Finished
+        && let Some(text) = ending.text()
+    {
+        writeln!(m2t_program::log::Messages, "{text}")?;
+    }
+    Ok(outcome)
 }
 
 async fn listen(opened: OpenedRun, args: &Args) -> anyhow::Result<RunOutcome> {

@@ -1,14 +1,15 @@
 //! Prepares a run: recipe, output folder, journal, checkpoints. Refuses invalid input before the run starts.
 
-use std::io::{self, IsTerminal};
+mod messages;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use m2t_common::access::Role;
 use m2t_common::coordinator_file::CoordinatorFile;
 use m2t_common::recipe::presets::{self, USUAL_DATA};
+use m2t_common::recipe::pretrained::left_open;
 use m2t_common::recipe::{ResolvedRecipe, load};
 use m2t_common::timeouts::RunTimeouts;
 use m2t_common::{Recipe, Step, UsageError, usage};
@@ -16,14 +17,14 @@ use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord, extend}
 use m2t_run_files::journal::{JOURNAL, STATE};
 use m2t_system::address_of_route;
 
-use crate::Args;
 use crate::checkpoints::Checkpoints;
 use crate::journal::{Journal, RedbJournal};
-use crate::listeners::{Listeners, PageAddress};
+use crate::listeners::PageAddress;
 use crate::lost_journal::missing_records;
 use crate::output::OutputFolder;
 use crate::run_history::RunHistory;
 use crate::security::{self, Security};
+use crate::{Args, init};
 
 pub struct OpenedRun {
     pub(crate) core: Core,
@@ -37,10 +38,29 @@ pub struct OpenedRun {
 
 /// Opens a new run, or one to be continued. Fails with [`UsageError`] if the input cannot be used.
 pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
-    let resolved = recipe(args)?;
+    let mut resolved = recipe(args, &[])?;
+    if let Some(assumption) = args
+        .experiment
+        .as_ref()
+        .and_then(|name| presets::assumption(name, args.world))
+    {
+        tracing::info!("{assumption}");
+    }
     let usual_output = Path::new("outputs").join(&resolved.recipe.name);
     let output_folder = absolute("--output", args.output.as_ref().unwrap_or(&usual_output))?;
-    let recipe = resolved.continuing(m2t_run_files::image_rules(&output_folder));
+    let begun = m2t_run_files::begun_recipe(&output_folder);
+    let init = init::record(args.init.as_deref(), &resolved, &output_folder)?;
+    let for_weights = init
+        .as_ref()
+        .map_or_else(Vec::new, |init| left_open(&init.sets, &resolved));
+    if !for_weights.is_empty() {
+        resolved = recipe(args, &for_weights)?;
+        tracing::info!("for the pretrained weights: {}", for_weights.join(", "));
+    }
+    if begun.is_none() {
+        resolved.followed().for_each(|choice| tracing::info!("{choice}"));
+    }
+    let recipe = resolved.continuing(begun.as_ref());
     let world = recipe.training.world;
     let devices = |option: &str, n: u32| {
         let refuse = || usage!("{option} {n} is more than the world of {world} ranks; give at most {world}");
@@ -56,6 +76,9 @@ pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
     let data = m2t_system::data_paths::join_any(&args.data);
     let data = absolute("--data", data.as_deref().unwrap_or(Path::new(USUAL_DATA)))?;
     let output = OutputFolder::open(&output_folder)?;
+    if let Some(init) = &init {
+        init::import(init, &recipe, &output_folder)?;
+    }
     let settings = CoreSettings {
         start_devices: start_devices.max(min_devices),
         min_devices,
@@ -128,6 +151,7 @@ fn resume_or_begin(
         .map_err(UsageError::of)?;
     if is_begun_anew {
         journal.append(&[JournalRecord::Ended])?;
+        output.forget_evaluations()?;
     }
     disk.metrics = last_step;
     disk.evaluations = output.evaluations.all(|line| serde_json::from_str(line).ok())?;
@@ -187,7 +211,8 @@ fn is_begun_anew(records: &[JournalRecord], recipe: &Recipe) -> bool {
     differs
 }
 
-fn recipe(args: &Args) -> anyhow::Result<ResolvedRecipe> {
+/// `more` are keys that the user left open.
+fn recipe(args: &Args, more: &[String]) -> anyhow::Result<ResolvedRecipe> {
     let (experiment, sets) = match &args.experiment {
         Some(experiment) => (experiment.as_str(), args.set.clone()),
         None => {
@@ -196,10 +221,7 @@ fn recipe(args: &Args) -> anyhow::Result<ResolvedRecipe> {
         }
     };
     let read = |path: &Path| std::fs::read_to_string(path);
-    let resolved = load(experiment, &sets, args.world, read);
-    if let Some(assumption) = presets::assumption(experiment, args.world) {
-        tracing::info!("{assumption}");
-    }
+    let resolved = load(experiment, &[more, &sets].concat(), args.world, read);
     Ok(resolved.map_err(|e| usage!("{e}"))?)
 }
 
@@ -231,64 +253,6 @@ impl OpenedRun {
         let by_route = by_route.map(|ip| SocketAddr::new(ip, address.port()).to_string());
         let addresses = by_route.into_iter().chain([reachable(address)]).collect();
         self.output.announce(Some(&CoordinatorFile::Listening(addresses)));
-    }
-
-    /// Returns the text that is printed at the start: the run in a few lines, and how to join it.
-    pub fn startup_message(&self, args: &Args, listeners: &Listeners) -> io::Result<String> {
-        let address = listeners.grpc.local_addr()?;
-        let (recipe, settings) = (&self.settings.recipe, &self.settings);
-        let (world, per_rank) = (recipe.training.world, recipe.training.batch_per_rank);
-        let batch = recipe.global_batch();
-        let (start, min) = (settings.start_devices, settings.min_devices);
-        let data = settings.data.display();
-        let experiment = match &args.experiment {
-            Some(_) => recipe.name.clone(),
-            None => presets::for_world(world).to_string(),
-        };
-        let grpc = reachable(address);
-        let access = |role| match &self.security {
-            Some(security) => {
-                let file = security.token_file(role).display().to_string();
-                let quoted = shlex::try_quote(&file).expect("a path holds no zero byte");
-                format!("--token-file {quoted}")
-            }
-            None => "--insecure".to_owned(),
-        };
-        let (join, watch) = (access(Role::Worker), access(Role::Operator));
-        let mut lines = vec![
-            format!("experiment {experiment}"),
-            format!("world {world} ranks, batch {batch} images, batch_per_rank {per_rank}"),
-            format!("devices {start} to begin, at least {min} to continue"),
-            format!("data {data}"),
-            format!("output {}", settings.output.display()),
-            format!("join with: m2t-worker --coordinator {grpc} {join}"),
-            format!("watch with: m2t status --coordinator {grpc} {watch} --watch"),
-        ];
-        if let Some(security) = &self.security {
-            lines.push(format!("certificate {}", security.fingerprint().short()));
-        }
-        if let Some(page) = &listeners.page {
-            lines.push(self.describe_page(page.local_addr()?));
-        }
-        Ok(format!("{}\nlistening on {address}", lines.join("\n")))
-    }
-
-    fn describe_page(&self, page: SocketAddr) -> String {
-        let host = reachable(page);
-        let Some(security) = &self.security else {
-            return format!("page at http://{host}/");
-        };
-        let scheme = if page.ip().is_loopback() { "http" } else { "https" };
-        let viewer = security.token_file(Role::Viewer);
-        let token = match std::fs::read_to_string(&viewer) {
-            // Logs must not hold credentials.
-            Ok(token) if io::stdout().is_terminal() => format!("#token={}", token.trim()),
-            _ => String::new(),
-        };
-        format!(
-            "page at {scheme}://{host}/{token}\nthe page asks for the token in {}, or for the operator's to control the run",
-            viewer.display()
-        )
     }
 }
 

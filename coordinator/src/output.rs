@@ -121,6 +121,14 @@ impl OutputFolder {
         }
     }
 
+    /// Removes the evaluations of step 0, which were those of another recipe.
+    pub(crate) fn forget_evaluations(&mut self) -> Result<(), DiskError> {
+        let path = self.folder.join(EVALUATIONS);
+        remove(&path)?;
+        self.evaluations = AppendFile::open(&path, metrics::step_of)?;
+        Ok(())
+    }
+
     /// Returns the last step that metrics and log both contain, and removes what a crash left after it. If
     /// one of the two files is gone, the other one counts.
     pub(crate) fn last_step(&mut self) -> Result<Step, DiskError> {

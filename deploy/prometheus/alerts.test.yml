@@ -14,6 +14,18 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: a }
             exp_annotations: { summary: "No step was committed for ten minutes during training" }
+  - interval: 1m
+    input_series:
+      - { series: 'm2t_verdict{kind="collapsed",instance="a"}', values: "0 1" }
+    alert_rule_test:
+      - { eval_time: 0m, alertname: M2tEncoderIsBad, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: M2tEncoderIsBad
+        exp_alerts:
+          - exp_labels: { severity: warning, kind: collapsed, instance: a }
+            exp_annotations:
+              summary: "The run's verdict on its encoder is collapsed"
+              description: "The encoder has collapsed, or is worse than at the start. The status says what to change."
   # A paused run commits no steps, without an alert.
   - interval: 1m
     input_series:

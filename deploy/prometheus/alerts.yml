@@ -64,6 +64,12 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of each step is spent waiting for data"
           description: "The status names the slowest stage (read, decode, augment) and slow files."
+      - alert: M2tEncoderIsBad
+        expr: m2t_verdict == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "The run's verdict on its encoder is {{ $labels.kind }}"
+          description: "The encoder has collapsed, or is worse than at the start. The status says what to change."
       - alert: M2tCheckpointFailed
         expr: increase(m2t_checkpoints_failed_total[1h]) > 0
         labels: { severity: critical }

@@ -8,6 +8,7 @@ mod gpu_counts;
 mod index;
 mod recovery;
 mod speed;
+mod warm_start;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -61,6 +62,8 @@ enum Benchmark {
     },
     /// Operations, host reads and copied bytes of a step on a GPU
     GpuCounts,
+    /// Gain in k-NN accuracy from pretrained weights, with the automatic recipe
+    WarmStart(warm_start::Options),
 }
 
 fn main() -> ExitCode {
@@ -99,6 +102,7 @@ fn run(options: Options) -> Result<()> {
         Benchmark::Step { against } => speed::step(runs, against.as_deref()),
         Benchmark::Checkpoint { against } => speed::checkpoint(folder, runs, against.as_deref()),
         Benchmark::GpuCounts => gpu_counts::run(folder),
+        Benchmark::WarmStart(options) => warm_start::run(folder, &options),
     }
 }
 

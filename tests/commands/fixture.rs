@@ -21,6 +21,7 @@ steps = 8
 warmup_epochs = 0
 [run]
 checkpoint_every = 3
+measured_images = 192
 heartbeat_timeout = "500ms"
 "#;
 
@@ -50,6 +51,28 @@ impl CommandFixture {
     /// Starts a command line, `[NAME=VALUE …] PROGRAM ARGUMENT …`, split at spaces.
     pub(crate) fn start(&self, line: &str) -> Process {
         Process::start(line, &mut self.command(line))
+    }
+
+    /// Runs a command line to its end, which must have this exit code. Returns all that it printed.
+    pub(crate) fn run(&self, line: &str, code: i32) -> String {
+        let mut process = self.start(line);
+        process.expect_exit(code);
+        process.output()
+    }
+
+    /// Makes `set/train` and `set/val`, with 12 and 4 photographs in each of four classes.
+    pub(crate) fn few_photographs(&self) {
+        self.run(
+            "m2t data synth set --classes 4 --train-per-class 12 --val-per-class 4 --pixels 40",
+            0,
+        );
+    }
+
+    /// Reads a file of JSON, or of lines of JSON.
+    pub(crate) fn json(&self, name: &str) -> Vec<serde_json::Value> {
+        let text = std::fs::read(self.path(name)).unwrap();
+        let values = serde_json::Deserializer::from_slice(&text).into_iter();
+        values.map(Result::unwrap).collect()
     }
 
     pub(crate) fn command(&self, line: &str) -> Command {

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod archives;
+mod automatic;
 mod disk;
 mod doctor;
 mod documentation;
@@ -15,7 +16,9 @@ mod metrics;
 mod numbers;
 mod other_data;
 mod published;
+mod quality;
 mod reference;
 mod stops;
 mod waits;
+mod warm_start;
 mod wrong;

@@ -71,8 +71,8 @@ fn the_status_has_the_fields_that_its_page_names() {
         .into_iter()
         .map(|(_, name)| name)
         .collect();
-    // The page describes the parts of ranges where they are used.
-    for name in ["start", "end"] {
+    // The page describes the parts of ranges and the names of measures where they are used.
+    for name in ["start", "end", "effective_rank", "feature_spread"] {
         assert!(names.remove(name), "{name}");
     }
     assert_eq!(names, documented);

@@ -48,7 +48,7 @@ fn a_lost_trainer_is_seen_and_orders_are_carried_out() {
         text == "2 machines, 4 of 4 devices host the 4 ranks"
     });
     let title = browser.evaluate("document.title");
-    assert_eq!(title, "21 % training · small");
+    assert_eq!(title, "21 % training · output");
 
     let lost = cluster.control.pid("b:1").unwrap();
     kill_process(Pid::from_raw(lost).unwrap(), Signal::KILL).unwrap();
@@ -111,7 +111,7 @@ fn a_coordinator_that_is_gone_is_told_of_and_one_that_comes_back_is_found() {
         text.starts_with("The coordinator has not answered since")
     });
     let title = browser.evaluate("document.title");
-    assert_eq!(title, "no coordinator · small");
+    assert_eq!(title, "no coordinator · output");
 
     cluster.start_coordinator();
     browser.wait_for("#connection", |text| text == "live");

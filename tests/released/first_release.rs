@@ -73,7 +73,7 @@ fn a_published_file_without_a_device_count_means_128_ranks() {
     );
     let options = format!("{FILE_OF_TWO_RUNS} --data data/train --listen 127.0.0.1:0");
     // The images are fewer than a batch.
-    let said = folder.exits(2, &format!("m2t train -f {options}"));
+    let said = folder.exits(2, &format!("m2t train -b 4096 -f {options}"));
     assert!(said.contains(assumption) && said.contains("4096"), "{said}");
     let coordinator = folder.start(&format!("m2t-coordinator --experiment {options}"));
     coordinator.wait_for_text(assumption);

@@ -173,9 +173,15 @@ pub(crate) fn assert_continues(folder: &Folder, line: &str, stopped: &str, twin:
     if has_same_bits {
         assert_eq!(losses(&after), losses(&expected));
         assert_eq!(folder.digest(stopped), folder.manifest(twin)["state_digest"]);
-        assert_eq!(
-            evaluations(stopped, &["n_correct"]),
-            evaluations(twin, &["n_correct"])
+        // The probe of release 0.1.0 had a fixed ridge.
+        let [continued, stored] = [stopped, twin].map(|run| {
+            let mut lines = evaluations(run, &["method", "n_correct"]);
+            lines.retain(|line| line[0] == "knn");
+            lines
+        });
+        assert!(
+            !stored.is_empty() && continued == stored,
+            "{continued:?} {stored:?}"
         );
     }
 }

@@ -34,7 +34,7 @@ impl Experiment {
     fn run(&self, n_steps: usize, n_gpus: u32, cuts: &[Cut]) -> Cluster {
         let experiment = format!(
             "arch = \"resnet18\"\nchannels = 8\nhidden_dim = 16\nlow_dim = 8\npixels = 16\nbatch = 6\nsteps = {n_steps}\n\
-             warmup_epochs = 0\n[run]\nevaluate = \"{}\"\nheartbeat_timeout = \"10s\"\n",
+             warmup_epochs = 0\n[run]\nmeasured_images = 0\nevaluate = \"{}\"\nheartbeat_timeout = \"10s\"\n",
             self.evaluate
         );
         let mut cluster = Cluster::new(ClusterSettings {

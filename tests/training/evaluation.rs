@@ -76,10 +76,10 @@ fn an_evaluation_changes_no_bit_and_is_the_same_everywhere() {
         cluster
     };
     let one = run("full", &[("a", "cpu:1")]);
-    // An epoch has 15 steps. Evaluations follow the first epoch and the last step.
+    // An epoch has 15 steps. Step 0, the first epoch and the last step are evaluated.
     let found = figures(&one);
     let steps: Vec<u64> = found.iter().map(|(step, ..)| *step).collect();
-    assert_eq!(steps, [15, 15, 15, 15, 25, 25, 25, 25], "{found:?}");
+    assert_eq!(steps, [0, 0, 0, 0, 15, 15, 15, 15, 25, 25, 25, 25], "{found:?}");
     assert!(found.iter().all(|(.., [n, _, _])| *n == 186), "{found:?}");
     for daemons in [&[("a", "cpu:2")][..], &[("a", "cpu:2"), ("b", "cpu:1")]] {
         let several = run("full", daemons);
@@ -241,7 +241,7 @@ fn with_statistics_of_each_rank_those_of_rank_0_are_evaluated_everywhere() {
         figures(&cluster)
     };
     let one = run(&[("a", "cpu:1")]);
-    assert_eq!(one.len(), 8);
+    assert_eq!(one.len(), 12);
     assert_eq!(run(&[("a", "cpu:2"), ("b", "cpu:1")]), one);
 }
 

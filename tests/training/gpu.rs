@@ -64,7 +64,7 @@ fn float64_equals_the_cpu_and_no_bit_depends_on_the_placement() {
     let [cpu, one, two] =
         ["cpu:1", "gpu:1", "gpu:2"].map(|devices| machine.finished(2, &experiment, devices));
     assert_eq!(course(&one), course(&two));
-    assert_eq!((figures(&cpu).len(), figures(&cpu)), (4, figures(&two)));
+    assert_eq!((figures(&cpu).len(), figures(&cpu)), (8, figures(&two)));
     for (ours, theirs) in cpu.metrics().iter().zip(two.metrics()) {
         for key in ["loss", "gradient_norm"] {
             let error = theirs[key].as_f64().unwrap() / ours[key].as_f64().unwrap() - 1.0;

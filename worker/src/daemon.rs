@@ -49,6 +49,10 @@ pub struct DaemonSettings {
 }
 
 #[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "nearly all events are of the large variant"
+)]
 enum DaemonEvent {
     /// A stream to the coordinator is open. `outbox` takes the messages for this stream only.
     Up {

@@ -13,9 +13,12 @@ pub mod checkpoints;
 mod clock;
 mod evaluations;
 mod events;
+mod init;
 pub mod journal;
 mod jsonl;
+mod measure_series;
 mod metrics;
+pub mod quality;
 mod recipe;
 pub mod seal;
 pub mod series;
@@ -31,9 +34,11 @@ use m2t_common::ledger::{LEDGER_FILE, RunLedger};
 pub use clock::StepClock;
 pub use evaluations::{EVALUATIONS, evaluations, kind};
 pub use events::{EVENTS, EventSummary, LoggedEvent, Severity};
+pub use init::{INIT, InitRecord};
 pub use jsonl::{JsonlReader, LineStats, MAX_LINE_BYTES};
+pub use measure_series::{MeasureCurve, MeasureSeries};
 pub use metrics::{METRICS, MetricsLine, RegroupPhases, StepOrder};
-pub use recipe::{KeyDifference, RECIPE, RecipeRecord, checkpoint_recipe, experiment, image_rules};
+pub use recipe::{KeyDifference, RECIPE, RecipeRecord, begun_recipe, checkpoint_recipe, experiment};
 pub use train_log::{LogLine, TRAIN_LOG};
 
 /// What was skipped while reading, as sentences.

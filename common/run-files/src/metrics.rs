@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use m2t_common::measures::Measures;
 use m2t_common::report::LoaderStage;
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +48,13 @@ pub struct MetricsLine {
     /// Durations of the regroup that ended with this step, the first of its generation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RegroupPhases>,
+    /// Named numbers about the state after the step: `feature_spread` and `effective_rank` after each epoch and after
+    /// the last step.
+    #[serde(default, skip_serializing_if = "Measures::is_empty")]
+    pub measures: Measures,
+    /// The same about the state before the first step, in the line of that step.
+    #[serde(default, skip_serializing_if = "Measures::is_empty")]
+    pub initial_measures: Measures,
     /// Head of the hash chain over all lines up to this one. Always the last field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chain: Option<String>,

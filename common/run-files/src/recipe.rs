@@ -83,17 +83,17 @@ fn defaults() -> BTreeMap<String, String> {
     written(&object)
 }
 
-/// Returns the rules by which the run in `folder` lists and decodes images. Returns `None` if there is no run, or one
-/// with neither a checkpoint nor a step, which begins anew.
-pub fn image_rules(folder: &Path) -> Option<ImageRules> {
+/// Returns the recipe with which the run in `folder` has begun. Returns `None` if there is no run, or one with neither a
+/// checkpoint nor a step, which begins anew.
+pub fn begun_recipe(folder: &Path) -> Option<Recipe> {
     if let Some(recipe) = checkpoint_recipe(folder) {
-        return Some(recipe.images);
+        return Some(recipe);
     }
     let mut warnings = Warnings::default();
     let recipe = crate::recipe(folder, &mut warnings)?.recipe?;
     let has_metrics = folder.join(METRICS).metadata().is_ok_and(|file| file.len() > 0);
     let has_steps = crate::account(folder, &mut warnings).is_some_and(|run| run.ledger.end() > Step(0));
-    (has_metrics || has_steps).then_some(recipe.images)
+    (has_metrics || has_steps).then_some(recipe)
 }
 
 /// Returns the recipe of a checkpoint, or of the newest in a run's folder. Unlike `recipe.json`, it has the ranges that

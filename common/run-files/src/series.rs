@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use m2t_common::Step;
 use serde::Serialize;
 
-use crate::MetricsLine;
+use crate::{MeasureSeries, MetricsLine};
 use Summary::{Last, MeanAndExtremes};
 
 pub const MAX_BUCKETS: usize = 1024;
@@ -95,6 +95,7 @@ pub struct Series {
     /// How often the stride has doubled.
     level: u32,
     buckets: Vec<SeriesBucket>,
+    pub measures: MeasureSeries,
 }
 
 /// One column per quantity, one row per bucket, oldest first. Values are means unless named otherwise.
@@ -104,6 +105,8 @@ pub struct SeriesColumns {
     pub stride: u64,
     first: Vec<u64>,
     pub last: Vec<u64>,
+    /// Whole, whatever step the columns begin at.
+    pub measures: MeasureSeries,
     /// By the names in `metrics.jsonl`. Measured quantities also have `lowest_NAME` and `highest_NAME`.
     #[serde(flatten)]
     pub values: BTreeMap<String, Vec<f32>>,
@@ -112,6 +115,7 @@ pub struct SeriesColumns {
 impl Series {
     /// Adds a step, which must be later than all before.
     pub fn add(&mut self, line: &MetricsLine) {
+        self.measures.add(line);
         let next = SeriesBucket::of(line);
         let last = self.buckets.last_mut();
         if !last.is_some_and(|last| last.join(&next, self.level)) {
@@ -125,6 +129,7 @@ impl Series {
 
     /// Removes the steps after `after`. A bucket that is cut keeps its means, and repeated steps add to them.
     pub fn truncate_after(&mut self, after: Step) {
+        self.measures.truncate_after(after);
         self.buckets.retain(|bucket| bucket.first <= after.0);
         if let Some(last) = self.buckets.last_mut() {
             last.last = last.last.min(after.0);
@@ -153,6 +158,7 @@ impl Series {
             stride: 1 << self.level,
             first,
             last,
+            measures: self.measures.clone(),
             values,
         }
     }

@@ -89,6 +89,12 @@ impl Layers {
         self.lay(table, |_| ValueOrigin::World(world));
     }
 
+    /// Sets a key outside tables that follows from others.
+    pub(super) fn follow(&mut self, key: &str, value: Value, reason: &str) {
+        let table = Table::from_iter([(key.to_owned(), value)]);
+        self.lay(table, |_| ValueOrigin::Followed(reason.to_owned()));
+    }
+
     /// Returns the origin of `key`, or of the first key in the table of that name.
     pub(super) fn origin(&self, key: &str) -> ValueOrigin {
         let within = format!("{key}.");

@@ -11,6 +11,9 @@ pub enum ValueOrigin {
     Default,
     #[display("preset {_0}")]
     Preset(String),
+    /// No layer set it so: it follows from what the user set, for this reason.
+    #[display("{_0}")]
+    Followed(String),
     #[display("{name}, line {line}")]
     File { name: String, line: usize },
     #[display("--set {_0}")]
@@ -20,11 +23,16 @@ pub enum ValueOrigin {
 }
 
 impl ValueOrigin {
+    /// Returns whether the user wrote the value, in a file or on the command line.
+    pub fn is_users(&self) -> bool {
+        matches!(self, Self::File { .. } | Self::Set(_) | Self::World(_))
+    }
+
     /// Returns the position in the stack. The highest layer wins.
     pub(super) fn precedence(&self) -> u8 {
         match self {
             Self::Default => 0,
-            Self::Preset(_) => 1,
+            Self::Preset(_) | Self::Followed(_) => 1,
             Self::File { .. } => 2,
             Self::Set(_) => 3,
             Self::World(_) => 4,

@@ -100,6 +100,30 @@ impl Model {
         })
     }
 
+    /// Returns the multiply-adds of the encoder's convolutions for one view with this side.
+    pub fn multiply_adds(&self, pixels: u32) -> f64 {
+        let mut total = 0.0;
+        let mut convolve = |shape: &ConvShape, side: f64| {
+            let side = (side / shape.stride as f64).ceil();
+            total += (shape.from * shape.to * shape.kernel * shape.kernel) as f64 * side * side;
+            side
+        };
+        let mut side = convolve(&self.first_convolution(), f64::from(pixels));
+        if self.stem == Stem::Imagenet {
+            side = (side / 2.0).ceil(); // pooling
+        }
+        for block in self.stages().iter().flatten() {
+            if let Some(shortcut) = &block.downsample {
+                convolve(shortcut, side);
+            }
+            side = block
+                .convolutions
+                .iter()
+                .fold(side, |side, shape| convolve(shape, side));
+        }
+        total
+    }
+
     /// Returns d, the number of features.
     pub fn feature_width(&self) -> i64 {
         (i64::from(self.channels) << 3) * self.arch.shape().block.widening()

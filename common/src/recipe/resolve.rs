@@ -9,13 +9,15 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
+use super::choice::Choice;
 use super::error::RecipeError;
 use super::layers::{Layers, leaves};
 use super::origin::ValueOrigin;
 use super::validate::{Checked, Validator};
 use super::{
-    Arch, Augment, AugmentOn, Dtype, EncoderStatistics, ImageRules, Length, LinearHead, Model, OptimizerKind, Recipe, Reduction,
-    RulesVersion, RunConfig, Stem, TeacherStatistics, Training, ValueRanges, WarmStart, diagnostics, presets,
+    Arch, Augment, AugmentOn, Dtype, EncoderStatistics, ImageRules, Length, LinearHead, Model, OptimizerKind,
+    Recipe, Reduction, RulesVersion, RunConfig, Stem, TeacherStatistics, Training, ValueRanges, WarmStart,
+    diagnostics, follow, presets,
 };
 use crate::schedule::LearningRateSchedule;
 use crate::timeouts::RunTimeouts;
@@ -47,24 +49,41 @@ pub struct ResolvedEntry {
 }
 
 impl ResolvedRecipe {
-    /// Returns the recipe for a run that began with the rules `stored`, if it has begun. The versions of the rules
-    /// are the run's, unless a layer above the defaults names them.
-    pub fn continuing(self, stored: Option<ImageRules>) -> Recipe {
+    /// Returns the recipe for a run that began with `stored`, if it has begun. The versions of the rules for images are
+    /// the run's, unless a layer above the defaults names them. So is a warm-up that only follows the run's length.
+    pub fn continuing(self, stored: Option<&Recipe>) -> Recipe {
         let Self { mut recipe, entries } = self;
         let Some(stored) = stored else {
             return recipe;
         };
-        for entry in entries
-            .iter()
-            .filter(|entry| entry.origin == ValueOrigin::Default)
-        {
-            match entry.key.as_str() {
-                "images.listing" => recipe.images.listing = stored.listing,
-                "images.decoding" => recipe.images.decoding = stored.decoding,
+        for entry in entries {
+            match (entry.key.as_str(), entry.origin) {
+                ("images.listing", ValueOrigin::Default) => recipe.images.listing = stored.images.listing,
+                ("images.decoding", ValueOrigin::Default) => recipe.images.decoding = stored.images.decoding,
+                ("warmup_epochs", ValueOrigin::Followed(_))
+                    if recipe.training.length == stored.training.length =>
+                {
+                    recipe.training.warmup_epochs = stored.training.warmup_epochs;
+                }
                 _ => {}
             }
         }
         recipe
+    }
+
+    /// Returns whether the user wrote this key, in a file or on the command line.
+    pub fn is_users(&self, key: &str) -> bool {
+        self.entries
+            .iter()
+            .any(|entry| entry.key == key && entry.origin.is_users())
+    }
+
+    /// Returns the keys that gave way to those of the user.
+    pub fn followed(&self) -> impl Iterator<Item = Choice> {
+        self.entries.iter().filter_map(|entry| match &entry.origin {
+            ValueOrigin::Followed(reason) => Some(Choice::new(&entry.key, &entry.value, reason)),
+            _ => None,
+        })
     }
 }
 
@@ -101,6 +120,7 @@ pub fn resolve_with_origins(
     if let Some(world) = world {
         layers.world(world);
     }
+    follow::from_keys(&mut layers);
     let written: RawRecipe = diagnostics::read(&layers)?;
     let entries = written.entries(&layers);
     written.check(&Validator(&layers), &entries)?;

@@ -98,6 +98,8 @@ pub struct RunConfig {
     pub evaluate_every: u64,
     /// Held-out images, a folder per class. Relative to each machine's data folder.
     pub evaluate_on: PathBuf,
+    /// Training images whose features are measured after each epoch; below 8: none.
+    pub measured_images: u32,
     /// Number of neighbours that vote.
     pub knn_k: u32,
     /// T: a neighbour's weight is exp(cosine / T).
@@ -111,6 +113,11 @@ pub struct RunConfig {
 }
 
 impl RunConfig {
+    /// Whether the held-out images are a fifth of the training images, which pretraining sees without their labels.
+    pub fn evaluates_within_data(&self) -> bool {
+        self.evaluate_on == std::path::Path::new(".")
+    }
+
     pub fn knn_settings(&self) -> KnnSettings {
         KnnSettings {
             k: self.knn_k,

@@ -31,6 +31,7 @@ fn bounds(key: &str) -> Option<[f64; 2]> {
         "augment.std" | "augment.crop_area" => [1e-3, 1.0],
         "augment.crop_ratio" => [0.1, 10.0],
         "augment.blur_sigma" => [0.0, 100.0],
+        "run.measured_images" => [0.0, 8192.0],
         "run.knn_k" => [1.0, 1e4],
         "run.knn_temperature" => [1e-3, 1e3],
         "run.replica_check" => [0.0, 1e9],

@@ -11,6 +11,7 @@ mod parent;
 mod privacy;
 mod stop_signals;
 mod sync_folder;
+mod trainer_call;
 
 pub use clock::Clock;
 pub use disk_error::disk_advice;
@@ -21,3 +22,4 @@ pub use parent::{PARENT_ENV_VAR, follow_parent};
 pub use privacy::{Privacy, privacy};
 pub use stop_signals::{on_stop_request, stop_signals};
 pub use sync_folder::sync_folder;
+pub use trainer_call::{BRIEF_ENV_VAR, call_trainer, describe_weights, weights_source};

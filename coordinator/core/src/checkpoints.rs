@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use m2t_common::evaluation::EvaluationLine;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::report::CheckpointReport;
 use m2t_common::status::PhaseName;
-use m2t_common::{DeviceId, Step};
+use m2t_common::{DeviceId, Step, verdict};
 
 use crate::input::FoundCheckpoint;
 use crate::journal::{DropReason, Journal};
@@ -30,6 +31,7 @@ pub(crate) struct CheckpointHandler<'a> {
     checkpoints: &'a mut Checkpoints,
     journal: &'a mut Journal,
     out: &'a mut Output,
+    evaluations: &'a [EvaluationLine],
     n_kept: usize,
 }
 
@@ -37,7 +39,8 @@ impl CheckpointHandler<'_> {
     /// Updates the registry from the disk, where trainers may have written checkpoints while
     /// no coordinator ran.
     pub(crate) fn reconcile(&mut self, found: Vec<FoundCheckpoint>, damaged: Vec<(CheckpointName, String)>) {
-        self.checkpoints.n_samples_on_disk = found.last().map(|found| found.n_samples);
+        // Imported weights that name no data set have 0.
+        self.checkpoints.n_samples_on_disk = found.last().map(|found| found.n_samples).filter(|&n| n > 0);
         for (name, problem) in damaged {
             self.set_aside(name, problem);
         }
@@ -102,13 +105,17 @@ impl CheckpointHandler<'_> {
     }
 
     /// Deletes all checkpoints but the newest `run.keep_checkpoints`. Also keeps the newest one up to the
-    /// last agreement of all devices, because it is known to be good (see `desync`).
+    /// last agreement of all devices, because it is known to be good (see `desync`), and the best evaluated one.
+    /// An evaluation arrives before the next checkpoint does, so the newest is always there to be the best.
     fn keep_newest(&mut self) {
         let names = || self.journal.checkpoints.keys();
         let n_surplus = names().len().saturating_sub(self.n_kept);
         let is_vouched = |name: &&CheckpointName| name.step() <= self.journal.last_agreed;
         let vouched = names().rfind(is_vouched);
-        let surplus = names().take(n_surplus).filter(|name| Some(*name) != vouched);
+        let is_registered = |step| self.journal.checkpoints.contains_key(&CheckpointName::new(step));
+        let best = verdict::best(self.evaluations, is_registered).map(|line| line.step);
+        let is_spared = |name: &CheckpointName| Some(name) == vouched || Some(name.step()) == best;
+        let surplus = names().take(n_surplus).filter(|name| !is_spared(name));
         for name in surplus.cloned().collect::<Vec<_>>() {
             self.unregister(&name, DropReason::Superseded);
             self.out.push(Effect::DeleteCheckpoint(name));
@@ -142,6 +149,7 @@ impl Core {
             checkpoints: &mut self.checkpoints,
             journal: &mut self.journal,
             out: &mut self.out,
+            evaluations: &self.evaluations.lines,
             n_kept: self.settings.recipe.run.keep_checkpoints.max(1) as usize,
         }
     }

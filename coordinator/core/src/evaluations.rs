@@ -1,11 +1,14 @@
-//! Evaluations of the encoders, which the devices run at intervals.
+//! Evaluations and measures of the encoders, which the devices take at intervals, and the verdicts on them.
 //!
 //! An evaluation is not part of a step. After a regroup at its step it may run twice, but it counts once. No
 //! step is committed meanwhile, so its completed rounds show that the group does not hang.
 
 use m2t_common::Step;
 use m2t_common::evaluation::{EncoderKind, Evaluation, EvaluationLine, Method};
+use m2t_common::measures::Measures;
+use m2t_common::verdict::{self, Stage, Verdict};
 
+use crate::output::Output;
 use crate::{Core, Effect, Notice};
 
 #[derive(Debug, Default)]
@@ -13,6 +16,8 @@ pub(crate) struct Evaluations {
     /// Results, oldest first.
     pub(crate) lines: Vec<EvaluationLine>,
     pub(crate) running: Option<EvaluationProgress>,
+    /// The newest value of each measure.
+    pub(crate) measures: Measures,
 }
 
 /// Progress of the current evaluation, in rounds.
@@ -28,6 +33,18 @@ impl Evaluations {
     pub(crate) fn truncate_after(&mut self, after: Step) {
         self.running = None;
         self.lines.retain(|line| line.step <= after);
+    }
+
+    /// Takes the measures of a committed step, and warns when they begin to show a collapse.
+    pub(crate) fn measured(&mut self, measures: &Measures, out: &mut Output) {
+        if measures.is_empty() {
+            return;
+        }
+        let was_collapsed = verdict::collapse(&self.measures).is_some();
+        self.measures.extend(measures.clone());
+        if !was_collapsed && let Some(verdict) = verdict::collapse(&self.measures) {
+            out.notify(Notice::Judged { verdict });
+        }
     }
 
     /// Returns the newest result of each encoder and method.
@@ -49,7 +66,7 @@ impl Core {
         let Some(plan) = self.progress.plan.as_ref() else {
             return;
         };
-        if step.0 == 0 || step.0 > plan.schedule.total_steps {
+        if step.0 > plan.schedule.total_steps {
             return;
         }
         let epoch = step.0 / plan.sampler.steps_per_epoch();
@@ -57,9 +74,31 @@ impl Core {
         let line = EvaluationLine::new(&evaluation, (epoch, self.journal.generation), knn);
         let mut known = self.evaluations.lines.iter();
         if !known.any(|known| known.is_same_series(line.encoder, line.method) && known.step >= line.step) {
+            let was_below = self.below_start().is_some();
             self.evaluations.lines.push(line.clone());
             self.notify(Notice::Evaluated { epoch, evaluation });
             self.out.push(Effect::WriteEvaluation(Box::new(line)));
+            if !was_below && let Some(verdict) = self.below_start() {
+                self.notify(Notice::Judged { verdict });
+            }
+        }
+    }
+
+    pub(crate) fn verdicts(&self) -> Vec<Verdict> {
+        verdict::verdicts(&self.evaluations.measures, &self.evaluations.lines, self.stage())
+    }
+
+    fn below_start(&self) -> Option<Verdict> {
+        verdict::below_start(&self.evaluations.lines, self.stage())
+    }
+
+    /// Returns whether the run's last state is evaluated by both methods. The probe comes second.
+    fn stage(&self) -> Stage {
+        let mut lines = self.evaluations.lines.iter();
+        let probed = lines.rfind(|line| line.is_same_series(EncoderKind::Teacher, Method::Probe));
+        match probed {
+            Some(line) if Some(line.step) == self.progress.last_step() => Stage::Ended,
+            _ => Stage::Ongoing,
         }
     }
 }

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use m2t_common::evaluation::Evaluation;
+use m2t_common::evaluation::{Evaluation, context_clause};
 use m2t_common::machine_protocol::StateSource;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::operator_command::OperatorCommand;
 use m2t_common::report::{CheckpointCost, ReplacedFile};
+use m2t_common::verdict::Verdict;
 use m2t_common::{DeviceId, Generation, MachineName, Step, counted};
 
 use crate::links::FailedLink;
@@ -17,7 +18,7 @@ mod severity;
 
 pub use severity::Severity;
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Notice {
     #[error("a new run begins")]
     Begun,
@@ -94,14 +95,18 @@ pub enum Notice {
         resume_from: Step,
     },
     #[error(
-        "after epoch {epoch}: {} {} {:.2} % of {} held-out images",
-        .evaluation.encoder, .evaluation.method, 100.0 * .evaluation.top1(), .evaluation.n_images
+        "{}: {} {} {:.2} % of {} held-out images{}",
+        if .evaluation.step.0 == 0 { "at the start".to_owned() } else { format!("after epoch {epoch}") },
+        .evaluation.encoder, .evaluation.method, 100.0 * .evaluation.top1(), .evaluation.n_images,
+        context_clause(.evaluation.context)
     )]
     Evaluated {
         /// Number of complete epochs.
         epoch: u64,
         evaluation: Evaluation,
     },
+    #[error("{verdict}")]
+    Judged { verdict: Verdict },
     #[error("the state of step {step} could not be evaluated, training continues: {reason}")]
     EvaluationFailed {
         step: Step,

@@ -21,8 +21,10 @@ impl Core {
     pub fn status(&self) -> Status {
         let training = &self.settings.recipe.training;
         let machines = self.members.machines();
+        let folder = self.settings.output.file_name().unwrap_or_default();
         Status {
             experiment: self.settings.recipe.name.clone(),
+            name: folder.to_string_lossy().into_owned(),
             at: self.out.wall_time(self.out.now),
             phase: self.phase.name(),
             reason: self.reason(),
@@ -35,6 +37,8 @@ impl Core {
             progress: self.progress.plan.as_ref().map(|plan| self.run_progress(plan)),
             checkpoint: self.journal.newest_checkpoint().cloned(),
             evaluations: self.evaluations.newest(),
+            measures: self.evaluations.measures.clone(),
+            verdicts: self.verdicts(),
             events: self.out.events.clone().into(),
         }
     }

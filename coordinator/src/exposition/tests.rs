@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use m2t_common::measures::Measures;
 use m2t_common::report::CheckpointReport;
 use m2t_common::status::DeviceStatus;
 use m2t_common::{DeviceIndex, Generation, Rank, Step, Timestamp};
@@ -71,6 +72,9 @@ fn status() -> Status {
         checkpoint: None,
         evaluations: vec![],
         events: vec![],
+        name: "my_run".to_owned(),
+        measures: Measures::new(),
+        verdicts: Vec::new(),
     }
 }
 
@@ -187,4 +191,27 @@ fn what_is_shipped_for_prometheus_and_grafana_asks_for_what_there_is() {
         }
     }
     assert!(n_asked > 30, "{n_asked}");
+}
+
+#[test]
+fn measures_and_verdicts_are_exported_by_name() {
+    let measures = Measures::from([("effective_rank".into(), 1.5), ("feature_spread".into(), 0.0)]);
+    let judged = Status {
+        verdicts: Vec::from_iter(m2t_common::verdict::collapse(&measures)),
+        measures,
+        ..status()
+    };
+    let mut text = MetricsText::default();
+    quality(&mut text, &judged);
+    for line in [
+        "m2t_measure{name=\"effective_rank\"} 1.5",
+        "m2t_verdict{kind=\"collapsed\"} 1",
+        "m2t_verdict{kind=\"below_start\"} 0",
+    ] {
+        assert!(
+            text.out.lines().any(|own| own == line),
+            "{line} is not in {}",
+            text.out
+        );
+    }
 }

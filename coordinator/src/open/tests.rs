@@ -23,7 +23,7 @@ fn begun(more: &[JournalRecord]) -> TempDir {
     let (mut journal, _) = RedbJournal::open(&output.path().join("state")).unwrap();
     let records = [
         JournalRecord::Run {
-            recipe: Box::new(recipe(&args(output.path(), &[])).unwrap().recipe),
+            recipe: Box::new(recipe(&args(output.path(), &[]), &[]).unwrap().recipe),
         },
         JournalRecord::Data(DatasetInfo {
             n_samples: 1_281_167,
@@ -75,7 +75,7 @@ fn leave_finished(output: &Path, step: Step) {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, content.to_string()).unwrap();
     };
-    let recipe = recipe(&args(output, &[])).unwrap().recipe;
+    let recipe = recipe(&args(output, &[]), &[]).unwrap().recipe;
     let mut ledger = Ledger::default();
     ledger.extend(Generation(1), &Placement::default(), step);
     let ledger = RunLedger {

@@ -20,6 +20,8 @@ pub(crate) fn line(step: &CommittedStep) -> MetricsLine {
         bottleneck: step.bottleneck,
         generation: step.generation.0,
         recovery: step.regroup.map(phases),
+        measures: step.report.measures.clone(),
+        initial_measures: step.report.initial_measures.clone(),
         chain: Some(chain::START.to_owned()),
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use m2t_common::Step;
-use m2t_common::evaluation::{EncoderKind, Evaluation, EvaluationLine, KnnSettings, Method};
+use m2t_common::evaluation::{AccuracyContext, EncoderKind, Evaluation, EvaluationLine, KnnSettings, Method};
 use m2t_common::gpu::GpuNetwork;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::report::{
@@ -14,6 +14,7 @@ use m2t_common::report::{
 use m2t_common::status::{
     DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunEvent, RunProgress, Status,
 };
+use m2t_common::verdict::{Verdict, VerdictKind};
 
 use super::{Field, enumeration, message, name, one_of, value, wrapper};
 use crate::error::{WireError, invalid};
@@ -54,7 +55,24 @@ message!(
         replaced,
         state_digest,
         samples,
-        bottleneck
+        bottleneck,
+        measures,
+        initial_measures
+    }
+);
+
+// Names become keys of files and labels of metrics.
+value!((String, f64) => wire::Measure;
+    |(name, value)| wire::Measure { name, value },
+    |wire::Measure { name, value }, _| {
+        let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
+        if !(1..=64).contains(&name.len()) || !name.chars().all(is_plain) {
+            return Err(invalid("Measure.name", "not 1 to 64 lower-case letters, digits and underscores"));
+        }
+        if !value.is_finite() {
+            return Err(invalid("Measure.value", "not finite"));
+        }
+        Ok((name, value))
     }
 );
 
@@ -127,8 +145,24 @@ enumeration!(
 enumeration!(Method = Method { Knn, Probe, Linear });
 
 message!(Evaluation = Evaluation {
-    step, encoder, method, n_images, n_correct, n_correct5, n_memory, duration
+    step, encoder, method, n_images, n_correct, n_correct5, n_memory, duration, context
 } check_counts);
+
+message!(AccuracyContext = AccuracyContext {
+    standard_error, mean_class_top1, largest_class_share, n_also_trained
+} check_shares);
+
+fn check_shares(sent: &wire::AccuracyContext) -> Result<(), WireError> {
+    let shares = [
+        sent.standard_error,
+        sent.mean_class_top1,
+        sent.largest_class_share,
+    ];
+    if !shares.iter().all(|share| (0.0..=1.0).contains(share)) {
+        return Err(invalid("AccuracyContext", "a share is not between 0 and 1"));
+    }
+    Ok(())
+}
 
 fn check_counts(sent: &wire::Evaluation) -> Result<(), WireError> {
     let (n_images, n_correct, n_correct5) = (sent.n_images, sent.n_correct, sent.n_correct5);
@@ -140,7 +174,7 @@ fn check_counts(sent: &wire::Evaluation) -> Result<(), WireError> {
 }
 
 message!(EvaluationLine = EvaluationFigure {
-    step, epoch, generation, encoder, method, top1, top5, n_correct, n_correct5, n_images, n_memory, seconds
+    step, epoch, generation, encoder, method, top1, top5, n_correct, n_correct5, n_images, n_memory, seconds, context
     | settings = (k, temperature)
 });
 
@@ -151,9 +185,17 @@ value!(Option<KnnSettings> => (Option<u32>, Option<f64>);
 
 message!(Status = RunStatus {
     experiment, phase, reason, generation, world, batch_per_rank, min_devices, waits, machines, progress, checkpoint,
-    events, evaluations;
+    events, evaluations, name, measures, verdicts;
     at = at_unix_ms
 });
+
+message!(Verdict = Verdict { kind, text });
+enumeration!(
+    VerdictKind = VerdictKind {
+        Collapsed,
+        BelowStart
+    }
+);
 
 enumeration!(
     PhaseName = Phase {

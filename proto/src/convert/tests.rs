@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use m2t_common::evaluation::AccuracyContext;
 use m2t_common::evaluation::{EncoderKind, Evaluation, EvaluationLine, KnnSettings, Method};
 use m2t_common::machine_protocol::{
     Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, Peer, Probe, RunOutcome, StateSource,
     StopRequest, ToMachine, Welcome, Work,
 };
 use m2t_common::manifest::CheckpointName;
+use m2t_common::measures::Measures;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::report::{
     CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, RankSamples, Rendezvous, ReplacedFile,
@@ -17,6 +19,7 @@ use m2t_common::sampler::Sample;
 use m2t_common::status::{
     DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunEvent, RunProgress, Status,
 };
+use m2t_common::verdict::{Verdict, VerdictKind};
 use m2t_common::{DeviceId, DeviceIndex, DevicePlacement, Generation, Placement, Rank, Step, Timestamp};
 use prost::Message;
 
@@ -89,6 +92,8 @@ fn all_news() -> Vec<DeviceEvent> {
                 rank: Rank(3),
                 samples: vec![Sample(7), Sample(u64::MAX)],
             }],
+            measures: Measures::from([("feature_spread".into(), 0.25)]),
+            initial_measures: Measures::from([("any_2".into(), -1e300)]),
         }),
         DeviceEvent::Checkpointed(checkpoint()),
         DeviceEvent::NotConnected {
@@ -336,6 +341,12 @@ fn status(phase: PhaseName) -> Status {
             kind: "generation_formed".into(),
             text: "Generation 2 formed.".into(),
         }],
+        name: "my_run".to_owned(),
+        measures: Measures::from([("effective_rank".into(), 1.5)]),
+        verdicts: vec![Verdict {
+            kind: VerdictKind::Collapsed,
+            text: "it has".into(),
+        }],
     }
 }
 
@@ -349,6 +360,12 @@ fn evaluation(method: Method) -> Evaluation {
         n_correct5: 300,
         n_memory: 3409,
         duration: Duration::from_millis(1234),
+        context: Some(AccuracyContext {
+            standard_error: 0.02,
+            mean_class_top1: 0.2,
+            largest_class_share: 0.3,
+            n_also_trained: 4,
+        }),
     }
 }
 
@@ -492,5 +509,16 @@ fn a_duration_must_be_one() {
             ..Default::default()
         };
         assert_eq!(field_of(StepReport::try_from(report)), "StepReport.duration");
+    }
+}
+
+#[test]
+fn a_measure_needs_a_plain_name_and_a_finite_value() {
+    for (name, value) in [("", 1.0), ("a\"}\n", 1.0), ("../up", 1.0), ("spread", f64::NAN)] {
+        let mut report = wire::StepReport::from(StepReport::default());
+        let name = name.to_owned();
+        report.measures.push(wire::Measure { name, value });
+        let refusal = StepReport::try_from(report).unwrap_err().to_string();
+        assert!(refusal.contains("Measure."), "{refusal}");
     }
 }

@@ -8,6 +8,7 @@ use m2t_common::machine_protocol::{
     StopRequest, ToMachine, Welcome, Work,
 };
 use m2t_common::manifest::CheckpointName;
+use m2t_common::measures::Measures;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::report::{
     CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, RankSamples, Rendezvous, ReplacedFile,
@@ -105,6 +106,8 @@ fn news() -> Vec<DeviceEvent> {
                 rank: Rank(1),
                 samples: vec![Sample(7), Sample(u64::MAX)],
             }],
+            measures: Measures::new(),
+            initial_measures: Measures::new(),
         }),
         DeviceEvent::Checkpointed(CheckpointReport {
             name: CheckpointName::new(step),
@@ -141,6 +144,7 @@ fn news() -> Vec<DeviceEvent> {
             n_correct5: 300,
             n_memory: 3409,
             duration: Duration::from_millis(1234),
+            context: None,
         }),
         DeviceEvent::EvaluationFailed {
             step,

@@ -168,7 +168,7 @@ fn data_that_do_not_suit_are_refused_before_anything_starts() {
         ),
         refused("m2t train -f tiny.toml --data few", &["10 images", "16"]),
         refused(
-            "m2t train -f tiny.toml --data alone --set run.evaluate=full",
+            "m2t train -f tiny.toml --data alone --set run.evaluate=full --set run.evaluate_on=../typo",
             &["no held-out images", "run.evaluate_on"],
         ),
         refused(

@@ -154,7 +154,7 @@ const CASES: &[Case] = &[
         omits: &[],
     },
     Case {
-        command: "m2t train --data data --set run.evaluate=full",
+        command: "m2t train --data data --set run.evaluate=full --set run.evaluate_on=../val",
         exit_code: 2,
         says: &["held-out images", "val does not exist"],
         omits: &[],

@@ -116,6 +116,7 @@ fn named(name: &str) -> &str {
         "String" | "MachineName" | "CheckpointName" => "text",
         "Timestamp" => "milliseconds since 1970, UTC",
         "Duration" => "seconds",
+        "Measures" => "object of numbers by name",
         // A type with a section of its own on the page.
         other => other,
     }
@@ -142,9 +143,16 @@ fn serde(attributes: &[Attribute]) -> Result<Serde> {
                 found.rename_all = value;
             } else if meta.path.is_ident("skip_serializing_if") {
                 found.is_left_out = true;
-            } else if !["default", "transparent", "deny_unknown_fields", "with", "other"]
-                .iter()
-                .any(|name| meta.path.is_ident(name))
+            } else if ![
+                "default",
+                "transparent",
+                "deny_unknown_fields",
+                "with",
+                "other",
+                "flatten",
+            ]
+            .iter()
+            .any(|name| meta.path.is_ident(name))
             {
                 return Err(meta.error("`cargo xtask reference` does not support this serde attribute"));
             }

@@ -19,6 +19,7 @@ const HELD_POLL: Duration = Duration::from_millis(5);
 const CHECKPOINT_RETRY: Duration = Duration::from_millis(100);
 
 /// How a generation ends for a device without a fault.
+#[expect(clippy::large_enum_variant, reason = "a generation ends once")]
 pub(super) enum GenerationEnd {
     /// All devices stopped at a step boundary and keep their state.
     Boundary,

@@ -18,7 +18,7 @@ const DEFAULT: &str = "../val";
 pub enum HeldOutError {
     #[error(
         "there are no held-out images: the folder {0} does not exist; name one with --set run.evaluate_on=DIR, \
-         or turn evaluations off with --set run.evaluate=off"
+         take a fifth of the training images with --set run.evaluate_on=., or turn evaluations off with --set run.evaluate=off"
     )]
     Missing(PathBuf),
     #[error(
@@ -51,6 +51,12 @@ pub fn of_run(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<In
         return Ok(None);
     }
     require_labels(train)?;
+    if recipe.run.evaluates_within_data() {
+        return match recipe.training.linear {
+            None => Ok(Some(train.labelled())),
+            Some(_) => Err(HeldOutError::TrainedOn(train.root().to_owned())),
+        };
+    }
     let folder = folder(train, &recipe.run.evaluate_on)?;
     let held_out = Opener::new(cache)
         .held_out()

@@ -100,6 +100,20 @@ pub fn remarks(index: &Index, rules: DecodeRules, range_option: &str) -> Remarks
     remarks
 }
 
+/// Returns the median length of the shorter side in a sample of the images; `None` if none of them can be decoded.
+pub fn typical_side(index: &Index) -> Option<u32> {
+    let all: Vec<Sample> = (0..index.n_samples()).map(Sample).collect();
+    let mut bytes = Vec::new();
+    let side = |sample: Sample| {
+        index.read_file(sample, &mut bytes).ok()?;
+        let image = crate::decode::decode(&bytes).ok()?;
+        Some(image.width.min(image.height))
+    };
+    let mut sides: Vec<u32> = LOOKED_AT.pick(index, &all).into_iter().filter_map(side).collect();
+    sides.sort_unstable();
+    sides.get(sides.len() / 2).copied()
+}
+
 impl SampleSize {
     /// Returns some of `samples`, evenly spread.
     fn pick(&self, index: &Index, samples: &[Sample]) -> Vec<Sample> {

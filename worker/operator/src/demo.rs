@@ -13,7 +13,7 @@ use m2t_data::synth::{Synth, generate};
 use serde::Deserialize;
 
 use super::sibling_program;
-use super::train::{TrainOptions, train};
+use super::train::{TrainOptions, run_programs};
 
 pub const HELP: &str = "\
 Takes about two minutes on two cores. Works in the present folder: the
@@ -48,7 +48,7 @@ pub fn run(messages: &mut impl Write, out: &mut impl Write) -> anyhow::Result<Ex
         make_photographs()?;
     }
     writeln!(messages, "$ {TRAIN}")?;
-    let code = train(&TrainOptions::parse_from(TRAIN.split(' ').skip(1)))?;
+    let code = run_programs(&mut TrainOptions::parse_from(TRAIN.split(' ').skip(1)))?;
     if code != ExitCode::SUCCESS {
         return Ok(code);
     }

@@ -91,6 +91,10 @@ pub struct LaunchOptions {
     /// Output folder, visible to all hosts
     #[arg(long, value_name = "DIR")]
     output: PathBuf,
+    /// Begin with pretrained weights: a file, a folder or a run on the first host, or a model's name on the Hugging
+    /// Face hub
+    #[arg(long, value_name = "WEIGHTS")]
+    init: Option<String>,
     #[command(flatten)]
     run: RunArgs,
     /// Address on which the coordinator listens. With port 0, workers cannot find a restarted coordinator

@@ -92,14 +92,19 @@ fn headline(status: &Status) -> String {
         .filter(|_| status.phase == PhaseName::Training);
     let Some(progress) = progress else {
         let phase = phase_name(status.phase);
-        return format!("{}: {phase}: {}", status.experiment, status.reason);
+        return format!("{}: {phase}: {}", status.title(), status.reason);
     };
     let loss = progress
         .loss
         .map_or_else(String::new, |loss| format!("loss {loss:.3}, "));
+    let quality = match (status.verdicts.first(), status.evaluations.first()) {
+        (Some(verdict), _) => format!("{}, ", verdict.kind.to_string().replace('_', " ")),
+        (None, Some(result)) => format!("{} {:.1} %, ", result.method, 100.0 * result.top1),
+        (None, None) => String::new(),
+    };
     format!(
-        "{}: epoch {} · {loss}{:.1} images/s, {:.0} % waiting for data",
-        status.experiment,
+        "{}: epoch {} · {quality}{loss}{:.1} images/s, {:.0} % waiting for data",
+        status.title(),
         progress.epoch + 1,
         progress.images_per_second,
         100.0 * progress.data_wait

@@ -97,7 +97,7 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
 }
 
 /// Replaces a file atomically.
-fn replace(path: &Path, content: &[u8]) -> std::io::Result<()> {
+pub(crate) fn replace(path: &Path, content: &[u8]) -> std::io::Result<()> {
     let folder = path.parent().unwrap_or(Path::new("."));
     // The permissions are set on creation, because some file systems refuse to change them.
     let usual = std::os::unix::fs::PermissionsExt::from_mode(0o666);

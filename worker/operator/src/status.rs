@@ -1,15 +1,17 @@
 //! `m2t status`: prints the run's status, once or on every change.
 
 use std::io::Write;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use m2t_common::access::Role;
-use m2t_common::error_chain;
+use m2t_common::machine_protocol::RunOutcome;
 use m2t_common::status::Status;
+use m2t_common::{error_chain, refuse};
 use m2t_proto::wire;
-use m2t_worker::endpoint::{Channel, ConnectError, CoordinatorEndpoint};
+use m2t_worker::endpoint::{Channel, ConnectError, CoordinatorAddress, CoordinatorEndpoint};
 use tonic::Code;
 use wire::status_client::StatusClient;
 
@@ -18,6 +20,9 @@ use super::{CoordinatorArgs, event_loop, help, table, watch};
 #[derive(Args)]
 #[command(after_long_help = help::STATUS)]
 pub struct StatusOptions {
+    /// Output folder of the run: the same as --coordinator RUN
+    #[arg(conflicts_with = "coordinator")]
+    run: Option<PathBuf>,
     #[command(flatten)]
     whom: CoordinatorArgs,
     /// Print one line of JSON instead of a table
@@ -37,7 +42,23 @@ pub fn run(options: &StatusOptions, out: &mut impl Write) -> anyhow::Result<Exit
 }
 
 async fn show(options: &StatusOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let coordinator = &options.whom.endpoint()?;
+    let mut whom = options.whom.clone();
+    if let Some(run) = &options.run {
+        if !run.is_dir() {
+            refuse!(
+                "{} is not a folder; give the output folder of a run, or --coordinator HOST:PORT",
+                run.display()
+            );
+        }
+        whom.coordinator = CoordinatorAddress::OfRun(run.clone());
+        if !options.json
+            && let Some(outcome) = whom.coordinator.outcome()
+        {
+            writeln!(out, "{}", at_rest(run, outcome)?)?;
+            return Ok(ExitCode::SUCCESS);
+        }
+    }
+    let coordinator = &whom.endpoint()?;
     let mut print = |status: Status| {
         match (options.json, options.watch) {
             (true, _) => writeln!(out, "{}", serde_json::to_string(&status)?)?,
@@ -59,6 +80,19 @@ async fn show(options: &StatusOptions, out: &mut impl Write) -> anyhow::Result<E
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Describes a run whose coordinator has ended, from its files.
+fn at_rest(run: &Path, outcome: RunOutcome) -> anyhow::Result<String> {
+    let shown = run.to_string_lossy();
+    if outcome != RunOutcome::Finished {
+        return Ok(format!(
+            "the run in {shown} is stopped; the command that began it continues it"
+        ));
+    }
+    let ending = m2t_run_files::quality::ending(run, &shlex::try_quote(&shown)?);
+    let ending = ending.with_context(|| format!("cannot read the run in {shown}"))?;
+    Ok(format!("the run in {shown} is finished\n{ending}"))
 }
 
 pub struct StatusStream {

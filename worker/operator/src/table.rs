@@ -7,7 +7,7 @@ use m2t_common::report::LoaderStage;
 use m2t_common::status::{
     DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunEvent, RunProgress, Status,
 };
-use m2t_common::{Rank, counted};
+use m2t_common::{Rank, counted, measures};
 
 const SHOWN_EVENTS: usize = 8;
 const BAR: usize = 30;
@@ -31,7 +31,7 @@ pub fn render(status: &Status) -> String {
 
 /// Returns the lines above the machines.
 pub(super) fn summary(status: &Status) -> Vec<String> {
-    let (experiment, world, batch_per_rank) = (&status.experiment, status.world, status.batch_per_rank);
+    let (experiment, world, batch_per_rank) = (status.title(), status.world, status.batch_per_rank);
     let sign = match status.phase {
         PhaseName::Training | PhaseName::Finished => GOOD,
         PhaseName::Failed => BAD,
@@ -56,6 +56,17 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
     for result in &status.evaluations {
         rows.push(("evaluation", format!("{result}, after epoch {}", result.epoch)));
     }
+    let mut features = status
+        .measures
+        .iter()
+        .map(|(name, value)| measures::describe(name, *value));
+    rows.push(("features", features.join(", ")));
+    rows.extend(
+        status
+            .verdicts
+            .iter()
+            .map(|verdict| ("warning", format!("{BAD} {verdict}"))),
+    );
     let timeout = |(name, wait): &(String, Duration)| format!("{name} {}", span(*wait));
     rows.push(("timeouts", status.changed_timeouts().map(timeout).join(", ")));
     rows.retain(|(_, text)| !text.is_empty());

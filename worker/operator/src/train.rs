@@ -3,10 +3,12 @@
 //! This module derives the options of both programs; `children` runs them. The number of devices does not
 //! change the experiment: on `-d cpu:2`, each device hosts half of the recipe's ranks.
 
+mod automatic;
 mod children;
 mod data;
 pub mod eval;
 mod extension;
+mod options;
 mod position;
 
 use std::ffi::OsString;
@@ -16,104 +18,27 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::Context;
-use clap::{Args, Parser};
-use m2t_common::recipe::load;
-use m2t_common::recipe::presets::USUAL_DATA;
-use m2t_common::recipe::presets::{self, DEFAULT_FILE};
-use m2t_common::{MachineName, Recipe, UsageError, refuse, usage};
+use m2t_common::recipe::presets::{self, USUAL_DATA};
+use m2t_common::recipe::pretrained::left_open;
+use m2t_common::recipe::{ResolvedRecipe, load};
+use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_data::Index;
+use m2t_run_files::InitRecord;
 use m2t_system::data_paths;
 use m2t_worker::daemon::SHARED_LOG;
 use m2t_worker::devices::Devices;
-use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, SECURITY};
+use m2t_worker::endpoint::{AccessArgs, SECURITY};
 use m2t_worker::gpus;
 
 use super::launch::{LaunchPlan, Program, RunArgs};
 use super::recipe::{read, tell_assumption};
 use super::sibling_program;
 use extension::RunExtension;
+pub use options::{SharedTrainOptions, TrainOptions};
 pub(super) use position::MachinePosition;
 
 /// Default port of the coordinator, which `m2t status` also uses.
 const USUAL_PORT: u16 = 7117;
-
-const EXAMPLES: &str = "\
-Examples:
-  m2t train -b 256 -d 0-7 --experiment-name my_run -f 8x_2080ti_100e
-  m2t train -d cpu:2 --experiment-name try -f my.toml --data photographs/train
-
-Four machines that share the folder outputs/, as published; the command lines
-differ in MACHINE only, which is 0, 1, 2 and 3:
-  MACHINE=0 MACHINE_TOTAL=4 m2t train -b 4096 -d 0-7 -f 32x_v100_100e
-
-Ctrl-C stops the run at a step with a checkpoint; the same command continues
-there. A second Ctrl-C stops it at once, without a checkpoint. Under nohup, the
-run continues when the terminal closes.
-
-Exit codes: 0 the run finished; 2 invalid options or input; 3 the run failed and
-cannot continue; 4 the run was stopped by hand.";
-
-#[derive(Parser, Clone, Debug)]
-#[command(after_help = EXAMPLES, args_override_self = true)]
-pub struct TrainOptions {
-    /// Recipe: a published run by name (`m2t recipe` lists them) or by the path of its file, or an experiment
-    /// file ending in .toml
-    #[arg(
-        short = 'f',
-        long = "experiment",
-        visible_alias = "exp-file",
-        alias = "exp_file",
-        default_value = DEFAULT_FILE,
-        value_name = "PRESET|FILE.toml"
-    )]
-    experiment: String,
-    #[command(flatten)]
-    shared: SharedTrainOptions,
-}
-
-/// Options that `m2t train` and `m2t eval` share.
-#[derive(Args, Clone, Debug)]
-pub struct SharedTrainOptions {
-    /// Images per step over all machines [default: the recipe's]
-    #[arg(short, long = "batch-size", alias = "batch_size", value_name = "N")]
-    batch: Option<u64>,
-    /// Devices to train on: cpu:N splits the CPU into N devices; gpu:8, gpu:0,2, 0-7 and gpu:UUID name GPUs
-    /// [default: all GPUs, or cpu:1 if there are none]
-    #[arg(short, long, value_name = "cpu:N|LIST")]
-    devices: Option<Devices>,
-    /// Write the output to outputs/NAME [default: the name of the recipe]
-    #[arg(long, visible_alias = "expn", alias = "experiment_name", value_name = "NAME")]
-    experiment_name: Option<String>,
-    /// Training images, in a folder, a pack or archives. May be given several times
-    #[arg(long, value_name = "DIR", default_value = USUAL_DATA)]
-    data: Vec<PathBuf>,
-    #[command(flatten)]
-    run: RunArgs,
-    /// Length of the run in epochs [default: the recipe's]
-    #[arg(long, value_name = "N")]
-    epochs: Option<u64>,
-    /// Peak learning rate for a batch of 256, scaled with the batch: the key lr256 [default: the recipe's]
-    #[arg(long, alias = "learning-rate", value_name = "RATE")]
-    lr: Option<f64>,
-    /// Seed of initialisation, sample order and augmentation [default: the recipe's]
-    #[arg(long, value_name = "N")]
-    seed: Option<u64>,
-    /// Train a finished run longer, from its last state on, with more --epochs
-    #[arg(long)]
-    extend: bool,
-    /// Address on which machine 0 listens [default: 127.0.0.1:7117, with several machines 0.0.0.0:7117; a free
-    /// port if that one is taken]
-    #[arg(long, value_name = "HOST:PORT", value_parser = m2t_system::listen_address)]
-    listen: Option<SocketAddr>,
-    #[command(flatten)]
-    access: AccessArgs,
-    /// Address of machine 0, for other machines that do not share its output folder
-    #[arg(long, value_name = "HOST:PORT")]
-    coordinator: Option<CoordinatorAddress>,
-    /// Name of this machine in the run [default: its host name]
-    #[arg(long)]
-    name: Option<MachineName>,
-}
 
 #[derive(Debug)]
 enum MachineRole {
@@ -141,11 +66,36 @@ pub fn published_spelling(argument: OsString) -> OsString {
     }
 }
 
-pub fn train(options: &TrainOptions) -> anyhow::Result<ExitCode> {
+/// Trains, and writes to `out` how good the encoder has become.
+pub fn train(mut options: TrainOptions, out: &mut impl std::io::Write) -> anyhow::Result<ExitCode> {
+    if !options.images.is_empty() {
+        options.shared.data = std::mem::take(&mut options.images);
+    }
+    let code = run_programs(&mut options)?;
+    if code != ExitCode::SUCCESS {
+        return Ok(code);
+    }
+    let recipe = options.recipe(&options.experiment(MachinePosition::of_environment()?)?)?;
+    if recipe.training.linear.is_none() {
+        let output = options.output(&recipe.name)?;
+        let shown = output.to_string_lossy();
+        let ending = m2t_run_files::quality::ending(&output, &shlex::try_quote(&shown)?);
+        writeln!(
+            out,
+            "\n{}",
+            ending.with_context(|| format!("cannot read the run in {shown}"))?
+        )?;
+    }
+    Ok(code)
+}
+
+/// Runs the programs of this machine to their end. Leaves in `options` what it has settled.
+pub(crate) fn run_programs(options: &mut TrainOptions) -> anyhow::Result<ExitCode> {
     let trainer = sibling_program("m2t-trainer")?;
-    let mut options = options.clone();
     let position = MachinePosition::of_environment()?;
-    if options.shared.devices.is_none() {
+    if options.experiment == m2t_common::recipe::automatic::NAME {
+        automatic::settle(options, position, &trainer)?;
+    } else if options.shared.devices.is_none() {
         options.shared.devices = Some(gpus::default_devices(&trainer));
         // Only devices that the user names are a reason to refuse a published file.
         let n_devices = position.n_devices(options.devices());
@@ -155,7 +105,25 @@ pub fn train(options: &TrainOptions) -> anyhow::Result<ExitCode> {
     }
     match options.role(position)? {
         MachineRole::Lead { plan, access, recipe } => {
-            data::check(&options.shared.data(), &recipe, &options.output(&recipe.name)?)?;
+            let output = options.output(&recipe.name)?;
+            let resolved = options.resolved(&options.experiment(position)?)?;
+            let fitting = data::check(&options.shared.data(), &resolved, &output)?;
+            if !fitting.is_empty() {
+                for choice in fitting {
+                    m2t_program::log::write_stderr(&format!("m2t: {choice}"));
+                    options.shared.run.set.push(choice.as_set());
+                }
+                // These keys are now set, so the next check changes no more of them.
+                return run_programs(options);
+            }
+            if let Some(init) = options
+                .init
+                .as_ref()
+                .filter(|_| m2t_run_files::begun_recipe(&output).is_none())
+            {
+                // The coordinator finds them in the cache. It has no terminal for the progress of a download.
+                m2t_system::describe_weights(init)?;
+            }
             // The daemon checks the devices too, but only after the coordinator has started.
             gpus::probe_devices(options.devices(), &trainer).map_err(|error| usage!("{error}"))?;
             children::lead(&plan, &access)
@@ -176,6 +144,16 @@ impl SharedTrainOptions {
     fn data(&self) -> PathBuf {
         data_paths::join(&self.data)
     }
+
+    fn require_data(&self) -> Result<(), UsageError> {
+        if !Index::exists(&self.data()) {
+            refuse!(
+                "the data folder {} does not exist; put the training images there, or name another folder with --data",
+                self.data().display()
+            );
+        }
+        Ok(())
+    }
 }
 
 impl TrainOptions {
@@ -188,12 +166,7 @@ impl TrainOptions {
                 "--coordinator {coordinator} is not allowed on machine 0, which runs the coordinator itself; to join another machine, set MACHINE and MACHINE_TOTAL, otherwise leave --coordinator out"
             );
         }
-        if !Index::exists(&self.shared.data()) {
-            refuse!(
-                "the data folder {} does not exist; put the training images there, or name another folder with --data",
-                self.shared.data().display()
-            );
-        }
+        self.shared.require_data()?;
         let experiment = self.experiment(position)?;
         let recipe = self.recipe(&experiment)?;
         let (output, listen) = (self.output(&recipe.name)?, self.listen_on(position));
@@ -217,11 +190,15 @@ impl TrainOptions {
         coordinator.option("--experiment", [experiment]);
         coordinator.path("--data", self.shared.data());
         coordinator.path("--output", &output);
+        coordinator.option("--init", &self.init);
         coordinator.option("--listen", listen);
         coordinator.flag("--loopback", listen.is_none());
         run.pass_to(&mut coordinator);
         coordinator.flag("--extend", self.shared.extend);
         coordinator.flag("--insecure", insecure);
+        coordinator
+            .environment
+            .push((m2t_system::BRIEF_ENV_VAR.to_owned(), "1".to_owned()));
         let mut daemon = self.daemon(position);
         daemon.arguments.extend(access("worker.token").to_args());
         daemon.environment.push((SHARED_LOG.to_owned(), "1".to_owned()));
@@ -249,10 +226,8 @@ impl TrainOptions {
         daemon.option("--coordinator", &self.shared.coordinator);
         if self.shared.coordinator.is_none() {
             let recipe = || self.recipe(&self.experiment(position)?);
-            let output = match &self.shared.experiment_name {
-                Some(name) => output(name)?,
-                None => output(&recipe()?.name)?,
-            };
+            let is_named = self.output.is_some() || self.shared.experiment_name.is_some();
+            let output = self.output(&if is_named { String::new() } else { recipe()?.name })?;
             daemon.path("--coordinator", &output);
             if access == AccessArgs::default() {
                 access.token_file = Some(output.join(SECURITY).join("worker.token"));
@@ -287,10 +262,25 @@ impl TrainOptions {
 
     /// Returns the recipe as the coordinator resolves it, with the rules of a run that has begun.
     fn recipe(&self, experiment: &str) -> Result<Recipe, UsageError> {
-        let resolved = load(experiment, &self.sets(), self.shared.run.world, read);
-        let resolved = resolved.map_err(|error| usage!("{error}"))?;
-        let output = self.output(&resolved.recipe.name).ok();
-        Ok(resolved.continuing(output.and_then(|output| m2t_run_files::image_rules(&output))))
+        self.resolved(experiment).map(|resolved| resolved.recipe)
+    }
+
+    /// Like [`Self::recipe`], with the origin of each value.
+    fn resolved(&self, experiment: &str) -> Result<ResolvedRecipe, UsageError> {
+        let load = |sets: &[String]| {
+            load(experiment, sets, self.shared.run.world, read).map_err(|error| usage!("{error}"))
+        };
+        let mut resolved = load(&self.sets())?;
+        let Ok(output) = self.output(&resolved.recipe.name) else {
+            return Ok(resolved);
+        };
+        if let Some(init) = InitRecord::of(&output)? {
+            resolved = load(&[left_open(&init.sets, &resolved), self.sets()].concat())?;
+        }
+        let recipe = resolved
+            .clone()
+            .continuing(m2t_run_files::begun_recipe(&output).as_ref());
+        Ok(ResolvedRecipe { recipe, ..resolved })
     }
 
     fn devices(&self) -> &Devices {
@@ -298,7 +288,10 @@ impl TrainOptions {
     }
 
     fn output(&self, recipe: &str) -> Result<PathBuf, UsageError> {
-        output(self.shared.experiment_name.as_deref().unwrap_or(recipe))
+        match &self.output {
+            Some(folder) => Ok(folder.clone()),
+            None => output(self.shared.experiment_name.as_deref().unwrap_or(recipe)),
+        }
     }
 
     /// Returns the recipe keys that are set on the command line.

@@ -147,7 +147,7 @@ impl FrozenEncoder {
         // A partial chunk may be too small to have a variance.
         let n_chunks = (look.n_images() / CHUNK).max(1);
         for chunk in 0..n_chunks {
-            let ChunkImages { images, labels } = look.images(chunk)?;
+            let ChunkImages { images, labels, .. } = look.images(chunk)?;
             let mut norm = TeacherNorm::new(&self.statistics, 1.0);
             let _ = self.forward(&labels.known(&images).0, &mut norm);
             let batch = norm.into_moments().batch;
@@ -164,8 +164,8 @@ impl FrozenEncoder {
 pub struct ImageSet {
     index: Index,
     crop: CenterCrop,
-    /// Damaged images that the log has named.
-    named: Arc<Mutex<BTreeSet<Sample>>>,
+    /// Damaged images that the log has named; `None` if it names none.
+    named: Option<Arc<Mutex<BTreeSet<Sample>>>>,
 }
 
 /// Images of a chunk.
@@ -174,6 +174,8 @@ pub struct ChunkImages {
     /// float32 [n, 3, H, W]. Zeros stand for an image that cannot be decoded.
     pub images: Tensor,
     pub labels: ChunkLabels,
+    /// A positive hash of each image's pixels; `None` if the image cannot be decoded.
+    pub hashes: Vec<Option<i64>>,
 }
 
 /// Label of each image of a chunk; `None` if the image cannot be decoded.
@@ -198,7 +200,7 @@ impl ImageSet {
         Self {
             index: index.clone(),
             crop,
-            named: Arc::default(),
+            named: Some(Arc::default()),
         }
     }
 
@@ -207,6 +209,11 @@ impl ImageSet {
         let permutation = Permutation::new(index.n_samples(), 0, 0);
         let some = (0..n.min(index.n_samples())).map(|i| Sample(permutation.at(i)));
         Self::all(&index.pick(some), crop)
+    }
+
+    /// Leaves out damaged images without a word, for training images, which training itself reports.
+    pub fn quiet(self) -> Self {
+        Self { named: None, ..self }
     }
 
     pub fn root(&self) -> &Path {
@@ -239,7 +246,11 @@ impl ImageSet {
         let mut labels: Vec<Option<u32>> = self.labels(chunk).into_iter().map(Some).collect();
         for (image, file) in &loaded.damaged {
             labels[(image.0 - self.range(chunk).start) as usize] = None;
-            if self.named.lock().insert(*image) {
+            if self
+                .named
+                .as_ref()
+                .is_some_and(|named| named.lock().insert(*image))
+            {
                 let (path, reason) = (self.root().join(&file.path), &file.reason);
                 tracing::warn!(
                     "leaving out {}, which cannot be decoded: {reason}",
@@ -247,7 +258,12 @@ impl ImageSet {
                 );
             }
         }
+        let views = loaded.views.chunks_exact((3 * side * side) as usize);
+        let hashes = views
+            .zip(&labels)
+            .map(|(view, label)| label.map(|_| hash_of(view)));
         Ok(ChunkImages {
+            hashes: hashes.collect(),
             images: Tensor::from_slice(&loaded.views).view([n, 3, side, side]),
             labels: ChunkLabels(labels),
         })
@@ -273,4 +289,11 @@ impl ImageSet {
         hasher.finalize_xof().fill(&mut first);
         i64::from_le_bytes(first) >> 1
     }
+}
+
+fn hash_of(view: &[f32]) -> i64 {
+    let bytes: Vec<u8> = view.iter().flat_map(|value| value.to_le_bytes()).collect();
+    let hash = blake3::hash(&bytes);
+    let first = hash.as_bytes().first_chunk().expect("a hash has 32 bytes");
+    (u64::from_le_bytes(*first) >> 1 | 1).cast_signed()
 }

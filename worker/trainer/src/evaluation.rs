@@ -11,8 +11,10 @@
 //! sums are exact. An offline evaluation runs this code with a group of one device.
 
 pub mod accuracy;
+pub mod features;
 pub mod knn;
 mod lockstep;
+pub mod overlap;
 pub mod probe;
 
 use std::time::Instant;
@@ -21,6 +23,7 @@ use anyhow::Context;
 use m2t_common::evaluation::{Evaluation, KnnSettings, Method};
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::{EvaluationMode, LIGHT_HELD_OUT, LIGHT_MEMORY, Recipe};
+use m2t_common::sampler::{Permutation, Sample};
 use m2t_data::Index;
 use m2t_data::held_out::require_same_classes;
 use m2t_data::loader::CenterCrop;
@@ -28,14 +31,15 @@ use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::Tensor;
 
-use crate::encoder::{ChunkImages, ChunkLabels, FrozenEncoder, ImageSet};
+use crate::encoder::{CHUNK, ChunkImages, ChunkLabels, FrozenEncoder, ImageSet};
 use crate::model::unit;
 use crate::objective::{Candidates, Objective};
 use crate::state::State;
 use accuracy::Accuracy;
 use knn::NeighbourSearch;
 pub use lockstep::EvaluationGroup;
-use probe::{RIDGE, RidgeSums};
+use overlap::Overlap;
+use probe::{N_CHOOSING, RidgeErrors, RidgeSums};
 
 #[derive(Debug)]
 pub struct Evaluator {
@@ -43,6 +47,8 @@ pub struct Evaluator {
     pub memory: ImageSet,
     /// Images to classify.
     pub held_out: ImageSet,
+    /// Whether those are some of the training images, which the classifiers leave out.
+    pub is_within_data: bool,
     pub n_classes: u32,
     pub settings: KnnSettings,
 }
@@ -65,6 +71,15 @@ pub enum EvaluationError {
 
 /// The results of one encoder or classifier, by method.
 pub type Accuracies = Vec<(Method, Accuracy)>;
+
+/// The results of an evaluation.
+#[derive(Debug)]
+pub struct Results {
+    /// By encoder or classifier.
+    pub accuracies: Vec<Accuracies>,
+    /// Held-out images that are training images, too.
+    pub n_also_trained: u64,
+}
 
 /// An encoder's unit-length features of this device's chunks.
 #[derive(Debug)]
@@ -136,7 +151,24 @@ impl Evaluator {
             n_classes: u32::try_from(train.classes().count()).context("too many classes")?,
             memory: images(train, LIGHT_MEMORY),
             held_out: images(held_out, LIGHT_HELD_OUT),
+            is_within_data: false,
             settings: recipe.run.knn_settings(),
+        })
+    }
+
+    /// Creates an evaluation that classifies a fifth of the training images by the others. Pretraining sees no label,
+    /// so that is a fair test of the features, although not on new images.
+    pub fn within(recipe: &Recipe, train: &Index) -> anyhow::Result<Self> {
+        let train = train.labelled();
+        let n = train.n_samples();
+        // Another order than that of the samples of a light evaluation.
+        let permutation = Permutation::new(n, 0, 1);
+        let part =
+            |places: std::ops::Range<u64>| train.pick(places.map(|place| Sample(permutation.at(place))));
+        let n_held_out = n.div_ceil(5);
+        Ok(Self {
+            is_within_data: true,
+            ..Self::new(recipe, &part(n_held_out..n), &part(0..n_held_out))?
         })
     }
 
@@ -157,19 +189,20 @@ impl Evaluator {
                 let encoders: Vec<_> = sides.iter().map(encoder).collect();
                 (sides.to_vec(), self.evaluate_encoders(&encoders, devices)?)
             }
-            Candidates::Classifier(side, judge) => (vec![side], vec![self.evaluate_head(&*judge, devices)?]),
+            Candidates::Classifier(side, judge) => (vec![side], self.evaluate_head(&*judge, devices)?),
         };
         let (duration, mut figures) = (began.elapsed(), Vec::new());
-        for (encoder, accuracies) in sides.into_iter().zip(results) {
+        for (encoder, accuracies) in sides.into_iter().zip(results.accuracies) {
             figures.extend(accuracies.into_iter().map(|(method, accuracy)| Evaluation {
                 step: state.step,
                 encoder,
                 method,
-                n_images: accuracy.n_images,
-                n_correct: accuracy.n_correct,
-                n_correct5: accuracy.n_correct5,
+                n_images: accuracy.total().n_images,
+                n_correct: accuracy.total().n_correct,
+                n_correct5: accuracy.total().n_correct5,
                 n_memory: self.memory.n_images(),
                 duration,
+                context: Some(accuracy.context(results.n_also_trained)),
             }));
         }
         Ok(figures)
@@ -180,14 +213,12 @@ impl Evaluator {
         &self,
         encoders: &[FrozenEncoder],
         devices: EvaluationGroup<'_>,
-    ) -> Result<Vec<Accuracies>, EvaluationError> {
+    ) -> Result<Results, EvaluationError> {
         let (n_memory, group) = (self.memory.n_chunks(), devices.group);
         let mut features: Vec<Vec<ChunkFeatures>> = encoders.iter().map(|_| Vec::new()).collect();
+        let mut overlap = Overlap::new(self.held_out.n_images());
         devices.for_each_chunk(n_memory + self.held_out.n_chunks(), |chunk| {
-            let ChunkImages { images, labels } = match chunk.checked_sub(n_memory) {
-                None => devices.observer.load(&self.memory, chunk)?,
-                Some(chunk) => devices.observer.load(&self.held_out, chunk)?,
-            };
+            let ChunkImages { images, labels, .. } = self.load(chunk, devices.observer, &mut overlap)?;
             for (encoder, of_encoder) in encoders.iter().zip(&mut features) {
                 let (rows, labels) = (unit(&encoder.features(&images)), labels.clone());
                 of_encoder.push(ChunkFeatures { chunk, rows, labels });
@@ -202,7 +233,33 @@ impl Evaluator {
             let probe = self.probe(&features, group)?.over(group)?;
             Ok(vec![(Method::Knn, neighbours), (Method::Probe, probe)])
         };
-        features.into_iter().map(judge).collect()
+        Ok(Results {
+            accuracies: features
+                .into_iter()
+                .map(judge)
+                .collect::<Result<_, EvaluationError>>()?,
+            n_also_trained: overlap.count(group)?,
+        })
+    }
+
+    /// Loads a chunk and notes its images in `overlap`. The chunks of the held-out images follow those of the others.
+    pub fn load(
+        &self,
+        chunk: u64,
+        observer: &dyn EvaluationObserver,
+        overlap: &mut Overlap,
+    ) -> anyhow::Result<ChunkImages> {
+        let Some(chunk) = chunk.checked_sub(self.memory.n_chunks()) else {
+            let images = observer.load(&self.memory, chunk)?;
+            overlap.add_training(&images);
+            return Ok(images);
+        };
+        let images = observer.load(&self.held_out, chunk)?;
+        overlap.add_held_out(chunk, &images);
+        if self.is_within_data {
+            overlap.add_training(&images);
+        }
+        Ok(images)
     }
 
     /// Evaluates a linear head; `judge` returns the logits of images.
@@ -210,15 +267,19 @@ impl Evaluator {
         &self,
         judge: &dyn Fn(&Tensor) -> Tensor,
         devices: EvaluationGroup<'_>,
-    ) -> Result<Accuracies, EvaluationError> {
-        let mut accuracy = Accuracy::default();
+    ) -> Result<Results, EvaluationError> {
+        let mut accuracy = Accuracy::none(self.n_classes);
         devices.for_each_chunk(self.held_out.n_chunks(), |chunk| {
             let images = devices.observer.load(&self.held_out, chunk)?;
             let (logits, labels) = images.labels.known(&judge(&images.images));
             accuracy.add(&logits, &labels);
             Ok(())
         })?;
-        Ok(vec![(Method::Linear, accuracy.over(devices.group)?)])
+        Ok(Results {
+            accuracies: vec![vec![(Method::Linear, accuracy.over(devices.group)?)]],
+            // A head's evaluation reads no training image.
+            n_also_trained: 0,
+        })
     }
 
     /// Fits the probe on all devices together, and classifies this device's chunks of held-out images.
@@ -228,9 +289,18 @@ impl Evaluator {
             let (rows, labels) = labels.known(rows);
             sums.add(&rows, &labels);
         }
-        let sums = sums.over(group)?;
-        let probe = sums.solve(RIDGE).map_err(EvaluationError::Unsolvable)?;
-        let mut accuracy = Accuracy::default();
+        let path = sums
+            .over(group)?
+            .decompose()
+            .map_err(EvaluationError::Unsolvable)?;
+        let stride = self.memory.n_chunks().div_ceil(N_CHOOSING / CHUNK).max(1);
+        let mut errors = RidgeErrors::default();
+        for ChunkFeatures { rows, labels, .. } in features.memory.iter().filter(|of| of.chunk % stride == 0) {
+            let (rows, labels) = labels.known(rows);
+            errors.add(path.errors(&rows, &labels));
+        }
+        let probe = path.probe(errors.over(group)?.best_ridge());
+        let mut accuracy = Accuracy::none(self.n_classes);
         for ChunkFeatures { rows, labels, .. } in &features.held_out {
             let (rows, labels) = labels.known(rows);
             accuracy.add(&probe.scores(&rows), &labels);

@@ -124,7 +124,7 @@ fn read(run: &Path, side: ExportEncoder) -> anyhow::Result<(Manifest, FrozenEnco
 fn fill(file: &mut File, encoder: &FrozenEncoder, images: &ImageSet) -> anyhow::Result<Vec<Sample>> {
     let mut decoded = Vec::new();
     for chunk in 0..images.n_chunks() {
-        let ChunkImages { images, labels } = images.images(chunk)?;
+        let ChunkImages { images, labels, .. } = images.images(chunk)?;
         let (features, _) = labels.known(&encoder.features(&images));
         file.write_all(&bytes_of(&features.to_kind(Kind::Float)))?;
         let samples = (chunk * CHUNK..).map(Sample).zip(labels.0);

@@ -7,9 +7,10 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
-use m2t_common::evaluation::{EncoderKind, KnnSettings, Method};
+use m2t_common::evaluation::{AccuracyContext, EncoderKind, KnnSettings, Method};
 use m2t_common::recipe::EvaluationMode;
 use m2t_common::sampler::Permutation;
+use m2t_data::held_out::HeldOutError;
 use m2t_data::loader::CenterCrop;
 use m2t_data::{Cache, held_out};
 use m2t_torch::collective::SingleDevice;
@@ -19,7 +20,8 @@ use tch::{Kind, Tensor};
 use crate::encoder::FrozenEncoder;
 use crate::evaluation::accuracy::Accuracy;
 use crate::evaluation::knn::{Neighbour, largest, vote};
-use crate::evaluation::probe::{RIDGE, RidgeSums};
+use crate::evaluation::overlap::Overlap;
+use crate::evaluation::probe::{N_CHOOSING, RidgeSums};
 use crate::evaluation::{EvaluationGroup, Evaluator, NoObserver};
 use crate::image_rules::RangeOption;
 use crate::model::unit;
@@ -43,7 +45,7 @@ pub enum FeatureClassifier {
     /// Weighted vote of the nearest training images.
     Knn(KnnSettings),
     /// Ridge regression from features to classes, in closed form. `ridge` is its regularisation λ, as a share of the
-    /// mean variance of a feature.
+    /// mean variance of a feature; by default, cross-validation on the training images chooses it.
     Probe { ridge: Option<f64> },
 }
 
@@ -89,8 +91,8 @@ pub struct KnnResult {
     /// Number of held-out images, over all folds.
     pub n: u64,
     pub n_correct: u64,
-    /// √(p(1−p)/n), where p is `top1`.
-    pub standard_error: f64,
+    #[serde(flatten)]
+    pub context: AccuracyContext,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub k: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -119,12 +121,19 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
     let cache = Cache::usual();
     let train = data_notes::open(&options.data)?.labelled();
     let val = match &options.val {
-        Some(val) => held_out::open(val, &cache)?,
-        None => held_out::beside(&train, &cache)?,
+        Some(val) => Some(held_out::open(val, &cache)?),
+        None => match held_out::beside(&train, &cache) {
+            Err(HeldOutError::Missing(_)) if options.folds > 0 => None,
+            found => Some(found?),
+        },
     };
-    data_notes::tell(&val);
-    options.range.settle(&mut recipe, &[&train, &val])?;
-    let evaluator = Evaluator::new(&recipe, &train, &val)?;
+    val.iter().for_each(data_notes::tell);
+    let indexes: Vec<_> = std::iter::once(&train).chain(&val).collect();
+    options.range.settle(&mut recipe, &indexes)?;
+    let evaluator = match &val {
+        Some(val) => Evaluator::new(&recipe, &train, val)?,
+        None => Evaluator::within(&recipe, &train)?,
+    };
     let encoder = |side| FrozenEncoder::restored(&recipe, &snapshot, &folder, side);
     let crop = CenterCrop::of(&recipe);
     let encoder = match options.features {
@@ -134,35 +143,45 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
         FeatureSource::Random => Some(encoder(EncoderKind::Random)?.calibrated(&train, crop)?),
     };
     let tallies = match (encoder, options.folds, ridge) {
-        (Some(encoder), 0, None) => vec![as_in_a_run(&evaluator, encoder, method)?],
+        (Some(encoder), 0, None) => as_in_a_run(&evaluator, encoder, method)?,
         (encoder, n_folds, _) => by_folds(&evaluator, encoder.as_ref(), by, n_folds.into())?,
     };
-
-    let sum = |of: fn(&Accuracy) -> u64| tallies.iter().map(of).sum::<u64>();
-    let (n, n_correct) = (sum(|fold| fold.n_images), sum(|fold| fold.n_correct));
-    let share = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
-    let top1 = share(n_correct, n);
-    let folds = tallies.iter().take(options.folds as usize);
+    let mut accuracy = Accuracy::none(evaluator.n_classes);
+    tallies.folds.iter().for_each(|fold| accuracy.merge(fold));
+    let total = accuracy.total();
+    let folds = tallies.folds.iter().take(options.folds as usize);
     Ok(KnnResult {
         features: options.features,
         method,
-        top1,
-        top5: share(sum(|fold| fold.n_correct5), n),
-        n,
-        n_correct,
-        standard_error: (top1 * (1.0 - top1) / n.max(1) as f64).sqrt(),
+        top1: total.top1(),
+        top5: total.top5(),
+        n: total.n_images,
+        n_correct: total.n_correct,
+        context: accuracy.context(tallies.n_also_trained),
         k: knn.map(|knn| knn.k),
         temperature: knn.map(|knn| knn.temperature),
-        folds: folds.map(|fold| share(fold.n_correct, fold.n_images)).collect(),
+        folds: folds.map(|fold| fold.total().top1()).collect(),
     })
 }
 
+struct Tallies {
+    folds: Vec<Accuracy>,
+    n_also_trained: u64,
+}
+
 /// Evaluates exactly as the devices of a run do.
-fn as_in_a_run(evaluator: &Evaluator, encoder: FrozenEncoder, method: Method) -> anyhow::Result<Accuracy> {
+fn as_in_a_run(evaluator: &Evaluator, encoder: FrozenEncoder, method: Method) -> anyhow::Result<Tallies> {
     let (group, observer) = (&SingleDevice::default(), &NoObserver);
     let results = evaluator.evaluate_encoders(&[encoder], EvaluationGroup { group, observer })?;
-    let result = results[0].iter().find(|(of, _)| *of == method);
-    Ok(result.expect("an encoder is judged by both methods").1)
+    let own = results
+        .accuracies
+        .into_iter()
+        .flatten()
+        .filter(|(of, _)| *of == method);
+    Ok(Tallies {
+        folds: own.map(|(_, accuracy)| accuracy).collect(),
+        n_also_trained: results.n_also_trained,
+    })
 }
 
 /// Splits train and val again, and classifies each fold by the others. With 0 folds, val is held out. Without an
@@ -172,15 +191,18 @@ fn by_folds(
     encoder: Option<&FrozenEncoder>,
     by: FeatureClassifier,
     n_folds: u64,
-) -> anyhow::Result<Vec<Accuracy>> {
+) -> anyhow::Result<Tallies> {
     ensure!(
         n_folds != 1,
         "one fold leaves no images to learn from; use --folds 5, or leave it out"
     );
     let (mut rows, mut labels, mut fold_of) = (Vec::new(), Vec::new(), Vec::new());
-    for (set, fold) in [(&evaluator.memory, None), (&evaluator.held_out, Some(0))] {
-        for chunk in 0..set.n_chunks() {
-            let chunk = set.images(chunk)?;
+    let mut overlap = Overlap::new(evaluator.held_out.n_images());
+    let n_memory = evaluator.memory.n_chunks();
+    let n_chunks = n_memory + evaluator.held_out.n_chunks();
+    for (chunks, fold) in [(0..n_memory, None), (n_memory..n_chunks, Some(0))] {
+        for chunk in chunks {
+            let chunk = evaluator.load(chunk, &NoObserver, &mut overlap)?;
             let features = match encoder {
                 Some(encoder) => encoder.features(&chunk.images),
                 None => chunk.images.flatten(1, -1),
@@ -197,6 +219,11 @@ fn by_folds(
         n_folds <= n,
         "{n_folds} folds of {n} images are too many; give fewer"
     );
+    let mut n_also_trained = overlap.count(&SingleDevice::default())?;
+    if n_folds > 0 {
+        // Each training image is held out once.
+        n_also_trained += fold_of.iter().filter(|fold| fold.is_none()).count() as u64;
+    }
     let permutation = Permutation::new(n, 0, 0);
     // Without folds the loop is empty, and the held-out images stay fold 0.
     for (place, fold) in (0..n).zip((0..n_folds).cycle()) {
@@ -210,7 +237,10 @@ fn by_folds(
         let (held, known) = (0..n as i64).partition(|&i| fold_of[i as usize] == Some(fold));
         pick(known).classify(&pick(held), by, evaluator.n_classes)
     };
-    (0..n_folds.max(1)).map(judge).collect()
+    Ok(Tallies {
+        folds: (0..n_folds.max(1)).map(judge).collect::<anyhow::Result<_>>()?,
+        n_also_trained,
+    })
 }
 
 struct LabelledFeatures {
@@ -222,12 +252,18 @@ struct LabelledFeatures {
 impl LabelledFeatures {
     /// Classifies the images `held` by these.
     fn classify(&self, held: &Self, by: FeatureClassifier, n_classes: u32) -> anyhow::Result<Accuracy> {
-        let mut accuracy = Accuracy::default();
+        let mut accuracy = Accuracy::none(n_classes);
         match by {
             FeatureClassifier::Probe { ridge } => {
                 let mut sums = RidgeSums::none(self.rows.size()[1], n_classes);
                 sums.add(&self.rows, &self.labels);
-                let probe = sums.solve(ridge.unwrap_or(RIDGE))?;
+                let path = sums.decompose()?;
+                let probe = path.probe(ridge.unwrap_or_else(|| {
+                    let stride = (self.labels.len() as u64).div_ceil(N_CHOOSING).max(1);
+                    let rows = self.rows.slice(0, None, None, stride as i64);
+                    let labels: Vec<u32> = self.labels.iter().copied().step_by(stride as usize).collect();
+                    path.errors(&rows, &labels).best_ridge()
+                }));
                 accuracy.add(&probe.scores(&held.rows), &held.labels);
             }
             FeatureClassifier::Knn(settings) => {

@@ -118,7 +118,8 @@ enum Command {
     Probe {
         #[command(flatten)]
         of: ClassifyOptions,
-        /// Regularisation λ, as a share of the mean variance of a feature [default: 0.01]
+        /// Regularisation λ, as a share of the mean variance of a feature [default: chosen by cross-validation on the
+        /// training images]
         #[arg(long, value_name = "SHARE", value_parser = positive)]
         ridge: Option<f64>,
     },

@@ -101,8 +101,11 @@ impl RunData {
         }
         let train = self.index()?;
         let open = || Ok(held_out::of_run(recipe, &train, &Cache::usual())?);
-        let evaluator = once(&self.held_out, open)?.map(|held_out| Evaluator::new(recipe, &train, &held_out));
-        evaluator.transpose()
+        match once(&self.held_out, open)? {
+            None => Ok(None),
+            Some(_) if recipe.run.evaluates_within_data() => Evaluator::within(recipe, &train).map(Some),
+            Some(held_out) => Evaluator::new(recipe, &train, &held_out).map(Some),
+        }
     }
 
     /// Creates the training objective. Fails if a linear head does not fit its encoder or the data.

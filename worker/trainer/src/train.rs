@@ -1,32 +1,28 @@
 //! The training loop of a device in its group. It ends after the last step, by a stop request or a failure.
 
-use std::cell::Cell;
+mod judging;
+
 use std::time::{Duration, Instant};
 
 use itertools::Itertools;
 use m2t_common::machine_protocol::{StateSource, StopRequest};
+use m2t_common::measures::Measures;
 use m2t_common::recipe::{LedgerDetail, MAX_SKIPPED_STEPS, OnNotFinite, Recipe, TrainingPlan};
 use m2t_common::report::{DATA_WAIT_THRESHOLD, DeviceEvent, RankSamples, ReplacedFile, StepReport};
 use m2t_common::{Rank, Step};
-use m2t_data::{Batch, Index, LoadError};
+use m2t_data::{Batch, Index};
 use m2t_torch::TorchError;
 use m2t_torch::collective::ReduceOp;
 use tch::Tensor;
 
 use crate::checkpoint::{CheckpointJob, CheckpointMetadata, CheckpointWriter, WritePolicy};
-use crate::encoder::{ChunkImages, ImageSet};
-use crate::evaluation::{EvaluationError, EvaluationGroup, EvaluationObserver, Evaluator};
+use crate::evaluation::Evaluator;
 use crate::feed::{DeviceBatch, Feed};
 use crate::generation_context::GenerationContext;
 use crate::group_exit::GroupExit;
-use crate::progress;
 use crate::rank_images::RankImages;
 use crate::reduction::{StepError, stop_request_of};
-use crate::run_cache::BACKOFF;
 use crate::step::{Committed, Trainer};
-
-/// Interval between progress events during an evaluation.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GenerationEnd {
@@ -63,6 +59,12 @@ impl TrainingLoop<'_> {
             // The evaluation of this step may have been interrupted in an earlier generation.
             stop_request = stop_request.max(self.evaluate()?);
         }
+        let is_beginning = self.step() == Step(0) && stop_request == StopRequest::Continue;
+        let mut initial_measures = if is_beginning {
+            self.measure()?
+        } else {
+            Measures::new()
+        };
         let mut began = Instant::now();
         while !self.is_last() && stop_request == StopRequest::Continue {
             let DeviceBatch { batch, uploaded } = feed.batch(|event| self.context.send(event))?;
@@ -70,7 +72,10 @@ impl TrainingLoop<'_> {
                 return self.end();
             };
             stop_request = committed.stop_request;
-            let report = self.report(committed, &batch, began.elapsed());
+            let mut report = self.report(committed, &batch, began.elapsed());
+            report.initial_measures = std::mem::take(&mut initial_measures);
+            // The step is committed, so it is reported even if the group breaks now.
+            let measured = self.measure().map(|measures| report.measures = measures);
             m2t_program::log::set_context("step", report.step.0);
             self.context.send(DeviceEvent::Stepped(report));
             began = Instant::now();
@@ -79,6 +84,7 @@ impl TrainingLoop<'_> {
             if goes_on && is_due(self.step(), plan, &config.recipe) {
                 self.checkpoint(WritePolicy::BestEffort)?;
             }
+            measured?;
             if goes_on || self.is_last() {
                 stop_request = stop_request.max(self.evaluate()?);
             }
@@ -112,34 +118,6 @@ impl TrainingLoop<'_> {
         }
         let stop_request = self.agree()?;
         Ok(Some(self.trainer.skip(stop_request)))
-    }
-
-    /// Evaluates the encoders with the group, if that is due. Returns the stop request that interrupted the
-    /// evaluation, if any. The evaluation of the last step is never interrupted.
-    fn evaluate(&self) -> Result<StopRequest, GroupExit> {
-        let (step, recipe) = (self.step(), &self.context.config.recipe);
-        let is_due = recipe.is_evaluation(step, &self.context.plan);
-        let Some(evaluator) = self.evaluator.filter(|_| is_due) else {
-            return Ok(StopRequest::Continue);
-        };
-        let group = self.trainer.group();
-        let observer = &ProgressReporter {
-            training: self,
-            last_report: Cell::new(Instant::now()),
-        };
-        let devices = EvaluationGroup { group, observer };
-        let (objective, state) = (self.trainer.objective, self.trainer.state());
-        let events = match evaluator.evaluate_state(recipe, objective, state, devices) {
-            Ok(figures) => figures.into_iter().map(DeviceEvent::Evaluated).collect(),
-            Err(EvaluationError::Failed(reason)) => vec![DeviceEvent::EvaluationFailed { step, reason }],
-            Err(EvaluationError::Interrupted(stop_request)) => return Ok(stop_request),
-            Err(EvaluationError::Collective(error)) => return Err(error.into()),
-            Err(EvaluationError::Unsolvable(error)) => return Err(error.into()),
-        };
-        if group.index() == 0 {
-            events.into_iter().for_each(|event| self.context.send(event));
-        }
-        Ok(StopRequest::Continue)
     }
 
     /// Sends the final event when the last checkpoint is on the disk.
@@ -224,6 +202,8 @@ impl TrainingLoop<'_> {
             replaced: replaced.collect(),
             state_digest,
             samples: samples.unwrap_or_default(),
+            measures: Measures::new(),
+            initial_measures: Measures::new(),
         }
     }
 
@@ -253,63 +233,6 @@ impl TrainingLoop<'_> {
 
     fn world(&self) -> u32 {
         self.context.config.recipe.training.world
-    }
-}
-
-struct ProgressReporter<'a> {
-    training: &'a TrainingLoop<'a>,
-    /// Time of the last progress event.
-    last_report: Cell<Instant>,
-}
-
-impl EvaluationObserver for ProgressReporter<'_> {
-    fn progress(&self, done: u64, of: u64) {
-        let is_first = self.training.trainer.group().index() == 0;
-        if is_first && (done == of || self.last_report.get().elapsed() > PROGRESS_INTERVAL) {
-            let step = self.training.step();
-            self.training
-                .context
-                .send(DeviceEvent::Evaluating { step, done, of });
-            self.last_report.set(Instant::now());
-        }
-    }
-
-    fn stop_request(&self) -> StopRequest {
-        if self.training.is_last() {
-            return StopRequest::Continue;
-        }
-        self.training.context.membership.stop_request()
-    }
-
-    fn load(&self, images: &ImageSet, chunk: u64) -> anyhow::Result<ChunkImages> {
-        let context = self.training.context;
-        let mut backoff = BACKOFF;
-        let mut is_away = false;
-        let loaded = loop {
-            let images = images.clone();
-            let loaded = context.membership.run_detached(move || images.images(chunk))?;
-            let Err(reason) = &loaded else {
-                break loaded;
-            };
-            let may_pass = reason.downcast_ref().is_some_and(LoadError::may_pass);
-            if !may_pass || self.stop_request() != StopRequest::Continue {
-                break loaded;
-            }
-            if !is_away {
-                let reason = Some(format!("{reason:#}"));
-                context.send(DeviceEvent::DataAway { reason });
-            }
-            is_away = true;
-            progress::made();
-            let pause = backoff.next_pause();
-            context
-                .membership
-                .run_detached(move || std::thread::sleep(pause))?;
-        };
-        if is_away {
-            context.send(DeviceEvent::DataAway { reason: None });
-        }
-        loaded
     }
 }
 

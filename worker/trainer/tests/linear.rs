@@ -137,8 +137,9 @@ fn train(folder: &Path, head: &str) -> PathBuf {
     let held_out = probe.encoder.features(&images);
     let statistics = &state.statistics.for_rank(Rank(0)).student;
     let logits = probe.logits(&state, statistics, &held_out);
-    let mut accuracy = Accuracy::default();
+    let mut accuracy = Accuracy::none(logits.size()[1] as u32);
     accuracy.add(&logits, &held_out_classes);
+    let accuracy = accuracy.total();
     let counts = [accuracy.n_images, accuracy.n_correct, accuracy.n_correct5].map(|n| n as i64);
     let stacked = |tensors: &[Tensor], last: &[i64]| {
         let size = [&[-1, i64::from(WORLD), BATCH_PER_RANK], last].concat();

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::manifest::{MANIFEST_FILE, Manifest};
 use m2t_common::recipe::Recipe;
+use m2t_run_files::checkpoints::CheckpointFolder;
 use safetensors::Dtype;
 
 use crate::checkpoint::{self, CheckpointError};
@@ -60,6 +61,9 @@ pub struct Export {
     /// File to write; its extension sets the format: .safetensors, or .pth, .pt, .pth.tar
     #[arg(short = 'o', long, visible_alias = "output", value_name = "FILE")]
     pub to: PathBuf,
+    /// Take the run's best evaluated checkpoint, by the teacher's k-NN accuracy, instead of its newest
+    #[arg(long)]
+    pub best: bool,
     /// Format, overriding the file's extension
     #[arg(long)]
     pub format: Option<ExportFormat>,
@@ -88,6 +92,8 @@ pub struct Exported {
 pub enum ExportError {
     #[error("{} holds no checkpoint; give a run's output folder, or the folder of one of its checkpoints", run.display())]
     NoCheckpoint { run: PathBuf },
+    #[error("{} has no evaluated checkpoint; give a run's output folder whose recipe has run.evaluate, or leave out --best", run.display())]
+    NoBest { run: PathBuf },
     #[error("cannot export this checkpoint; try another one of the run")]
     Checkpoint(#[from] CheckpointError),
     #[error("the checkpoint {} was written by another version of m2t; export it with that version", folder.display())]
@@ -141,7 +147,11 @@ pub fn export(export: &Export, spec: impl Fn(&Recipe) -> StateSpec) -> Result<Ex
     let card = (!export.no_card)
         .then(|| model_card::place(&export.to))
         .transpose()?;
-    let folder = checkpoint::find(&export.run);
+    let folder = if export.best {
+        best(&export.run)?
+    } else {
+        checkpoint::find(&export.run)
+    };
     if !folder.join(MANIFEST_FILE).is_file() && folder == export.run {
         return Err(ExportError::NoCheckpoint { run: folder });
     }
@@ -165,6 +175,12 @@ pub fn export(export: &Export, spec: impl Fn(&Recipe) -> StateSpec) -> Result<Ex
         summary: summary(export, &manifest, &tensors, card.as_deref()),
         misfit: misfit_of(export, &manifest),
     })
+}
+
+fn best(run: &Path) -> Result<PathBuf, ExportError> {
+    let found = m2t_run_files::quality::best_checkpoint(run).ok().flatten();
+    let (name, _) = found.ok_or_else(|| ExportError::NoBest { run: run.to_owned() })?;
+    Ok(CheckpointFolder::of(run).path(&name))
 }
 
 /// Returns the encoder's tensors as float32, with torchvision's names and order.

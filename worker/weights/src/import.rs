@@ -32,7 +32,7 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::Step;
 use m2t_common::manifest::CheckpointName;
-use m2t_common::recipe::{Recipe, RecipeError};
+use m2t_common::recipe::{EncoderStatistics, Recipe, RecipeError};
 use m2t_data::{Cache, IndexError, Opener};
 
 use crate::checkpoint::{self, CheckpointError, CheckpointMetadata};
@@ -304,9 +304,12 @@ fn summary(
             lines.push(format!("{what}: {}", names.join(", ")));
         }
     }
-    if metadata.n_samples == 0 {
+    if source.kind == SourceKind::Encoder
+        && recipe.training.warm_start.encoder_statistics == EncoderStatistics::Batch
+    {
         lines.push(
-            "no run can continue from it, because the size of its data set is unknown; set it with --data"
+            "training with this recipe replaces the encoder's BatchNorm statistics, which ruins most pretrained \
+             encoders; m2t train DATA --init WEIGHTS keeps them"
                 .to_owned(),
         );
     }

@@ -10,7 +10,12 @@ const FIRST_DIGEST: &str = "d27242b1f6acc5ea4f7c7028dd3a78c0e3b76b0fd813af1e2fe4
 fn continued(sets: &[&str], stored: Option<ImageRules>) -> Recipe {
     let sets: Vec<String> = sets.iter().map(|set| (*set).to_owned()).collect();
     let resolved = resolve_with_origins(RecipeSource::Preset("8x_v100_100e"), &sets, None);
-    resolved.unwrap().continuing(stored)
+    let resolved = resolved.unwrap();
+    let stored = stored.map(|images| Recipe {
+        images,
+        ..resolved.recipe.clone()
+    });
+    resolved.continuing(stored.as_ref())
 }
 
 #[test]

@@ -102,10 +102,10 @@ fn durations_are_refused_with_the_one_that_was_meant() {
 fn impossible_values_are_refused_with_the_bounds() {
     assert_says(
         r#"
-         | batch=1001 | --set batch=1001: | batch = 1001 & world = 8 (default) & 1000
+        world = 8 | batch=1001 | --set batch=1001: | batch = 1001 & world = 8 (test.toml, line 1) & 1000
         batch = 1001 | world=10 | --set world=10: | batch = 1001 & world = 10 & 1000
-         | batch=8 | --set batch=8: | batch = 8 & BatchNorm groups of 1 for world = 8 & 16
-         | batch=4 | --set batch=4: | batch = 4 & groups of 0 & 16
+        world = 8 | batch=8 | --set batch=8: | batch = 8 & BatchNorm groups of 1 for world = 8 & 16
+         | batch=1 | --set batch=1: | batch = 1 & groups of 0 & 16
          | world=0 | --set world=0: | world = 0 & between 1 and
          | channels=0 | --set channels=0: | channels = 0 & between 1 and 1024
          | lr256=nan | --set lr256=nan: | lr256 = nan & between 0 and
@@ -115,7 +115,7 @@ fn impossible_values_are_refused_with_the_bounds() {
          | epochs=0 | --set epochs=0: | epochs = 0 & between 1 and
          | steps=0 | --set steps=0: | steps = 0 & between 1 and
         epochs = 2 ⏎ steps = 40 |  | test.toml, line 2: | steps = 40 & epochs = 2 & one of the two
-        epochs = 5 |  | test.toml, line 1: | warmup_epochs = 10 & epochs = 5 (test.toml, line 1) & train longer
+        warmup_epochs = 10 | epochs=5 | --set epochs=5: | warmup_epochs = 10 & epochs = 5 (--set epochs=5) & train longer
          | warmup_epochs=101 | --set warmup_epochs=101: | warmup_epochs = 101 & epochs = 100 (default)
          | milestones=[5, 3] | --set milestones=[5, 3]: | [5, 3] must ascend
          | milestones=[5, 5] | --set milestones=[5, 5]: | must ascend
@@ -183,7 +183,12 @@ fn files_and_arguments_that_cannot_be_read_are_refused() {
 
 #[test]
 fn a_world_of_the_command_line_is_blamed_for_what_it_breaks() {
-    let said = resolve(RecipeSource::Preset("8x_v100_100e"), &[], Some(3)).unwrap_err();
+    let said = resolve(
+        RecipeSource::Preset("8x_v100_100e"),
+        &["batch=1024".to_owned()],
+        Some(3),
+    )
+    .unwrap_err();
     let said = said.to_string();
     for words in ["--world 3: batch = 1024 ", "world = 3 (--world 3)", "1023"] {
         assert!(said.contains(words), "{said}");

@@ -1,6 +1,7 @@
 //! Properties of a notice for programs: its kind, its severity and the generation it is about.
 
 use m2t_common::Generation;
+use m2t_common::verdict::VerdictKind;
 
 use super::Notice;
 
@@ -57,6 +58,10 @@ impl Notice {
             Self::DataBack { .. } => ("data_readable", Info),
             Self::CheckpointFailed { .. } | Self::CheckpointAwaited { .. } => ("checkpoint_failed", Warning),
             Self::Evaluated { .. } => ("evaluated", Info),
+            Self::Judged { verdict } => match verdict.kind {
+                VerdictKind::Collapsed => ("collapsed", Warning),
+                VerdictKind::BelowStart => ("below_start", Warning),
+            },
             Self::EvaluationFailed { .. } => ("evaluation_failed", Warning),
             Self::Attached { .. } => ("machine_attached", Info),
             Self::SlowNetwork { .. } => ("network_slow", Warning),

@@ -20,6 +20,7 @@ fn evaluation(step: u64, method: Method, n_correct: u64) -> Evaluation {
         n_correct5: 9,
         n_memory: 24,
         duration: Duration::from_secs(1),
+        context: None,
     }
 }
 
@@ -142,4 +143,24 @@ fn steps_that_are_done_again_are_evaluated_again() {
     story.news(1, 0, DeviceEvent::Evaluated(evaluation(4, Method::Knn, 7)));
     assert_eq!(story.effects(), ["evaluated 4"]);
     assert_eq!(story.core.status().evaluations[0].n_correct, 7);
+}
+
+#[test]
+fn a_fall_below_step_0_is_told_once_and_stands_in_the_status_while_it_lasts() {
+    let mut story = Story::training(4);
+    let mut evaluate = |step, n_correct| {
+        story.news(
+            1,
+            0,
+            DeviceEvent::Evaluated(evaluation(step, Method::Knn, n_correct)),
+        );
+        let notices = story.notices().join(" ");
+        story.step();
+        story.notices();
+        (notices, story.core.status().verdicts.len())
+    };
+    assert_eq!(evaluate(0, 9), ("evaluated".to_owned(), 0));
+    assert_eq!(evaluate(1, 2), ("evaluated below_start".to_owned(), 1));
+    assert_eq!(evaluate(2, 1), ("evaluated".to_owned(), 1));
+    assert_eq!(evaluate(3, 9), ("evaluated".to_owned(), 0));
 }

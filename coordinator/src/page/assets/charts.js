@@ -1,9 +1,9 @@
-// The charts of a run: loss, learning rate, speed, data wait, and evaluations if there are any.
+// The charts of a run: loss, learning rate, speed, data wait, and evaluations and measures if there are any.
 
 import { Chart, kindOf } from "./chart.js";
 import { byId } from "./elements.js";
 import { fetchJson } from "./source.js";
-import { percent, short, whole } from "./words.js";
+import { percent, short, titleOf, whole } from "./words.js";
 
 /** Least time between two requests for the history, in ms. */
 const EVERY = 1000;
@@ -13,6 +13,7 @@ const rate = new Chart({ title: "Learning rate", floor: 0 });
 const speed = new Chart({ title: "Images per second", floor: 0, format: (value) => (value >= 100 ? whole(Math.round(value)) : short(value)) });
 const wait = new Chart({ title: "Waiting for data", floor: 0, ceiling: 0.05, format: percent });
 const evaluation = new Chart({ title: "Top-1 accuracy", format: percent });
+const measures = new Map();
 
 byId("charts").append(...[loss, rate, speed, wait].map((chart) => chart.figure));
 
@@ -38,6 +39,17 @@ async function fetchMore() {
   const more = await fetchJson(`/api/history?from=${from}`);
   if (from > 0 && more.stride !== history.stride) take(await fetchJson("/api/history"), 0);
   else take(more, from);
+  showMeasures(more.measures);
+}
+
+function showMeasures(curves) {
+  for (const [name, { steps, values }] of Object.entries(curves)) {
+    if (!measures.has(name)) {
+      measures.set(name, new Chart({ title: titleOf(name), floor: 0 }));
+      loss.figure.before(measures.get(name).figure);
+    }
+    measures.get(name).show([{ x: steps, y: values }]);
+  }
 }
 
 function draw() {
@@ -82,6 +94,6 @@ export function showEvaluations(evaluations) {
     lines.get(name).x.push(step);
     lines.get(name).y.push(top1);
   }
-  if (!evaluation.figure.isConnected) byId("charts").append(evaluation.figure);
+  if (!evaluation.figure.isConnected) byId("charts").prepend(evaluation.figure);
   evaluation.show([...lines.values()]);
 }

@@ -8,7 +8,7 @@ import { enter } from "./session.js";
 import { fetchJson, watch } from "./source.js";
 import { showCheckpoints, showLog, showNumbers } from "./tables.js";
 import { passTime, showGenerations } from "./timeline.js";
-import { day, isOver, moment, mood, span, whole } from "./words.js";
+import { capital, day, isOver, moment, mood, span, whole } from "./words.js";
 
 /** Least time between two requests for the events, in ms. */
 const CHRONICLE_EVERY = 500;
@@ -22,7 +22,9 @@ let goneSince = 0;
 const WORDS = { connecting: "connecting", live: "live", polling: "asking again and again", gone: "not connected", over: "the run has ended" };
 
 function showHead(status) {
-  say(byId("experiment"), status.experiment);
+  say(byId("experiment"), status.name);
+  byId("verdicts").hidden = status.verdicts.length === 0;
+  say(byId("verdicts"), status.verdicts.map(({ text }) => `${capital(text)}.`).join(" "));
   const place = byId("phase");
   place.className = `phase ${mood(status.phase)}`;
   say(place, status.phase);
@@ -39,7 +41,7 @@ function showHead(status) {
 function showProgress(status) {
   const at = status.progress;
   const ratio = at ? at.step / at.total_steps : 0;
-  document.title = `${at ? `${Math.floor(ratio * 100)} % ` : ""}${status.phase} · ${status.experiment}`;
+  document.title = `${at ? `${Math.floor(ratio * 100)} % ` : ""}${status.phase} · ${status.name}`;
   const bar = byId("bar");
   bar.hidden = !at;
   if (!at) return say(byId("advance"), "");

@@ -1,14 +1,15 @@
 // The figures at the top of the page, the checkpoints and the log.
 
 import { byId, element, fillTable, say } from "./elements.js";
-import { bytes, moment, percent, short, span, whole } from "./words.js";
+import { bytes, moment, percent, short, span, titleOf, whole } from "./words.js";
 
 const tiles = new Map();
 
-function tile(name, value, below) {
+/** What is known of the encoder goes to the front. */
+function tile(name, value, below, place = "append") {
   if (!tiles.has(name)) {
     const [number, word] = [element("dd"), element("dd")];
-    byId("numbers").append(element("div", {}, element("dt", {}, name), number, word));
+    byId("numbers")[place](element("div", {}, element("dt", {}, name), number, word));
     tiles.set(name, [number, word]);
   }
   const [number, word] = tiles.get(name);
@@ -29,6 +30,13 @@ export function showNumbers(status) {
   const checkpoint = status.checkpoint;
   const behind = checkpoint && at ? at.step - checkpoint.step : 0;
   tile("Checkpoint", checkpoint ? `step ${whole(checkpoint.step)}` : "none yet", checkpoint ? (behind === 0 ? "up to date" : behind === 1 ? "1 step ago" : `${whole(behind)} steps ago`) : "");
+  for (const [name, value] of Object.entries(status.measures)) tile(titleOf(name), short(value), "of the teacher", "prepend");
+  const accuracy = status.evaluations[0];
+  if (accuracy) {
+    const { standard_error: error, largest_class_share: guess } = accuracy.context ?? {};
+    const context = accuracy.context ? `± ${percent(error)}; largest class ${percent(guess)}` : `after epoch ${accuracy.epoch}`;
+    tile(`Accuracy, ${accuracy.method}`, percent(accuracy.top1), context, "prepend");
+  }
   if (at?.replaced > 0) tile("Replaced files", whole(at.replaced), "could not be decoded");
 }
 

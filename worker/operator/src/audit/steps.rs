@@ -63,7 +63,8 @@ impl RunAudit<'_> {
                 Err(damage) => bail!("checkpoint {name}: {damage}"),
             };
             let (theirs, ours) = (manifest.n_samples, self.account.n_samples);
-            if theirs != ours {
+            // Imported weights that name no data set have 0.
+            if theirs != ours && theirs != 0 {
                 bail!("checkpoint {name} was made with {theirs} images, but the ledger names {ours}");
             }
             // A checkpoint that this run began with may have the head of another run.

@@ -88,6 +88,7 @@ fn coordinator(options: &LaunchOptions, output: &Path) -> std::io::Result<Progra
     }
     program.path("--data", absolute(m2t_system::data_paths::join(&options.data))?);
     program.path("--output", output);
+    program.option("--init", options.init.as_deref().map(m2t_system::weights_source));
     program.option("--listen", [options.listen]);
     program.option("--http", &options.http);
     options.run.pass_to(&mut program);

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use m2t_common::evaluation::EvaluationLine;
+use m2t_common::measures::Measures;
 use m2t_run_files::MetricsLine;
 use prost::Message;
 
@@ -73,7 +74,17 @@ impl EventFile {
             ("placement/generation", Some(step.generation as f64)),
             ("placement/regroup_seconds", step.regroup_seconds()),
         ];
-        self.scalars(step.step, wall_time, &scalars)
+        self.measures(0, wall_time, &step.initial_measures)?;
+        self.scalars(step.step, wall_time, &scalars)?;
+        self.measures(step.step, wall_time, &step.measures)
+    }
+
+    /// Adds measures under tags such as `measures/feature_spread`.
+    fn measures(&mut self, step: u64, wall_time: f64, measures: &Measures) -> io::Result<()> {
+        for (name, value) in measures {
+            self.scalars(step, wall_time, &[(&format!("measures/{name}"), Some(*value))])?;
+        }
+        Ok(())
     }
 
     /// Adds an evaluation under tags such as `knn/teacher_top1`.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use itertools::Itertools;
-use m2t_common::evaluation::EvaluationLine;
+use m2t_common::evaluation::{EvaluationLine, Method};
 use m2t_common::{counted, some_of};
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::kind;
@@ -14,7 +14,11 @@ use crate::table::{short, span, utc};
 /// Computes one fact of a run. `None` if unknown.
 type Fact = fn(&RunReport) -> Option<String>;
 
-const FACTS: [(&str, Fact); 17] = [
+const FACTS: [(&str, Fact); 21] = [
+    ("k-NN accuracy", |run| run.quality().accuracy(Method::Knn)),
+    ("Probe accuracy", |run| run.quality().accuracy(Method::Probe)),
+    ("Held out", |run| run.quality().context()),
+    ("Features", |run| run.quality().features()),
     ("Folder", |run| Some(run.folder.display().to_string())),
     ("Recipe", |run| Some(run.recipe.as_ref()?.name.clone())),
     ("Recipe digest", |run| {
@@ -51,8 +55,13 @@ pub(super) fn rows(runs: &[RunReport]) -> Vec<(&'static str, Vec<Option<String>>
 }
 
 pub(super) fn summary(run: &RunReport) -> String {
-    let loss = last_loss(run).map(|loss| format!("loss {loss:.4}"));
-    [steps(run), state(run), loss, best(run)]
+    let loss = run.last_loss.map(|loss| format!("loss {loss:.4}"));
+    let knn = run
+        .quality()
+        .accuracy(Method::Knn)
+        .map(|course| format!("k-NN {course}"));
+    let quality = knn.or_else(|| best(run)).or_else(|| run.quality().features());
+    [quality, steps(run), state(run), loss]
         .iter()
         .flatten()
         .join(" · ")
@@ -109,14 +118,8 @@ fn time(run: &RunReport) -> Option<String> {
     ))
 }
 
-fn last_loss(run: &RunReport) -> Option<f64> {
-    run.first_loss?;
-    Some(run.last_losses.iter().sum::<f64>() / run.last_losses.len() as f64)
-}
-
 fn losses(run: &RunReport) -> Option<String> {
-    let (first, last, n) = (run.first_loss?, last_loss(run)?, run.last_losses.len());
-    Some(format!("{first:.4} → {last:.4} (mean of the last {n})"))
+    Some(format!("{:.4} → {:.4}", run.first_loss?, run.last_loss?))
 }
 
 fn speed(run: &RunReport) -> Option<String> {

@@ -50,6 +50,7 @@ fn run(run: &RunReport) -> Value {
         "summary": facts::summary(run),
         "series": run.series.columns(Step(0)),
         "evaluations": evaluations.collect::<Value>(),
+        "verdicts": run.verdicts(),
         "regroups": run.regroups,
         "warnings": run.warnings.sentences(),
     })

@@ -36,6 +36,14 @@ pub(super) fn write(folder: &Path, runs: &[RunReport], views: &[FeatureView]) ->
         let curves = runs.iter().map(|run| quantity(run, name, factor)).collect();
         plots.push((name.to_owned(), over_steps(title, curves, runs)));
     }
+    let measures: BTreeSet<&String> = runs.iter().flat_map(|run| run.series.measures.0.keys()).collect();
+    for name in measures {
+        let curves = runs.iter().filter_map(|run| measure(run, name)).collect();
+        plots.push((
+            name.replace('/', "-"),
+            over_steps(&name.replace('_', " "), curves, runs),
+        ));
+    }
     for view in views {
         plots.push((format!("features-{}", view.name.replace('/', "-")), map(view)));
     }
@@ -82,6 +90,17 @@ fn quantity(run: &RunReport, name: &str, factor: f64) -> Curve {
         points: column(""),
         band,
     }
+}
+
+fn measure(run: &RunReport, name: &str) -> Option<Curve> {
+    let curve = run.series.measures.0.get(name)?;
+    let points = izip!(&curve.steps, &curve.values).map(|(&step, &value)| (step as f64, value));
+    Some(Curve {
+        name: run.name.clone(),
+        style: Style::LineWithDots,
+        points: points.collect(),
+        band: Vec::new(),
+    })
 }
 
 /// Returns a curve for each method and encoder of each run.

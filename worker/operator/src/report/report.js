@@ -2,7 +2,7 @@
 
 import { Chart, kindOf, ticks } from "./chart.js";
 import { byId, element, fillTable, shape } from "./elements.js";
-import { percent, short, span, whole } from "./words.js";
+import { capital, percent, short, span, titleOf, whole } from "./words.js";
 
 const { runs, facts, recipes, features, version } = JSON.parse(byId("data").textContent);
 const several = runs.length > 1;
@@ -20,8 +20,9 @@ function logarithmicTicks(low, high, n) {
 
 /** Options of each chart; `place` turns a value into its place on the axis. */
 const PLOTS = [
+  { id: "accuracy", title: "Top-1 accuracy", format: percent, lines: accuracies },
+  ...[...new Set(runs.flatMap(({ series }) => Object.keys(series.measures)))].map((id) => ({ id, title: titleOf(id), floor: 0, lines: measures })),
   { id: "loss", title: "Loss" },
-  { id: "accuracy", title: "Top-1 accuracy", format: percent },
   { id: "learning_rate", title: "Learning rate", floor: 0 },
   { id: "gradient_norm", title: "Gradient norm (logarithmic)", place: logarithm, levels: logarithmicTicks, format: (power) => (power === null ? "–" : short(10 ** power)) },
   { id: "parameter_momentum", title: "Momentum of teacher parameters" },
@@ -60,8 +61,15 @@ function accuracies() {
     }));
 }
 
+function measures({ id }) {
+  return runs.map(({ name, series }, i) => {
+    const { steps = [], values = [] } = series.measures[id] ?? {};
+    return { name: several ? name : "", kind: kindOf(i), x: steps, y: values };
+  });
+}
+
 function plot(options) {
-  const all = options.id === "accuracy" ? accuracies() : curves(options);
+  const all = (options.lines ?? curves)(options);
   const lines = all.filter(({ y }) => y.some((value) => value !== null));
   if (lines.length === 0) return [];
   const chart = new Chart(options);
@@ -160,10 +168,11 @@ const names = runs.map(({ name }) => name);
 const plots = PLOTS.flatMap(plot);
 const warnings = runs.flatMap((run) => run.warnings.map((sentence) => note(`${run.name}: ${sentence}`)));
 const summary = (run, i) => element("p", {}, several ? element("b", { class: kindOf(i) }, `${run.name} `) : null, run.summary);
+const verdicts = runs.flatMap((run) => run.verdicts.map(({ text }) => element("p", { class: "banner" }, several ? `${run.name}: ${text}.` : `${capital(text)}.`)));
 
 document.title = `${names.join(", ")} · m2t report`;
 document.body.append(
-  element("header", {}, element("h1", {}, several ? `${runs.length} runs` : names[0]), ...runs.map(summary)),
+  element("header", {}, element("h1", {}, several ? `${runs.length} runs` : names[0]), ...runs.map(summary), ...verdicts),
   element(
     "main",
     {},

@@ -1,17 +1,16 @@
 //! The data of one run for the report, in bounded memory.
 
-use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use m2t_common::evaluation::EvaluationLine;
 use m2t_common::ledger::RunLedger;
+use m2t_common::verdict::{Stage, Verdict};
+use m2t_run_files::quality::Quality;
 use m2t_run_files::series::Series;
 use m2t_run_files::{
     EVALUATIONS, EVENTS, EventSummary, METRICS, MetricsLine, RecipeRecord, Warnings, evaluations,
 };
-
-const LAST_LOSSES: usize = 100;
 
 /// The start of a new generation after another one.
 #[derive(serde::Serialize)]
@@ -35,7 +34,7 @@ pub(super) struct RunReport {
     pub(super) series: Series,
     pub(super) regroups: Vec<Regroup>,
     pub(super) first_loss: Option<f64>,
-    pub(super) last_losses: VecDeque<f64>,
+    pub(super) last_loss: Option<f64>,
     pub(super) last_step: u64,
     pub(super) n_steps: u64,
     /// Time spent in steps, without regroups and pauses.
@@ -73,6 +72,21 @@ impl RunReport {
         Ok(Self { warnings, ..run })
     }
 
+    pub(super) fn quality(&self) -> Quality<'_> {
+        Quality {
+            evaluations: &self.evaluations,
+            measures: &self.series.measures,
+        }
+    }
+
+    pub(super) fn verdicts(&self) -> Vec<Verdict> {
+        let stage = match &self.events.ending {
+            Some((kind, _)) if kind == "run_finished" => Stage::Ended,
+            _ => Stage::Ongoing,
+        };
+        self.quality().verdicts(stage)
+    }
+
     /// Returns the value of a recipe key.
     pub(super) fn key(&self, key: &str) -> Option<&String> {
         self.recipe.as_ref()?.keys.get(key)
@@ -101,10 +115,7 @@ impl RunReport {
         }
         self.series.add(line);
         self.first_loss = self.first_loss.or(line.loss);
-        self.last_losses.extend(line.loss);
-        if self.last_losses.len() > LAST_LOSSES {
-            self.last_losses.pop_front();
-        }
+        self.last_loss = line.loss.or(self.last_loss);
         self.n_not_finite += u64::from(line.loss.is_none());
         let seconds = line.seconds(batch).unwrap_or(0.0);
         self.stepping_seconds += seconds;

@@ -2,6 +2,7 @@
 
 use m2t_common::evaluation::{EncoderKind, EvaluationLine, Method};
 use m2t_common::manifest::CheckpointName;
+use m2t_common::measures::Measures;
 use m2t_common::report::{CheckpointCost, CheckpointReport};
 use m2t_common::{DeviceIndex, Generation, Step, Timestamp};
 
@@ -97,19 +98,23 @@ pub(crate) fn status() -> Status {
             n_memory: 4000,
             seconds: 1.5,
             settings: None,
+            context: None,
         }],
         events: vec![RunEvent {
             at: Timestamp(45_296_000),
             kind: "generation_formed".to_owned(),
             text: "generation 2 formed\x1b[2J".to_owned(),
         }],
+        name: "my_run".to_owned(),
+        measures: Measures::new(),
+        verdicts: Vec::new(),
     }
 }
 
 #[test]
 fn a_training_run_is_shown_whole() {
     let expected = "\
-run           demo, generation 2
+run           my_run, generation 2
 phase         ● training: 4 of 4 devices
 world         4 ranks of 16 images (batch 64), on at least 2 devices
 progress      ███░░░░░░░░░░░░░░░░░░░░░░░░░░░ 10.3 %, 12 min 31 s left

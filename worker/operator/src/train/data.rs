@@ -5,25 +5,38 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use m2t_common::machine_protocol::DatasetInfo;
-use m2t_common::{Recipe, Step, UsageError, usage};
-use m2t_data::{Cache, Note, Opener, held_out};
+use m2t_common::recipe::{Choice, ResolvedRecipe};
+use m2t_common::{Recipe, Step, UsageError, refuse, usage};
+use m2t_data::held_out::HeldOutError;
+use m2t_data::{Cache, Index, Note, Opener, held_out};
 use m2t_run_files::{Warnings, account};
 use m2t_worker::daemon::preflight;
 
 use crate::data::with_archive_bar;
 
 /// Refuses images on which `recipe` cannot train or cannot be evaluated as it asks, and images other than those of
-/// the run that `output` holds.
-pub(super) fn check(data: &Path, recipe: &Recipe, output: &Path) -> Result<(), UsageError> {
+/// the run that `output` holds. If keys that the user left open do not fit the images, returns values that do instead.
+pub(super) fn check(
+    data: &Path,
+    resolved: &ResolvedRecipe,
+    output: &Path,
+) -> Result<Vec<Choice>, UsageError> {
+    let recipe = &resolved.recipe;
     let data = std::path::absolute(data).map_err(UsageError::of)?;
-    let cache = Cache::usual();
     let bound = data_of_run(output);
-    let _listing = announce_if_slow(data.display().to_string());
-    let index = with_archive_bar(|progress| {
-        let opener = Opener::new(&cache).with_progress(progress);
-        opener.open_for_run(&data, recipe, bound.as_ref())
-    });
-    let index = index.map_err(UsageError::of)?;
+    let index = open(&data, recipe, bound.as_ref())?;
+    if let Some(bound) = bound.filter(|bound| *bound != index.facts()) {
+        refuse!(
+            "{} differs from the data of the run in {}: {}; restore the data, or begin another run with --experiment-name",
+            data.display(),
+            output.display(),
+            preflight::difference(&index, output, &bound)
+        );
+    }
+    let fitting = resolved.fitted_to(index.n_samples());
+    if !fitting.is_empty() {
+        return Ok(fitting);
+    }
     if let Err(error) = recipe.plan(index.n_samples()) {
         // What was left out may be the reason.
         let warnings = index
@@ -33,16 +46,27 @@ pub(super) fn check(data: &Path, recipe: &Recipe, output: &Path) -> Result<(), U
         let warnings: String = warnings.map(|warning| format!("; {warning}")).collect();
         return Err(usage!("{error}{warnings}"));
     }
-    held_out::of_run(recipe, &index, &cache).map_err(UsageError::of)?;
-    match bound.filter(|bound| *bound != index.facts()) {
-        Some(bound) => Err(usage!(
-            "{} differs from the data of the run in {}: {}; restore the data, or begin another run with --experiment-name",
-            data.display(),
-            output.display(),
-            preflight::difference(&index, output, &bound)
-        )),
-        None => Ok(()),
+    let is_open = recipe.training.linear.is_none() && !resolved.is_users("run.evaluate_on");
+    match held_out::of_run(recipe, &index, &Cache::usual()) {
+        Err(HeldOutError::Missing(_)) if is_open => {
+            let reason =
+                "there are no held-out images, so a fifth of the training images is classified by the others";
+            Ok(vec![Choice::new("run.evaluate_on", ".", reason)])
+        }
+        Err(error) => Err(UsageError::of(error)),
+        Ok(_) => Ok(Vec::new()),
     }
+}
+
+/// Lists the images as a run with `recipe` does, which may be `bound` to some.
+pub(super) fn open(data: &Path, recipe: &Recipe, bound: Option<&DatasetInfo>) -> Result<Index, UsageError> {
+    let cache = Cache::usual();
+    let _listing = announce_if_slow(data.display().to_string());
+    let index = with_archive_bar(|progress| {
+        let opener = Opener::new(&cache).with_progress(progress);
+        opener.open_for_run(data, recipe, bound)
+    });
+    index.map_err(UsageError::of)
 }
 
 /// Reading a folder of many files takes minutes on a file server. Says so after a while, until the value is dropped.

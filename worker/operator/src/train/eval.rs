@@ -19,7 +19,7 @@ use m2t_run_files::Warnings;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use serde_json::json;
 
-use super::{SharedTrainOptions, TrainOptions, output, train};
+use super::{SharedTrainOptions, TrainOptions, output, run_programs};
 use crate::data::with_archive_bar;
 use crate::value_name;
 
@@ -104,10 +104,10 @@ pub fn eval(options: &EvalOptions, out: &mut impl std::io::Write) -> anyhow::Res
             "name the run to evaluate: m2t eval RUN, as in m2t eval outputs/my_run, or --experiment-name my_run; see m2t eval --help"
         ),
     };
-    let training = options.training(&encoder)?;
+    let mut training = options.training(&encoder)?;
     let folder = output(training.shared.experiment_name.as_deref().unwrap_or_default())?;
     folder::refuse_another_evaluation(&folder, &training.recipe(&training.experiment)?)?;
-    let code = train(&training)?;
+    let code = run_programs(&mut training)?;
     if code == ExitCode::SUCCESS {
         write!(out, "{}", accuracy_summary(&folder).unwrap_or_default())?;
     }
@@ -167,7 +167,13 @@ impl EvalOptions {
     ) -> Result<TrainOptions, UsageError> {
         let preset = format!("linear_{}", value_name(&self.head));
         let (experiment, shared) = (self.experiment.clone().unwrap_or(preset), self.shared.clone());
-        let mut options = TrainOptions { experiment, shared };
+        let mut options = TrainOptions {
+            images: Vec::new(),
+            init: None,
+            output: None,
+            experiment,
+            shared,
+        };
         // The recipe of a linear head is incomplete before the encoder is known.
         let recipe = options.recipe(&options.experiment);
         if recipe.is_ok_and(|recipe| recipe.training.linear.is_none()) {
@@ -298,6 +304,7 @@ mod tests {
             n_memory: 1000,
             seconds: 1.0,
             settings: None,
+            context: None,
         };
         serde_json::to_string(&line).unwrap()
     }

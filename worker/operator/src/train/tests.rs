@@ -173,7 +173,7 @@ fn what_is_missing_or_means_nothing_is_said_in_a_sentence() {
     let preset = ["-f", "8x_v100_100e", "--data", "/"];
     for (more, position, expected) in [
         (&["--coordinator", "a:1"][..], ALONE, "leave --coordinator out"),
-        (&["-b", "7"], ALONE, "--set batch=7: batch = 7"),
+        (&["-b", "1"], ALONE, "--set batch=1: batch = 1"),
         (
             &["--experiment-name", "../x"],
             ALONE,

@@ -1,13 +1,23 @@
-//! Counts correct classifications of held-out images.
+//! Counts correct classifications of held-out images, class by class.
 
+use std::ops::AddAssign;
+
+use m2t_common::evaluation::AccuracyContext;
+use m2t_common::verdict::standard_error;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Kind, Tensor};
 
 use crate::reduction::to_vec;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Accuracy {
+    /// By class.
+    classes: Vec<Counts>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
     pub n_images: u64,
     pub n_correct: u64,
     /// Images whose class is among the five most likely.
@@ -15,12 +25,19 @@ pub struct Accuracy {
 }
 
 impl Accuracy {
+    pub fn none(n_classes: u32) -> Self {
+        let classes = vec![Counts::default(); n_classes as usize];
+        Self { classes }
+    }
+
     /// Counts an image. `ranked` has its classes, the most likely first.
     pub fn count(&mut self, ranked: &[u32], label: u32) {
         let place = ranked.iter().position(|class| *class == label);
-        self.n_images += 1;
-        self.n_correct += u64::from(place == Some(0));
-        self.n_correct5 += u64::from(place.is_some_and(|place| place < 5));
+        self.classes[label as usize] += Counts {
+            n_images: 1,
+            n_correct: u64::from(place == Some(0)),
+            n_correct5: u64::from(place.is_some_and(|place| place < 5)),
+        };
     }
 
     /// Counts images by their `scores` [n, classes]. Among equal scores, the lower class ranks first.
@@ -33,14 +50,67 @@ impl Accuracy {
         }
     }
 
+    /// Adds the counts of other images with the same classes.
+    pub fn merge(&mut self, other: &Self) {
+        for (own, other) in self.classes.iter_mut().zip(&other.classes) {
+            *own += *other;
+        }
+    }
+
     /// Sums the counts of all devices.
     pub fn over(self, group: &dyn Collective) -> Result<Self, TorchError> {
-        let own = [self.n_images, self.n_correct, self.n_correct5].map(u64::cast_signed);
+        let numbers = |of: &Counts| [of.n_images, of.n_correct, of.n_correct5].map(u64::cast_signed);
+        let own: Vec<i64> = self.classes.iter().flat_map(numbers).collect();
         let all = group.combine(&own, ReduceOp::Sum)?;
+        let classes = all.chunks_exact(3).map(|sums| Counts {
+            n_images: sums[0].cast_unsigned(),
+            n_correct: sums[1].cast_unsigned(),
+            n_correct5: sums[2].cast_unsigned(),
+        });
         Ok(Self {
-            n_images: all[0].cast_unsigned(),
-            n_correct: all[1].cast_unsigned(),
-            n_correct5: all[2].cast_unsigned(),
+            classes: classes.collect(),
         })
+    }
+
+    /// Returns the counts over all classes.
+    pub fn total(&self) -> Counts {
+        let mut total = Counts::default();
+        for class in &self.classes {
+            total += *class;
+        }
+        total
+    }
+
+    /// Returns what is needed to judge the accuracy. Classes without a held-out image do not count.
+    pub fn context(&self, n_also_trained: u64) -> AccuracyContext {
+        let total = self.total();
+        let present: Vec<&Counts> = self.classes.iter().filter(|class| class.n_images > 0).collect();
+        let sum: f64 = present.iter().map(|class| class.top1()).sum();
+        let largest = present.iter().map(|class| class.n_images).max();
+        AccuracyContext {
+            standard_error: standard_error(total.top1(), total.n_images),
+            // The sum of no numbers is −0.
+            mean_class_top1: sum.abs() / present.len().max(1) as f64,
+            largest_class_share: largest.unwrap_or(0) as f64 / total.n_images.max(1) as f64,
+            n_also_trained,
+        }
+    }
+}
+
+impl Counts {
+    pub fn top1(self) -> f64 {
+        self.n_correct as f64 / self.n_images.max(1) as f64
+    }
+
+    pub fn top5(self) -> f64 {
+        self.n_correct5 as f64 / self.n_images.max(1) as f64
+    }
+}
+
+impl AddAssign for Counts {
+    fn add_assign(&mut self, other: Self) {
+        self.n_images += other.n_images;
+        self.n_correct += other.n_correct;
+        self.n_correct5 += other.n_correct5;
     }
 }

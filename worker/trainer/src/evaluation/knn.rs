@@ -77,7 +77,7 @@ impl<'a> NeighbourSearch<'a> {
 
     /// Classifies the held-out images of this device's chunks. Every device of the group must call this.
     pub fn tally(&self) -> Result<Accuracy, TorchError> {
-        let mut accuracy = Accuracy::default();
+        let mut accuracy = Accuracy::none(self.evaluator.n_classes);
         for chunk in 0..self.evaluator.held_out.n_chunks() {
             let own = self.features.held_out.iter().find(|own| own.chunk == chunk);
             // Only the chunk's owner has its features. The other devices add zeros, which does not round.

@@ -233,7 +233,7 @@ fn features_that_say_the_class_are_understood() {
         ..telling(&evaluator.held_out, chunk)
     });
     let features = DeviceFeatures::new(memory.chain(held_out).collect(), n_memory, &group).unwrap();
-    let all_right = Accuracy {
+    let all_right = accuracy::Counts {
         n_images: 81,
         n_correct: 81,
         n_correct5: 81,
@@ -241,10 +241,11 @@ fn features_that_say_the_class_are_understood() {
     assert_eq!(
         NeighbourSearch::new(&evaluator, &features, &group)
             .tally()
-            .unwrap(),
+            .unwrap()
+            .total(),
         all_right
     );
-    assert_eq!(evaluator.probe(&features, &group).unwrap(), all_right);
+    assert_eq!(evaluator.probe(&features, &group).unwrap().total(), all_right);
 }
 
 #[test]
@@ -388,7 +389,7 @@ fn the_probe_is_ridge_regression() {
     let mut sums = RidgeSums::none(1, 2);
     sums.add(&rows.narrow(0, 0, 3), &[1, 1, 0]);
     sums.add(&rows.narrow(0, 3, 1), &[0]);
-    let probe = sums.solve(0.5).unwrap();
+    let probe = sums.decompose().unwrap().probe(0.5);
     let variance = x.iter().map(|x| x * x).sum::<f64>() / 4.0;
     let weight = (0.75 / 4.0) / (variance * 1.5);
     let scores = probe.scores(&Tensor::from_slice(&[0.125f64]).view([1, 1]));
@@ -398,16 +399,17 @@ fn the_probe_is_ridge_regression() {
 
     let mut broken = RidgeSums::none(1, 2);
     broken.add(&Tensor::from_slice(&[f64::NAN, 1.0]).view([2, 1]), &[0, 1]);
-    assert!(broken.solve(0.5).unwrap_err().to_string().contains("not finite"));
+    assert!(broken.decompose().unwrap_err().to_string().contains("not finite"));
 }
 
 #[test]
 fn of_equal_scores_the_lower_class_counts() {
-    let mut accuracy = Accuracy::default();
+    let mut accuracy = Accuracy::none(7);
     let scores = Tensor::from_slice(&[0f32, 1.0, 1.0, 0.5, 0.0, 0.0, 0.0]).view([1, 7]);
     for label in 0..7 {
         accuracy.add(&scores, &[label]);
     }
+    let accuracy = accuracy.total();
     assert_eq!(
         (accuracy.n_images, accuracy.n_correct, accuracy.n_correct5),
         (7, 1, 5)

@@ -85,7 +85,8 @@ impl Statistics {
     /// Takes the values of the first `n_channels` from `other`.
     pub fn copy_first(&mut self, n_channels: i64, other: &Self) {
         for (own, other) in [(&self.mean, &other.mean), (&self.var, &other.var)] {
-            own.narrow(0, 0, n_channels).copy_(&other.narrow(0, 0, n_channels));
+            own.narrow(0, 0, n_channels)
+                .copy_(&other.narrow(0, 0, n_channels));
         }
     }
 

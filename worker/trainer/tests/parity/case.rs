@@ -2,16 +2,20 @@
 //!
 //! u(name, i) = top 24 bits of splitmix64 at index i of the stream that starts at fnv1a64(name) + seed,
 //! divided by 2²⁴, minus 0.5: exact in float32. A tensor = f32(shift) + f32(scale)·u, in float32, then
-//! widened; row-major.
+//! widened; row-major. A case with `warm_start` also gives the encoder statistics by this formula; `warm_start.py` writes
+//! these cases.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use m2t_common::Rank;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::recipe::{Arch, Dtype, OptimizerKind, Recipe, Reduction, Stem, TeacherStatistics, resolve};
+use m2t_common::recipe::{
+    Arch, Dtype, OptimizerKind, Recipe, Reduction, Stem, TeacherStatistics, WarmStart, resolve,
+};
 use m2t_common::schedule::{LearningRateSchedule, Schedule};
 use m2t_trainer::model::view;
+use m2t_trainer::state::State;
 use m2t_trainer::step::Committed;
 use m2t_weights::layout::{Parameter, ParameterLayout, ParameterRole};
 use m2t_weights::snapshot::Snapshot;
@@ -50,6 +54,7 @@ struct Settings {
     weight_decay: f64,
     parameter_momentum: f64,
     teacher_statistics: TeacherStatistics,
+    warm_start: Option<WarmStart>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -107,6 +112,7 @@ impl Case {
         recipe.training.optimizer = case.optimizer;
         recipe.training.weight_decay = case.weight_decay;
         recipe.training.teacher_statistics = case.teacher_statistics;
+        recipe.training.warm_start = case.warm_start.unwrap_or_default();
         recipe
     }
 
@@ -135,6 +141,21 @@ impl Case {
             view::parameter(&flat, parameter).copy_(&values);
         }
         flat
+    }
+
+    /// Gives both encoders the statistics of a pretrained one, in a case of a warm start.
+    pub(crate) fn set_statistics(&self, state: &State) {
+        if self.case.warm_start.is_none() {
+            return;
+        }
+        let n_channels = state.spec.encoder.n_channels;
+        let mean = formula("statistics/mean", self.case.seed, &[n_channels], 0.4, 0.0);
+        let var = formula("statistics/var", self.case.seed, &[n_channels], 1.0, 1.5);
+        for vectors in state.statistics.local_vectors().values() {
+            for (vector, values) in vectors.iter().zip([&mean, &var, &mean, &var]) {
+                vector.narrow(0, 0, n_channels).copy_(values);
+            }
+        }
     }
 
     pub(crate) fn views(&self, step: usize, rank: Rank, kind: Kind) -> Vec<Tensor> {

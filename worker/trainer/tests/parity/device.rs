@@ -176,6 +176,7 @@ fn train(path: &Path, settings: Settings, ranks: &[Rank], group: &Arc<dyn Collec
         .parameters(&network.layout, kind)
         .to_device(Hardware::of_tests().device());
     let mut state = State::from_parameters(&recipe, &Arc::new(spec(&recipe)), ranks, &flat);
+    case.set_statistics(&state);
     let objective = pretraining(&recipe);
     let mut trainer = Trainer::new(&recipe, ranks, &mut state, &*objective, Arc::clone(group));
     let schedule = case.schedule();

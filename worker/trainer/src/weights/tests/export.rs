@@ -67,6 +67,7 @@ fn order(run: &Path, to: &Path, side: ExportEncoder) -> Export {
         side: Some(side),
         names: None,
         no_card: true,
+        best: false,
     }
 }
 

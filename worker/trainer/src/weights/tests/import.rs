@@ -89,6 +89,7 @@ fn exported(run: &Path, to: &Path, scope: ExportScope) {
         side: (scope == ExportScope::Encoder).then_some(ExportEncoder::Teacher),
         names: None,
         no_card: true,
+        best: false,
     };
     export(&order).unwrap();
 }
@@ -140,7 +141,7 @@ fn an_encoder_comes_back_bit_for_bit_in_student_and_teacher_and_what_it_has_not_
                 "heads are initialised from seed 0",
                 "momentum is zero",
                 "20 num_batches_tracked",
-                "set it with --data",
+                "replaces the encoder's BatchNorm statistics",
             ] {
                 assert!(said.contains(words), "{words}: {said}");
             }
@@ -449,6 +450,7 @@ fn a_card_says_from_which_file_the_weights_were_imported() {
         side: None,
         names: None,
         no_card: false,
+        best: false,
     };
     export(&card).unwrap();
     let text = fs::read_to_string(folder.path().join("out.md")).unwrap();

@@ -1,0 +1,118 @@
+//! How good a run's encoder is, in a few lines: at the start, at the end, at its best, and what is wrong with it.
+
+use std::io;
+use std::path::Path;
+
+use m2t_common::Step;
+use m2t_common::evaluation::{EvaluationLine, Method, context_clause};
+use m2t_common::manifest::CheckpointName;
+use m2t_common::measures::shown;
+use m2t_common::verdict::{self, Course, Stage, Verdict};
+
+use crate::checkpoints::CheckpointFolder;
+use crate::{MeasureCurve, MeasureSeries, MetricsLine, Warnings};
+
+/// The evaluations and measures of a run.
+#[derive(Clone, Copy, Debug)]
+pub struct Quality<'a> {
+    pub evaluations: &'a [EvaluationLine],
+    pub measures: &'a MeasureSeries,
+}
+
+impl Quality<'_> {
+    /// Returns the teacher's k-NN accuracy at the start and at the end: `54.0 % at the start, 58.1 % at step 9 (+4.1)`.
+    pub fn accuracy(&self, method: Method) -> Option<String> {
+        let Course { start, end, best } = Course::of(self.evaluations, method)?;
+        let at = |line: &EvaluationLine| match line.step.0 {
+            0 => format!("{:.1} % at the start", 100.0 * line.top1),
+            step => format!("{:.1} % at step {step}", 100.0 * line.top1),
+        };
+        let mut text = match start {
+            Some(start) if start != end => {
+                format!(
+                    "{}, {} ({:+.1})",
+                    at(start),
+                    at(end),
+                    100.0 * (end.top1 - start.top1)
+                )
+            }
+            _ => at(end),
+        };
+        if best != end {
+            text += &format!("; best {}", at(best));
+        }
+        Some(text)
+    }
+
+    /// Returns what is needed to judge the last k-NN accuracy.
+    pub fn context(&self) -> Option<String> {
+        let end = Course::of(self.evaluations, Method::Knn)?.end;
+        Some(format!("{} images{}", end.n_images, context_clause(end.context)))
+    }
+
+    /// Returns the first and last value of each measure: `feature spread 0.412 → 0.635`.
+    pub fn features(&self) -> Option<String> {
+        let course = |(name, curve): (&String, &MeasureCurve)| {
+            let [first, last] = [curve.values.first()?, curve.values.last()?].map(|value| shown(*value));
+            Some(format!("{} {first} → {last}", name.replace('_', " ")))
+        };
+        let courses: Vec<String> = self.measures.0.iter().filter_map(course).collect();
+        (!courses.is_empty()).then(|| courses.join(", "))
+    }
+
+    /// Returns the verdicts on the newest state, and on a collapse that has passed.
+    pub fn verdicts(&self, stage: Stage) -> Vec<Verdict> {
+        let newest = self.measures.newest();
+        let mut verdicts = verdict::verdicts(&newest, self.evaluations, stage);
+        if verdict::collapse(&newest).is_none() {
+            let mut earlier = self.measures.by_step().into_iter().filter(|(step, _)| *step > 0);
+            let first = earlier.find(|(_, measures)| verdict::collapse(measures).is_some());
+            verdicts.extend(first.map(|(step, _)| verdict::passed_collapse(Step(step))));
+        }
+        verdicts
+    }
+}
+
+/// Returns the best evaluated checkpoint of the run in `folder`, with the evaluation that makes it so.
+pub fn best_checkpoint(folder: &Path) -> io::Result<Option<(CheckpointName, EvaluationLine)>> {
+    let evaluations = crate::evaluations(folder, &mut Warnings::default())?;
+    let checkpoints = CheckpointFolder::of(folder);
+    let is_there = |step| checkpoints.manifest(&CheckpointName::new(step)).is_ok();
+    let best = verdict::best(&evaluations, is_there);
+    Ok(best.map(|line| (CheckpointName::new(line.step), line.clone())))
+}
+
+/// Returns the lines with which the finished run in `folder` ends. `typed` is the folder as a word of a command.
+pub fn ending(folder: &Path, typed: &str) -> io::Result<String> {
+    let mut warnings = Warnings::default();
+    let mut measures = MeasureSeries::default();
+    MetricsLine::each(folder, &mut warnings, |line| measures.add(line))?;
+    let quality = Quality {
+        evaluations: &crate::evaluations(folder, &mut warnings)?,
+        measures: &measures,
+    };
+    let unknown = "unknown; it needs images in class folders, and run.evaluate = \"light\"";
+    let mut rows = vec![
+        ("k-NN", quality.accuracy(Method::Knn).or(Some(unknown.to_owned()))),
+        ("probe", quality.accuracy(Method::Probe)),
+        ("held out", quality.context()),
+        ("features", quality.features()),
+    ];
+    let verdicts = quality.verdicts(Stage::Ended);
+    rows.extend(
+        verdicts
+            .into_iter()
+            .map(|verdict| ("warning", Some(verdict.text))),
+    );
+    let best = if best_checkpoint(folder)?.is_some() {
+        " --best"
+    } else {
+        ""
+    };
+    rows.push((
+        "export",
+        Some(format!("m2t export {typed}{best} --to encoder.safetensors")),
+    ));
+    let line = |(name, text): (&str, Option<String>)| Some(format!("{name:<10}{}", text?));
+    Ok(rows.into_iter().filter_map(line).collect::<Vec<_>>().join("\n"))
+}

@@ -1,0 +1,27 @@
+//! Named numbers that a step may carry beside its loss.
+//!
+//! Protocols, metrics, status, page, report, TensorBoard and Prometheus pass on whatever names they find. A new
+//! measure is one more entry in the map that the trainer reports.
+
+use std::collections::BTreeMap;
+
+/// Finite numbers by name. Names have lower-case letters, digits and underscores.
+pub type Measures = BTreeMap<String, f64>;
+
+/// Root mean square distance of the teacher's unit-length features from their mean, 0 to 1. It equals √(1 − c), where c
+/// is the mean cosine of all pairs.
+pub const FEATURE_SPREAD: &str = "feature_spread";
+/// RankMe (arXiv 2210.02885) of the teacher's features: the exponential of the entropy of their singular values,
+/// divided by their sum. It lies between 1 and the number of features or images.
+pub const EFFECTIVE_RANK: &str = "effective_rank";
+
+/// Returns a measure for people: `feature spread 0.612`.
+pub fn describe(name: &str, value: f64) -> String {
+    format!("{} {}", name.replace('_', " "), shown(value))
+}
+
+/// Returns a value with about three digits.
+pub fn shown(value: f64) -> String {
+    let decimals = if value.abs() < 10.0 { 3 } else { 1 };
+    format!("{value:.decimals$}")
+}

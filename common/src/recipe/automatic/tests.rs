@@ -1,0 +1,137 @@
+//! Tests of the automatic recipe.
+
+use super::*;
+use crate::recipe::{Arch, Dtype, EncoderStatistics, EvaluationMode, Length};
+
+fn laptop(n_samples: u64) -> Situation {
+    Situation {
+        n_samples,
+        side: 400,
+        held_out: HeldOut::None,
+        n_devices: 1,
+        n_cores: 2,
+        processor: Processor::Cpu,
+        pretrained: None,
+    }
+}
+
+fn chosen(situation: &Situation, sets: &str) -> Recipe {
+    let sets: Vec<String> = sets.split_whitespace().map(str::to_owned).collect();
+    let toml = &choose(situation, &sets, None).unwrap();
+    resolve(RecipeSource::Experiment { name: NAME, toml }, &[], None).unwrap()
+}
+
+#[test]
+fn every_situation_gets_a_recipe_that_can_train() {
+    for n_samples in [2, 3, 7, 50, 3409, 50_000, 1_281_167, 1 << 33] {
+        for (processor, n_devices, n_cores) in [
+            (Processor::Cpu, 1, 1),
+            (Processor::CpuWithBfloat16, 24, 8),
+            (Processor::Gpu, 3, 1),
+            (Processor::Gpu, 128, 12),
+        ] {
+            for pretrained in [None, Some(vec!["arch=resnet50".to_owned()])] {
+                let situation = Situation {
+                    processor,
+                    n_devices,
+                    n_cores,
+                    pretrained,
+                    held_out: HeldOut::WithinData,
+                    ..laptop(n_samples)
+                };
+                for sets in ["", "epochs=1", "steps=3", "batch=2"] {
+                    let recipe = chosen(&situation, sets);
+                    let schedule = recipe.plan(n_samples).unwrap().schedule;
+                    assert!(
+                        2 * schedule.warmup_steps < schedule.total_steps,
+                        "{situation:?} {sets}"
+                    );
+                    assert!(recipe.training.warm_start.frozen_steps < schedule.total_steps);
+                    assert!(recipe.training.world <= n_devices && recipe.peak_learning_rate() > 0.0);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn the_choices_follow_data_and_devices() {
+    let small = chosen(&laptop(50), "");
+    assert_eq!(
+        (small.model.arch, small.training.pixels, small.global_batch()),
+        (Arch::Resnet18, 64, 16)
+    );
+    assert_eq!(
+        (small.training.threads_per_device, small.run.evaluate),
+        (2, EvaluationMode::Off)
+    );
+    let tiny_images = Situation {
+        side: 32,
+        processor: Processor::CpuWithBfloat16,
+        held_out: HeldOut::Apart(10_000),
+        ..laptop(50_000)
+    };
+    let recipe = chosen(&tiny_images, "");
+    assert_eq!(
+        (recipe.training.pixels, recipe.training.dtype),
+        (32, Dtype::Bfloat16)
+    );
+    assert!(recipe.run.evaluate == EvaluationMode::Light && !recipe.run.evaluates_within_data());
+    let cluster = Situation {
+        processor: Processor::Gpu,
+        n_devices: 32,
+        ..laptop(1_281_167)
+    };
+    let large = chosen(&cluster, "");
+    assert_eq!(
+        (large.model.arch, large.training.pixels, large.training.world),
+        (Arch::Resnet50, 224, 32)
+    );
+}
+
+#[test]
+fn a_key_of_the_user_stays_and_the_others_follow_it() {
+    let four = Situation {
+        n_devices: 4,
+        ..laptop(3409)
+    };
+    let odd = chosen(&four, "batch=99 epochs=30");
+    assert_eq!(
+        (
+            odd.training.world,
+            odd.training.batch_per_rank,
+            odd.training.warmup_epochs
+        ),
+        (3, 33, 3)
+    );
+    assert_eq!(chosen(&four, "world=3").global_batch(), 63);
+    let epochs = |sets| match chosen(&laptop(3409), sets).training.length {
+        Length::Epochs(epochs) => epochs,
+        Length::Steps(_) => panic!("no steps were given"),
+    };
+    assert!(epochs("pixels=224") * 4 < epochs(""));
+    assert_eq!(chosen(&four, "pixels=224").augment.blur_p, [1.0, 0.1]);
+    let refusal = choose(&four, &["pixels=0".to_owned()], None)
+        .unwrap_err()
+        .to_string();
+    assert!(refusal.contains("--set pixels=0"), "{refusal}");
+}
+
+#[test]
+fn pretrained_weights_bring_their_network_and_keep_their_statistics() {
+    let sets = ["arch=resnet34", "stem=small", "augment.mean=[0.5, 0.5, 0.5]"];
+    let situation = Situation {
+        pretrained: Some(sets.map(str::to_owned).into()),
+        ..laptop(3409)
+    };
+    let recipe = chosen(&situation, "frozen_steps=7");
+    assert_eq!(
+        (recipe.model.arch, recipe.augment.mean),
+        (Arch::Resnet34, [0.5; 3])
+    );
+    let warm_start = recipe.training.warm_start;
+    assert_eq!(
+        (warm_start.encoder_statistics, warm_start.frozen_steps),
+        (EncoderStatistics::Fixed, 7)
+    );
+}

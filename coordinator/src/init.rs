@@ -1,0 +1,132 @@
+//! `--init`: a run that begins with pretrained weights.
+//!
+//! The trainer imports them as the checkpoint of step 0, from which the run continues like any other. The run's record
+//! of them is written first. A run that has the record and no checkpoint imports them again, so that it never begins
+//! with random weights instead.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::path::Path;
+
+use anyhow::Context;
+use m2t_common::manifest::CheckpointName;
+use m2t_common::recipe::ResolvedRecipe;
+use m2t_common::recipe::pretrained::Pretrained;
+use m2t_common::{Recipe, Step, refuse};
+use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
+use m2t_run_files::{INIT, InitRecord, if_found};
+
+use crate::output::replace;
+
+/// The trainer's account of an import, which model cards quote.
+const IMPORTED: &str = "imported.json";
+
+/// Returns the record that the run in `folder` has, or a new one for `typed`. Fetches the weights for a new one.
+pub(crate) fn record(
+    typed: Option<&str>,
+    resolved: &ResolvedRecipe,
+    folder: &Path,
+) -> anyhow::Result<Option<InitRecord>> {
+    let has_begun = m2t_run_files::begun_recipe(folder).is_some();
+    let stored = InitRecord::of(folder)?;
+    let Some(typed) = typed else {
+        return Ok(stored);
+    };
+    let shown = folder.display();
+    let source = m2t_system::weights_source(typed);
+    // The file may be gone by now.
+    let is_same = |stored: &str| {
+        stored == source || std::path::absolute(typed).is_ok_and(|path| path == Path::new(stored))
+    };
+    match stored {
+        Some(stored) if has_begun && is_same(&stored.source) => return Ok(Some(stored)),
+        Some(InitRecord { source, .. }) if has_begun => {
+            refuse!(
+                "the run in {shown} began with --init {source}; give the same weights, or use another output folder"
+            )
+        }
+        None if has_begun => {
+            refuse!("the run in {shown} began without --init; leave it out, or use another output folder")
+        }
+        _ if resolved.recipe.training.linear.is_some() => {
+            refuse!("--init is for pretraining; evaluate weights with m2t import and m2t eval")
+        }
+        _ => {}
+    }
+    let pretrained = describe(&source)?;
+    Ok(Some(InitRecord {
+        sets: pretrained.sets_for(resolved),
+        blake3: pretrained.blake3,
+        source,
+    }))
+}
+
+/// Writes the checkpoint of step 0 unless the run has a checkpoint. The caller has locked `folder`.
+pub(crate) fn import(record: &InitRecord, recipe: &Recipe, folder: &Path) -> anyhow::Result<()> {
+    let checkpoints = CheckpointFolder::of(folder);
+    // A checkpoint of another recipe counts, too: the caller refuses that recipe.
+    let is_whole = |name: &CheckpointName| {
+        let manifest = checkpoints.manifest(name);
+        manifest.is_ok_and(|manifest| {
+            checkpoints
+                .inspect(name, &manifest.recipe, VerifyDepth::Bytes)
+                .is_ok()
+        })
+    };
+    if checkpoints.names()?.iter().rev().any(is_whole) {
+        return Ok(());
+    }
+    let source = &record.source;
+    if m2t_run_files::begun_recipe(folder).is_some() && describe(source)?.blake3 != record.blake3 {
+        refuse!(
+            "the run in {} has no checkpoint, and {source} has changed since it began; use another output folder",
+            folder.display()
+        );
+    }
+    let scratch = folder.join(".init");
+    if_found(fs::remove_dir_all(&scratch))?;
+    let imported =
+        import_into(&scratch, source, recipe).and_then(|()| adopt(&scratch.join("run"), record, folder));
+    // What is left there is removed by the next import.
+    let _ = fs::remove_dir_all(&scratch);
+    imported?;
+    tracing::info!("the run begins with the {} of {source}", recipe.model.arch);
+    Ok(())
+}
+
+fn describe(source: &str) -> anyhow::Result<Pretrained> {
+    let described = m2t_system::describe_weights(source)?;
+    serde_json::from_str(&described).context("m2t-trainer is of another version")
+}
+
+fn import_into(scratch: &Path, source: &str, recipe: &Recipe) -> anyhow::Result<()> {
+    let (file, run) = (scratch.join("recipe.json"), scratch.join("run"));
+    let written = fs::create_dir(scratch).and_then(|()| fs::write(&file, serde_json::to_vec(recipe)?));
+    written.with_context(|| format!("could not write {}", file.display()))?;
+    let word = OsStr::new;
+    let options = [
+        word("--encoder-only"),
+        word("--recipe"),
+        file.as_os_str(),
+        word("--to"),
+        run.as_os_str(),
+    ];
+    m2t_system::call_trainer(&[&[word("import")], &options[..], &[word("--"), word(source)]].concat())?;
+    Ok(())
+}
+
+/// Moves an imported run's first checkpoint into `folder`, in place of a damaged one.
+fn adopt(run: &Path, record: &InitRecord, folder: &Path) -> anyhow::Result<()> {
+    replace(&folder.join(INIT), &serde_json::to_vec_pretty(record)?)?;
+    let name = CheckpointName::new(Step(0));
+    let target = CheckpointFolder::of(folder).path(&name);
+    let checkpoints = target.parent().unwrap_or(folder);
+    let moved = || {
+        fs::rename(run.join(IMPORTED), folder.join(IMPORTED))?;
+        fs::create_dir_all(checkpoints)?;
+        if_found(fs::remove_dir_all(&target))?;
+        fs::rename(CheckpointFolder::of(run).path(&name), &target)?;
+        m2t_system::sync_folder(checkpoints)
+    };
+    moved().with_context(|| format!("could not write {}", target.display()))
+}

@@ -1,0 +1,134 @@
+//! What the coordinator prints before and after a run.
+
+use std::io::{self, IsTerminal};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use m2t_common::access::Role;
+use m2t_common::recipe::{automatic, presets};
+
+use super::{OpenedRun, reachable};
+use crate::Args;
+use crate::listeners::Listeners;
+
+/// The lines about the encoder with which a pretraining run ends.
+pub struct Ending(Option<PathBuf>);
+
+impl Ending {
+    /// Reads them from the files of the finished run.
+    pub fn text(&self) -> Option<String> {
+        let folder = self.0.as_ref()?;
+        let ending = m2t_run_files::quality::ending(folder, &quoted(&folder.display().to_string()));
+        ending
+            .inspect_err(|error| tracing::warn!("could not read the run's results: {error}"))
+            .ok()
+    }
+}
+
+/// Whether `m2t train` started this coordinator, and speaks to the user itself.
+fn is_brief() -> bool {
+    std::env::var_os(m2t_system::BRIEF_ENV_VAR).is_some()
+}
+
+fn quoted(word: &str) -> String {
+    shlex::try_quote(word)
+        .expect("a path holds no zero byte")
+        .into_owned()
+}
+
+impl OpenedRun {
+    pub fn ending(&self) -> Ending {
+        let is_wanted = self.settings.recipe.training.linear.is_none() && !is_brief();
+        Ending(is_wanted.then(|| self.settings.output.clone()))
+    }
+
+    /// Returns the text that is printed at the start: the run in a few lines, and how to join it.
+    pub fn startup_message(&self, args: &Args, listeners: &Listeners) -> io::Result<String> {
+        let address = listeners.grpc.local_addr()?;
+        if is_brief() && address.ip().is_loopback() {
+            return self.brief_message(address, listeners);
+        }
+        let (recipe, settings) = (&self.settings.recipe, &self.settings);
+        let (start, min) = (settings.start_devices, settings.min_devices);
+        let data = settings.data.display();
+        let experiment = match &args.experiment {
+            Some(_) => recipe.name.clone(),
+            None => presets::for_world(recipe.training.world).to_string(),
+        };
+        let grpc = reachable(address);
+        let access = |role| match &self.security {
+            Some(security) => format!(
+                "--token-file {}",
+                quoted(&security.token_file(role).display().to_string())
+            ),
+            None => "--insecure".to_owned(),
+        };
+        let (join, watch) = (access(Role::Worker), access(Role::Operator));
+        let mut lines = vec![
+            format!("experiment {experiment}"),
+            self.describe_world(),
+            format!("devices {start} to begin, at least {min} to continue"),
+            format!("data {data}"),
+            format!("output {}", settings.output.display()),
+            format!("join with: m2t-worker --coordinator {grpc} {join}"),
+            format!("watch with: m2t status --coordinator {grpc} {watch} --watch"),
+        ];
+        if let Some(security) = &self.security {
+            lines.push(format!("certificate {}", security.fingerprint().short()));
+        }
+        if let Some(page) = &listeners.page {
+            lines.push(self.describe_page(page.local_addr()?));
+        }
+        Ok(format!("{}\nlistening on {address}", lines.join("\n")))
+    }
+
+    /// Leaves out how to join, because no other machine can.
+    fn brief_message(&self, address: SocketAddr, listeners: &Listeners) -> io::Result<String> {
+        let output = quoted(&self.settings.output.display().to_string());
+        let access = if self.security.is_some() {
+            ""
+        } else {
+            " --insecure"
+        };
+        // An automatic recipe has told its batch.
+        let mut lines =
+            Vec::from_iter((self.settings.recipe.name != automatic::NAME).then(|| self.describe_world()));
+        lines.push(format!("watch with: m2t status {output}{access} --watch"));
+        if let Some(page) = &listeners.page {
+            lines.extend(
+                self.describe_page(page.local_addr()?)
+                    .lines()
+                    .take(1)
+                    .map(str::to_owned),
+            );
+        }
+        Ok(format!("{}\nlistening on {address}", lines.join("\n")))
+    }
+
+    fn describe_world(&self) -> String {
+        let recipe = &self.settings.recipe;
+        let (world, per_rank) = (recipe.training.world, recipe.training.batch_per_rank);
+        format!(
+            "world {world} ranks, batch {} images, batch_per_rank {per_rank}",
+            recipe.global_batch()
+        )
+    }
+
+    fn describe_page(&self, page: SocketAddr) -> String {
+        let host = reachable(page);
+        let Some(security) = &self.security else {
+            return format!("page at http://{host}/");
+        };
+        let scheme = if page.ip().is_loopback() { "http" } else { "https" };
+        let viewer = security.token_file(Role::Viewer);
+        let token = match std::fs::read_to_string(&viewer) {
+            // Logs must not hold credentials.
+            Ok(token) if io::stdout().is_terminal() => format!("#token={}", token.trim()),
+            _ => String::new(),
+        };
+        format!(
+            "page at {scheme}://{host}/{token}\nthe page asks for the token in {}, or for the operator's to control the run",
+            viewer.display()
+        )
+    }
+}

@@ -1,0 +1,94 @@
+//! `m2t train DATA` without a recipe, and keys that follow from those that the user set.
+
+use crate::fixture::CommandFixture;
+
+const SMALL: &str = "--listen 127.0.0.1:0 --set channels=8 --set hidden_dim=16 --set low_dim=8";
+
+#[test]
+fn the_recipe_is_chosen_told_recorded_and_kept_on_other_hardware() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    let said = fixture.run(&format!("m2t train set --epochs 2 -d cpu:2 {SMALL}"), 0);
+    for line in [
+        "data      48 images of about 40 pixels",
+        "encoder   resnet18 from random weights, at 40 pixels",
+        "batch     16 images in 2 ranks",
+        "length    2 epochs, 6 steps: about ",
+        "judged by accuracy on the held-out images",
+        "% at the start, ",
+        "held out  16 images; standard error ",
+        "export    m2t export outputs/set --best --to encoder.safetensors",
+    ] {
+        assert!(said.contains(line), "{line:?} is not in {said}");
+    }
+    assert!(
+        said.starts_with("data ") && !said.contains("--token-file"),
+        "{said}"
+    );
+
+    // On one device a new run would get one rank.
+    let longer = fixture.run(&format!("m2t train set --epochs 3 --extend -d cpu:1 {SMALL}"), 0);
+    assert!(longer.contains("finished at step 9"), "{longer}");
+    assert_eq!(fixture.json("outputs/set/recipe.json")[0]["training"]["world"], 2);
+    let refused = fixture.run(&format!("m2t train set --epochs 3 --seed 5 {SMALL}"), 2);
+    assert!(refused.contains("seed (now 5, was 0)"), "{refused}");
+    let status = fixture.run("m2t status outputs/set", 0);
+    assert!(status.contains("is finished\nk-NN "), "{status}");
+}
+
+#[test]
+fn images_without_labels_or_without_held_out_ones_are_judged_as_far_as_they_can_be() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    std::fs::remove_dir_all(fixture.path("set/val")).unwrap();
+    let said = fixture.run(
+        &format!("m2t train set/train --epochs 1 --output some/where {SMALL}"),
+        0,
+    );
+    assert!(
+        said.contains("held out  10 images; ") && said.contains("10 also among the training images"),
+        "{said}"
+    );
+    assert_eq!(fixture.json("some/where/evaluations.jsonl")[0]["n_memory"], 38);
+
+    let class = std::fs::read_dir(fixture.path("set/train"))
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap();
+    std::fs::rename(class.path(), fixture.path("loose")).unwrap();
+    let said = fixture.run(&format!("m2t train loose --epochs 1 {SMALL}"), 0);
+    for line in [
+        "k-NN      unknown",
+        "features  effective rank ",
+        "m2t export outputs/loose --to",
+    ] {
+        assert!(said.contains(line), "{line:?} is not in {said}");
+    }
+    let refused = fixture.run("m2t export outputs/loose --best --to best.pth", 2);
+    assert!(refused.contains("has no evaluated checkpoint"), "{refused}");
+}
+
+#[test]
+fn a_preset_gives_way_to_few_images_a_short_run_and_a_missing_held_out_folder() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    std::fs::remove_dir_all(fixture.path("set/val")).unwrap();
+    let said = fixture.run(
+        &format!("m2t train -f clothing_demo --data set/train --epochs 3 -d cpu:1 {SMALL}"),
+        0,
+    );
+    for line in [
+        "batch = 48 (follows the 48 images)",
+        "warmup_epochs = 1 (follows epochs = 3)",
+        "run.evaluate_on = \".\" (there are no held-out images",
+        "finished at step 3",
+    ] {
+        assert!(said.contains(line), "{line:?} is not in {said}");
+    }
+    let refused = fixture.run("m2t train set/train --output outputs/clothing_demo", 2);
+    assert!(
+        refused.contains("holds a run of the recipe clothing_demo"),
+        "{refused}"
+    );
+}

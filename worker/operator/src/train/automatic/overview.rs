@@ -1,0 +1,154 @@
+//! The lines that tell what an automatic recipe has chosen, and how long it will take.
+
+use std::time::Duration;
+
+use itertools::Itertools;
+use m2t_common::recipe::automatic::{HeldOut, PASSES_AN_IMAGE, Situation, passes_an_evaluation};
+use m2t_common::recipe::{EncoderStatistics, EvaluationMode, TrainingPlan};
+use m2t_common::{Recipe, counted};
+use m2t_worker::devices::Devices;
+use serde_json::{Value, json};
+
+use crate::table::span;
+use crate::train::TrainOptions;
+
+pub(super) fn text(
+    options: &TrainOptions,
+    situation: &Situation,
+    recipe: &Recipe,
+    plan: &TrainingPlan,
+) -> String {
+    let training = &recipe.training;
+    let origin = options.init.as_deref().unwrap_or("random weights");
+    let ranks = counted(training.world.into(), "rank");
+    let devices = match options.devices() {
+        Devices::Cpu(_) => format!(
+            "CPU, {} each",
+            counted(training.threads_per_device.into(), "thread")
+        ),
+        Devices::Gpus(_) => "GPUs".to_owned(),
+    };
+    let n_devices = counted(situation.n_devices.into(), "device");
+    let n_steps = plan.schedule.total_steps;
+    let epochs = counted(n_steps.div_ceil(plan.sampler.steps_per_epoch()), "epoch");
+    let time = duration(options, situation, recipe, plan).map_or("of unknown duration".to_owned(), |time| {
+        format!("about {}", span(time))
+    });
+    let rows = [
+        (
+            "data",
+            format!(
+                "{} images of about {} pixels",
+                situation.n_samples, situation.side
+            ),
+        ),
+        (
+            "encoder",
+            format!(
+                "{} from {origin}, at {} pixels",
+                recipe.model.arch, training.pixels
+            ),
+        ),
+        (
+            "batch",
+            format!(
+                "{} images in {ranks}; {} on {n_devices} ({devices})",
+                recipe.global_batch(),
+                word(json!(training.dtype))
+            ),
+        ),
+        (
+            "length",
+            format!("{epochs}, {}: {time}", counted(n_steps, "step")),
+        ),
+        ("rates", rates(recipe, plan)),
+        ("judged by", judges(situation, recipe)),
+        (
+            "recipe",
+            format!("{}; options and --set override a choice", options.experiment),
+        ),
+    ];
+    rows.iter()
+        .map(|(name, text)| format!("{name:<10}{text}\n"))
+        .join("")
+}
+
+fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {
+    let warm_start = recipe.training.warm_start;
+    let optimizer = word(json!(recipe.training.optimizer));
+    let mut text = format!("{optimizer} at {:.3}", recipe.peak_learning_rate());
+    match plan.schedule.warmup_steps {
+        0 => text += ", no warm-up",
+        n_steps => text += &format!(" after a warm-up of {}", counted(n_steps, "step")),
+    }
+    if warm_start.encoder_statistics == EncoderStatistics::Fixed {
+        let frozen = counted(warm_start.frozen_steps, "step");
+        text += &format!(
+            "; encoder: statistics fixed, frozen for {frozen}, then {} of the rate",
+            warm_start.encoder_lr_share
+        );
+    }
+    text
+}
+
+fn judges(situation: &Situation, recipe: &Recipe) -> String {
+    match situation.held_out {
+        HeldOut::None => "spread and rank of the features; an accuracy needs a folder per class".to_owned(),
+        _ if recipe.run.evaluate == EvaluationMode::Off => "spread and rank of the features".to_owned(),
+        HeldOut::Apart(_) => "accuracy on the held-out images".to_owned(),
+        HeldOut::WithinData => {
+            "accuracy on a fifth of the training images, because none are held out".to_owned()
+        }
+    }
+}
+
+/// Estimates the duration of the run from two steps of one rank on the first device. It does not count a wait for data.
+fn duration(
+    options: &TrainOptions,
+    situation: &Situation,
+    recipe: &Recipe,
+    plan: &TrainingPlan,
+) -> Option<Duration> {
+    let training = &recipe.training;
+    let mut arguments = ["measure", "--steps=2"].map(str::to_owned).to_vec();
+    arguments.push(format!("--batch={}", training.batch_per_rank));
+    if let Devices::Gpus(gpus) = options.devices() {
+        arguments.push(format!("--gpu={}", gpus.first()?));
+    }
+    let of_training = json!({
+        "pixels": training.pixels,
+        "dtype": training.dtype,
+        "optimizer": training.optimizer,
+        "threads_per_device": training.threads_per_device,
+    });
+    for keys in [json!(recipe.model), of_training] {
+        arguments.extend(
+            keys.as_object()?
+                .iter()
+                .map(|(key, value)| format!("--set={key}={value}")),
+        );
+    }
+    let measured: Value = serde_json::from_str(&m2t_system::call_trainer(&arguments).ok()?).ok()?;
+    let a_rank = f64::from(training.batch_per_rank) / measured["images_per_second"].as_f64()?;
+    let a_step = a_rank * f64::from(training.world.div_ceil(situation.n_devices));
+    let n_steps = plan.schedule.total_steps;
+    let n_epochs = n_steps.div_ceil(plan.sampler.steps_per_epoch());
+    let mut n_passes = (1 + n_epochs) * situation.n_samples.min(recipe.run.measured_images.into());
+    if recipe.run.evaluate != EvaluationMode::Off {
+        n_passes += (1 + n_epochs.div_ceil(recipe.run.evaluate_every)) * passes_an_evaluation(situation);
+    }
+    let judging = n_passes as f64 / PASSES_AN_IMAGE / recipe.global_batch() as f64;
+    let seconds = a_step * (n_steps as f64 + judging);
+    // More digits would claim too much.
+    let unit = if seconds < 120.0 { 10.0 } else { 60.0 };
+    Duration::try_from_secs_f64((seconds / unit).ceil() * unit).ok()
+}
+
+/// Returns a value as recipes write it.
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "`json!` makes the value for the call"
+)]
+fn word(value: Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}

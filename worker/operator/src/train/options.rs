@@ -1,0 +1,109 @@
+//! The options of `m2t train`, and those that it shares with `m2t eval`.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::builder::ArgPredicate;
+use clap::{Args, Parser};
+use m2t_common::MachineName;
+use m2t_common::recipe::automatic;
+use m2t_common::recipe::presets::{DEFAULT_FILE, USUAL_DATA};
+use m2t_worker::devices::Devices;
+use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress};
+
+use crate::launch::RunArgs;
+
+const EXAMPLES: &str = "\
+Examples:
+  m2t train photos/ --init timm/resnet50.a1_in1k
+  m2t train photos/ --epochs 20 --output runs/try
+  m2t train -b 256 -d 0-7 --experiment-name my_run -f 8x_2080ti_100e
+  m2t train -d cpu:2 --experiment-name try -f my.toml --data photographs/train
+
+With DATA and without -f, m2t chooses the recipe from the data and the devices,
+prints it, and records it in the output folder. Options and --set override single
+choices, and the others follow.
+
+Four machines that share the folder outputs/, as published; the command lines
+differ in MACHINE only, which is 0, 1, 2 and 3:
+  MACHINE=0 MACHINE_TOTAL=4 m2t train -b 4096 -d 0-7 -f 32x_v100_100e
+
+Ctrl-C stops the run at a step with a checkpoint; the same command continues
+there. A second Ctrl-C stops it at once, without a checkpoint. Under nohup, the
+run continues when the terminal closes.
+
+Exit codes: 0 the run finished; 2 invalid options or input; 3 the run failed and
+cannot continue; 4 the run was stopped by hand.";
+
+#[derive(Parser, Clone, Debug)]
+#[command(after_help = EXAMPLES, args_override_self = true)]
+pub struct TrainOptions {
+    /// Training images, as for --data. The recipe is then automatic, unless -f names one
+    #[arg(value_name = "DATA", conflicts_with = "data")]
+    pub(super) images: Vec<PathBuf>,
+    /// Begin with pretrained weights: a file, a folder, a run, or a model's name on the Hugging Face hub. Network and
+    /// rates follow the weights, unless an experiment file or --set names them
+    #[arg(long, value_name = "WEIGHTS")]
+    pub(super) init: Option<String>,
+    /// Output folder [default: outputs/NAME; for an automatic recipe, NAME is made of DATA and WEIGHTS]
+    #[arg(short, long, value_name = "DIR", conflicts_with = "experiment_name")]
+    pub(super) output: Option<PathBuf>,
+    /// Recipe: a published run by name (`m2t recipe` lists them) or by the path of its file, an experiment file ending
+    /// in .toml, or automatic
+    #[arg(
+        short = 'f',
+        long = "experiment",
+        visible_alias = "exp-file",
+        alias = "exp_file",
+        default_value = DEFAULT_FILE,
+        default_value_if("images", ArgPredicate::IsPresent, automatic::NAME),
+        value_name = "PRESET|FILE.toml"
+    )]
+    pub(super) experiment: String,
+    #[command(flatten)]
+    pub(super) shared: SharedTrainOptions,
+}
+
+/// Options that `m2t train` and `m2t eval` share.
+#[derive(Args, Clone, Debug)]
+pub struct SharedTrainOptions {
+    /// Images per step over all machines [default: the recipe's]
+    #[arg(short, long = "batch-size", alias = "batch_size", value_name = "N")]
+    pub(super) batch: Option<u64>,
+    /// Devices to train on: cpu:N splits the CPU into N devices; gpu:8, gpu:0,2, 0-7 and gpu:UUID name GPUs
+    /// [default: all GPUs, or cpu:1 if there are none]
+    #[arg(short, long, value_name = "cpu:N|LIST")]
+    pub(super) devices: Option<Devices>,
+    /// Write the output to outputs/NAME [default: the name of the recipe]
+    #[arg(long, visible_alias = "expn", alias = "experiment_name", value_name = "NAME")]
+    pub(super) experiment_name: Option<String>,
+    /// Training images, in a folder, a pack or archives. May be given several times
+    #[arg(long, value_name = "DIR", default_value = USUAL_DATA)]
+    pub(super) data: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(super) run: RunArgs,
+    /// Length of the run in epochs [default: the recipe's]
+    #[arg(long, value_name = "N")]
+    pub(super) epochs: Option<u64>,
+    /// Peak learning rate for a batch of 256, scaled with the batch: the key lr256 [default: the recipe's]
+    #[arg(long, alias = "learning-rate", value_name = "RATE")]
+    pub(super) lr: Option<f64>,
+    /// Seed of initialisation, sample order and augmentation [default: the recipe's]
+    #[arg(long, value_name = "N")]
+    pub(super) seed: Option<u64>,
+    /// Train a finished run longer, from its last state on, with more --epochs
+    #[arg(long)]
+    pub(super) extend: bool,
+    /// Address on which machine 0 listens [default: 127.0.0.1:7117, with several machines 0.0.0.0:7117; a free
+    /// port if that one is taken]
+    #[arg(long, value_name = "HOST:PORT", value_parser = m2t_system::listen_address)]
+    pub(super) listen: Option<SocketAddr>,
+    #[command(flatten)]
+    pub(super) access: AccessArgs,
+    /// Address of machine 0, for other machines that do not share its output folder
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(super) coordinator: Option<CoordinatorAddress>,
+    /// Name of this machine in the run [default: its host name]
+    #[arg(long)]
+    pub(super) name: Option<MachineName>,
+}
