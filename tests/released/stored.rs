@@ -176,7 +176,7 @@ pub(crate) fn assert_continues(folder: &Folder, line: &str, stopped: &str, twin:
         // The probe of release 0.1.0 had a fixed ridge.
         let [continued, stored] = [stopped, twin].map(|run| {
             let mut lines = evaluations(run, &["method", "n_correct"]);
-            lines.retain(|line| line[0] == "knn");
+            lines.retain(|line| line[0] != "probe");
             lines
         });
         assert!(

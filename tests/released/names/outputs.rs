@@ -79,7 +79,9 @@ impl Run {
             folder,
             page,
         };
-        run.wait_for("an evaluation", |status| status["evaluations"][0].is_object());
+        run.wait_for("the evaluation of an epoch", |status| {
+            status["evaluations"][0]["epoch"].as_u64() > Some(0)
+        });
         run.folder.run("m2t pause --coordinator outputs/run");
         run.wait_for("the pause", |status| status["phase"] == "paused");
         run
