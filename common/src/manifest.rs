@@ -32,7 +32,35 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// Checks the recipe against its digest and its bounds. The error is a clause that follows the checkpoint's name.
+    /// Reads and checks a manifest. The error is a clause that follows the checkpoint's name.
+    pub fn parse(json: &[u8]) -> Result<Self, String> {
+        let manifest: Self =
+            serde_json::from_slice(json).map_err(|e| format!("{MANIFEST_FILE} is not a manifest: {e}"))?;
+        let format = manifest.format;
+        if format != FORMAT {
+            return Err(format!(
+                "its format is {format}, but this version reads only {FORMAT}"
+            ));
+        }
+        manifest.check_recipe()?;
+        let names = || manifest.files.iter().map(|file| file.name.as_str());
+        let is_within = |name: &str| !name.contains('/') && !matches!(name, "" | "." | "..");
+        if !names().any(|name| name == STATE_FILE) || !names().all(is_within) {
+            return Err(format!(
+                "its manifest lists no {STATE_FILE}, or a file outside the folder"
+            ));
+        }
+        Ok(manifest)
+    }
+
+    /// Returns the size of all other files.
+    pub fn n_bytes(&self) -> u64 {
+        self.files
+            .iter()
+            .fold(0, |sum, file| sum.saturating_add(file.size))
+    }
+
+    /// Checks the recipe against its digest and its bounds.
     pub fn check_recipe(&self) -> Result<(), String> {
         if self.recipe_digest != self.recipe.digest() {
             return Err("its recipe was changed: the manifest has the digest of another recipe".to_owned());

@@ -1,20 +1,18 @@
-//! Finds, verifies, deletes and sets aside checkpoints on disk. The core decides which of them count.
+//! Tells the core what checkpoints are on disk, and keeps their manifests up to date. The core decides which count.
 
 use std::path::Path;
-use std::{fs, io};
 
 use m2t_common::Recipe;
 use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
 use m2t_common::report::{CheckpointCost, CheckpointReport};
 use m2t_coordinator_core::{DiskState, FoundCheckpoint, ResumeError, check_extension};
 use m2t_run_files::checkpoints::{CheckpointDamage, CheckpointFolder, VerifyDepth};
-use m2t_run_files::if_found;
 
-use crate::output::{DiskError, replace};
+use crate::output::{DiskError, failed};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Checkpoints {
-    folder: CheckpointFolder,
+    pub(crate) folder: CheckpointFolder,
 }
 
 impl Checkpoints {
@@ -53,7 +51,7 @@ impl Checkpoints {
         let (found, reported) = (&manifest.state_digest, &report.state_digest);
         if found != reported {
             let problem = format!("its state digest is {found}, but {reported} was reported");
-            return Err(CheckpointDamage(problem));
+            return Err(problem.into());
         }
         Ok(())
     }
@@ -69,7 +67,7 @@ impl Checkpoints {
                     ..recipe.clone()
                 };
                 manifest.recipe_digest = recipe.digest();
-                self.replace_manifest(&name, &manifest)?;
+                self.replace_manifest(&manifest)?;
             }
         }
         Ok(())
@@ -85,29 +83,10 @@ impl Checkpoints {
         manifests.collect()
     }
 
-    pub(crate) fn replace_manifest(
-        &self,
-        name: &CheckpointName,
-        manifest: &Manifest,
-    ) -> Result<(), DiskError> {
-        let json = serde_json::to_vec_pretty(manifest).expect("a manifest is plain data");
-        replace(&self.folder.path(name).join(MANIFEST_FILE), &json)
-    }
-
-    /// Deletes a checkpoint, manifest first, so that a half-deleted folder does not count as complete.
-    pub(crate) fn delete(&self, name: &CheckpointName) -> io::Result<()> {
-        let folder = self.folder.path(name);
-        let done = fs::remove_file(folder.join(MANIFEST_FILE)).and_then(|()| fs::remove_dir_all(&folder));
-        if_found(done).map(drop)
-    }
-
-    /// Renames a damaged checkpoint to `NAME.damaged`, which replaces an earlier one.
-    pub(crate) fn set_aside(&self, name: &CheckpointName) -> io::Result<()> {
-        let aside = self.folder.path(name).with_extension("damaged");
-        if aside.exists() {
-            fs::remove_dir_all(&aside)?;
-        }
-        if_found(fs::rename(self.folder.path(name), aside)).map(drop)
+    pub(crate) fn replace_manifest(&self, manifest: &Manifest) -> Result<(), DiskError> {
+        let checkpoint = self.folder.path(&CheckpointName::new(manifest.step));
+        let replaced = self.folder.replace_manifest(manifest);
+        replaced.map_err(failed("write", &checkpoint.join(MANIFEST_FILE)))
     }
 }
 

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use m2t_common::coordinator_file::CoordinatorFile;
 use m2t_common::ledger::RunLedger;
 use m2t_common::machine_protocol::RunOutcome;
-use m2t_common::manifest::CheckpointName;
 use m2t_common::{Backoff, Step};
 use m2t_coordinator_core::{Backlog, Effect, Input, JournalRecord};
 
@@ -129,12 +128,16 @@ impl DiskWriter {
             Effect::WriteEvaluation(line) => self.output.evaluations.add_json(&line),
             Effect::TruncateAfter { after } => self.output.truncate_after(after),
             Effect::Notify { at, notice } => self.output.events.add_json(&logged_event(at, &notice)),
-            Effect::DeleteCheckpoint(name) => self.checkpoints.delete(&name).unwrap_or_else(|error| {
+            Effect::DeleteCheckpoint(name) => self.checkpoints.folder.delete(&name).unwrap_or_else(|error| {
                 tracing::warn!("could not delete checkpoint {name}: {error}; delete it by hand");
             }),
-            Effect::SetAsideCheckpoint(name) => self.checkpoints.set_aside(&name).unwrap_or_else(|error| {
-                tracing::warn!("could not rename the damaged checkpoint {name}: {error}; rename it by hand");
-            }),
+            Effect::SetAsideCheckpoint(name) => {
+                self.checkpoints.folder.set_aside(&name).unwrap_or_else(|error| {
+                    tracing::warn!(
+                        "could not rename the damaged checkpoint {name}: {error}; rename it by hand"
+                    );
+                })
+            }
             Effect::Exit(outcome) => self.outcome = Some(outcome),
             Effect::Send { .. }
             | Effect::Close { .. }
@@ -218,8 +221,7 @@ impl DiskWriter {
         }
         for manifest in manifests {
             // The journal has the head, so no run waits for a checkpoint that another user owns.
-            let name = CheckpointName::new(manifest.step);
-            if let Err(error) = self.checkpoints.replace_manifest(&name, &manifest) {
+            if let Err(error) = self.checkpoints.replace_manifest(&manifest) {
                 tracing::warn!("{error}");
             }
         }

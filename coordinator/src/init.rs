@@ -65,14 +65,7 @@ pub(crate) fn record(
 pub(crate) fn import(record: &InitRecord, recipe: &Recipe, folder: &Path) -> anyhow::Result<()> {
     let checkpoints = CheckpointFolder::of(folder);
     // A checkpoint of another recipe counts, too: the caller refuses that recipe.
-    let is_whole = |name: &CheckpointName| {
-        let manifest = checkpoints.manifest(name);
-        manifest.is_ok_and(|manifest| {
-            checkpoints
-                .inspect(name, &manifest.recipe, VerifyDepth::Bytes)
-                .is_ok()
-        })
-    };
+    let is_whole = |name: &CheckpointName| checkpoints.whole(name, VerifyDepth::Bytes).is_ok();
     if checkpoints.names()?.iter().rev().any(is_whole) {
         return Ok(());
     }
@@ -119,14 +112,8 @@ fn import_into(scratch: &Path, source: &str, recipe: &Recipe) -> anyhow::Result<
 fn adopt(run: &Path, record: &InitRecord, folder: &Path) -> anyhow::Result<()> {
     replace(&folder.join(INIT), &serde_json::to_vec_pretty(record)?)?;
     let name = CheckpointName::new(Step(0));
-    let target = CheckpointFolder::of(folder).path(&name);
-    let checkpoints = target.parent().unwrap_or(folder);
-    let moved = || {
-        fs::rename(run.join(IMPORTED), folder.join(IMPORTED))?;
-        fs::create_dir_all(checkpoints)?;
-        if_found(fs::remove_dir_all(&target))?;
-        fs::rename(CheckpointFolder::of(run).path(&name), &target)?;
-        m2t_system::sync_folder(checkpoints)
-    };
-    moved().with_context(|| format!("could not write {}", target.display()))
+    let checkpoints = CheckpointFolder::of(folder);
+    let moved = fs::rename(run.join(IMPORTED), folder.join(IMPORTED))
+        .and_then(|()| checkpoints.take_from(&CheckpointFolder::of(run), &name));
+    moved.with_context(|| format!("could not write {}", checkpoints.path(&name).display()))
 }

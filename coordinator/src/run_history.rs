@@ -20,11 +20,12 @@ use std::sync::{Arc, Mutex};
 use std::time::UNIX_EPOCH;
 
 use m2t_common::evaluation::EvaluationLine;
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE};
+use m2t_common::manifest::CheckpointName;
 use m2t_common::report::CheckpointReport;
 use m2t_common::{Step, Timestamp};
 use m2t_coordinator_core::{Backlog, DiskState, Effect, JournalRecord, Notice};
 use m2t_run_files::LoggedEvent;
+use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::series::{Series, SeriesColumns};
 use serde::Serialize;
 
@@ -221,8 +222,7 @@ impl Course {
 
 /// Returns when a checkpoint was completed: its manifest is written last.
 fn completed(output: &Path, name: &CheckpointName) -> Option<Timestamp> {
-    let manifest = output.join("checkpoints").join(name.as_str()).join(MANIFEST_FILE);
-    let modified = std::fs::metadata(manifest).ok()?.modified().ok()?;
+    let modified = CheckpointFolder::of(output).written_at(name).ok()?;
     let since = modified.duration_since(UNIX_EPOCH).ok()?;
     Some(Timestamp(0).after(since))
 }

@@ -28,6 +28,7 @@ use m2t_common::machine_protocol::{FromMachine, Probe, ToMachine, Work};
 use m2t_common::report::DeviceEvent;
 use m2t_common::{DeviceIndex, GpuName, Timestamp, error_chain};
 use m2t_program::log::set_context;
+use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_system::Clock;
 use tokio::sync::mpsc;
 
@@ -168,9 +169,9 @@ impl DaemonShell {
                 Err(error) => tracing::warn!("cannot read the kept reports of device {device}: {error}"),
             },
             Effect::ForgetKept(device) => self.kept.forget(device),
-            Effect::DeleteCheckpoint(folder) => {
+            Effect::DeleteCheckpoint(output, name) => {
                 // On a slow disk this takes long. What is left is deleted when the coordinator is back.
-                tokio::task::spawn_blocking(move || std::fs::remove_dir_all(folder));
+                tokio::task::spawn_blocking(move || CheckpointFolder::of(&output).delete(&name));
             }
             Effect::Probe(Probe { number, peers }) => {
                 let events = self.events.clone();

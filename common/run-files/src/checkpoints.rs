@@ -1,27 +1,31 @@
-//! `checkpoints/`: finds checkpoints, and verifies them against their manifests.
+//! `checkpoints/`: every program finds, verifies, writes and deletes checkpoints through this module.
+//!
+//! A checkpoint is a folder such as `step-000000400`. It is written as a [`Draft`] under another name, its manifest
+//! last, and renamed once it is on the disk. The format of the tensors belongs to m2t-weights.
 
+mod draft;
+mod newest;
+mod pieces;
+mod verify;
+
+use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 use std::{fs, io};
 
 use m2t_common::Recipe;
-use m2t_common::manifest::{CheckpointName, FORMAT, FileEntry, MANIFEST_FILE, Manifest, STATE_FILE};
+use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
 
 use crate::if_found;
+pub use draft::Draft;
+pub use newest::{find, is_checkpoint, run_of};
+pub use pieces::{PIECE_BYTES, Pieces};
+pub(crate) use verify::checksum;
+pub use verify::{CheckpointDamage, VerifyDepth, check_file, check_found, read_manifest, verify};
 
 pub const CHECKPOINTS: &str = "checkpoints";
 
-/// Why a folder is not a complete checkpoint.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct CheckpointDamage(pub String);
-
-/// How closely a checkpoint is verified: by the sizes of its files, or by their checksums as well.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VerifyDepth {
-    Sizes,
-    Bytes,
-}
-
+/// The checkpoints of a run, or of a machine's spool.
 #[derive(Clone, Debug)]
 pub struct CheckpointFolder {
     folder: PathBuf,
@@ -29,8 +33,17 @@ pub struct CheckpointFolder {
 
 impl CheckpointFolder {
     pub fn of(output: &Path) -> Self {
-        let folder = output.join(CHECKPOINTS);
+        Self::at(&output.join(CHECKPOINTS))
+    }
+
+    /// `folder` holds the checkpoints themselves.
+    pub fn at(folder: &Path) -> Self {
+        let folder = folder.to_owned();
         Self { folder }
+    }
+
+    pub fn folder(&self) -> &Path {
+        &self.folder
     }
 
     /// Returns the names of all checkpoints, oldest first.
@@ -49,12 +62,22 @@ impl CheckpointFolder {
 
     /// Reads the manifest. It is written last, so a checkpoint without one was never complete.
     pub fn manifest(&self, name: &CheckpointName) -> Result<Manifest, CheckpointDamage> {
-        let path = self.path(name).join(MANIFEST_FILE);
-        let json =
-            fs::read(path).map_err(|e| CheckpointDamage(format!("{MANIFEST_FILE} cannot be read: {e}")))?;
-        let manifest: Manifest = serde_json::from_slice(&json)
-            .map_err(|e| CheckpointDamage(format!("{MANIFEST_FILE} is not a manifest: {e}")))?;
-        manifest.check_recipe().map_err(CheckpointDamage)?;
+        read_manifest(&self.path(name))
+    }
+
+    /// Returns when the manifest was last written.
+    pub fn written_at(&self, name: &CheckpointName) -> io::Result<SystemTime> {
+        fs::metadata(self.path(name).join(MANIFEST_FILE))?.modified()
+    }
+
+    /// Returns the manifest of a checkpoint that is complete, whatever its recipe.
+    pub fn whole(&self, name: &CheckpointName, depth: VerifyDepth) -> Result<Manifest, CheckpointDamage> {
+        let manifest = self.manifest(name)?;
+        if manifest.step != name.step() {
+            // The folder was renamed.
+            return Err(format!("its manifest is of step {}", manifest.step).into());
+        }
+        verify(&self.path(name), &manifest, depth)?;
         Ok(manifest)
     }
 
@@ -65,47 +88,60 @@ impl CheckpointFolder {
         recipe: &Recipe,
         depth: VerifyDepth,
     ) -> Result<Manifest, CheckpointDamage> {
-        let manifest = self.manifest(name)?;
-        let (format, files) = (manifest.format, &manifest.files);
-        let within = |file: &str| Path::new(file).components().count() == 1 && file != ".." && file != ".";
-        let has_state = files.iter().any(|file| file.name == STATE_FILE);
-        let problem = if format != FORMAT {
-            format!("its format is {format}, but this version reads only {FORMAT}")
-        } else if manifest.step != name.step() {
-            // The folder was renamed.
-            format!("its manifest is of step {}", manifest.step.0)
-        } else if manifest.recipe_digest != recipe.digest() {
-            "it was made with another recipe".to_owned()
-        } else if !has_state || !files.iter().all(|file| within(&file.name)) {
-            format!("its manifest lists no {STATE_FILE}, or a file outside the folder")
-        } else {
-            for file in files {
-                check_file(&self.path(name).join(&file.name), file, depth).map_err(CheckpointDamage)?;
-            }
-            return Ok(manifest);
-        };
-        Err(CheckpointDamage(problem))
+        let manifest = self.whole(name, depth)?;
+        if manifest.recipe_digest != recipe.digest() {
+            return Err("it was made with another recipe".to_owned().into());
+        }
+        Ok(manifest)
+    }
+
+    /// Replaces the manifest of its step's checkpoint. Readers see the old one or the new.
+    pub fn replace_manifest(&self, manifest: &Manifest) -> io::Result<()> {
+        let path = self.path(&CheckpointName::new(manifest.step)).join(MANIFEST_FILE);
+        let beside = path.with_extension("new");
+        write_manifest(&beside, manifest)?;
+        fs::rename(beside, path)
+    }
+
+    /// Deletes a checkpoint, manifest first, so that a half-deleted folder does not count as complete.
+    pub fn delete(&self, name: &CheckpointName) -> io::Result<()> {
+        let folder = self.path(name);
+        if_found(fs::remove_file(folder.join(MANIFEST_FILE)))?;
+        if_found(fs::remove_dir_all(&folder)).map(drop)
+    }
+
+    /// Renames a damaged checkpoint to `NAME.damaged`, which replaces an earlier one.
+    pub fn set_aside(&self, name: &CheckpointName) -> io::Result<()> {
+        let aside = self.path(name).with_extension("damaged");
+        if aside.exists() {
+            fs::remove_dir_all(&aside)?;
+        }
+        if_found(fs::rename(self.path(name), aside)).map(drop)
+    }
+
+    /// Moves a complete checkpoint of another folder on the same disk here, in place of one with its name.
+    pub fn take_from(&self, other: &Self, name: &CheckpointName) -> io::Result<()> {
+        fs::create_dir_all(&self.folder)?;
+        self.put_in_place(&other.path(name), name)
+    }
+
+    fn put_in_place(&self, complete: &Path, name: &CheckpointName) -> io::Result<()> {
+        // A generation that broke later may have written this step already, with the same state to the bit.
+        // That folder is renamed, not emptied in place, because the coordinator may be adding to its manifest.
+        let earlier = self.folder.join(format!(".{name}.earlier"));
+        let _ = fs::remove_dir_all(&earlier);
+        if_found(fs::rename(self.path(name), &earlier))?;
+        fs::rename(complete, self.path(name))?;
+        let _ = fs::remove_dir_all(&earlier);
+        m2t_system::sync_folder(&self.folder)
     }
 }
 
-fn check_file(path: &Path, entry: &FileEntry, depth: VerifyDepth) -> Result<(), String> {
-    let FileEntry { name, size, blake3 } = entry;
-    let unreadable = |error| format!("{name} cannot be read: {error}");
-    let found = fs::metadata(path).map_err(unreadable)?.len();
-    if found != *size {
-        return Err(format!("{name} has {found} bytes, but its manifest says {size}"));
-    }
-    if depth == VerifyDepth::Bytes && checksum(path).map_err(unreadable)? != *blake3 {
-        return Err(format!(
-            "the bytes of {name} do not match the checksum in its manifest"
-        ));
-    }
-    Ok(())
+fn write_manifest(path: &Path, manifest: &Manifest) -> io::Result<()> {
+    let mut file = fs::File::create(path)?;
+    file.write_all(&serde_json::to_vec_pretty(manifest)?)?;
+    file.sync_all()
 }
 
-/// Returns the BLAKE3 hash of a file in hexadecimal digits.
-pub(crate) fn checksum(path: &Path) -> io::Result<String> {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update_reader(fs::File::open(path)?)?;
-    Ok(hasher.finalize().to_hex().to_string())
-}
+#[cfg(test)]
+mod tests;

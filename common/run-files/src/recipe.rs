@@ -5,13 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use m2t_common::manifest::{MANIFEST_FILE, Manifest};
 use m2t_common::recipe::ImageRules;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::{Recipe, Step, UsageError, usage};
 use serde_json::{Value, json};
 
-use crate::checkpoints::CheckpointFolder;
+use crate::checkpoints::{CheckpointFolder, read_manifest};
 use crate::{METRICS, Warnings};
 
 pub const RECIPE: &str = "recipe.json";
@@ -105,7 +104,7 @@ pub fn checkpoint_recipe(folder: &Path) -> Option<Recipe> {
         .iter()
         .rev()
         .find_map(|name| checkpoints.manifest(name).ok());
-    let own = || serde_json::from_slice::<Manifest>(&std::fs::read(folder.join(MANIFEST_FILE)).ok()?).ok();
+    let own = || read_manifest(folder).ok();
     newest.or_else(own).map(|manifest| manifest.recipe)
 }
 

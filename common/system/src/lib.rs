@@ -12,6 +12,7 @@ mod privacy;
 mod stop_signals;
 mod sync_folder;
 mod trainer_call;
+mod write_back;
 
 pub use clock::Clock;
 pub use disk_error::disk_advice;
@@ -23,3 +24,4 @@ pub use privacy::{Privacy, privacy};
 pub use stop_signals::{on_stop_request, stop_signals};
 pub use sync_folder::sync_folder;
 pub use trainer_call::{BRIEF_ENV_VAR, call_trainer, describe_weights, weights_source};
+pub use write_back::WriteBack;

@@ -6,6 +6,7 @@ use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
 
 use m2t_common::manifest::{FORMAT, STATE_FILE};
+use std::fs;
 use std::path::PathBuf;
 
 use super::*;
@@ -101,7 +102,7 @@ fn every_damage_is_named() {
         ("has 3 bytes", intact, |f| {
             fs::write(f.join(STATE_FILE), "cut").unwrap();
         }),
-        ("the bytes of", intact, |f| {
+        ("another checksum", intact, |f| {
             fs::write(f.join(STATE_FILE), "State at 4").unwrap();
         }),
     ];
@@ -136,6 +137,7 @@ fn the_newest_complete_checkpoint_is_found_behind_a_damaged_one() {
     assert_eq!(facts.found[1].n_samples, 100);
     fixture
         .checkpoints()
+        .folder
         .set_aside(&CheckpointName::new(Step(6)))
         .unwrap();
     assert!(!fixture.folder(6).exists() && fixture.folder(6).with_extension("damaged").exists());
@@ -165,8 +167,8 @@ fn no_folder_means_no_checkpoint_and_a_deletion_may_be_repeated() {
     );
     fixture.write(2, |_| {});
     let name = CheckpointName::new(Step(2));
-    fixture.checkpoints().delete(&name).unwrap();
-    fixture.checkpoints().delete(&name).unwrap();
-    fixture.checkpoints().set_aside(&name).unwrap();
+    fixture.checkpoints().folder.delete(&name).unwrap();
+    fixture.checkpoints().folder.delete(&name).unwrap();
+    fixture.checkpoints().folder.set_aside(&name).unwrap();
     assert!(!fixture.folder(2).exists());
 }

@@ -7,6 +7,7 @@ use m2t_common::gpu::GpuNetwork;
 use m2t_common::machine_protocol::{
     DatasetInfo, DeviceInfo, FromMachine, Peer, Probe, RunOutcome, ToMachine,
 };
+use m2t_common::manifest::CheckpointName;
 use m2t_common::trainer_protocol::{FromTrainer, ToTrainer};
 use m2t_common::{DeviceIndex, MachineName, Recipe};
 
@@ -108,8 +109,8 @@ pub enum Effect {
     /// Send the kept reports of a device, oldest first, before anything else.
     SendKept(DeviceIndex),
     ForgetKept(DeviceIndex),
-    /// Delete a checkpoint that the coordinator does not know, because a newer one is complete.
-    DeleteCheckpoint(PathBuf),
+    /// Delete a checkpoint of this output folder or spool, because it is delivered or a newer one is complete.
+    DeleteCheckpoint(PathBuf, CheckpointName),
     /// Try to reach other machines, then pass the result back as [`Input::Probed`].
     Probe(Probe),
     /// Check the folders, then pass the result back as [`Input::PreflightDone`].

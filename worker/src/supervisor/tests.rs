@@ -287,7 +287,7 @@ fn acts(effects: &[Effect]) -> Vec<String> {
         | Effect::Keep(..)
         | Effect::SendKept(_)
         | Effect::ForgetKept(_)
-        | Effect::DeleteCheckpoint(_)
+        | Effect::DeleteCheckpoint(..)
         | Effect::Probe(_)
         | Effect::Preflight(_)
         | Effect::Log(..)

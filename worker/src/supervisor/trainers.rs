@@ -130,8 +130,8 @@ impl Supervisor {
             && let Some(before) = slot.log.replace_unreported(&newest.name)
         {
             // Checkpoints that the coordinator does not know would fill the disk while it is away.
-            let folder = admission.folders.output.join("checkpoints").join(before.as_str());
-            self.out.push(Effect::DeleteCheckpoint(folder));
+            let output = admission.folders.output.clone();
+            self.out.push(Effect::DeleteCheckpoint(output, before));
         }
     }
 

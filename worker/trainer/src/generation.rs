@@ -12,6 +12,7 @@ use m2t_common::manifest::CheckpointName;
 use m2t_common::report::DeviceEvent;
 use m2t_common::trainer_protocol::GenerationConfig;
 use m2t_data::Index;
+use m2t_run_files::checkpoints::CheckpointFolder;
 use tch::Device;
 
 use crate::checkpoint::{self, CheckpointWriter};
@@ -148,7 +149,7 @@ fn initial_state(
 
 /// Reads a checkpoint into CPU memory.
 fn read(config: &GenerationConfig, ranks: &[Rank], name: &CheckpointName) -> anyhow::Result<State> {
-    let folder = config.output.join("checkpoints").join(name.as_str());
+    let folder = CheckpointFolder::of(&config.output).path(name);
     let manifest = checkpoint::manifest(&folder)?;
     let differences = manifest.recipe.differences(&config.recipe);
     ensure!(

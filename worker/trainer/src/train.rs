@@ -11,6 +11,7 @@ use m2t_common::recipe::{LedgerDetail, MAX_SKIPPED_STEPS, OnNotFinite, Recipe, T
 use m2t_common::report::{DATA_WAIT_THRESHOLD, DeviceEvent, RankSamples, ReplacedFile, StepReport};
 use m2t_common::{Rank, Step};
 use m2t_data::{Batch, Index};
+use m2t_run_files::checkpoints::CHECKPOINTS;
 use m2t_torch::TorchError;
 use m2t_torch::collective::ReduceOp;
 use tch::Tensor;
@@ -153,7 +154,7 @@ impl TrainingLoop<'_> {
         let frozen = state.freeze(world, group, &self.writer.buffers)?;
         let job = CheckpointJob {
             generation: config.generation,
-            folder: config.output.join("checkpoints"),
+            folder: config.output.join(CHECKPOINTS),
             frozen,
             stall: began.elapsed(),
             metadata: CheckpointMetadata {

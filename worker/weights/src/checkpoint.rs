@@ -1,20 +1,19 @@
-//! Checkpoints on disk: written under a temporary name, renamed once complete and synced, verified when read.
-//!
-//! A folder such as `checkpoints/step-000000400` has `state.safetensors` and, written last, `manifest.json`
-//! with sizes and digests.
+//! The tensors of a checkpoint: written as `state.safetensors`, and verified when read. The folder around them belongs
+//! to [`m2t_run_files::checkpoints`].
 
 pub mod file;
 pub mod read;
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use m2t_common::manifest::{CheckpointName, FORMAT, MANIFEST_FILE, Manifest, STATE_FILE};
+use m2t_common::manifest::{CheckpointName, FORMAT, Manifest, STATE_FILE};
 use m2t_common::recipe::Recipe;
 use m2t_common::report::{CheckpointCost, CheckpointReport};
-use m2t_system::{disk_advice, sync_folder};
+use m2t_run_files::checkpoints::CheckpointFolder;
+pub use m2t_run_files::checkpoints::find;
+use m2t_system::disk_advice;
 
 use crate::snapshot::TensorRefs;
 use file::WrittenFile;
@@ -46,17 +45,11 @@ pub fn write(
 ) -> Result<CheckpointReport, CheckpointError> {
     let began = Instant::now();
     let name = CheckpointName::new(tensors.step);
-    let beside = folder.join(format!(".{name}.tmp"));
-    let target = folder.join(name.as_str());
-    // The output folder around `folder` is not made: it may be on a disk which is not mounted.
-    let written = tolerate(ErrorKind::AlreadyExists, fs::create_dir(folder))
-        .and_then(|()| write_folder(&beside, tensors, metadata, worked))
-        .and_then(|written| put_in_place(&beside, &target, folder).map(|()| written))
-        .map_err(|cause| {
-            // A partial checkpoint would keep a full disk full.
-            let _ = fs::remove_dir_all(&beside);
-            CheckpointError::Write { path: target, cause }
-        })?;
+    let checkpoints = CheckpointFolder::at(folder);
+    let written = write_folder(&checkpoints, tensors, metadata, worked).map_err(|cause| {
+        let path = checkpoints.path(&name);
+        CheckpointError::Write { path, cause }
+    })?;
     Ok(CheckpointReport {
         name,
         step: tensors.step,
@@ -69,21 +62,14 @@ pub fn write(
     })
 }
 
-/// Treats one kind of error as success.
-fn tolerate(kind: ErrorKind, result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if error.kind() == kind { Ok(()) } else { Err(error) })
-}
-
 fn write_folder(
-    folder: &Path,
+    checkpoints: &CheckpointFolder,
     tensors: &TensorRefs<'_>,
     metadata: &CheckpointMetadata,
     worked: fn(),
 ) -> io::Result<WrittenFile> {
-    // An earlier attempt may have left this folder.
-    tolerate(ErrorKind::NotFound, fs::remove_dir_all(folder))?;
-    fs::create_dir(folder)?;
-    let written = file::write(&folder.join(STATE_FILE), tensors, worked)?;
+    let draft = checkpoints.draft(CheckpointName::new(tensors.step).as_str())?;
+    let written = file::write(&draft.path().join(STATE_FILE), tensors, worked)?;
     let manifest = Manifest {
         format: FORMAT,
         step: tensors.step,
@@ -94,37 +80,6 @@ fn write_folder(
         files: vec![written.entry.clone()],
         chain: None,
     };
-    let file = folder.join(MANIFEST_FILE);
-    fs::write(&file, serde_json::to_vec_pretty(&manifest)?)?;
-    File::open(&file)?.sync_all()?;
-    sync_folder(folder)?;
+    draft.commit(&manifest)?;
     Ok(written)
-}
-
-fn put_in_place(beside: &Path, target: &Path, folder: &Path) -> io::Result<()> {
-    // A generation that broke later may have written this step already, with the same state to the bit.
-    // That folder is renamed, not emptied in place, because the coordinator may be adding to its manifest.
-    let earlier = beside.with_extension("earlier");
-    let _ = fs::remove_dir_all(&earlier);
-    tolerate(ErrorKind::NotFound, fs::rename(target, &earlier))?;
-    fs::rename(beside, target)?;
-    let _ = fs::remove_dir_all(&earlier);
-    sync_folder(folder)
-}
-
-/// Returns the checkpoint meant by `path`: the folder itself, or the newest one of a run's output folder.
-pub fn find(path: &Path) -> PathBuf {
-    if path.join(MANIFEST_FILE).exists() {
-        return path.to_owned();
-    }
-    let names = |folder: PathBuf| {
-        let entries = fs::read_dir(&folder).ok()?;
-        let names = entries
-            .flatten()
-            .filter_map(|e| CheckpointName::parse(&e.file_name().to_string_lossy()));
-        names.max().map(|name| folder.join(name.as_str()))
-    };
-    names(path.join("checkpoints"))
-        .or_else(|| names(path.to_owned()))
-        .unwrap_or_else(|| path.to_owned())
 }

@@ -34,6 +34,7 @@ use m2t_common::Step;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::recipe::{EncoderStatistics, Recipe, RecipeError};
 use m2t_data::{Cache, IndexError, Opener};
+use m2t_run_files::checkpoints::CHECKPOINTS;
 
 use crate::checkpoint::{self, CheckpointError, CheckpointMetadata};
 use crate::hub::{HubError, HubSettings};
@@ -49,7 +50,7 @@ use source::ImportSource;
 use tensor_mapping::{TensorMapping, TensorMismatch};
 
 /// Files by which the output folder of a run is recognised.
-const RUN_FILES: [&str; 4] = ["checkpoints", "ledger.json", "metrics.jsonl", "state"];
+const RUN_FILES: [&str; 4] = [CHECKPOINTS, "ledger.json", "metrics.jsonl", "state"];
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Import {
@@ -202,7 +203,7 @@ pub fn import(
     mapping.copy(&source, &mut snapshot).map_err(misfit)?;
     snapshot.step = step;
     let metadata = CheckpointMetadata { recipe, n_samples };
-    let folder = to.join("checkpoints");
+    let folder = to.join(CHECKPOINTS);
     let checkpoint = folder.join(CheckpointName::new(snapshot.step).as_str());
     let mut summary = summary(&source, &mapping, &metadata, &checkpoint, step);
     summary.extend_from_slice(&source.notes);

@@ -10,13 +10,13 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 use m2t_common::evaluation::Method;
-use m2t_common::manifest::{MANIFEST_FILE, Manifest};
+use m2t_common::manifest::Manifest;
 use m2t_common::recipe::RulesVersion;
 use m2t_common::{UsageError, refuse, usage};
 use m2t_data::held_out::HeldOutError;
 use m2t_data::{Cache, Index, IndexError, Opener, held_out};
 use m2t_run_files::Warnings;
-use m2t_run_files::checkpoints::CheckpointFolder;
+use m2t_run_files::checkpoints;
 use serde_json::json;
 
 use super::{SharedTrainOptions, TrainOptions, output, run_programs};
@@ -121,20 +121,15 @@ struct EncoderCheckpoint {
 
 /// Opens the newest checkpoint of a run, or `run` itself if it is a checkpoint.
 fn find(run: &Path) -> Result<EncoderCheckpoint, UsageError> {
-    let checkpoints = CheckpointFolder::of(run);
-    let names = checkpoints.names().unwrap_or_default();
-    let mut all = names.iter().map(|name| checkpoints.path(name));
-    let newest = all.rfind(|folder| folder.join(MANIFEST_FILE).is_file());
-    let folder = newest.as_deref().unwrap_or(run);
-    let (run, shown, file) = (run.display(), folder.display(), folder.join(MANIFEST_FILE));
-    let Ok(text) = std::fs::read_to_string(&file) else {
+    let folder = &checkpoints::find(run);
+    let shown = folder.display();
+    if folder == run && !checkpoints::is_checkpoint(run) {
         refuse!(
-            "{run} holds no checkpoint; give a run's output folder, or the folder of one of its checkpoints"
+            "{shown} holds no checkpoint; give a run's output folder, or the folder of one of its checkpoints"
         );
-    };
-    let manifest: Manifest = serde_json::from_str(&text).map_err(|error| {
-        let file = file.display();
-        usage!("{file} is not a manifest of this version of m2t ({error}); evaluate it with the version that wrote it")
+    }
+    let manifest = checkpoints::read_manifest(folder).map_err(|damage| {
+        usage!("{shown} is not a valid checkpoint: {damage}; give another, or evaluate it with the version that wrote it")
     })?;
     if manifest.recipe.training.linear.is_some() {
         refuse!("{shown} holds a linear head, not an encoder; give the run that trained the encoder");
@@ -252,8 +247,7 @@ impl EvalOptions {
 
 /// Returns the name of the output folder that holds a checkpoint.
 fn run_name(checkpoint: &Path) -> Option<&str> {
-    let siblings = checkpoint.parent().filter(|all| all.ends_with("checkpoints"))?;
-    siblings.parent()?.file_name()?.to_str()
+    checkpoints::run_of(checkpoint)?.file_name()?.to_str()
 }
 
 fn absolute(path: &Path) -> Result<PathBuf, UsageError> {
@@ -332,7 +326,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let refused = find(folder.path()).map(|found| found.folder).unwrap_err();
         assert!(refused.to_string().contains("holds no checkpoint"), "{refused}");
-        std::fs::write(folder.path().join(MANIFEST_FILE), "{}").unwrap();
+        std::fs::write(folder.path().join("manifest.json"), "{}").unwrap();
         let refused = find(folder.path()).map(|found| found.folder).unwrap_err();
         assert!(refused.to_string().contains("is not a manifest"), "{refused}");
     }

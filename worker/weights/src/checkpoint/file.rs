@@ -2,26 +2,22 @@
 //!
 //! A checkpoint has two digests, of the file and of the state, which cover different bytes. Each takes as
 //! long as writing, so all three run in parallel; each is limited by another part of the machine. The hashed
-//! bytes are the written ones, so the file is never read again. Write-back starts early to leave little for
-//! the final fsync. An fsync in between would block, and commit the file system's journal each time.
+//! bytes are the written ones, so the file is never read again.
 
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
-use std::num::NonZeroU64;
 use std::path::Path;
 use std::thread;
 
 use m2t_common::Step;
 use m2t_common::manifest::FileEntry;
-use rustix::fs::{Advice, fadvise};
+use m2t_system::WriteBack;
 use safetensors::SafeTensorError;
 use safetensors::tensor::{Metadata, TensorInfo};
 
 use crate::snapshot::{TensorRef, TensorRefs};
 
-/// Written bytes after which write-back is started.
-const WRITEBACK_BYTES: u64 = 32 << 20;
 const AT_ONCE: usize = 1 << 20;
 /// Alignment of the data in a safetensors file, in bytes.
 const ALIGNMENT: usize = 8;
@@ -95,16 +91,13 @@ fn digest(header: &[u8], tensors: &[TensorRef<'_>]) -> String {
 fn stream(file: &File, header: &[u8], tensors: &[TensorRef<'_>], worked: fn()) -> io::Result<u64> {
     let mut into = BufWriter::with_capacity(AT_ONCE, file);
     into.write_all(header)?;
-    let (mut end, mut begun) = (header.len() as u64, 0);
+    let mut end = header.len() as u64;
+    let mut write_back = WriteBack::default();
     for tensor in tensors {
         into.write_all(tensor.bytes)?;
         worked();
         end += tensor.bytes.len() as u64;
-        if let Some(stretch) = NonZeroU64::new(end - begun).filter(|n| n.get() >= WRITEBACK_BYTES) {
-            // Starts write-back without waiting. An error does not matter, because fsync writes everything.
-            let _ = fadvise(file, begun, Some(stretch), Advice::DontNeed);
-            begun = end;
-        }
+        write_back.reach(file, end);
     }
     into.flush()?;
     Ok(end)

@@ -1,10 +1,10 @@
 //! Reads checkpoints, and verifies each file against the manifest, and the state as a whole.
 
-use std::fs::{self, File};
 use std::path::Path;
-use std::{io, thread};
+use std::{fs, io, thread};
 
-use m2t_common::manifest::{FORMAT, FileEntry, MANIFEST_FILE, Manifest, STATE_FILE};
+use m2t_common::manifest::{FileEntry, Manifest, STATE_FILE};
+use m2t_run_files::checkpoints::{CheckpointDamage, VerifyDepth, check_file, check_found, read_manifest};
 use safetensors::SafeTensors;
 use safetensors::tensor::TensorView;
 
@@ -14,17 +14,7 @@ use crate::snapshot::{NamedBytes, Snapshot};
 const NO_PANIC: &str = "reading and hashing do not panic";
 
 pub fn manifest(folder: &Path) -> Result<Manifest, CheckpointError> {
-    let bytes = fs::read(folder.join(MANIFEST_FILE)).map_err(unreadable(folder))?;
-    let manifest: Manifest =
-        serde_json::from_slice(&bytes).map_err(|e| damaged(folder, format!("its manifest: {e}")))?;
-    if manifest.format != FORMAT {
-        let problem = format!("its format is {}, this version reads {FORMAT}", manifest.format);
-        return Err(damaged(folder, problem));
-    }
-    manifest
-        .check_recipe()
-        .map_err(|problem| damaged(folder, problem))?;
-    Ok(manifest)
+    read_manifest(folder).map_err(at(folder))
 }
 
 /// Reads the checkpoint in `folder`, and verifies each file and the whole state.
@@ -58,11 +48,7 @@ pub fn verify_others<'a>(
     manifest: &'a Manifest,
 ) -> Result<Option<&'a FileEntry>, CheckpointError> {
     for expected in manifest.files.iter().filter(|file| file.name != STATE_FILE) {
-        let mut hasher = blake3::Hasher::new();
-        let mut file = File::open(folder.join(&expected.name)).map_err(unreadable(folder))?;
-        let size = io::copy(&mut file, &mut hasher).map_err(unreadable(folder))?;
-        let found = hasher.finalize().to_hex().to_string();
-        require_file(folder, Some(expected), size, &found)?;
+        check_file(folder, expected, VerifyDepth::Bytes).map_err(at(folder))?;
     }
     Ok(manifest.files.iter().find(|file| file.name == STATE_FILE))
 }
@@ -73,13 +59,7 @@ pub fn require_file(
     size: u64,
     blake3: &str,
 ) -> Result<(), CheckpointError> {
-    match expected {
-        Some(file) if (file.size, file.blake3.as_str()) != (size, blake3) => Err(damaged(
-            folder,
-            format!("{} does not match the manifest", file.name),
-        )),
-        _ => Ok(()),
-    }
+    expected.map_or(Ok(()), |file| check_found(file, size, blake3).map_err(at(folder)))
 }
 
 pub fn require_state(folder: &Path, manifest: &Manifest, found: &str) -> Result<(), CheckpointError> {
@@ -98,4 +78,11 @@ pub fn unreadable(folder: &Path) -> impl FnOnce(io::Error) -> CheckpointError {
 pub fn damaged(folder: &Path, problem: String) -> CheckpointError {
     let path = folder.to_owned();
     CheckpointError::Damaged { path, problem }
+}
+
+fn at(folder: &Path) -> impl FnOnce(CheckpointDamage) -> CheckpointError {
+    move |damage| match damage {
+        CheckpointDamage::Unreadable { cause, .. } => unreadable(folder)(cause),
+        CheckpointDamage::Invalid(problem) => damaged(folder, problem),
+    }
 }

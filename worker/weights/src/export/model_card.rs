@@ -46,10 +46,7 @@ fn card_owner(card: &Path) -> Result<Option<String>, OutputPathError> {
 
 /// Returns the card. The run's files may be missing, because a checkpoint may have been copied away from them.
 pub(super) fn write(export: &Export, format: ExportFormat, manifest: &Manifest, checkpoint: &Path) -> String {
-    let checkpoints = checkpoint
-        .parent()
-        .filter(|folder| folder.ends_with("checkpoints"));
-    let run = checkpoints.and_then(Path::parent);
+    let run = m2t_run_files::checkpoints::run_of(checkpoint);
     let file = export.to.file_name().unwrap_or_default().to_string_lossy();
     let arch = manifest.recipe.model.arch;
     let what = match export.what {
