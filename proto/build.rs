@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 4] = [
+const FILES: [&str; 5] = [
+    "m2t/v1/checkpoints.proto",
     "m2t/v1/control.proto",
     "m2t/v1/machine.proto",
     "m2t/v1/report.proto",
@@ -17,6 +18,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(FILES, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("m2t.v1.bin"), descriptors.encode_to_vec())?;
-    tonic_prost_build::configure().compile_fds(descriptors)?;
+    // Pieces of checkpoints are not copied when they are decoded.
+    let builder = tonic_prost_build::configure().bytes(".m2t.v1.CheckpointPiece");
+    builder.compile_fds(descriptors)?;
     Ok(())
 }

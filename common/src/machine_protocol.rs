@@ -44,6 +44,11 @@ pub enum FromMachine {
     Leaving,
     /// The answer to a [`Probe`].
     Probed { number: u64, unreachable: Vec<Peer> },
+    /// The machine does not share the output folder. Sent before [`FromMachine::Ready`], and after each fetch.
+    Spooling {
+        /// The newest generation whose first checkpoint it has fetched; 0 before any.
+        fetched: Generation,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,7 +149,7 @@ pub struct Welcome {
     pub recipe: Recipe,
     /// Data folder on every machine. A daemon's own `--data` takes precedence.
     pub data: PathBuf,
-    /// Output folder, shared by all machines.
+    /// Output folder. A machine that does not see it keeps checkpoints in a spool, and sends them to the coordinator.
     pub output: PathBuf,
     /// The run's data set; `None` until the first generation has fixed it.
     pub bound: Option<DatasetInfo>,

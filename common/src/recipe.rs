@@ -26,6 +26,7 @@ mod nearest;
 mod origin;
 mod resnet;
 mod run_config;
+mod state_size;
 mod toml_reader;
 mod validate;
 mod warm_start;

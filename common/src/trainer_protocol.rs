@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{DeviceId, Generation};
+use crate::ids::{DeviceId, Generation, Step};
 use crate::machine_protocol::{DatasetInfo, StateSource, StopRequest};
 use crate::placement::Placement;
 use crate::recipe::Recipe;
@@ -72,6 +72,13 @@ pub enum ToTrainer {
     /// Leave the group at once, keep the state, report [`DeviceEvent::Quiesced`] and wait.
     #[serde(rename = "hold")]
     Quiesce { generation: Generation },
+    /// What became of a checkpoint that the trainer wrote to a spool.
+    Delivered {
+        generation: Generation,
+        step: Step,
+        /// Why it will never arrive. `None` if the coordinator has it, or does not need it.
+        loss: Option<String>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -106,9 +113,24 @@ pub struct GenerationConfig {
     pub n_samples: u64,
     /// Output folder. Checkpoints go to `checkpoints/` below it.
     pub output: PathBuf,
+    #[serde(default)]
+    pub output_kind: OutputKind,
     pub start_from: StateSource,
     /// Address at which the other machines reach this one.
     pub address: IpAddr,
+}
+
+/// How the checkpoints in a trainer's output folder reach the coordinator.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OutputKind {
+    /// The trainer was started by hand, and there is no coordinator.
+    #[default]
+    Own,
+    /// It is the coordinator's folder.
+    Shared,
+    /// The daemon sends them. A group ends only after [`ToTrainer::Delivered`].
+    Spool,
 }
 
 #[cfg(test)]
@@ -116,7 +138,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::ids::Step;
     use crate::report::StepReport;
 
     #[test]

@@ -122,6 +122,7 @@ fn to_trainer() -> Vec<ToTrainer> {
             data: "/data".into(),
             n_samples: 1_281_167,
             output: "/outputs/a".into(),
+            output_kind: Default::default(),
             start_from,
             address: "10.0.0.1".parse().unwrap(),
         }))
@@ -273,7 +274,10 @@ fn read(bytes: &[u8]) -> bool {
                 ask(&start.recipe);
             }
             ToTrainer::Prepare(prepare) => ask(&prepare.recipe),
-            ToTrainer::Join { .. } | ToTrainer::RequestStop { .. } | ToTrainer::Quiesce { .. } => {}
+            ToTrainer::Join { .. }
+            | ToTrainer::RequestStop { .. }
+            | ToTrainer::Quiesce { .. }
+            | ToTrainer::Delivered { .. } => {}
         }
         serde_json::to_vec(&line).unwrap();
     }

@@ -71,7 +71,7 @@ pub struct Args {
     /// rates follow the weights, unless an experiment file or --set names them
     #[arg(long, value_name = "WEIGHTS")]
     pub init: Option<String>,
-    /// Output folder, visible to every machine [default: outputs/EXPERIMENT]
+    /// Output folder. Machines that do not see it send their checkpoints over the network [default: outputs/EXPERIMENT]
     #[arg(long, value_name = "DIR")]
     pub output: Option<PathBuf>,
     /// Address to listen on; port 0 picks a free one [default: port 7117 on all interfaces, or on 127.0.0.1 with

@@ -34,6 +34,8 @@ pub(crate) enum DriverCommand {
     Control(OperatorCommand, oneshot::Sender<CommandReply>),
     /// Somebody waits for the current status.
     Status(oneshot::Sender<Status>),
+    /// Somebody wants to know something of the core.
+    Ask(Box<dyn FnOnce(&Core) + Send>),
     /// The run is over, and everything is written.
     Written(RunOutcome),
 }
@@ -77,6 +79,17 @@ impl DriverHandle {
         let (answer, status) = oneshot::channel();
         self.send(DriverCommand::Status(answer)).await?;
         status.await.map_err(|_| ShuttingDown)
+    }
+
+    pub(crate) async fn ask<T: Send + 'static>(
+        &self,
+        question: impl FnOnce(&Core) -> T + Send + 'static,
+    ) -> Result<T, ShuttingDown> {
+        let (answer, answered) = oneshot::channel();
+        // Whoever asked may be gone.
+        let look = move |core: &Core| drop(answer.send(question(core)));
+        self.send(DriverCommand::Ask(Box::new(look))).await?;
+        answered.await.map_err(|_| ShuttingDown)
     }
 
     pub(crate) async fn control(&self, command: OperatorCommand) -> Result<CommandReply, ShuttingDown> {
@@ -217,6 +230,7 @@ impl Driver {
                 // The requester may be gone.
                 let _ = answer.send(self.core.status());
             }
+            DriverCommand::Ask(look) => look(&self.core),
             DriverCommand::Written(outcome) => return Some(outcome),
         }
         None

@@ -33,6 +33,7 @@ mod run_history;
 mod security;
 mod server;
 mod service;
+mod transfers;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

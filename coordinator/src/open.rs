@@ -248,12 +248,17 @@ impl OpenedRun {
 
     /// Writes the addresses of a coordinator that listens on `address` to the output folder.
     pub(crate) fn announce(&self, address: SocketAddr) {
-        // Names of cloned machines may resolve to the machine that asks, so the route's address comes first.
-        let by_route = address.ip().is_unspecified().then(address_of_route).flatten();
-        let by_route = by_route.map(|ip| SocketAddr::new(ip, address.port()).to_string());
-        let addresses = by_route.into_iter().chain([reachable(address)]).collect();
-        self.output.announce(Some(&CoordinatorFile::Listening(addresses)));
+        let listening = CoordinatorFile::Listening(addresses(address));
+        self.output.announce(Some(&listening));
     }
+}
+
+/// Returns the addresses of a coordinator that listens on `address`, in the order in which others should try them.
+fn addresses(address: SocketAddr) -> Vec<String> {
+    // Names of cloned machines may resolve to the machine that asks, so the route's address comes first.
+    let by_route = address.ip().is_unspecified().then(address_of_route).flatten();
+    let by_route = by_route.map(|ip| SocketAddr::new(ip, address.port()).to_string());
+    by_route.into_iter().chain([reachable(address)]).collect()
 }
 
 /// Returns the address as other machines can use it: this host's name replaces an unspecified address.

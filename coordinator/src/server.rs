@@ -8,9 +8,12 @@ use m2t_common::access::Permission::{Control, Join, Watch};
 use m2t_common::machine_protocol::RunOutcome;
 use m2t_common::status::Status;
 use m2t_coordinator_core::Input;
+use m2t_proto::wire::checkpoints_server::CheckpointsServer;
 use m2t_proto::wire::control_server::ControlServer;
 use m2t_proto::wire::coordinator_server::CoordinatorServer;
 use m2t_proto::wire::status_server::StatusServer;
+use m2t_proto::{TRANSFER_FRAME_BYTES, TRANSFER_WINDOW_BYTES};
+use m2t_run_files::checkpoints::PIECE_BYTES;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tonic::transport::Server;
@@ -20,6 +23,7 @@ use crate::driver::{Driver, DriverHandle};
 use crate::page::Page;
 use crate::run_history::RunHistory;
 use crate::security::Security;
+use crate::transfers::Transfers;
 use crate::{Listeners, OpenedRun, acceptor};
 
 /// Capacity of the driver's queue. Senders wait while it is full.
@@ -74,6 +78,7 @@ pub async fn serve(
     // Must come before the driver starts to append to the files that the backfill reads.
     run.history.start_backfill();
     let page = listeners.page.map(|page| Page::serve(page, &run)).transpose()?;
+    let transfers = Transfers::new(&opened.settings, handle.clone());
     let driver =
         Driver::start(opened, handle.clone(), commands, status).context("could not start a thread")?;
     tokio::spawn(async move {
@@ -88,7 +93,7 @@ pub async fn serve(
         tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
     };
     tokio::select! {
-        served = serve_grpc(run, listeners.grpc, queue.closed()) => served?,
+        served = serve_grpc(run, transfers, listeners.grpc, queue.closed()) => served?,
         () = hurry => {}
     }
     drop(queue);
@@ -102,12 +107,14 @@ pub async fn serve(
 
 async fn serve_grpc(
     run: Arc<ServedRun>,
+    transfers: Transfers,
     listener: TcpListener,
     over: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let tls = run.security.as_ref().map(|security| security.acceptor("h2"));
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_serving::<CoordinatorServer<ServedRun>>().await;
+    health.set_serving::<CheckpointsServer<Transfers>>().await;
     health.set_serving::<StatusServer<ServedRun>>().await;
     health.set_serving::<ControlServer<ServedRun>>().await;
     // Each version of reflection lists all services, including the other version.
@@ -122,12 +129,17 @@ async fn serve_grpc(
     let coordinator = CoordinatorServer::from_arc(run.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let status = StatusServer::from_arc(run.clone()).max_decoding_message_size(MAX_REQUEST);
     let control = ControlServer::from_arc(run.clone()).max_decoding_message_size(MAX_REQUEST);
+    let checkpoints = CheckpointsServer::new(transfers).max_decoding_message_size(PIECE_BYTES + MAX_REQUEST);
     Server::builder()
+        .initial_stream_window_size(TRANSFER_WINDOW_BYTES)
+        .initial_connection_window_size(TRANSFER_WINDOW_BYTES)
+        .max_frame_size(TRANSFER_FRAME_BYTES)
         .http2_keepalive_interval(Some(KEEP_ALIVE.0))
         .http2_keepalive_timeout(Some(KEEP_ALIVE.1))
         .http2_max_header_list_size(MAX_HEADER_BYTES)
         .max_concurrent_streams(MAX_STREAMS)
         .add_service(run.require(Join, coordinator))
+        .add_service(run.require(Join, checkpoints))
         .add_service(run.require(Watch, status))
         .add_service(run.require(Control, control))
         .add_service(run.require(Watch, health_service))

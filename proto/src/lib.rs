@@ -6,8 +6,10 @@
 
 mod convert;
 mod error;
+mod pieces;
 
 pub use error::WireError;
+pub use pieces::{TRANSFER_FRAME_BYTES, TRANSFER_WINDOW_BYTES};
 
 /// Generated messages, clients and servers.
 #[allow(

@@ -132,6 +132,7 @@ fn start(
             bound: None,
             n_samples: N_SAMPLES,
             output: folder.to_owned(),
+            output_kind: Default::default(),
             start_from: start_from.clone(),
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),
         })));
@@ -251,6 +252,7 @@ fn one_that_waits_for_its_group_leaves_it_and_has_no_state_to_keep() {
         bound: None,
         n_samples: N_SAMPLES,
         output: folder.path().to_owned(),
+        output_kind: Default::default(),
         start_from: peer(0, 3),
         address: IpAddr::V4(Ipv4Addr::LOCALHOST),
     })));
@@ -271,6 +273,7 @@ fn start_alone_without_state(trainer: &mut Trainer, folder: &Path) {
         bound: None,
         n_samples: N_SAMPLES,
         output: folder.to_owned(),
+        output_kind: Default::default(),
         start_from: peer(0, 3),
         address: IpAddr::V4(Ipv4Addr::LOCALHOST),
     })));

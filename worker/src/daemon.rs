@@ -9,18 +9,20 @@
 //! thread, which runs this loop.
 
 mod coordinator_stream;
+mod courier;
 mod kept_steps;
 mod leftovers;
 mod lines;
 mod output;
 pub mod preflight;
 mod probes;
+mod spool;
 mod survey;
 mod trainers;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -32,7 +34,10 @@ use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_system::Clock;
 use tokio::sync::mpsc;
 
+use courier::Transfers;
 use kept_steps::KeptSteps;
+use leftovers::SocketFolder;
+use spool::Spool;
 use trainers::Trainers;
 
 use crate::endpoint::CoordinatorEndpoint;
@@ -47,6 +52,8 @@ pub struct DaemonSettings {
     /// GPU of each device that is not a CPU share.
     pub gpus: BTreeMap<DeviceIndex, GpuName>,
     pub trainer: PathBuf,
+    /// Value of `--spool`.
+    pub spool: Option<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -96,6 +103,10 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<ExitReason> {
     let probe_port = probed.local_addr().context(no_port)?.port();
     tokio::spawn(probes::answer(probed));
     let trainers = Trainers::new(settings.trainer, settings.gpus, events.clone())?;
+    let transfers =
+        Transfers::new(settings.coordinator.clone(), events.clone()).context("cannot start a thread")?;
+    let chosen = settings.spool.as_deref().map(chosen_spool).transpose()?;
+    let spool = Spool::new(chosen.as_ref(), &trainers.sockets, transfers.courier.clone());
     let seed = settings.identity.instance;
     let stream = coordinator_stream::maintain(settings.coordinator, seed, events.clone());
     tokio::spawn(stream);
@@ -106,6 +117,8 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<ExitReason> {
         kept: KeptSteps::new(trainers.sockets.path().to_owned()),
         probe_port,
         trainers,
+        transfers,
+        spool,
     };
     let mut supervisor = Supervisor::new(settings.identity);
     loop {
@@ -124,6 +137,17 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<ExitReason> {
     }
 }
 
+fn chosen_spool(parent: &Path) -> anyhow::Result<SocketFolder> {
+    let shown = parent.display();
+    ensure!(
+        parent.to_str().is_some(),
+        "--spool {shown} is not UTF-8; choose another path"
+    );
+    SocketFolder::for_files(parent).map_err(|error| {
+        anyhow::anyhow!("cannot create a folder in --spool {shown}: {error}; name a writable one")
+    })
+}
+
 struct DaemonShell {
     clock: Clock,
     events: Events,
@@ -131,6 +155,8 @@ struct DaemonShell {
     kept: KeptSteps,
     probe_port: u16,
     trainers: Trainers,
+    transfers: Transfers,
+    spool: Spool,
 }
 
 impl DaemonShell {
@@ -181,12 +207,17 @@ impl DaemonShell {
                 });
             }
             Effect::Preflight(folders) => {
-                let events = self.events.clone();
+                let (events, spool) = (self.events.clone(), self.spool.clone());
                 tokio::task::spawn_blocking(move || {
-                    let result = preflight::run_preflight(&folders).map_err(|error| error_chain(&*error));
+                    let result = spool
+                        .for_run(&folders)
+                        .and_then(|spool| preflight::run_preflight(&folders, spool));
+                    let result = result.map_err(|error| error_chain(&*error));
                     events.send(Input::PreflightDone(folders, result));
                 });
             }
+            Effect::Transfer(direction, transfer) => self.transfers.start(direction, transfer),
+            Effect::CancelTransfer(direction) => self.transfers.cancel(direction),
             Effect::Spawn(key, first) => self.trainers.spawn(key, first),
             Effect::SendToTrainer(key, line) => self.trainers.send(key, line),
             Effect::End(key) => self.trainers.end(key),

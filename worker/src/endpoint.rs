@@ -21,6 +21,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use m2t_common::access::Role;
 use m2t_common::counted;
+use m2t_proto::{TRANSFER_FRAME_BYTES, TRANSFER_WINDOW_BYTES};
 use m2t_system::{address_of_route, local_address_to, means_loopback_here};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -54,6 +55,15 @@ pub struct CoordinatorEndpoint {
     address: CoordinatorAddress,
     /// `None` with `--insecure`.
     tls: Option<TlsSettings>,
+    traffic: Traffic,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Traffic {
+    /// Short messages. Pings notice a lost coordinator.
+    Messages,
+    /// Checkpoints. On a slow link, a ping would wait behind them for longer than its timeout.
+    Transfer,
 }
 
 impl fmt::Display for CoordinatorEndpoint {
@@ -153,7 +163,12 @@ impl CoordinatorEndpoint {
     /// Combines the command line with the environment. Fails if a named token or certificate cannot be used.
     pub fn new(address: CoordinatorAddress, typed: &AccessArgs) -> Result<Self, TokenError> {
         let tls = typed.tls(address.security())?;
-        Ok(Self { address, tls })
+        let traffic = Traffic::Messages;
+        Ok(Self {
+            address,
+            tls,
+            traffic,
+        })
     }
 
     /// Suggests a cause for a call that fails without a specific reason.
@@ -204,6 +219,17 @@ impl CoordinatorEndpoint {
         })
     }
 
+    /// Opens a worker's connection for one checkpoint. The caller notices if it stalls.
+    pub(crate) async fn connect_for_transfer(&self) -> Result<CoordinatorConnection, ConnectError> {
+        let traffic = Traffic::Transfer;
+        Self {
+            traffic,
+            ..self.clone()
+        }
+        .connect(&[Role::Worker])
+        .await
+    }
+
     async fn connect_to(
         &self,
         name: &HostPort,
@@ -222,11 +248,14 @@ impl CoordinatorEndpoint {
         // Otherwise a small message waits until the previous one is acknowledged.
         let _ = tcp.set_nodelay(true);
         let channel = match &self.tls {
-            None => InterceptedService::new(http(name, tcp).await?, Authorize(None)),
+            None => InterceptedService::new(http(name, tcp, self.traffic).await?, Authorize(None)),
             Some(tls) => {
                 let shaken = timeout(HANDSHAKE_TIMEOUT, tls.handshake(tcp, name, roles)).await;
                 let secured = shaken.map_err(|_| ConnectError::Silent(HANDSHAKE_TIMEOUT))??;
-                InterceptedService::new(http(name, secured.stream).await?, Authorize(secured.credential))
+                InterceptedService::new(
+                    http(name, secured.stream, self.traffic).await?,
+                    Authorize(secured.credential),
+                )
             }
         };
         Ok(CoordinatorConnection { channel, local })
@@ -234,18 +263,29 @@ impl CoordinatorEndpoint {
 }
 
 /// Opens HTTP/2 on `stream`. All calls fail once `stream` breaks.
-async fn http<S>(name: &HostPort, stream: S) -> Result<tonic::transport::Channel, ConnectError>
+async fn http<S>(
+    name: &HostPort,
+    stream: S,
+    traffic: Traffic,
+) -> Result<tonic::transport::Channel, ConnectError>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let mut once = Some(TokioIo::new(stream));
     let broken = || std::io::Error::from(std::io::ErrorKind::NotConnected);
     let connector = service_fn(move |_: Uri| std::future::ready(once.take().ok_or_else(broken)));
-    Endpoint::from_shared(format!("http://{}", name.as_str()))
-        .map_err(ConnectError::Http)?
-        .http2_keep_alive_interval(KEEP_ALIVE.0)
-        .keep_alive_timeout(KEEP_ALIVE.1)
-        .keep_alive_while_idle(true)
+    let endpoint = Endpoint::from_shared(format!("http://{}", name.as_str())).map_err(ConnectError::Http)?;
+    let endpoint = match traffic {
+        Traffic::Messages => endpoint
+            .http2_keep_alive_interval(KEEP_ALIVE.0)
+            .keep_alive_timeout(KEEP_ALIVE.1)
+            .keep_alive_while_idle(true),
+        Traffic::Transfer => endpoint
+            .initial_stream_window_size(TRANSFER_WINDOW_BYTES)
+            .initial_connection_window_size(TRANSFER_WINDOW_BYTES)
+            .max_frame_size(TRANSFER_FRAME_BYTES),
+    };
+    endpoint
         .connect_with_connector(connector)
         .await
         .map_err(ConnectError::Http)

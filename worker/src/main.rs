@@ -57,6 +57,10 @@ struct Cli {
     /// Data folder on this machine, if it differs from the coordinator's --data. May be given several times
     #[arg(long, value_name = "DIR")]
     data: Vec<PathBuf>,
+    /// Keep checkpoints below this local folder until the coordinator has them, even if its output folder is visible
+    /// here [default: the output folder if it is visible, else a folder in TMPDIR]
+    #[arg(long, value_name = "DIR")]
+    spool: Option<PathBuf>,
     /// Path of the trainer program [default: m2t-trainer next to m2t-worker]
     #[arg(long, value_name = "PATH")]
     trainer: Option<PathBuf>,
@@ -115,6 +119,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         identity,
         gpus: present.gpus,
         trainer,
+        spool: options.spool,
     }))?;
     // A preflight check on a slow disk may still be running. It must not delay the exit.
     runtime.shutdown_background();

@@ -20,12 +20,15 @@
 //! repeated message does no harm. Trainers continue while the connection is lost.
 
 mod contract;
+mod deliveries;
 mod device_slot;
 mod event_log;
+mod fetches;
 mod lifecycle;
 mod output;
 mod process_state;
 mod restarts;
+mod spool;
 mod trainers;
 
 use std::collections::BTreeMap;
@@ -38,11 +41,14 @@ use m2t_common::timeouts::RunTimeouts;
 use m2t_common::{DeviceIndex, Generation, Timestamp};
 
 pub use contract::{
-    Effect, ExitKind, ExitReason, Input, Level, MachineIdentity, PreflightResult, RunFolders, TrainerEvent,
-    TrainerKey,
+    Direction, Effect, ExitKind, ExitReason, Input, Level, MachineIdentity, PreflightResult, RunFolders,
+    SpoolFolders, TrainerEvent, TrainerKey, Transfer, TransferEvent,
 };
+use deliveries::Deliveries;
 use device_slot::DeviceSlot;
+use fetches::Fetches;
 use output::Output;
+use spool::Storage;
 pub(crate) use trainers::forwarded;
 
 /// Interval between two checks of folders that a machine cannot use.
@@ -68,6 +74,10 @@ pub struct Supervisor {
     recheck: Option<Timestamp>,
     /// When the coordinator was last known to be connected.
     last_heard: Timestamp,
+    storage: Storage,
+    deliveries: Deliveries,
+    fetches: Fetches,
+    n_transfers: u64,
     out: Output,
 }
 
@@ -109,6 +119,10 @@ impl Supervisor {
             problem: None,
             recheck: None,
             last_heard: Timestamp(0),
+            storage: Storage::Unknown,
+            deliveries: Deliveries::default(),
+            fetches: Fetches::default(),
+            n_transfers: 0,
             out: Output::default(),
         }
     }
@@ -126,6 +140,7 @@ impl Supervisor {
             Input::PreflightDone(folders, result) => self.preflight_done(folders, result),
             Input::Trainer(key, event) => self.trainer(key, event),
             Input::StopRequested => self.stop_requested(),
+            Input::Transfer(number, event) => self.transfer_event(number, event),
             Input::Tick => self.tick(),
         }
         effects.append(&mut self.out.effects);
@@ -137,6 +152,7 @@ impl Supervisor {
         let own = [
             self.leave_at(),
             self.recheck,
+            self.deliveries.retry_at,
             self.heartbeat_due(),
             self.finished_unheard_at(),
         ];
@@ -165,6 +181,7 @@ impl Supervisor {
             self.last_heard = self.out.now;
         }
         self.link = CoordinatorLink::Down;
+        self.pause_transfers();
     }
 
     fn message(&mut self, message: ToMachine) {
@@ -237,6 +254,9 @@ impl Supervisor {
                 .out
                 .log(Level::Reported, format!("this machine cannot train: {reason}")),
         }
+        if let (Storage::Unknown, Ok(found)) = (&self.storage, &result) {
+            self.storage = found.spool.clone().map_or(Storage::Shared, Storage::Spool);
+        }
         self.problem = result.as_ref().err().cloned();
         self.recheck = result.is_err().then(|| self.out.now.after(RECHECK_INTERVAL));
         let found = Some(result);
@@ -260,8 +280,9 @@ impl Supervisor {
         let (CoordinatorLink::HelloSent, Some(found)) = (&self.link, found) else {
             return;
         };
+        self.announce_spool();
         self.out.send(match found {
-            Ok(PreflightResult { info, difference }) => match difference {
+            Ok(PreflightResult { info, difference, .. }) => match difference {
                 Some(difference) => FromMachine::DatasetMismatch { info, difference },
                 None => FromMachine::Ready(info),
             },
@@ -269,12 +290,14 @@ impl Supervisor {
         });
         self.link = CoordinatorLink::Admitted;
         self.repeat_events();
+        self.deliver_next();
         if matches!(self.lifecycle, Lifecycle::Leaving { .. }) {
             self.request_leave();
         }
     }
 
-    fn assigned(&mut self, Assignment { generation, work }: Assignment) {
+    fn assigned(&mut self, assignment: Assignment) {
+        let generation = assignment.generation;
         if self.admission.is_none() {
             let text = "refused an assignment that arrived before a welcome";
             return self.out.log(Level::Warning, text);
@@ -286,6 +309,9 @@ impl Supervisor {
             );
             return self.out.log(Level::Error, text);
         }
+        let Some(Assignment { work, .. }) = self.unless_fetching(assignment) else {
+            return;
+        };
         if let Some(text) = self.describe_change(generation, &work) {
             self.out.log(Level::Info, text);
         }
@@ -328,9 +354,10 @@ impl Admission {
     }
 }
 
-/// Whether two welcomes belong to one run, that is, to the same mathematics and the same output folder.
+/// Whether two welcomes belong to one run, that is, to the same mathematics and the same output folder. A folder
+/// that was restored from a mirror is another one, and its generations may be older.
 fn is_same_run(one: &RunFolders, other: &RunFolders) -> bool {
-    one.output == other.output && one.recipe.digest() == other.recipe.digest()
+    one.output == other.output && one.probe == other.probe && one.recipe.digest() == other.recipe.digest()
 }
 
 #[cfg(test)]

@@ -36,10 +36,16 @@ impl Core {
             &Phase::Generation(_, GroupPhase::Regrouping(Survivors { within, .. })) => {
                 Work::Quiesce { within }
             }
-            Phase::Generation(group, phase) if group.has_machine(machine.name()) => match phase {
-                GroupPhase::Draining { stop_request, .. } => Work::Train(group.to_spec(*stop_request)),
-                _ => Work::Train(group.to_spec(StopRequest::Continue)),
-            },
+            Phase::Generation(group, phase) if group.has_machine(machine.name()) => {
+                let mut spec = group.to_spec(match phase {
+                    GroupPhase::Draining { stop_request, .. } => *stop_request,
+                    _ => StopRequest::Continue,
+                });
+                if !self.fetching(group).is_empty() {
+                    spec.rendezvous = None;
+                }
+                Work::Train(spec)
+            }
             Phase::Paused => Work::Idle,
             _ if self.may_train(machine) => Work::StandBy,
             _ => Work::Idle,

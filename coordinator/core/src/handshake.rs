@@ -42,6 +42,7 @@ impl Core {
                 self.device_event(&device, generation, event);
             }
             FromMachine::Leaving => self.leaving(&name),
+            FromMachine::Spooling { fetched } => self.machine_spools(&name, fetched),
             FromMachine::Probed { number, unreachable } => self.links_probed(&name, number, unreachable),
         }
     }

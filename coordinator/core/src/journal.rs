@@ -174,6 +174,8 @@ pub(crate) struct JournalState {
     pub(crate) set_aside: BTreeMap<MachineName, String>,
     /// The last step at which all devices had the same state.
     pub(crate) last_agreed: Step,
+    /// The last generation in which the states differed; 0 if they never did.
+    pub(crate) last_differed: Generation,
     /// Devices that may keep a wrong state: they differed from the majority, or there was none.
     pub(crate) desynced: BTreeSet<DeviceId>,
     /// Whether the run is to be paused. The phase follows once the state is saved.
@@ -239,8 +241,12 @@ impl JournalState {
                 self.last_agreed = *step;
                 self.trust_members();
             }
-            JournalRecord::StatesDiffered { devices, .. } => self.desynced.extend(devices.iter().cloned()),
+            JournalRecord::StatesDiffered { devices, .. } => {
+                self.last_differed = self.generation;
+                self.desynced.extend(devices.iter().cloned());
+            }
             JournalRecord::NoMajority { step } => {
+                self.last_differed = self.generation;
                 let members = self.placement.devices.iter().map(|placed| placed.device.clone());
                 self.desynced.extend(members);
                 self.paused = true;

@@ -79,6 +79,7 @@ mod regroup_timing;
 mod resume;
 mod samples;
 mod settings;
+mod spools;
 mod standby;
 mod status;
 mod steps;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use m2t_common::machine_protocol::{DatasetInfo, Hello};
-use m2t_common::{DeviceId, DeviceIndex, MachineName, Step, Timestamp};
+use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName, Step, Timestamp};
 
 use crate::input::StreamId;
 
@@ -19,6 +19,8 @@ pub(crate) struct Machine {
     pub(crate) idle: BTreeMap<DeviceIndex, IdleTrainer>,
     /// GPUs that failed too often, each with the reason. The machine trains on its others.
     pub(crate) quarantined: BTreeMap<DeviceIndex, String>,
+    /// The newest generation whose first checkpoint it has fetched. `None` if it shares the output folder.
+    pub(crate) fetched: Option<Generation>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -65,6 +65,7 @@ impl Members {
             compared_with: None,
             idle: BTreeMap::new(),
             quarantined: BTreeMap::new(),
+            fetched: None,
         };
         self.machines.insert(name, machine);
     }

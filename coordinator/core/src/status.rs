@@ -104,6 +104,10 @@ impl Core {
             _ if !self.journal.durability.has_generation() => {
                 format!("{start} begins once the journal has it")
             }
+            GroupPhase::Forming { .. } if let fetching @ [_, ..] = &self.fetching(group)[..] => {
+                let names: Vec<&str> = fetching.iter().map(|name| name.as_str()).collect();
+                format!("{start}: sending the checkpoint to {}", names.join(", "))
+            }
             GroupPhase::Forming { .. } => {
                 let behind = group.members_before(MemberStage::Running);
                 let (n_ready, behind) = (n - behind.len(), list(&behind));

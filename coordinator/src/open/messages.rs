@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use m2t_common::access::Role;
 use m2t_common::recipe::{automatic, presets};
 
-use super::{OpenedRun, reachable};
+use super::{OpenedRun, addresses, reachable};
 use crate::Args;
 use crate::listeners::Listeners;
 
@@ -73,6 +73,7 @@ impl OpenedRun {
             format!("join with: m2t-worker --coordinator {grpc} {join}"),
             format!("watch with: m2t status --coordinator {grpc} {watch} --watch"),
         ];
+        lines.extend(self.line_to_paste(address));
         if let Some(security) = &self.security {
             lines.push(format!("certificate {}", security.fingerprint().short()));
         }
@@ -80,6 +81,21 @@ impl OpenedRun {
             lines.push(self.describe_page(page.local_addr()?));
         }
         Ok(format!("{}\nlistening on {address}", lines.join("\n")))
+    }
+
+    /// Returns the command for a machine that shares no file with this one. Only a terminal gets it, because logs
+    /// must not hold credentials.
+    fn line_to_paste(&self, address: SocketAddr) -> Option<String> {
+        if address.ip().is_loopback() || !io::stdout().is_terminal() {
+            return None;
+        }
+        let token = std::fs::read_to_string(self.security.as_ref()?.token_file(Role::Worker)).ok()?;
+        let address = addresses(address).into_iter().next()?;
+        Some(format!(
+            "or paste this on each machine; it holds the workers' token:\n  M2T_TOKEN={} m2t-worker --coordinator {}",
+            token.trim(),
+            quoted(&address)
+        ))
     }
 
     /// Leaves out how to join, because no other machine can.

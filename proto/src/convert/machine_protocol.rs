@@ -21,6 +21,7 @@ one_of!(FromMachine = from_machine::Message {
     DeviceEvent { generation, device, event } = Device: DeviceNews,
     Probed { number, unreachable } = Probed: Probed,
     Leaving {} = Leaving: Leaving,
+    Spooling { fetched } = Spooling: Spooling,
 });
 
 message!(

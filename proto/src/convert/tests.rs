@@ -188,6 +188,9 @@ fn every_message_of_a_daemon_survives_the_wire() {
         },
         FromMachine::Heartbeat,
         FromMachine::Leaving,
+        FromMachine::Spooling {
+            fetched: Generation(3),
+        },
         FromMachine::Probed {
             number: 3,
             unreachable: vec![peer()],

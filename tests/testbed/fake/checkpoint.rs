@@ -1,4 +1,4 @@
-//! The fake trainer's checkpoints: the real format with 32 bytes of state.
+//! The fake trainer's checkpoints: the real format with 32 bytes of state, and ballast if a test asks for it.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -7,8 +7,9 @@ use anyhow::{Context, ensure};
 use m2t_common::machine_protocol::StateSource;
 use m2t_common::manifest::{CheckpointName, FORMAT, FileEntry, MANIFEST_FILE, Manifest, STATE_FILE};
 use m2t_common::report::{CheckpointCost, CheckpointReport};
-use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_common::trainer_protocol::{GenerationConfig, OutputKind};
 use m2t_common::{Recipe, Step};
+use m2t_run_files::checkpoints::{CheckpointFolder, is_checkpoint};
 use safetensors::tensor::{Dtype, SafeTensors, TensorView, serialize};
 
 use super::State;
@@ -19,8 +20,9 @@ pub(super) fn write(
     config: &GenerationConfig,
     step: Step,
     state: &State,
+    n_ballast: usize,
 ) -> anyhow::Result<CheckpointReport> {
-    let folder = config.output.join("checkpoints");
+    let checkpoints = CheckpointFolder::of(&config.output);
     let name = CheckpointName::new(step);
     let report = CheckpointReport {
         name: name.clone(),
@@ -28,18 +30,17 @@ pub(super) fn write(
         state_digest: state.digest(),
         cost: CheckpointCost::default(),
     };
-    let done = folder.join(name.as_str());
-    if done.join(MANIFEST_FILE).exists() {
+    // A spool's copy may be deleted at any moment.
+    if config.output_kind != OutputKind::Spool && is_checkpoint(&checkpoints.path(&name)) {
         return Ok(report); // The run resumed at this step.
     }
-    let draft = folder.join(format!(".{name}.tmp"));
-    if draft.exists() {
-        std::fs::remove_dir_all(&draft)?;
-    }
-    std::fs::create_dir_all(&draft)?;
-    let tensor = TensorView::new(Dtype::U8, vec![state.0.len()], &state.0)?;
-    let bytes = serialize([(TENSOR, tensor)], None::<HashMap<String, String>>)?;
-    std::fs::write(draft.join(STATE_FILE), &bytes)?;
+    std::fs::create_dir_all(checkpoints.folder())?;
+    let draft = checkpoints.draft(name.as_str())?;
+    let ballast = vec![step.0 as u8; n_ballast];
+    let view = |bytes| TensorView::new(Dtype::U8, vec![<[u8]>::len(bytes)], bytes);
+    let tensors = [(TENSOR, view(&state.0)?), ("ballast", view(&ballast)?)];
+    let bytes = serialize(tensors, None::<HashMap<String, String>>)?;
+    std::fs::write(draft.path().join(STATE_FILE), &bytes)?;
     let manifest = Manifest {
         format: FORMAT,
         step,
@@ -54,11 +55,7 @@ pub(super) fn write(
         }],
         chain: None,
     };
-    std::fs::write(draft.join(MANIFEST_FILE), serde_json::to_vec_pretty(&manifest)?)?;
-    if done.exists() {
-        std::fs::remove_dir_all(&done)?;
-    }
-    std::fs::rename(&draft, &done)?;
+    draft.commit(&manifest)?;
     Ok(report)
 }
 
@@ -67,7 +64,7 @@ pub(super) fn start_state(config: &GenerationConfig) -> anyhow::Result<Option<(S
     match &config.start_from {
         StateSource::Initial => Ok(Some((Step(0), State::initial(&config.recipe)))),
         StateSource::Checkpoint(name) => {
-            let folder = config.output.join("checkpoints").join(name.as_str());
+            let folder = CheckpointFolder::of(&config.output).path(name);
             read(&folder, &config.recipe).map(Some)
         }
         StateSource::Peer { .. } => Ok(None),

@@ -8,6 +8,7 @@
 //! - `corrupt-MACHINE:DEVICE`: a step. Once, at this step or the next one taken, a bit of the device's state
 //!   is flipped.
 //! - `away-MACHINE:DEVICE`: while the file exists, the device cannot read its data.
+//! - `ballast`: bytes that are added to each checkpoint.
 //! - `gpus`: number of GPUs of the machine. Without this file, the machine has no driver.
 //! - `pid-MACHINE:DEVICE`: process id, written by the trainer when it enters a generation.
 
@@ -69,6 +70,14 @@ impl Control {
     pub fn release(&self) {
         // The file may not exist.
         let _ = std::fs::remove_file(self.0.join("hold"));
+    }
+
+    pub fn add_ballast(&self, n_bytes: usize) {
+        self.write("ballast", &n_bytes.to_string());
+    }
+
+    pub(super) fn ballast(&self) -> usize {
+        self.number("ballast").unwrap_or(0)
     }
 
     pub fn pace(&self, step: Duration) {

@@ -5,10 +5,10 @@ use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use anyhow::{Context, anyhow};
-use m2t_common::Generation;
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::report::Rendezvous;
 use m2t_common::trainer_protocol::ToTrainer;
+use m2t_common::{Generation, Step};
 
 use super::leave::GroupExit;
 
@@ -18,6 +18,7 @@ pub(super) struct GroupMessages {
     generation: Generation,
     pub(super) stop_request: StopRequest,
     pub(super) rendezvous: Option<Rendezvous>,
+    delivered: Option<(Step, Option<String>)>,
 }
 
 impl Inbox {
@@ -48,6 +49,7 @@ impl GroupMessages {
             generation,
             stop_request: StopRequest::Continue,
             rendezvous: None,
+            delivered: None,
         }
     }
 
@@ -73,6 +75,17 @@ impl GroupMessages {
         }
     }
 
+    /// Waits until the checkpoint of `step` has left the spool.
+    pub(super) fn wait_for_delivery(&mut self, inbox: &Inbox, step: Step) -> Result<(), GroupExit> {
+        loop {
+            match self.delivered.take() {
+                Some((delivered, None)) if delivered == step => return Ok(()),
+                Some((delivered, Some(loss))) if delivered == step => return Err(GroupExit::Broken(loss)),
+                _ => self.take(inbox.next()?)?,
+            }
+        }
+    }
+
     fn take(&mut self, line: ToTrainer) -> Result<(), GroupExit> {
         match line {
             ToTrainer::Join {
@@ -90,7 +103,17 @@ impl GroupMessages {
             ToTrainer::Quiesce { generation } if generation == self.generation => {
                 return Err(GroupExit::Quiesced);
             }
-            ToTrainer::Join { .. } | ToTrainer::RequestStop { .. } | ToTrainer::Quiesce { .. } => {}
+            ToTrainer::Delivered {
+                generation,
+                step,
+                loss,
+            } if generation == self.generation => {
+                self.delivered = Some((step, loss));
+            }
+            ToTrainer::Join { .. }
+            | ToTrainer::RequestStop { .. }
+            | ToTrainer::Quiesce { .. }
+            | ToTrainer::Delivered { .. } => {}
             ToTrainer::Start(_) | ToTrainer::Prepare(_) => {
                 return Err(GroupExit::Failed(anyhow!(
                     "received a start before leaving the current group"

@@ -80,7 +80,10 @@ impl FakeProcess {
                 ToTrainer::Quiesce { generation } if generation == self.generation => {
                     self.report_state(None)?;
                 }
-                ToTrainer::Quiesce { .. } | ToTrainer::Join { .. } | ToTrainer::RequestStop { .. } => {}
+                ToTrainer::Quiesce { .. }
+                | ToTrainer::Join { .. }
+                | ToTrainer::RequestStop { .. }
+                | ToTrainer::Delivered { .. } => {}
             }
         }
     }

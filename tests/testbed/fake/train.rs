@@ -7,7 +7,7 @@ use m2t_common::Step;
 use m2t_common::machine_protocol::{StateSource, StopRequest};
 use m2t_common::recipe::{LedgerDetail, TrainingPlan};
 use m2t_common::report::{DeviceEvent, RankSamples, StepReport};
-use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_common::trainer_protocol::{GenerationConfig, OutputKind};
 
 use super::inbox::GroupMessages;
 use super::leave::GroupExit;
@@ -222,13 +222,16 @@ impl FakeGroup<'_> {
             std::thread::sleep(CHECKPOINT_RETRY);
             self.messages.look_up(&self.process.inbox)?;
         }
+        if self.index == 0 && self.config.output_kind == OutputKind::Spool {
+            self.messages.wait_for_delivery(&self.process.inbox, step)?;
+        }
         self.agree(StopRequest::Continue)?;
         Ok(())
     }
 
     /// Returns whether the disk took the checkpoint.
     fn write_checkpoint(&mut self, step: Step, state: &State) -> anyhow::Result<bool> {
-        let written = checkpoint::write(self.config, step, state);
+        let written = checkpoint::write(self.config, step, state, self.process.control.ballast());
         let is_written = written.is_ok();
         self.process.send(match written {
             Ok(report) => DeviceEvent::Checkpointed(report),

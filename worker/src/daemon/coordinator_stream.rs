@@ -156,8 +156,7 @@ impl WelcomedRun {
     async fn outcome(&mut self) -> Option<RunOutcome> {
         let (output, probe) = (self.output.clone(), self.probe.clone());
         let read = move || {
-            let found = std::fs::read_to_string(output.join(".probe")).ok()?;
-            let is_shared = !probe.is_empty() && found == probe;
+            let is_shared = super::spool::is_shared(&output, &probe);
             is_shared.then(|| CoordinatorAddress::OfRun(output).outcome())?
         };
         let reading = self.reading.get_or_insert_with(|| spawn_blocking(read));

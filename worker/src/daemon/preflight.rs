@@ -1,26 +1,24 @@
-//! The preflight check: whether this machine sees the run's data set and output folder.
+//! The preflight check: whether this machine has the run's data set.
 //!
-//! Each machine writes a listing of its data to the output folder, so that a machine with other data can
-//! report *where* the two differ. The listing is named after the data's fingerprint, so equal data are listed
-//! only once.
+//! Each machine that shares the output folder writes a listing of its data there, so that another such machine with
+//! other data can report *where* the two differ. The listing is named after the data's fingerprint, so equal data are
+//! listed only once.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
 use m2t_common::error_chain;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::EvaluationMode;
 use m2t_data::index::{Cache, Index, IndexOrigin};
 use m2t_data::{Note, Opener, held_out, listing};
 
-use crate::supervisor::{PreflightResult, RunFolders};
+use crate::supervisor::{PreflightResult, RunFolders, SpoolFolders};
 
-/// File in the output folder whose content shows that this machine sees the coordinator's folder.
-const PROBE_FILE: &str = ".probe";
-
-/// Checks that the output folder is the coordinator's, and returns what the data folder contains.
-pub(super) fn run_preflight(folders: &RunFolders) -> anyhow::Result<PreflightResult> {
-    check_probe(&folders.output, &folders.probe)?;
+/// Returns what the data folder contains. `spool` is `None` if this machine shares the output folder.
+pub(super) fn run_preflight(
+    folders: &RunFolders,
+    spool: Option<SpoolFolders>,
+) -> anyhow::Result<PreflightResult> {
     let cache = Cache::usual();
     // A new run uses what is in the folder now. The cached index may not notice files that were overwritten.
     let opener = match folders.bound {
@@ -38,7 +36,8 @@ pub(super) fn run_preflight(folders: &RunFolders) -> anyhow::Result<PreflightRes
     }
     let info = index.facts();
     let listing = listing_of(&folders.output, &info);
-    if !listing.exists()
+    if spool.is_none()
+        && !listing.exists()
         && let Err(error) = listing::write(&index, &listing)
     {
         tracing::warn!(
@@ -51,7 +50,11 @@ pub(super) fn run_preflight(folders: &RunFolders) -> anyhow::Result<PreflightRes
     if difference.is_none() {
         super::survey::report_images(index, folders.recipe.images);
     }
-    Ok(PreflightResult { info, difference })
+    Ok(PreflightResult {
+        info,
+        difference,
+        spool,
+    })
 }
 
 /// Logs what people should know about the data folder.
@@ -80,23 +83,18 @@ fn listing_of(output: &Path, info: &DatasetInfo) -> PathBuf {
 
 /// Describes how `index` differs from the data of the run in `output`.
 pub fn difference(index: &Index, output: &Path, of_run: &DatasetInfo) -> String {
-    match listing::compare(index, &listing_of(output, of_run)) {
+    let listing = listing_of(output, of_run);
+    if !listing.exists() {
+        let (here, there) = (index.n_samples(), of_run.n_samples);
+        return format!(
+            "it has {here} images and the run's has {there}, and their names, sizes or classes differ; without a listing in a shared output folder, compare them with m2t data check"
+        );
+    }
+    match listing::compare(index, &listing) {
         Ok(Some(difference)) => difference,
         Ok(None) => "their listings are equal, so one of the two changed while it was read".to_owned(),
         Err(error) => format!("the difference is unknown ({})", error_chain(&error)),
     }
-}
-
-fn check_probe(output: &Path, probe: &str) -> anyhow::Result<()> {
-    let folder = output.display();
-    let content = std::fs::read_to_string(output.join(PROBE_FILE)).with_context(|| {
-        format!("the output folder {folder} of the coordinator is not visible here; mount it at the same path on every machine")
-    })?;
-    ensure!(
-        content == probe,
-        "the output folder {folder} here is not the coordinator's; mount the coordinator's at that path on every machine"
-    );
-    Ok(())
 }
 
 #[cfg(test)]
@@ -104,6 +102,10 @@ mod tests {
     use m2t_common::recipe::resolve::{RecipeSource, resolve};
 
     use super::*;
+
+    fn check(folders: &RunFolders) -> anyhow::Result<PreflightResult> {
+        run_preflight(folders, None)
+    }
 
     fn place(folder: &Path) -> RunFolders {
         let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &[], None).unwrap();
@@ -116,13 +118,12 @@ mod tests {
         }
     }
 
-    /// Creates both folders, with one image and the coordinator's probe file.
+    /// Creates both folders, with one image.
     fn seen_place(folder: &Path) -> RunFolders {
         let folders = place(folder);
         std::fs::create_dir_all(folders.data.join("class")).unwrap();
         std::fs::create_dir(&folders.output).unwrap();
         std::fs::write(folders.data.join("class/1.jpg"), "x").unwrap();
-        std::fs::write(folders.output.join(PROBE_FILE), &folders.probe).unwrap();
         folders
     }
 
@@ -131,12 +132,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let folders = seen_place(folder.path());
         std::fs::write(folders.data.join("class/2.png"), "xy").unwrap();
-        let result = run_preflight(&folders).unwrap();
+        let result = check(&folders).unwrap();
         assert_eq!((result.info.n_samples, result.difference), (2, None));
 
         let bound = Some(result.info);
         std::fs::remove_file(folders.data.join("class/2.png")).unwrap();
-        let result = run_preflight(&RunFolders { bound, ..folders }).unwrap();
+        let result = check(&RunFolders { bound, ..folders }).unwrap();
         let difference = result.difference.unwrap();
         assert!(difference.contains("class/2.png is missing here"), "{difference}");
     }
@@ -145,7 +146,7 @@ mod tests {
     fn a_pack_takes_its_folders_place() {
         let folder = tempfile::tempdir().unwrap();
         let folders = seen_place(folder.path());
-        let of_folder = run_preflight(&folders).unwrap();
+        let of_folder = check(&folders).unwrap();
         let pack = m2t_data::pack::make::Pack {
             from: folders.data.clone(),
             to: folder.path().join("pack"),
@@ -154,7 +155,7 @@ mod tests {
         m2t_data::pack::make::pack(&pack, &|_, _| {}).unwrap();
         let bound = Some(of_folder.info.clone());
         let data = pack.to.clone();
-        let result = run_preflight(&RunFolders {
+        let result = check(&RunFolders {
             bound,
             data,
             ..folders
@@ -167,7 +168,7 @@ mod tests {
             data: pack.to,
             ..self::place(folder.path())
         };
-        let error = error_chain(&*run_preflight(&folders).unwrap_err());
+        let error = error_chain(&*check(&folders).unwrap_err());
         assert!(
             error.contains("is not finished") && error.contains("/pack"),
             "{error}"
@@ -175,23 +176,9 @@ mod tests {
     }
 
     #[test]
-    fn each_thing_amiss_is_named_with_its_folder() {
+    fn a_missing_data_folder_is_named() {
         let folder = tempfile::tempdir().unwrap();
-        let folders = place(folder.path());
-        let error = error_chain(&*run_preflight(&folders).unwrap_err());
-        assert!(
-            error.contains("not visible here") && error.contains("/out"),
-            "{error}"
-        );
-        std::fs::create_dir(&folders.output).unwrap();
-        std::fs::write(folders.output.join(PROBE_FILE), "another's").unwrap();
-        let error = run_preflight(&folders).unwrap_err().to_string();
-        assert!(
-            error.contains("not the coordinator's") && error.contains("/out"),
-            "{error}"
-        );
-        std::fs::write(folders.output.join(PROBE_FILE), &folders.probe).unwrap();
-        let error = error_chain(&*run_preflight(&folders).unwrap_err());
+        let error = error_chain(&*check(&place(folder.path())).unwrap_err());
         assert!(error.contains("/data"), "{error}");
     }
 }

@@ -9,7 +9,7 @@ use m2t_common::machine_protocol::{
 };
 use m2t_common::manifest::CheckpointName;
 use m2t_common::trainer_protocol::{FromTrainer, ToTrainer};
-use m2t_common::{DeviceIndex, MachineName, Recipe};
+use m2t_common::{DeviceIndex, Generation, MachineName, Recipe};
 
 #[derive(Clone, Debug)]
 pub struct MachineIdentity {
@@ -48,6 +48,52 @@ pub struct PreflightResult {
     pub info: DatasetInfo,
     /// How this machine's data differ from the run's, as a clause.
     pub difference: Option<String>,
+    /// `None` if the machine shares the output folder.
+    pub spool: Option<SpoolFolders>,
+}
+
+/// What takes the place of the coordinator's folders on a machine that does not see them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SpoolFolders {
+    /// For the trainers' checkpoints.
+    pub output: PathBuf,
+    /// A copy of the encoder, in a linear evaluation.
+    pub encoder: Option<PathBuf>,
+}
+
+/// A checkpoint that is to travel between a spool and the coordinator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transfer {
+    /// Tells its events from late ones of others.
+    pub number: u64,
+    pub spool: PathBuf,
+    pub name: CheckpointName,
+    /// The generation that wrote the checkpoint, or starts from it.
+    pub generation: Generation,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Direction {
+    Deliver,
+    Fetch,
+}
+
+/// Every event but `Progress` is the last of its transfer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TransferEvent {
+    /// Sent at intervals in which bytes moved.
+    Progress,
+    Arrived,
+    /// The coordinator does not need the checkpoint.
+    Unwanted,
+    /// Another attempt may succeed.
+    Interrupted {
+        reason: String,
+    },
+    /// No other attempt will.
+    Failed {
+        reason: String,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -67,6 +113,8 @@ pub enum Input {
         number: u64,
         unreachable: Vec<Peer>,
     },
+    /// News of the [`Transfer`] with this number.
+    Transfer(u64, TransferEvent),
     /// A signal asks this daemon to stop, for the first or the second time.
     StopRequested,
     Tick,
@@ -111,6 +159,9 @@ pub enum Effect {
     ForgetKept(DeviceIndex),
     /// Delete a checkpoint of this output folder or spool, because it is delivered or a newer one is complete.
     DeleteCheckpoint(PathBuf, CheckpointName),
+    /// Begin a transfer in place of any other in this direction, and report on it with [`Input::Transfer`].
+    Transfer(Direction, Transfer),
+    CancelTransfer(Direction),
     /// Try to reach other machines, then pass the result back as [`Input::Probed`].
     Probe(Probe),
     /// Check the folders, then pass the result back as [`Input::PreflightDone`].

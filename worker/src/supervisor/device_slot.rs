@@ -282,7 +282,7 @@ impl DeviceSlot {
 
     /// Adds an event to the log of its generation. Returns a step report that must move to the disk. A failure on
     /// standby is not logged: if it were repeated, the coordinator would count it twice.
-    fn remember(&mut self, generation: Generation, event: &DeviceEvent) -> Option<DeviceEvent> {
+    pub(super) fn remember(&mut self, generation: Generation, event: &DeviceEvent) -> Option<DeviceEvent> {
         if generation == Generation(0) || self.log.generation != generation {
             return None;
         }

@@ -4,7 +4,9 @@ use m2t_common::machine_protocol::{FromMachine, RunOutcome, Work};
 use m2t_common::{Generation, Timestamp};
 
 use super::device_slot::DeviceSlot;
-use super::{CoordinatorLink, Effect, ExitReason, Level, Lifecycle, Supervisor};
+use super::{
+    CoordinatorLink, Deliveries, Effect, ExitReason, Fetches, Level, Lifecycle, Storage, Supervisor,
+};
 
 /// Time that a finished daemon waits for its coordinator, in heartbeat timeouts.
 const FINISHED_TIMEOUT_FACTOR: u32 = 40;
@@ -71,6 +73,10 @@ impl Supervisor {
         let text = "the coordinator has another run now; discarding the previous one";
         self.out.log(Level::Warning, text);
         (self.generation, self.work) = (Generation(0), Work::Idle);
+        self.pause_transfers();
+        self.storage = Storage::Unknown;
+        self.deliveries = Deliveries::default();
+        self.fetches = Fetches::default();
         for slot in self.slots.values_mut() {
             slot.forget(&mut self.out);
         }
@@ -99,6 +105,7 @@ impl Supervisor {
         if self.out.is_due(self.recheck) {
             self.repeat_preflight();
         }
+        self.deliver_next();
         if self.out.is_due(self.heartbeat_due()) {
             self.out.send(FromMachine::Heartbeat);
         }

@@ -3,6 +3,7 @@
 
 mod histories;
 mod lives;
+mod spools;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -165,6 +166,7 @@ fn found() -> PreflightResult {
     PreflightResult {
         info: facts(),
         difference: None,
+        spool: None,
     }
 }
 
@@ -275,6 +277,8 @@ fn acts(effects: &[Effect]) -> Vec<String> {
             stop_request,
         } => format!("boundary {generation} {stop_request:?}"),
         ToTrainer::Quiesce { generation } => format!("hold {generation}"),
+        ToTrainer::Delivered { step, loss: None, .. } => format!("delivered {step}"),
+        ToTrainer::Delivered { step, .. } => format!("lost {step}"),
     };
     let act = |effect: &Effect| match effect {
         Effect::Spawn(key, first) => Some(format!("spawn {}#{} {}", key.device, key.serial, line(first))),
@@ -288,6 +292,8 @@ fn acts(effects: &[Effect]) -> Vec<String> {
         | Effect::SendKept(_)
         | Effect::ForgetKept(_)
         | Effect::DeleteCheckpoint(..)
+        | Effect::Transfer(..)
+        | Effect::CancelTransfer(_)
         | Effect::Probe(_)
         | Effect::Preflight(_)
         | Effect::Log(..)
@@ -340,6 +346,7 @@ fn a_run_bound_to_other_data_has_them_compared_and_is_told_the_difference() {
     let result = PreflightResult {
         info: facts(),
         difference: Some(difference.clone()),
+        spool: None,
     };
     let answer = bench.give(Input::PreflightDone(compare, Ok(result)));
     let facts = facts();

@@ -2,12 +2,13 @@
 
 use m2t_common::machine_protocol::{FromMachine, Work};
 use m2t_common::report::DeviceEvent;
-use m2t_common::trainer_protocol::{FromTrainer, GenerationConfig, Prepare};
+use m2t_common::trainer_protocol::{FromTrainer, GenerationConfig, OutputKind, Prepare};
 use m2t_common::{DeviceId, DeviceIndex};
 
+use super::deliveries::Parcel;
 use super::device_slot::STANDBY;
 use super::process_state::Stage;
-use super::{CoordinatorLink, Effect, Level, Lifecycle, Supervisor, TrainerEvent, TrainerKey};
+use super::{CoordinatorLink, Effect, Level, Lifecycle, Storage, Supervisor, TrainerEvent, TrainerKey};
 
 impl Supervisor {
     /// Reconciles every slot with the assignment and the daemon's lifecycle. An ending daemon exits once all
@@ -27,13 +28,21 @@ impl Supervisor {
 
     /// Returns an event to report, if there is one.
     fn reconcile_slot(&mut self, index: DeviceIndex) -> Option<FromTrainer> {
+        let spool = self.spool().cloned();
         let slot = self.slots.get_mut(&index)?;
         if self.work == Work::Idle || matches!(self.lifecycle, Lifecycle::Ending(_)) {
             slot.end(&mut self.out);
             return None;
         }
         let folders = &self.admission.as_ref()?.folders;
-        let (recipe, data) = ((*folders.recipe).clone(), folders.data.clone());
+        let (mut recipe, data) = ((*folders.recipe).clone(), folders.data.clone());
+        let (output, output_kind) = match spool {
+            None => (folders.output.clone(), OutputKind::Shared),
+            Some(spool) => {
+                recipe.run.encoder = spool.encoder.unwrap_or(recipe.run.encoder);
+                (spool.output, OutputKind::Spool)
+            }
+        };
         let bound = folders.bound.clone();
         let machine = self.identity.machine.clone();
         let device = DeviceId { machine, index };
@@ -47,7 +56,8 @@ impl Supervisor {
                     data,
                     bound,
                     n_samples: group.n_samples,
-                    output: folders.output.clone(),
+                    output,
+                    output_kind,
                     start_from: group.start_from.clone(),
                     address: self.address.ip(),
                 };
@@ -64,6 +74,7 @@ impl Supervisor {
 
     pub(super) fn trainer(&mut self, key: TrainerKey, event: TrainerEvent) {
         let (device, assigned) = (key.device, self.generation);
+        let is_spooled = self.spool().is_some();
         let Some(slot) = self.slots.get_mut(&device) else {
             return;
         };
@@ -75,7 +86,26 @@ impl Supervisor {
             TrainerEvent::ProtocolError { reason } => return self.reject_trainer(device, reason),
             TrainerEvent::Exited { how, kind } => slot.exited(how, kind, assigned, &mut self.out),
             TrainerEvent::Message(said) => match said.event {
+                DeviceEvent::Failed { .. } if let Some(cause) = self.fetches.failure_in(said.generation) => {
+                    slot.fail(
+                        DeviceEvent::Failed {
+                            reason: cause.clone(),
+                        },
+                        assigned,
+                    )
+                }
                 DeviceEvent::Failed { .. } | DeviceEvent::Refused { .. } => slot.fail(said.event, assigned),
+                DeviceEvent::Checkpointed(report) if is_spooled && said.generation <= process.generation => {
+                    if !process.stage.is_ending() {
+                        let generation = said.generation;
+                        self.spooled(Parcel {
+                            device,
+                            generation,
+                            report,
+                        });
+                    }
+                    return;
+                }
                 _ if said.generation <= process.generation => slot.receive(said, &mut self.out),
                 _ => {
                     let reason = format!(
@@ -106,7 +136,7 @@ impl Supervisor {
     }
 
     /// Logs failures and quiesces, and forwards the event if the coordinator is connected.
-    fn report(&mut self, device: DeviceIndex, said: FromTrainer) {
+    pub(super) fn report(&mut self, device: DeviceIndex, said: FromTrainer) {
         let generation = said.generation;
         match &said.event {
             DeviceEvent::Progress => self.postpone_leave(),
@@ -126,6 +156,7 @@ impl Supervisor {
         if self.link == CoordinatorLink::Admitted {
             self.out.send(forwarded(device, said));
         } else if let DeviceEvent::Checkpointed(newest) = &said.event
+            && self.storage == Storage::Shared
             && let (Some(admission), Some(slot)) = (&self.admission, self.slots.get_mut(&device))
             && let Some(before) = slot.log.replace_unreported(&newest.name)
         {

@@ -123,6 +123,15 @@ impl MessageListener {
                     current.request_stop(stop_request);
                 }
             }
+            ToTrainer::Delivered {
+                generation,
+                step,
+                loss,
+            } => {
+                if let Some(current) = self.current(generation) {
+                    current.set_delivered(step, loss);
+                }
+            }
             ToTrainer::Quiesce { generation } => {
                 let out = match (self.current(generation), &self.current) {
                     (Some(current), _) => current.quiesce() == MemberStatus::Left,

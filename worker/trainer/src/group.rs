@@ -13,9 +13,10 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
+use m2t_common::machine_protocol::StateSource;
 use m2t_common::report::{DeviceEvent, Rendezvous};
 use m2t_common::timeouts::RunTimeouts;
-use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_common::trainer_protocol::{GenerationConfig, OutputKind};
 use m2t_torch::TorchError;
 use m2t_torch::collective::nccl::{CallFault, NcclBackend, NcclError, NcclTimeouts, UniqueId};
 use m2t_torch::collective::{
@@ -65,6 +66,11 @@ pub fn join_group(
     meeting.join(hardware, |text| {
         let rendezvous = Rendezvous(text.into_bytes());
         context.send(DeviceEvent::Rendezvous { rendezvous });
+        if config.output_kind != OutputKind::Own && matches!(config.start_from, StateSource::Checkpoint(_)) {
+            // The coordinator hands it round once all machines have fetched the checkpoint, and the time for connecting
+            // must not run before. If the generation ends meanwhile, connecting ends at once.
+            let _ = context.membership.rendezvous();
+        }
     })
 }
 

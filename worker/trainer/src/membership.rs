@@ -11,9 +11,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
-use m2t_common::Generation;
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::report::Rendezvous;
+use m2t_common::{Generation, Step};
 use parking_lot::{Condvar, Mutex};
 
 /// The daemon ended the generation, and the device must leave its group.
@@ -32,6 +32,8 @@ struct MembershipState {
     status: MemberStatus,
     stop_request: StopRequest,
     rendezvous: Option<Rendezvous>,
+    /// The newest checkpoint that has left the spool, and why it did not arrive.
+    delivered: Option<(Step, Option<String>)>,
     on_quiesce: Vec<Box<dyn FnOnce() + Send>>,
 }
 
@@ -72,6 +74,19 @@ impl Membership {
     pub fn set_rendezvous(&self, rendezvous: Rendezvous) {
         self.heard.lock().rendezvous = Some(rendezvous);
         self.changed.notify_all();
+    }
+
+    pub fn set_delivered(&self, step: Step, loss: Option<String>) {
+        self.heard.lock().delivered = Some((step, loss));
+        self.changed.notify_all();
+    }
+
+    /// Waits until the checkpoint of `step` has left the spool. Returns the reason if it did not arrive.
+    pub fn delivery(&self, step: Step) -> Result<Option<String>, Quiesced> {
+        self.wait_for(|heard| match &heard.delivered {
+            Some((delivered, loss)) if *delivered == step => Some(loss.clone()),
+            _ => None,
+        })
     }
 
     /// Requests a stop after the current step. Has no effect if a stronger request is pending.

@@ -9,6 +9,7 @@ use m2t_common::machine_protocol::{StateSource, StopRequest};
 use m2t_common::measures::Measures;
 use m2t_common::recipe::{LedgerDetail, MAX_SKIPPED_STEPS, OnNotFinite, Recipe, TrainingPlan};
 use m2t_common::report::{DATA_WAIT_THRESHOLD, DeviceEvent, RankSamples, ReplacedFile, StepReport};
+use m2t_common::trainer_protocol::OutputKind;
 use m2t_common::{Rank, Step};
 use m2t_data::{Batch, Index};
 use m2t_run_files::checkpoints::CHECKPOINTS;
@@ -124,12 +125,7 @@ impl TrainingLoop<'_> {
     /// Sends the final event when the last checkpoint is on the disk.
     fn end(&mut self) -> Result<GenerationEnd, GroupExit> {
         let (step, world) = (self.step(), self.world());
-        let start_from = &self.context.config.start_from;
-        let unchanged = matches!(start_from, StateSource::Checkpoint(_)) && step == start_from.step();
-        if !unchanged && !self.writer.will_write(step) {
-            self.checkpoint(WritePolicy::Required)?;
-        }
-        self.writer.flush(self.context.membership)?;
+        self.save()?;
         // All wait for the checkpoint. If the device that writes it is lost, the others still have the state.
         self.trainer.group().barrier()?.wait()?;
         let end = if self.is_last() {
@@ -141,6 +137,27 @@ impl TrainingLoop<'_> {
         };
         self.context.send(end);
         Ok(GenerationEnd::Done)
+    }
+
+    /// Makes sure that the output folder has a checkpoint of this step.
+    fn save(&mut self) -> Result<(), GroupExit> {
+        let GenerationContext {
+            config, membership, ..
+        } = self.context;
+        let step = self.step();
+        let is_loaded = matches!(&config.start_from, StateSource::Checkpoint(name) if name.step() == step);
+        let is_spooled = config.output_kind == OutputKind::Spool;
+        // What an earlier generation wrote to a spool may never be delivered.
+        if !is_loaded && (is_spooled || !self.writer.will_write(step)) {
+            self.checkpoint(WritePolicy::Required)?;
+        }
+        self.writer.flush(membership)?;
+        let travels = is_spooled && !is_loaded && self.trainer.group().index() == 0;
+        if travels && let Some(loss) = membership.delivery(step)? {
+            // The state stays in memory, and the next generation writes it again.
+            return Err(GroupExit::Broken(loss));
+        }
+        Ok(())
     }
 
     /// On the first device, passes a copy of the state to the writer. The others contribute their part.

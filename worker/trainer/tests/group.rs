@@ -77,6 +77,7 @@ impl Devices {
             bound: None,
             n_samples: 8,
             output: PathBuf::new(),
+            output_kind: Default::default(),
             start_from: StateSource::Initial,
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),
         };

@@ -179,6 +179,7 @@ fn start() -> GenerationConfig {
         bound: None,
         n_samples: 100,
         output: "output".into(),
+        output_kind: Default::default(),
         start_from: StateSource::Initial,
         address: "127.0.0.1".parse().unwrap(),
     }

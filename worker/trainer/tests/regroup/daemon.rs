@@ -79,6 +79,7 @@ impl Run {
             bound: None,
             n_samples: self.n_samples,
             output: self.folder.path().join("output"),
+            output_kind: Default::default(),
             start_from: from.clone(),
             address: HERE,
         }

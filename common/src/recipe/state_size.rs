@@ -1,0 +1,82 @@
+//! The most bytes that a checkpoint of a recipe can have. The coordinator takes no more from a machine.
+
+use super::{Dtype, Recipe, TeacherStatistics};
+
+/// More than the name, shape and position of a tensor take in the file's header.
+const HEADER_BYTES_A_TENSOR: u64 = 160;
+
+/// The size of a part of a network.
+#[derive(Clone, Copy, Default)]
+struct Counts {
+    n_parameters: u64,
+    /// Of all its BatchNorm layers.
+    n_channels: u64,
+    /// Convolutions and linear layers. Each has a BatchNorm layer at most.
+    n_layers: u64,
+}
+
+impl Counts {
+    /// Adds a layer whose outputs are normalised.
+    fn and_normalised(self, n_weights: u64, n_outputs: u64) -> Self {
+        Self {
+            n_channels: self.n_channels + n_outputs,
+            ..self.and_plain(n_weights + 2 * n_outputs)
+        }
+    }
+
+    fn and_plain(self, n_weights: u64) -> Self {
+        Self {
+            n_parameters: self.n_parameters + n_weights,
+            n_layers: self.n_layers + 1,
+            ..self
+        }
+    }
+}
+
+impl Recipe {
+    /// Returns an upper bound on the size of `state.safetensors`. It exceeds the size only by a part of the header.
+    pub fn most_state_bytes(&self) -> u64 {
+        let [student, teacher] = self.student_and_teacher();
+        let n_sets = match self.training.teacher_statistics {
+            TeacherStatistics::Global => 1,
+            TeacherStatistics::Local => u64::from(self.training.world),
+        };
+        // The optimizer has a buffer for each of the student's parameters. A channel has a mean and a variance.
+        let n_parameters = 2 * student.n_parameters + teacher.n_parameters;
+        let n_statistics = 2 * n_sets * (student.n_channels + teacher.n_channels);
+        let n_tensors = (3 * 4 + 2 * 2 * n_sets) * student.n_layers;
+        let n_bytes = if self.training.dtype == Dtype::Float64 {
+            8
+        } else {
+            4
+        };
+        (n_parameters + n_statistics).saturating_mul(n_bytes) + n_tensors * HEADER_BYTES_A_TENSOR
+    }
+
+    fn student_and_teacher(&self) -> [Counts; 2] {
+        let model = &self.model;
+        let width = model.feature_width().unsigned_abs();
+        if let Some(linear) = &self.training.linear {
+            let head = Counts::default().and_normalised(0, width);
+            return [
+                head.and_plain((width + 1) * u64::from(linear.classes)),
+                Counts::default(),
+            ];
+        }
+        let mut convolutions = vec![model.first_convolution()];
+        for block in model.stages().into_iter().flatten() {
+            convolutions.extend(block.convolutions.into_iter().chain(block.downsample));
+        }
+        let encoder = convolutions.iter().fold(Counts::default(), |counts, shape| {
+            let n_weights = shape.from * shape.to * shape.kernel * shape.kernel;
+            counts.and_normalised(n_weights.unsigned_abs(), shape.to.unsigned_abs())
+        });
+        let [hidden, low] = [model.hidden_dim, model.low_dim].map(u64::from);
+        let and_head = |counts: Counts, n_inputs: u64| {
+            let first = counts.and_normalised((n_inputs + 1) * hidden, hidden);
+            first.and_plain((hidden + 1) * low)
+        };
+        let teacher = and_head(encoder, width);
+        [and_head(teacher, low), teacher]
+    }
+}

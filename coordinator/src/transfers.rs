@@ -1,0 +1,129 @@
+//! The gRPC service by which checkpoints travel to and from machines that do not share the output folder.
+//!
+//! Files are read and written on blocking threads, behind short queues, so a transfer takes a few megabytes of memory
+//! and never holds up the driver.
+
+mod incoming;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use m2t_common::manifest::CheckpointName;
+use m2t_common::{Generation, Recipe};
+use m2t_coordinator_core::CoreSettings;
+use m2t_proto::wire::fetch_request::Checkpoint;
+use m2t_proto::wire::{self, CheckpointPiece};
+use m2t_run_files::checkpoints::{self, CheckpointDamage, CheckpointFolder, Pieces, read_manifest};
+use tokio::sync::{Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::driver::DriverHandle;
+use incoming::Incoming;
+
+/// Pieces between the network and the disk.
+const QUEUED_PIECES: usize = 4;
+/// Machines that fetch at one time. Others wait.
+const MAX_FETCHES: usize = 32;
+
+type Outgoing = mpsc::Sender<Result<CheckpointPiece, Status>>;
+
+pub(crate) struct Transfers {
+    checkpoints: CheckpointFolder,
+    recipe: Recipe,
+    driver: DriverHandle,
+    incoming: Incoming,
+    fetches: Arc<Semaphore>,
+}
+
+/// What a machine asks for.
+enum Wanted {
+    Checkpoint(PathBuf),
+    /// The value of `run.encoder`, which may also name a run.
+    Encoder(PathBuf),
+}
+
+impl Transfers {
+    pub(crate) fn new(settings: &CoreSettings, driver: DriverHandle) -> Self {
+        Self {
+            checkpoints: CheckpointFolder::of(&settings.output),
+            recipe: settings.recipe.clone(),
+            driver,
+            incoming: Incoming::default(),
+            fetches: Arc::new(Semaphore::new(MAX_FETCHES)),
+        }
+    }
+
+    fn wanted(&self, request: wire::FetchRequest) -> Result<Wanted, Status> {
+        match request.checkpoint {
+            Some(Checkpoint::Name(name)) if let Some(name) = CheckpointName::parse(&name) => {
+                Ok(Wanted::Checkpoint(self.checkpoints.path(&name)))
+            }
+            Some(Checkpoint::Encoder(_)) if self.recipe.training.linear.is_some() => {
+                Ok(Wanted::Encoder(self.recipe.run.encoder.clone()))
+            }
+            _ => Err(Status::invalid_argument(
+                "FetchRequest.checkpoint: name a checkpoint such as step-000000400, or the encoder of a linear evaluation",
+            )),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl wire::checkpoints_server::Checkpoints for Transfers {
+    type FetchStream = ReceiverStream<Result<CheckpointPiece, Status>>;
+
+    async fn deliver(
+        &self,
+        request: Request<Streaming<CheckpointPiece>>,
+    ) -> Result<Response<wire::DeliverResponse>, Status> {
+        let is_stored = self.receive(request.into_inner()).await?;
+        Ok(Response::new(wire::DeliverResponse { is_stored }))
+    }
+
+    async fn fetch(
+        &self,
+        request: Request<wire::FetchRequest>,
+    ) -> Result<Response<Self::FetchStream>, Status> {
+        let wanted = self.wanted(request.into_inner())?;
+        let place = Arc::clone(&self.fetches).acquire_owned().await;
+        let place = place.expect("the semaphore is never closed");
+        let (outgoing, pieces) = mpsc::channel(QUEUED_PIECES);
+        // Not a blocking task of the runtime, which would wait for it at the end of the run.
+        let sender = std::thread::Builder::new()
+            .name("fetch".to_owned())
+            .spawn(move || {
+                if let Err(status) = send(wanted, &outgoing) {
+                    // The machine may be gone.
+                    let _ = outgoing.blocking_send(Err(status));
+                }
+                drop(place);
+            });
+        sender.map_err(|error| Status::unavailable(format!("cannot start a thread: {error}")))?;
+        Ok(Response::new(ReceiverStream::new(pieces)))
+    }
+}
+
+/// Sends a checkpoint as it is. The machine verifies it.
+fn send(wanted: Wanted, outgoing: &Outgoing) -> Result<(), Status> {
+    let folder = match wanted {
+        Wanted::Checkpoint(folder) => folder,
+        Wanted::Encoder(path) => checkpoints::find(&path),
+    };
+    let shown = folder.display();
+    let damaged =
+        |damage: CheckpointDamage| Status::data_loss(format!("{shown} is not a valid checkpoint: {damage}"));
+    let manifest = read_manifest(&folder).map_err(damaged)?;
+    let pieces = Pieces::open(&folder, &manifest).map_err(damaged)?;
+    let put = |piece| {
+        outgoing
+            .blocking_send(Ok(piece))
+            .map_err(|_| Status::cancelled("the machine is gone"))
+    };
+    put(CheckpointPiece::head(&manifest, Generation(0)))?;
+    for piece in pieces {
+        let piece = piece.map_err(|error| Status::unavailable(format!("cannot read {shown}: {error}")))?;
+        put(CheckpointPiece::content(piece))?;
+    }
+    Ok(())
+}

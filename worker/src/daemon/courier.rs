@@ -1,0 +1,150 @@
+//! Carries checkpoints between the spool and the coordinator. The supervisor decides which, and when to try again.
+//!
+//! Transfers have their own thread and their own connections, so that no heartbeat waits behind one.
+
+mod calls;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use m2t_run_files::checkpoints::CheckpointFolder;
+use tokio::runtime::{Builder, Handle};
+use tokio::task::AbortHandle;
+
+use super::Events;
+use crate::endpoint::CoordinatorEndpoint;
+use crate::supervisor::{Direction, Input, Transfer, TransferEvent};
+use calls::{Calls, Moved, TransferError};
+
+/// Interval between two reports of progress. It is well below every deadline.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without progress after which a transfer is interrupted. It allows for the receiver's last fsync.
+const STALL_TIMEOUT: Duration = Duration::from_secs(90);
+
+#[derive(Clone)]
+pub(super) struct Courier {
+    runtime: Handle,
+    calls: Arc<Calls>,
+}
+
+/// The running transfers, one in each direction.
+pub(super) struct Transfers {
+    pub(super) courier: Courier,
+    events: Events,
+    running: BTreeMap<Direction, AbortHandle>,
+}
+
+impl Transfers {
+    /// Starts the thread, which lives as long as the process.
+    pub(super) fn new(coordinator: CoordinatorEndpoint, events: Events) -> std::io::Result<Self> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let courier = Courier {
+            runtime: runtime.handle().clone(),
+            calls: Arc::new(Calls::new(coordinator)),
+        };
+        let work = move || runtime.block_on(std::future::pending::<()>());
+        std::thread::Builder::new()
+            .name("transfers".to_owned())
+            .spawn(work)?;
+        let running = BTreeMap::new();
+        Ok(Self {
+            courier,
+            events,
+            running,
+        })
+    }
+
+    pub(super) fn start(&mut self, direction: Direction, transfer: Transfer) {
+        self.cancel(direction);
+        let (calls, events) = (Arc::clone(&self.courier.calls), self.events.clone());
+        let task = self.courier.runtime.spawn(async move {
+            let report = |event| events.send(Input::Transfer(transfer.number, event));
+            report(carry(&calls, direction, &transfer, || report(TransferEvent::Progress)).await);
+        });
+        self.running.insert(direction, task.abort_handle());
+    }
+
+    pub(super) fn cancel(&mut self, direction: Direction) {
+        if let Some(task) = self.running.remove(&direction) {
+            task.abort();
+        }
+    }
+}
+
+impl Courier {
+    /// Fetches the encoder of a linear evaluation into `folder`, and returns its path. Blocks.
+    pub(super) fn fetch_encoder(&self, folder: &Path) -> anyhow::Result<PathBuf> {
+        let (checkpoints, moved) = (CheckpointFolder::at(folder), Moved::default());
+        let calls = Arc::clone(&self.calls);
+        let task = self.runtime.spawn(async move {
+            let fetched = watched(calls.fetch(None, &checkpoints, &moved), &moved, || {}).await;
+            fetched.map(|name| checkpoints.path(&name))
+        });
+        let fetched = self.runtime.block_on(task)?;
+        fetched.map_err(|error| anyhow::anyhow!("cannot fetch the encoder to evaluate: {error}"))
+    }
+}
+
+/// Runs a transfer, and returns its last event.
+async fn carry(
+    calls: &Calls,
+    direction: Direction,
+    transfer: &Transfer,
+    progress: impl Fn(),
+) -> TransferEvent {
+    let (checkpoints, name) = (CheckpointFolder::of(&transfer.spool), &transfer.name);
+    let (moved, began) = (Moved::default(), Instant::now());
+    let call = async {
+        match direction {
+            Direction::Deliver => {
+                calls
+                    .deliver(&checkpoints.path(name), transfer.generation, &moved)
+                    .await
+            }
+            Direction::Fetch => calls.fetch(Some(name), &checkpoints, &moved).await.map(|_| true),
+        }
+    };
+    let (verb, done) = match direction {
+        Direction::Deliver => ("send", "sent"),
+        Direction::Fetch => ("fetch", "fetched"),
+    };
+    let explained = |error: String| format!("cannot {verb} checkpoint {name}: {error}");
+    match watched(call, &moved, progress).await {
+        Ok(true) => {
+            let (megabytes, seconds) = (moved.get() as f64 / 1e6, began.elapsed().as_secs_f64());
+            tracing::info!("{done} checkpoint {name}: {megabytes:.1} MB in {seconds:.3} s");
+            TransferEvent::Arrived
+        }
+        Ok(false) => TransferEvent::Unwanted,
+        Err(TransferError::MayPass(error)) => TransferEvent::Interrupted {
+            reason: explained(error),
+        },
+        Err(TransferError::Final(error)) => TransferEvent::Failed {
+            reason: explained(error),
+        },
+    }
+}
+
+/// Runs `call`. Calls `progress` at intervals in which bytes moved, and gives up if none have for long.
+async fn watched<T>(
+    call: impl Future<Output = Result<T, TransferError>>,
+    moved: &Moved,
+    progress: impl Fn(),
+) -> Result<T, TransferError> {
+    let watch = async {
+        let (mut before, mut since) = (0, Instant::now());
+        while since.elapsed() < STALL_TIMEOUT {
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            if moved.get() > before {
+                (before, since) = (moved.get(), Instant::now());
+                progress();
+            }
+        }
+    };
+    tokio::select! {
+        result = call => result,
+        () = watch => Err(TransferError::MayPass(format!("nothing has moved for {} s", STALL_TIMEOUT.as_secs()))),
+    }
+}

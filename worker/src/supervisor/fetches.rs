@@ -1,0 +1,134 @@
+//! Fetches the checkpoint from which a generation starts into the spool.
+//!
+//! The assignment waits meanwhile, as if it were late. The coordinator hands the rendezvous round once every machine
+//! has said that it has the checkpoint.
+
+use std::time::Duration;
+
+use m2t_common::machine_protocol::{Assignment, FromMachine, StateSource, Work};
+use m2t_common::manifest::CheckpointName;
+use m2t_common::report::DeviceEvent;
+use m2t_common::trainer_protocol::FromTrainer;
+use m2t_common::{Generation, Timestamp};
+
+use super::{CoordinatorLink, Direction, Effect, Level, Supervisor, TransferEvent};
+
+/// The coordinator repeats the assignment with every heartbeat, and the first one after this pause tries again.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Default)]
+pub(super) struct Fetches {
+    /// The number of the transfer, and the assignment that waits for it.
+    pending: Option<(u64, Assignment)>,
+    not_before: Timestamp,
+    /// The checkpoint that is in the spool, or on its way.
+    pub(super) newest: Option<CheckpointName>,
+    /// The newest generation whose assignment need not wait.
+    pub(super) fetched: Generation,
+    /// Why the checkpoint of that generation is missing.
+    failure: Option<String>,
+}
+
+impl Fetches {
+    pub(super) fn is_pending(&self, number: u64) -> bool {
+        self.pending.as_ref().is_some_and(|(own, _)| *own == number)
+    }
+
+    /// Returns why the trainers of `generation` cannot find their checkpoint.
+    pub(super) fn failure_in(&self, generation: Generation) -> Option<&String> {
+        self.failure.as_ref().filter(|_| generation == self.fetched)
+    }
+}
+
+impl Supervisor {
+    /// Returns the assignment if it can be carried out now. Otherwise fetches its checkpoint.
+    pub(super) fn unless_fetching(&mut self, assignment: Assignment) -> Option<Assignment> {
+        let generation = assignment.generation;
+        if let Some((_, pending)) = &mut self.fetches.pending {
+            if generation < pending.generation {
+                return None;
+            }
+            if generation == pending.generation && matches!(assignment.work, Work::Train(_)) {
+                *pending = assignment;
+                return None;
+            }
+        }
+        self.cancel_fetch();
+        let Some(name) = self.missing_checkpoint(&assignment) else {
+            return Some(assignment);
+        };
+        if self.out.now < self.fetches.not_before {
+            return None;
+        }
+        if let Some(older) = self.fetches.newest.replace(name.clone())
+            && older != name
+        {
+            self.delete_from_spool(older);
+        }
+        let number = self.start_transfer(Direction::Fetch, &name, generation);
+        self.fetches.pending = number.map(|number| (number, assignment));
+        None
+    }
+
+    pub(super) fn cancel_fetch(&mut self) {
+        if self.fetches.pending.take().is_some() {
+            self.out.push(Effect::CancelTransfer(Direction::Fetch));
+        }
+    }
+
+    pub(super) fn fetch_event(&mut self, event: TransferEvent) {
+        let failure = match event {
+            TransferEvent::Progress => return self.report_fetch_progress(),
+            TransferEvent::Interrupted { reason } => {
+                self.out.log(Level::Warning, format!("{reason}; trying again"));
+                self.fetches.pending = None;
+                self.fetches.not_before = self.out.now.after(RETRY_DELAY);
+                return;
+            }
+            TransferEvent::Arrived | TransferEvent::Unwanted => None,
+            // The trainers start and fail, as they would on a shared disk.
+            TransferEvent::Failed { reason } => Some(reason),
+        };
+        let Some((_, assignment)) = self.fetches.pending.take() else {
+            return;
+        };
+        self.fetches.fetched = assignment.generation;
+        self.fetches.failure = failure;
+        if self.link == CoordinatorLink::Admitted {
+            self.announce_spool();
+        }
+        self.assigned(assignment);
+    }
+
+    pub(super) fn announce_spool(&mut self) {
+        if self.spool().is_some() {
+            let fetched = self.fetches.fetched;
+            self.out.send(FromMachine::Spooling { fetched });
+        }
+    }
+
+    fn missing_checkpoint(&self, assignment: &Assignment) -> Option<CheckpointName> {
+        let Work::Train(group) = &assignment.work else {
+            return None;
+        };
+        let StateSource::Checkpoint(name) = &group.start_from else {
+            return None;
+        };
+        let is_missing = self.spool().is_some() && assignment.generation > self.fetches.fetched;
+        is_missing.then(|| name.clone())
+    }
+
+    /// Keeps the generation's deadline from passing.
+    fn report_fetch_progress(&mut self) {
+        if let Some((_, pending)) = &self.fetches.pending
+            && let Work::Train(group) = &pending.work
+            && let Some(placed) = { group.placement.of_machine(&self.identity.machine).next() }
+        {
+            let said = FromTrainer {
+                generation: pending.generation,
+                event: DeviceEvent::Progress,
+            };
+            self.report(placed.device.index, said);
+        }
+    }
+}

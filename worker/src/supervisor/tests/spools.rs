@@ -1,0 +1,164 @@
+//! A machine that does not share the output folder.
+
+use m2t_common::report::{CheckpointCost, CheckpointReport};
+
+use super::*;
+
+fn name(step: u64) -> CheckpointName {
+    CheckpointName::new(Step(step))
+}
+
+fn checkpointed(step: u64) -> DeviceEvent {
+    DeviceEvent::Checkpointed(CheckpointReport {
+        name: name(step),
+        step: Step(step),
+        state_digest: "d".to_owned(),
+        cost: CheckpointCost::default(),
+    })
+}
+
+fn transfer(direction: Direction, number: u64, step: u64, generation: u64) -> Effect {
+    let transfer = Transfer {
+        number,
+        spool: "/spool".into(),
+        name: name(step),
+        generation: Generation(generation),
+    };
+    Effect::Transfer(direction, transfer)
+}
+
+fn deleted(step: u64) -> Effect {
+    Effect::DeleteCheckpoint("/spool".into(), name(step))
+}
+
+fn spooling(fetched: u64) -> Effect {
+    let fetched = Generation(fetched);
+    Effect::Send(FromMachine::Spooling { fetched })
+}
+
+fn admitted() -> Bench {
+    let mut bench = Bench::new();
+    bench.connect();
+    bench.say(ToMachine::Welcome(Box::new(welcome("/out"))));
+    let spool = Some(SpoolFolders {
+        output: "/spool".into(),
+        encoder: None,
+    });
+    let answer = bench.give(Input::PreflightDone(
+        place("/out"),
+        Ok(PreflightResult { spool, ..found() }),
+    ));
+    assert_eq!(answer, [spooling(0), Effect::Send(FromMachine::Ready(facts()))]);
+    bench
+}
+
+/// Trains in generation 1. The next transfer has the number 2.
+fn training() -> Bench {
+    let mut bench = admitted();
+    bench.say(train(1));
+    bench.give(Input::Transfer(1, TransferEvent::Arrived));
+    bench
+}
+
+#[test]
+fn trainers_start_once_their_checkpoint_is_fetched() {
+    let mut bench = admitted();
+    assert_eq!(bench.say(train(1)), [transfer(Direction::Fetch, 1, 5, 1)]);
+    assert_eq!(bench.say(train(1)), []);
+    let progress = bench.give(Input::Transfer(1, TransferEvent::Progress));
+    assert_eq!(progress, [news(1, 0, DeviceEvent::Progress)]);
+    assert_eq!(bench.say(hold(1))[0], Effect::CancelTransfer(Direction::Fetch));
+    assert_eq!(bench.give(Input::Transfer(1, TransferEvent::Arrived)), []);
+    for device in [0, 1] {
+        bench.said(device, 0, DeviceEvent::Standby);
+    }
+
+    assert_eq!(bench.say(train(2)), [transfer(Direction::Fetch, 2, 5, 2)]);
+    let effects = bench.give(Input::Transfer(2, TransferEvent::Arrived));
+    assert_eq!(effects[0], spooling(2));
+    assert_eq!(acts(&effects), ["tell 0#1 start 2", "tell 1#1 start 2"]);
+    let Effect::SendToTrainer(_, ToTrainer::Start(config)) = &effects[1] else {
+        panic!("{effects:?}");
+    };
+    assert_eq!(config.output, PathBuf::from("/spool"));
+}
+
+#[test]
+fn a_trainer_without_its_checkpoint_fails_with_the_cause() {
+    let mut bench = admitted();
+    bench.say(train(1));
+    let reason = "the spool is full".to_owned();
+    bench.give(Input::Transfer(1, TransferEvent::Failed { reason }));
+    let effects = bench.said(0, 1, failed("no such file"));
+    assert_eq!(effects, [news(1, 0, failed("the spool is full"))]);
+}
+
+#[test]
+fn a_checkpoint_is_reported_once_it_has_arrived_and_again_after_a_reconnection() {
+    let mut bench = training();
+    assert_eq!(
+        bench.said(0, 1, checkpointed(8)),
+        [transfer(Direction::Deliver, 2, 8, 1)]
+    );
+    let effects = bench.give(Input::Transfer(2, TransferEvent::Arrived));
+    assert_eq!(effects[0], news(1, 0, checkpointed(8)));
+    assert_eq!(acts(&effects), ["tell 0#1 delivered 8"]);
+    assert_eq!(effects[2], deleted(8));
+    assert!(bench.reconnect().contains(&news(1, 0, checkpointed(8))));
+}
+
+#[test]
+fn only_the_newest_checkpoint_waits_for_a_coordinator_that_is_away() {
+    let mut bench = training();
+    bench.said(0, 1, checkpointed(8));
+    assert_eq!(
+        bench.give(Input::Disconnected),
+        [Effect::CancelTransfer(Direction::Deliver)]
+    );
+    assert_eq!(bench.said(0, 1, checkpointed(16)), [deleted(8)]);
+    assert_eq!(bench.said(0, 1, checkpointed(24)), [deleted(16)]);
+    let effects = bench.reconnect();
+    assert!(effects.contains(&spooling(1)) && !effects.contains(&news(1, 0, checkpointed(24))));
+    assert_eq!(effects.last(), Some(&transfer(Direction::Deliver, 3, 24, 1)));
+}
+
+#[test]
+fn a_slow_delivery_goes_on_unless_the_run_stops() {
+    let mut bench = training();
+    bench.said(0, 1, checkpointed(8));
+    assert_eq!(bench.said(0, 1, checkpointed(16)), []);
+    let stop_request = StopRequest::Stop;
+    bench.say(assign(
+        1,
+        Work::Train(GroupSpec {
+            stop_request,
+            ..all()
+        }),
+    ));
+    let expected = [
+        deleted(16),
+        Effect::CancelTransfer(Direction::Deliver),
+        deleted(8),
+        transfer(Direction::Deliver, 3, 17, 1),
+    ];
+    assert_eq!(bench.said(0, 1, checkpointed(17)), expected);
+}
+
+#[test]
+fn an_interrupted_delivery_is_repeated_and_a_lost_one_is_told_to_its_trainer() {
+    let mut bench = training();
+    bench.said(0, 1, checkpointed(8));
+    let reason = || "no room".to_owned();
+    let effects = bench.give(Input::Transfer(
+        2,
+        TransferEvent::Interrupted { reason: reason() },
+    ));
+    let (step, told) = (Step(8), reason());
+    assert_eq!(
+        effects[0],
+        news(1, 0, DeviceEvent::CheckpointFailed { step, reason: told })
+    );
+    assert_eq!(bench.tick(), [transfer(Direction::Deliver, 3, 8, 1)]);
+    let effects = bench.give(Input::Transfer(3, TransferEvent::Failed { reason: reason() }));
+    assert_eq!(acts(&effects), ["tell 0#1 lost 8"]);
+}
