@@ -8,6 +8,7 @@ use crate::root;
 
 /// Workspace crates that each crate and its tests may depend on.
 const WITHIN: &[(&str, &[&str])] = &[
+    ("m2t-bucket", &["m2t-common"]),
     ("m2t-build-facts", &[]),
     ("m2t-common", &[]),
     ("m2t-program", &[]),
@@ -69,7 +70,7 @@ const WITHIN: &[(&str, &[&str])] = &[
             "m2t-worker",
         ],
     ),
-    ("m2t-tests", &["m2t-common", "m2t-run-files"]),
+    ("m2t-tests", &["m2t-bucket", "m2t-common", "m2t-run-files"]),
     ("xtask", &[]),
 ];
 
@@ -107,9 +108,13 @@ const RESERVED: &[(&str, &[&str])] = &[
     ("hyper", &["m2t-coordinator"]),
     ("hyper-util", &["m2t-coordinator", "m2t-worker"]),
     ("tower", &["m2t-coordinator", "m2t-worker"]),
-    ("rustls", &["m2t-coordinator", "m2t-weights", "m2t-worker"]),
-    ("rustls-native-certs", &["m2t-weights"]),
-    ("ureq", &["m2t-weights"]),
+    (
+        "rustls",
+        &["m2t-bucket", "m2t-coordinator", "m2t-weights", "m2t-worker"],
+    ),
+    ("object_store", &["m2t-bucket"]),
+    ("rustls-native-certs", &["m2t-bucket", "m2t-weights"]),
+    ("ureq", &["m2t-bucket", "m2t-weights"]),
     ("tokio-rustls", &["m2t-coordinator", "m2t-worker"]),
     ("rustls-webpki", &["m2t-coordinator", "m2t-worker"]),
     ("rcgen", &["m2t-coordinator", "m2t-worker"]),

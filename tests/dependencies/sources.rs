@@ -227,6 +227,7 @@ fn every_crate_takes_the_lints_of_the_workspace() {
     for folder in SOURCES {
         for entry in [
             "",
+            "bucket",
             "build-facts",
             "core",
             "data",
@@ -243,7 +244,7 @@ fn every_crate_takes_the_lints_of_the_workspace() {
         }
     }
     let manifests: Vec<PathBuf> = manifests.into_iter().filter(|path| path.is_file()).collect();
-    assert_eq!(manifests.len(), 16);
+    assert_eq!(manifests.len(), 17);
     let workspace = std::fs::read_to_string(root().join("Cargo.toml")).unwrap();
     assert!(workspace.contains("unsafe_code = \"forbid\""));
     let of_workspace = lints(&workspace, "workspace.lints");

@@ -1,0 +1,200 @@
+//! Which store is meant and who asks, from the variables and files of Amazon's command line.
+//!
+//! Without keys, Amazon's libraries ask the cloud's metadata address. Here that happens only on request, because
+//! elsewhere that address belongs to somebody else, or makes every start wait.
+
+mod profile;
+
+use std::fmt;
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use ureq::Proxy;
+
+use crate::BucketError;
+use profile::Profile;
+
+const DEFAULT_REGION: &str = "us-east-1";
+/// Chooses credentials other than keys.
+const CHOICE: &str = "M2T_S3_CREDENTIALS";
+/// How a machine, a container or a pod is told where its role is to be had.
+const OF_INSTANCES: [(&str, Key); 8] = [
+    ("AWS_EC2_METADATA_SERVICE_ENDPOINT", Key::MetadataEndpoint),
+    (
+        "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+        Key::ContainerCredentialsRelativeUri,
+    ),
+    (
+        "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+        Key::ContainerCredentialsFullUri,
+    ),
+    (
+        "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+        Key::ContainerAuthorizationTokenFile,
+    ),
+    ("AWS_WEB_IDENTITY_TOKEN_FILE", Key::WebIdentityTokenFile),
+    ("AWS_ROLE_ARN", Key::RoleArn),
+    ("AWS_ROLE_SESSION_NAME", Key::RoleSessionName),
+    ("AWS_ENDPOINT_URL_STS", Key::StsEndpoint),
+];
+
+/// Endpoint, region and credentials. The credentials cannot be printed.
+#[derive(Clone)]
+pub struct Access {
+    /// `None` for Amazon's own.
+    endpoint: Option<String>,
+    region: String,
+    credentials: Vec<(Key, String)>,
+    pub(crate) proxy: Option<Proxy>,
+}
+
+type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+impl Access {
+    pub fn from_environment() -> Result<Self, BucketError> {
+        let mut access = Self::from_variables(|name| std::env::var(name).ok())?;
+        access.proxy = Proxy::try_from_env();
+        Ok(access)
+    }
+
+    /// Uses no proxy. An empty variable counts as unset.
+    pub fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Self, BucketError> {
+        let variable = |name: &str| {
+            let value = variable(name)?.trim().to_owned();
+            Some(value).filter(|value| !value.is_empty())
+        };
+        let profile = Profile::read(&variable)?;
+        let endpoint = variable("AWS_ENDPOINT_URL_S3")
+            .or_else(|| variable("AWS_ENDPOINT_URL"))
+            .or_else(|| profile.get("endpoint_url"));
+        let region = variable("AWS_REGION")
+            .or_else(|| variable("AWS_DEFAULT_REGION"))
+            .or_else(|| profile.get("region"))
+            .unwrap_or_else(|| DEFAULT_REGION.to_owned());
+        if !region
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
+        {
+            return Err(refused(
+                "the bucket's region is no name; set AWS_REGION to one such as eu-west-1",
+            ));
+        }
+        Ok(Self {
+            endpoint: endpoint.as_deref().map(web_address).transpose()?,
+            region,
+            credentials: credentials(&variable, &profile)?,
+            proxy: None,
+        })
+    }
+
+    /// The address of the store, or `None` for Amazon's. It contains no credentials.
+    pub fn endpoint(&self) -> Option<&str> {
+        self.endpoint.as_deref()
+    }
+
+    pub(crate) fn builder(&self) -> AmazonS3Builder {
+        let mut builder = AmazonS3Builder::new().with_region(&self.region);
+        if let Some(endpoint) = &self.endpoint {
+            builder = builder.with_endpoint(endpoint);
+        }
+        for (key, value) in &self.credentials {
+            builder = builder.with_config(*key, value);
+        }
+        builder
+    }
+}
+
+impl fmt::Debug for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Access")
+            .field("endpoint", &self.endpoint)
+            .field("region", &self.region)
+            .finish_non_exhaustive()
+    }
+}
+
+fn credentials(variable: Variables<'_>, profile: &Profile) -> Result<Vec<(Key, String)>, BucketError> {
+    match variable(CHOICE).as_deref() {
+        None | Some("keys") => {}
+        Some("none") => return Ok(vec![(Key::SkipSignature, "true".to_owned())]),
+        Some("instance") => return of_instance(variable),
+        Some(_) => {
+            return Err(refused(&format!(
+                "{CHOICE} is not keys, instance or none; set it to one of these"
+            )));
+        }
+    }
+    let in_profile = |name: &str| profile.get(&name.to_lowercase());
+    match keys(variable)? {
+        Some(keys) => Ok(keys),
+        None => keys(&in_profile)?.ok_or_else(|| {
+            refused(&format!(
+                "this machine has no keys for the bucket; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
+                 AWS_PROFILE to a profile with keys, or {CHOICE}=instance for the machine's role, or {CHOICE}=none \
+                 for a public bucket"
+            ))
+        }),
+    }
+}
+
+fn keys(variable: Variables<'_>) -> Result<Option<Vec<(Key, String)>>, BucketError> {
+    let mut keys = match (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")) {
+        (None, None) => return Ok(None),
+        (Some(id), Some(secret)) => vec![(Key::AccessKeyId, id), (Key::SecretAccessKey, secret)],
+        _ => {
+            return Err(refused(
+                "only one of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY is set; set both",
+            ));
+        }
+    };
+    keys.extend(variable("AWS_SESSION_TOKEN").map(|token| (Key::Token, token)));
+    let is_printable = |value: &str| value.chars().all(|c| c == ' ' || c.is_ascii_graphic());
+    if !keys.iter().all(|(_, value)| is_printable(value)) {
+        return Err(refused(
+            "the bucket's keys have characters that no key has; correct AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY or \
+             AWS_SESSION_TOKEN",
+        ));
+    }
+    Ok(Some(keys))
+}
+
+fn of_instance(variable: Variables<'_>) -> Result<Vec<(Key, String)>, BucketError> {
+    let mut settings = Vec::new();
+    for (name, key) in OF_INSTANCES {
+        let Some(value) = variable(name) else { continue };
+        let value = match key {
+            Key::MetadataEndpoint | Key::StsEndpoint | Key::ContainerCredentialsFullUri => {
+                web_address(&value).map_err(|_| {
+                    refused(&format!(
+                        "{name} is not a plain web address; write it as http://HOST:PORT"
+                    ))
+                })?
+            }
+            _ => value,
+        };
+        settings.push((key, value));
+    }
+    Ok(settings)
+}
+
+fn web_address(text: &str) -> Result<String, BucketError> {
+    let is_plain = |url: &url::Url| {
+        let has_more = text.contains(['@', '?', '#']);
+        ["http", "https"].contains(&url.scheme())
+            && !has_more
+            && url.as_str().parse::<ureq::http::Uri>().is_ok()
+    };
+    match url::Url::parse(text) {
+        Ok(url) if is_plain(&url) => Ok(url.as_str().trim_end_matches('/').to_owned()),
+        _ => Err(refused(
+            "the store's endpoint is not a web address without user and password; set AWS_ENDPOINT_URL to one such \
+             as https://HOST:PORT",
+        )),
+    }
+}
+
+fn refused(sentence: &str) -> BucketError {
+    BucketError::Refused(sentence.to_owned())
+}
+
+#[cfg(test)]
+mod tests;

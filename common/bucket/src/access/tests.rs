@@ -1,0 +1,76 @@
+//! Settings from variables and profiles. Nothing here makes a request.
+
+use super::*;
+
+const KEYS: [(&str, &str); 2] = [
+    ("AWS_ACCESS_KEY_ID", "hush-id"),
+    ("AWS_SECRET_ACCESS_KEY", "hush-secret"),
+];
+
+fn access(variables: &[(&str, &str)]) -> Result<Access, BucketError> {
+    Access::from_variables(|name| {
+        let found = variables.iter().find(|(known, _)| *known == name);
+        found.map(|(_, value)| (*value).to_owned())
+    })
+}
+
+#[test]
+fn refuses_without_keys_unless_the_user_chooses_otherwise() {
+    let refusal = access(&[]).unwrap_err().to_string();
+    assert!(refusal.contains("AWS_ACCESS_KEY_ID") && refusal.contains("M2T_S3_CREDENTIALS=instance"));
+    let unsigned = access(&[(CHOICE, "none")]).unwrap();
+    assert_eq!(unsigned.credentials, [(Key::SkipSignature, "true".to_owned())]);
+}
+
+#[test]
+fn wrong_settings_are_refused_without_being_repeated() {
+    for (wrong, advice) in [
+        (("AWS_ENDPOINT_URL", "https://me:hush@store"), "AWS_ENDPOINT_URL"),
+        (("AWS_ENDPOINT_URL", "hush:9000"), "AWS_ENDPOINT_URL"),
+        (("AWS_ENDPOINT_URL", "http://hush:99999"), "AWS_ENDPOINT_URL"),
+        (("AWS_REGION", "hush/1"), "AWS_REGION"),
+        (("AWS_SESSION_TOKEN", "hush\nhush"), "AWS_SESSION_TOKEN"),
+        (("AWS_SECRET_ACCESS_KEY", ""), "set both"),
+        ((CHOICE, "hush"), CHOICE),
+    ] {
+        let refusal = access(&[wrong, KEYS[0], KEYS[1]]).unwrap_err().to_string();
+        assert!(refusal.contains(advice) && !refusal.contains("hush"), "{refusal}");
+    }
+    assert!(!format!("{:?}", access(&KEYS).unwrap()).contains("hush"));
+}
+
+#[test]
+fn variables_override_the_profile() {
+    let home = tempfile::tempdir().unwrap();
+    let folder = home.path().join(".aws");
+    std::fs::create_dir(&folder).unwrap();
+    let config = "[default]\nregion = a\n[profile lab]\nregion=b\ns3 =\n  endpoint_url = http://s3/\nsts =\n  \
+                  endpoint_url = http://sts\n";
+    std::fs::write(folder.join("config"), config).unwrap();
+    let keys = "[lab]\n# aws_session_token = old\naws_access_key_id = id\naws_secret_access_key = a=b\n";
+    std::fs::write(folder.join("credentials"), keys).unwrap();
+    let home = ("HOME", home.path().to_str().unwrap());
+
+    let lab = access(&[home, ("AWS_PROFILE", "lab")]).unwrap();
+    assert_eq!((lab.endpoint(), lab.region.as_str()), (Some("http://s3"), "b"));
+    let expected = [
+        (Key::AccessKeyId, "id".to_owned()),
+        (Key::SecretAccessKey, "a=b".to_owned()),
+    ];
+    assert_eq!(lab.credentials, expected);
+    let own = access(&[
+        home,
+        ("AWS_PROFILE", "lab"),
+        ("AWS_REGION", "c"),
+        KEYS[0],
+        KEYS[1],
+    ])
+    .unwrap();
+    assert_eq!(
+        (own.region.as_str(), own.credentials[0].1.as_str()),
+        ("c", "hush-id")
+    );
+    assert!(access(&[home]).unwrap_err().to_string().contains("no keys"));
+    let unknown = access(&[home, ("AWS_PROFILE", "other")]).unwrap_err();
+    assert!(unknown.to_string().contains("\"other\""));
+}

@@ -1,0 +1,113 @@
+//! A folder of a bucket, and the rule by which its requests are repeated.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use m2t_common::Backoff;
+use object_store::RetryConfig;
+use object_store::aws::AmazonS3;
+use object_store::path::Path;
+
+use crate::error::Failure;
+use crate::transport::Transport;
+use crate::{Access, BucketError, BucketUrl};
+
+const PATIENCE: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+
+/// The objects below an address. Names are relative to it. Clones share the connections.
+#[derive(Clone)]
+pub struct Bucket {
+    pub(crate) store: AmazonS3,
+    url: BucketUrl,
+    patience: Duration,
+}
+
+/// The attempts at one request.
+pub(crate) struct Attempts {
+    deadline: Instant,
+    backoff: Backoff,
+}
+
+impl Bucket {
+    /// Takes endpoint and credentials from the environment. Makes no request.
+    pub fn open(url: &BucketUrl) -> Result<Self, BucketError> {
+        Self::open_with(url, &Access::from_environment()?)
+    }
+
+    pub fn open_with(url: &BucketUrl, access: &Access) -> Result<Self, BucketError> {
+        // The library's pauses would need a runtime.
+        let once = RetryConfig {
+            max_retries: 0,
+            ..RetryConfig::default()
+        };
+        let built = access
+            .builder()
+            .with_bucket_name(url.bucket())
+            .with_http_connector(Transport::new(access.proxy.clone()))
+            .with_retry(once)
+            // Not every store deletes in bulk.
+            .with_disable_bulk_delete(true)
+            .build();
+        Ok(Self {
+            store: built.map_err(|error| Failure::of(&error).at(url))?,
+            url: url.clone(),
+            patience: PATIENCE,
+        })
+    }
+
+    /// Sets for how long a request is repeated before a call returns [`BucketError::Away`]; at first 5 s. One attempt
+    /// at a silent store takes 20 s.
+    pub fn with_patience(self, patience: Duration) -> Self {
+        Self { patience, ..self }
+    }
+
+    pub fn url(&self) -> &BucketUrl {
+        &self.url
+    }
+
+    /// Calls `request` with the key of `name` until it succeeds, fails for good, or patience ends.
+    pub(crate) fn repeat<T>(
+        &self,
+        name: &str,
+        mut request: impl FnMut(&Path) -> Result<T, Failure>,
+    ) -> Result<T, BucketError> {
+        let url = self.url.join(name);
+        let key = url.key()?;
+        let mut attempts = self.attempts();
+        loop {
+            match request(&key) {
+                Ok(answer) => return Ok(answer),
+                Err(failure) => attempts
+                    .pause_after(failure)
+                    .map_err(|failure| failure.at(&url))?,
+            }
+        }
+    }
+
+    pub(crate) fn attempts(&self) -> Attempts {
+        const FOREVER: Duration = Duration::from_secs(1 << 32);
+        Attempts {
+            deadline: Instant::now() + self.patience.min(FOREVER),
+            backoff: BACKOFF,
+        }
+    }
+}
+
+impl Attempts {
+    /// Waits for the next attempt, or returns the failure if there is none.
+    pub(crate) fn pause_after(&mut self, failure: Failure) -> Result<(), Failure> {
+        let pause = self.backoff.next_pause();
+        if !matches!(failure, Failure::Away(_)) || Instant::now() + pause > self.deadline {
+            return Err(failure);
+        }
+        std::thread::sleep(pause);
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Bucket({})", self.url)
+    }
+}

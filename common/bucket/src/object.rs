@@ -1,0 +1,49 @@
+//! What a store says about its objects.
+
+use std::fmt;
+
+use crate::error::Failure;
+
+/// One version of an object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Object {
+    /// Relative to the address of the [`Bucket`](crate::Bucket) that found it.
+    pub name: String,
+    pub size: u64,
+    pub etag: ETag,
+}
+
+/// What lies directly in a folder. Names are relative as those of objects, and sorted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Folder {
+    pub objects: Vec<Object>,
+    pub folders: Vec<String>,
+}
+
+/// The store's name for the content of an object. It changes whenever the content does.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ETag(String);
+
+impl ETag {
+    /// Returns `None` for text that no header can carry.
+    pub fn parse(text: &str) -> Option<Self> {
+        // Some stores quote it in headers but not in listings.
+        let bare = text.trim_start_matches("W/").trim_matches('"');
+        let is_valid = !bare.is_empty() && bare.chars().all(|c| c.is_ascii_graphic());
+        is_valid.then(|| Self(bare.to_owned()))
+    }
+
+    pub(crate) fn of(answer: Option<&str>) -> Result<Self, Failure> {
+        answer.and_then(Self::parse).ok_or_else(Failure::not_s3)
+    }
+
+    pub(crate) fn quoted(&self) -> String {
+        format!("\"{}\"", self.0)
+    }
+}
+
+impl fmt::Display for ETag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}

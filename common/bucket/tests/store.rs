@@ -1,0 +1,116 @@
+//! The blocking interface against a real S3 server.
+
+#![allow(clippy::unwrap_used)]
+
+#[path = "../../../tests/testbed/python.rs"]
+#[allow(unreachable_pub, reason = "the testbed exports it")]
+mod python;
+#[path = "../../../tests/testbed/s3.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the testbed exports it")]
+mod s3;
+
+use std::time::Duration;
+
+use m2t_bucket::{Bucket, BucketError};
+use s3::{S3, StoreFault};
+
+fn open(s3: &S3, url: &str) -> Bucket {
+    Bucket::open_with(&url.parse().unwrap(), &s3.access()).unwrap()
+}
+
+fn pattern(size: usize) -> Vec<u8> {
+    let period: Vec<u8> = (0..251).collect();
+    period.repeat(size / 251 + 1)[..size].to_vec()
+}
+
+#[test]
+fn objects_are_written_listed_read_and_deleted() {
+    let Some(s3) = S3::start() else { return };
+    let bucket = open(&s3, &s3.url("run"));
+    s3.put("run-2/other", b"beside");
+    let odd = "a/ä +%20#?&.txt";
+    let etag = bucket.put(odd, b"odd").unwrap();
+    assert_eq!(bucket.get(odd).unwrap(), (b"odd".to_vec(), etag));
+
+    let large = pattern((8 << 20) + 5);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, &large).unwrap();
+    let etag = bucket.put_file("large", file.path()).unwrap();
+    assert!(etag.to_string().ends_with("-2"), "{etag} is not of two parts");
+    let listed = bucket.list("").unwrap();
+    assert_eq!(listed, [bucket.find(odd).unwrap(), bucket.find("large").unwrap()]);
+    assert_eq!((listed[0].name.as_str(), &listed[1].etag), (odd, &etag));
+    assert_eq!(bucket.list_folder("").unwrap().folders, ["a"]);
+    let mut copy = Vec::new();
+    bucket.download(&listed[1], 3..listed[1].size, &mut copy).unwrap();
+    assert!(copy == large[3..]);
+
+    let short = bucket.put_stream("short", &mut &large[..], 9 << 20);
+    assert!(matches!(short, Err(BucketError::Local { .. })));
+    bucket.delete("large").unwrap();
+    bucket.delete("large").unwrap();
+    assert!(matches!(bucket.get("large"), Err(BucketError::NotFound(_))));
+    assert_eq!(s3.list("run"), [format!("run/{odd}")]);
+}
+
+#[test]
+fn conditional_writes_have_one_winner_even_if_an_answer_is_lost() {
+    let Some(s3) = S3::start() else { return };
+    let bucket = open(&s3, &s3.url(""));
+    let is_lost = |result| matches!(result, Err(BucketError::ConditionFailed(_)));
+    s3.proxy.fail_next(1, StoreFault::LostAnswer);
+    let first = bucket.create("lease", b"1").unwrap();
+    assert!(is_lost(bucket.create("lease", b"1")));
+    s3.proxy.fail_next(1, StoreFault::LostAnswer);
+    let second = bucket.update("lease", b"2", &first).unwrap();
+    s3.proxy.fail_next(1, StoreFault::LostAnswer);
+    assert!(is_lost(bucket.update("lease", b"3", &first)));
+    assert_eq!(bucket.get("lease").unwrap(), (b"2".to_vec(), second.clone()));
+    bucket.delete("lease").unwrap();
+    assert!(is_lost(bucket.update("lease", b"4", &second)));
+    assert_eq!(s3.proxy.n_faults(), 3);
+}
+
+#[test]
+fn failures_are_told_apart_and_repeat_no_credential() {
+    let Some(s3) = S3::start() else { return };
+    let patient = open(&s3, &s3.url(""));
+    let hasty = patient.clone().with_patience(Duration::ZERO);
+    let content = pattern(10_000);
+    s3.put("a", &content);
+    let object = hasty.find("a").unwrap();
+
+    s3.proxy.fail(StoreFault::ShortBodies(3_000));
+    let mut copy = Vec::new();
+    hasty.download(&object, 0..object.size, &mut copy).unwrap();
+    assert_eq!((copy, s3.proxy.n_faults()), (content, 4));
+    for fault in [
+        StoreFault::Cut,
+        StoreFault::Unavailable,
+        StoreFault::ShortBodies(0),
+    ] {
+        s3.proxy.fail(fault);
+        let error = hasty.download(&object, 0..1, &mut Vec::new()).unwrap_err();
+        assert!(error.may_pass(), "{fault:?}: {error}");
+        s3.proxy.fail_next(2, fault);
+        patient.download(&object, 0..1, &mut Vec::new()).unwrap();
+    }
+
+    s3.proxy.fail(StoreFault::Denied);
+    let denied = patient.list("").unwrap_err();
+    let text = format!("{denied} {denied:?} {patient:?}");
+    assert!(
+        text.contains("403 AccessDenied") && !text.contains(S3::SECRET),
+        "{text}"
+    );
+    assert!(!denied.may_pass());
+    s3.proxy.heal();
+    let unknown = open(&s3, "s3://unknown").list("").unwrap_err();
+    assert!(
+        unknown.to_string().contains("check the bucket's name"),
+        "{unknown}"
+    );
+    s3.put("a", &[0; 10_000]);
+    let replaced = patient.download(&object, 0..1, &mut Vec::new());
+    assert!(matches!(replaced, Err(BucketError::ConditionFailed(_))));
+}

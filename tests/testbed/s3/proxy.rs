@@ -1,0 +1,186 @@
+//! A TCP proxy that makes a store fail. The server closes each connection after one request, so a connection is a
+//! request.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreFault {
+    /// Closes connections without an answer.
+    Cut,
+    /// Holds requests until the fault ends.
+    Silent,
+    /// Answers 503.
+    Unavailable,
+    /// Answers 403, and repeats the request's headers as S3 does.
+    Denied,
+    /// Ends the body of each range after so many bytes.
+    ShortBodies(u64),
+    /// Lets the server act, and closes the connection without its answer.
+    LostAnswer,
+}
+
+pub struct StoreProxy {
+    address: SocketAddr,
+    state: Arc<Shared>,
+}
+
+#[derive(Default)]
+struct Shared(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// With the number of requests that it still hits.
+    fault: Option<(StoreFault, u64)>,
+    n_faults: u64,
+    n_requests: u64,
+    n_range_bytes: u64,
+    has_ended: bool,
+}
+
+impl StoreProxy {
+    pub fn start(listener: TcpListener, server: SocketAddr) -> Self {
+        let address = listener.local_addr().expect("a listener has an address");
+        let state = Arc::new(Shared::default());
+        let shared = Arc::clone(&state);
+        std::thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                if shared.lock().has_ended {
+                    return;
+                }
+                let shared = Arc::clone(&shared);
+                std::thread::spawn(move || {
+                    // Either side may go away at any time.
+                    let _ = shared.serve(&client, server);
+                    let _ = client.shutdown(Shutdown::Both);
+                });
+            }
+        });
+        Self { address, state }
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Applies the fault to all requests from now on.
+    pub fn fail(&self, fault: StoreFault) {
+        self.fail_next(u64::MAX, fault);
+    }
+
+    pub fn fail_next(&self, n_requests: u64, fault: StoreFault) {
+        self.state.lock().fault = Some((fault, n_requests));
+    }
+
+    pub fn heal(&self) {
+        self.state.lock().fault = None;
+    }
+
+    /// Number of requests that met a fault.
+    pub fn n_faults(&self) -> u64 {
+        self.state.lock().n_faults
+    }
+
+    pub fn n_requests(&self) -> u64 {
+        self.state.lock().n_requests
+    }
+
+    /// Bytes of objects that requests for ranges have brought.
+    pub fn n_range_bytes(&self) -> u64 {
+        self.state.lock().n_range_bytes
+    }
+}
+
+impl Drop for StoreProxy {
+    fn drop(&mut self) {
+        self.heal();
+        self.state.lock().has_ended = true;
+        // Wakes the thread that accepts.
+        let _ = TcpStream::connect_timeout(&self.address, Duration::from_millis(100));
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no thread of the proxy panics")
+    }
+
+    fn serve(&self, mut client: &TcpStream, server: SocketAddr) -> io::Result<()> {
+        let mut request = BufReader::new(client);
+        let head = read_head(&mut request)?;
+        let length = header(&head, "content-length").and_then(|length| length.parse().ok());
+        let mut body = vec![0; length.unwrap_or(0)];
+        request.read_exact(&mut body)?;
+        let is_range = header(&head, "range").is_some();
+        let mut limit = u64::MAX;
+        let fault = self.next_fault(&head);
+        match fault {
+            Some(StoreFault::Cut) => return Ok(()),
+            Some(StoreFault::Unavailable) => return refuse(client, 503, "<Code>SlowDown</Code>"),
+            Some(StoreFault::Denied) => {
+                let description = format!("<Code>AccessDenied</Code><Request>{head}</Request>");
+                return refuse(client, 403, &description);
+            }
+            Some(StoreFault::Silent) => {
+                while matches!(self.lock().fault, Some((StoreFault::Silent, _))) {
+                    std::thread::sleep(Duration::from_millis(10));
+                }
+            }
+            Some(StoreFault::ShortBodies(n_bytes)) => limit = n_bytes,
+            Some(StoreFault::LostAnswer) | None => {}
+        }
+        let mut server = TcpStream::connect(server)?;
+        server.write_all(&[head.as_bytes(), &body].concat())?;
+        let mut answer = BufReader::new(server);
+        let head = read_head(&mut answer)?;
+        if fault == Some(StoreFault::LostAnswer) {
+            return Ok(());
+        }
+        let length = header(&head, "content-length").and_then(|length| length.parse().ok());
+        let limit = limit.min(length.unwrap_or(u64::MAX));
+        if is_range && length.is_some() {
+            self.lock().n_range_bytes += limit;
+        }
+        client.set_nodelay(true)?;
+        client.write_all(head.as_bytes())?;
+        io::copy(&mut answer.take(limit), &mut client).map(drop)
+    }
+
+    fn next_fault(&self, head: &str) -> Option<StoreFault> {
+        let mut state = self.lock();
+        state.n_requests += 1;
+        let (fault, n_left) = state.fault.filter(|(_, n_left)| *n_left > 0)?;
+        if matches!(fault, StoreFault::ShortBodies(_)) && header(head, "range").is_none() {
+            return None;
+        }
+        state.fault = Some((fault, n_left - 1));
+        state.n_faults += 1;
+        Some(fault)
+    }
+}
+
+fn read_head(stream: &mut impl BufRead) -> io::Result<String> {
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        if stream.read_line(&mut head)? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(head)
+}
+
+fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
+    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
+    let (_, value) = headers.find(|(found, _)| found.eq_ignore_ascii_case(name))?;
+    Some(value.trim())
+}
+
+fn refuse(mut client: &TcpStream, status: u16, description: &str) -> io::Result<()> {
+    let body = format!("<Error>{description}</Error>");
+    let length = body.len();
+    let answer =
+        format!("HTTP/1.1 {status} No\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}");
+    client.write_all(answer.as_bytes())
+}
