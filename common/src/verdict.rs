@@ -8,10 +8,13 @@ use crate::Step;
 use crate::evaluation::{EncoderKind, EvaluationLine, Method};
 use crate::measures::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
 
-/// Features with less spread are collapsed. `docs/evaluation.md` has the runs that set both thresholds.
+/// Features with less spread are collapsed. `docs/evaluation.md` has the runs that set the thresholds.
 const LEAST_SPREAD: f64 = 0.1;
 /// So are features with a lower effective rank.
 const LEAST_RANK: f64 = 3.0;
+/// And those whose entropy, the logarithm of the rank, is less than this share of that at step 0. Healthy training
+/// raises the rank of a random encoder. It lowers that of a pretrained one by a third, which is little of its entropy.
+const LEAST_ENTROPY_SHARE: f64 = 0.85;
 const CURE: &str = "begin again with a third of lr256, less weight_decay or a parameter_momentum closer to 1";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
@@ -41,21 +44,23 @@ pub enum Stage {
     Ended,
 }
 
-/// Judges the newest measures of a run, and all its evaluations.
-pub fn verdicts(newest: &Measures, evaluations: &[EvaluationLine], stage: Stage) -> Vec<Verdict> {
-    let all = [collapse(newest), below_start(evaluations, stage)];
-    all.into_iter().flatten().collect()
-}
-
-pub fn collapse(measures: &Measures) -> Option<Verdict> {
+/// Judges `measures` against the `initial` ones of step 0, which runs of earlier releases lack.
+pub fn collapse(measures: &Measures, initial: &Measures) -> Option<Verdict> {
     let spread = *measures.get(FEATURE_SPREAD)?;
     let rank = *measures.get(EFFECTIVE_RANK)?;
-    (spread < LEAST_SPREAD || rank < LEAST_RANK).then(|| Verdict {
+    let initial_rank = initial.get(EFFECTIVE_RANK).copied().unwrap_or(0.0);
+    let finding = if spread < LEAST_SPREAD || rank < LEAST_RANK {
+        format!("it gives all images nearly the same features (spread {spread:.3}, effective rank {rank:.1})")
+    } else if rank < initial_rank.powf(LEAST_ENTROPY_SHARE) {
+        format!(
+            "its features vary in far fewer directions than at the start (effective rank {rank:.1}, from {initial_rank:.1})"
+        )
+    } else {
+        return None;
+    };
+    Some(Verdict {
         kind: VerdictKind::Collapsed,
-        text: format!(
-            "the encoder has collapsed: it gives all images nearly the same features (spread {spread:.3}, effective \
-             rank {rank:.1}), whatever the loss says; {CURE}"
-        ),
+        text: format!("the encoder has collapsed: {finding}, whatever the loss says; {CURE}"),
     })
 }
 

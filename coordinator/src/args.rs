@@ -9,6 +9,7 @@ use m2t_common::recipe::parse_duration;
 use m2t_program::log::LogOptions;
 
 use crate::listeners::PageAddress;
+use crate::mirror::RestoreCommand;
 use crate::security::{TlsArgs, TokenCommand};
 
 const EXIT_CODES: &str = "\
@@ -74,6 +75,9 @@ pub struct Args {
     /// Output folder. Machines that do not see it send their checkpoints over the network [default: outputs/EXPERIMENT]
     #[arg(long, value_name = "DIR")]
     pub output: Option<PathBuf>,
+    /// Keep a copy of the run in a bucket. With an empty output folder, continue the run that is there
+    #[arg(long, value_name = "s3://BUCKET/FOLDER")]
+    pub mirror: Option<String>,
     /// Address to listen on; port 0 picks a free one [default: port 7117 on all interfaces, or on 127.0.0.1 with
     /// --insecure; a free port if that is taken]
     #[arg(long, value_name = "HOST:PORT", value_parser = m2t_system::listen_address)]
@@ -123,4 +127,5 @@ pub enum Command {
     /// Create, revoke and rotate the tokens of a coordinator
     #[command(subcommand)]
     Token(TokenCommand),
+    Restore(RestoreCommand),
 }

@@ -7,6 +7,7 @@
 //! The journal and the files of the output folder do not wait for each other: a journal has room for many records
 //! when the rest of its disk is full. Checkpoints are deleted at once, because that may be what makes room.
 
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,7 @@ use m2t_coordinator_core::{Backlog, Effect, Input, JournalRecord};
 use crate::checkpoints::Checkpoints;
 use crate::driver::{DriverCommand, DriverHandle};
 use crate::journal::Journal;
+use crate::mirror::Feed;
 use crate::output::{OutputFolder, logged_event};
 
 /// Pauses between attempts to write.
@@ -37,6 +39,7 @@ pub(crate) struct DiskWriter {
     journal: Box<dyn Journal>,
     output: OutputFolder,
     checkpoints: Checkpoints,
+    mirror: Option<Arc<Feed>>,
     driver: DriverHandle,
     /// Records that are not durable yet.
     records: Vec<JournalRecord>,
@@ -61,6 +64,7 @@ impl DiskWriter {
     pub(crate) fn start(
         journal: Box<dyn Journal>,
         output: OutputFolder,
+        mirror: Option<Arc<Feed>>,
         driver: DriverHandle,
     ) -> std::io::Result<Sender<DiskTask>> {
         let (tasks, received) = channel();
@@ -68,6 +72,7 @@ impl DiskWriter {
             journal,
             checkpoints: Checkpoints::of(&output.folder),
             output,
+            mirror,
             driver: driver.clone(),
             records: Vec::new(),
             n_durable: 0,
@@ -126,17 +131,22 @@ impl DiskWriter {
             Effect::WriteMetrics(step) => self.output.add_step(&step),
             Effect::WriteSamples(line) => self.output.add_samples(&line),
             Effect::WriteEvaluation(line) => self.output.evaluations.add_json(&line),
-            Effect::TruncateAfter { after } => self.output.truncate_after(after),
+            Effect::TruncateAfter { after } => {
+                if let Some(mirror) = &self.mirror {
+                    mirror.rewind();
+                }
+                self.output.truncate_after(after);
+            }
             Effect::Notify { at, notice } => self.output.events.add_json(&logged_event(at, &notice)),
             Effect::DeleteCheckpoint(name) => self.checkpoints.folder.delete(&name).unwrap_or_else(|error| {
                 tracing::warn!("could not delete checkpoint {name}: {error}; delete it by hand");
             }),
             Effect::SetAsideCheckpoint(name) => {
-                self.checkpoints.folder.set_aside(&name).unwrap_or_else(|error| {
+                if let Err(error) = self.checkpoints.folder.set_aside(&name) {
                     tracing::warn!(
                         "could not rename the damaged checkpoint {name}: {error}; rename it by hand"
                     );
-                })
+                }
             }
             Effect::Exit(outcome) => self.outcome = Some(outcome),
             Effect::Send { .. }
@@ -163,8 +173,13 @@ impl DiskWriter {
                 n_lost: self.output.files().map(|file| file.n_lost).sum(),
                 reason: format!("{error:#}"),
             })));
-        } else if self.failure.take().is_some() {
+            return;
+        }
+        if self.failure.take().is_some() {
             self.driver.report(Input::Backlog(None));
+        }
+        if let (Some(mirror), None) = (&self.mirror, self.unchained) {
+            mirror.settle();
         }
     }
 

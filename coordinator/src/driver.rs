@@ -3,6 +3,7 @@
 //! It never waits for a disk: `disk_writer` writes journal and output folder on another thread.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use tokio::time::Instant;
 
 use crate::checkpoints::Checkpoints;
 use crate::disk_writer::{DiskTask, DiskWriter};
+use crate::mirror::Feed;
 use crate::open::OpenedRun;
 use crate::run_history::RunHistory;
 
@@ -119,6 +121,7 @@ impl Driver {
     /// Starts the threads of driver and disk writer. `handle` leads to `queue`, which closes when the driver ends.
     pub(crate) fn start(
         opened: OpenedRun,
+        mirror: Option<Arc<Feed>>,
         handle: DriverHandle,
         queue: mpsc::Receiver<DriverCommand>,
         status: watch::Sender<Status>,
@@ -131,7 +134,7 @@ impl Driver {
             core: opened.core,
             settings: opened.settings,
             clock: Clock::start(),
-            disk: DiskWriter::start(opened.journal, opened.output, handle.clone())?,
+            disk: DiskWriter::start(opened.journal, opened.output, mirror, handle.clone())?,
             history: opened.history,
             outboxes: BTreeMap::new(),
             answers: BTreeMap::new(),

@@ -13,7 +13,7 @@ use m2t_common::evaluation::EvaluationLine;
 use m2t_common::status::{MachineActivity, MachineStatus, PhaseName, RunProgress, Status};
 use m2t_common::verdict::VerdictKind;
 
-use crate::run_history::{CheckpointEntry, RECOVERY_BOUNDS, RunCounters, RunHistory};
+use crate::run_history::{CheckpointEntry, MirrorState, RECOVERY_BOUNDS, RunCounters, RunHistory};
 use text::{Histogram, MetricsText};
 
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -60,6 +60,9 @@ pub(crate) fn render(status: &Status, history: &RunHistory) -> String {
     if let Some(checkpoint) = history.newest_checkpoint() {
         newest_checkpoint(&mut text, &checkpoint);
     }
+    if let Some(state) = history.mirror() {
+        mirror(&mut text, state);
+    }
     evaluations(&mut text, &history.evaluations());
     quality(&mut text, status);
     text.out
@@ -102,6 +105,13 @@ fn write_progress(text: &mut MetricsText, progress: &RunProgress) {
     text.gauge("m2t_remaining_seconds", help, remaining);
     let help = "Files replaced because they cannot be decoded.";
     text.gauge("m2t_replaced_files", help, progress.replaced as f64);
+}
+
+fn mirror(text: &mut MetricsText, state: MirrorState) {
+    let help = "Step of the newest checkpoint in the mirror.";
+    text.gauge("m2t_mirror_step", help, state.step.map(|step| step.0 as f64));
+    let help = "1 while the mirror cannot be written.";
+    text.gauge("m2t_mirror_failing", help, f64::from(state.is_failing));
 }
 
 fn counts(text: &mut MetricsText, counters: &RunCounters) {

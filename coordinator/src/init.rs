@@ -10,16 +10,13 @@ use std::path::Path;
 
 use anyhow::Context;
 use m2t_common::manifest::CheckpointName;
-use m2t_common::recipe::ResolvedRecipe;
 use m2t_common::recipe::pretrained::Pretrained;
+use m2t_common::recipe::{EncoderStatistics, ResolvedRecipe};
 use m2t_common::{Recipe, Step, refuse};
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
-use m2t_run_files::{INIT, InitRecord, if_found};
+use m2t_run_files::{IMPORTED, INIT, InitRecord, if_found};
 
 use crate::output::replace;
-
-/// The trainer's account of an import, which model cards quote.
-const IMPORTED: &str = "imported.json";
 
 /// Returns the record that the run in `folder` has, or a new one for `typed`. Fetches the weights for a new one.
 pub(crate) fn record(
@@ -85,6 +82,19 @@ pub(crate) fn import(record: &InitRecord, recipe: &Recipe, folder: &Path) -> any
     imported?;
     tracing::info!("the run begins with the {} of {source}", recipe.model.arch);
     Ok(())
+}
+
+/// Warns of a new run whose statistics would stay those of a random encoder.
+pub(crate) fn warn_without_weights(recipe: &Recipe, folder: &Path, record: Option<&InitRecord>) {
+    let has_state = CheckpointFolder::of(folder)
+        .names()
+        .is_ok_and(|names| !names.is_empty());
+    let is_fixed = recipe.training.warm_start.encoder_statistics == EncoderStatistics::Fixed;
+    if is_fixed && record.is_none() && !has_state {
+        tracing::warn!(
+            "encoder_statistics = \"fixed\" without pretrained weights leaves the encoder without normalisation; give --init, or leave the key out"
+        );
+    }
 }
 
 fn describe(source: &str) -> anyhow::Result<Pretrained> {

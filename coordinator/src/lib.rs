@@ -26,6 +26,7 @@ mod init;
 mod journal;
 mod listeners;
 mod lost_journal;
+mod mirror;
 mod open;
 mod output;
 mod page;
@@ -39,6 +40,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use args::{Args, Command};
 pub use listeners::{Listeners, PageAddress};
+pub use mirror::RestoreCommand;
 pub use open::{OpenedRun, open};
 pub use security::{TlsArgs, TokenCommand};
 pub use server::serve;

@@ -31,14 +31,18 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> anyhow::Result<RunOutcome> {
-    if let Some(Command::Token(command)) = &args.command {
-        command.run(&mut m2t_program::log::Results)?;
+    if let Some(command) = &args.command {
+        match command {
+            Command::Token(token) => token.run(&mut m2t_program::log::Results)?,
+            Command::Restore(restore) => restore.run()?,
+        }
         return Ok(RunOutcome::Finished);
     }
     m2t_system::follow_parent()?;
     raise_limit();
     let opened = m2t_coordinator::open(args)?;
     if let Some(message) = opened.finished_message() {
+        opened.close()?;
         let _ = writeln!(m2t_program::log::Results, "{message}");
         return Ok(RunOutcome::Finished);
     }

@@ -14,14 +14,16 @@ use m2t_common::recipe::{ResolvedRecipe, load};
 use m2t_common::timeouts::RunTimeouts;
 use m2t_common::{Recipe, Step, UsageError, usage};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord, extend};
-use m2t_run_files::journal::{JOURNAL, STATE};
+use m2t_run_files::MetricsLine;
+use m2t_run_files::journal::{JOURNAL, OUTDATED, STATE};
 use m2t_system::address_of_route;
 
 use crate::checkpoints::Checkpoints;
 use crate::journal::{Journal, RedbJournal};
 use crate::listeners::PageAddress;
 use crate::lost_journal::missing_records;
-use crate::output::OutputFolder;
+use crate::mirror::{self, Mirror};
+use crate::output::{LockedFolder, OutputFolder};
 use crate::run_history::RunHistory;
 use crate::security::{self, Security};
 use crate::{Args, init};
@@ -34,6 +36,7 @@ pub struct OpenedRun {
     pub(crate) output: OutputFolder,
     pub(crate) history: RunHistory,
     pub(crate) security: Option<Arc<Security>>,
+    pub(crate) mirror: Option<Mirror>,
 }
 
 /// Opens a new run, or one to be continued. Fails with [`UsageError`] if the input cannot be used.
@@ -48,6 +51,9 @@ pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
     }
     let usual_output = Path::new("outputs").join(&resolved.recipe.name);
     let output_folder = absolute("--output", args.output.as_ref().unwrap_or(&usual_output))?;
+    // The rest reads the folder, which the mirror may have to fill first.
+    let (locked, mirror) = open_mirror(args, &output_folder, &resolved.recipe)?.unzip();
+    mirror::require_whole(&output_folder)?;
     let begun = m2t_run_files::begun_recipe(&output_folder);
     let init = init::record(args.init.as_deref(), &resolved, &output_folder)?;
     let for_weights = init
@@ -60,6 +66,7 @@ pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
     if begun.is_none() {
         resolved.followed().for_each(|choice| tracing::info!("{choice}"));
     }
+    init::warn_without_weights(&resolved.recipe, &output_folder, init.as_ref());
     let recipe = resolved.continuing(begun.as_ref());
     let world = recipe.training.world;
     let devices = |option: &str, n: u32| {
@@ -75,7 +82,7 @@ pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
     timeouts.check().map_err(UsageError::of)?;
     let data = m2t_system::data_paths::join_any(&args.data);
     let data = absolute("--data", data.as_deref().unwrap_or(Path::new(USUAL_DATA)))?;
-    let output = OutputFolder::open(&output_folder)?;
+    let output = OutputFolder::open(locked.map_or_else(|| LockedFolder::take(&output_folder), Ok)?)?;
     if let Some(init) = &init {
         init::import(init, &recipe, &output_folder)?;
     }
@@ -89,7 +96,22 @@ pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         recipe,
     };
-    resume_or_begin(args, settings, output)
+    resume_or_begin(args, settings, output, mirror)
+}
+
+fn open_mirror(
+    args: &Args,
+    output: &Path,
+    recipe: &Recipe,
+) -> anyhow::Result<Option<(LockedFolder, Mirror)>> {
+    let Some(typed) = &args.mirror else {
+        return Ok(None);
+    };
+    let bucket = mirror::bucket(typed)?;
+    let locked = LockedFolder::take(output)?;
+    let state = args.state.clone().unwrap_or_else(|| output.join(STATE));
+    let mirror = Mirror::open(bucket, &locked, &state, recipe.run.heartbeat_timeout)?;
+    Ok(Some((locked, mirror)))
 }
 
 /// Returns the names and addresses of this host, for its certificate.
@@ -113,6 +135,7 @@ fn resume_or_begin(
     args: &Args,
     settings: CoreSettings,
     mut output: OutputFolder,
+    mirror: Option<Mirror>,
 ) -> anyhow::Result<OpenedRun> {
     let default = output.folder.join(STATE);
     let state = args.state.clone().unwrap_or_else(|| default.clone());
@@ -122,7 +145,7 @@ fn resume_or_begin(
     if security.is_none() || is_elsewhere() {
         security::remove_tokens(&default);
     }
-    let (mut journal, mut records) = open_journal(&state, &output.folder)?;
+    let (mut journal, mut records) = open_journal(&state, &output.folder, mirror.as_ref())?;
     let checkpoints = Checkpoints::of(&output.folder);
     if args.extend {
         let extension = extend(&records, &settings.recipe).map_err(UsageError::of)?;
@@ -155,12 +178,13 @@ fn resume_or_begin(
     }
     disk.metrics = last_step;
     disk.evaluations = output.evaluations.all(|line| serde_json::from_str(line).ok())?;
+    disk.initial_measures = MetricsLine::initial_measures(&output.folder)?;
     // The files of a finished run stay as they were sealed.
     if core.finished().is_none() {
         output.remove_seal()?;
         if is_elsewhere() {
             // Audits must not trust a journal that the run has left behind. Usually there is none.
-            let _ = std::fs::rename(default.join(JOURNAL), default.join("outdated.redb"));
+            let _ = std::fs::rename(default.join(JOURNAL), default.join(OUTDATED));
         }
         disk.samples = output.keep_samples(settings.recipe.run.ledger, disk.metrics)?;
         output.write_recipe(&settings.recipe)?;
@@ -174,14 +198,19 @@ fn resume_or_begin(
         core,
         disk,
         settings,
-        journal: Box::new(journal),
+        journal,
         output,
         security,
+        mirror,
     })
 }
 
 /// Opens the journal, and completes it from the output folder if it lacks a part of the run.
-fn open_journal(state: &Path, output: &Path) -> anyhow::Result<(RedbJournal, Vec<JournalRecord>)> {
+fn open_journal(
+    state: &Path,
+    output: &Path,
+    mirror: Option<&Mirror>,
+) -> anyhow::Result<(Box<dyn Journal>, Vec<JournalRecord>)> {
     let (mut journal, mut records) =
         RedbJournal::open(state).map_err(|e| usage!("{e:#}; choose another folder with --state"))?;
     let missing = missing_records(&records, output);
@@ -194,6 +223,10 @@ fn open_journal(state: &Path, output: &Path) -> anyhow::Result<(RedbJournal, Vec
         journal.append(&missing)?;
         records.extend(missing);
     }
+    let journal: Box<dyn Journal> = match mirror {
+        Some(mirror) => mirror.feed.follow(Box::new(journal), &records),
+        None => Box::new(journal),
+    };
     Ok((journal, records))
 }
 
@@ -246,6 +279,15 @@ impl OpenedRun {
         ))
     }
 
+    /// Closes a run that has nothing left to do. Completes its mirror, which the last coordinator may not have.
+    pub fn close(self) -> anyhow::Result<()> {
+        let Some(mirror) = self.mirror else {
+            return Ok(());
+        };
+        mirror.feed.settle();
+        mirror.start(None, &self.history)?.finish()
+    }
+
     /// Writes the addresses of a coordinator that listens on `address` to the output folder.
     pub(crate) fn announce(&self, address: SocketAddr) {
         let listening = CoordinatorFile::Listening(addresses(address));
@@ -269,7 +311,7 @@ fn reachable(address: SocketAddr) -> String {
     format!("{}:{}", host_name(), address.port())
 }
 
-fn host_name() -> String {
+pub(crate) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 

@@ -40,9 +40,16 @@ pub(crate) struct OutputFolder {
     _lock: File,
 }
 
-impl OutputFolder {
+/// An output folder in which no other coordinator works.
+pub(crate) struct LockedFolder {
+    pub(crate) path: PathBuf,
+    pub(crate) probe: String,
+    lock: File,
+}
+
+impl LockedFolder {
     /// Creates the folder if necessary, and locks it against a second coordinator.
-    pub(crate) fn open(folder: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn take(folder: &Path) -> anyhow::Result<Self> {
         let shown = folder.display();
         fs::create_dir_all(folder).map_err(|e| {
             usage!("could not create the output folder {shown}: {e}; choose another with --output or --experiment-name")
@@ -60,9 +67,24 @@ impl OutputFolder {
                 "another coordinator works in the output folder {shown}; stop it, or choose another folder with --output or --experiment-name"
             )),
         }
+        Ok(Self {
+            path: folder.to_owned(),
+            probe: write_probe(folder).map_err(UsageError::of)?,
+            lock,
+        })
+    }
+}
+
+impl OutputFolder {
+    pub(crate) fn open(locked: LockedFolder) -> anyhow::Result<Self> {
+        let LockedFolder {
+            path: folder,
+            probe,
+            lock,
+        } = locked;
         let lines = |name, step_of| AppendFile::open(&folder.join(name), step_of).map_err(UsageError::of);
         Ok(Self {
-            probe: write_probe(folder).map_err(UsageError::of)?,
+            probe,
             metrics: lines(METRICS, metrics::step_of)?.chained(),
             train_log: lines(TRAIN_LOG, |line| LogLine::parse(line).map(|line| line.step))?,
             events: lines(EVENTS, |_| None)?,
@@ -70,7 +92,7 @@ impl OutputFolder {
             recipe: String::new(),
             samples: None,
             ledger: None,
-            folder: folder.to_owned(),
+            folder,
             _lock: lock,
         })
     }

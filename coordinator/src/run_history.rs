@@ -50,8 +50,17 @@ struct HistoryState {
     course: Course,
     checkpoints: BTreeMap<CheckpointName, CheckpointEntry>,
     counters: RunCounters,
+    /// `None` without a mirror.
+    mirror: Option<MirrorState>,
     /// Effects that wait until the backfill is done; `None` after it.
     queued: Option<Vec<Effect>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MirrorState {
+    /// Of the mirror's newest checkpoint.
+    pub(crate) step: Option<Step>,
+    pub(crate) is_failing: bool,
 }
 
 /// Steps and events, of earlier starts as well.
@@ -98,6 +107,14 @@ impl RunHistory {
             folder: folder.to_owned(),
             state: Arc::new(Mutex::new(state)),
         }
+    }
+
+    pub(crate) fn set_mirror(&self, mirror: MirrorState) {
+        lock(&self.state).mirror = Some(mirror);
+    }
+
+    pub(crate) fn mirror(&self) -> Option<MirrorState> {
+        lock(&self.state).mirror
     }
 
     pub(crate) fn start_backfill(&self) {

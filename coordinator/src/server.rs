@@ -20,6 +20,7 @@ use tonic::transport::Server;
 
 use crate::authorizer::RefusalLog;
 use crate::driver::{Driver, DriverHandle};
+use crate::mirror::RunningMirror;
 use crate::page::Page;
 use crate::run_history::RunHistory;
 use crate::security::Security;
@@ -53,7 +54,7 @@ pub(crate) struct ServedRun {
 
 /// Serves a run until it ends and everything is written. A message on `stop` is a stop request.
 pub async fn serve(
-    opened: OpenedRun,
+    mut opened: OpenedRun,
     listeners: Listeners,
     mut stop: mpsc::Receiver<()>,
 ) -> anyhow::Result<RunOutcome> {
@@ -79,8 +80,13 @@ pub async fn serve(
     run.history.start_backfill();
     let page = listeners.page.map(|page| Page::serve(page, &run)).transpose()?;
     let transfers = Transfers::new(&opened.settings, handle.clone());
+    let mirror = opened.mirror.take();
+    let feed = mirror.as_ref().map(|mirror| Arc::clone(&mirror.feed));
+    let mirror = mirror
+        .map(|mirror| mirror.start(Some(handle.clone()), &run.history))
+        .transpose()?;
     let driver =
-        Driver::start(opened, handle.clone(), commands, status).context("could not start a thread")?;
+        Driver::start(opened, feed, handle.clone(), commands, status).context("could not start a thread")?;
     tokio::spawn(async move {
         if stop.recv().await.is_some() {
             // The driver may have ended.
@@ -97,12 +103,18 @@ pub async fn serve(
         () = hurry => {}
     }
     drop(queue);
-    let joined = tokio::task::spawn_blocking(move || driver.join()).await;
+    let joined = tokio::task::spawn_blocking(move || {
+        let outcome = driver.join();
+        let outcome =
+            outcome.unwrap_or_else(|_| anyhow::bail!("the driver panicked; its message is above"))?;
+        mirror.map(RunningMirror::finish).transpose()?;
+        Ok(outcome)
+    });
+    let joined = joined.await;
     if let Some(page) = page {
         page.end().await;
     }
-    let joined = joined.context("could not wait for the driver")?;
-    joined.unwrap_or_else(|_| anyhow::bail!("the driver panicked; its message is above"))
+    joined.context("could not wait for the driver")?
 }
 
 async fn serve_grpc(

@@ -8,6 +8,7 @@ mod gpu_counts;
 mod index;
 mod recovery;
 mod speed;
+mod transfer;
 mod warm_start;
 
 use std::path::{Path, PathBuf};
@@ -60,6 +61,8 @@ enum Benchmark {
         #[arg(long, value_parser = ["pytorch"])]
         against: Option<String>,
     },
+    /// Sending and fetching a checkpoint without a shared disk
+    Transfer(transfer::Options),
     /// Operations, host reads and copied bytes of a step on a GPU
     GpuCounts,
     /// Gain in k-NN accuracy from pretrained weights, with the automatic recipe
@@ -101,6 +104,7 @@ fn run(options: Options) -> Result<()> {
         Benchmark::Index => index::run(folder, runs),
         Benchmark::Step { against } => speed::step(runs, against.as_deref()),
         Benchmark::Checkpoint { against } => speed::checkpoint(folder, runs, against.as_deref()),
+        Benchmark::Transfer(options) => transfer::run(runs, &options),
         Benchmark::GpuCounts => gpu_counts::run(folder),
         Benchmark::WarmStart(options) => warm_start::run(folder, &options),
     }

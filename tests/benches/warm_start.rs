@@ -85,7 +85,7 @@ fn cases(folder: &Path, options: &Options) -> Result<Vec<Case>> {
         let archive = clothing.join(format!("../cifar10/{part}.tar.xz"));
         succeed(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(&cifar)).context(missing)?;
     }
-    Ok(vec![case(clothing, 64, 212, 5), case(cifar, 32, 300, 0)])
+    Ok(vec![case(clothing, 64, 212, 5), case(cifar, 32, 600, 0)])
 }
 
 impl Case {

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use testbed::{BadDisk, Cluster, DiskFault, Steps, signal, wait_for};
+use testbed::{BadDisk, Cluster, DiskFault, Sharing, Steps, signal, wait_for};
 
 use crate::load::Watch;
 use crate::plan::{Fault, FaultKind, FaultPlan};
@@ -25,6 +25,14 @@ const DISK_FAULTS: [DiskFault; 4] = [
 /// Steps that must follow the last fault.
 const STEPS_AFTER: u64 = 5;
 
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Sharers {
+    All,
+    /// Every other daemon that is started
+    Some,
+    None,
+}
+
 pub(super) struct ChaosRun {
     pub(super) cluster: Cluster,
     pub(super) steps: Steps,
@@ -39,11 +47,17 @@ pub(super) struct ChaosRun {
     /// Machines whose daemons must be running.
     running: BTreeSet<usize>,
     has_coordinator: bool,
+    sharers: Sharers,
 }
 
 impl ChaosRun {
     /// Starts all machines but the last, and waits for the first step.
-    pub(super) fn start(mut cluster: Cluster, devices_by_machine: Vec<u32>, data: PathBuf) -> Self {
+    pub(super) fn start(
+        mut cluster: Cluster,
+        devices_by_machine: Vec<u32>,
+        sharers: Sharers,
+        data: PathBuf,
+    ) -> Self {
         let disk = cluster.with_bad_disk();
         cluster.start_coordinator();
         let mut run = Self {
@@ -58,6 +72,7 @@ impl ChaosRun {
             disk,
             running: BTreeSet::new(),
             has_coordinator: true,
+            sharers,
         };
         for machine in 0..run.devices_by_machine.len() - 1 {
             run.start_daemon(machine);
@@ -215,6 +230,10 @@ impl ChaosRun {
     /// Kills the machine's daemon first, if it has not left yet.
     fn start_daemon(&mut self, machine: usize) {
         self.cluster.forget_daemon(&name(machine));
+        self.cluster.sharing = match (self.sharers, self.cluster.sharing) {
+            (Sharers::All, _) | (Sharers::Some, Sharing::Spool) => Sharing::Shared,
+            (Sharers::None | Sharers::Some, _) => Sharing::Spool,
+        };
         self.cluster.start_daemon(
             &name(machine),
             &format!("cpu:{}", self.devices_by_machine[machine]),

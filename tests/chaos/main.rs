@@ -25,7 +25,7 @@ use clap::{Parser, value_parser};
 use serde_json::json;
 use testbed::{Binaries, Cluster, ClusterSettings, Network, pretend_data};
 
-use faults::ChaosRun;
+use faults::{ChaosRun, Sharers};
 use outage::Outage;
 use plan::{FaultPlan, FleetShape};
 use verdict::Verdict;
@@ -68,6 +68,9 @@ struct Options {
     /// Use fake trainers, to test many machines; a step is one hash and 200 ms of sleep
     #[arg(long)]
     fake: bool,
+    /// Which machines share the coordinator's output folder
+    #[arg(long, value_name = "WHICH", default_value = "some")]
+    sharing: Sharers,
     /// Number of machines; the last is a spare that comes and goes
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = value_parser!(u8).range(2..=64))]
     machines: u8,
@@ -174,7 +177,7 @@ fn chaos(trainers: &str, usual_options: &str) {
         cluster = cluster.within(network);
     }
     cluster.control.pace(FAKE_STEP);
-    let mut run = ChaosRun::start(cluster, options.devices_by_machine(), data);
+    let mut run = ChaosRun::start(cluster, options.devices_by_machine(), options.sharing, data);
     match options.outage {
         Some(outage) => run.endure(outage, time),
         None => run.suffer(&FaultPlan::draw(seed, time, n_faults, &shape)),

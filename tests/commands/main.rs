@@ -18,6 +18,7 @@ mod other_data;
 mod published;
 mod quality;
 mod reference;
+mod spools;
 mod stops;
 mod waits;
 mod warm_start;

@@ -170,3 +170,23 @@ fn an_accuracy_comes_with_its_error_its_classes_and_the_copies_of_training_image
         "{offline}"
     );
 }
+
+#[test]
+fn a_partial_collapse_is_told_by_the_rank_of_the_start_also_after_a_restart() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    let train = format!("{TRAIN} -d cpu:1 --set world=2 --set pixels=16 --output run");
+    fixture.run(&format!("{train} --set steps=3"), 0);
+    // As if the run had begun with features of a far higher rank. The later ones are healthy by themselves.
+    let metrics = fixture.path("run/metrics.jsonl");
+    let rank = &fixture.json("run/metrics.jsonl")[0]["initial_measures"]["effective_rank"];
+    let raised = std::fs::read_to_string(&metrics)
+        .unwrap()
+        .replacen(&rank.to_string(), "500.0", 1);
+    std::fs::write(&metrics, raised).unwrap();
+    let said = fixture.run(&format!("{train} --set steps=6 --extend"), 0);
+    for place in ["WARN ", "warning   "] {
+        let told = format!("{place}the encoder has collapsed: its features vary in far fewer directions");
+        assert!(said.contains(&told), "{said}");
+    }
+}

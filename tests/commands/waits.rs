@@ -148,16 +148,10 @@ fn data_that_cannot_be_used_are_named_with_the_way_out() {
 }
 
 #[test]
-fn a_run_without_data_and_an_output_folder_that_is_not_seen_are_named() {
+fn a_run_without_data_is_named() {
     let desk = CommandFixture::new();
     let coordinator = desk.start("m2t-coordinator --experiment tiny.toml --output out --listen 127.0.0.1:0");
     let address = listening_on(&coordinator);
     let daemon = desk.start(&format!("m2t-worker --coordinator {address}"));
     says_and_stops(daemon, &["data/imagenet_train", "--data"]);
-    std::fs::write(desk.path("out/.probe"), "another's").unwrap();
-    let daemon = desk.start(&format!("m2t-worker --coordinator {address} --data data"));
-    says_and_stops(daemon, &["out here is not the coordinator's", "mount"]);
-    std::fs::remove_file(desk.path("out/.probe")).unwrap();
-    let daemon = desk.start(&format!("m2t-worker --coordinator {address} --data data"));
-    says_and_stops(daemon, &["out of the coordinator is not visible here", "mount"]);
 }

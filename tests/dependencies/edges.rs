@@ -19,6 +19,7 @@ const WITHIN: &[(&str, &[&str])] = &[
     (
         "m2t-coordinator",
         &[
+            "m2t-bucket",
             "m2t-build-facts",
             "m2t-common",
             "m2t-coordinator-core",

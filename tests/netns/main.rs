@@ -7,6 +7,7 @@
 mod cuts;
 mod deaths;
 mod launch;
+mod private_disks;
 mod published;
 mod weather;
 

@@ -12,7 +12,7 @@ use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::status::{PhaseName, Status};
 use tempfile::TempDir;
 
-use super::{BadDisk, Binaries, FakeGpus, Network, PATIENCE, Process, Steps};
+use super::{BadDisk, Binaries, FakeGpus, Network, PATIENCE, Process, Sharing, Steps};
 use crate::fake::Control;
 
 const STATUS_POLL: Duration = Duration::from_millis(20);
@@ -104,6 +104,11 @@ pub struct Cluster {
     network: Option<Network>,
     disk: Option<BadDisk>,
     pub control: Control,
+    /// Further arguments of coordinators, and their further variables.
+    pub coordinator_options: Vec<String>,
+    pub coordinator_variables: Vec<(&'static str, String)>,
+    /// How daemons that start from now on see the output folder.
+    pub sharing: Sharing,
     /// Timeout of each wait for a status.
     pub patience: Duration,
     // Dropped last, when no process writes to it.
@@ -137,6 +142,9 @@ impl Cluster {
             network: None,
             disk: None,
             control,
+            coordinator_options: Vec::new(),
+            coordinator_variables: Vec::new(),
+            sharing: Sharing::Shared,
             patience: PATIENCE,
         }
     }
@@ -240,6 +248,9 @@ impl Cluster {
             .arg("--output")
             .arg(self.output());
         command.args(self.settings.log.iter().flat_map(|log| ["--log", log]));
+        command
+            .args(&self.coordinator_options)
+            .envs(self.coordinator_variables.clone());
         if let Some(min_devices) = self.settings.min_devices {
             let n = min_devices.to_string();
             command.args(["--start-devices", &n, "--min-devices", &n]);
@@ -289,7 +300,10 @@ impl Cluster {
             command = self.gpus(name).command(command.get_program().as_ref());
             command.env("M2T_TOKENS", self.path("tokens"));
         }
-        command.args(["--coordinator", &address]).args(more);
+        if !more.contains(&"--coordinator") {
+            command.args(["--coordinator", &address]);
+        }
+        command.args(more);
         if !devices.is_empty() {
             command.args(["--devices", devices]);
         }
@@ -304,6 +318,7 @@ impl Cluster {
             .env(crate::fake::CONTROL_VARIABLE, self.control.folder())
             // Killed daemons leave the folder of their sockets here.
             .env("TMPDIR", self.folder.path());
+        command = self.sharing.apply(command, self.folder.path(), &self.output());
         let machine = self
             .network
             .as_ref()

@@ -7,12 +7,14 @@
 mod switch;
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::AsFd;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tun_rs::DeviceBuilder;
 
 use super::PATIENCE;
@@ -169,6 +171,19 @@ impl Machine {
             wrapped.current_dir(folder);
         }
         wrapped
+    }
+
+    /// Does `work` on a thread in this machine's network. A socket that it opens stays there.
+    pub fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        let namespace =
+            std::fs::File::open(format!("/run/netns/{}", self.namespace)).expect("the namespace exists");
+        let enter = || {
+            let network = Some(LinkNameSpaceType::Network);
+            move_into_link_name_space(namespace.as_fd(), network)
+                .expect("whoever made a namespace may enter it");
+            work()
+        };
+        std::thread::scope(|scope| scope.spawn(enter).join().expect("the work does not panic"))
     }
 
     fn plug_in(&self, device: &str) -> anyhow::Result<()> {

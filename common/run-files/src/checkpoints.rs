@@ -99,7 +99,7 @@ impl CheckpointFolder {
     pub fn replace_manifest(&self, manifest: &Manifest) -> io::Result<()> {
         let path = self.path(&CheckpointName::new(manifest.step)).join(MANIFEST_FILE);
         let beside = path.with_extension("new");
-        write_manifest(&beside, manifest)?;
+        write_synced(&beside, &serde_json::to_vec_pretty(manifest)?)?;
         fs::rename(beside, path)
     }
 
@@ -137,9 +137,9 @@ impl CheckpointFolder {
     }
 }
 
-fn write_manifest(path: &Path, manifest: &Manifest) -> io::Result<()> {
+fn write_synced(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = fs::File::create(path)?;
-    file.write_all(&serde_json::to_vec_pretty(manifest)?)?;
+    file.write_all(content)?;
     file.sync_all()
 }
 

@@ -13,6 +13,8 @@ use serde::de::DeserializeOwned;
 /// Folder of the journal in the output folder, unless `--state` names another.
 pub const STATE: &str = "state";
 pub const JOURNAL: &str = "journal.redb";
+/// A journal that the run has left behind.
+pub const OUTDATED: &str = "outdated.redb";
 
 /// Records by number, as JSON, so that other versions and people with a redb browser can read them.
 pub const RECORDS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("records");

@@ -73,6 +73,19 @@ pub fn require_run(folder: &Path) -> Result<(), UsageError> {
     Err(UsageError::new(problem))
 }
 
+/// The trainer's account of an import, which model cards quote.
+pub const IMPORTED: &str = "imported.json";
+
+/// Whether a file of an output folder describes the run. Locks, addresses, credentials and users' own files do not.
+pub fn is_record(name: &str) -> bool {
+    let fingerprint = name
+        .strip_prefix("data-")
+        .and_then(|rest| rest.strip_suffix(".listing.gz"));
+    let is_listing = fingerprint.is_some_and(|text| text.bytes().all(|digit| digit.is_ascii_hexdigit()));
+    let is_recipe = name.strip_suffix(".toml") == Some(m2t_common::recipe::automatic::NAME);
+    is_listing || is_recipe || seal::RECORDS.contains(&name) || [seal::SEAL, INIT, IMPORTED].contains(&name)
+}
+
 /// Turns the error of a missing file into `None`.
 pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {

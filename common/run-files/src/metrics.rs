@@ -103,6 +103,17 @@ impl MetricsLine {
         Ok(())
     }
 
+    /// Returns the measures of step 0, which the first line of a run has.
+    pub fn initial_measures(folder: &Path) -> io::Result<Measures> {
+        let Some(mut lines) = JsonlReader::<Self>::open(&folder.join(METRICS))? else {
+            return Ok(Measures::new());
+        };
+        Ok(lines
+            .read()?
+            .map(|line| line.initial_measures)
+            .unwrap_or_default())
+    }
+
     /// Duration of the regroup before this step, in seconds.
     pub fn regroup_seconds(&self) -> Option<f64> {
         let took = self.recovery.as_ref()?;

@@ -6,7 +6,7 @@ use std::path::Path;
 use m2t_common::Step;
 use m2t_common::evaluation::{EvaluationLine, Method, context_clause};
 use m2t_common::manifest::CheckpointName;
-use m2t_common::measures::shown;
+use m2t_common::measures::{Measures, shown};
 use m2t_common::verdict::{self, Course, Stage, Verdict};
 
 use crate::checkpoints::CheckpointFolder;
@@ -62,14 +62,20 @@ impl Quality<'_> {
 
     /// Returns the verdicts on the newest state, and on a collapse that has passed.
     pub fn verdicts(&self, stage: Stage) -> Vec<Verdict> {
-        let newest = self.measures.newest();
-        let mut verdicts = verdict::verdicts(&newest, self.evaluations, stage);
-        if verdict::collapse(&newest).is_none() {
-            let mut earlier = self.measures.by_step().into_iter().filter(|(step, _)| *step > 0);
-            let first = earlier.find(|(_, measures)| verdict::collapse(measures).is_some());
-            verdicts.extend(first.map(|(step, _)| verdict::passed_collapse(Step(step))));
-        }
-        verdicts
+        let mut by_step = self.measures.by_step();
+        let initial = by_step.remove(&0).unwrap_or_default();
+        let collapse = |measures: &Measures| verdict::collapse(measures, &initial);
+        let passed = || {
+            let (step, _) = by_step
+                .iter()
+                .find(|(_, measures)| collapse(measures).is_some())?;
+            Some(verdict::passed_collapse(Step(*step)))
+        };
+        let collapsed = collapse(&self.measures.newest()).or_else(passed);
+        collapsed
+            .into_iter()
+            .chain(verdict::below_start(self.evaluations, stage))
+            .collect()
     }
 }
 

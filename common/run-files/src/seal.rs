@@ -14,7 +14,7 @@ use crate::{EVALUATIONS, EVENTS, METRICS, RECIPE, TRAIN_LOG, if_found};
 
 pub const SEAL: &str = "seal.b3";
 
-const RECORDS: [&str; 7] = [
+pub(crate) const RECORDS: [&str; 7] = [
     RECIPE,
     LEDGER_FILE,
     METRICS,

@@ -42,9 +42,34 @@ fn too_little_spread_or_rank_is_a_collapse() {
             (FEATURE_SPREAD.to_owned(), spread),
             (EFFECTIVE_RANK.to_owned(), rank),
         ]);
-        assert_eq!(collapse(&measures).is_some(), is_collapsed, "{spread} {rank}");
+        assert_eq!(
+            collapse(&measures, &Measures::new()).is_some(),
+            is_collapsed,
+            "{spread} {rank}"
+        );
     }
-    assert_eq!(collapse(&Measures::new()), None);
+    assert_eq!(collapse(&Measures::new(), &Measures::new()), None);
+}
+
+#[test]
+fn a_rank_far_below_that_of_the_start_is_a_collapse() {
+    let of_rank = |rank| {
+        Measures::from([
+            (FEATURE_SPREAD.to_owned(), 0.25),
+            (EFFECTIVE_RANK.to_owned(), rank),
+        ])
+    };
+    for (initial, rank, is_collapsed) in [
+        (16.4, 7.4, true),
+        (300.0, 40.0, true),
+        (7.8, 5.1, true),
+        (228.6, 130.0, false),
+        (6.7, 6.5, false),
+        (17.8, 36.6, false),
+    ] {
+        let verdict = collapse(&of_rank(rank), &of_rank(initial));
+        assert_eq!(verdict.is_some(), is_collapsed, "{initial} {rank}");
+    }
 }
 
 #[test]

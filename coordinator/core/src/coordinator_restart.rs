@@ -33,6 +33,7 @@ impl Core {
     pub(crate) fn reconcile_with_disk(&mut self, disk: DiskState) {
         self.samples.written = disk.samples;
         self.evaluations.lines = disk.evaluations;
+        self.evaluations.initial = disk.initial_measures;
         let fresh = self.journal.recipe.is_none();
         let differs = |then: &Recipe| !self.settings.recipe.differences(then).is_empty();
         if self.journal.recipe.as_ref().is_none_or(differs) {

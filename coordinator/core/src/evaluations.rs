@@ -6,6 +6,7 @@
 use m2t_common::Step;
 use m2t_common::evaluation::{EncoderKind, Evaluation, EvaluationLine, Method};
 use m2t_common::measures::Measures;
+use m2t_common::report::StepReport;
 use m2t_common::verdict::{self, Stage, Verdict};
 
 use crate::output::Output;
@@ -18,6 +19,8 @@ pub(crate) struct Evaluations {
     pub(crate) running: Option<EvaluationProgress>,
     /// The newest value of each measure.
     pub(crate) measures: Measures,
+    /// Those of step 0.
+    pub(crate) initial: Measures,
 }
 
 /// Progress of the current evaluation, in rounds.
@@ -36,15 +39,17 @@ impl Evaluations {
     }
 
     /// Takes the measures of a committed step, and warns when they begin to show a collapse.
-    pub(crate) fn measured(&mut self, measures: &Measures, out: &mut Output) {
-        if measures.is_empty() {
-            return;
-        }
-        let was_collapsed = verdict::collapse(&self.measures).is_some();
-        self.measures.extend(measures.clone());
-        if !was_collapsed && let Some(verdict) = verdict::collapse(&self.measures) {
+    pub(crate) fn measured(&mut self, report: &StepReport, out: &mut Output) {
+        let was_collapsed = self.collapse().is_some();
+        self.initial.extend(report.initial_measures.clone());
+        self.measures.extend(report.measures.clone());
+        if !was_collapsed && let Some(verdict) = self.collapse() {
             out.notify(Notice::Judged { verdict });
         }
+    }
+
+    fn collapse(&self) -> Option<Verdict> {
+        verdict::collapse(&self.measures, &self.initial)
     }
 
     /// Returns the newest result of each encoder and method.
@@ -85,7 +90,11 @@ impl Core {
     }
 
     pub(crate) fn verdicts(&self) -> Vec<Verdict> {
-        verdict::verdicts(&self.evaluations.measures, &self.evaluations.lines, self.stage())
+        self.evaluations
+            .collapse()
+            .into_iter()
+            .chain(self.below_start())
+            .collect()
     }
 
     fn below_start(&self) -> Option<Verdict> {

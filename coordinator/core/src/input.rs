@@ -4,6 +4,7 @@ use m2t_common::Step;
 use m2t_common::evaluation::EvaluationLine;
 use m2t_common::machine_protocol::FromMachine;
 use m2t_common::manifest::CheckpointName;
+use m2t_common::measures::Measures;
 use m2t_common::operator_command::OperatorCommand;
 use m2t_common::report::CheckpointReport;
 
@@ -75,6 +76,8 @@ pub struct DiskState {
     pub samples: Step,
     /// Results, oldest first.
     pub evaluations: Vec<EvaluationLine>,
+    /// Those of step 0.
+    pub initial_measures: Measures,
 }
 
 /// A checkpoint as its manifest describes it.

@@ -107,7 +107,7 @@ impl StepHandler<'_> {
         let regroup = reports.first().and_then(|report| self.end_regroup(report.step));
         let generation = self.group.generation;
         if let Some(committed) = self.progress.publish(reports, generation, regroup) {
-            self.evaluations.measured(&committed.report.measures, self.out);
+            self.evaluations.measured(&committed.report, self.out);
             self.out.push(Effect::WriteMetrics(Box::new(committed)));
         }
     }

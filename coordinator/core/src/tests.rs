@@ -13,6 +13,7 @@ mod replicas;
 mod resume;
 mod samples;
 mod scenarios;
+mod spools;
 mod training;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -55,7 +55,9 @@ fn steps(output: &mut OutputFolder) -> (Vec<u64>, usize) {
 #[test]
 fn losses_read_back_to_the_bit() {
     let folder = tempfile::tempdir().unwrap();
-    let mut output = OutputFolder::open(folder.path()).unwrap();
+    let mut output = crate::output::LockedFolder::take(folder.path())
+        .and_then(OutputFolder::open)
+        .unwrap();
     for i in 1..=9 {
         output.add_step(&step(i));
     }
@@ -92,7 +94,9 @@ fn the_log_is_in_the_published_order() {
 #[test]
 fn a_cut_drops_later_steps_and_torn_lines_and_writing_goes_on() {
     let folder = tempfile::tempdir().unwrap();
-    let mut output = OutputFolder::open(folder.path()).unwrap();
+    let mut output = crate::output::LockedFolder::take(folder.path())
+        .and_then(OutputFolder::open)
+        .unwrap();
     for i in 1..=9 {
         output.add_step(&step(i));
     }
@@ -110,14 +114,18 @@ fn a_cut_drops_later_steps_and_torn_lines_and_writing_goes_on() {
 fn a_file_that_was_taken_away_does_not_take_the_other_with_it() {
     let folder = tempfile::tempdir().unwrap();
     for gone in [TRAIN_LOG, METRICS] {
-        let mut output = OutputFolder::open(folder.path()).unwrap();
+        let mut output = crate::output::LockedFolder::take(folder.path())
+            .and_then(OutputFolder::open)
+            .unwrap();
         for i in 1..=9 {
             output.add_step(&step(i));
         }
         output.write().unwrap();
         drop(output);
         fs::remove_file(folder.path().join(gone)).unwrap();
-        let mut output = OutputFolder::open(folder.path()).unwrap();
+        let mut output = crate::output::LockedFolder::take(folder.path())
+            .and_then(OutputFolder::open)
+            .unwrap();
         assert_eq!(output.last_step().unwrap(), Step(9), "without {gone}");
         output.add_step(&step(10));
         let n_lines = |file| text(&mut output, file).lines().count();
@@ -132,14 +140,18 @@ fn a_file_that_was_taken_away_does_not_take_the_other_with_it() {
 fn a_line_that_a_crash_left_in_one_of_the_two_is_taken_out() {
     let folder = tempfile::tempdir().unwrap();
     for n in [1, 4] {
-        let mut output = OutputFolder::open(folder.path()).unwrap();
+        let mut output = crate::output::LockedFolder::take(folder.path())
+            .and_then(OutputFolder::open)
+            .unwrap();
         for i in 1..n {
             output.add_step(&step(i));
         }
         output.metrics.add_json(&metrics::line(&step(n)));
         output.write().unwrap();
         drop(output);
-        let mut output = OutputFolder::open(folder.path()).unwrap();
+        let mut output = crate::output::LockedFolder::take(folder.path())
+            .and_then(OutputFolder::open)
+            .unwrap();
         assert_eq!(output.last_step().unwrap(), Step(n - 1));
         assert_eq!(steps(&mut output), ((1..n).collect(), n as usize - 1));
         output.truncate_after(Step(0));
@@ -150,8 +162,13 @@ fn a_line_that_a_crash_left_in_one_of_the_two_is_taken_out() {
 #[test]
 fn a_second_coordinator_is_refused_until_the_first_is_gone() {
     let folder = tempfile::tempdir().unwrap();
-    let mut first = OutputFolder::open(folder.path()).unwrap();
-    let refusal = OutputFolder::open(folder.path()).err().unwrap();
+    let mut first = crate::output::LockedFolder::take(folder.path())
+        .and_then(OutputFolder::open)
+        .unwrap();
+    let refusal = crate::output::LockedFolder::take(folder.path())
+        .and_then(OutputFolder::open)
+        .err()
+        .unwrap();
     assert!(
         refusal.is::<UsageError>() && refusal.to_string().contains("another coordinator works"),
         "{refusal}"
@@ -159,17 +176,27 @@ fn a_second_coordinator_is_refused_until_the_first_is_gone() {
     let probe = first.probe.clone();
     assert_eq!(text(&mut first, ".probe"), probe);
     drop(first);
-    let again = OutputFolder::open(folder.path()).unwrap();
+    let again = crate::output::LockedFolder::take(folder.path())
+        .and_then(OutputFolder::open)
+        .unwrap();
     assert_eq!(again.probe, probe, "machines need not check the folder again");
     drop(again);
     std::fs::write(folder.path().join(".probe"), "").unwrap();
-    assert_ne!(OutputFolder::open(folder.path()).unwrap().probe, "");
+    assert_ne!(
+        crate::output::LockedFolder::take(folder.path())
+            .and_then(OutputFolder::open)
+            .unwrap()
+            .probe,
+        ""
+    );
 }
 
 #[test]
 fn what_a_crash_left_in_half_or_in_one_file_only_is_done_again() {
     let folder = tempfile::tempdir().unwrap();
-    let mut output = OutputFolder::open(folder.path()).unwrap();
+    let mut output = crate::output::LockedFolder::take(folder.path())
+        .and_then(OutputFolder::open)
+        .unwrap();
     assert_eq!(output.last_step().unwrap(), Step(0));
     for n in 1..=4 {
         output.add_step(&step(n));
@@ -179,7 +206,9 @@ fn what_a_crash_left_in_half_or_in_one_file_only_is_done_again() {
     let metrics = folder.path().join(METRICS);
     let whole = std::fs::read_to_string(&metrics).unwrap();
     std::fs::write(&metrics, &whole[..whole.len() - 3]).unwrap();
-    let mut output = OutputFolder::open(folder.path()).unwrap();
+    let mut output = crate::output::LockedFolder::take(folder.path())
+        .and_then(OutputFolder::open)
+        .unwrap();
     assert_eq!(output.last_step().unwrap(), Step(3));
     assert_eq!(steps(&mut output), (vec![1, 2, 3], 3));
 }
@@ -198,7 +227,9 @@ fn samples_are_kept_from_the_beginning_cut_back_and_set_aside() {
             .map(|line| serde_json::from_str(line).unwrap())
             .collect()
     };
-    let mut output = OutputFolder::open(folder.path()).unwrap();
+    let mut output = crate::output::LockedFolder::take(folder.path())
+        .and_then(OutputFolder::open)
+        .unwrap();
     assert_eq!(output.keep_samples(LedgerDetail::Full, Step(0)).unwrap(), Step(0));
     for n in 1..=4 {
         output.add_samples(&line(n));

@@ -208,6 +208,27 @@ async fn only_a_viewers_token_may_travel_whole() {
 }
 
 #[tokio::test]
+async fn a_viewer_neither_reads_nor_writes_checkpoints() {
+    let (_folder, output) = folder();
+    let running = guarded(&output).await;
+    for (role, expected) in [
+        ("viewer", Code::PermissionDenied),
+        ("worker", Code::InvalidArgument),
+    ] {
+        let (channel, binding) = connection(&running.address).await;
+        let said = Credential::of(&token(&output, role), &binding).to_string();
+        let mut client = wire::checkpoints_client::CheckpointsClient::new(channel);
+        let fetched = client.fetch(saying(wire::FetchRequest::default(), &said)).await;
+        assert_eq!(fetched.unwrap_err().code(), expected);
+        let pieces = tokio_stream::once(wire::CheckpointPiece::default());
+        assert_eq!(
+            client.deliver(saying(pieces, &said)).await.unwrap_err().code(),
+            expected
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_call_too_many_in_a_second_is_refused_and_the_next_second_is_another() {
     let (_folder, output) = folder();
     let running = guarded(&output).await;

@@ -9,6 +9,7 @@ mod access;
 mod page;
 mod reflection;
 mod support;
+mod transfers;
 
 use std::fs;
 use std::time::Duration;

@@ -88,7 +88,7 @@ pub struct LaunchOptions {
     /// Data folder on every host, unless its line in HOSTS names another. May be given several times
     #[arg(long, value_name = "DIR", required = true)]
     data: Vec<PathBuf>,
-    /// Output folder, visible to all hosts
+    /// Output folder on the coordinator's host. The others need not see it
     #[arg(long, value_name = "DIR")]
     output: PathBuf,
     /// Begin with pretrained weights: a file, a folder or a run on the first host, or a model's name on the Hugging
@@ -133,6 +133,9 @@ pub(crate) struct RunArgs {
     /// Smallest number of devices with which a run that has begun continues [default: 1]
     #[arg(long, value_name = "N")]
     pub(crate) min_devices: Option<u32>,
+    /// Keep a copy of the run in a bucket. With an empty output folder, continue the run that is there
+    #[arg(long, value_name = "s3://BUCKET/FOLDER")]
+    pub(crate) mirror: Option<String>,
     /// Override a recipe key, for example lr256=0.3 or augment.hue=0.05; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
@@ -142,6 +145,7 @@ impl RunArgs {
     pub(crate) fn pass_to(&self, coordinator: &mut Program) {
         coordinator.option("--start-devices", self.start_devices);
         coordinator.option("--min-devices", self.min_devices);
+        coordinator.option("--mirror", &self.mirror);
         coordinator.option("--set", &self.set);
         coordinator.option("--world", self.world);
     }

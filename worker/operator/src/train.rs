@@ -172,7 +172,7 @@ impl TrainOptions {
         let (output, listen) = (self.output(&recipe.name)?, self.listen_on(position));
         let mut run = RunArgs {
             set: self.sets(),
-            ..self.shared.run
+            ..self.shared.run.clone()
         };
         let n_devices = position.n_devices(self.devices());
         run.start_devices

@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
 
-use super::{CheckpointFolder, write_manifest};
+use super::{CheckpointFolder, write_synced};
 use crate::if_found;
 
 /// A hidden folder beside the checkpoints. Unless it is committed, it is deleted when it is dropped: a partial
@@ -41,10 +41,17 @@ impl Draft {
 
     /// Adds the manifest and gives the checkpoint its name, durably. The other files must be on the disk.
     pub fn commit(self, manifest: &Manifest) -> io::Result<()> {
-        write_manifest(&self.path.join(MANIFEST_FILE), manifest)?;
+        self.commit_as_written(
+            &CheckpointName::new(manifest.step),
+            &serde_json::to_vec_pretty(manifest)?,
+        )
+    }
+
+    /// Like [`Self::commit`], for a manifest whose bytes must stay as they are.
+    pub fn commit_as_written(self, name: &CheckpointName, manifest: &[u8]) -> io::Result<()> {
+        write_synced(&self.path.join(MANIFEST_FILE), manifest)?;
         m2t_system::sync_folder(&self.path)?;
-        let name = CheckpointName::new(manifest.step);
-        self.checkpoints.put_in_place(&self.path, &name)
+        self.checkpoints.put_in_place(&self.path, name)
     }
 }
 

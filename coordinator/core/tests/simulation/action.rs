@@ -29,6 +29,8 @@ pub(crate) enum Action {
     Round,
     /// Completes the verification of a checkpoint.
     Verify,
+    /// Completes the fetch and the delivery of a machine without the shared disk.
+    Transfer(u8),
     /// Lets time pass, in milliseconds.
     Advance(u64),
     /// Crashes the coordinator after this many more effects, and starts it again.
@@ -44,7 +46,7 @@ pub(crate) enum Action {
 type Make = fn(u8, &mut RandomStream) -> Action;
 
 /// Actions with their relative frequency.
-const CHAOS: [(u64, Make); 20] = [
+const CHAOS: [(u64, Make); 21] = [
     (12, |_, _| Action::Round),
     (24, |index, _| Action::Deliver(index)),
     (24, |index, _| Action::Work(index)),
@@ -59,6 +61,7 @@ const CHAOS: [(u64, Make); 20] = [
     (1, |index, _| Action::ToggleLink(index)),
     (1, |index, _| Action::ToggleData(index)),
     (4, |_, _| Action::Verify),
+    (4, |index, _| Action::Transfer(index)),
     (4, |_, draw| Action::Advance(1 + draw.below(2_000))),
     (1, |_, draw| Action::CrashCoordinator(draw.below(6) as usize)),
     (1, |_, _| Action::StopCoordinator),

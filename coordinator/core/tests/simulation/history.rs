@@ -14,6 +14,8 @@ use crate::world::{Seen, World};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Setting {
     pub(crate) n_machines: usize,
+    /// Bit i is set if machine i lacks the shared disk.
+    pub(crate) spooling: u8,
     pub(crate) min_devices: u32,
     pub(crate) replace_wait: Duration,
     /// Value of `run.restarts` in the recipe.
@@ -41,10 +43,12 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn new(kind: Kind, seed: u64) -> Self {
         let draw = &mut RandomStream::new("simulation", &[kind as u64, seed]);
+        let spooling = [0, u8::MAX, draw.below(16) as u8][draw.below(3) as usize];
         let (setting, actions) = match kind {
             Kind::Chaos => {
                 let setting = Setting {
                     n_machines: 2 + draw.below(3) as usize,
+                    spooling,
                     min_devices: 1 + draw.below(4) as u32,
                     replace_wait: Duration::from_secs([0, 0, 2][draw.below(3) as usize]),
                     restarts: [0, 1, 3][draw.below(3) as usize],
@@ -56,6 +60,7 @@ impl History {
             Kind::Gentle => {
                 let setting = Setting {
                     n_machines: 3,
+                    spooling,
                     min_devices: 1,
                     replace_wait: Duration::ZERO,
                     restarts: 3,

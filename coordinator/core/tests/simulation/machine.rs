@@ -9,6 +9,8 @@ use m2t_common::report::DeviceEvent;
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName};
 use m2t_coordinator_core::StreamId;
 
+use crate::history::Setting;
+use crate::spool::{Parcel, Spool};
 use crate::trainer::{Cluster, Process};
 
 pub(crate) const DEVICES: usize = 2;
@@ -20,6 +22,7 @@ pub(crate) struct Machine {
     pub(crate) stream: Option<StreamId>,
     pub(crate) daemon: Option<Daemon>,
     next_instance: u64,
+    pub(crate) has_spool: bool,
 }
 
 #[derive(Debug)]
@@ -30,6 +33,8 @@ pub(crate) struct Daemon {
     seen: Generation,
     work: Work,
     slots: Vec<DeviceSlot>,
+    /// `None` with the shared disk.
+    spool: Option<Spool>,
 }
 
 #[derive(Debug)]
@@ -44,12 +49,13 @@ struct DeviceSlot {
 }
 
 impl Machine {
-    pub(crate) fn new(index: usize) -> Self {
+    pub(crate) fn new(index: usize, setting: &Setting) -> Self {
         Self {
             name: format!("m{index}").parse().unwrap(),
             stream: None,
             daemon: None,
             next_instance: 1,
+            has_spool: setting.spooling & (1 << index) != 0,
         }
     }
 
@@ -68,7 +74,7 @@ impl Machine {
         let (instance, name) = (self.next_instance, self.name.clone());
         let daemon = self.daemon.get_or_insert_with(|| {
             self.next_instance += 1;
-            Daemon::new(instance, &name)
+            Daemon::new(instance, &name, self.has_spool.then(Spool::default))
         });
         self.stream = Some(stream);
         daemon.admitted = false;
@@ -112,7 +118,9 @@ impl Machine {
                     n_samples: 24,
                     fingerprint: "f".into(),
                 };
-                let mut answer = vec![FromMachine::Ready(info)];
+                let fetched = daemon.spool.iter().map(|spool| spool.fetched);
+                let mut answer = Vec::from_iter(fetched.map(|fetched| FromMachine::Spooling { fetched }));
+                answer.push(FromMachine::Ready(info));
                 answer.extend(daemon.repeat_events());
                 answer
             }
@@ -141,11 +149,65 @@ impl Machine {
             .as_mut()
             .map(|process| process.work(cluster))
             .unwrap_or_default();
-        let said: Vec<FromMachine> = event.into_iter().map(|event| slot.say(event)).collect();
+        let mut said = Vec::new();
+        for event in event {
+            match (event, &mut daemon.spool) {
+                (DeviceEvent::Checkpointed(report), Some(spool)) => {
+                    let (device, generation) = (slot.device.index, slot.of);
+                    spool.parcel = Some(Parcel {
+                        device,
+                        generation,
+                        report,
+                    });
+                }
+                (event, _) => said.push(slot.say(event)),
+            }
+        }
         if slot.process.as_ref().is_some_and(Process::is_done) {
             slot.process = None;
         }
         daemon.send(said)
+    }
+
+    /// Completes the fetch, if there is one, and carries out its assignment.
+    pub(crate) fn fetch(&mut self, cluster: &mut Cluster) -> Vec<FromMachine> {
+        let Some(spool) = self.connected_spool() else {
+            return Vec::new();
+        };
+        let Some(assignment) = spool.pending.take() else {
+            return Vec::new();
+        };
+        let fetched = assignment.generation;
+        spool.fetched = fetched;
+        let mut said = vec![FromMachine::Spooling { fetched }];
+        said.extend(self.receive(ToMachine::Assign(assignment), cluster));
+        said
+    }
+
+    pub(crate) fn take_parcel(&mut self) -> Option<Parcel> {
+        self.connected_spool()?.parcel.take()
+    }
+
+    pub(crate) fn report_delivered(&mut self, parcel: Parcel) -> FromMachine {
+        let Parcel {
+            device,
+            generation,
+            report,
+        } = parcel;
+        let event = DeviceEvent::Checkpointed(report);
+        let slot = &mut self.daemon.as_mut().unwrap().slots[device.0 as usize];
+        slot.log.extend((slot.of == generation).then(|| event.clone()));
+        FromMachine::DeviceEvent {
+            generation,
+            device,
+            event,
+        }
+    }
+
+    fn connected_spool(&mut self) -> Option<&mut Spool> {
+        self.stream?;
+        let daemon = self.daemon.as_mut().filter(|daemon| daemon.admitted)?;
+        daemon.spool.as_mut()
     }
 
     /// Kills a trainer, which its daemon notices at once.
@@ -169,7 +231,7 @@ impl Machine {
 }
 
 impl Daemon {
-    fn new(instance: u64, machine: &MachineName) -> Self {
+    fn new(instance: u64, machine: &MachineName, spool: Option<Spool>) -> Self {
         let slot = |index| DeviceSlot {
             device: DeviceId {
                 machine: machine.clone(),
@@ -186,6 +248,7 @@ impl Daemon {
             seen: Generation(0),
             work: Work::Idle,
             slots: vec![slot(0), slot(1)],
+            spool,
         }
     }
 
@@ -217,6 +280,13 @@ impl Daemon {
         if assignment.generation < self.seen {
             return Vec::new();
         }
+        let assignment = match &mut self.spool {
+            Some(spool) => spool.unless_fetching(assignment),
+            None => Some(assignment),
+        };
+        let Some(assignment) = assignment else {
+            return Vec::new();
+        };
         (self.seen, self.work) = (assignment.generation, assignment.work);
         if self.work == Work::Idle {
             self.end_all(cluster);

@@ -23,6 +23,7 @@ mod mutations;
 mod network;
 mod observed;
 mod shell;
+mod spool;
 mod trainer;
 mod world;
 
@@ -66,6 +67,9 @@ fn chaos(part: u64) {
     assert!(seen.from_checkpoint > n / 4, "{seen:?}");
     assert!(seen.from_memory > n / 4, "{seen:?}");
     assert!(seen.went_on > n / 10, "{seen:?}");
+    assert!(seen.delivered > n, "{seen:?}");
+    assert!(seen.fetched > n / 10, "{seen:?}");
+    assert!(seen.unwanted > n / 100, "{seen:?}");
     assert!(seen.crashes > n, "{seen:?}");
     assert!(seen.set_aside > n / 100, "{seen:?}");
     assert!(seen.cut_off > n / 100, "{seen:?}");

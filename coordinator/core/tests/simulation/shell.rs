@@ -35,7 +35,7 @@ pub(crate) enum Disk {
 #[derive(Debug)]
 pub(crate) struct Shell {
     settings: CoreSettings,
-    core: Core,
+    pub(crate) core: Core,
     /// Durable records.
     journal: Vec<JournalRecord>,
     /// Records that the disk has not taken yet. A crash loses them.
@@ -121,10 +121,9 @@ impl Shell {
         });
         let disk = DiskState {
             found: found.collect(),
-            damaged: Vec::new(),
-            evaluations: Vec::new(),
             samples: self.metrics,
             metrics: self.metrics,
+            ..DiskState::default()
         };
         self.input(now, &Input::Started(disk), network, cluster);
     }

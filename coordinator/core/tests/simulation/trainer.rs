@@ -35,6 +35,11 @@ pub(crate) struct Cluster {
     pub(crate) cut: BTreeSet<(MachineName, MachineName)>,
     /// Steps of the checkpoints on the shared disk.
     pub(crate) disk: BTreeSet<u64>,
+    /// Machines without the shared disk.
+    pub(crate) spooling: BTreeSet<MachineName>,
+    /// Generation and step of the checkpoints that their trainers have written, and of those that have left a spool.
+    pub(crate) spooled: BTreeSet<(Generation, u64)>,
+    pub(crate) delivered: BTreeSet<(Generation, u64)>,
     /// Steps that all devices of a generation have done. A step that was undone and done again counts twice.
     pub(crate) n_done: u64,
 }
@@ -309,12 +314,12 @@ impl Process {
             return vec![DeviceEvent::Quiesced { step, broken: None }];
         }
         let mut event = self.checkpoint(&group, at, cluster);
-        if !cluster.disk.contains(&at) {
+        if !self.is_saved(&group, at, cluster) {
             self.stage = Stage::Stepping { group };
             return if broken {
                 vec![self.leave(cluster, Some("a peer is gone".to_owned()))]
             } else {
-                Vec::new()
+                event
             };
         }
         self.stage = Stage::Done;
@@ -331,8 +336,23 @@ impl Process {
         if group.placement.first() != Some(&self.device) {
             return Vec::new();
         }
-        cluster.disk.insert(at);
+        if !cluster.spooling.contains(&self.device.machine) {
+            cluster.disk.insert(at);
+        } else if !cluster.spooled.insert((self.generation, at)) {
+            return Vec::new();
+        }
         vec![DeviceEvent::Checkpointed(checkpoint(at))]
+    }
+
+    /// A first device with a spool believes its daemon, also if the core did not want the checkpoint.
+    fn is_saved(&self, group: &GroupSpec, at: u64, cluster: &Cluster) -> bool {
+        if cluster
+            .spooling
+            .contains(&group.placement.first().unwrap().machine)
+        {
+            return cluster.delivered.contains(&(self.generation, at));
+        }
+        cluster.disk.contains(&at)
     }
 }
 

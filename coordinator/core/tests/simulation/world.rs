@@ -29,6 +29,10 @@ pub(crate) struct Seen {
     pub(crate) set_aside: u64,
     /// Machines that were left out because others could not reach them.
     pub(crate) cut_off: u64,
+    /// Checkpoints that travelled, or that the core did not want.
+    pub(crate) delivered: u64,
+    pub(crate) fetched: u64,
+    pub(crate) unwanted: u64,
 }
 
 impl Seen {
@@ -42,6 +46,9 @@ impl Seen {
         self.crashes += more.crashes;
         self.set_aside += more.set_aside;
         self.cut_off += more.cut_off;
+        self.delivered += more.delivered;
+        self.fetched += more.fetched;
+        self.unwanted += more.unwanted;
     }
 }
 
@@ -61,7 +68,9 @@ impl World {
         let mut world = Self {
             shell: Shell::new(setting, mutation),
             now: 1_000,
-            machines: (0..setting.n_machines).map(Machine::new).collect(),
+            machines: (0..setting.n_machines)
+                .map(|i| Machine::new(i, setting))
+                .collect(),
             network: Network::default(),
             cluster: Cluster {
                 total: setting.total,
@@ -70,6 +79,8 @@ impl World {
             next_stream: 0,
             next_ticket: 0,
         };
+        let spooling = world.machines.iter().filter(|machine| machine.has_spool);
+        world.cluster.spooling = spooling.map(|machine| machine.name.clone()).collect();
         world.start();
         world
     }
@@ -136,6 +147,7 @@ impl World {
             }
             Action::Round => self.round(),
             Action::Verify => self.verify(),
+            Action::Transfer(index) => self.transfer(pick(index)),
             Action::Advance(milliseconds) => {
                 self.now += milliseconds;
                 self.input(&Input::Tick);
@@ -205,6 +217,7 @@ impl World {
                 idle &= news.is_empty();
                 self.say(machine, news);
             }
+            self.transfer(machine);
         }
         while !self.shell.verifying.is_empty() {
             self.verify();
@@ -275,6 +288,27 @@ impl World {
                 }
             }
         }
+    }
+
+    fn transfer(&mut self, index: usize) {
+        if self.shell.is_down() {
+            return;
+        }
+        let (machine, seen) = (&mut self.machines[index], &mut self.shell.seen);
+        let mut said = machine.fetch(&mut self.cluster);
+        seen.fetched += u64::from(!said.is_empty());
+        if let Some(parcel) = machine.take_parcel() {
+            let step = parcel.report.step;
+            self.cluster.delivered.insert((parcel.generation, step.0));
+            if self.shell.core.wants_checkpoint(parcel.generation, step) {
+                seen.delivered += 1;
+                self.cluster.disk.insert(step.0);
+                said.push(machine.report_delivered(parcel));
+            } else {
+                seen.unwanted += 1;
+            }
+        }
+        self.say(index, said);
     }
 
     fn verify(&mut self) {

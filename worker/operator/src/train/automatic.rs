@@ -5,6 +5,7 @@
 mod overview;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::Context;
 use m2t_common::recipe::automatic::{HeldOut, NAME, Processor, Situation, choose};
@@ -39,6 +40,15 @@ pub(super) fn settle(
     };
     options.experiment = experiment.to_owned();
     options.output = Some(output.clone());
+    if let Some(mirror) = options
+        .shared
+        .run
+        .mirror
+        .as_ref()
+        .filter(|_| position.machine == 0)
+    {
+        restore(mirror, &output)?;
+    }
     let begun = m2t_run_files::begun_recipe(&output);
     if options.shared.devices.is_none() {
         options.shared.devices = Some(usual_devices(trainer, begun.as_ref()));
@@ -59,6 +69,23 @@ pub(super) fn settle(
             output.display()
         ),
     }
+}
+
+/// Fills an empty output folder from the mirror, because the run there has chosen its recipe already.
+fn restore(mirror: &str, output: &Path) -> anyhow::Result<()> {
+    let program = crate::sibling_program("m2t-coordinator")?;
+    let mut restore = Command::new(&program);
+    restore
+        .args(["restore", "--if-any", "--output"])
+        .arg(output)
+        .args(["--", mirror]);
+    let status = restore
+        .status()
+        .with_context(|| format!("cannot run {}", program.display()))?;
+    if !status.success() {
+        refuse!("cannot begin with this --mirror, for the reason above");
+    }
+    Ok(())
 }
 
 fn choose_and_record(options: &TrainOptions, position: MachinePosition, file: &Path) -> anyhow::Result<()> {

@@ -186,6 +186,7 @@ impl Script {
         let found = checkpoints.map(|report| found(report.step.0)).collect();
         let disk = DiskState {
             evaluations: vec![],
+            initial_measures: Default::default(),
             found,
             damaged: vec![],
             samples: Step(0),

@@ -136,8 +136,8 @@ pub(crate) fn shared(output: Option<&Result<OutputProbe>>, joins: bool) -> Findi
         return Finding::ok(CHECK, "the coordinator's marker file is visible on this machine");
     }
     let folder = output.folder.display();
-    let found = format!("the coordinator's marker file .probe is not visible in {folder} on this machine");
-    let mend =
-        "mount the coordinator's output folder at the same path on every machine, and name it with --output";
-    Finding::bad(CHECK, found, mend)
+    let found = format!(
+        "{folder} is not the coordinator's output folder, so checkpoints will travel over the network"
+    );
+    Finding::ok(CHECK, found)
 }

@@ -1,0 +1,199 @@
+//! `--mirror`, with a real S3 server.
+
+use std::path::Path;
+
+use rustix::process::Signal;
+use testbed::{Cluster, ClusterSettings, Process, S3, Sharing, StoreFault};
+
+use crate::{assert_finished, wait_held_at};
+
+fn mirrored(s3: &S3) -> Cluster {
+    let mut cluster = Cluster::new(ClusterSettings::fake());
+    cluster.sharing = Sharing::Spool;
+    cluster.coordinator_options = vec!["--mirror".to_owned(), s3.url("run")];
+    cluster.coordinator_variables = s3.environment();
+    cluster
+}
+
+fn start(cluster: &mut Cluster) {
+    cluster.start_coordinator();
+    cluster.start_daemon("a", "cpu:4");
+}
+
+/// Starts a run, and holds it at step 13 with the checkpoint of step 8 in the mirror.
+fn held(s3: &S3) -> Cluster {
+    let mut cluster = mirrored(s3);
+    cluster.control.hold(13);
+    start(&mut cluster);
+    cluster
+        .coordinator()
+        .wait_for_text("mirrored the run up to checkpoint step-000000008");
+    cluster
+}
+
+/// Starts a coordinator that is expected to end by itself.
+fn coordinator(cluster: &Cluster, s3: &S3, arguments: &str) -> Process {
+    let mut command = cluster.program("m2t-coordinator");
+    command.current_dir(cluster.path("")).envs(s3.environment());
+    let arguments = arguments.replace("RUN", "--world 4 --experiment small.toml --listen 127.0.0.1:0");
+    Process::start("another coordinator", command.args(arguments.split(' ')))
+}
+
+fn is_refused(mut coordinator: Process, words: &str) {
+    coordinator.expect_exit(2);
+    assert!(coordinator.output().contains(words), "{}", coordinator.output());
+}
+
+fn audit(cluster: &Cluster, run: &Path) -> String {
+    let mut audit = Process::start("m2t audit", cluster.program("m2t").arg("audit").arg(run));
+    audit.expect_exit(0);
+    audit.output()
+}
+
+#[test]
+fn a_run_outlives_a_failing_store_and_its_mirror_has_all_but_the_credentials() {
+    let Some(s3) = S3::start() else { return };
+    let mut cluster = held(&s3);
+    let mirror = s3.url("run");
+    is_refused(
+        coordinator(&cluster, &s3, &format!("RUN --output second --mirror {mirror}")),
+        "another coordinator (on ",
+    );
+    assert!(!cluster.path("second/recipe.json").exists());
+    s3.proxy.fail_next(1, StoreFault::LostAnswer);
+    cluster.control.hold(25);
+    cluster
+        .coordinator()
+        .wait_for_text("mirrored the run up to checkpoint step-000000024");
+    s3.proxy.fail(StoreFault::Cut);
+    cluster.control.release();
+    cluster.daemon("a").expect_exit(0);
+    cluster.coordinator().wait_for_text("falls behind");
+    s3.proxy.heal();
+    assert_finished(&mut cluster);
+
+    let token = std::fs::read_to_string(cluster.token_file("worker")).unwrap();
+    let objects = s3.list("run");
+    let kept = objects.iter().filter(|name| name.ends_with("state.safetensors"));
+    assert_eq!(
+        kept.count(),
+        std::fs::read_dir(cluster.output().join("checkpoints"))
+            .unwrap()
+            .count()
+    );
+    let texts = objects
+        .iter()
+        .map(|name| String::from_utf8_lossy(&s3.get(name)).into_owned());
+    for text in texts.chain([cluster.coordinator().output()]) {
+        assert!(
+            ![token.trim(), "PRIVATE KEY", S3::SECRET]
+                .iter()
+                .any(|secret| text.contains(secret)),
+            "{text}"
+        );
+    }
+    coordinator(&cluster, &s3, &format!("restore {mirror} --output copy")).expect_exit(0);
+    let seal = |run: &str| std::fs::read(cluster.path(run).join("seal.b3")).unwrap();
+    assert_eq!(seal("copy"), seal("output"));
+    assert!(audit(&cluster, &cluster.path("copy")).contains("3 whole epochs"));
+    let mut again = coordinator(&cluster, &s3, &format!("RUN --output third --mirror {mirror}"));
+    again.expect_exit(0);
+    assert!(
+        again.output().contains("finished at step 60"),
+        "{}",
+        again.output()
+    );
+}
+
+#[test]
+fn a_coordinator_that_was_replaced_while_it_stood_still_cannot_write_the_mirror() {
+    let Some(s3) = S3::start() else { return };
+    let mut first = held(&s3);
+    first.coordinator().signal(Signal::STOP);
+    let mut second = mirrored(&s3);
+    start(&mut second);
+    assert_finished(&mut second);
+    assert!(
+        second
+            .coordinator()
+            .output()
+            .contains("formed generation 2 from step 8")
+    );
+    let head = s3.get("run/mirror.json");
+
+    first.coordinator().signal(Signal::CONT);
+    first.coordinator().expect_exit(3);
+    assert!(first.coordinator().output().contains("has taken over the mirror"));
+    assert_eq!(s3.get("run/mirror.json"), head);
+    let arguments = format!("RUN --output output --mirror {}", s3.url("run"));
+    is_refused(coordinator(&first, &s3, &arguments), "was continued elsewhere");
+}
+
+#[test]
+fn a_damaged_mirror_is_never_taken_for_whole() {
+    let Some(s3) = S3::start() else { return };
+    let mut cluster = held(&s3);
+    wait_held_at(&cluster, 13);
+    cluster.order(&["stop"]).unwrap();
+    cluster.expect_exit(4);
+    let mirror = s3.url("run");
+    let restore = |to: &str| coordinator(&cluster, &s3, &format!("restore {mirror} --output {to}"));
+    let damage = |name: &str| {
+        let mut bytes = s3.get(name);
+        *bytes.last_mut().unwrap() ^= 1;
+        s3.put(name, &bytes);
+    };
+    damage("run/checkpoints/step-000000013/state.safetensors");
+    let mut older = restore("older");
+    older.expect_exit(0);
+    assert!(
+        older.output().contains("step-000000013 is damaged"),
+        "{}",
+        older.output()
+    );
+    assert!(cluster.path("older/checkpoints/step-000000008").is_dir());
+    assert!(!cluster.path("older/checkpoints/step-000000013").exists());
+    s3.delete("run/checkpoints/step-000000008");
+    is_refused(restore("none"), "all checkpoints in");
+    is_refused(
+        coordinator(&cluster, &s3, "RUN --output none"),
+        "only a part of a mirrored run",
+    );
+    s3.list("run/records").iter().for_each(|name| damage(name));
+    is_refused(restore("none"), "is damaged");
+
+    s3.put("theirs/checkpoints/best.pth", b"weights");
+    let theirs = format!("RUN --output new --mirror {}", s3.url("theirs"));
+    is_refused(
+        coordinator(&cluster, &s3, &theirs),
+        "give --mirror an empty folder",
+    );
+    is_refused(
+        coordinator(&cluster, &s3, "RUN --output new --mirror /backup"),
+        "s3://",
+    );
+    let empty = format!("restore {} --output new", s3.url("empty"));
+    is_refused(coordinator(&cluster, &s3, &empty), "holds no run");
+}
+
+#[test]
+fn a_stored_mirror_of_format_1_continues() {
+    let Some(s3) = S3::start() else { return };
+    // This cluster's run, stopped at step 13.
+    s3.upload(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("released/mirror-1"),
+        "run",
+    );
+    let mut cluster = mirrored(&s3);
+    cluster
+        .coordinator_options
+        .push("--set=run.mixed_arithmetic=allow".to_owned());
+    start(&mut cluster);
+    assert_finished(&mut cluster);
+    assert!(
+        cluster
+            .coordinator()
+            .output()
+            .contains("formed generation 2 from step 13")
+    );
+}

@@ -1,0 +1,168 @@
+//! Machines that do not share the output folder: their checkpoints travel.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use m2t_common::status::PhaseName;
+use rustix::process::Signal;
+use testbed::{Cluster, ClusterSettings, DiskFault, Sharing, wait_for};
+
+use crate::{assert_finished, wait_held_at};
+
+fn unshared() -> Cluster {
+    let mut cluster = Cluster::new(ClusterSettings::fake());
+    cluster.sharing = Sharing::Spool;
+    cluster
+}
+
+fn start(cluster: &mut Cluster) {
+    cluster.start_coordinator();
+    cluster.start_daemon("a", "cpu:2");
+    cluster.start_daemon("b", "cpu:2");
+}
+
+fn wait_for_checkpoint(cluster: &Cluster, step: u64) {
+    cluster.wait_for(&format!("the checkpoint of step {step}"), |status| {
+        status
+            .checkpoint
+            .as_ref()
+            .is_some_and(|newest| newest.step.0 == step)
+    });
+}
+
+fn children(folder: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder).into_iter().flatten();
+    entries.flatten().map(|entry| entry.path()).collect()
+}
+
+/// Returns the checkpoints in all spools.
+fn spooled(cluster: &Cluster) -> Vec<PathBuf> {
+    let spools = children(&cluster.path("spools"));
+    spools
+        .iter()
+        .flat_map(|spool| children(&spool.join("spool/checkpoints")))
+        .collect()
+}
+
+#[test]
+fn a_stopped_run_continues_on_machines_with_empty_disks_beside_one_that_shares() {
+    let mut cluster = unshared();
+    cluster.control.add_ballast(3 << 20);
+    cluster.control.hold(13);
+    start(&mut cluster);
+    wait_held_at(&cluster, 13);
+    cluster.order(&["stop"]).unwrap();
+    cluster.expect_exit(4);
+    assert!(
+        cluster
+            .daemon("a")
+            .output()
+            .contains("sent checkpoint step-000000013: 3.1 MB")
+    );
+    assert_eq!(children(&cluster.path("spools")), [] as [PathBuf; 0]);
+
+    cluster.control.release();
+    cluster.start_coordinator();
+    cluster.start_daemon("b", "cpu:2");
+    cluster.sharing = Sharing::Shared;
+    cluster.start_daemon("a", "cpu:2");
+    assert_finished(&mut cluster);
+    assert!(
+        cluster
+            .daemon("b")
+            .output()
+            .contains("fetched checkpoint step-000000013: 3.1 MB")
+    );
+    assert!(!cluster.daemon("a").output().contains("fetched"));
+}
+
+#[test]
+fn the_newest_checkpoint_waits_in_the_spool_and_the_last_holds_the_group_until_a_coordinator_is_back() {
+    let mut cluster = unshared();
+    cluster.control.hold(13);
+    start(&mut cluster);
+    wait_for_checkpoint(&cluster, 8);
+    cluster.coordinator().kill();
+    cluster.control.release();
+    wait_for("the last checkpoint alone in the spool", || {
+        matches!(&spooled(&cluster)[..], [only] if only.ends_with("step-000000060")).then_some(())
+    });
+    assert_eq!(
+        cluster.daemon("b").children().len(),
+        2,
+        "the others keep the state"
+    );
+    cluster.start_coordinator();
+    assert_finished(&mut cluster);
+}
+
+#[test]
+fn a_last_checkpoint_that_vanishes_from_the_spool_is_written_again() {
+    let mut cluster = unshared();
+    cluster.control.hold(58);
+    start(&mut cluster);
+    wait_for_checkpoint(&cluster, 56);
+    cluster.coordinator().kill();
+    cluster.control.release();
+    let last = wait_for("the last checkpoint in the spool", || {
+        spooled(&cluster)
+            .into_iter()
+            .find(|path| path.ends_with("step-000000060"))
+    });
+    std::fs::write(last.join("state.safetensors"), "cleaned up").unwrap();
+    cluster.start_coordinator();
+    assert_finished(&mut cluster);
+    let said = cluster.coordinator().output();
+    assert!(said.contains("is damaged") && said.contains("--spool"), "{said}");
+    assert_eq!(
+        cluster.metrics().last().unwrap()["generation"],
+        1,
+        "no step was done again"
+    );
+}
+
+#[test]
+fn a_stop_waits_for_a_coordinator_whose_disk_is_full() {
+    let mut cluster = unshared();
+    let disk = cluster.with_bad_disk();
+    cluster.control.hold(13);
+    start(&mut cluster);
+    wait_for_checkpoint(&cluster, 8);
+    wait_held_at(&cluster, 13);
+    disk.fail(DiskFault::Full);
+    cluster.coordinator().signal(Signal::TERM);
+    cluster.wait_for("why the drain lasts", |status| {
+        status.phase == PhaseName::Draining && status.reason.contains("the coordinator cannot write to")
+    });
+    disk.repair();
+    cluster.expect_exit(4);
+    assert!(
+        cluster
+            .output()
+            .join("checkpoints/step-000000013/manifest.json")
+            .is_file()
+    );
+}
+
+#[test]
+fn a_checkpoint_that_is_damaged_at_the_coordinator_starts_no_trainer() {
+    let mut cluster = unshared();
+    cluster.control.pace(Duration::from_millis(10));
+    cluster.control.hold(13);
+    start(&mut cluster);
+    wait_held_at(&cluster, 13);
+    cluster.order(&["stop"]).unwrap();
+    cluster.expect_exit(4);
+    cluster.start_coordinator();
+    let state = cluster
+        .output()
+        .join("checkpoints/step-000000013/state.safetensors");
+    let mut bytes = std::fs::read(&state).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    std::fs::write(&state, bytes).unwrap();
+    cluster.start_daemon("a", "cpu:4");
+    cluster
+        .coordinator()
+        .wait_for_text("the coordinator's copy is damaged");
+    assert_eq!(cluster.metrics().len(), 13);
+}
