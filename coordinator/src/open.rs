@@ -73,8 +73,15 @@ pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
     )?;
     let timeouts = RunTimeouts::of(recipe.run.heartbeat_timeout);
     timeouts.check().map_err(UsageError::of)?;
+    m2t_system::data_paths::refuse_malformed(&recipe.run.evaluate_on)?;
     let data = m2t_system::data_paths::join_any(&args.data);
-    let data = absolute("--data", data.as_deref().unwrap_or(Path::new(USUAL_DATA)))?;
+    let data = m2t_system::data_paths::absolute(data.as_deref().unwrap_or(Path::new(USUAL_DATA)))?;
+    if data.to_str().is_none() {
+        bail!(usage!(
+            "--data {} is not UTF-8; choose another path",
+            data.display()
+        ));
+    }
     let output = OutputFolder::open(&output_folder)?;
     if let Some(init) = &init {
         init::import(init, &recipe, &output_folder)?;

@@ -29,6 +29,9 @@ pub(super) struct LoaderOptions {
     /// First make images with the dimensions and file size of ImageNet's from them
     #[arg(long)]
     like_imagenet: bool,
+    /// Also read through the cache of a bucket, whose server needs the Python of the tests
+    #[arg(long)]
+    bucket: bool,
     #[arg(long, value_parser = ["pillow"])]
     against: Option<String>,
 }
@@ -49,7 +52,8 @@ pub(super) fn loader(folder: &Path, runs: u32, options: &LoaderOptions) -> Resul
     let ours = json_lines(
         cargo_bench("loader")
             .arg(&data)
-            .args([LOADED_IMAGES, &runs.to_string()]),
+            .args([LOADED_IMAGES, &runs.to_string()])
+            .args(options.bucket.then_some("--bucket")),
     )?;
     let pillow = baseline(
         options.against.as_deref(),
@@ -82,16 +86,25 @@ pub(super) fn loader(folder: &Path, runs: u32, options: &LoaderOptions) -> Resul
         .context("decoding was not measured")?;
     println!("{}", line("floor", &[1000.0 / decode]));
     let rate = |source: &str| {
-        ours[0]["sources"][source]
+        ours[0]["sources"][source]["images_per_second"]
             .as_f64()
             .context("reading was not measured")
     };
-    for source in ["folder", "tar", "zip"] {
+    let in_bucket: &[&str] = if options.bucket {
+        &["bucket_pack", "bucket_tar"]
+    } else {
+        &[]
+    };
+    for source in [&["folder", "tar", "zip"], in_bucket].concat() {
         let of_source = Measurement::new("loader", source, "images/s of CPU time", &[rate(source)?]);
         println!(
             "{}",
             of_source
                 .with("runs", runs)
+                .with(
+                    "read_milliseconds",
+                    ours[0]["sources"][source]["read_milliseconds"].clone()
+                )
                 .with("of_folder", rate(source)? / rate("folder")?)
         );
     }

@@ -4,6 +4,7 @@
 
 mod archives;
 mod automatic;
+mod buckets;
 mod disk;
 mod doctor;
 mod documentation;

@@ -12,7 +12,7 @@ const WITHIN: &[(&str, &[&str])] = &[
     ("m2t-build-facts", &[]),
     ("m2t-common", &[]),
     ("m2t-program", &[]),
-    ("m2t-system", &["m2t-common"]),
+    ("m2t-system", &["m2t-bucket", "m2t-common"]),
     ("m2t-proto", &["m2t-common"]),
     ("m2t-run-files", &["m2t-common"]),
     ("m2t-coordinator-core", &["m2t-common"]),
@@ -28,7 +28,7 @@ const WITHIN: &[(&str, &[&str])] = &[
             "m2t-system",
         ],
     ),
-    ("m2t-data", &["m2t-common", "m2t-system"]),
+    ("m2t-data", &["m2t-bucket", "m2t-common", "m2t-system"]),
     ("m2t-torch", &["m2t-common"]),
     (
         "m2t-weights",

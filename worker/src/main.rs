@@ -91,7 +91,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
     let first_gpu = present.gpus.values().next();
     let network = first_gpu.and_then(|gpu| nccl::network(&trainer, gpu));
     let data = m2t_system::data_paths::join_any(&options.data)
-        .map(std::path::absolute)
+        .map(|data| m2t_system::data_paths::absolute(&data))
         .transpose();
     let identity = MachineIdentity {
         machine: options.name.map_or_else(host_name, Ok)?,

@@ -2,7 +2,7 @@
 //!
 //! `loader DIR [LIMIT [RUNS]]` processes the first LIMIT (300) files of DIR, RUNS (3) times after a warm-up,
 //! as the published pipeline was measured. It prints a line of JSON for `cargo xtask bench loader`. Its
-//! field `sources` has the rates with reading: see [`sources`].
+//! field `sources` has the rates with reading: see [`sources`]. With `--bucket` they include buckets.
 //!
 //! `loader --like-imagenet DIR OUT` first creates files of ImageNet's dimensions and size: see [`mosaics`].
 
@@ -10,6 +10,12 @@
 
 #[path = "loader/mosaics.rs"]
 mod mosaics;
+#[path = "../../../tests/testbed/python.rs"]
+#[allow(unreachable_pub, reason = "the testbed exports it")]
+mod python;
+#[path = "../../../tests/testbed/s3.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the testbed exports it")]
+mod s3;
 #[path = "loader/sources.rs"]
 mod sources;
 
@@ -26,11 +32,12 @@ const PIXELS: u32 = 224;
 /// As in the published measurement.
 const LIMIT: u64 = 300;
 const RUNS: u64 = 3;
+const BUCKET: &str = "--bucket";
 
 fn main() {
     let arguments: Vec<String> = std::env::args()
         .skip(1)
-        .filter(|word| word != "--bench")
+        .filter(|word| word != "--bench" && word != BUCKET)
         .collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let number = |word: Option<&&str>, default: u64| {
@@ -46,7 +53,7 @@ fn main() {
             println!("{result}");
         }
         // `cargo test` and `cargo bench` pass no arguments, and only check that the benchmark builds.
-        [] => println!("usage: loader DIR [LIMIT [RUNS]] | loader --like-imagenet DIR OUT"),
+        [] => println!("usage: loader DIR [LIMIT [RUNS]] [--bucket] | loader --like-imagenet DIR OUT"),
     }
 }
 
@@ -72,7 +79,9 @@ fn measure_sources(files: &[Vec<u8>], runs: u64) -> serde_json::Value {
     let mut image = Image::default();
     let mut canvas = Canvas::new(PIXELS, Normalization::default());
     let mut out = vec![0.0; 3 * (PIXELS as usize).pow(2)];
-    sources::measure(files, room.path(), runs, |file, sample| {
+    let wants_bucket = std::env::args().any(|word| word == BUCKET);
+    let s3 = wants_bucket.then(|| s3::S3::start().expect("--bucket needs the Python of the tests"));
+    sources::measure(files, room.path(), s3.as_ref(), runs, |file, sample| {
         decoder.decode(file, &mut image).expect("a picture");
         for view in 0..2 {
             let key = ViewKey {

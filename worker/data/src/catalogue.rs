@@ -15,7 +15,6 @@ mod rows;
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -78,6 +77,9 @@ pub(crate) fn list(location: &Location, request: Request<'_>) -> Result<Catalogu
     let without_images = folders_without_images(&tree, &selection)?;
     tree.entries.retain(|entry| entry.kind.is_image());
     read_sizes(&mut tree)?;
+    if let Some(remote) = tree.volume.remote(&tree.folder) {
+        remote.forget_downloads();
+    }
 
     let mut draft = Rows::of_tree(&mut tree, &selection)?.into_draft();
     if draft.holders.is_empty() {
@@ -202,15 +204,15 @@ fn folders_without_images(tree: &Tree, selection: &Selection) -> Result<Option<N
 
 fn read_sizes(tree: &mut Tree) -> Result<(), IndexError> {
     let folder = &tree.folder;
+    let volume = &tree.volume;
     parallel::io(tree.entries.chunks_mut(FILES_A_CLAIM), |entries| {
         for entry in entries
             .iter_mut()
             .filter(|entry| entry.place.storage == Storage::File)
         {
-            let path = folder.join(&entry.path);
-            entry.size = fs::metadata(&path).map_err(IndexError::unreadable(&path))?.len();
+            entry.size = volume.size(&folder.join(&entry.path))?;
         }
-        Ok(())
+        Ok::<_, IndexError>(())
     })?;
     Ok(())
 }

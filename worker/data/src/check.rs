@@ -12,6 +12,7 @@ use serde::Serialize;
 use crate::decode::{DecodeRules, Decoder, Image, ImageKind, kind};
 use crate::findings::{Appearance, Findings};
 use crate::index::{Index, IndexError};
+use crate::loader::LoadError;
 use crate::{parallel, survey};
 
 const IMAGENET_CLASSES: usize = 1_000;
@@ -119,14 +120,18 @@ pub fn check_by(
     progress: &(dyn Fn() + Sync),
 ) -> Result<DatasetReport, IndexError> {
     let (left_out, packed) = (index.left_out()?, index.packed_hashes()?);
-    // A file that cannot be read is reported below.
-    let rules = DecodeRules::new(images, survey::measure_ranges(index, images).unwrap_or_default());
-    let looked = parallel::map(threads, index.n_samples(), |bytes, sample| {
+    let ranges = match survey::measure_ranges(index, images) {
+        Err(LoadError::Store(source)) => return Err(IndexError::Store(source)),
+        // A file that cannot be read is reported below.
+        measured => measured.unwrap_or_default(),
+    };
+    let rules = DecodeRules::new(images, ranges);
+    let looked = parallel::try_map(threads, 0..index.n_samples(), Vec::new, |bytes, sample| {
         let looked =
-            read(index, Sample(sample), bytes).map(|()| look(bytes, rules, packed.get(sample as usize)));
+            read(index, Sample(sample), bytes)?.map(|()| look(bytes, rules, packed.get(sample as usize)));
         progress();
-        looked
-    });
+        Ok::<_, IndexError>(looked)
+    })?;
     Ok(DatasetReport {
         n_classes: index.n_class_folders() as usize,
         n_samples: index.facts().n_samples,
@@ -140,10 +145,17 @@ pub fn check_by(
     })
 }
 
-/// The error is the reason of a [`DamagedFile`].
-pub(crate) fn read(index: &Index, sample: Sample, bytes: &mut Vec<u8>) -> Result<(), String> {
-    let read = index.read_file(sample, bytes);
-    read.map_err(|error| format!("the file cannot be read: {error}"))
+/// The inner error is the reason of a [`DamagedFile`]. The outer one is a bucket's, and says nothing about the file.
+pub(crate) fn read(
+    index: &Index,
+    sample: Sample,
+    bytes: &mut Vec<u8>,
+) -> Result<Result<(), String>, IndexError> {
+    match index.read_file(sample, bytes).map_err(IndexError::of_store) {
+        Ok(()) => Ok(Ok(())),
+        Err(Ok(of_store)) => Err(of_store),
+        Err(Err(error)) => Ok(Err(format!("the file cannot be read: {error}"))),
+    }
 }
 
 /// `packed` is the hash that the file had when it was packed, if it comes from a pack.

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
+use m2t_bucket::BucketUrl;
 use m2t_common::recipe::{EvaluationMode, Recipe};
 
 use crate::index::{Cache, Index, IndexError, Opener};
 use crate::layout::{ArchiveName, ListingRules, earlier_held_out_among, held_out_among};
 use crate::location::Location;
+use crate::volume::{FileKind, Volume};
 
 /// Default of `run.evaluate_on`. If this folder does not exist, other usual names are tried.
 const DEFAULT: &str = "../val";
@@ -67,6 +69,11 @@ pub fn of_run(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<In
     Ok(Some(held_out))
 }
 
+/// Whether the recipe gives a bucket's address for the held-out images.
+pub fn is_named_in_bucket(recipe: &Recipe) -> bool {
+    BucketUrl::is_meant(&recipe.run.evaluate_on)
+}
+
 /// Opens the images beside `train` that runs hold out by default.
 pub fn beside(train: &Index, cache: &Cache) -> Result<Index, HeldOutError> {
     require_labels(train)?;
@@ -79,29 +86,34 @@ pub fn open(data: &Path, cache: &Cache) -> Result<Index, IndexError> {
 }
 
 /// Returns where the images are that runs on `train` hold out by default. They are never among those of `train`.
-pub fn usual_path(train: &Index) -> Option<PathBuf> {
+pub fn usual_path(train: &Index) -> Result<Option<PathBuf>, IndexError> {
     let given = &train.about.locations;
     let mut found = Vec::from_iter(train.about.held_out.clone());
-    found.extend(named_beside(
-        train.root(),
-        train.root().file_name().unwrap_or_default(),
-    ));
-    found.extend(
-        given
-            .iter()
-            .filter_map(|location| named_beside(&location.path(), &location.name())),
-    );
+    let name = train.root().file_name().unwrap_or_default();
+    found.extend(named_beside(&given[0].volume, train.root(), name)?);
+    for location in given {
+        found.extend(named_beside(
+            &location.volume,
+            &location.path(),
+            &location.name(),
+        )?);
+    }
     let identity = |location: &Location| {
         (
-            location.folder.join(".").canonicalize().ok(),
+            location.volume.canonical(&location.folder).ok(),
             location.archives.clone(),
             location.inner.clone(),
         )
     };
     let is_given = |location: &Location| given.iter().any(|given| identity(given) == identity(location));
-    found
-        .into_iter()
-        .find(|path| Location::resolve(path).is_ok_and(|found| !found.iter().any(is_given)))
+    for path in found {
+        match Location::resolve(&path, &train.about.cache) {
+            Ok(locations) if !locations.iter().any(is_given) => return Ok(Some(path)),
+            Err(error @ (IndexError::Bucket(_) | IndexError::Store(_))) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(None)
 }
 
 pub fn require_labels(index: &Index) -> Result<(), HeldOutError> {
@@ -138,36 +150,41 @@ fn folder(train: &Index, evaluate_on: &Path) -> Result<PathBuf, HeldOutError> {
     let named = relative_to(train.root(), evaluate_on);
     if evaluate_on == Path::new(DEFAULT) {
         let found = match train.about.rules {
-            ListingRules::Current => usual_path(train),
-            _ => earlier_usual_path(train.root()),
+            ListingRules::Current => usual_path(train)?,
+            _ => earlier_usual_path(&train.about.locations[0].volume, train.root())?,
         };
         return match found {
             Some(path) => Ok(path),
-            None if Index::exists(&named) => Err(HeldOutError::TrainedOn(named)),
+            None if Location::exists(&named, &train.about.cache).is_ok_and(|exists| exists) => {
+                Err(HeldOutError::TrainedOn(named))
+            }
             None => Err(HeldOutError::Missing(named)),
         };
     }
-    if Index::exists(&named) {
+    if Location::exists(&named, &train.about.cache)? {
         Ok(named)
     } else {
         Err(HeldOutError::Missing(named))
     }
 }
 
-fn earlier_usual_path(train: &Path) -> Option<PathBuf> {
-    let parent = train.parent()?;
-    let entries = std::fs::read_dir(parent.join(".")).ok()?.flatten();
-    let folders = entries
-        .filter(|entry| entry.path().is_dir())
-        .map(|entry| entry.file_name());
-    Some(parent.join(earlier_held_out_among(
-        folders,
-        train.file_name().unwrap_or_default(),
-    )?))
+fn earlier_usual_path(volume: &Volume, train: &Path) -> Result<Option<PathBuf>, IndexError> {
+    let Some(parent) = train.parent() else {
+        return Ok(None);
+    };
+    let names = volume.names_nearby(parent)?.into_iter();
+    let folders = names
+        .filter(|(_, kind)| *kind == FileKind::Folder)
+        .map(|(name, _)| name);
+    let found = earlier_held_out_among(folders, train.file_name().unwrap_or_default());
+    Ok(found.map(|name| parent.join(name)))
 }
 
 /// `..` refers to the path of `folder` as given, even if that is a symbolic link.
 fn relative_to(mut folder: &Path, mut path: &Path) -> PathBuf {
+    if BucketUrl::is_meant(path) {
+        return path.to_owned();
+    }
     while let (Ok(below), Some(parent)) = (path.strip_prefix(".."), folder.parent()) {
         path = below;
         folder = parent;
@@ -176,14 +193,16 @@ fn relative_to(mut folder: &Path, mut path: &Path) -> PathBuf {
 }
 
 /// Finds the folder or the archives beside `train` that hold out images for a training part called `name`.
-fn named_beside(train: &Path, name: &OsStr) -> Option<PathBuf> {
-    let parent = train.parent()?;
-    let entries = std::fs::read_dir(parent.join(".")).ok()?.flatten();
-    let folder_name = |entry: std::fs::DirEntry| match entry.path().is_dir() {
-        true => Some(entry.file_name()),
-        false => ArchiveName::parse(&entry.file_name()).map(|archive| OsString::from(archive.folder)),
+fn named_beside(volume: &Volume, train: &Path, name: &OsStr) -> Result<Option<PathBuf>, IndexError> {
+    let Some(parent) = train.parent() else {
+        return Ok(None);
     };
-    Some(parent.join(held_out_among(entries.filter_map(folder_name), name)?))
+    let folder_name = |(name, kind): (OsString, FileKind)| match kind {
+        FileKind::Folder => Some(name),
+        _ => ArchiveName::parse(&name).map(|archive| OsString::from(archive.folder)),
+    };
+    let folders = volume.names_nearby(parent)?.into_iter().filter_map(folder_name);
+    Ok(held_out_among(folders, name).map(|name| parent.join(name)))
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::sampler::Sample;
 
+use crate::bucket::RemoteFile;
 use crate::layout::{ListingRules, Purpose};
 use crate::location::Location;
 use crate::note::Note;
@@ -53,6 +54,7 @@ pub(crate) struct About {
     root: PathBuf,
     origin: IndexOrigin,
     pub(crate) locations: Vec<Location>,
+    pub(crate) cache: Cache,
     pub(crate) rules: ListingRules,
     purpose: Purpose,
     /// The held-out part that the layout found.
@@ -163,6 +165,17 @@ impl Index {
     /// Whether the whole storage of a sample seems to be away, not a single file.
     pub(crate) fn is_away(&self, sample: Sample) -> bool {
         self.source.is_away(self.row(sample))
+    }
+
+    /// Whether any of the data lie in a bucket.
+    pub fn is_in_bucket(&self) -> bool {
+        let mut locations = self.about.locations.iter();
+        locations.any(|location| location.volume.remote(&location.folder).is_some())
+    }
+
+    /// Returns the objects in buckets that hold the samples.
+    pub(crate) fn objects(&self) -> Vec<RemoteFile> {
+        self.source.objects()
     }
 
     /// Returns the BLAKE3 that each file had when it was packed, in sample order; none unless all are in packs.

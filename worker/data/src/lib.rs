@@ -1,10 +1,11 @@
 //! Data loading: indexes folders and archives of images, decodes them, and augments them into batches of two views.
 //!
 //! Every result is a pure function of the files' bytes, the recipe and the seed, so any device, thread or
-//! restarted process makes bit-identical views. Nothing here depends on a network or on tensors.
+//! restarted process makes bit-identical views. Nothing here depends on a neural network or on tensors.
 
 pub mod arrange;
 pub mod augment;
+mod bucket;
 mod catalogue;
 pub mod check;
 pub mod decode;
@@ -28,11 +29,21 @@ pub mod survey;
 pub mod synth;
 mod temp_file;
 mod tree;
+mod volume;
 
 #[cfg(test)]
 mod fixtures;
+#[cfg(test)]
+#[path = "../../../tests/testbed/python.rs"]
+#[allow(unreachable_pub, reason = "the testbed exports it")]
+mod python;
+#[cfg(test)]
+#[path = "../../../tests/testbed/s3.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the testbed exports it")]
+mod s3;
 
 pub use augment::{Canvas, ViewKey, ViewParameters};
+pub use bucket::versions::{Versions, VersionsError};
 pub use decode::{DecodeError, Decoder, Image, decode};
 pub use index::{Cache, Index, IndexError, Opener};
 pub use loader::{Batch, ElementType, LoadError, Loader, LoaderSettings, Stopper, is_storage_away};

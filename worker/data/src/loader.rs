@@ -27,6 +27,7 @@ use m2t_common::recipe::{Augment, AugmentOn};
 use m2t_common::sampler::{DistributedSampler, Sample, ViewCycle};
 use m2t_common::{Rank, Step};
 
+use crate::bucket::{Filler, StoreFailure};
 use crate::decode::DecodeRules;
 use crate::index::Index;
 pub use evaluate::{CenterCrop, CenterViews, center_views};
@@ -145,6 +146,9 @@ pub enum LoadError {
     /// Retries did not help, or the error was permanent.
     #[error("the file {path} cannot be read; check its permissions and the disk")]
     Read { path: PathBuf, source: io::Error },
+    /// The store is away or denies access, or an object has changed.
+    #[error("the data in the bucket cannot be read")]
+    Store(#[source] io::Error),
     #[error(
         "{tried} files in a row, from {first} on, cannot be decoded ({reason}); the data folder is damaged"
     )]
@@ -170,7 +174,10 @@ pub enum LoadError {
 /// Whether a read failed because the storage is away. A file that is too short, for example, has no error of the
 /// system.
 pub fn is_storage_away(error: &io::Error) -> bool {
-    error.raw_os_error().is_some() && files::may_pass(error.kind())
+    match StoreFailure::within(error) {
+        Some(failure) => failure.may_pass(),
+        None => error.raw_os_error().is_some() && files::may_pass(error.kind()),
+    }
 }
 
 impl LoadError {
@@ -178,7 +185,7 @@ impl LoadError {
     pub fn may_pass(&self) -> bool {
         match self {
             Self::Away { .. } => true,
-            Self::Read { source, .. } => is_storage_away(source),
+            Self::Read { source, .. } | Self::Store(source) => is_storage_away(source),
             _ => false,
         }
     }
@@ -189,6 +196,7 @@ pub struct Loader {
     window: Arc<Window>,
     /// When the owner began to wait for the next batch.
     waiting: Option<Instant>,
+    _filler: Option<Filler>,
 }
 
 impl Loader {
@@ -202,6 +210,7 @@ impl Loader {
             return Err(LoadError::OtherSize { found, expected });
         }
         let loader = Self {
+            _filler: Filler::start(&settings.index),
             window: Arc::new(Window::new(settings, reader)),
             waiting: None,
         };

@@ -6,6 +6,7 @@
 //! set.zip/images/train            a folder in an archive
 //! shards/train                    the archives shards/train.tar or shards/train-0000.tar, shards/train-0001.tar, …
 //! shards/train-{0000..0145}.tar   a pattern
+//! s3://bucket/shards/train        any of these in a bucket
 //! /a + /b                         several of these; see `m2t_system::data_paths`
 //! ```
 //! A path that exists always stands for itself.
@@ -13,17 +14,19 @@
 mod braces;
 
 use std::ffi::OsString;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
+use m2t_bucket::BucketUrl;
 
-use crate::index::IndexError;
+use crate::index::{Cache, IndexError};
 use crate::layout::{ArchiveName, PartName};
+use crate::volume::{FileKind, Volume};
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct Location {
-    /// The folder on the disk, as it was given.
+    pub(crate) volume: Volume,
+    /// The folder on the volume, as it was given.
     pub(crate) folder: PathBuf,
     /// The archives in the folder that are meant; none if the whole folder is.
     pub(crate) archives: Vec<OsString>,
@@ -35,15 +38,24 @@ pub(crate) struct Location {
 
 impl Location {
     /// Returns at least one location.
-    pub(crate) fn resolve(data: &Path) -> Result<Vec<Self>, IndexError> {
-        if data.exists() {
-            return Ok(vec![Self::of(data)?]);
+    pub(crate) fn resolve(data: &Path, cache: &Cache) -> Result<Vec<Self>, IndexError> {
+        if !BucketUrl::is_meant(data) && data.exists() {
+            return Ok(vec![Self::of(&Volume::default(), data)?]);
         }
         let mut locations = Vec::new();
         for path in m2t_system::data_paths::split(data) {
-            locations.extend(Self::of_pattern(&path)?);
+            locations.extend(Self::of_pattern(&Volume::of(&path, cache)?, &path)?);
         }
         Ok(locations)
+    }
+
+    /// Whether `data` names anything, which need not be usable. It is an error if a bucket cannot tell.
+    pub(crate) fn exists(data: &Path, cache: &Cache) -> Result<bool, IndexError> {
+        match Self::resolve(data, cache) {
+            Err(IndexError::Missing(path) | IndexError::NoObject(path)) => Ok(path != data),
+            Err(error @ (IndexError::Bucket(_) | IndexError::Store(_))) => Err(error),
+            _ => Ok(true),
+        }
     }
 
     /// The path that was given.
@@ -74,16 +86,17 @@ impl Location {
         self.top != self.folder
     }
 
-    fn of_pattern(pattern: &Path) -> Result<Vec<Self>, IndexError> {
-        if pattern.exists() {
-            return Ok(vec![Self::of(pattern)?]);
+    fn of_pattern(volume: &Volume, pattern: &Path) -> Result<Vec<Self>, IndexError> {
+        if volume.kind(pattern)?.is_some() {
+            return Ok(vec![Self::of(volume, pattern)?]);
         }
         let paths = braces::expand(pattern).map_err(|problem| IndexError::Pattern {
             pattern: pattern.to_owned(),
             problem,
         })?;
-        let each: Vec<Self> = paths.iter().map(|path| Self::of(path)).try_collect()?;
-        let is_shard = |one: &Self| one.folder == each[0].folder && one.top.is_file() && one.inner == *"";
+        let each: Vec<Self> = paths.iter().map(|path| Self::of(volume, path)).try_collect()?;
+        let is_file = |one: &Self| matches!(&one.archives[..], [archive] if one.top.ends_with(archive));
+        let is_shard = |one: &Self| one.folder == each[0].folder && is_file(one) && one.inner == *"";
         if each.len() == 1 || !each.iter().all(is_shard) {
             return Ok(each);
         }
@@ -100,6 +113,7 @@ impl Location {
             false => folder.clone(),
         };
         Ok(vec![Self {
+            volume: volume.clone(),
             folder,
             archives,
             top,
@@ -107,22 +121,28 @@ impl Location {
         }])
     }
 
-    fn of(path: &Path) -> Result<Self, IndexError> {
-        let missing = || IndexError::Missing(path.to_owned());
-        if path.is_dir() {
+    fn of(volume: &Volume, path: &Path) -> Result<Self, IndexError> {
+        let missing = || IndexError::missing(path);
+        if volume.kind(path)? == Some(FileKind::Folder) {
             return Ok(Self {
+                volume: volume.clone(),
                 folder: path.to_owned(),
                 archives: Vec::new(),
                 top: path.to_owned(),
                 inner: PathBuf::new(),
             });
         }
-        let is_in_folder = |top: &&Path| top.parent().is_some_and(|folder| folder.join(".").is_dir());
-        let top = path.ancestors().find(is_in_folder).ok_or_else(missing)?;
-        let folder = top.parent().ok_or_else(missing)?;
+        let mut top = path;
+        let folder = loop {
+            let above = top.parent().ok_or_else(missing)?;
+            if volume.kind(&above.join("."))? == Some(FileKind::Folder) {
+                break above;
+            }
+            top = above;
+        };
         let name = top.file_name().ok_or_else(missing)?;
-        let archives = if !top.is_file() {
-            archives_called(folder, name.as_ref())
+        let archives = if volume.kind(top)? != Some(FileKind::File) {
+            archives_called(volume, folder, name.as_ref())?
         } else if ArchiveName::parse(name).is_some() {
             vec![name.to_owned()]
         } else {
@@ -132,6 +152,7 @@ impl Location {
             return Err(missing());
         }
         Ok(Self {
+            volume: volume.clone(),
             folder: folder.to_owned(),
             archives,
             top: top.to_owned(),
@@ -150,10 +171,9 @@ pub(crate) fn below(folder: &Path, rest: &Path) -> PathBuf {
 }
 
 /// Returns the archives in `folder` that stand for a folder called `name`, sorted.
-fn archives_called(folder: &Path, name: &Path) -> Vec<OsString> {
-    let entries = fs::read_dir(folder.join(".")).into_iter().flatten().flatten();
+fn archives_called(volume: &Volume, folder: &Path, name: &Path) -> Result<Vec<OsString>, IndexError> {
     let is_called =
         |file: &OsString| ArchiveName::parse(file).is_some_and(|archive| name == Path::new(&archive.folder));
-    let names = entries.map(|entry| entry.file_name());
-    names.filter(is_called).sorted().collect()
+    let names = volume.names_nearby(folder)?.into_iter().map(|(name, _)| name);
+    Ok(names.filter(is_called).sorted().collect())
 }

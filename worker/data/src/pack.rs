@@ -20,7 +20,11 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+
+use crate::bucket::{Reading, RemoteFile};
 use crate::index::{IndexColumns, IndexError, map_file};
+use crate::volume::{DataFile, FileKind, Volume};
 
 const INDEX: &str = "index.m2t";
 const UNFINISHED: &str = "unfinished.m2t";
@@ -32,21 +36,24 @@ const HASH: usize = 32;
 pub(crate) struct Shard {
     number: usize,
     path: PathBuf,
-    file: File,
+    file: DataFile,
 }
 
-pub(crate) fn open(dir: &Path) -> Result<(IndexColumns, Vec<Shard>), IndexError> {
-    if index_name(dir) == Some(UNFINISHED) {
+pub(crate) fn open(volume: &Volume, dir: &Path) -> Result<(IndexColumns, Vec<Shard>), IndexError> {
+    let has = |name| Ok::<_, IndexError>(volume.kind(&dir.join(name))? == Some(FileKind::File));
+    if !has(INDEX)? && has(UNFINISHED)? {
         return Err(IndexError::UnfinishedPack(dir.to_owned()));
     }
     let path = dir.join(INDEX);
-    let bytes = File::open(&path).and_then(|file| map_file(&file));
+    let bytes = volume
+        .open(&path, Reading::Scattered)
+        .and_then(|file| load(&file));
     let bytes = bytes.map_err(|source| unreadable(&path, source))?;
     let columns = IndexColumns::parse(bytes).map_err(|what| damaged(&path, what))?;
     if columns.n_shards() == 0 {
         return Err(damaged(&path, "it is an index without shards"));
     }
-    let shards = (0..columns.n_shards()).map(|number| Shard::open(dir, &columns, number));
+    let shards = (0..columns.n_shards()).map(|number| Shard::open(volume, dir, &columns, number));
     let shards = shards.collect::<Result<_, _>>()?;
     Ok((columns, shards))
 }
@@ -57,9 +64,11 @@ pub(crate) fn is_index_name(name: &std::ffi::OsStr) -> bool {
 }
 
 impl Shard {
-    fn open(dir: &Path, columns: &IndexColumns, number: usize) -> Result<Self, IndexError> {
+    fn open(volume: &Volume, dir: &Path, columns: &IndexColumns, number: usize) -> Result<Self, IndexError> {
         let path = dir.join(shard_name(number));
-        let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
+        let opened = volume
+            .open(&path, Reading::Scattered)
+            .and_then(|file| Ok((file.size()?, file)));
         let (found, file) = opened.map_err(|source| unreadable(&path, source))?;
         let samples = columns.shard(number);
         // The hashes, the seal and the images.
@@ -77,9 +86,10 @@ impl Shard {
         let within = columns.n_bytes(columns.shard(*number).start..sample);
         let size = columns.n_bytes(sample..sample + 1);
         bytes.resize(usize::try_from(size).map_err(io::Error::other)?, 0);
-        let read = file.read_exact_at(bytes, within).or_else(|error| {
+        let read = file.read_exact_at(bytes, within).or_else(|error| match file {
             // After a fail-over of its server, an open file may stay stale for ever.
-            File::open(path).map_err(|_| error)?.read_exact_at(bytes, within)
+            DataFile::Disk(_) => File::open(path).map_err(|_| error)?.read_exact_at(bytes, within),
+            DataFile::Bucket(_) => Err(error),
         });
         read.map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
@@ -88,6 +98,10 @@ impl Shard {
             }
             _ => error,
         })
+    }
+
+    pub(crate) fn in_bucket(&self) -> Option<&RemoteFile> {
+        self.file.in_bucket()
     }
 
     /// Returns the BLAKE3 that each file had when it was packed, in sample order.
@@ -103,6 +117,16 @@ impl Shard {
         }
         Ok(hashes)
     }
+}
+
+/// The cache may lose a block at any time, so an index from a bucket is not mapped.
+fn load(index: &DataFile) -> io::Result<Bytes> {
+    if let DataFile::Disk(file) = index {
+        return map_file(file);
+    }
+    let mut bytes = Vec::new();
+    index.read_up_to(u64::MAX, &mut bytes)?;
+    Ok(bytes.into())
 }
 
 /// Returns the name that the index has in `dir`, if a pack was begun there.
@@ -123,7 +147,7 @@ fn sealed(columns: &IndexColumns, shard: usize, hashes: &[Hash]) -> Hash {
 
 fn unreadable(path: &Path, source: io::Error) -> IndexError {
     let path = path.to_owned();
-    IndexError::ReadPack { path, source }
+    IndexError::of_store(source).unwrap_or_else(|source| IndexError::ReadPack { path, source })
 }
 
 fn damaged(path: &Path, what: &str) -> IndexError {

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
@@ -44,17 +43,6 @@ pub(crate) fn try_map<I, M, T: Send, E: Send>(
         Some((_, error)) => Err(error),
         None => Ok(made.into_iter().map(|(_, result)| result).collect()),
     }
-}
-
-/// Like [`try_map`], for the numbers below `n` and work that cannot fail.
-pub(crate) fn map<M: Default, T: Send>(
-    threads: usize,
-    n: u64,
-    work: impl Fn(&mut M, u64) -> T + Sync,
-) -> Vec<T> {
-    let work = |memory: &mut M, number| Ok::<_, Infallible>(work(memory, number));
-    let Ok(made) = try_map(threads, 0..n, M::default, work);
-    made
 }
 
 /// Like [`try_map`], for file access.
@@ -102,13 +90,17 @@ pub(crate) fn catch_panic_quietly<T>(work: impl FnOnce() -> T) -> Result<T, Stri
 mod tests {
     use super::*;
 
+    fn map<T: Send>(n_threads: usize, n: u64, work: fn(u64) -> T) -> Vec<T> {
+        try_map(n_threads, 0..n, || (), |(), number| Ok::<_, ()>(work(number))).unwrap()
+    }
+
     #[test]
     fn results_stand_in_the_order_of_their_numbers() {
         for n_threads in [1, 3, 40] {
-            let squares = map(n_threads, 20, |_: &mut u64, number| number * number);
+            let squares = map(n_threads, 20, |number| number * number);
             assert!(squares.into_iter().eq((0..20).map(|number| number * number)));
         }
-        assert!(map(4, 0, |&mut (), _| ()).is_empty());
+        assert!(map(4, 0, drop).is_empty());
     }
 
     #[test]

@@ -1,15 +1,19 @@
 //! Where the bytes of a file lie on the disk, and how they are read and verified.
 
-use std::fs::File;
 use std::io::{self, BufReader, Read};
-use std::os::unix::fs::FileExt;
+use std::ops::Range;
 
 use bytes::{Buf, BufMut};
 use flate2::Crc;
 use flate2::bufread::DeflateDecoder;
 
+use crate::bucket::StoreFailure;
+use crate::volume::DataFile;
+
 pub(crate) const TAR_BLOCK: u64 = 512;
 const ZIP_HEADER: usize = 30;
+/// The name and the extra fields after a zip header are seldom longer.
+const USUAL_ZIP_NAMES: u64 = 512;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Place {
@@ -62,18 +66,30 @@ impl Place {
         })
     }
 
+    /// Returns the bytes that reading this member will most likely touch.
+    pub(crate) fn span(self) -> Range<u64> {
+        let end = self.offset.saturating_add(self.stored);
+        match self.storage {
+            Storage::File | Storage::Bare => self.offset..end,
+            Storage::Tar => self.offset.saturating_sub(TAR_BLOCK)..end,
+            Storage::Zip | Storage::ZipDeflated => {
+                self.offset..end.saturating_add(ZIP_HEADER as u64 + USUAL_ZIP_NAMES)
+            }
+        }
+    }
+
     /// Replaces the content of `bytes` with the `size` bytes of this member of `archive`.
-    pub(crate) fn read(self, archive: &File, size: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
+    pub(crate) fn read(self, archive: &DataFile, size: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
         let read = self.read_and_verify(archive, size, bytes);
         read.map_err(|error| match error.kind() {
-            _ if error.raw_os_error().is_some() => error,
+            _ if error.raw_os_error().is_some() || StoreFailure::within(&error).is_some() => error,
             io::ErrorKind::OutOfMemory => error,
             io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), "its archive is truncated"),
             _ => changed(),
         })
     }
 
-    fn read_and_verify(self, archive: &File, size: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
+    fn read_and_verify(self, archive: &DataFile, size: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
         let start = self.start(archive)?;
         let length = usize::try_from(size).map_err(io::Error::other)?;
         bytes.try_reserve(length.saturating_sub(bytes.len()))?;
@@ -91,7 +107,7 @@ impl Place {
     }
 
     /// Verifies the member's header, and returns the position of the stored bytes.
-    pub(crate) fn start(self, archive: &File) -> io::Result<u64> {
+    pub(crate) fn start(self, archive: &DataFile) -> io::Result<u64> {
         match self.storage {
             Storage::File | Storage::Bare => Ok(self.offset),
             Storage::Tar => {
@@ -118,12 +134,12 @@ impl Place {
 
 /// Reads a file from a position on, without moving the file's own position.
 struct ReadAt<'a> {
-    file: &'a File,
+    file: &'a DataFile,
     position: u64,
 }
 
 impl<'a> ReadAt<'a> {
-    fn new(file: &'a File, position: u64) -> Self {
+    fn new(file: &'a DataFile, position: u64) -> Self {
         Self { file, position }
     }
 }

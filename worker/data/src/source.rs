@@ -4,6 +4,7 @@
 //! such a number into bytes. Nothing else knows what holds the images, so one set of images gives one training
 //! result from every source. The tests of this module run on all of them.
 
+mod bucket;
 mod folder;
 mod merged;
 mod pack;
@@ -13,8 +14,10 @@ use std::fmt::Debug;
 use std::io;
 use std::path::PathBuf;
 
+use crate::bucket::RemoteFile;
 use crate::index::IndexError;
 use crate::pack::Hash;
+pub(crate) use bucket::BucketSource;
 pub(crate) use folder::FolderSource;
 pub(crate) use merged::MergedSource;
 pub(crate) use pack::PackSource;
@@ -34,6 +37,11 @@ pub(crate) trait Source: Debug + Send + Sync {
     /// Returns the BLAKE3 of each file in the order of the rows, or nothing if the source stores none.
     fn hashes(&self) -> Result<Vec<Hash>, IndexError> {
         Ok(Vec::new())
+    }
+
+    /// Returns the objects in buckets that hold the samples.
+    fn objects(&self) -> Vec<RemoteFile> {
+        Vec::new()
     }
 }
 

@@ -7,10 +7,11 @@
 use m2t_common::recipe::{ImageRules, RulesVersion, ValueRange, ValueRanges};
 use m2t_common::sampler::Sample;
 
+use crate::bucket::StoreFailure;
 use crate::decode::{DecodeRules, Decoder, Extent, Image, ValueKind, extent};
 use crate::file_names::{PNG, PNM, TIFF, is_among};
 use crate::findings::{Appearance, Findings};
-use crate::index::Index;
+use crate::index::{Index, IndexError};
 use crate::loader::LoadError;
 use crate::parallel;
 use crate::spot_check::spread;
@@ -60,6 +61,7 @@ pub fn measure_ranges(index: &Index, images: &ImageRules) -> Result<ValueRanges,
     let sampled = MEASURED.pick(index, &candidates);
     let measure = |bytes: &mut Vec<u8>, sample| match index.read_file(sample, bytes) {
         Ok(()) => Ok(extent(bytes)),
+        Err(source) if StoreFailure::within(&source).is_some() => Err(LoadError::Store(source)),
         Err(source) => {
             let path = index.locate(sample);
             Err(LoadError::Read { path, source })
@@ -81,7 +83,11 @@ pub fn remarks(index: &Index, rules: DecodeRules, range_option: &str) -> Remarks
     let (mut bytes, mut image) = (Vec::new(), Image::default());
     let (mut decoder, mut findings) = (Decoder::new(rules), Findings::default());
     for sample in LOOKED_AT.pick(index, &all) {
-        if index.read_file(sample, &mut bytes).is_ok() && decoder.decode(&bytes, &mut image).is_ok() {
+        // A store that is away would make each further sample wait, too.
+        let Ok(read) = crate::check::read(index, sample, &mut bytes) else {
+            break;
+        };
+        if read.is_ok() && decoder.decode(&bytes, &mut image).is_ok() {
             findings.add(
                 &index.entry(sample).path(),
                 Appearance::of(&image, decoder.traits()),
@@ -101,17 +107,19 @@ pub fn remarks(index: &Index, rules: DecodeRules, range_option: &str) -> Remarks
 }
 
 /// Returns the median length of the shorter side in a sample of the images; `None` if none of them can be decoded.
-pub fn typical_side(index: &Index) -> Option<u32> {
+pub fn typical_side(index: &Index) -> Result<Option<u32>, IndexError> {
     let all: Vec<Sample> = (0..index.n_samples()).map(Sample).collect();
     let mut bytes = Vec::new();
-    let side = |sample: Sample| {
-        index.read_file(sample, &mut bytes).ok()?;
-        let image = crate::decode::decode(&bytes).ok()?;
-        Some(image.width.min(image.height))
-    };
-    let mut sides: Vec<u32> = LOOKED_AT.pick(index, &all).into_iter().filter_map(side).collect();
+    let mut sides = Vec::new();
+    for sample in LOOKED_AT.pick(index, &all) {
+        if crate::check::read(index, sample, &mut bytes)?.is_ok()
+            && let Ok(image) = crate::decode::decode(&bytes)
+        {
+            sides.push(image.width.min(image.height));
+        }
+    }
     sides.sort_unstable();
-    sides.get(sides.len() / 2).copied()
+    Ok(sides.get(sides.len() / 2).copied())
 }
 
 impl SampleSize {

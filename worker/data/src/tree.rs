@@ -16,17 +16,17 @@ mod zip;
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use crate::layout::ListingRules;
 
+use crate::bucket::Reading;
 use crate::index::{Holder, IndexError, Times};
 use crate::layout::{ArchiveName, Outline};
 use crate::location::Location;
 use crate::note::Note;
 use crate::place::{Place, Storage};
+use crate::volume::Volume;
 pub(crate) use convert::unpack_small_tar;
 pub(crate) use kind::{DEVKIT, GROUND_TRUTH, KAGGLE_TABLE, Kind, META, TINY_TABLE};
 pub(crate) use members::class_name;
@@ -36,7 +36,8 @@ pub(crate) use walk::times_of;
 pub type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
 
 pub(crate) struct Tree {
-    /// The folder on the disk to which paths are relative.
+    pub(crate) volume: Volume,
+    /// The folder on the volume to which paths are relative.
     pub(crate) folder: PathBuf,
     pub(crate) rules: ListingRules,
     pub(crate) entries: Vec<Entry>,
@@ -75,6 +76,7 @@ pub(crate) struct Archive {
 impl Tree {
     pub(crate) fn list(location: &Location, rules: ListingRules) -> Result<Self, IndexError> {
         let mut tree = Self {
+            volume: location.volume.clone(),
             folder: location.folder.clone(),
             rules,
             entries: Vec::new(),
@@ -125,10 +127,10 @@ impl Tree {
     /// Reads a file whose size is at most `limit`.
     pub(crate) fn read_small(&self, entry: &Entry, limit: u64) -> Result<Vec<u8>, IndexError> {
         let read = || {
-            let file = File::open(self.file_of(entry))?;
+            let file = self.volume.open(&self.file_of(entry), Reading::InOrder)?;
             let mut bytes = Vec::new();
             if entry.place.storage == Storage::File {
-                file.take(limit + 1).read_to_end(&mut bytes)?;
+                file.read_up_to(limit + 1, &mut bytes)?;
             } else if entry.size <= limit {
                 entry.place.read(&file, entry.size, &mut bytes)?;
             }
@@ -157,8 +159,9 @@ impl Tree {
 
     /// Makes a cached listing depend on a file or folder, or on its absence.
     pub(crate) fn stamp(&mut self, path: &Path) {
-        self.stamps
-            .push((path.to_owned(), times_of(&self.folder.join(path))));
+        // Without the times, the listing is made again next time.
+        let times = self.volume.stamp(&self.folder.join(path)).unwrap_or_default();
+        self.stamps.push((path.to_owned(), times));
     }
 
     /// Returns the kind of an image with this class.

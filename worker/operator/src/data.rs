@@ -17,7 +17,7 @@ use m2t_common::UsageError;
 use m2t_common::recipe::{ImageRules, RangeSetting};
 use m2t_data::arrange::labels::TableOptions;
 use m2t_data::arrange::{self, Arrange, ArrangeError, Transfer};
-use m2t_data::{Cache, Note, Opener, Progress, check};
+use m2t_data::{Cache, IndexError, Note, Opener, Progress, check};
 pub use packs::{PackOptions, UnpackOptions, pack, unpack};
 
 #[derive(Args)]
@@ -114,6 +114,9 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
 }
 
 pub fn arrange(options: ArrangeOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    for folder in [&options.dir].into_iter().chain(&options.to) {
+        IndexError::refuse_bucket(folder).map_err(UsageError::of)?;
+    }
     let what = Arrange {
         to: options.to.unwrap_or_else(|| arranged(&options.dir)),
         from: options.dir,

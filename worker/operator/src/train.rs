@@ -146,6 +146,7 @@ impl SharedTrainOptions {
     }
 
     fn require_data(&self) -> Result<(), UsageError> {
+        data_paths::refuse_malformed(&self.data())?;
         if !Index::exists(&self.data()) {
             refuse!(
                 "the data folder {} does not exist; put the training images there, or name another folder with --data",

@@ -11,7 +11,7 @@ use m2t_common::error_chain;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::EvaluationMode;
 use m2t_data::index::{Cache, Index, IndexOrigin};
-use m2t_data::{Note, Opener, held_out, listing};
+use m2t_data::{Note, Opener, Versions, held_out, listing};
 
 use crate::supervisor::{PreflightResult, RunFolders};
 
@@ -49,6 +49,11 @@ pub(super) fn run_preflight(folders: &RunFolders) -> anyhow::Result<PreflightRes
     let bound = folders.bound.as_ref().filter(|&bound| *bound != info);
     let difference = bound.map(|bound| difference(&index, &folders.output, bound));
     if difference.is_none() {
+        let versions = Versions::of(&index, held_out.as_ref(), &folders.output);
+        match folders.bound {
+            None => versions.record()?,
+            Some(_) => versions.verify_and_extend()?,
+        }
         super::survey::report_images(index, folders.recipe.images);
     }
     Ok(PreflightResult { info, difference })

@@ -88,8 +88,9 @@ pub fn open_index(
     data: Arc<RunData>,
     membership: &Arc<Membership>,
 ) -> Result<Arc<Index>, GroupExit> {
+    let output = config.output.clone();
     let index = membership
-        .run_detached(move || data.index())?
+        .run_detached(move || data.verified_index(&output))?
         .map_err(input_error)?;
     let n_found = index.n_samples();
     if n_found != config.n_samples {

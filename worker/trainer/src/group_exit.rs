@@ -59,7 +59,9 @@ impl From<LoadError> for GroupExit {
             | LoadError::Changed { .. }
             | LoadError::NothingDecodes { .. }
             | LoadError::OtherSize { .. } => Self::Failed(InputError::new(error).into()),
-            LoadError::Away { .. } | LoadError::Read { .. } => Self::Failed(InputError::mark(error.into())),
+            LoadError::Away { .. } | LoadError::Read { .. } | LoadError::Store(_) => {
+                Self::Failed(InputError::mark(error.into()))
+            }
             LoadError::Panicked(_) | LoadError::Ended | LoadError::Thread(_) => Self::Failed(error.into()),
         }
     }

@@ -8,7 +8,7 @@ use anyhow::Context;
 use m2t_common::Backoff;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest, ValueRanges};
-use m2t_data::{Cache, Index, Opener, held_out, survey};
+use m2t_data::{Cache, Index, Opener, Versions, held_out, survey};
 use parking_lot::Mutex;
 use tch::Device;
 
@@ -62,6 +62,7 @@ pub struct RunData {
     measured: Mutex<Option<ValueRanges>>,
     /// `Some(None)` if the images have no labels.
     held_out: Mutex<Option<Option<Index>>>,
+    verified: Mutex<Option<()>>,
 }
 
 impl RunData {
@@ -73,6 +74,7 @@ impl RunData {
             index: Mutex::default(),
             measured: Mutex::default(),
             held_out: Mutex::default(),
+            verified: Mutex::default(),
         })
     }
 
@@ -81,6 +83,27 @@ impl RunData {
             let index =
                 Opener::new(&Cache::usual()).open_for_run(&self.folder, &self.recipe, self.bound.as_ref());
             Ok(Arc::new(index.context("cannot read the data folder's index")?))
+        })
+    }
+
+    /// Like [`Self::index`], but fails if this process has listed other versions of a bucket's objects than the run in
+    /// `output` began with.
+    pub fn verified_index(&self, output: &Path) -> anyhow::Result<Arc<Index>> {
+        let train = self.index()?;
+        // Held-out images on a disk are opened only when they are needed.
+        if !train.is_in_bucket() && !held_out::is_named_in_bucket(&self.recipe) {
+            return Ok(train);
+        }
+        let held_out = self.held_out(&self.recipe, &train)?;
+        once(&self.verified, || {
+            Ok(Versions::of(&train, held_out.as_ref(), output).verify()?)
+        })?;
+        Ok(train)
+    }
+
+    fn held_out(&self, recipe: &Recipe, train: &Index) -> anyhow::Result<Option<Index>> {
+        once(&self.held_out, || {
+            Ok(held_out::of_run(recipe, train, &Cache::usual())?)
         })
     }
 
@@ -100,8 +123,7 @@ impl RunData {
             return Ok(None);
         }
         let train = self.index()?;
-        let open = || Ok(held_out::of_run(recipe, &train, &Cache::usual())?);
-        match once(&self.held_out, open)? {
+        match self.held_out(recipe, &train)? {
             None => Ok(None),
             Some(_) if recipe.run.evaluates_within_data() => Evaluator::within(recipe, &train).map(Some),
             Some(held_out) => Evaluator::new(recipe, &train, &held_out).map(Some),

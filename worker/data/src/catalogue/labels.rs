@@ -16,6 +16,7 @@ use crate::limits::MAX_TABLE;
 use crate::note::Note;
 use crate::parallel;
 use crate::tree::{DEVKIT, Entry, GROUND_TRUTH, KAGGLE_TABLE, Kind, META, TINY_TABLE, Tree};
+use crate::volume::FileKind;
 
 /// Bytes of a `.cls` file; a larger one holds something else.
 const MAX_LABEL: u64 = 64;
@@ -90,7 +91,7 @@ fn labels_beside(tree: &Tree, images: &[usize]) -> Result<Vec<(usize, u64)>, Ind
             text => text?,
         };
         let class = String::from_utf8_lossy(&text).trim().parse().ok();
-        Ok(class.map(|class| (*number, class)))
+        Ok::<_, IndexError>(class.map(|class| (*number, class)))
     })?;
     Ok(read.into_iter().flatten().collect())
 }
@@ -103,7 +104,7 @@ fn find_table(tree: &mut Tree, images: &[usize]) -> Result<Option<Table>, IndexE
                 .all(|i| stem(&tree.entries[*i].path).starts_with(prefix))
     };
     if are_called(TINY_PREFIX) {
-        let table = find_file(tree, images[0], &[TINY_TABLE.into()]);
+        let table = find_file(tree, images[0], &[TINY_TABLE.into()])?;
         return table.map(|entry| read_table(tree, &entry, images)).transpose();
     }
     if !are_called(IMAGENET_PREFIX) {
@@ -117,9 +118,9 @@ fn find_table(tree: &mut Tree, images: &[usize]) -> Result<Option<Table>, IndexE
             name.into(),
         ]
     };
-    let archive = find(&["tar.gz", "tar", "tgz"].map(|ending| Path::new(DEVKIT).with_extension(ending)));
-    let files = find(&unpacked(GROUND_TRUTH)).zip(find(&unpacked(META)));
-    let kaggle = find(&[KAGGLE_TABLE.into()]);
+    let archive = find(&["tar.gz", "tar", "tgz"].map(|ending| Path::new(DEVKIT).with_extension(ending)))?;
+    let files = find(&unpacked(GROUND_TRUTH))?.zip(find(&unpacked(META))?);
+    let kaggle = find(&[KAGGLE_TABLE.into()])?;
     let read = |entry| tree.read_small(entry, MAX_TABLE);
     let (entry, classes) = match (&files, &archive, &kaggle) {
         (Some((truth, meta)), _, _) => (truth, devkit::classes(&read(truth)?, &read(meta)?)),
@@ -144,29 +145,42 @@ fn find_table(tree: &mut Tree, images: &[usize]) -> Result<Option<Table>, IndexE
 }
 
 /// Finds the file with one of `names` that is nearest to an image: in the listing, or else above it on the disk.
-fn find_file(tree: &mut Tree, image: usize, names: &[PathBuf]) -> Option<Entry> {
+fn find_file(tree: &mut Tree, image: usize, names: &[PathBuf]) -> Result<Option<Entry>, IndexError> {
     let folder = tree.entries[image].folder();
     let tables = tree.entries.iter().filter(|entry| entry.kind == Kind::Table);
     let listed = tables.filter(|entry| names.iter().any(|name| entry.path.ends_with(name)));
     let n_shared = |entry: &&Entry| entry.path.iter().zip(folder).take_while(|(a, b)| a == b).count();
     if let Some(entry) = listed.max_by_key(n_shared).cloned() {
         tree.stamp(&entry.path);
-        return Some(entry);
+        return Ok(Some(entry));
     }
-    let top = std::path::absolute(tree.folder.join(".")).ok()?;
-    let folders = top.ancestors().take(SEARCHED_LEVELS);
-    let paths = folders.flat_map(|folder| names.iter().map(move |name| folder.join(name)));
+    let folders = folders_upwards(tree);
+    let paths = folders
+        .iter()
+        .flat_map(|folder| names.iter().map(move |name| folder.join(name)));
     let mut searched = BTreeSet::new();
     for path in paths {
-        if path.is_file() {
+        if tree.volume.kind_nearby(&tree.folder.join(&path))? == Some(FileKind::File) {
             tree.stamp(&path);
-            return Some(Entry::on_disk(path, Kind::Table));
+            return Ok(Some(Entry::on_disk(path, Kind::Table)));
         }
         searched.insert(path);
     }
     // The catalogue holds as long as none of them appears.
     searched.iter().for_each(|path| tree.stamp(path));
-    None
+    Ok(None)
+}
+
+/// Returns the tree's folder and those above it, as paths that may be joined to it.
+fn folders_upwards(tree: &Tree) -> Vec<PathBuf> {
+    if tree.volume.remote(&tree.folder).is_some() {
+        return (0..SEARCHED_LEVELS)
+            .map(|level| "../".repeat(level).into())
+            .collect();
+    }
+    let top = std::path::absolute(tree.folder.join(".")).ok();
+    let folders = top.iter().flat_map(|top| top.ancestors());
+    folders.take(SEARCHED_LEVELS).map(Path::to_owned).collect()
 }
 
 /// Reads a table as `m2t data arrange` does.

@@ -6,6 +6,9 @@
 //! changes many sizes. If the sample misses a file, its reader reports the changed size.
 //!
 //! The cache never causes an error: an index that cannot be found or stored is built in memory.
+//!
+//! In a bucket, hashes of the listed ETags take the place of times. Its objects are cached in the same folder: see
+//! [`bucket`](crate::bucket).
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -13,12 +16,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use super::{IndexColumns, map_file};
+use m2t_bucket::Access;
+use m2t_system::parse_size;
+
+use super::{IndexColumns, IndexError, map_file};
 use crate::catalogue::Request;
 use crate::location::Location;
 use crate::place::Storage;
 use crate::spot_check::spread;
 use crate::tree::times_of;
+use crate::volume::Volume;
 use crate::{parallel, temp_file};
 
 /// Coarsest resolution of file times. A later change within this period may leave a folder's times unchanged.
@@ -35,15 +42,21 @@ const PREFIX: &str = "index-";
 const SUFFIX: &str = ".m2t";
 const PREFIX_HALF_WRITTEN: &str = ".index-";
 
-/// The folder that stores indices, or no folder.
+/// The folder that stores indices and the data of buckets, or no folder.
 #[derive(Clone, Debug)]
 pub struct Cache {
     folder: Option<PathBuf>,
     pub(super) coarsest: Duration,
+    /// Whether people are told what it costs if the data of a bucket do not fit.
+    pub(super) is_wanted: bool,
+    /// These two take the place of the environment.
+    size: Option<u64>,
+    access: Option<Access>,
 }
 
 /// What an index is cached under.
 pub(super) struct Key {
+    volume: Volume,
     /// The folder's path without links.
     pub(super) folder: PathBuf,
     /// What is listed in it, and how.
@@ -55,7 +68,8 @@ impl Key {
         let Location { archives, inner, .. } = location;
         let Request { rules, purpose, .. } = request;
         Ok(Self {
-            folder: location.folder.join(".").canonicalize()?,
+            volume: location.volume.clone(),
+            folder: location.volume.canonical(&location.folder)?,
             variant: format!(
                 "{archives:?} {inner:?} {rules:?} {purpose:?} {}",
                 location.is_part()
@@ -78,16 +92,65 @@ impl Cache {
         })
     }
 
+    /// For work that reads its data once.
     pub fn none() -> Self {
-        Self::new(None)
+        Self {
+            is_wanted: false,
+            ..Self::new(None)
+        }
     }
 
-    /// The folder is created when the first index is stored.
-    pub(super) fn new(folder: Option<PathBuf>) -> Self {
+    /// The folder is created when it is first needed.
+    pub fn at(folder: &Path) -> Self {
+        Self::new(Some(folder.to_owned()))
+    }
+
+    /// Limits the data of buckets to `size` bytes, whatever `M2T_CACHE_SIZE` says.
+    pub fn with_size(self, size: u64) -> Self {
+        Self {
+            size: Some(size),
+            ..self
+        }
+    }
+
+    /// Reaches buckets with `access`, whatever the environment says.
+    pub fn with_access(self, access: Access) -> Self {
+        Self {
+            access: Some(access),
+            ..self
+        }
+    }
+
+    fn new(folder: Option<PathBuf>) -> Self {
         Self {
             folder,
             coarsest: COARSEST_TIMES,
+            is_wanted: true,
+            size: None,
+            access: None,
         }
+    }
+
+    pub(crate) fn folder(&self) -> Option<&Path> {
+        self.folder.as_deref()
+    }
+
+    /// Returns the bytes that the data of buckets may take, if the user has chosen them.
+    pub(crate) fn size(&self) -> Result<Option<u64>, IndexError> {
+        let text = std::env::var_os("M2T_CACHE_SIZE").unwrap_or_default();
+        if self.size.is_some() || text.is_empty() {
+            return Ok(self.size);
+        }
+        match parse_size(&text.to_string_lossy()) {
+            Ok(size) => Ok(Some(size)),
+            Err(problem) => Err(IndexError::Bucket(format!(
+                "M2T_CACHE_SIZE cannot be used: {problem}"
+            ))),
+        }
+    }
+
+    pub(crate) fn access(&self) -> Result<Access, IndexError> {
+        Ok(self.access.clone().map_or_else(Access::from_environment, Ok)?)
     }
 
     pub(super) fn file_of(&self, key: &Key) -> Option<PathBuf> {
@@ -108,7 +171,11 @@ impl Cache {
     pub(super) fn find(&self, key: &Key) -> Option<IndexColumns> {
         let file = File::open(self.file_of(key)?).ok()?;
         let columns = IndexColumns::parse(map_file(&file).ok()?).ok()?;
-        if columns.root() != key.folder || !self.is_as_walked(&columns) {
+        let is_unchanged = || match key.volume.remote(&key.folder) {
+            Some(_) => is_as_listed(&key.volume, &columns),
+            None => self.is_as_walked(&columns),
+        };
+        if columns.root() != key.folder || !is_unchanged() {
             return None;
         }
         // Marks the index as used. Fails if another user owns the file, which does no harm.
@@ -166,6 +233,16 @@ impl Cache {
         beside.persist(&path)?;
         Ok(kept)
     }
+}
+
+fn is_as_listed(bucket: &Volume, columns: &IndexColumns) -> bool {
+    let mut stamps = columns.folders();
+    stamps.len() > 0
+        && stamps.all(|(path, then)| {
+            bucket
+                .stamp(&columns.root().join(path))
+                .is_ok_and(|now| now == then)
+        })
 }
 
 fn remove_unused(folder: &Path, but: &Path) {

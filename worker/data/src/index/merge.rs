@@ -43,8 +43,9 @@ pub(super) fn all(parts: &[Index]) -> Index {
     let mut rows = Rows::default();
     let mut seen = HashSet::new();
     for (number, part) in (0..).zip(parts) {
-        let given = &part.about.locations[0].folder;
-        let folder = given.join(".").canonicalize().unwrap_or_default();
+        let location = &part.about.locations[0];
+        let given = &location.folder;
+        let folder = location.volume.canonical(given).unwrap_or_default();
         for sample in (0..part.n_samples()).map(Sample) {
             let path = part.locate(sample);
             let path = folder.join(path.strip_prefix(given).unwrap_or(&path));

@@ -4,18 +4,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use itertools::Itertools;
+use m2t_bucket::BucketUrl;
 use m2t_common::Recipe;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::RulesVersion;
 
 use super::cache::Key;
 use super::{About, Cache, Index, IndexColumns, IndexError, IndexOrigin, LeftOut, merge};
+use crate::bucket::describe_cost;
 use crate::catalogue::{self, Catalogue, Request};
 use crate::layout::{ArchiveName, ListingRules, Purpose, Selection};
 use crate::location::{Location, below};
 use crate::note::Note;
 use crate::pack;
-use crate::source::{FolderSource, PackSource, PlacesSource, Source};
+use crate::source::{BucketSource, FolderSource, PackSource, PlacesSource, Source};
 use crate::tree::Progress;
 
 /// How an index is opened.
@@ -80,15 +82,26 @@ impl<'a> Opener<'a> {
     /// Returns the cached index of `data` if nothing has changed. Otherwise lists the data and caches the result. A
     /// pack contains its own index.
     pub fn open(self, data: &Path) -> Result<Index, IndexError> {
-        let locations = Location::resolve(data)?;
+        let locations = Location::resolve(data, self.cache)?;
         let parts: Vec<Index> = locations
             .into_iter()
             .map(|location| self.open_one(location))
             .try_collect()?;
-        Ok(parts
+        let mut index = parts
             .into_iter()
             .exactly_one()
-            .unwrap_or_else(|parts| merge::all(&parts.collect_vec())))
+            .unwrap_or_else(|parts| merge::all(&parts.collect_vec()));
+        if self.cache.is_wanted
+            && let Some(cost) = describe_cost(&index)
+        {
+            Arc::make_mut(&mut index.about).notes.push(cost);
+        }
+        for Location { volume, folder, .. } in &index.about.locations {
+            if let Some(remote) = volume.remote(folder) {
+                remote.publish_claim();
+            }
+        }
+        Ok(index)
     }
 
     /// Opens the images that a run trains on, by the rules that it began with. `bound` is its data set, if known.
@@ -118,6 +131,11 @@ impl<'a> Opener<'a> {
     }
 
     fn open_one(mut self, location: Location) -> Result<Index, IndexError> {
+        if let Some(remote) = location.volume.remote(&location.folder)
+            && location.archives.is_empty()
+        {
+            remote.list_all(&location.folder)?;
+        }
         // No earlier release read archives, so there are no old rules to keep.
         if !location.archives.is_empty() {
             self.request.rules = ListingRules::Current;
@@ -142,9 +160,15 @@ impl<'a> Opener<'a> {
         let columns = Arc::new(columns);
         let mut about = self.about(location, columns.part(), columns.held_out(), origin);
         about.notes.extend(columns.notes());
+        let Location { volume, folder, .. } = &about.locations[0];
         let source: Arc<dyn Source> = match columns.has_places() {
+            has_places if volume.remote(folder).is_some() => Arc::new(BucketSource {
+                volume: volume.clone(),
+                folder: if has_places { folder } else { &about.root }.clone(),
+                columns: Arc::clone(&columns),
+            }),
             true => Arc::new(PlacesSource {
-                folder: about.locations[0].folder.clone(),
+                folder: folder.clone(),
                 columns: Arc::clone(&columns),
             }),
             false => Arc::new(FolderSource {
@@ -163,7 +187,7 @@ impl<'a> Opener<'a> {
             IndexOrigin::Packed,
         );
         about.notes.extend(selection.notes);
-        let (columns, shards) = pack::open(&about.root)?;
+        let (columns, shards) = pack::open(&about.locations[0].volume, &about.root)?;
         let columns = Arc::new(columns);
         let source = PackSource {
             root: about.root.clone(),
@@ -196,6 +220,7 @@ impl<'a> Opener<'a> {
             origin,
             held_out: held_out.map(|held_out| location.top.join(held_out)),
             locations: vec![location],
+            cache: self.cache.clone(),
             rules: self.request.rules,
             purpose: self.request.purpose,
             notes,
@@ -204,9 +229,10 @@ impl<'a> Opener<'a> {
 }
 
 impl Index {
-    /// Whether `data` names anything, which need not be usable.
+    /// Whether `data` may name anything. Buckets are not asked; opening them says what is wrong.
     pub fn exists(data: &Path) -> bool {
-        !matches!(Location::resolve(data), Err(IndexError::Missing(path)) if path == data)
+        let paths = m2t_system::data_paths::split(data);
+        paths.iter().any(BucketUrl::is_meant) || Location::exists(data, &Cache::none()).unwrap_or(true)
     }
 
     /// Lists the data again, for what they hold besides the samples. A pack holds nothing else.
@@ -264,7 +290,7 @@ fn offer_pack(mut error: IndexError, location: &Location) -> IndexError {
 
 /// Proposes a folder for the pack: in the current folder, unless that belongs to the data.
 fn name_of_pack(location: &Location) -> PathBuf {
-    let folder = location.folder.join(".").canonicalize().unwrap_or_default();
+    let folder = location.volume.canonical(&location.folder).unwrap_or_default();
     let archive = location
         .archives
         .first()

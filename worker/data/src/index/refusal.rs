@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use m2t_bucket::BucketUrl;
+
 use crate::file_names::READABLE;
 
 #[derive(Debug, thiserror::Error)]
@@ -71,13 +73,40 @@ pub enum IndexError {
     Name(PathBuf),
     #[error("{path} cannot be read; check that it exists and that its permissions allow it")]
     Read { path: PathBuf, source: io::Error },
+    #[error("{0} does not exist; check the names of the bucket and of the folder or archive in it")]
+    NoObject(PathBuf),
+    /// Access is denied, or an address or a setting is wrong.
+    #[error("{0}")]
+    Bucket(String),
+    /// The store is away, or an object has changed.
+    #[error("the data in the bucket cannot be read")]
+    Store(#[source] io::Error),
+    #[error(
+        "this command does not write to buckets; name a folder on a disk, and copy it to the bucket afterwards"
+    )]
+    WriteToBucket,
 }
 
 impl IndexError {
     pub(crate) fn unreadable(path: &Path) -> impl Fn(io::Error) -> Self {
-        move |source| Self::Read {
-            path: path.to_owned(),
-            source,
+        move |source| {
+            let path = path.to_owned();
+            Self::of_store(source).unwrap_or_else(|source| Self::Read { path, source })
+        }
+    }
+
+    pub(crate) fn missing(path: &Path) -> Self {
+        match BucketUrl::is_meant(path) {
+            true => Self::NoObject(path.to_owned()),
+            false => Self::Missing(path.to_owned()),
+        }
+    }
+
+    /// Refuses a folder that a command would write to, if it lies in a bucket.
+    pub fn refuse_bucket(target: &Path) -> Result<(), Self> {
+        match BucketUrl::is_meant(target) {
+            true => Err(Self::WriteToBucket),
+            false => Ok(()),
         }
     }
 }

@@ -11,10 +11,6 @@ use super::cache::Key;
 use super::*;
 
 impl Cache {
-    fn at(folder: &Path) -> Self {
-        Self::new(Some(folder.to_owned()))
-    }
-
     /// Assumes that the file system's times are exact, so that tests need not wait.
     fn exact(folder: &Path) -> Self {
         let mut cache = Self::at(folder);
@@ -31,7 +27,7 @@ fn key(folder: &Path) -> Key {
         spool: None,
         progress: &|_, _| {},
     };
-    Key::of(&Location::resolve(folder).unwrap()[0], request).unwrap()
+    Key::of(&Location::resolve(folder, &Cache::none()).unwrap()[0], request).unwrap()
 }
 
 fn notes(index: &Index) -> String {

@@ -15,6 +15,7 @@ use super::pending_batch::ImageClaim;
 use super::read_watchdog::ReadWatchdog;
 use super::stages::{StageTimes, timed};
 use super::{LoadError, Replacement};
+use crate::bucket::StoreFailure;
 use crate::decode::{DecodeError, DecodeRules, Decoder, Image};
 use crate::index::{ChangedSize, Index};
 
@@ -100,6 +101,10 @@ impl FileReader {
         let mut pauses = self.pauses.iter();
         let mut read = || timed(&mut times.read, || (self.read)(index, sample, bytes));
         while let Err(source) = scratch.watchdog.watch(sample, scratch.claim, &mut read) {
+            // Requests to a bucket have been repeated already.
+            if StoreFailure::within(&source).is_some() {
+                return Err(LoadError::Store(source));
+            }
             let path = index.locate(sample);
             if !may_pass(source.kind()) && index.is_away(sample) {
                 let folder = index.root().to_owned();

@@ -37,7 +37,7 @@ pub(super) fn convert(
         )
     };
     let train = opener.open(&what.from)?;
-    let held_out = match held_out::usual_path(&train) {
+    let held_out = match held_out::usual_path(&train)? {
         Some(held_out) if !train.about.locations[0].is_held_out() => held_out,
         _ => return pack_into(&what.to, &train),
     };

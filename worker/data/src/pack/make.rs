@@ -11,12 +11,14 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use m2t_bucket::BucketUrl;
 use m2t_common::sampler::Sample;
 
 use super::convert::{SPOOL, convert};
 use super::{Hash, INDEX, Shard, UNFINISHED};
 use crate::index::{DraftFile, Index, IndexColumns, IndexDraft, IndexError, IndexOrigin};
 use crate::location::Location;
+use crate::volume::Volume;
 use crate::{Cache, Note, Opener, Progress, parallel};
 
 /// Default size of a shard in bytes. Shards are larger if there would be too many of them.
@@ -90,6 +92,7 @@ pub fn pack_reading(
     reading: Progress<'_>,
     progress: &dyn Fn(u64, u64),
 ) -> Result<Packed, PackError> {
+    IndexError::refuse_bucket(&what.to)?;
     let cache = Cache::none();
     let opener = Opener::new(&cache).with_progress(reading);
     match opener.open(&what.from) {
@@ -125,7 +128,8 @@ pub(super) fn write(
     let mut n_there = 0;
     for shard in 0..plan.n_shards() {
         // Size and checksums suffice, because a shard gets its name once it is on the disk.
-        if Shard::open(out.to, plan, shard).is_ok_and(|there| there.hashes(plan).is_ok()) {
+        if Shard::open(&Volume::default(), out.to, plan, shard).is_ok_and(|there| there.hashes(plan).is_ok())
+        {
             n_there += 1;
         } else {
             out.write_shard(index, plan, shard, &|sample| progress(sample, n_samples))?;
@@ -178,8 +182,9 @@ impl Output<'_> {
         let created = (self.before)(to).and_then(|()| fs::create_dir_all(to));
         created.map_err(|source| unwritable(to, source))?;
         let place = |path: &Path| path.canonicalize().map_err(|source| unwritable(path, source));
-        for Location { folder, archives, .. } in Location::resolve(from)? {
-            if archives.is_empty() && place(to)?.starts_with(place(&folder)?) {
+        for Location { folder, archives, .. } in Location::resolve(from, &Cache::none())? {
+            let is_on_disk = !BucketUrl::is_meant(&folder);
+            if is_on_disk && archives.is_empty() && place(to)?.starts_with(place(&folder)?) {
                 let to = to.to_owned();
                 return Err(PackError::Within { to, from: folder });
             }

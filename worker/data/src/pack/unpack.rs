@@ -13,7 +13,7 @@ use crate::index::{Index, IndexError, IndexOrigin};
 use crate::layout::ListingRules;
 use crate::location::Location;
 use crate::tree::Tree;
-use crate::{parallel, temp_file};
+use crate::{Cache, parallel, temp_file};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Unpacked {
@@ -50,6 +50,7 @@ pub enum UnpackError {
 
 /// Creates the class folders in `to`. Calls `progress` with the number of finished images and their total.
 pub fn unpack(from: &Path, to: &Path, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<Unpacked, UnpackError> {
+    IndexError::refuse_bucket(to)?;
     let index = Index::read(from)?;
     if *index.origin() != IndexOrigin::Packed {
         return Err(UnpackError::NoPack(from.to_owned()));
@@ -70,7 +71,7 @@ pub fn unpack(from: &Path, to: &Path, progress: &(dyn Fn(u64, u64) + Sync)) -> R
 /// Compares names only. The rules of the layout may have changed since the pack was made.
 fn has_other_images(to: &Path, index: &Index) -> Result<bool, IndexError> {
     let packed: HashSet<PathBuf> = index.entries().map(|entry| entry.path()).collect();
-    let tree = Tree::list(&Location::resolve(to)?[0], ListingRules::Current)?;
+    let tree = Tree::list(&Location::resolve(to, &Cache::none())?[0], ListingRules::Current)?;
     let mut images = tree.entries.iter().filter(|entry| entry.kind.is_image());
     Ok(images.any(|entry| !packed.contains(&entry.path)))
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use itertools::Itertools;
 
 use super::Source;
+use crate::bucket::RemoteFile;
 use crate::index::IndexError;
 use crate::pack::Hash;
 
@@ -38,6 +39,10 @@ impl Source for MergedSource {
     fn is_away(&self, row: u64) -> bool {
         let (part, row) = self.find(row);
         part.is_away(row)
+    }
+
+    fn objects(&self) -> Vec<RemoteFile> {
+        self.parts.iter().flat_map(|part| part.objects()).collect()
     }
 
     fn hashes(&self) -> Result<Vec<Hash>, IndexError> {

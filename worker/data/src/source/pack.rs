@@ -7,6 +7,7 @@ use std::sync::Arc;
 use itertools::Itertools;
 
 use super::Source;
+use crate::bucket::RemoteFile;
 use crate::index::{IndexColumns, IndexError};
 use crate::pack::{Hash, Shard};
 
@@ -31,6 +32,10 @@ impl Source for PackSource {
     /// The files of a pack were there when it was opened.
     fn is_away(&self, _row: u64) -> bool {
         true
+    }
+
+    fn objects(&self) -> Vec<RemoteFile> {
+        self.shards.iter().filter_map(Shard::in_bucket).cloned().collect()
     }
 
     fn hashes(&self) -> Result<Vec<Hash>, IndexError> {

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::folder::{PATH, read_whole};
@@ -10,6 +10,7 @@ use super::{Source, witnesses};
 use crate::index::IndexColumns;
 use crate::location::below;
 use crate::place::Storage;
+use crate::volume::DataFile;
 
 /// Opens an archive for each read, as a folder opens each file. So any number of shards fits under the limit on open
 /// files, and no handle goes stale.
@@ -31,16 +32,12 @@ impl Source for PlacesSource {
         })?;
         match place.storage {
             Storage::File => read_whole(&file, size, bytes),
-            _ => place.read(&file, size, bytes),
+            _ => place.read(&DataFile::Disk(file), size, bytes),
         }
     }
 
     fn describe(&self, row: u64) -> PathBuf {
-        let place = self.columns.place(row);
-        match place.storage {
-            Storage::File => self.folder.join(self.columns.holder_file(place)),
-            _ => below(&self.folder, self.columns.holder_name(place)).join(self.columns.entry(row).path()),
-        }
+        describe(&self.folder, &self.columns, row)
     }
 
     fn is_away(&self, _row: u64) -> bool {
@@ -49,5 +46,13 @@ impl Source for PlacesSource {
                 .join(self.columns.holder_file(self.columns.place(row)))
         };
         !witnesses(self.columns.n_samples()).any(|row| file(row).is_file())
+    }
+}
+
+pub(super) fn describe(folder: &Path, columns: &IndexColumns, row: u64) -> PathBuf {
+    let place = columns.place(row);
+    match place.storage {
+        Storage::File => folder.join(columns.holder_file(place)),
+        _ => below(folder, columns.holder_name(place)).join(columns.entry(row).path()),
     }
 }

@@ -1,4 +1,4 @@
-//! One suite for every source. A new source adds a row to [`SOURCES`].
+//! One suite for every source. A new source adds a row to [`SOURCES`]. Each runs on the disk and in a bucket.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,8 @@ use m2t_common::sampler::Sample;
 
 use crate::fixtures::archives::{Files, ZipKind, gzip, named, put, put_all, tar, tars_of_folders, zip};
 use crate::pack::make::{Pack, pack};
-use crate::{Index, index::IndexOrigin};
+use crate::s3::{S3, StoreFault};
+use crate::{Cache, Index, index::IndexOrigin, is_storage_away};
 
 /// Stores the files in a folder, and returns what `--data` gets.
 type Store = fn(&Path, &Files) -> PathBuf;
@@ -61,6 +62,38 @@ const SOURCES: [(&str, Store); 13] = [
     }),
 ];
 
+/// Where the files of a temporary folder are read from.
+#[derive(Clone, Copy)]
+enum Home<'a> {
+    Disk,
+    Bucket(&'a S3, &'a Cache),
+}
+
+impl Home<'_> {
+    /// Opens `data`, which lies in `folder`.
+    fn open(self, folder: &Path, data: &Path) -> Result<Index, crate::IndexError> {
+        let Self::Bucket(s3, cache) = self else {
+            return Index::read(data);
+        };
+        let name = folder.file_name().unwrap().to_str().unwrap();
+        let data = data
+            .to_str()
+            .unwrap()
+            .replace(folder.to_str().unwrap(), &s3.url(name));
+        self.publish(folder);
+        Index::open(data.as_ref(), cache)
+    }
+
+    /// Makes the changes in `folder` visible.
+    fn publish(self, folder: &Path) {
+        if let Self::Bucket(s3, _) = self {
+            let name = folder.file_name().unwrap().to_str().unwrap();
+            s3.delete(name);
+            s3.upload(folder, name);
+        }
+    }
+}
+
 fn packed(folder: &Path, store: &dyn Fn(&Path) -> PathBuf) -> PathBuf {
     let scratch = tempfile::tempdir().unwrap();
     let what = Pack {
@@ -85,11 +118,13 @@ fn files() -> Files {
     ])
 }
 
-fn for_each_source(files: &Files, test: impl Fn(&str, &Path, Index)) {
+fn for_each_source(home: Home<'_>, files: &Files, mut test: impl FnMut(&str, &Path, Index)) {
     for (name, store) in SOURCES {
         let folder = tempfile::tempdir().unwrap();
         let data = store(folder.path(), files);
-        let index = Index::read(&data).unwrap_or_else(|error| panic!("{name}: {error}"));
+        let index = home
+            .open(folder.path(), &data)
+            .unwrap_or_else(|error| panic!("{name}: {error}"));
         test(name, folder.path(), index);
     }
 }
@@ -109,6 +144,10 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn every_source_has_the_same_fingerprint_order_and_bytes() {
+    require_the_same_images(Home::Disk);
+}
+
+fn require_the_same_images(home: Home<'_>) {
     let plain = tempfile::tempdir().unwrap();
     let expected = Index::read(&put_all(plain.path(), &files())).unwrap();
     assert_eq!((expected.n_samples(), expected.n_classes()), (6, 3));
@@ -118,7 +157,7 @@ fn every_source_has_the_same_fingerprint_order_and_bytes() {
         "dog/@eaDir/2.jpg",
         "dog/.cache/3.jpg",
     ]);
-    for_each_source(&[files(), others].concat(), |name, _, index| {
+    for_each_source(home, &[files(), others].concat(), |name, _, index| {
         assert_eq!(index.facts(), expected.facts(), "{name}");
         let mut bytes = vec![7; 1000];
         for (sample, entry) in (0..).map(Sample).zip(index.entries()) {
@@ -131,7 +170,11 @@ fn every_source_has_the_same_fingerprint_order_and_bytes() {
 
 #[test]
 fn a_source_that_is_cut_after_it_was_opened_returns_errors() {
-    for_each_source(&files(), |name, folder, index| {
+    require_errors_after_a_cut(Home::Disk);
+}
+
+fn require_errors_after_a_cut(home: Home<'_>) {
+    for_each_source(home, &files(), |name, folder, index| {
         // The index of a pack is mapped.
         for path in files_below(folder)
             .iter()
@@ -144,6 +187,7 @@ fn a_source_that_is_cut_after_it_was_opened_returns_errors() {
                 .set_len(3)
                 .unwrap();
         }
+        home.publish(folder);
         for sample in (0..index.n_samples()).map(Sample) {
             assert!(index.read_file(sample, &mut Vec::new()).is_err(), "{name}");
         }
@@ -152,14 +196,19 @@ fn a_source_that_is_cut_after_it_was_opened_returns_errors() {
 
 #[test]
 fn a_source_that_is_replaced_never_returns_another_image() {
+    require_no_other_image(Home::Disk);
+}
+
+fn require_no_other_image(home: Home<'_>) {
     let mut others = files();
     others.rotate_left(1);
     others.iter_mut().for_each(|(_, content)| content.push(b'!'));
     for (name, store) in SOURCES.into_iter().filter(|(name, _)| *name != "several paths") {
         let folder = tempfile::tempdir().unwrap();
-        let index = Index::read(&store(folder.path(), &files())).unwrap();
+        let index = home.open(folder.path(), &store(folder.path(), &files())).unwrap();
         fs::remove_dir_all(folder.path()).unwrap();
         store(folder.path(), &others);
+        home.publish(folder.path());
         let mut bytes = Vec::new();
         for (sample, entry) in (0..).map(Sample).zip(index.entries()) {
             if index.read_file(sample, &mut bytes).is_ok() {
@@ -171,10 +220,34 @@ fn a_source_that_is_replaced_never_returns_another_image() {
 
 #[test]
 fn a_source_tells_when_its_storage_is_away() {
-    for_each_source(&files(), |name, folder, index| {
+    for_each_source(Home::Disk, &files(), |name, folder, index| {
         let is_pack = *index.origin() == IndexOrigin::Packed;
         assert!(is_pack || !index.is_away(Sample(0)), "{name}");
         fs::remove_dir_all(folder).unwrap();
         assert!(index.is_away(Sample(0)), "{name}");
     });
+}
+
+#[test]
+fn every_source_passes_in_a_bucket() {
+    let Some(s3) = S3::start() else { return };
+    let folder = tempfile::tempdir().unwrap();
+    let cached = Cache::at(folder.path()).with_access(s3.access());
+    let uncached = Cache::none().with_access(s3.access());
+    require_the_same_images(Home::Bucket(&s3, &cached));
+    // A cache would keep the listed bytes, and rightly return them.
+    require_errors_after_a_cut(Home::Bucket(&s3, &uncached));
+    require_no_other_image(Home::Bucket(&s3, &uncached));
+
+    let mut indices = Vec::new();
+    for_each_source(Home::Bucket(&s3, &uncached), &files(), |name, _, index| {
+        indices.push((name.to_owned(), index));
+    });
+    s3.proxy.fail(StoreFault::Cut);
+    // At once, because each tries for seconds.
+    let errors = crate::parallel::io(indices.iter(), |(name, index)| {
+        let error = index.read_file(Sample(0), &mut Vec::new()).err();
+        error.filter(is_storage_away).ok_or(name)
+    });
+    assert_eq!(errors.unwrap().len(), SOURCES.len());
 }

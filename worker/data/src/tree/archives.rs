@@ -1,6 +1,5 @@
 //! Replaces archives by their members.
 
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,6 +10,7 @@ use super::members::{Content, Member};
 use super::reader::{Listed, Reader, refusal};
 use super::region::{FileRange, Flaw};
 use super::{Archive, Entry, Kind, Progress, Tree};
+use crate::bucket::Reading;
 use crate::index::{Holder, IndexError};
 use crate::layout::ArchiveName;
 use crate::limits::{MAX_IMAGE, MAX_NESTING, check_inflation};
@@ -38,8 +38,7 @@ impl Tree {
         for entry in archives {
             let mut size = entry.place.stored;
             if entry.place.storage == Storage::File {
-                let path = self.describe(entry);
-                size = fs::metadata(&path).map_err(IndexError::unreadable(&path))?.len();
+                size = self.volume.size(&self.describe(entry))?;
                 self.stamp(&self.archive(entry).path.clone());
             }
             sizes.push(size);
@@ -87,7 +86,7 @@ impl Tree {
                 let problem = format!("it lies deeper than the limit of {MAX_NESTING} levels of archives");
                 return Err(Flaw::Unsupported(problem));
             }
-            let mut range = FileRange::whole(File::open(self.file_of(entry))?)?;
+            let mut range = FileRange::whole(self.volume.open(&self.file_of(entry), Reading::InOrder)?)?;
             if entry.place.storage != Storage::File {
                 range.start = entry.place.start(&range.file)?;
                 range.size = entry.place.stored;

@@ -10,6 +10,7 @@ use super::region::{FileRange, Flaw, Region};
 use super::{Archive, parquet, tar, zip};
 use crate::index::IndexError;
 use crate::layout::Format;
+use crate::volume::DataFile;
 
 /// An archive whose members can be read in place.
 pub(super) struct Listed {
@@ -69,7 +70,7 @@ impl Reader<'_> {
             if !file.exists() {
                 compression.inflate(&self.range, File::create(&file).map_err(Flaw::Spool)?, reached)?;
             }
-            Ok(FileRange::whole(File::open(&file)?)?)
+            Ok(FileRange::whole(DataFile::Disk(File::open(&file)?))?)
         };
         self.range = inflate().map_err(|flaw| self.refuse(flaw))?;
         self.file = file;
@@ -116,7 +117,7 @@ impl Reader<'_> {
 pub(super) fn refusal(archive: &Path, flaw: Flaw) -> IndexError {
     let path = archive.to_owned();
     match flaw {
-        Flaw::Disk(source) => IndexError::Read { path, source },
+        Flaw::Disk(source) => IndexError::unreadable(archive)(source),
         Flaw::Spool(source) => IndexError::Convert { path, source },
         Flaw::Damaged(problem) => IndexError::DamagedArchive { path, problem },
         Flaw::Unsupported(problem) => IndexError::UnsupportedArchive { path, problem },

@@ -1,14 +1,15 @@
 //! The bytes of one archive: a file, a range of an outer archive, or memory.
 
-use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
+
+use crate::bucket::StoreFailure;
+use crate::volume::DataFile;
 
 /// Why an archive cannot be listed.
 #[derive(Debug)]
 pub(super) enum Flaw {
-    /// The disk failed, which may pass.
+    /// The disk or the bucket failed, which may pass.
     Disk(io::Error),
     /// The temporary file for its converted content cannot be written.
     Spool(io::Error),
@@ -41,7 +42,7 @@ pub(super) trait Region {
 
 #[derive(Clone)]
 pub(super) struct FileRange {
-    pub(super) file: Arc<File>,
+    pub(super) file: Arc<DataFile>,
     pub(super) start: u64,
     pub(super) size: u64,
 }
@@ -65,7 +66,9 @@ impl Flaw {
 impl From<io::Error> for Flaw {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            _ if error.raw_os_error().is_some() => Self::Disk(error),
+            _ if error.raw_os_error().is_some() || StoreFailure::within(&error).is_some() => {
+                Self::Disk(error)
+            }
             io::ErrorKind::UnexpectedEof => Self::truncated(),
             io::ErrorKind::OutOfMemory => {
                 Self::Unsupported("it asks for more memory than the limit".to_owned())
@@ -76,9 +79,9 @@ impl From<io::Error> for Flaw {
 }
 
 impl FileRange {
-    pub(super) fn whole(file: File) -> io::Result<Self> {
+    pub(super) fn whole(file: DataFile) -> io::Result<Self> {
         Ok(Self {
-            size: file.metadata()?.len(),
+            size: file.size()?,
             file: Arc::new(file),
             start: 0,
         })

@@ -1,6 +1,7 @@
 //! Walks a folder in parallel: a network file system answers slowly, but many requests at once.
 
 use std::convert::Infallible;
+use std::ffi::OsStr;
 use std::fs::{self, DirEntry, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -10,8 +11,10 @@ use crate::layout::ListingRules;
 
 use super::kind::{MARK_OF_RUNS, is_hidden, is_skipped_folder};
 use super::{Archive, Entry, Kind, Tree};
+use crate::bucket::Remote;
 use crate::index::{IndexError, Times};
 use crate::layout::ArchiveName;
+use crate::volume::FileKind;
 use crate::{pack, parallel};
 
 /// Number of folders whose entries are held twice at a time.
@@ -36,6 +39,9 @@ struct Content {
 impl Tree {
     /// Lists everything below the folder. The order does not depend on the threads' timing.
     pub(super) fn walk(&mut self) -> Result<(), IndexError> {
+        if let Some(remote) = self.volume.remote(&self.folder) {
+            remote.list_all(&self.folder)?;
+        }
         let mut pending = vec![Pending::default()];
         while !pending.is_empty() {
             let folders = pending.split_off(pending.len().saturating_sub(FOLDERS_AT_ONCE));
@@ -78,45 +84,50 @@ impl Tree {
 
     fn read_folder(&self, folder: &Pending) -> Result<Content, IndexError> {
         let at = self.folder.join(&folder.path);
+        if let Some(remote) = self.volume.remote(&at) {
+            return self.read_folder_of_bucket(remote, &folder.path);
+        }
         let found = fs::metadata(&at).map_err(IndexError::unreadable(&at))?;
         let ancestors = [&folder.ancestors[..], &[(found.dev(), found.ino())]].concat();
         let listed = fs::read_dir(&at).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let mut listed = listed.map_err(IndexError::unreadable(&at))?;
         listed.sort_by_cached_key(DirEntry::file_name);
-        let own_kind = listed.iter().find_map(|entry| self.marked_by(entry));
-        let mut content = Content {
-            times: times(&found),
-            entries: vec![Entry::on_disk(
-                folder.path.clone(),
-                own_kind.unwrap_or(Kind::Folder),
-            )],
-            folders: Vec::new(),
-        };
+        let own_kind = listed.iter().find_map(|entry| self.marked_by(&entry.file_name()));
+        let mut content = Content::of(&folder.path, times(&found), own_kind);
         if own_kind.is_some() {
             return Ok(content);
         }
         for entry in listed {
             let path = folder.path.join(entry.file_name());
             let kind = self.kind_of(&entry, &path, &ancestors);
-            match kind.map_err(|source| IndexError::unreadable(&entry.path())(source))? {
-                Some(Kind::Folder) => content.folders.push(Pending {
-                    path,
-                    ancestors: ancestors.clone(),
-                }),
-                Some(kind) => content.entries.push(Entry::on_disk(path, kind)),
-                None => {}
-            }
+            let kind = kind.map_err(|source| IndexError::unreadable(&entry.path())(source))?;
+            content.add(path, kind, &ancestors);
+        }
+        Ok(content)
+    }
+
+    fn read_folder_of_bucket(&self, remote: &Remote, folder: &Path) -> Result<Content, IndexError> {
+        let at = self.folder.join(folder);
+        let listed = remote.names(&at)?;
+        let own_kind = listed.iter().find_map(|(name, _)| self.marked_by(name));
+        let mut content = Content::of(folder, remote.stamp(&at)?, own_kind);
+        if own_kind.is_some() {
+            return Ok(content);
+        }
+        for (name, kind) in listed {
+            let path = folder.join(name);
+            let kind = self.kind_by_name(&path, kind);
+            content.add(path, kind, &[]);
         }
         Ok(content)
     }
 
     /// Returns the kind that a file gives to its folder.
-    fn marked_by(&self, entry: &DirEntry) -> Option<Kind> {
-        let name = entry.file_name();
+    fn marked_by(&self, name: &OsStr) -> Option<Kind> {
         if name == MARK_OF_RUNS && self.rules != ListingRules::First {
             return Some(Kind::SkippedFolder);
         }
-        pack::is_index_name(&name).then_some(Kind::Pack)
+        pack::is_index_name(name).then_some(Kind::Pack)
     }
 
     /// Returns `None` for a hidden file.
@@ -134,12 +145,49 @@ impl Tree {
                 _ => return Ok(Some(Kind::BrokenLink)),
             }
         }
-        Ok(match is_folder {
-            true if is_skipped_folder(name, self.rules) => Some(Kind::SkippedFolder),
-            true => Some(Kind::Folder),
-            false if is_hidden(name) => None,
-            false => Some(Kind::of_file(path, self.rules)),
-        })
+        Ok(self.kind_by_name(
+            path,
+            if is_folder {
+                FileKind::Folder
+            } else {
+                FileKind::File
+            },
+        ))
+    }
+
+    /// Returns `None` for a hidden file.
+    fn kind_by_name(&self, path: &Path, found: FileKind) -> Option<Kind> {
+        let name = path.file_name().unwrap_or_default();
+        match found {
+            FileKind::Folder if is_skipped_folder(name, self.rules) => Some(Kind::SkippedFolder),
+            FileKind::Folder => Some(Kind::Folder),
+            _ if is_hidden(name) => None,
+            _ => Some(Kind::of_file(path, self.rules)),
+        }
+    }
+}
+
+impl Content {
+    fn of(folder: &Path, times: Times, own_kind: Option<Kind>) -> Self {
+        Self {
+            times,
+            entries: vec![Entry::on_disk(
+                folder.to_owned(),
+                own_kind.unwrap_or(Kind::Folder),
+            )],
+            folders: Vec::new(),
+        }
+    }
+
+    fn add(&mut self, path: PathBuf, kind: Option<Kind>, ancestors: &[(u64, u64)]) {
+        match kind {
+            Some(Kind::Folder) => self.folders.push(Pending {
+                path,
+                ancestors: ancestors.to_vec(),
+            }),
+            Some(kind) => self.entries.push(Entry::on_disk(path, kind)),
+            None => {}
+        }
     }
 }
 

@@ -76,7 +76,7 @@ pub fn pack(options: PackOptions, out: &mut impl Write) -> anyhow::Result<ExitCo
             failed @ (PackError::Read { .. }
             | PackError::Write { .. }
             | PackError::Busy(_)
-            | PackError::Data(IndexError::Convert { .. })),
+            | PackError::Data(IndexError::Convert { .. } | IndexError::Store(_))),
         ) => Err(failed.into()),
         Err(refused) => Err(UsageError::of(refused).into()),
     }
@@ -97,19 +97,10 @@ pub fn unpack(options: UnpackOptions, out: &mut impl Write) -> anyhow::Result<Ex
 
 /// Parses a size such as "1GiB" into bytes.
 fn size(text: &str) -> Result<u64, String> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match &text[digits.len()..] {
-        "" | "B" => 1,
-        "KiB" => 1 << 10,
-        "MiB" => 1 << 20,
-        "GiB" => 1 << 30,
-        "TiB" => 1 << 40,
-        _ => Err("a size is a whole number followed by B, KiB, MiB, GiB or TiB, such as 512MiB")?,
-    };
-    let number: Option<u64> = digits.trim_end().parse().ok();
-    let size = number.and_then(|number| number.checked_mul(unit));
-    size.filter(|size| *size > 0)
-        .ok_or_else(|| format!("{text} is not a size; write for example 512MiB"))
+    match m2t_system::parse_size(text)? {
+        0 => Err(format!("{text} is not a size; write for example 512MiB")),
+        size => Ok(size),
+    }
 }
 
 #[cfg(test)]

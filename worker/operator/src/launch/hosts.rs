@@ -69,6 +69,9 @@ fn host(line: &str) -> anyhow::Result<Host> {
     if line.target.starts_with('-') || address_of(&line.target).is_empty() {
         refuse!("{:?} is not a host name", line.target);
     }
+    for data in &line.data {
+        m2t_system::data_paths::refuse_malformed(data)?;
+    }
     Ok(Host {
         name: line.name.map_or_else(|| address_of(&line.target).parse(), Ok)?,
         target: line.target,

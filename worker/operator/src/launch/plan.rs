@@ -79,14 +79,17 @@ impl LaunchPlan {
     }
 }
 
-fn coordinator(options: &LaunchOptions, output: &Path) -> std::io::Result<Program> {
+fn coordinator(options: &LaunchOptions, output: &Path) -> anyhow::Result<Program> {
     let mut program = Program::new("m2t-coordinator");
     program.token_file = (!options.insecure).then(|| output.join(SECURITY).join("worker.token"));
     match &options.experiment {
         file if file.ends_with(".toml") => program.path("--experiment", absolute(file)?),
         name => program.option("--experiment", [name]),
     }
-    program.path("--data", absolute(m2t_system::data_paths::join(&options.data))?);
+    program.path(
+        "--data",
+        m2t_system::data_paths::absolute(&m2t_system::data_paths::join(&options.data))?,
+    );
     program.path("--output", output);
     program.option("--init", options.init.as_deref().map(m2t_system::weights_source));
     program.option("--listen", [options.listen]);

@@ -91,7 +91,7 @@ fn examples(features: &FeatureTable, data: &Path, run: &Path) -> anyhow::Result<
 }
 
 fn open(data: &Path) -> Result<Index, UsageError> {
-    Index::open(data, &Cache::usual()).map_err(|error| usage!("{error}"))
+    Index::open(data, &Cache::usual()).map_err(UsageError::of)
 }
 
 /// Returns the rules by which `m2t features` decodes `index` for the run.

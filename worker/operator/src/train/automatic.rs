@@ -13,7 +13,7 @@ use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{EvaluationMode, Recipe, resolve};
 use m2t_common::{UsageError, refuse, usage};
 use m2t_data::held_out::{self, HeldOutError};
-use m2t_data::{Cache, Index, survey};
+use m2t_data::{Cache, Index, IndexError, survey};
 use m2t_program::log::write_stderr;
 use m2t_worker::devices::Devices;
 use m2t_worker::gpus;
@@ -68,12 +68,16 @@ fn choose_and_record(options: &TrainOptions, position: MachinePosition, file: &P
         resolve(RecipeSource::Experiment { name: NAME, toml }, sets, world).map_err(|error| usage!("{error}"))
     };
     let wishes = recipe_of("", &sets, world)?;
-    let index = data::open(&std::path::absolute(options.shared.data())?, &wishes, None)?;
+    let index = data::open(
+        &m2t_system::data_paths::absolute(&options.shared.data())?,
+        &wishes,
+        None,
+    )?;
     let pretrained = options.init.as_deref().map(describe).transpose()?;
     let situation = Situation {
         n_samples: index.n_samples(),
         side: typical_side(&index)?,
-        held_out: held_out_of(&index, wishes),
+        held_out: held_out_of(&index, wishes)?,
         n_devices: position.n_devices(options.devices()),
         n_cores: (n_cores() / u32::try_from(options.devices().count())?).max(1),
         processor: processor(options.devices()),
@@ -104,19 +108,24 @@ fn typical_side(index: &Index) -> Result<u32, UsageError> {
     if index.n_samples() < 2 {
         refuse!("{root} has one image, and training needs at least two; name a folder with more");
     }
-    survey::typical_side(index).ok_or_else(|| {
-        usage!("none of a sample of the images in {root} can be decoded; m2t data check says why")
-    })
+    survey::typical_side(index)
+        .map_err(UsageError::of)?
+        .ok_or_else(|| {
+            usage!("none of a sample of the images in {root} can be decoded; m2t data check says why")
+        })
 }
 
 /// Finds the images that `wishes` would evaluate on. If those beside the data do not fit, the training images serve.
-fn held_out_of(index: &Index, mut wishes: Recipe) -> HeldOut {
+fn held_out_of(index: &Index, mut wishes: Recipe) -> Result<HeldOut, UsageError> {
     wishes.run.evaluate = EvaluationMode::Light;
-    match held_out::of_run(&wishes, index, &Cache::usual()) {
+    Ok(match held_out::of_run(&wishes, index, &Cache::usual()) {
         Ok(None) => HeldOut::None,
         Ok(Some(_)) if wishes.run.evaluates_within_data() => HeldOut::WithinData,
         Ok(Some(held_out)) => HeldOut::Apart(held_out.n_samples()),
         Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) => HeldOut::WithinData,
+        Err(HeldOutError::Index(error @ (IndexError::Store(_) | IndexError::Bucket(_)))) => {
+            return Err(UsageError::of(error));
+        }
         Err(error) => {
             write_stderr(&format!(
                 "m2t: the held-out images are not used: {}",
@@ -124,7 +133,7 @@ fn held_out_of(index: &Index, mut wishes: Recipe) -> HeldOut {
             ));
             HeldOut::WithinData
         }
-    }
+    })
 }
 
 /// Returns all GPUs or, without any, as many shares of the processor as keep it busy.

@@ -8,7 +8,7 @@ use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::{Choice, ResolvedRecipe};
 use m2t_common::{Recipe, Step, UsageError, refuse, usage};
 use m2t_data::held_out::HeldOutError;
-use m2t_data::{Cache, Index, Note, Opener, held_out};
+use m2t_data::{Cache, Index, Note, Opener, Versions, held_out};
 use m2t_run_files::{Warnings, account};
 use m2t_worker::daemon::preflight;
 
@@ -22,15 +22,15 @@ pub(super) fn check(
     output: &Path,
 ) -> Result<Vec<Choice>, UsageError> {
     let recipe = &resolved.recipe;
-    let data = std::path::absolute(data).map_err(UsageError::of)?;
+    let data = m2t_system::data_paths::absolute(data)?;
     let bound = data_of_run(output);
     let index = open(&data, recipe, bound.as_ref())?;
-    if let Some(bound) = bound.filter(|bound| *bound != index.facts()) {
+    if let Some(bound) = bound.as_ref().filter(|bound| **bound != index.facts()) {
         refuse!(
             "{} differs from the data of the run in {}: {}; restore the data, or begin another run with --experiment-name",
             data.display(),
             output.display(),
-            preflight::difference(&index, output, &bound)
+            preflight::difference(&index, output, bound)
         );
     }
     let fitting = resolved.fitted_to(index.n_samples());
@@ -54,6 +54,10 @@ pub(super) fn check(
             Ok(vec![Choice::new("run.evaluate_on", ".", reason)])
         }
         Err(error) => Err(UsageError::of(error)),
+        Ok(held_out) if bound.is_some() => {
+            let versions = Versions::of(&index, held_out.as_ref(), output);
+            versions.verify().map(|()| Vec::new()).map_err(UsageError::of)
+        }
         Ok(_) => Ok(Vec::new()),
     }
 }

@@ -243,7 +243,10 @@ impl EvalOptions {
         let ranges = recipe.value_ranges().by_key();
         sets.extend(ranges.map(|(key, range)| format!("images.{key}={range}")));
         if let Some(val) = &self.val {
-            sets.push(format!("run.evaluate_on={}", quoted(&absolute(val)?)?));
+            sets.push(format!(
+                "run.evaluate_on={}",
+                quoted(&m2t_system::data_paths::absolute(val)?)?
+            ));
         }
         sets.extend(self.cache_features.map(|draws| format!("linear.draws={draws}")));
         Ok(sets)

@@ -217,7 +217,10 @@ fn images_that_are_trained_on_are_not_held_out_by_default() {
     let dir = folder(&["train/a/1.jpg", "train/b/2.jpg", "val/a/3.jpg", "val/b/4.jpg"]);
     let both = ["train", "val"].map(|name| dir.path().join(name));
     let train = Index::read(&m2t_system::data_paths::join(&both)).unwrap();
-    assert_eq!((train.n_samples(), held_out::usual_path(&train)), (4, None));
+    assert_eq!(
+        (train.n_samples(), held_out::usual_path(&train).unwrap()),
+        (4, None)
+    );
     let refused = held_out::beside(&train, &Cache::none()).unwrap_err();
     assert!(
         matches!(refused, held_out::HeldOutError::TrainedOn(_)),
@@ -240,7 +243,7 @@ fn an_archive_is_listed_once_until_it_changes() {
         (again.origin(), again.root(), again.notes()),
         (&IndexOrigin::Kept, first.root(), first.notes())
     );
-    assert_eq!(held_out::usual_path(&again), Some(archive.join("val")));
+    assert_eq!(held_out::usual_path(&again).unwrap(), Some(archive.join("val")));
     put(
         dir.path(),
         "set.tar",

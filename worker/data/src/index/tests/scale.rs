@@ -47,7 +47,9 @@ fn look_at(kept: &Path) {
     let bytes = map_file(&File::open(kept).unwrap()).unwrap();
     let columns = IndexColumns::parse(bytes).unwrap();
     let opened = start.elapsed();
-    let location = Location::resolve(Path::new(".")).unwrap().remove(0);
+    let location = Location::resolve(Path::new("."), &Cache::none())
+        .unwrap()
+        .remove(0);
     let index = Opener::new(&Cache::none()).of_columns(location, columns, IndexOrigin::Kept);
     let start = Instant::now();
     let length: usize = index.entries().map(|entry| entry.path().as_os_str().len()).sum();

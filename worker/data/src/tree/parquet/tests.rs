@@ -41,7 +41,7 @@ fn members(table: &[u8]) -> Result<Vec<Member>, Flaw> {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(table).unwrap();
     extract(
-        &FileRange::whole(file).unwrap(),
+        &FileRange::whole(crate::volume::DataFile::Disk(file)).unwrap(),
         "rows",
         tempfile::tempfile().unwrap(),
         &mut |_| {},

@@ -56,7 +56,7 @@ pub(crate) struct DiskProbe {
 pub(crate) fn data(folder: &Path, recipe: &Recipe) -> Result<DatasetProbe> {
     let cache = Cache::usual();
     // The held-out images lie beside the data folder, which may be given as `.`.
-    let index = Opener::new(&cache).open_for_run(&std::path::absolute(folder)?, recipe, None)?;
+    let index = Opener::new(&cache).open_for_run(&m2t_system::data_paths::absolute(folder)?, recipe, None)?;
     let held_out = held_out::of_run(recipe, &index, &cache).map_err(|error| error_chain(&error));
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     Ok(DatasetProbe {
@@ -66,7 +66,7 @@ pub(crate) fn data(folder: &Path, recipe: &Recipe) -> Result<DatasetProbe> {
         origin: index.origin().clone(),
         notes: index.notes().to_vec(),
         held_out: held_out.map(|held_out| held_out.map(|index| (index.root().to_owned(), index.n_samples()))),
-        sampled: spot_check(&index, SAMPLED, threads),
+        sampled: spot_check(&index, SAMPLED, threads)?,
     })
 }
 
