@@ -48,7 +48,8 @@ pub(super) fn run_preflight(
     let bound = folders.bound.as_ref().filter(|&bound| *bound != info);
     let difference = bound.map(|bound| difference(&index, &folders.output, bound));
     if difference.is_none() {
-        let versions = Versions::of(&index, held_out.as_ref(), &folders.output);
+        let output = spool.as_ref().map_or(&folders.output, |spool| &spool.output);
+        let versions = Versions::of(&index, held_out.as_ref(), output);
         match folders.bound {
             None => versions.record()?,
             Some(_) => versions.verify_and_extend()?,
