@@ -111,7 +111,7 @@ fn a_bucket_gives_the_folders_digest_through_cuts_503_and_short_bodies() {
 
     let checkpoint = format!("outputs/bucket/checkpoints/step-{N_STEPS:09}");
     let accuracy = |data: &str| {
-        let said = bench.run(&format!("m2t knn {checkpoint} --data {data} --json"), 0);
+        let said = bench.run(&format!("m2t knn {checkpoint} --data {data}"), 0);
         let mut result: serde_json::Value = said.lines().find_map(|line| line.parse().ok()).unwrap();
         result["top1"].take().as_f64().unwrap()
     };
@@ -151,7 +151,10 @@ fn commands_read_buckets_and_refuse_wrong_settings_in_one_sentence() {
     };
     let of_folder = fingerprint("set");
     assert_eq!(fingerprint("s3://tests/set"), of_folder);
-    let mut doctor = bench.begin("m2t doctor --devices cpu:1 --data s3://tests/set/train");
+    bench
+        .fixture
+        .write("judged.toml", &format!("{TINY}evaluate = \"light\"\n"));
+    let mut doctor = bench.begin("m2t doctor -f judged.toml --data s3://tests/set/train");
     doctor.wait();
     let said = doctor.output();
     assert!(
@@ -186,7 +189,7 @@ fn commands_read_buckets_and_refuse_wrong_settings_in_one_sentence() {
             "a password",
         ),
         (
-            format!("m2t-worker --coordinator 127.0.0.1:1 --devices cpu:1 {with_password}"),
+            format!("m2t-worker --coordinator 127.0.0.1:1 --insecure --devices cpu:1 {with_password}"),
             "a password",
         ),
         (

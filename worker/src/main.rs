@@ -104,7 +104,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         instruction_set: m2t_system::instruction_set(),
         devices: present.facts,
         network,
-        data: data.context("cannot turn --data into an absolute path")?,
+        data: data?,
     };
     let machine = &identity.machine;
     let devices = m2t_common::counted(identity.devices.len() as u64, "device");

@@ -14,7 +14,7 @@ mod mosaics;
 #[allow(unreachable_pub, reason = "the testbed exports it")]
 mod python;
 #[path = "../../../tests/testbed/s3.rs"]
-#[allow(dead_code, unreachable_pub, reason = "the testbed exports it")]
+#[allow(dead_code, unreachable_pub, unused_imports, reason = "the testbed exports it")]
 mod s3;
 #[path = "loader/sources.rs"]
 mod sources;

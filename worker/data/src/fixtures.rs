@@ -6,6 +6,14 @@ mod hostile_images;
 #[expect(unreachable_pub, reason = "the module is shared with other tests")]
 #[path = "../../../tests/testbed/python.rs"]
 mod python;
+#[allow(
+    dead_code,
+    unreachable_pub,
+    unused_imports,
+    reason = "the module is shared with other tests"
+)]
+#[path = "../../../tests/testbed/s3.rs"]
+pub(crate) mod s3;
 
 pub(crate) mod archives;
 

@@ -33,14 +33,6 @@ mod volume;
 
 #[cfg(test)]
 mod fixtures;
-#[cfg(test)]
-#[path = "../../../tests/testbed/python.rs"]
-#[allow(unreachable_pub, reason = "the testbed exports it")]
-mod python;
-#[cfg(test)]
-#[path = "../../../tests/testbed/s3.rs"]
-#[allow(dead_code, unreachable_pub, reason = "the testbed exports it")]
-mod s3;
 
 pub use augment::{Canvas, ViewKey, ViewParameters};
 pub use bucket::versions::{Versions, VersionsError};

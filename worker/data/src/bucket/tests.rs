@@ -11,9 +11,9 @@ use tempfile::TempDir;
 use super::Filler;
 use super::blocks::BLOCK;
 use crate::fixtures::archives::{Files, ZipKind, gzip, named, put_all, tar, zip};
+use crate::fixtures::s3::{S3, StoreFault};
 use crate::index::IndexOrigin;
 use crate::pack::make::{Pack, pack};
-use crate::s3::{S3, StoreFault};
 use crate::{Cache, Index, IndexError, Note, Opener, Versions, VersionsError, check, held_out};
 
 const N_FILES: u64 = 24;

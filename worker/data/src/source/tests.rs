@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use m2t_common::sampler::Sample;
 
 use crate::fixtures::archives::{Files, ZipKind, gzip, named, put, put_all, tar, tars_of_folders, zip};
+use crate::fixtures::s3::{S3, StoreFault};
 use crate::pack::make::{Pack, pack};
-use crate::s3::{S3, StoreFault};
 use crate::{Cache, Index, index::IndexOrigin, is_storage_away};
 
 /// Stores the files in a folder, and returns what `--data` gets.

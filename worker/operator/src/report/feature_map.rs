@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, bail};
 use m2t_common::sampler::Sample;
-use m2t_common::{UsageError, refuse, usage};
+use m2t_common::{UsageError, refuse};
 use m2t_data::decode::DecodeRules;
 use m2t_data::{Cache, Decoder, Index, survey};
 use serde_json::{Value, json};
