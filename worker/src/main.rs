@@ -95,7 +95,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
     let first_gpu = present.gpus.values().next();
     let network = first_gpu.and_then(|gpu| nccl::network(&trainer, gpu));
     let data = m2t_system::data_paths::join_any(&options.data)
-        .map(std::path::absolute)
+        .map(|data| m2t_system::data_paths::absolute(&data))
         .transpose();
     let identity = MachineIdentity {
         machine: options.name.map_or_else(host_name, Ok)?,
@@ -104,7 +104,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         instruction_set: m2t_system::instruction_set(),
         devices: present.facts,
         network,
-        data: data.context("cannot turn --data into an absolute path")?,
+        data: data?,
     };
     let machine = &identity.machine;
     let devices = m2t_common::counted(identity.devices.len() as u64, "device");

@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, bail};
 use m2t_common::sampler::Sample;
-use m2t_common::{UsageError, refuse, usage};
+use m2t_common::{UsageError, refuse};
 use m2t_data::decode::DecodeRules;
 use m2t_data::{Cache, Decoder, Index, survey};
 use serde_json::{Value, json};
@@ -91,7 +91,7 @@ fn examples(features: &FeatureTable, data: &Path, run: &Path) -> anyhow::Result<
 }
 
 fn open(data: &Path) -> Result<Index, UsageError> {
-    Index::open(data, &Cache::usual()).map_err(|error| usage!("{error}"))
+    Index::open(data, &Cache::usual()).map_err(UsageError::of)
 }
 
 /// Returns the rules by which `m2t features` decodes `index` for the run.
