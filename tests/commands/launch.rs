@@ -262,6 +262,59 @@ fn a_launch_ends_with_what_its_coordinator_refuses_and_before_its_first_step() {
     site.nothing_is_left();
 }
 
+#[test]
+fn a_dry_run_names_every_host_of_a_range_and_connects_to_none() {
+    let site = Site::new("node[1-2]:8\n");
+    let mut launched = site.launch(
+        Path::new("/it's"),
+        "--dry-run --env HF_TOKEN=secret --address head",
+    );
+    launched.expect_exit(0);
+    let said = launched.output();
+    for words in [
+        "--data \"/it's\"".to_owned(),
+        "runs      m2t-worker --name node1 --devices ".to_owned(),
+        format!(
+            "--name node2 --devices '0,1,2,3,4,5,6,7' --coordinator head:{}",
+            site.port
+        ),
+        "sets      HF_TOKEN".to_owned(),
+    ] {
+        assert!(said.contains(&words), "{words} is not in {said}");
+    }
+    assert!(!said.contains("secret"), "{said}");
+    assert!(!site.fixture.path("connections-of-node1").exists());
+    for (option, advice) in [("NOT_SET", "write NOT_SET=VALUE"), ("=1", "write NAME=VALUE")] {
+        let mut refused = site.launch(Path::new("data"), &format!("--env {option}"));
+        refused.expect_exit(2);
+        assert!(refused.output().contains(advice));
+    }
+}
+
+#[test]
+fn programs_get_the_variables_of_env_and_a_host_that_kills_at_logout_is_named() {
+    let site = Site::new("first cpu:1\n");
+    let busctl = "#!/bin/sh\nprintf 'b true\\nas 0\\nas 0\\n'\n";
+    site.fixture.write("busctl", busctl);
+    std::fs::set_permissions(site.fixture.path("busctl"), PermissionsExt::from_mode(0o755)).unwrap();
+    let login = "exec env -u M2T_TOKENS USER=me XDG_SESSION_ID=7 PATH=\"$desk:$PATH\" sh -c";
+    site.fixture.write("ssh", &SSH.replace("exec sh -c", login));
+    let more = "--world 2 --env NCCL_DEBUG=a=$(b);' --env M2T_TOKENS";
+    let mut launched = site.launch(&site.fixture.path("data"), more);
+    launched.wait_for_text("m2t: first: this host ends all processes of a login");
+    launched.wait_for_text("first | ");
+    let tokens = format!("M2T_TOKENS={}", site.fixture.path("tokens").display());
+    for (program, more) in [("m2t-worker", "--name first"), ("m2t-coordinator", "--output")] {
+        let variables = std::fs::read(format!("/proc/{}/environ", site.pid_of(program, more))).unwrap();
+        for wanted in ["NCCL_DEBUG=a=$(b);'", &tokens] {
+            let mut all = variables.split(|byte| *byte == 0);
+            assert!(all.any(|found| found == wanted.as_bytes()), "{program}: {wanted}");
+        }
+    }
+    launched.signal(Signal::INT);
+    launched.expect_exit(4);
+}
+
 /// Starts a real sshd on a free port. Without sshd or root, the test is skipped.
 fn sshd(site: &Site) -> Option<Process> {
     let program = Path::new("/usr/sbin/sshd");
@@ -294,7 +347,8 @@ fn sshd(site: &Site) -> Option<Process> {
         "ssh_config",
         &format!(
             "Host first second\n  HostName 127.0.0.1\n  Port {port}\n  User root\n  IdentityFile {folder}/key\n  \
-             IdentitiesOnly yes\n  UserKnownHostsFile {folder}/known_hosts\n  StrictHostKeyChecking accept-new\n"
+             IdentitiesOnly yes\n  UserKnownHostsFile {folder}/known_hosts\n  StrictHostKeyChecking accept-new\n  \
+             RemoteCommand tmux new\n  RequestTTY yes\n"
         ),
     );
     let mut command = std::process::Command::new(program);

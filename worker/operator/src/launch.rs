@@ -12,9 +12,13 @@
 //!
 //! `m2t train` is a launch without hosts: its programs are children of the launcher, and stop with it.
 
+mod dry_run;
+mod environment;
 mod host_connection;
+mod host_names;
 mod hosts;
 mod launcher;
+mod logout;
 mod plan;
 mod program_supervisor;
 mod protocol;
@@ -54,6 +58,8 @@ m2t-worker:
   node-1       gpu:8
   node-2       gpu:8 --data /fast/packed
   me@10.0.0.3  0-3   --name third
+  node-[4-6,9] gpu:8    # four hosts
+  node-10:4             # with gpu:4
 
 Examples:
   m2t launch hosts.txt -f 32x_v100_100e --data /data/imagenet/train \\
@@ -118,6 +124,13 @@ pub struct LaunchOptions {
     /// Folder of the m2t programs on the hosts [default: the folder of this m2t]
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
+    /// Set a variable for the programs on all hosts, such as NCCL_DEBUG=INFO; a name alone takes its value here. May be
+    /// given several times
+    #[arg(long, value_name = "NAME[=VALUE]", value_parser = environment::variable)]
+    env: Vec<(String, String)>,
+    /// Print what would run on each host, and connect to none
+    #[arg(long)]
+    dry_run: bool,
 }
 
 // Options that `m2t launch`, `m2t train` and `m2t eval` pass to the coordinator.
@@ -153,6 +166,10 @@ pub fn launch(options: &LaunchOptions) -> anyhow::Result<ExitCode> {
         .map_err(|error| usage!("cannot read the hosts in {path}: {error}"))?;
     let hosts = hosts::read(&text).map_err(|problem| usage!("{path}: {problem}"))?;
     let plan = LaunchPlan::new(options, &hosts)?;
+    if options.dry_run {
+        dry_run::describe(&plan, options.listen, &mut m2t_program::log::Results)?;
+        return Ok(ExitCode::SUCCESS);
+    }
     event_loop()?.block_on(run(&plan, m2t_program::log::write_stderr))
 }
 

@@ -20,7 +20,7 @@ use super::protocol::{Commands, HostCommand, HostEvent, VERSION, forward_lines, 
 
 /// Those of `--ssh` come first and win. A connection that shared the socket of another would end with it.
 const SSH_OPTIONS: &str = "-T -oBatchMode=yes -oConnectTimeout=10 -oServerAliveInterval=5 -oServerAliveCountMax=3 \
-     -oControlPath=none -oForwardX11=no -oForwardAgent=no -oEscapeChar=none";
+     -oControlPath=none -oForwardX11=no -oForwardAgent=no -oEscapeChar=none -oRemoteCommand=none";
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(32));
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -35,7 +35,7 @@ pub(super) struct HostRoute {
 }
 
 impl HostRoute {
-    fn command(&self) -> Vec<String> {
+    pub(super) fn command(&self) -> Vec<String> {
         if self.ssh.is_empty() {
             return vec![self.program.clone(), AGENT_COMMAND.to_owned()];
         }

@@ -6,6 +6,8 @@ use clap::Parser;
 use m2t_common::{MachineName, UsageError, refuse, usage};
 use m2t_worker::devices::Devices;
 
+use super::host_names;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Host {
     /// Destination for ssh: a host, `user@host`, or a name of `~/.ssh/config`.
@@ -36,7 +38,7 @@ impl Host {
     }
 }
 
-/// Parses one host per line, with optional devices, `--data DIR` and `--name NAME`. `#` begins a comment.
+/// Parses one host or range of hosts per line, with optional devices, `--data DIR` and `--name NAME`. `#` begins a comment.
 pub(super) fn read(text: &str) -> Result<Vec<Host>, UsageError> {
     let mut hosts: Vec<Host> = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
@@ -44,13 +46,14 @@ pub(super) fn read(text: &str) -> Result<Vec<Host>, UsageError> {
         if line.trim().is_empty() {
             continue;
         }
-        let host = host(line).map_err(|problem| usage!("line {number}: {problem}"))?;
-        if let Some(Host { name, .. }) = hosts.iter().find(|other| other.name == host.name) {
-            refuse!(
-                "line {number}: the machine name {name} is already in use; give one of the machines another with --name"
-            );
+        for host in hosts_of(line).map_err(|problem| usage!("line {number}: {problem}"))? {
+            if let Some(Host { name, .. }) = hosts.iter().find(|other| other.name == host.name) {
+                refuse!(
+                    "line {number}: the machine name {name} is already in use; give one of the machines another with --name"
+                );
+            }
+            hosts.push(host);
         }
-        hosts.push(host);
     }
     if hosts.is_empty() {
         refuse!("there is no host in it; write one per line, such as node-1 gpu:8 --data /fast/packed");
@@ -58,7 +61,7 @@ pub(super) fn read(text: &str) -> Result<Vec<Host>, UsageError> {
     Ok(hosts)
 }
 
-fn host(line: &str) -> anyhow::Result<Host> {
+fn hosts_of(line: &str) -> anyhow::Result<Vec<Host>> {
     // clap's message begins with `error: ` and ends with a usage text that does not apply here.
     let first_line = |error: clap::Error| {
         let text = error.to_string();
@@ -66,15 +69,29 @@ fn host(line: &str) -> anyhow::Result<Host> {
         usage!("{}", first.trim_start_matches("error: "))
     };
     let line = HostLine::try_parse_from(line.split_whitespace()).map_err(first_line)?;
-    if line.target.starts_with('-') || address_of(&line.target).is_empty() {
+    let (pattern, gpus) = host_names::split_gpus(&line.target)?;
+    if gpus.is_some() && line.devices.is_some() {
+        refuse!(
+            "{:?} names its GPUs, and devices follow; keep one of the two",
+            line.target
+        );
+    }
+    if pattern.starts_with('-') || address_of(pattern).is_empty() {
         refuse!("{:?} is not a host name", line.target);
     }
-    Ok(Host {
-        name: line.name.map_or_else(|| address_of(&line.target).parse(), Ok)?,
-        target: line.target,
-        devices: line.devices,
-        data: line.data,
-    })
+    let devices = gpus.or(line.devices);
+    let host = |target: String| {
+        Ok(Host {
+            name: line
+                .name
+                .clone()
+                .map_or_else(|| address_of(&target).parse(), Ok)?,
+            target,
+            devices: devices.clone(),
+            data: line.data.clone(),
+        })
+    };
+    host_names::expand(pattern)?.into_iter().map(host).collect()
 }
 
 fn address_of(target: &str) -> &str {
@@ -125,6 +142,18 @@ mod tests {
     }
 
     #[test]
+    fn ranges_and_counts_of_gpus_are_understood() {
+        let hosts = read("me@n[08-10,3] cpu:2\nr[1-2]x[0,1]:2\n[fd00::1] --name six").unwrap();
+        let show = |host: &Host| {
+            let devices = host.devices.as_ref().map(ToString::to_string);
+            format!("{} {}", host.target, devices.unwrap_or_default())
+        };
+        let expected = "me@n08 cpu:2; me@n09 cpu:2; me@n10 cpu:2; me@n3 cpu:2; \
+                        r1x0 0,1; r1x1 0,1; r2x0 0,1; r2x1 0,1; [fd00::1] ";
+        assert_eq!(hosts.iter().map(show).collect::<Vec<_>>().join("; "), expected);
+    }
+
+    #[test]
     fn what_is_wrong_is_said_with_its_line() {
         for (text, expected) in [
             ("# none\n", "there is no host in it"),
@@ -132,6 +161,16 @@ mod tests {
             ("a\nb@a", "line 2: the machine name a is already in use"),
             ("a cpu:1 cpu:2", "line 1: unexpected argument 'cpu:2'"),
             ("a --date /x", "line 1: unexpected argument '--date'"),
+            ("n[4-1]", "line 1: \"n[4-1]\" has no valid range"),
+            ("n[1-", "has no valid range"),
+            ("n[]", "has no valid range"),
+            ("n[0-99999999999]", "more than 4096 hosts"),
+            ("n[0-99]-[0-99]", "more than 4096 hosts"),
+            ("n[1-2] --name x", "the machine name x is already in use"),
+            ("n:22", "for a port, add --ssh \"ssh -p 22\""),
+            ("n:0", "1 to 16 GPUs"),
+            ("n:8 gpu:4", "keep one of the two"),
+            (":8", "is not a host name"),
             ("me@", "line 1: \"me@\" is not a host name"),
             ("fd00::1", "line 1: machine name \"fd00::1\" is not"),
         ] {

@@ -18,6 +18,8 @@ use super::protocol::{FAILED, HostCommand, HostEvent, LISTENING, REFUSED, STOPPE
 
 /// Time for programs to exit after the others have, or after they were killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for the coordinator of a finished run, which may wait for the last scrape of Prometheus.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time for the daemons to exit after a stop command.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of the coordinator. The daemons follow from 1.
@@ -161,7 +163,8 @@ impl Launcher {
             self.end(now, Phase::StoppingCoordinator);
         } else if self.phase == Phase::Running && self.running.len() == 1 && !self.plan.has_other_daemons {
             // At the end of a run the daemons may exit first; the coordinator then exits by itself.
-            self.deadline = Some(now + EXIT_TIMEOUT);
+            let wait = if code == 0 { FINISH_TIMEOUT } else { EXIT_TIMEOUT };
+            self.deadline = Some(now + wait);
             self.last_daemon = Some(code);
         }
     }

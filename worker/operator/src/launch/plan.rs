@@ -66,6 +66,9 @@ impl LaunchPlan {
             plan.programs.push(daemon);
             plan.hosts.push((host.name.to_string(), route(host)));
         }
+        for program in &mut plan.programs {
+            program.environment.clone_from(&options.env);
+        }
         Ok(plan)
     }
 

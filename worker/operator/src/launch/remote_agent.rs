@@ -26,6 +26,11 @@ pub fn serve_launcher() -> anyhow::Result<()> {
     let Some(HostCommand::Run(program, heard)) = next_command() else {
         return Ok(());
     };
+    if heard.is_none()
+        && let Some(warning) = super::logout::warning()
+    {
+        send(&HostEvent::Notice(warning))?;
+    }
     serve(&program, heard).or_else(|error| send(&HostEvent::Refused(format!("{error:#}"))))
 }
 
