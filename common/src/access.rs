@@ -33,6 +33,9 @@ pub const CERTIFICATE_NAME: &str = "coordinator.m2t";
 /// How long that certificate is valid after its issue, which is at most a day ago.
 pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
+/// Interval at which a daemon shows its current token, so that the coordinator knows when that expires.
+pub const REMINDER_INTERVAL: Duration = Duration::from_mins(10);
+
 /// HTTP header with the coordinator's port, which the page sends to programs that take it for the
 /// coordinator.
 pub const PORT_HEADER: &str = "m2t-coordinator-port";

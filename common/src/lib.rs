@@ -15,6 +15,7 @@ pub mod machine_protocol;
 pub mod manifest;
 pub mod measures;
 pub mod operator_command;
+pub mod pace;
 pub mod placement;
 pub mod random;
 pub mod recipe;

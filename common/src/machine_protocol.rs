@@ -134,7 +134,7 @@ pub enum ToMachine {
     Refuse {
         reason: String,
     },
-    /// The run is over for this machine. The daemon exits.
+    /// The run is over for this machine. The daemon exits, unless the outcome is [`RunOutcome::Interrupted`].
     Dismiss(RunOutcome),
 }
 
@@ -235,6 +235,9 @@ pub enum RunOutcome {
     /// Nobody can train with the input that was given.
     Refused,
     Failed,
+    /// A signal stopped a program that runs as a service, and whoever supervises it starts it again. Daemons outlive
+    /// such a coordinator.
+    Interrupted,
 }
 
 impl RunOutcome {
@@ -245,6 +248,7 @@ impl RunOutcome {
             Self::Refused => 2,
             Self::Failed => 3,
             Self::Stopped => 4,
+            Self::Interrupted => 5,
         }
     }
 }

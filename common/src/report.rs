@@ -42,6 +42,13 @@ pub struct StepReport {
     /// The part of `duration` in which the device waited for data.
     #[serde(with = "crate::seconds")]
     pub data_wait: Duration,
+    /// The part of `duration` in which the device waited for the sums over all devices, if it was measured.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "crate::seconds::optional"
+    )]
+    pub peer_wait: Option<Duration>,
     /// The slowest stage of the loader, if `data_wait` is more than [`DATA_WAIT_THRESHOLD`] of the step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bottleneck: Option<LoaderStage>,

@@ -9,6 +9,7 @@ use crate::evaluation::EvaluationLine;
 use crate::gpu::GpuNetwork;
 use crate::ids::{DeviceIndex, Generation, MachineName, Rank, Step, Timestamp};
 use crate::measures::Measures;
+use crate::pace::StepTimes;
 use crate::report::{CheckpointReport, LoaderStage};
 use crate::timeouts::RunTimeouts;
 use crate::verdict::Verdict;
@@ -27,6 +28,12 @@ pub struct Status {
     pub phase: PhaseName,
     /// Why the run is in this phase and what it waits for, such as "6 of 8 devices; waiting for 2".
     pub reason: String,
+    /// The fault for which the run paused itself, until it is resumed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused_by: Option<PauseCause>,
+    /// Whether the devices evaluate the encoder, and commit no steps meanwhile.
+    #[serde(default)]
+    pub is_evaluating: bool,
     /// The current generation; 0 before the first.
     pub generation: Generation,
     /// Number of ranks.
@@ -111,6 +118,18 @@ impl PhaseName {
     }
 }
 
+/// Faults for which a run pauses itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PauseCause {
+    /// The loss, gradient or statistics of a step were not finite.
+    NotFinite,
+    /// The states of the devices differed without a majority.
+    NoMajority,
+    /// A machine could not read its data for `run.data_wait`.
+    DataUnreadable,
+}
+
 /// Status of one machine.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MachineStatus {
@@ -190,6 +209,12 @@ pub struct DeviceStatus {
     /// Files that take long to read while it waits for them, below the data folder.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub slow_files: Vec<String>,
+    /// Where the time of its steps goes, once it has done one in this generation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub times: Option<StepTimes>,
+    /// If it holds the group back: its time for computing and data, as a multiple of the others'.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slowdown: Option<f64>,
 }
 
 /// Learning rate and momenta are those of the next step, loss and speeds those of the last steps.

@@ -16,7 +16,8 @@ Exit codes:
   0  the run is finished
   2  arguments, recipe, data or output folder were refused; nothing was lost
   3  the run failed or was lost; the last lines of the log say why
-  4  stopped by a person or a signal; the same command continues it";
+  4  stopped by a person or a signal; the same command continues it
+  5  with --service: stopped by a signal; the workers wait for the same command";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -108,6 +109,10 @@ pub struct Args {
     /// Train a finished run longer, from its last state on with the new, longer schedule
     #[arg(long)]
     pub extend: bool,
+    /// Run under systemd or Kubernetes: a signal stops the run at a checkpoint, but the workers wait for the next
+    /// coordinator, and the exit code is 5. `m2t stop` still ends all programs
+    #[arg(long)]
+    pub service: bool,
     /// Folder of the journal [default: OUTPUT/state]
     #[arg(long, value_name = "DIR")]
     pub state: Option<PathBuf>,

@@ -47,6 +47,7 @@ pub(crate) struct DiskWriter {
     is_slow: bool,
     /// Set by the last task.
     outcome: Option<RunOutcome>,
+    has_given_up: bool,
     failure: Option<Failure>,
 }
 
@@ -75,6 +76,7 @@ impl DiskWriter {
             unchained: None,
             is_slow: false,
             outcome: None,
+            has_given_up: false,
             failure: None,
         };
         let work = move || {
@@ -107,6 +109,10 @@ impl DiskWriter {
             match (self.outcome, self.failure) {
                 (Some(RunOutcome::Finished), None) => break Some(&CoordinatorFile::Finished),
                 (Some(RunOutcome::Stopped), None) => break Some(&CoordinatorFile::Stopped),
+                // Daemons wait for the next coordinator unless the folder says that the run has ended.
+                (Some(RunOutcome::Interrupted), None) => break None,
+                // The folder may be another run's by now.
+                _ if self.has_given_up => return self.outcome,
                 // A run that failed does not wait for its last lines.
                 (Some(RunOutcome::Failed | RunOutcome::Refused), _) => break None,
                 _ => {}
@@ -136,6 +142,10 @@ impl DiskWriter {
                 tracing::warn!("could not rename the damaged checkpoint {name}: {error}; rename it by hand");
             }),
             Effect::Exit(outcome) => self.outcome = Some(outcome),
+            Effect::GiveUp(outcome) => {
+                self.outcome = Some(outcome);
+                self.has_given_up = true;
+            }
             Effect::Send { .. }
             | Effect::Close { .. }
             | Effect::VerifyCheckpoint(_)
@@ -159,6 +169,7 @@ impl DiskWriter {
                 n_waiting: n_lines + self.records.len() as u64,
                 n_lost: self.output.files().map(|file| file.n_lost).sum(),
                 reason: format!("{error:#}"),
+                is_folder_gone: self.output.is_gone(),
             })));
         } else if self.failure.take().is_some() {
             self.driver.report(Input::Backlog(None));

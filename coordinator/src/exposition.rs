@@ -5,6 +5,7 @@
 //!
 //! There is no metrics registry, because the status already has every value except the counters.
 
+mod health;
 mod text;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use m2t_common::status::{MachineActivity, MachineStatus, PhaseName, RunProgress,
 use m2t_common::verdict::VerdictKind;
 
 use crate::run_history::{CheckpointEntry, RECOVERY_BOUNDS, RunCounters, RunHistory};
+pub(crate) use health::ServerFacts;
 use text::{Histogram, MetricsText};
 
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -62,6 +64,7 @@ pub(crate) fn render(status: &Status, history: &RunHistory) -> String {
     }
     evaluations(&mut text, &history.evaluations());
     quality(&mut text, status);
+    health::write(&mut text, status, history);
     text.out
 }
 

@@ -54,7 +54,7 @@ fn run(args: &Args) -> anyhow::Result<RunOutcome> {
 }
 
 async fn listen(opened: OpenedRun, args: &Args) -> anyhow::Result<RunOutcome> {
-    let stop = stop_on_signal()?;
+    let stop = stop_on_signal(args)?;
     let listeners = Listeners::bind(args).await?;
     let greeting = opened
         .startup_message(args, &listeners)
@@ -75,12 +75,17 @@ fn raise_limit() {
 }
 
 /// Turns the first signal that asks to stop into a stop request. The second one ends this process at once.
-fn stop_on_signal() -> anyhow::Result<mpsc::Receiver<()>> {
+fn stop_on_signal(args: &Args) -> anyhow::Result<mpsc::Receiver<()>> {
+    let outcome = if args.service {
+        RunOutcome::Interrupted
+    } else {
+        RunOutcome::Stopped
+    };
     let (stop, stopped) = mpsc::channel(1);
     let mut is_stopping = false;
     let handle = move |_| {
         if is_stopping {
-            std::process::exit(i32::from(RunOutcome::Stopped.exit_code()));
+            std::process::exit(i32::from(outcome.exit_code()));
         }
         is_stopping = true;
         tracing::info!(

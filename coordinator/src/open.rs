@@ -34,6 +34,7 @@ pub struct OpenedRun {
     pub(crate) output: OutputFolder,
     pub(crate) history: RunHistory,
     pub(crate) security: Option<Arc<Security>>,
+    pub(crate) is_service: bool,
 }
 
 /// Opens a new run, or one to be continued. Fails with [`UsageError`] if the input cannot be used.
@@ -177,6 +178,7 @@ fn resume_or_begin(
         journal: Box::new(journal),
         output,
         security,
+        is_service: args.service,
     })
 }
 

@@ -187,6 +187,15 @@ impl OutputFolder {
             .try_for_each(AppendFile::restore)
     }
 
+    /// Whether the folder is missing, or belongs to another run. A disk that fails says neither.
+    pub(crate) fn is_gone(&self) -> bool {
+        match fs::read_to_string(self.folder.join(".probe")) {
+            Ok(found) => found != self.probe,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => !self.folder.exists(),
+            Err(error) => error.kind() == io::ErrorKind::NotADirectory,
+        }
+    }
+
     /// Makes the written steps survive a power failure.
     pub(crate) fn sync_steps(&self) -> Result<(), DiskError> {
         self.metrics.sync().and_then(|()| self.train_log.sync())

@@ -19,6 +19,7 @@ mod guard;
 mod listener;
 mod login;
 mod routes;
+mod scrapes;
 mod session;
 mod stream;
 
@@ -38,6 +39,7 @@ use crate::connections::Connections;
 use crate::driver::ShuttingDown;
 use crate::server::ServedRun;
 use guard::Guard;
+use scrapes::Scrapes;
 
 /// Concurrent clients of `/api/stream`. Others must poll `/api/status`.
 const MAX_WATCHERS: u32 = 64;
@@ -53,6 +55,7 @@ pub(crate) struct Page {
 struct AppState {
     run: Arc<ServedRun>,
     guard: Guard,
+    scrapes: Scrapes,
     /// One permit per watcher.
     watchers: Arc<Semaphore>,
 }
@@ -79,6 +82,7 @@ impl Page {
         let state = Arc::new(AppState {
             run: Arc::clone(run),
             guard,
+            scrapes: Scrapes::default(),
             watchers: Arc::new(Semaphore::new(MAX_WATCHERS as usize)),
         });
         let router = routes::router(Arc::clone(&state));
@@ -86,6 +90,11 @@ impl Page {
         let serving = accept_loop(listener, tls, Connections::for_page(), "the page", attend);
         let _serving = JoinSet::from_iter([serving]);
         Ok(Self { state, _serving })
+    }
+
+    /// Waits until Prometheus has seen that the run has ended, if one scrapes this page.
+    pub(crate) async fn await_last_scrape(&self) {
+        self.state.scrapes.await_last().await;
     }
 
     /// Stops serving once all watchers have received the last status, or the time limit is over.

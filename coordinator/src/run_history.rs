@@ -151,6 +151,12 @@ impl RunHistory {
         lock(&self.state).counters.n_unwritten = backlog.map_or(0, |backlog| backlog.n_waiting);
     }
 
+    /// Records that so many devices host ranks. No notice tells of a generation that an earlier coordinator formed.
+    pub(crate) fn saw_devices(&self, n_devices: usize) {
+        let counters = &mut lock(&self.state).counters;
+        counters.most_devices = counters.most_devices.max(n_devices);
+    }
+
     pub(crate) fn series(&self, from: Step) -> SeriesColumns {
         let mut columns = lock(&self.state).course.series.columns(from);
         let drawn = ["learning_rate", "images_per_second", "data_wait"];

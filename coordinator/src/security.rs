@@ -16,6 +16,7 @@ mod folder;
 mod identity;
 mod keyfile;
 mod tokens;
+mod tokens_in_use;
 mod user_certificate;
 
 use std::path::{Path, PathBuf};
@@ -40,6 +41,7 @@ use client_certificates::ClientCertificates;
 use folder::SecurityFolder;
 use identity::ServerIdentity;
 use tokens::TokenStore;
+use tokens_in_use::TokensInUse;
 use user_certificate::UserCertificate;
 
 /// Interval between two checks whether token files must be renewed. A renewed certificate may need new tokens.
@@ -53,6 +55,7 @@ trait ServerCertificate: ResolvesServerCert {
 
 pub(crate) struct Security {
     tokens: TokenStore,
+    in_use: TokensInUse,
     certificate: Arc<dyn ServerCertificate>,
     /// `None` unless clients may authenticate with certificates of the user's own authority.
     pub(crate) clients: Option<ClientCertificates>,
@@ -70,6 +73,7 @@ impl Security {
         let read_clients = |authority| ClientCertificates::read(authority, &tls.operator);
         let security = Self {
             certificate,
+            in_use: TokensInUse::default(),
             clients: tls.client_ca.as_deref().map(read_clients).transpose()?,
             tokens: TokenStore::open(folder, args.keyring.clone())?,
         };
@@ -118,7 +122,17 @@ impl Security {
 
     /// Returns the role of a client that proves on this connection that it has a token.
     pub(crate) fn check_proof(&self, said: &Credential, here: &ChannelBinding) -> Result<Role, AccessDenied> {
-        self.tokens.keys.current().check_proof(said, here, now())
+        let checked = self.tokens.keys.current().check_proof(said, here, now());
+        // People prove the other roles, and they see a refusal.
+        if said.grant.role == Role::Worker {
+            self.in_use.note(said.grant, checked, now());
+        }
+        checked
+    }
+
+    /// Returns for each role when the first of the tokens that workers and scrapers use expires.
+    pub(crate) fn token_expiries(&self) -> Vec<(Role, Timestamp)> {
+        self.in_use.expiries(now())
     }
 
     /// Returns the role of a token that a client sent whole.
@@ -128,8 +142,12 @@ impl Security {
 
     /// Returns the role of a bearer token. Accepts only viewer tokens, because dashboards store them.
     pub(crate) fn check_bearer(&self, authorization: &str) -> Result<Role, AccessDenied> {
-        match self.check_token(&Token::from_bearer(authorization)?)? {
-            Role::Viewer => Ok(Role::Viewer),
+        let token = Token::from_bearer(authorization)?;
+        match self.check_token(&token)? {
+            Role::Viewer => {
+                self.in_use.note(token.grant, Ok(Role::Viewer), now());
+                Ok(Role::Viewer)
+            }
             other => Err(AccessDenied::BearerNotAllowed(other)),
         }
     }

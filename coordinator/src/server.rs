@@ -74,12 +74,17 @@ pub async fn serve(
     // Must come before the driver starts to append to the files that the backfill reads.
     run.history.start_backfill();
     let page = listeners.page.map(|page| Page::serve(page, &run)).transpose()?;
+    let request = if opened.is_service {
+        Input::Interrupt
+    } else {
+        Input::Stop
+    };
     let driver =
         Driver::start(opened, handle.clone(), commands, status).context("could not start a thread")?;
     tokio::spawn(async move {
         if stop.recv().await.is_some() {
             // The driver may have ended.
-            let _ = handle.send(Input::Stop).await;
+            let _ = handle.send(request).await;
         }
     });
     // The queue closes when the driver ends, also by a panic.
@@ -94,6 +99,10 @@ pub async fn serve(
     drop(queue);
     let joined = tokio::task::spawn_blocking(move || driver.join()).await;
     if let Some(page) = page {
+        // After an interruption or a crash the run needs a coordinator, and an alert is right if none follows.
+        if matches!(joined, Ok(Ok(Ok(outcome))) if outcome != RunOutcome::Interrupted) {
+            page.await_last_scrape().await;
+        }
         page.end().await;
     }
     let joined = joined.context("could not wait for the driver")?;

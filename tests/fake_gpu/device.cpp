@@ -190,6 +190,13 @@ bool query(const Event& event) {
   return true;
 }
 
+bool is_known_to_host(const Event& event) {
+  std::lock_guard lock(device.mutex);
+  auto joined = device.host;
+  join(joined, event.clock);
+  return joined == device.host;
+}
+
 void synchronize(const Event& event) {
   while (!query(event)) usleep(1000);
 }

@@ -63,6 +63,8 @@ Event record(const Stream& stream);
 void wait(Stream& stream, const Event& event);
 // Returns whether the event is over. If so, the host knows that from now on.
 bool query(const Event& event);
+// Returns whether the host has already waited for the event.
+bool is_known_to_host(const Event& event);
 void synchronize(const Event& event);
 void synchronize_device();
 

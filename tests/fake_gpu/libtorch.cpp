@@ -11,6 +11,8 @@
 #include <c10/core/impl/DeviceGuardImplInterface.h>
 #include <torch/library.h>
 
+#include <chrono>
+
 #include "device.h"
 
 namespace {
@@ -54,7 +56,13 @@ struct PinnedAllocator final : c10::Allocator {
 struct Guard final : c10::impl::DeviceGuardImplInterface {
   using Device = c10::Device;
   using Stream = c10::Stream;
-  static fake::Event& event(void* raw) { return *static_cast<fake::Event*>(raw); }
+  // Operations run when they are submitted, so the host's clock is that of the device.
+  struct TimedEvent {
+    fake::Event order;
+    std::chrono::steady_clock::time_point at;
+  };
+  static TimedEvent& timed(void* raw) { return *static_cast<TimedEvent*>(raw); }
+  static fake::Event& event(void* raw) { return timed(raw).order; }
 
   c10::DeviceType type() const override { return c10::kCUDA; }
   c10::DeviceIndex deviceCount() const noexcept override { return fake::visible().size(); }
@@ -74,11 +82,15 @@ struct Guard final : c10::impl::DeviceGuardImplInterface {
   void* getStreamNativeHandle(const Stream s) const override { return &fake::pooled(s.id()); }
   void record(void** raw, const Stream& s, const c10::DeviceIndex, const c10::EventFlag) const override {
     check_device();
-    if (!*raw) *raw = new fake::Event;
-    event(*raw) = fake::record(fake::pooled(s.id()));
+    if (!*raw) *raw = new TimedEvent;
+    timed(*raw) = {fake::record(fake::pooled(s.id())), std::chrono::steady_clock::now()};
+  }
+  bool queryEvent(void* raw) const override { return fake::is_known_to_host(event(raw)); }
+  double elapsedTime(void* from, void* to, const c10::DeviceIndex) const override {
+    return std::chrono::duration<double, std::milli>(timed(to).at - timed(from).at).count();
   }
   void block(void* raw, const Stream& s) const override { fake::wait(fake::pooled(s.id()), event(raw)); }
-  void destroyEvent(void* raw, const c10::DeviceIndex) const noexcept override { delete &event(raw); }
+  void destroyEvent(void* raw, const c10::DeviceIndex) const noexcept override { delete &timed(raw); }
   void synchronizeStream(const Stream& s) const override { wait_for(fake::pooled(s.id())); }
   void synchronizeDevice(const c10::DeviceIndex) const override { fake::synchronize_device(); }
   void recordDataPtrOnStream(const c10::DataPtr& memory, const Stream& s) const override {

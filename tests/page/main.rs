@@ -289,3 +289,24 @@ fn a_logarithmic_axis_has_round_ticks() {
         assert_eq!(ticks, expected);
     }
 }
+
+#[test]
+fn a_slow_device_is_named_and_its_times_are_shown() {
+    let Some(program) = chromium() else { return };
+    let cluster = Cluster::new(ClusterSettings::fake());
+    cluster.control.pace(std::time::Duration::from_millis(10));
+    cluster
+        .control
+        .pace_of("b:1", std::time::Duration::from_millis(20));
+    let cluster = held(40, cluster);
+    let mut browser = Browser::start(&program, DESK);
+    browser.open(&cluster.page_of_operator());
+    browser.wait_for("#fleet-summary", |text| {
+        text.ends_with("ranks; device b:1 holds the group back: it needs 2.0 times as long as the others")
+    });
+    browser.click(".machine summary");
+    browser.wait_for(".machine table", |text| {
+        text.contains("Peers") && text.matches(" ms").count() == 6
+    });
+    assert_eq!(browser.complaints(), Vec::<String>::new());
+}

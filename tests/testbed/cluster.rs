@@ -106,6 +106,8 @@ pub struct Cluster {
     pub control: Control,
     /// Timeout of each wait for a status.
     pub patience: Duration,
+    /// Further options of the coordinators and daemons that are started from now on.
+    pub options: Vec<&'static str>,
     // Dropped last, when no process writes to it.
     folder: TempDir,
 }
@@ -138,6 +140,7 @@ impl Cluster {
             disk: None,
             control,
             patience: PATIENCE,
+            options: Vec::new(),
         }
     }
 
@@ -238,7 +241,8 @@ impl Cluster {
             .arg("--data")
             .arg(data)
             .arg("--output")
-            .arg(self.output());
+            .arg(self.output())
+            .args(&self.options);
         command.args(self.settings.log.iter().flat_map(|log| ["--log", log]));
         if let Some(min_devices) = self.settings.min_devices {
             let n = min_devices.to_string();
@@ -290,6 +294,7 @@ impl Cluster {
             command.env("M2T_TOKENS", self.path("tokens"));
         }
         command.args(["--coordinator", &address]).args(more);
+        command.args(&self.options);
         if !devices.is_empty() {
             command.args(["--devices", devices]);
         }

@@ -88,6 +88,28 @@ fn a_step_reads_back_once_and_copies_only_its_images() {
     );
 }
 
+/// The stand-in tells the time between two events only if the host has waited for both anyway.
+#[test]
+fn cpus_and_gpus_tell_how_long_they_wait_for_their_peers() {
+    let machine = Machine::new();
+    for devices in ["cpu:2", "gpu:2"] {
+        let mut cluster = machine.cluster(2, 2, &experiment("full", "steps = 100000"));
+        let mut daemon = cluster.daemon_process("a", devices, &[]);
+        cluster.wait_for_step(2);
+        let status = cluster.wait_for_devices(2);
+        for device in &status.machines[0].devices {
+            let times = device.times.unwrap();
+            assert!(
+                !times.compute.is_zero() && !times.peers.is_zero(),
+                "{devices}: {times:?}"
+            );
+        }
+        cluster.order(&["stop"]).unwrap();
+        daemon.expect_exit(4);
+        cluster.expect_exit(4);
+    }
+}
+
 #[test]
 fn each_missing_synchronisation_is_reported_as_a_race() {
     let machine = Machine::new();

@@ -16,6 +16,7 @@ mod output;
 pub mod preflight;
 mod probes;
 mod survey;
+mod token_reminder;
 mod trainers;
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ use m2t_common::report::DeviceEvent;
 use m2t_common::{DeviceIndex, GpuName, Timestamp, error_chain};
 use m2t_program::log::set_context;
 use m2t_system::Clock;
+use rustix::process::Signal;
 use tokio::sync::mpsc;
 
 use kept_steps::KeptSteps;
@@ -46,6 +48,8 @@ pub struct DaemonSettings {
     /// GPU of each device that is not a CPU share.
     pub gpus: BTreeMap<DeviceIndex, GpuName>,
     pub trainer: PathBuf,
+    /// Whether a service manager or scheduler runs this daemon. Those may repeat SIGTERM, and end with SIGKILL.
+    pub is_service: bool,
 }
 
 #[derive(Debug)]
@@ -88,14 +92,21 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<ExitReason> {
     );
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let (events, signals) = (Events(sender.clone()), Events(sender));
-    m2t_system::on_stop_request(move |_| signals.send(Input::StopRequested))
-        .context("cannot listen for signals")?;
+    let mut is_leaving = false;
+    let request_stop = move |signal| {
+        if !(settings.is_service && is_leaving && signal == Signal::TERM) {
+            signals.send(Input::StopRequested);
+        }
+        is_leaving = true;
+    };
+    m2t_system::on_stop_request(request_stop).context("cannot listen for signals")?;
     let no_port = "cannot open a port for the probes of other machines";
     let probed = probes::listen().await.context(no_port)?;
     let probe_port = probed.local_addr().context(no_port)?.port();
     tokio::spawn(probes::answer(probed));
     let trainers = Trainers::new(settings.trainer, settings.gpus, events.clone())?;
     let seed = settings.identity.instance;
+    tokio::spawn(token_reminder::remind(settings.coordinator.clone()));
     let stream = coordinator_stream::maintain(settings.coordinator, seed, events.clone());
     tokio::spawn(stream);
     let mut shell = DaemonShell {
@@ -117,7 +128,7 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<ExitReason> {
         supervisor.handle(shell.clock.now(), input, &mut effects);
         for effect in effects {
             if let Some(ending) = shell.execute(effect) {
-                return Ok(ending);
+                return Ok(supervisor.attribute(ending));
             }
         }
     }

@@ -22,7 +22,8 @@ Exit codes:
   0  the run finished
   2  refused: invalid option, recipe or data, another version, or machine name already in use
   3  the run failed and cannot continue; the coordinator's log gives the reason
-  4  stopped by a person or a signal";
+  4  stopped by a person or a signal
+  5  with --service: stopped by a signal; the same command joins the run again";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -60,6 +61,10 @@ struct Cli {
     /// Path of the trainer program [default: m2t-trainer next to m2t-worker]
     #[arg(long, value_name = "PATH")]
     trainer: Option<PathBuf>,
+    /// Run under systemd, Kubernetes or Slurm: exit with 5 after a signal, so that 4 means `m2t stop` or `m2t drain`,
+    /// and finish the step even if SIGTERM is repeated
+    #[arg(long)]
+    service: bool,
     #[command(flatten)]
     access: AccessArgs,
     #[command(flatten)]
@@ -115,16 +120,21 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         identity,
         gpus: present.gpus,
         trainer,
+        is_service: options.service,
     }))?;
     // A preflight check on a slow disk may still be running. It must not delay the exit.
     runtime.shutdown_background();
     let outcome = match ending {
+        ExitReason::Run(RunOutcome::Interrupted) if !options.service => RunOutcome::Stopped,
         ExitReason::Run(outcome) => outcome,
         ExitReason::Refused { reason } => anyhow::bail!(reason),
     };
     match outcome {
         RunOutcome::Finished => tracing::info!("the run finished"),
         RunOutcome::Stopped => tracing::info!("stopped; the same command continues the run"),
+        RunOutcome::Interrupted => {
+            tracing::info!("stopped by a signal; the same command joins the run again");
+        }
         _ if daemon::shares_log() => {}
         _ => tracing::error!("the run failed; see the coordinator's log"),
     }

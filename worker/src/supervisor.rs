@@ -33,7 +33,7 @@ use std::mem::discriminant;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{Assignment, FromMachine, Hello, ToMachine, Welcome, Work};
+use m2t_common::machine_protocol::{Assignment, FromMachine, Hello, RunOutcome, ToMachine, Welcome, Work};
 use m2t_common::timeouts::RunTimeouts;
 use m2t_common::{DeviceIndex, Generation, Timestamp};
 
@@ -58,6 +58,8 @@ pub struct Supervisor {
     admission: Option<Admission>,
     timeouts: RunTimeouts,
     lifecycle: Lifecycle,
+    /// Whether a signal came before any other reason to exit.
+    was_signalled: bool,
     /// Generation of the newest assignment, to which `work` belongs.
     generation: Generation,
     work: Work,
@@ -104,6 +106,7 @@ impl Supervisor {
             admission: None,
             timeouts: RunTimeouts::default(),
             lifecycle: Lifecycle::Running,
+            was_signalled: false,
             generation: Generation(0),
             work: Work::Idle,
             problem: None,
@@ -179,6 +182,7 @@ impl Supervisor {
                 self.out.effects.extend(useless.map(Effect::ForgetKept));
             }
             ToMachine::Refuse { reason } => self.end(ExitReason::Refused { reason }),
+            ToMachine::Dismiss(RunOutcome::Interrupted) => self.coordinator_interrupted(),
             ToMachine::Dismiss(outcome) => self.end(ExitReason::Run(outcome)),
         }
     }

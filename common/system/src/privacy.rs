@@ -9,6 +9,7 @@ use tempfile::NamedTempFile;
 
 /// Permission bits of the group and of others.
 const OTHERS_MODE_BITS: u32 = 0o077;
+const GROUP_READS: u32 = 0o040;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Privacy {
@@ -25,7 +26,7 @@ pub enum Privacy {
 pub fn privacy(path: &Path) -> io::Result<Privacy> {
     let found = fs::metadata(path)?;
     let mode = found.permissions().mode() & 0o777;
-    if mode & OTHERS_MODE_BITS == 0 {
+    if mode & OTHERS_MODE_BITS == 0 || (mode & OTHERS_MODE_BITS == GROUP_READS && is_credential(path)) {
         return Ok(Privacy::Private);
     }
     let folder = if found.is_dir() { Some(path) } else { path.parent() };
@@ -39,6 +40,13 @@ pub fn privacy(path: &Path) -> io::Result<Privacy> {
         Some(Ok(probe)) if probe.permissions().mode() & OTHERS_MODE_BITS != 0 => Ok(Privacy::NotKept),
         _ => Ok(Privacy::Open { mode }),
     }
+}
+
+/// Whether systemd passed the file to this service. Since version 254 it lets the service's user read such a file through
+/// an access list, whose mask shows as the permission of the group.
+fn is_credential(path: &Path) -> bool {
+    let folder = std::env::var_os("CREDENTIALS_DIRECTORY").and_then(|folder| fs::canonicalize(folder).ok());
+    folder.is_some_and(|folder| fs::canonicalize(path).is_ok_and(|path| path.starts_with(folder)))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! stays paused when its coordinator restarts. A run that is regrouping pauses as soon as its state is saved.
 
 use m2t_common::Timestamp;
+use m2t_common::machine_protocol::RunOutcome;
 use m2t_common::operator_command::{CommandAccepted, CommandRefused, CommandReply, OperatorCommand};
 
 use crate::input::RequestId;
@@ -36,13 +37,16 @@ impl Core {
         match command {
             OperatorCommand::Pause => self.pause(),
             OperatorCommand::Resume => self.resume(),
-            OperatorCommand::Stop => self.stop(),
+            OperatorCommand::Stop => self.request_stop(RunOutcome::Stopped),
             OperatorCommand::Drain(machine) => self.leaving(&machine),
             OperatorCommand::Readmit(machine) => self.readmit(&machine),
         }
     }
 
     fn validate_command(&self, command: OperatorCommand) -> Result<CommandAccepted, CommandRefused> {
+        if command == OperatorCommand::Stop && self.is_folder_gone() {
+            return Ok(CommandAccepted::WillStop);
+        }
         if self.phase.outcome().is_some() || self.phase.drains_for(DrainReason::LastStep) {
             return Err(CommandRefused::Over);
         }

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use m2t_common::machine_protocol::DatasetInfo;
+use m2t_common::status::PauseCause;
 use m2t_common::status::PhaseName;
 use m2t_common::{DeviceId, MachineName, Step, Timestamp};
 
@@ -229,7 +230,8 @@ impl Core {
         }
         if let Some((machine, outage)) = self.outage_of_group() {
             let (machine, after) = (machine.clone(), now.since(outage.since));
-            self.persist(JournalRecord::Paused);
+            let cause = PauseCause::DataUnreadable;
+            self.persist(JournalRecord::PausedBy { cause });
             self.notify(Notice::DataGivenUp { machine, after });
         }
     }

@@ -3,7 +3,7 @@
 
 use m2t_common::recipe::OnNotFinite;
 use m2t_common::report::{DeviceEvent, Rendezvous};
-use m2t_common::status::PhaseName;
+use m2t_common::status::{PauseCause, PhaseName};
 use m2t_common::{DeviceId, Generation, Step};
 
 use crate::evaluations::EvaluationProgress;
@@ -108,7 +108,9 @@ impl Core {
             () if is_skipped => self.persist(JournalRecord::Skipped { step }),
             () if stops => self.regroup.stopping = true,
             () if self.journal.paused => {}
-            () => self.persist(JournalRecord::Paused),
+            () => self.persist(JournalRecord::PausedBy {
+                cause: PauseCause::NotFinite,
+            }),
         }
         if let Some(reason) = reason.filter(|_| is_told) {
             let device = device.clone();

@@ -139,8 +139,11 @@ impl Core {
     fn end(&mut self, notice: Notice) {
         let committed = self.progress.committed;
         self.samples.close(committed, &self.progress, &mut self.out);
-        let outcome = self.phase.outcome().unwrap_or(RunOutcome::Stopped);
+        let outcome = self.outcome().unwrap_or(RunOutcome::Stopped);
         self.notify(notice);
+        if outcome == RunOutcome::Interrupted {
+            self.release_drained();
+        }
         for stream in std::mem::take(&mut self.members).streams() {
             self.out.send_final(stream, ToMachine::Dismiss(outcome));
         }

@@ -58,8 +58,10 @@ pub enum Effect {
         at: Timestamp,
         notice: Notice,
     },
-    /// End the process once everything sent has gone out. Always the last effect.
+    /// End the process once everything sent has gone out. Only `GiveUp` can follow.
     Exit(RunOutcome),
+    /// End the process with this outcome instead, without what still waits for the disk.
+    GiveUp(RunOutcome),
 }
 
 /// Metrics of one committed step.

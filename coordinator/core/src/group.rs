@@ -8,6 +8,7 @@ use m2t_common::{DeviceId, Generation, MachineName, Placement, Step};
 
 use crate::desync::DigestComparison;
 use crate::journal::JournalState;
+use crate::pace::Pace;
 
 #[derive(Debug)]
 pub(crate) struct LiveGroup {
@@ -30,6 +31,7 @@ pub(crate) struct Member {
     pub(crate) step: Step,
     /// Its newest report. Empty before the first step.
     pub(crate) newest: StepReport,
+    pub(crate) pace: Pace,
     /// Files it is waiting for that take long to read.
     pub(crate) slow_files: Vec<String>,
     /// Reports of steps that not every device has reported yet.

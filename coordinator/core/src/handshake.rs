@@ -47,7 +47,7 @@ impl Core {
     }
 
     fn hello(&mut self, stream: StreamId, hello: Hello) {
-        if let Some(outcome) = self.phase.outcome() {
+        if let Some(outcome) = self.outcome() {
             return self.out.send_final(stream, ToMachine::Dismiss(outcome));
         }
         let name = hello.machine.clone();

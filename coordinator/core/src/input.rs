@@ -36,6 +36,8 @@ pub enum Input {
     },
     /// A signal asked the coordinator to stop.
     Stop,
+    /// The same for a coordinator that runs as a service: the machines wait for its successor.
+    Interrupt,
     Command {
         /// Returned with the [`Effect::Reply`](crate::Effect::Reply).
         request: RequestId,
@@ -60,6 +62,8 @@ pub struct Backlog {
     pub n_lost: u64,
     /// What could not be written, why, and what to do.
     pub reason: String,
+    /// Whether the output folder is missing, or another run's.
+    pub is_folder_gone: bool,
 }
 
 /// Contents of the output folder when the coordinator starts.

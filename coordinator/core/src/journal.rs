@@ -13,6 +13,7 @@ use m2t_common::manifest::CheckpointName;
 use m2t_common::placement::PreferredRanks;
 use m2t_common::report::{CheckpointReport, ReplacedFile};
 use m2t_common::sampler::Sample;
+use m2t_common::status::PauseCause;
 use m2t_common::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
 use serde::{Deserialize, Serialize};
 
@@ -85,6 +86,10 @@ pub enum JournalRecord {
         recipe: Box<Recipe>,
     },
     Paused,
+    /// The run pauses itself.
+    PausedBy {
+        cause: PauseCause,
+    },
     Resumed,
     Finished {
         step: Step,
@@ -178,6 +183,8 @@ pub(crate) struct JournalState {
     pub(crate) desynced: BTreeSet<DeviceId>,
     /// Whether the run is to be paused. The phase follows once the state is saved.
     pub(crate) paused: bool,
+    /// `None` if an operator paused it.
+    pub(crate) paused_by: Option<PauseCause>,
     /// Step at which the states differed without a majority, if that is why the run is paused.
     pub(crate) no_majority: Option<Step>,
     /// Last step and digest of the final state.
@@ -244,6 +251,7 @@ impl JournalState {
                 let members = self.placement.devices.iter().map(|placed| placed.device.clone());
                 self.desynced.extend(members);
                 self.paused = true;
+                self.paused_by = Some(PauseCause::NoMajority);
                 self.no_majority = Some(*step);
             }
             JournalRecord::Extended { from, recipe } => {
@@ -253,7 +261,12 @@ impl JournalState {
                 self.start_from = None;
             }
             JournalRecord::Paused => self.paused = true,
+            JournalRecord::PausedBy { cause } => {
+                self.paused = true;
+                self.paused_by = Some(*cause);
+            }
             JournalRecord::Resumed => {
+                self.paused_by = None;
                 self.paused = false;
                 self.no_majority = None;
             }

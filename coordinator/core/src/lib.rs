@@ -71,6 +71,7 @@ mod members;
 mod membership;
 mod notice;
 mod output;
+mod pace;
 mod phase;
 mod progress;
 mod reason;
@@ -82,13 +83,14 @@ mod settings;
 mod standby;
 mod status;
 mod steps;
+mod stop_requests;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
 use m2t_common::ledger::RunLedger;
-use m2t_common::machine_protocol::ToMachine;
+use m2t_common::machine_protocol::{RunOutcome, ToMachine};
 use m2t_common::status::PhaseName;
 use m2t_common::{Step, Timestamp};
 
@@ -112,6 +114,7 @@ use phase::Phase;
 use progress::Progress;
 use regroup::Regroup;
 use samples::PendingSamples;
+use stop_requests::RequestedStop;
 
 /// The state machine. The crate's documentation describes how to drive it.
 ///
@@ -131,6 +134,7 @@ pub struct Core {
     samples: PendingSamples,
     /// What the disk did not take, and since when.
     backlog: Option<(Timestamp, Backlog)>,
+    requested_stop: Option<RequestedStop>,
     out: Output,
 }
 
@@ -157,6 +161,7 @@ impl Core {
             evaluations: Evaluations::default(),
             samples: PendingSamples::new(&settings.recipe),
             backlog: None,
+            requested_stop: None,
             out: Output::default(),
             settings,
         };
@@ -198,7 +203,8 @@ impl Core {
                 if self.phase.outcome().is_some() => {}
             Input::CheckpointVerified(report) => self.checkpoint_handler().verified(report),
             Input::CheckpointBroken { name, problem } => self.checkpoint_handler().broken(name, problem),
-            Input::Stop => self.stop(),
+            Input::Stop => self.request_stop(RunOutcome::Stopped),
+            Input::Interrupt => self.request_stop(RunOutcome::Interrupted),
             Input::Command { request, command } => self.handle_command(request, command),
             Input::Persisted { n_records } => self.records_durable(n_records),
             Input::Backlog(backlog) => self.backlog_changed(backlog),
@@ -223,6 +229,7 @@ impl Core {
         if self.settle_links() {
             self.settle_run();
         }
+        self.settle_lost_folder();
     }
 
     fn settle_run(&mut self) {

@@ -6,6 +6,7 @@ use m2t_common::evaluation::{Evaluation, context_clause};
 use m2t_common::machine_protocol::StateSource;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::operator_command::OperatorCommand;
+use m2t_common::pace::StepTimes;
 use m2t_common::report::{CheckpointCost, ReplacedFile};
 use m2t_common::verdict::Verdict;
 use m2t_common::{DeviceId, Generation, MachineName, Step, counted};
@@ -54,6 +55,17 @@ pub enum Notice {
         /// Relative to the data folder.
         path: String,
     },
+    #[error(
+        "device {device} holds the group back: it needs {slowdown:.1} times as long as the others ({times}); \
+         check its load, cooling and storage, or go on without its machine: m2t drain {}", .device.machine
+    )]
+    SlowDevice {
+        device: DeviceId,
+        slowdown: f64,
+        times: StepTimes,
+    },
+    #[error("device {device} keeps up with the others again")]
+    KeepsUp { device: DeviceId },
     #[error("machine {machine} is left out, because {link}; open all TCP ports between the machines")]
     CutOff { machine: MachineName, link: FailedLink },
     #[error("machine {machine} reaches the others again")]
@@ -214,6 +226,22 @@ pub enum Notice {
         if *.n_lost == 0 { "none was lost".to_owned() } else { format!("{} did not fit into memory and were lost", counted(*.n_lost, "line")) }
     )]
     DiskRecovered { after: Duration, n_lost: u64 },
+    #[error(
+        "the output folder is gone; unless it is back within {} s, the coordinator ends without it", .within.as_secs()
+    )]
+    FolderAwaited { within: Duration },
+    #[error(
+        "the coordinator ends without its output folder {folder}; lost are {} and {} in memory; if the folder was \
+         moved, move it back and the same command continues from step {resume_from}; if it was removed, the whole run is lost",
+        counted(step.0.saturating_sub(resume_from.0), "step"), counted(*.n_records, "record")
+    )]
+    FolderGivenUp {
+        folder: String,
+        /// The last committed step.
+        step: Step,
+        resume_from: Step,
+        n_records: u64,
+    },
     #[error("finished at step {step}; the state's digest is {state_digest}")]
     Finished { step: Step, state_digest: String },
     #[error("stopped; the same command continues from step {resume_from}")]

@@ -28,6 +28,8 @@ impl Core {
             at: self.out.wall_time(self.out.now),
             phase: self.phase.name(),
             reason: self.reason(),
+            paused_by: self.journal.paused_by,
+            is_evaluating: self.phase.group().is_some() && self.evaluations.running.is_some(),
             generation: self.journal.generation,
             world: training.world,
             batch_per_rank: training.batch_per_rank,
@@ -249,6 +251,8 @@ impl Core {
             data_wait: newest.map_or(0.0, data_wait_share),
             bottleneck: newest.and_then(|report| report.bottleneck),
             slow_files: member.map(|member| member.slow_files.clone()).unwrap_or_default(),
+            times: member.and_then(|member| member.pace.times()),
+            slowdown: member.and_then(|member| member.pace.slowdown()),
         }
     }
 

@@ -9,10 +9,12 @@ mod forming;
 mod links;
 mod membership;
 mod orders;
+mod pace;
 mod replicas;
 mod resume;
 mod samples;
 mod scenarios;
+mod stop_requests;
 mod training;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -299,6 +301,7 @@ fn show(effect: &Effect) -> Option<String> {
         Effect::SetAsideCheckpoint(name) => format!("set aside {}", name.step()),
         Effect::Reply { .. } => "answer".into(),
         Effect::Exit(outcome) => format!("exit {outcome:?}"),
+        Effect::GiveUp(outcome) => format!("give up {outcome:?}"),
     })
 }
 
@@ -345,7 +348,7 @@ fn show_record(record: &JournalRecord) -> String {
         JournalRecord::Chained { .. } | JournalRecord::Sealed { .. } => {
             panic!("only the shell writes digests")
         }
-        JournalRecord::Paused => "paused".into(),
+        JournalRecord::Paused | JournalRecord::PausedBy { .. } => "paused".into(),
         JournalRecord::Resumed => "resumed".into(),
         JournalRecord::Finished { step, state_digest } => format!("finished {step} {state_digest}"),
     }

@@ -28,6 +28,8 @@ fn status() -> Status {
         at: Timestamp(1_000),
         phase: PhaseName::Training,
         reason: String::new(),
+        paused_by: None,
+        is_evaluating: false,
         generation: Generation(3),
         world: 2,
         batch_per_rank: 4,
@@ -168,7 +170,7 @@ fn what_is_not_known_has_no_sample_and_every_family_is_told_once() {
 fn what_is_shipped_for_prometheus_and_grafana_asks_for_what_there_is() {
     let folder = tempfile::tempdir().unwrap();
     write_evaluations(folder.path());
-    let text = render(&status(), &history(folder.path()));
+    let text = render(&status(), &history(folder.path())) + &ServerFacts::default().render();
     let served: Vec<&str> = text
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())

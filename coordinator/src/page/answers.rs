@@ -1,9 +1,9 @@
-//! Requests about the run: status, series, history, metrics and commands.
+//! Requests about the run: status, series, history and commands.
 
 use axum::Json;
 use axum::extract::Query;
 use axum::extract::rejection::JsonRejection;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use m2t_common::Step;
 use m2t_common::access::PORT_HEADER;
@@ -11,7 +11,6 @@ use m2t_common::operator_command::{CommandReply, OperatorCommand};
 use serde_json::json;
 
 use super::{Answer, App, refuse};
-use crate::exposition;
 
 #[derive(Debug, serde::Deserialize)]
 pub(super) struct HistoryQuery {
@@ -39,12 +38,6 @@ pub(super) async fn events(app: App) -> Answer<impl IntoResponse> {
     blocking(move || Json(app.run.history.snapshot())).await
 }
 
-pub(super) async fn metrics(app: App) -> Answer<impl IntoResponse> {
-    let status = app.run.driver.status().await?;
-    let text = blocking(move || exposition::render(&status, &app.run.history)).await?;
-    Ok(([(header::CONTENT_TYPE, exposition::CONTENT_TYPE)], text))
-}
-
 /// Carries out the same commands as `m2t pause`, `resume`, `stop`, `drain` and `readmit`.
 pub(super) async fn command(
     app: App,
@@ -59,7 +52,7 @@ pub(super) async fn command(
     }
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Answer<T> {
+pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Answer<T> {
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error))
 }

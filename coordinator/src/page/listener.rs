@@ -23,11 +23,18 @@ const MAX_HEADER_BYTES: usize = 16 << 10;
 const MAX_HEADER_LINES: usize = 64;
 
 /// Serves one connection until it ends, is evicted or reaches its maximum age.
-pub(super) async fn serve(stream: Box<dyn Transport>, Peer { connection, .. }: Peer, router: Router) {
+pub(super) async fn serve(
+    stream: Box<dyn Transport>,
+    Peer {
+        connection, address, ..
+    }: Peer,
+    router: Router,
+) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(|mut request: Request<Incoming>| {
         let under_way = connection.request();
         request.extensions_mut().insert(under_way.clone());
+        request.extensions_mut().insert(address);
         let answering = tokio::time::timeout(RESPONSE_TIMEOUT, router.call(request));
         async move {
             let answered = answering.await;

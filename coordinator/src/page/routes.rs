@@ -10,7 +10,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use m2t_common::access::Permission;
 
-use super::{Answer, App, AppState, answers, assets, login, refuse, stream};
+use super::{Answer, App, AppState, answers, assets, login, refuse, scrapes, stream};
 
 /// Commands and tokens are much shorter.
 const MAX_BODY_BYTES: usize = 4 << 10;
@@ -38,7 +38,7 @@ pub(super) fn router(state: Arc<AppState>) -> Router {
         .route("/api/history", get(answers::history))
         .route("/api/events", get(answers::events))
         .route("/api/chronicle", get(answers::events))
-        .route("/metrics", get(answers::metrics))
+        .route("/metrics", get(scrapes::metrics))
         .route_layer(map_request_with_state(Arc::clone(&state), require_viewer));
     Router::new()
         .route("/", get(assets::index))

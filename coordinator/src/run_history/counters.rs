@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use m2t_coordinator_core::Notice;
+use m2t_common::Step;
+use m2t_coordinator_core::{Notice, Severity};
 
 /// Upper bounds of the histogram of regroup durations, in seconds.
 pub(crate) const RECOVERY_BOUNDS: [f64; 9] = [0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0];
@@ -12,6 +13,13 @@ pub(crate) struct RunCounters {
     /// Committed steps; repeated steps count again.
     pub(crate) n_steps: u64,
     pub(crate) n_regroups: u64,
+    /// Regroups that nobody asked for.
+    pub(crate) n_unplanned_regroups: u64,
+    pub(crate) n_not_finite: u64,
+    /// The step that was counted last as not finite. Several devices may tell of it.
+    not_finite: Option<Step>,
+    /// Devices of the largest generation.
+    pub(crate) most_devices: usize,
     pub(crate) n_checkpoints: u64,
     /// Checkpoints that could not be written, and damaged ones.
     pub(crate) n_failed_checkpoints: u64,
@@ -27,9 +35,19 @@ pub(crate) struct RunCounters {
 impl RunCounters {
     pub(super) fn notice(&mut self, notice: &Notice) {
         match notice {
-            Notice::Ended { .. } => self.n_regroups += 1,
+            Notice::Ended { .. } => {
+                self.n_regroups += 1;
+                self.n_unplanned_regroups += u64::from(notice.severity() != Severity::Info);
+            }
+            Notice::NotFinite { step, .. } if self.not_finite != Some(*step) => {
+                self.not_finite = Some(*step);
+                self.n_not_finite += 1;
+            }
+            Notice::Formed { n_devices, .. } => self.most_devices = self.most_devices.max(*n_devices),
             Notice::Checkpoint { .. } => self.n_checkpoints += 1,
-            Notice::CheckpointFailed { .. } | Notice::Damaged { .. } => self.n_failed_checkpoints += 1,
+            Notice::CheckpointFailed { .. } | Notice::CheckpointAwaited { .. } | Notice::Damaged { .. } => {
+                self.n_failed_checkpoints += 1;
+            }
             Notice::Lost { .. } => self.n_lost_machines += 1,
             Notice::Recovered { timing, .. } => self.recovered(timing.total()),
             _ => {}

@@ -70,6 +70,7 @@ enumeration!(
     RunOutcome = Outcome {
         Finished,
         Stopped,
+        Interrupted,
         Refused,
         Failed
     }

@@ -7,12 +7,13 @@ use m2t_common::Step;
 use m2t_common::evaluation::{AccuracyContext, EncoderKind, Evaluation, EvaluationLine, KnnSettings, Method};
 use m2t_common::gpu::GpuNetwork;
 use m2t_common::manifest::CheckpointName;
+use m2t_common::pace::StepTimes;
 use m2t_common::report::{
     CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, RankSamples, Rendezvous, ReplacedFile,
     StepReport,
 };
 use m2t_common::status::{
-    DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunEvent, RunProgress, Status,
+    DeviceStatus, MachineActivity, MachineStatus, PauseCause, PhaseName, RunEvent, RunProgress, Status,
 };
 use m2t_common::verdict::{Verdict, VerdictKind};
 
@@ -52,6 +53,7 @@ message!(
         gradient_norm,
         duration,
         data_wait,
+        peer_wait,
         replaced,
         state_digest,
         samples,
@@ -185,9 +187,22 @@ value!(Option<KnnSettings> => (Option<u32>, Option<f64>);
 
 message!(Status = RunStatus {
     experiment, phase, reason, generation, world, batch_per_rank, min_devices, waits, machines, progress, checkpoint,
-    events, evaluations, name, measures, verdicts;
+    events, evaluations, name, measures, verdicts, paused_by, is_evaluating;
     at = at_unix_ms
 });
+
+enumeration!(
+    PauseCause = PauseCause {
+        NotFinite,
+        NoMajority,
+        DataUnreadable
+    }
+);
+
+value!(Option<PauseCause> => i32;
+    |cause| cause.map_or(wire::PauseCause::Unspecified.into(), Field::into_wire),
+    |wire, field| Ok(PauseCause::from_wire(wire, field).ok())
+);
 
 message!(Verdict = Verdict { kind, text });
 enumeration!(
@@ -230,8 +245,10 @@ enumeration!(MachineActivity = MachineActivity {
 } else Unknown);
 
 message!(DeviceStatus = DeviceStatus {
-    index, kind, ranks, step, data_wait, bottleneck, slow_files | shard = (shard_from, shard_to)
+    index, kind, ranks, step, data_wait, bottleneck, slow_files, times, slowdown | shard = (shard_from, shard_to)
 });
+
+message!(StepTimes = StepTimes { compute, data, peers });
 
 message!(
     RunProgress = Progress {

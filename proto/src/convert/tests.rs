@@ -80,6 +80,7 @@ fn all_news() -> Vec<DeviceEvent> {
             gradient_norm: 1e-300,
             duration: Duration::from_nanos(1_234_567_891),
             data_wait: Duration::ZERO,
+            peer_wait: Some(Duration::from_millis(3)),
             bottleneck: Some(LoaderStage::Read),
             replaced: vec![ReplacedFile {
                 sample: Sample(7),
@@ -295,6 +296,8 @@ fn status(phase: PhaseName) -> Status {
         at: Timestamp(1_700_000_000_123),
         phase,
         reason: "3 of 4 devices; waiting for 1".into(),
+        paused_by: Some(m2t_common::status::PauseCause::NoMajority),
+        is_evaluating: true,
         generation: Generation(2),
         world: 4,
         batch_per_rank: 16,
@@ -316,6 +319,12 @@ fn status(phase: PhaseName) -> Status {
                 data_wait: 0.25,
                 bottleneck: Some(LoaderStage::Decode),
                 slow_files: vec!["n01/a.JPEG".into()],
+                times: Some(m2t_common::pace::StepTimes {
+                    compute: Duration::from_millis(3),
+                    data: Duration::from_millis(2),
+                    peers: Duration::from_millis(1),
+                }),
+                slowdown: Some(1.5),
             }],
         }],
         progress: Some(RunProgress {

@@ -56,11 +56,13 @@ const PARTS: [Part; 4] = [
         &[
             ("common/src/status.rs", "Status"),
             ("common/src/status.rs", "PhaseName"),
+            ("common/src/status.rs", "PauseCause"),
             ("common/src/status.rs", "MachineStatus"),
             ("common/src/status.rs", "MachineActivity"),
             ("common/src/gpu.rs", "GpuNetwork"),
             ("common/src/status.rs", "DeviceStatus"),
             ("common/src/report.rs", "LoaderStage"),
+            ("common/src/pace.rs", "StepTimes"),
             ("common/src/status.rs", "RunProgress"),
             ("common/src/report.rs", "CheckpointReport"),
             ("common/src/report.rs", "CheckpointCost"),

@@ -36,6 +36,8 @@ pub(super) fn write(
     if draft.exists() {
         std::fs::remove_dir_all(&draft)?;
     }
+    // Like the real trainer, it does not create the output folder.
+    ensure!(config.output.is_dir(), "the output folder is missing");
     std::fs::create_dir_all(&draft)?;
     let tensor = TensorView::new(Dtype::U8, vec![state.0.len()], &state.0)?;
     let bytes = serialize([(TENSOR, tensor)], None::<HashMap<String, String>>)?;

@@ -3,6 +3,10 @@
 //! - `hold`: a step. Trainers wait before it and all later ones until the file is removed, a stop is
 //!   requested, or they must quiesce.
 //! - `pace`: duration of each step in milliseconds.
+//! - `pace-MACHINE:DEVICE`: the same for one device. Trainers report this time as their own, whatever the clock says.
+//! - `starved`: while the file exists, devices report half of each step as a wait for data.
+//! - `collapsed`: while the file exists, devices report the measures of a collapsed encoder.
+//! - `not-finite`: a step, which all devices drop.
 //! - `fault-MACHINE:DEVICE`: "STEP die", "STEP exit CODE", "STEP hang" or "STEP wedge". Happens once, before
 //!   that step or the next one taken.
 //! - `corrupt-MACHINE:DEVICE`: a step. Once, at this step or the next one taken, a bit of the device's state
@@ -16,6 +20,7 @@ use std::process;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use m2t_common::measures::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
 use m2t_common::{DeviceId, Step};
 use rustix::process::{Signal, getpid, kill_process};
 
@@ -75,6 +80,38 @@ impl Control {
         self.write("pace", &step.as_millis().to_string());
     }
 
+    pub fn pace_of(&self, device: &str, step: Duration) {
+        self.write(&format!("pace-{device}"), &step.as_millis().to_string());
+    }
+
+    pub fn starve(&self) {
+        self.write("starved", "");
+    }
+
+    pub fn collapse(&self) {
+        self.write("collapsed", "");
+    }
+
+    /// Makes the loss of `step` not finite.
+    pub fn diverge(&self, step: u64) {
+        self.write("not-finite", &step.to_string());
+    }
+
+    pub(super) fn is_starved(&self) -> bool {
+        self.0.join("starved").exists()
+    }
+
+    pub(super) fn measures(&self) -> Measures {
+        if !self.0.join("collapsed").exists() {
+            return Measures::new();
+        }
+        Measures::from([(FEATURE_SPREAD.into(), 0.0), (EFFECTIVE_RANK.into(), 1.0)])
+    }
+
+    pub(super) fn diverges(&self, step: Step) -> bool {
+        self.number("not-finite") == Some(step.0)
+    }
+
     /// Makes the trainer of `device`, such as "a:0", fail once before `step`.
     pub fn fault(&self, device: &str, step: u64, fault: Fault) {
         let fault = match fault {
@@ -131,8 +168,9 @@ impl Control {
         self.number::<u64>("hold").is_some_and(|held| step.0 >= held)
     }
 
-    pub(super) fn step_duration(&self) -> Duration {
-        Duration::from_millis(self.number("pace").unwrap_or(0))
+    pub(super) fn step_duration(&self, device: &DeviceId) -> Duration {
+        let own = self.number(&format!("pace-{device}"));
+        Duration::from_millis(own.or_else(|| self.number("pace")).unwrap_or(0))
     }
 
     /// Whether to flip a bit now. Removes the request, so that this happens once.

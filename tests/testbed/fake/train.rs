@@ -142,7 +142,16 @@ impl FakeGroup<'_> {
                     return Ok(GenerationEnd::Over(DeviceEvent::Stopped { step }));
                 }
             }
-            std::thread::sleep(self.process.control.step_duration());
+            if self.process.control.diverges(step.next()) {
+                self.process.send(DeviceEvent::NotFinite {
+                    step: step.next(),
+                    reason: Some("the test made the loss infinite".to_owned()),
+                    is_skipped: false,
+                })?;
+                self.last_checkpoint(step, &state)?;
+                return Ok(GenerationEnd::Over(DeviceEvent::Stopped { step }));
+            }
+            std::thread::sleep(self.process.control.step_duration(&self.config.device));
             state = state.after(step);
             if self.process.control.corrupts(&self.config.device, step.next()) {
                 state = state.with_a_bit_flipped();
@@ -255,13 +264,16 @@ impl FakeGroup<'_> {
 
     fn report(&mut self, (step, after): (Step, &State), duration: Duration) -> anyhow::Result<()> {
         let (loss_by_rank, loss) = losses(step, self.config.recipe.training.world);
+        let control = self.process.control.clone();
         self.process.send(DeviceEvent::Stepped(StepReport {
             step: step.next(),
             loss,
             loss_by_rank,
             gradient_norm: 1.0,
             duration,
-            data_wait: duration / 10,
+            data_wait: duration / if control.is_starved() { 2 } else { 10 },
+            peer_wait: duration.checked_sub(control.step_duration(&self.config.device)),
+            measures: control.measures(),
             state_digest: self
                 .config
                 .recipe

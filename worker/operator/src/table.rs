@@ -7,7 +7,7 @@ use m2t_common::report::LoaderStage;
 use m2t_common::status::{
     DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunEvent, RunProgress, Status,
 };
-use m2t_common::{Rank, counted, measures};
+use m2t_common::{DeviceId, Rank, counted, measures};
 
 const SHOWN_EVENTS: usize = 8;
 const BAR: usize = 30;
@@ -67,6 +67,7 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
             .iter()
             .map(|verdict| ("warning", format!("{BAD} {verdict}"))),
     );
+    rows.extend(status.machines.iter().flat_map(slow_devices));
     let timeout = |(name, wait): &(String, Duration)| format!("{name} {}", span(*wait));
     rows.push(("timeouts", status.changed_timeouts().map(timeout).join(", ")));
     rows.retain(|(_, text)| !text.is_empty());
@@ -80,6 +81,19 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
     );
     let lines = rows.iter().map(|(name, text)| format!("{name:<14}{text}"));
     lines.chain([String::new(), fleet]).collect()
+}
+
+fn slow_devices(machine: &MachineStatus) -> impl Iterator<Item = (&'static str, String)> {
+    machine.devices.iter().filter_map(|device| {
+        let id = DeviceId {
+            machine: machine.name.clone(),
+            index: device.index,
+        };
+        let slowdown = device.slowdown?;
+        let text =
+            format!("device {id} holds the group back: it needs {slowdown:.1} times as long as the others");
+        Some(("warning", format!("{PENDING} {text}")))
+    })
 }
 
 pub(super) fn phase_name(phase: PhaseName) -> String {
@@ -165,7 +179,7 @@ fn device(device: &DeviceStatus, sign: char) -> String {
         }
         all => all.iter().join(","),
     };
-    let sign = if sign == GOOD && device.data_wait > LONG_WAIT {
+    let sign = if sign == GOOD && (device.data_wait > LONG_WAIT || device.slowdown.is_some()) {
         PENDING
     } else {
         sign
@@ -174,8 +188,9 @@ fn device(device: &DeviceStatus, sign: char) -> String {
     let stage = device
         .bottleneck
         .map_or(String::new(), |stage| format!(" {stage}"));
+    let times = device.times.map_or(String::new(), |times| format!("  {times}"));
     format!(
-        "  {sign} {index} {kind}  ranks {ranks:<4} images {images:<10} step {step}  data wait {wait:.1} %{stage}"
+        "  {sign} {index} {kind}  ranks {ranks:<4} images {images:<10} step {step}  data wait {wait:.1} %{stage}{times}"
     )
 }
 

@@ -189,6 +189,8 @@ async fn attach(
             run.probe.clone_from(&welcome.probe);
         }
         *heard = match message {
+            // A coordinator that still writes its last lines says so again, which must not shorten the pauses.
+            ToMachine::Dismiss(RunOutcome::Interrupted) => *heard,
             ToMachine::Refuse { .. } | ToMachine::Dismiss(_) => StreamProgress::Farewell,
             _ => StreamProgress::Something,
         };

@@ -72,6 +72,7 @@ pub enum Input {
 }
 
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "nearly all events are messages")]
 pub enum TrainerEvent {
     Message(FromTrainer),
     /// The trainer sent an invalid line.

@@ -10,8 +10,32 @@ use super::{CoordinatorLink, Effect, ExitReason, Level, Lifecycle, Supervisor};
 const FINISHED_TIMEOUT_FACTOR: u32 = 40;
 
 impl Supervisor {
+    /// Tells the stop that a signal at this daemon caused from one that an operator ordered.
+    pub fn attribute(&self, ending: ExitReason) -> ExitReason {
+        match ending {
+            ExitReason::Run(RunOutcome::Stopped) if self.was_signalled => {
+                ExitReason::Run(RunOutcome::Interrupted)
+            }
+            other => other,
+        }
+    }
+
+    /// Ends the trainers and waits for the next coordinator, unless the daemon is leaving anyway.
+    pub(super) fn coordinator_interrupted(&mut self) {
+        if !matches!(self.lifecycle, Lifecycle::Running) {
+            return self.end(ExitReason::Run(RunOutcome::Stopped));
+        }
+        if self.link == CoordinatorLink::Admitted {
+            let text = "a signal stopped the coordinator; the run continues when it is back";
+            self.out.log(Level::Info, text);
+        }
+        self.work = Work::Idle;
+        self.reconcile();
+    }
+
     /// Leaves the run at the next step boundary upon the first signal, and exits at once upon the second.
     pub(super) fn stop_requested(&mut self) {
+        self.was_signalled |= matches!(self.lifecycle, Lifecycle::Running);
         let is_training = self.slots.values().any(DeviceSlot::keeps_state);
         match &self.lifecycle {
             Lifecycle::Running if self.link == CoordinatorLink::Down && !is_training => {

@@ -43,6 +43,18 @@ char* m2t_event_record(int8_t gpu, c10::Event** out) {
   });
 }
 
+char* m2t_event_record_timed(int8_t gpu, c10::Event** out) {
+  return m2t::guarded([&] {
+    c10::Event event(c10::kCUDA, c10::EventFlag::BACKEND_DEFAULT);
+    event.record(current_stream(gpu));
+    *out = new c10::Event(std::move(event));
+  });
+}
+
+char* m2t_event_elapsed(const c10::Event* from, const c10::Event* to, double* milliseconds) {
+  return m2t::guarded([&] { *milliseconds = from->elapsedTime(*to); });
+}
+
 char* m2t_event_wait(const c10::Event* event) {
   return m2t::guarded([&] { event->block(current_stream(event->device_index())); });
 }

@@ -130,6 +130,12 @@ unsafe extern "C" {
     pub(crate) fn m2t_stream_handle(gpu: i8, out: *mut *mut c_void) -> *mut c_char;
     pub(crate) fn m2t_record_stream(x: *const C_tensor) -> *mut c_char;
     pub(crate) fn m2t_event_record(gpu: i8, out: *mut *mut c_void) -> *mut c_char;
+    pub(crate) fn m2t_event_record_timed(gpu: i8, out: *mut *mut c_void) -> *mut c_char;
+    pub(crate) fn m2t_event_elapsed(
+        from: *const c_void,
+        to: *const c_void,
+        milliseconds: *mut f64,
+    ) -> *mut c_char;
     pub(crate) fn m2t_event_wait(event: *const c_void) -> *mut c_char;
     pub(crate) fn m2t_event_free(event: *mut c_void);
     pub(crate) fn m2t_pinned(n_bytes: i64, out: *mut *mut C_tensor) -> *mut c_char;

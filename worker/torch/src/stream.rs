@@ -3,6 +3,8 @@
 //! Each thread submits its operations to a current stream. Streams run independently unless an [`Event`] orders them.
 //! A CPU does all work at once, so streams and events have no effect there.
 
+mod moment;
+
 use std::ffi::c_void;
 use std::ptr::{self, NonNull};
 
@@ -13,6 +15,7 @@ use zerocopy::{Immutable, IntoBytes};
 use crate::cuda::RawStream;
 use crate::shim::{self, checked};
 use crate::{TorchError, put_bytes};
+pub use moment::Moment;
 
 /// A stream beside the default one.
 #[derive(Clone, Copy, Debug)]

@@ -16,6 +16,7 @@ use m2t_common::recipe::{Recipe, WarmStart};
 use m2t_common::schedule::Schedule;
 use m2t_torch::autograd;
 use m2t_torch::collective::Collective;
+use m2t_torch::stream::Moment;
 use tch::{Kind, Tensor};
 
 use crate::objective::batch_statistics::{self, StatisticsChanges};
@@ -67,6 +68,8 @@ pub struct ReductionTiming {
     pub busy: Duration,
     /// How long the step waited for them after the last backward pass.
     pub exposed: Duration,
+    /// From the end of the last backward pass to the last sum of the step, on the device's own clock.
+    pub peer_wait: Option<Duration>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -226,6 +229,7 @@ impl<'a> Trainer<'a> {
         self.readiness.disarm();
         let reducer = pending.reducer.take().ok_or(StepError::ReducerGone)?;
         let began = Instant::now();
+        let computed = Moment::record(self.state.device())?;
         let outputs = std::mem::take(&mut pending.outputs);
         let ReducedGradient { gradient, busy } = reducer.wait()?;
         let exposed = began.elapsed();
@@ -235,7 +239,10 @@ impl<'a> Trainer<'a> {
             vectors: output.statistics.numbers(&self.state.statistics),
         });
         let sums = SummedValues::of(&values.collect::<Vec<_>>(), stop_request, &self.summation)?;
-        let values = sums.read(&gradient, self.group().prove()?)?;
+        let proof = self.group().prove()?;
+        let summed = Moment::record(self.state.device())?;
+        let values = sums.read(&gradient, proof)?;
+        let peer_wait = summed.since(&computed); // the read has waited for both
         if !values.is_finite {
             let mut checked = self
                 .summation
@@ -249,7 +256,11 @@ impl<'a> Trainer<'a> {
         }
         Ok(ReducedStep {
             gradient,
-            timing: ReductionTiming { busy, exposed },
+            timing: ReductionTiming {
+                busy,
+                exposed,
+                peer_wait,
+            },
             values,
             changes: Vec::from_iter(outputs.into_iter().map(|(rank, of)| (rank, of.statistics))),
         })

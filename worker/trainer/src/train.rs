@@ -198,6 +198,7 @@ impl TrainingLoop<'_> {
             gradient_norm: committed.gradient_norm,
             duration,
             data_wait: batch.waited,
+            peer_wait: committed.timing.peer_wait,
             bottleneck: is_worth_a_word.then(|| batch.times.bottleneck()),
             replaced: replaced.collect(),
             state_digest,

@@ -263,12 +263,13 @@ fn a_group_waits_for_data_that_are_away_and_pauses_after_the_limit() {
     let limit = story.now + 3_600_000;
     while story.now < limit {
         assert_eq!(story.core.status().phase, PhaseName::Training);
-        assert!(!story.journal.contains(&JournalRecord::Paused));
+        assert_eq!(story.core.status().paused_by, None);
         story.wait(2_500, &[1, 2]);
         // A trainer that tries again and again is not hung.
         story.news(1, 0, DeviceEvent::Progress);
     }
-    assert!(story.journal.contains(&JournalRecord::Paused));
+    let cause = m2t_common::status::PauseCause::DataUnreadable;
+    assert!(story.journal.contains(&JournalRecord::PausedBy { cause }));
     assert_eq!(story.core.status().phase, PhaseName::Draining);
     // The device cannot take another step, so it leaves the group. The next one only saves the state.
     let broken = Some("no data".to_owned());

@@ -405,7 +405,8 @@ fn a_step_that_is_not_finite_pauses_the_run_in_its_generation() {
     let mut story = Story::training(4);
     story.step();
     story.news(1, 0, not_finite(2, None, false));
-    assert!(story.journal.contains(&JournalRecord::Paused));
+    let cause = m2t_common::status::PauseCause::NotFinite;
+    assert!(story.journal.contains(&JournalRecord::PausedBy { cause }));
     assert_eq!(story.core.status().phase, PhaseName::Draining);
     story.news(
         2,

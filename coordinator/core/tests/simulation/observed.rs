@@ -357,7 +357,9 @@ impl Observed {
             JournalRecord::Readmitted { machine } => {
                 self.set_aside.remove(machine);
             }
-            JournalRecord::Paused | JournalRecord::NoMajority { .. } => self.paused = true,
+            JournalRecord::Paused | JournalRecord::PausedBy { .. } | JournalRecord::NoMajority { .. } => {
+                self.paused = true
+            }
             JournalRecord::Resumed => {
                 self.paused = false;
                 self.without_data.clear();

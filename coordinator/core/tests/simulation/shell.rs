@@ -276,7 +276,7 @@ impl Shell {
             | Effect::WriteSamples(_)
             | Effect::WriteEvaluation(_)
             | Effect::Reply { .. } => {}
-            Effect::Exit(outcome) => self.ended = Some(outcome),
+            Effect::Exit(outcome) | Effect::GiveUp(outcome) => self.ended = Some(outcome),
         }
     }
 

@@ -167,7 +167,7 @@ impl World {
             }
             match self.shell.ended {
                 Some(RunOutcome::Finished) => return self.shell.over(&self.cluster),
-                Some(RunOutcome::Stopped | RunOutcome::Refused | RunOutcome::Failed) => self.restart(),
+                Some(_) => self.restart(),
                 None => self.ask(OperatorCommand::Resume),
             }
             for machine in 0..self.machines.len() {
@@ -293,6 +293,7 @@ impl World {
 
     fn set_disk(&mut self, disk: Disk) {
         let backlog = (disk == Disk::Not).then(|| Backlog {
+            is_folder_gone: false,
             n_waiting: 1,
             n_lost: 0,
             reason: "no room".to_owned(),

@@ -13,14 +13,22 @@ function cellOf(machine, device) {
   const ofMachine = health(machine);
   if (ofMachine === "bad") return "bad";
   if (device.ranks.length === 0) return "idle";
-  if (ofMachine === "warn" || device.data_wait > WAITS || device.slow_files) return "warn";
+  if (ofMachine === "warn" || device.data_wait > WAITS || device.slow_files || device.slowdown) return "warn";
   return "good";
 }
 
 function inWords(device) {
   const ranks = device.ranks.length === 0 ? "no rank" : `rank ${ranges(device.ranks)}`;
   const waits = device.bottleneck ? `, waits for data ${percent(device.data_wait)} of the time (${device.bottleneck})` : "";
-  return `device ${device.index} (${device.kind}): ${ranks}, step ${whole(device.step)}${waits}`;
+  return `device ${device.index} (${device.kind}): ${ranks}, step ${whole(device.step)}${waits}${device.slowdown ? `; ${holdsBack(device)}` : ""}`;
+}
+
+function holdsBack(device) {
+  return `holds the group back: it needs ${device.slowdown.toFixed(1)} times as long as the others`;
+}
+
+function milliseconds(seconds) {
+  return seconds === undefined ? "" : `${whole(Math.round(seconds * 1000))} ms`;
 }
 
 function makeCard(machine) {
@@ -48,6 +56,9 @@ const COLUMNS = [
   { title: "Ranks", cell: (device) => ranges(device.ranks) || "none" },
   { title: "Batch positions", cell: (device) => (device.ranks.length ? `${device.shard.start}–${device.shard.end - 1}` : "") },
   { title: "Step", number: true, cell: (device) => whole(device.step) },
+  { title: "Compute", number: true, cell: (device) => milliseconds(device.times?.compute) },
+  { title: "Data", number: true, cell: (device) => milliseconds(device.times?.data) },
+  { title: "Peers", number: true, cell: (device) => milliseconds(device.times?.peers) },
   { title: "Waits for data", number: true, cell: (device) => percent(device.data_wait) },
   { title: "Bottleneck", wide: true, cell: (device) => [device.bottleneck, ...(device.slow_files ?? [])].filter(Boolean).join(": ") },
 ];
@@ -95,7 +106,10 @@ export function showFleet(status) {
   const devices = status.machines.flatMap((machine) => machine.devices);
   const hosting = devices.filter((device) => device.ranks.length > 0).length;
   const several = devices.some((device) => device.ranks.length > 1) ? "; some host several ranks" : "";
+  const slow = status.machines.flatMap((machine) => machine.devices
+    .filter((device) => device.slowdown)
+    .map((device) => `; device ${machine.name}:${device.index} ${holdsBack(device)}`));
   say(byId("fleet-summary"), devices.length === 0
     ? "No machine is attached. Start m2t-worker on each machine."
-    : `${status.machines.length} ${status.machines.length === 1 ? "machine" : "machines"}, ${hosting} of ${devices.length} devices host the ${status.world} ranks${several}`);
+    : `${status.machines.length} ${status.machines.length === 1 ? "machine" : "machines"}, ${hosting} of ${devices.length} devices host the ${status.world} ranks${several}${slow.join("")}`);
 }

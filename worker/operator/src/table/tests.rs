@@ -43,6 +43,8 @@ pub(crate) fn status() -> Status {
         at: Timestamp(0),
         phase: PhaseName::Training,
         reason: "4 of 4 devices".to_owned(),
+        paused_by: None,
+        is_evaluating: false,
         generation: Generation(2),
         world: 4,
         batch_per_rank: 16,

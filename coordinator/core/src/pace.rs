@@ -1,0 +1,142 @@
+//! Finds the devices that hold their group back.
+//!
+//! A step lasts equally long on all devices, because they wait for each other. What differs is a device's *own time*:
+//! the step without that wait. A device *lags* in a step if its own time is well above what the step would take with
+//! the group's median time per rank. So a device does not lag merely because it hosts more ranks than others.
+//!
+//! ```text
+//!  keeps up ── lagged in 24 of the last 30 steps ──► slow ── in fewer than 10 ──► keeps up
+//! ```
+//! Steps are counted and not averaged, because a checkpoint or an evaluation makes a single one very long.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use m2t_common::pace::StepTimes;
+use m2t_common::report::StepReport;
+use m2t_common::{DeviceId, Step};
+
+use crate::Notice;
+use crate::group::LiveGroup;
+use crate::output::Output;
+
+const WINDOW: usize = 30;
+const N_TO_NAME: usize = 24;
+const N_TO_STAY: usize = 10;
+const LAG_FACTOR: f64 = 1.3;
+/// Smaller differences are the scheduler's.
+const LAG_SECONDS: f64 = 0.002;
+
+/// The recent steps of one device.
+#[derive(Debug, Default)]
+pub(crate) struct Pace {
+    recent: VecDeque<PacedStep>,
+    is_slow: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PacedStep {
+    times: StepTimes,
+    /// Own time as a multiple of the expected one, if the device lagged.
+    lag: Option<f64>,
+}
+
+impl Pace {
+    /// Returns the mean times; `None` before the first step.
+    pub(crate) fn times(&self) -> Option<StepTimes> {
+        let n_steps = u32::try_from(self.recent.len()).ok().filter(|n| *n > 0)?;
+        let mean = |part: fn(&StepTimes) -> Duration| {
+            let shares = self.recent.iter().map(|step| part(&step.times) / n_steps);
+            shares.fold(Duration::ZERO, Duration::saturating_add)
+        };
+        Some(StepTimes {
+            compute: mean(|times| times.compute),
+            data: mean(|times| times.data),
+            peers: mean(|times| times.peers),
+        })
+    }
+
+    /// Returns the median lag of a slow device; `None` if it keeps up.
+    pub(crate) fn slowdown(&self) -> Option<f64> {
+        if !self.is_slow {
+            return None;
+        }
+        lower_median(self.recent.iter().filter_map(|step| step.lag).collect())
+    }
+
+    /// Adds a step. Returns a notice if the device has become slow, or keeps up again.
+    fn add(&mut self, device: &DeviceId, step: PacedStep) -> Option<Notice> {
+        if self.recent.len() == WINDOW {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(step);
+        let n_lags = self.recent.iter().filter(|step| step.lag.is_some()).count();
+        let is_slow = n_lags >= if self.is_slow { N_TO_STAY } else { N_TO_NAME };
+        if is_slow == self.is_slow {
+            return None;
+        }
+        self.is_slow = is_slow;
+        let device = device.clone();
+        Some(match self.slowdown().zip(self.times()) {
+            Some((slowdown, times)) => Notice::SlowDevice {
+                device,
+                slowdown,
+                times,
+            },
+            None => Notice::KeepsUp { device },
+        })
+    }
+}
+
+impl LiveGroup {
+    /// Compares the devices in each step up to `upto` that all of them have reported and measured.
+    pub(crate) fn compare_paces(&mut self, upto: Step, out: &mut Output) {
+        let of_first = self.members.values().take(1);
+        let steps = of_first.flat_map(|member| member.reports.range(..=upto).map(|(step, _)| *step));
+        for step in steps.collect::<Vec<_>>() {
+            for (device, paced) in self.paced(step).unwrap_or_default() {
+                let member = self.members.get_mut(&device);
+                if let Some(notice) = member.and_then(|member| member.pace.add(&device, paced)) {
+                    out.notify(notice);
+                }
+            }
+        }
+    }
+
+    fn paced(&self, step: Step) -> Option<BTreeMap<DeviceId, PacedStep>> {
+        let mut all = Vec::new();
+        let mut per_rank = Vec::new();
+        for placed in &self.placement.devices {
+            let times = times_of(self.members.get(&placed.device)?.reports.get(&step)?)?;
+            per_rank.push(own_seconds(times) / placed.ranks.len() as f64);
+            all.push((placed.device.clone(), times));
+        }
+        let n_ranks = self.placement.devices.iter().map(|placed| placed.ranks.len());
+        let expected = (lower_median(per_rank)? * n_ranks.max()? as f64).max(f64::EPSILON);
+        let judge = |(device, times)| {
+            let own = own_seconds(times);
+            let lags = own > expected * LAG_FACTOR && own > expected + LAG_SECONDS;
+            let lag = lags.then_some(own / expected);
+            (device, PacedStep { times, lag })
+        };
+        Some(all.into_iter().map(judge).collect())
+    }
+}
+
+fn times_of(report: &StepReport) -> Option<StepTimes> {
+    let peers = report.peer_wait?.min(report.duration);
+    let own = report.duration.saturating_sub(peers);
+    let data = report.data_wait.min(own);
+    let compute = own.saturating_sub(data);
+    Some(StepTimes { compute, data, peers })
+}
+
+fn own_seconds(times: StepTimes) -> f64 {
+    times.compute.as_secs_f64() + times.data.as_secs_f64()
+}
+
+/// The lower one, so that one slow device of two does not set the measure.
+fn lower_median(mut values: Vec<f64>) -> Option<f64> {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len().checked_sub(1)? / 2).copied()
+}

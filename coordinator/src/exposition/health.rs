@@ -1,0 +1,94 @@
+//! Metrics by which alerts tell a fault from what a healthy run does too, such as ending, pausing or growing.
+
+use m2t_common::Timestamp;
+use m2t_common::access::Role;
+use m2t_common::status::{DeviceStatus, PauseCause, Status};
+
+use super::text::MetricsText;
+use crate::run_history::RunHistory;
+
+const PAUSE_CAUSES: [(PauseCause, &str); 3] = [
+    (PauseCause::DataUnreadable, "data_unreadable"),
+    (PauseCause::NoMajority, "no_majority"),
+    (PauseCause::NotFinite, "not_finite"),
+];
+
+/// What the server knows beyond status and history.
+#[derive(Debug, Default)]
+pub(crate) struct ServerFacts {
+    pub(crate) has_ended: bool,
+    pub(crate) token_expiries: Vec<(Role, Timestamp)>,
+}
+
+pub(super) fn write(text: &mut MetricsText, status: &Status, history: &RunHistory) {
+    let help = "1 while the run is paused for this fault, else 0.";
+    text.gauges("m2t_paused_by_fault", help);
+    for (cause, label) in PAUSE_CAUSES {
+        text.sample(&[("cause", label)], f64::from(status.paused_by == Some(cause)));
+    }
+    let help = "1 while the devices evaluate the encoder, else 0.";
+    text.gauge("m2t_evaluating", help, f64::from(status.is_evaluating));
+    let devices = hosting(status);
+    history.saw_devices(devices.len());
+    let counters = history.counters();
+    let help = "Most devices that hosted ranks at once, since this coordinator started.";
+    text.gauge("m2t_devices_with_ranks_peak", help, counters.most_devices as f64);
+    let help = "Generations that ended by a fault.";
+    text.counter(
+        "m2t_regroups_unplanned_total",
+        help,
+        counters.n_unplanned_regroups,
+    );
+    let help = "Steps that were dropped, because they were not finite.";
+    text.counter("m2t_steps_not_finite_total", help, counters.n_not_finite);
+    paces(text, &devices);
+}
+
+impl ServerFacts {
+    pub(crate) fn render(&self) -> String {
+        let mut text = MetricsText::default();
+        let help =
+            "1 in the last answers of a coordinator whose run has finished, failed or was stopped; else 0.";
+        text.gauge("m2t_ended", help, f64::from(self.has_ended));
+        let help = "Unix time at which the first token expires that a worker or a scraper uses.";
+        text.gauges("m2t_token_expiry_timestamp_seconds", help);
+        for (role, at) in &self.token_expiries {
+            text.sample(&[("role", &role.to_string())], at.0 as f64 / 1e3);
+        }
+        text.out
+    }
+}
+
+/// Returns the devices that host ranks, each with the name of its machine.
+fn hosting(status: &Status) -> Vec<(&str, &DeviceStatus)> {
+    let mut devices = Vec::new();
+    for machine in &status.machines {
+        let with_ranks = machine.devices.iter().filter(|device| !device.ranks.is_empty());
+        devices.extend(with_ranks.map(|device| (machine.name.as_str(), device)));
+    }
+    devices
+}
+
+fn paces(text: &mut MetricsText, devices: &[(&str, &DeviceStatus)]) {
+    let help =
+        "Mean time of a device in its last 30 steps: computing, waiting for data, waiting for its peers.";
+    text.gauges("m2t_device_step_seconds", help);
+    for (machine, device) in devices {
+        let Some(times) = device.times else { continue };
+        let index = device.index.to_string();
+        for (part, time) in [
+            ("compute", times.compute),
+            ("data", times.data),
+            ("peers", times.peers),
+        ] {
+            let labels = [("machine", *machine), ("device", &index), ("part", part)];
+            text.sample(&labels, time.as_secs_f64());
+        }
+    }
+    text.gauges("m2t_device_slow", "1 if a device holds the group back, else 0.");
+    for (machine, device) in devices {
+        let index = device.index.to_string();
+        let labels = [("machine", *machine), ("device", &index)];
+        text.sample(&labels, f64::from(device.slowdown.is_some()));
+    }
+}
