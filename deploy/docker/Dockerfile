@@ -36,8 +36,9 @@ FROM ${BASE}
 LABEL org.opencontainers.image.title="m2t" \
       org.opencontainers.image.description="Pretrains ResNet encoders without labels (Momentum² Teacher) on many machines" \
       org.opencontainers.image.licenses="Apache-2.0"
+# NCCL looks for libibverbs at run time, and falls back to TCP without it.
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends libstdc++6 \
+    && apt-get install -y --no-install-recommends libstdc++6 libibverbs1 ibverbs-providers \
     && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 7117 m2t \
     && useradd --uid 7117 --gid m2t --home-dir /state --no-create-home --shell /usr/sbin/nologin m2t \
@@ -55,6 +56,6 @@ WORKDIR /runs
 VOLUME ["/runs", "/state"]
 # The coordinator's gRPC port and page.
 EXPOSE 7117 7118
-# A coordinator writes a checkpoint after SIGTERM, and a worker drains: use docker stop --time 600.
+# A coordinator writes a checkpoint after SIGTERM, and a worker drains: use docker run --stop-timeout 600.
 STOPSIGNAL SIGTERM
 CMD ["m2t", "--help"]

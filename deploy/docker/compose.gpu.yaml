@@ -3,6 +3,7 @@
 services:
   worker-1:
     command: [m2t-worker, "--coordinator=coordinator:7117", --name=worker-1, "--devices=gpu:1"]
+    ulimits: {memlock: -1}
     deploy:
       resources:
         reservations:
@@ -10,6 +11,7 @@ services:
             - {driver: nvidia, device_ids: ["0"], capabilities: [gpu]}
   worker-2:
     command: [m2t-worker, "--coordinator=coordinator:7117", --name=worker-2, "--devices=gpu:1"]
+    ulimits: {memlock: -1}
     deploy:
       resources:
         reservations:

@@ -26,6 +26,8 @@ spec:
     rules:
       - action: Ignore # not a failure: eviction, preemption or a drained node
         onPodConditions: [{type: DisruptionTarget, status: "True"}]
+      - action: Ignore # 5: stopped by a signal, as by `kubectl delete pod`
+        onExitCodes: {containerName: coordinator, operator: In, values: [5]}
       - action: FailJob # 2: refused; 4: stopped by an operator
         onExitCodes: {containerName: coordinator, operator: In, values: [2, 4]}
   template:
@@ -48,7 +50,9 @@ spec:
           image: m2t
           command: [m2t-coordinator]
           args:
+            - --service
             - --experiment=32x_v100_100e
+            - --set=run.loader_threads=8 # for each GPU; worker.yaml asks for the cores
             - --data=/data/imagenet/train
             - --output=/runs/resnet50
             - --state=/state/resnet50

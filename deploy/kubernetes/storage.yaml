@@ -9,6 +9,7 @@ spec:
     requests:
       storage: 200Gi
 ---
+# The images. README.md says how they get there.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

@@ -24,6 +24,8 @@ spec:
     rules:
       - action: Ignore # not a failure: eviction, preemption or a drained node
         onPodConditions: [{type: DisruptionTarget, status: "True"}]
+      - action: Ignore # 5: stopped by a signal, as by `kubectl delete pod`
+        onExitCodes: {containerName: worker, operator: In, values: [5]}
       - action: FailIndex # 2: refused; 4: drained or stopped by an operator
         onExitCodes: {containerName: worker, operator: In, values: [2, 4]}
   template:
@@ -53,6 +55,7 @@ spec:
           image: m2t
           command: [m2t-worker]
           args:
+            - --service
             - --coordinator=m2t-coordinator:7117
             - --name=m2t-worker-$(INDEX)
             - --devices=gpu:8
@@ -67,8 +70,12 @@ spec:
                 secretKeyRef: {name: m2t-worker-token, key: worker.token}
             - {name: M2T_CACHE, value: /tmp/cache}
           resources:
-            requests: {cpu: "32", memory: 128Gi, nvidia.com/gpu: "8"}
-            limits: {memory: 256Gi, nvidia.com/gpu: "8"}
+            # Ten cores for each GPU: eight loader threads, and two for the trainer and NCCL.
+            requests: {cpu: "80", memory: 128Gi, nvidia.com/gpu: "8"}
+            limits:
+              memory: 256Gi
+              nvidia.com/gpu: "8"
+              rdma/rdma_shared_device_a: "1" # as the cluster's RDMA device plugin names it; remove it without RDMA
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -3,20 +3,28 @@ groups:
   - name: m2t
     rules:
       - alert: M2tCoordinatorGone
-        expr: up{job="m2t"} == 0
+        # A coordinator whose run ends says so in its last scrape.
+        expr: up{job="m2t"} == 0 and on (instance) last_over_time(m2t_ended[7d]) == 0
         for: 2m
         labels: { severity: critical }
         annotations:
           summary: "The coordinator at {{ $labels.instance }} does not answer"
-          description: "Training continues without it, but does not recover if a machine is lost. Start the coordinator again with the same command."
+          description: "If it crashed, training continues but does not recover from a lost machine. If a signal stopped it, the workers wait. Start it again with the same command."
       - alert: M2tRunFailed
-        expr: m2t_phase{phase="failed"} == 1
+        # Lasts for a day, or for 15 minutes if the coordinator is started again.
+        expr: last_over_time(m2t_phase{phase="failed"}[1d]) == 1 or max_over_time(m2t_phase{phase="failed"}[15m]) == 1
         labels: { severity: critical }
         annotations:
           summary: "The run on {{ $labels.instance }} failed"
-          description: "The status and the last lines of events.jsonl give the reason."
+          description: "The last lines of its log and of events.jsonl give the reason."
+      - alert: M2tPausedByFault
+        expr: m2t_paused_by_fault == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The run paused itself: {{ $labels.cause }}"
+          description: "Its events say what to do. `m2t resume` continues it."
       - alert: M2tNoSteps
-        expr: rate(m2t_steps_committed_total[10m]) == 0 and on (instance) m2t_phase{phase="training"} == 1
+        expr: rate(m2t_steps_committed_total[10m]) == 0 and on (instance) m2t_phase{phase="training"} == 1 unless on (instance) m2t_evaluating == 1
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -29,21 +37,30 @@ groups:
           summary: "The run has been waiting for devices for ten minutes"
           description: "The status gives the reason."
       - alert: M2tLossNotFinite
-        expr: m2t_loss != m2t_loss or abs(m2t_loss) == +Inf
+        expr: increase(m2t_steps_not_finite_total[1h]) > 0
         labels: { severity: critical }
         annotations:
-          summary: "The loss is not finite"
+          summary: "A step was dropped, because it was not finite"
+          description: "The event not_finite names the ranks and images."
       - alert: M2tFewerDevices
-        expr: m2t_devices_with_ranks < m2t_world_ranks and on (instance) m2t_phase{phase="training"} == 1
+        expr: m2t_devices_with_ranks < m2t_devices_with_ranks_peak and on (instance) m2t_phase{phase="training"} == 1
         for: 30m
         labels: { severity: warning }
         annotations:
           summary: "Only {{ $value }} devices host all ranks, which slows the run down"
-      - alert: M2tManyRegroups
-        expr: increase(m2t_regroups_total[1h]) > 6
+          description: "The run had more. If that is intended, a restart of the coordinator ends this alert."
+      - alert: M2tSlowDevice
+        expr: m2t_device_slow == 1
+        for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanize }} regroups in an hour"
+          summary: "Device {{ $labels.machine }}:{{ $labels.device }} holds the group back"
+          description: "m2t_device_step_seconds shows whether it computes or loads slowly. `m2t drain` removes its machine."
+      - alert: M2tManyRegroups
+        expr: increase(m2t_regroups_unplanned_total[1h]) > 6
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanize }} regroups after faults in an hour"
           description: "Each takes about a second, and their cause persists. The table of regroups on the coordinator's page names it."
       - alert: M2tSlowRecovery
         expr: rate(m2t_recovery_seconds_sum[1h]) / rate(m2t_recovery_seconds_count[1h]) > 10
@@ -77,9 +94,19 @@ groups:
           summary: "A checkpoint could not be written or was damaged"
           description: "Training continues. Check the free disk space; the status and events.jsonl give the cause."
       - alert: M2tCheckpointOld
-        expr: time() - m2t_checkpoint_last_timestamp_seconds > 6 * 3600 and on (instance) m2t_phase{phase="training"} == 1
+        # The old checkpoint of a run that was stopped or paused meanwhile still has all steps.
+        expr: >-
+          time() - m2t_checkpoint_last_timestamp_seconds > 6 * 3600
+          and on (instance) m2t_step offset 6h > m2t_checkpoint_last_step
+          and on (instance) m2t_phase{phase="training"} == 1
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The newest checkpoint is {{ $value | humanizeDuration }} old"
           description: "A power failure would lose all steps since then. run.checkpoint_every sets the interval."
+      - alert: M2tTokenExpires
+        expr: m2t_token_expiry_timestamp_seconds - time() < 7 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "A {{ $labels.role }} token in use expires in {{ $value | humanizeDuration }}"
+          description: "Copies of tokens are not renewed. Replace it with one of `m2t-coordinator token new --days N`."

@@ -9,6 +9,7 @@
 #SBATCH --job-name=m2t
 #SBATCH --ntasks-per-node=1
 #SBATCH --exclusive
+#SBATCH --mem=0
 #SBATCH --requeue
 #SBATCH --no-kill
 #SBATCH --open-mode=append
@@ -22,9 +23,10 @@ set -euo pipefail
 : "${M2T_OUTPUT:?set it to the output folder, which all nodes must share}"
 bin=${M2T_BIN:-/opt/m2t/bin}            # folder of the programs, on every node
 devices=${M2T_DEVICES:-gpu:${SLURM_GPUS_ON_NODE:-1}}
-port=${M2T_PORT:-$((20000 + SLURM_JOB_ID % 20000))}
+port=${M2T_PORT:-$((20000 + SLURM_JOB_ID % 12000))}    # below the ports that Linux gives to outgoing connections
 options=${M2T_OPTIONS:-}                # more options of the coordinator, separated by spaces
 security=${M2T_SECURITY:-}              # empty: TLS and tokens
+device_wait=${M2T_DEVICE_WAIT:-300}     # seconds for which the run may have too few devices
 token_file=$M2T_OUTPUT/state/security/worker.token
 
 first=$(hostname)
@@ -40,16 +42,31 @@ echo "m2t: job $SLURM_JOB_ID, start ${SLURM_RESTART_COUNT:-0}, on $SLURM_JOB_NOD
 
 # Stops the run at a checkpoint, by `m2t stop`: Slurm already sends SIGTERM to all programs, and a second
 # SIGTERM would end the coordinator at once.
-is_stopping=
-# shellcheck disable=SC2317
 stop() {
-    is_stopping=1
     # shellcheck disable=SC2086
     "$bin/m2t" stop $as_operator --coordinator "$address" || true
 }
 is_out_of_time=
+is_signalled=
 trap 'is_out_of_time=1; echo "m2t: the time limit is near; stopping at a checkpoint"; stop' USR1
-trap 'echo "m2t: received a signal; stopping at a checkpoint"; stop' TERM INT
+trap 'is_signalled=1; echo "m2t: received a signal; stopping at a checkpoint"; stop' TERM INT
+
+is_running() { kill -0 "$1" 2>/dev/null; }
+newest_checkpoint() {
+    find "$M2T_OUTPUT/checkpoints" -mindepth 2 -maxdepth 2 -path '*/step-*[0-9]/manifest.json' 2>/dev/null | sort | tail -1 || true
+}
+# Whether the run waits for more devices than its machines have. Slurm adds no node to a running job.
+lacks_devices() {
+    local status needed
+    # shellcheck disable=SC2086
+    status=$("$bin/m2t" status --json $as_operator --coordinator "$address" 2>/dev/null) || return 1
+    [[ $status =~ \"phase\":\"(gathering|regrouping)\" && $status =~ \"min_devices\":([0-9]+) ]] || return 1
+    needed=${BASH_REMATCH[1]}
+    [ "$(grep -o '"shard":' <<<"$status" | wc -l)" -lt "$needed" ]
+}
+# With a grace time, Slurm signals the daemons of a preempted job, but not this script.
+is_preempted() { [[ $(scontrol show job "$SLURM_JOB_ID" 2>/dev/null) =~ PreemptTime=[0-9] ]]; }
+checkpoint_before=$(newest_checkpoint)
 
 # shellcheck disable=SC2086
 "$bin/m2t-coordinator" --experiment "$M2T_EXPERIMENT" --data "$M2T_DATA" --output "$M2T_OUTPUT" \
@@ -57,35 +74,76 @@ trap 'echo "m2t: received a signal; stopping at a checkpoint"; stop' TERM INT
 coordinator=$!
 
 # The coordinator creates the token at its first start. Daemons need it to join.
-until [ -n "$security" ] || [ -s "$token_file" ] || ! kill -0 "$coordinator" 2>/dev/null; do sleep 0.2; done
+until [ -n "$security" ] || [ -s "$token_file" ] || ! is_running "$coordinator"; do sleep 0.2; done
 
-# With these options a failed node ends only its own daemon, and the others continue training.
+# With these options a failed node ends only its own daemon, and the others continue training. A preemption sends SIGTERM
+# twice, which would end a daemon without --service before the checkpoint.
 # shellcheck disable=SC2016,SC2086
 srun --no-kill --kill-on-bad-exit=0 --wait=0 --export=ALL,BIN="$bin" bash -c \
     'exec "$BIN/m2t-worker" --name "$SLURMD_NODENAME" "$@"' m2t-worker \
-    --coordinator "$address" --devices "$devices" $as_worker &
+    --coordinator "$address" --service --devices "$devices" $as_worker &
 daemons=$!
 
-# A trap interrupts `wait` although the coordinator is still running.
-code=0
-while kill -0 "$coordinator" 2>/dev/null; do
-    wait "$coordinator" && code=0 || code=$?
+# Ends a run that cannot go on, because the job would hold its nodes until the time limit.
+failure=
+had_devices_at=$SECONDS
+next_look=$SECONDS
+while is_running "$coordinator" && [ -z "$is_signalled$is_out_of_time" ]; do
+    if ! is_running "$daemons"; then
+        wait "$daemons" && daemons_code=0 || daemons_code=$?
+        case $daemons_code in
+            0) break ;;
+            4 | 5) echo "m2t: all workers were stopped or drained" ;;
+            2) failure=2; echo "m2t: the workers cannot start (exit code 2); their lines above give the reason" ;;
+            *) failure=3; echo "m2t: no worker is left (exit code $daemons_code); the lines above give the reason" ;;
+        esac
+        stop
+        break
+    elif [ "$SECONDS" -ge "$next_look" ]; then
+        next_look=$((SECONDS + 10))
+        lacks_devices || had_devices_at=$SECONDS
+        if [ $((SECONDS - had_devices_at)) -gt "$device_wait" ]; then
+            failure=3
+            echo "m2t: the run has had too few devices for $device_wait s; repair the nodes that the lines above name, or lower --start-devices or --min-devices in M2T_OPTIONS"
+            stop
+            break
+        fi
+    fi
+    # Slurm's signals may end `sleep` too.
+    sleep 0.5 || true
 done
+
+# A trap interrupts `wait` although the coordinator is still running.
+while is_running "$coordinator"; do wait "$coordinator" || true; done
+wait "$coordinator" && code=0 || code=$?
 for _ in $(seq 50); do
-    kill -0 "$daemons" 2>/dev/null || break
-    sleep 0.2
+    is_running "$daemons" || break
+    sleep 0.2 || true
 done
 kill "$daemons" 2>/dev/null || true
 wait "$daemons" 2>/dev/null || true
 echo "m2t: the coordinator exited with code $code"
+[ "$code" != 4 ] || code=${failure:-4}
 
-# Requeues the job after its time limit or a failure (3), but not if it was refused (2) or stopped (4).
-if [ -n "$is_out_of_time" ] && [ "$code" = 4 ] || [ "$code" = 3 ]; then
-    if [ "${SLURM_RESTART_COUNT:-0}" -lt "${M2T_MOST_RESTARTS:-100}" ]; then
-        echo "m2t: requeued; the run continues from its checkpoint"
-        scontrol requeue "$SLURM_JOB_ID"
-        sleep 60 # Slurm ends the job meanwhile.
+requeue() {
+    [ "${SLURM_RESTART_COUNT:-0}" -lt "${M2T_MOST_RESTARTS:-100}" ] || return 0
+    echo "m2t: requeued; the run continues from its checkpoint"
+    scontrol requeue "$SLURM_JOB_ID"
+    sleep 60 # Slurm ends the job meanwhile.
+}
+# After the time limit or a failure (3), another start is only worth it if this one got somewhere. A run that was
+# refused (2) or stopped (4) is not requeued. Slurm itself decides on a job that it has signalled.
+if [ -n "$is_signalled" ] || [ "$code" = 0 ] || [ "$code" = 2 ]; then
+    :
+elif is_preempted; then
+    requeue
+elif [ -n "$is_out_of_time" ] || [ "$code" = 3 ]; then
+    if [ "$(newest_checkpoint)" != "$checkpoint_before" ]; then
+        requeue
+    else
+        echo "m2t: not requeued, because this start wrote no checkpoint"
+        code=3
     fi
 fi
-[ -z "$is_stopping" ] || [ "$code" != 4 ] || code=0
+[ -z "$is_signalled$is_out_of_time" ] || [ "$code" != 4 ] || code=0
 exit "$code"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests m2t.sbatch on a temporary Slurm installation: slurmctld and two slurmd on this machine, with their
 # state in a temporary folder. A job of two tasks trains, is requeued, resumes at its step, is cancelled and
-# submitted again. Removes everything afterwards.
+# submitted again, is preempted, and fails to start. Removes everything afterwards.
 #
 #   apt-get install slurmctld slurmd slurm-client munge        (without starting their services)
 #   deploy/slurm/try.sh DATA          DATA: a data folder, such as photographs/train of `m2t data synth photographs`
@@ -15,6 +15,7 @@ root=$(cd "$here/../.." && pwd)
 bin=${M2T_BIN:-$root/target/release}
 data=$(realpath "${1:?pass a data folder}")
 pixels=${M2T_PIXELS:-32}
+n_steps=30     # of the run that finishes
 scratch=$(mktemp -d "${TMPDIR:-/tmp}/m2t-slurm.XXXXXX")
 chmod 755 "$scratch"
 host=$(hostname -s)
@@ -69,18 +70,25 @@ SlurmdLogFile=$scratch/log/slurmd-%n
 ProctrackType=proctrack/linuxproc
 TaskPlugin=task/none
 SelectType=select/cons_tres
-SelectTypeParameters=CR_Core
+SelectTypeParameters=CR_Core_Memory
+DefMemPerCPU=10
 SchedulerParameters=batch_sched_delay=0
 SchedulerType=sched/backfill
 MpiDefault=none
 JobRequeue=1
+# A high id, from which the job must still derive a low port.
+FirstJobId=19000
 ReturnToService=2
 KillWait=30
 MinJobAge=3600
 AccountingStorageType=accounting_storage/none
 JobCompType=jobcomp/none
-NodeName=try[1-2] NodeHostname=$host NodeAddr=127.0.0.1 Port=[17003-17004] CPUs=1 State=UNKNOWN
+NodeName=try[1-2] NodeHostname=$host NodeAddr=127.0.0.1 Port=[17003-17004] CPUs=1 RealMemory=1000 State=UNKNOWN
+PreemptType=preempt/partition_prio
+PreemptMode=REQUEUE
 PartitionName=all Nodes=ALL Default=YES MaxTime=INFINITE State=UP
+PartitionName=gentle Nodes=ALL GraceTime=120 MaxTime=INFINITE State=UP
+PartitionName=urgent Nodes=ALL PriorityTier=2 MaxTime=INFINITE State=UP
 CONF
 for _ in $(seq 50); do [ -S "$scratch/run/munge.socket" ] && break; sleep 0.1; done
 slurmctld -D >"$scratch/slurmctld.out" 2>&1 &
@@ -96,7 +104,7 @@ for _ in $(seq 150); do
 done
 [ "$(sinfo -h -t idle -o %D)" = 2 ] || { sinfo; tail -n 20 "$scratch"/*.out "$scratch"/log/*; exit 1; }
 sinfo --version
-sinfo -N -h -o '%N %T %c CPU'
+sinfo -N -p all -h -o '%N %T %c CPU'
 
 # --- the run ---
 # Uses the default heartbeat timeout, as on a real cluster.
@@ -112,6 +120,7 @@ steps() { if [ -f "$metrics" ]; then wc -l <"$metrics"; else echo 0; fi; }
 newest() { find "$output" -maxdepth 2 -path '*/checkpoints/step-*' -printf '%f\n' | sort | tail -1 | sed 's/step-0*//'; }
 state() { scontrol show job "$1" | grep -oE 'JobState=[A-Z]+' | cut -d= -f2; }
 restarts() { scontrol show job "$1" | grep -oE 'Restarts=[0-9]+' | cut -d= -f2; }
+port_of_job() { grep -m1 -oP 'coordinator at .*:\K[0-9]+$' "$scratch/job-$job.log"; }
 fail() { echo "$1"; scontrol show job "$job" || true; tail -n 40 "$scratch"/job-*.log; exit 1; }
 past() {
     for _ in $(seq 600); do [ "$(steps)" -gt "$1" ] && return; sleep 0.2; done
@@ -134,6 +143,8 @@ job=$(submit --time=60)
 echo "submitted: job $job on two nodes"
 past 20
 echo "training: step $(steps), state $(state "$job")"
+[ "$(sinfo -h -N -p all -O AllocMem | xargs)" = "1000 1000" ] || fail "the job lacks some of its nodes' memory"
+[ "$(port_of_job)" -lt 32768 ] || fail "the port may be taken by an outgoing connection"
 
 scontrol requeue "$job"
 for _ in $(seq 300); do [ "$(restarts "$job")" = 1 ] && [ "$(state "$job")" = RUNNING ] && break; sleep 0.2; done
@@ -158,12 +169,45 @@ past "$left"
 echo "out of time: job $job stopped at checkpoint $left, requeued itself, now at step $(steps)"
 cancel
 
+# Jobs that cannot train end by themselves, and stay ended.
+ends_with() {
+    until_state 'COMPLETED|FAILED'
+    [[ $(scontrol show job "$job") == *"Restarts=0 "*"ExitCode=$1:0"* ]] || fail "the job did not end with exit code $1"
+    grep -E "$2" "$scratch/job-$job.log" || fail "the log lacks: $2"
+}
 rm -rf "$output"
-sed -i "s/^steps = .*/steps = 60/" "$M2T_EXPERIMENT"
-job=$(submit --time=60)
+began=$SECONDS
+job=$(M2T_DEVICES=gpu:63,62 submit --time=60)
+ends_with 2 'refused: --devices'
+echo "workers that cannot start: the job ended after $((SECONDS - began)) s"
+job=$(M2T_DEVICE_WAIT=1 M2T_OPTIONS="--world 4" submit --time=60)
+ends_with 3 'not requeued'
+
+# Preemption: first with a grace time, in which only the daemons are signalled, then without.
+rm -rf "$output"
+sed -i "s/^steps = .*/steps = $n_steps/" "$M2T_EXPERIMENT"
+job=$(submit --time=60 --partition=gentle)
+left=0
+for n_restarts in 1 2; do
+    past $((left + 2))
+    # Slurm may take seconds to preempt, in which the run must not finish. It sends SIGCONT before SIGTERM.
+    pkill -STOP -P "$(pgrep -d, -f "m2t-worker --name try[12] --coordinator [^ ]*:$(port_of_job) ")"
+    sbatch --parsable --partition=urgent --nodes=2 --exclusive --output=/dev/null --wrap=true >/dev/null
+    for _ in $(seq 900); do [ "$(restarts "$job") $(state "$job")" = "$n_restarts PENDING" ] && break; sleep 0.2; done
+    [ "$(restarts "$job")" = $n_restarts ] || fail "the preempted job was not requeued"
+    left=$(newest)
+    [ "$left" = "$(steps)" ] || fail "steps were lost"
+    echo "preempted: job $job stopped at checkpoint $left"
+    scontrol update job "$job" Partition=all
+done
 until_state 'COMPLETED|FAILED'
-[ "$(state "$job") $(steps)" = "COMPLETED 60" ] || fail "the run did not finish"
+[ "$(state "$job") $(steps)" = "COMPLETED $n_steps" ] || fail "the run did not finish"
 "$bin/m2t" audit "$output" | tail -3
-echo "finished: job $job is COMPLETED at step 60"
+digest_of() { grep -oE '"state_digest": *"[0-9a-f]+"' "$1/checkpoints/step-$(printf %09d "$n_steps")/manifest.json"; }
+"$bin/m2t" train -f "$M2T_EXPERIMENT" -d cpu:1 --data "$data" --output "$scratch/undisturbed" >"$scratch/undisturbed.log" 2>&1 \
+    || fail "$(cat "$scratch/undisturbed.log")"
+digest=$(digest_of "$scratch/undisturbed")
+[ "$(digest_of "$output")" = "$digest" ] || fail "the preemptions changed the result"
+echo "finished: job $job is COMPLETED with the digest of an undisturbed run: $digest"
 pgrep -f "$output" >/dev/null && fail "some processes are still running"
 echo "all as it should be"

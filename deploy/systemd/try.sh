@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests the units of this folder in a second systemd, which runs in its own namespaces on a copy-on-write
-# layer over this machine's files. Installs the units as README.md says, trains, kills worker and coordinator,
-# checks that both rejoin the run, and stops them. The machine's own systemd is not affected.
+# layer over this machine's files. Installs the units as README.md says, trains, kills and restarts worker and
+# coordinator, stops them, and compares the run's digest with that of an undisturbed one. The machine's own systemd is not affected.
 #
 #   deploy/systemd/try.sh DATA          DATA: a data folder, such as photographs/train of `m2t data synth photographs`
 #
@@ -61,6 +61,7 @@ install -D -m 644 "$here/m2t.sysusers" "$in/usr/lib/sysusers.d/m2t.conf"
 chroot "$in" systemd-sysusers m2t.conf >/dev/null
 chroot "$in" chown -R m2t:m2t /srv/m2t/runs
 cp "$root/deploy/config/try.toml" "$in/srv/m2t/try.toml"
+n_steps=${M2T_STEPS:-30}      # of the run that finishes
 mkdir -p "$in$data"
 cat >"$in/etc/m2t/coordinator.env" <<ENV
 M2T_EXPERIMENT=/srv/m2t/try.toml
@@ -87,6 +88,12 @@ for unit in systemd-udevd systemd-udev-trigger systemd-timesyncd systemd-network
 done
 find "$in/etc/systemd/system" -name '*.socket' -o -name '*.timer' | while read -r unit; do rm -f "$unit"; done
 rm -rf "$in/etc/fstab"
+# Stand-ins, so that no module is loaded into this machine's kernel. systemd looks in this folder first.
+mkdir -p "$in/usr/local/sbin"
+for tool in modprobe nvidia-modprobe nvidia-smi; do
+    printf '#!/bin/sh\necho "%s $*" >>/run/gpu-commands\nexit 1\n' $tool >"$in/usr/local/sbin/$tool"
+    chmod 755 "$in/usr/local/sbin/$tool"
+done
 
 # --- process 1 ---
 cat >"$scratch/start" <<'START'
@@ -126,8 +133,8 @@ inside() { nsenter -t "$pid" -a "$@"; }
 echo "systemd runs as process 1 of its own namespaces: $(inside systemctl is-system-running || true)"
 
 security=/srv/m2t/runs/try/state/security
-status() { inside /opt/m2t/bin/m2t status --json --coordinator "127.0.0.1:$port" --token-file $security/viewer.token 2>/dev/null; }
-step() { status | grep -oE '"step":[0-9]+' | head -1 | cut -d: -f2; }
+status() { inside /opt/m2t/bin/m2t status --json --coordinator "127.0.0.1:$port" --token-file "$security/viewer.token" 2>/dev/null; }
+step() { status | grep -oE '"progress":\{"step":[0-9]+' | cut -d: -f3; }
 generation() { status | grep -oE '"generation":[0-9]+' | head -1 | cut -d: -f2; }
 past() {
     for _ in $(seq 300); do
@@ -155,11 +162,24 @@ said_to_end_well() {
 }
 exit_of() { inside systemctl show -p ExecMainStatus --value "$1"; }
 main_pid() { inside systemctl show -p MainPID --value "$1"; }
+until_restarted() {
+    for _ in $(seq 300); do
+        new=$(main_pid "$1")
+        [ "$new" != 0 ] && [ "$new" != "$2" ] && return
+        sleep 0.2
+    done
+    fail "$1 was not restarted"
+}
+operator() { inside /opt/m2t/bin/m2t "$@" --coordinator "127.0.0.1:$port" --token-file "$security/operator.token"; }
+start_both() {
+    inside systemctl start m2t-coordinator
+    for _ in $(seq 100); do inside test -s "$security/worker.token" && break; sleep 0.2; done
+    inside install -m 600 "$security/worker.token" /etc/m2t/worker.token
+    inside systemctl start m2t-worker
+}
 
-inside systemctl start m2t-coordinator
-for _ in $(seq 100); do inside test -s $security/worker.token && break; sleep 0.2; done
-inside install -m 600 $security/worker.token /etc/m2t/worker.token
-inside systemctl start m2t-worker
+start_both
+[ "$(inside grep -cE 'nvidia_uvm|unified-memory|list-gpus' /run/gpu-commands)" = 3 ] || fail "the GPUs were not prepared before the worker"
 now=$(past 5)
 echo "training: step $now, generation $(generation)"
 
@@ -167,30 +187,49 @@ for unit in m2t-worker m2t-coordinator; do
     old=$(main_pid $unit)
     at=$(step); of=$(generation)
     inside kill -KILL "$old"
-    new=$old
-    for _ in $(seq 100); do
-        new=$(main_pid $unit)
-        [ "$new" != 0 ] && [ "$new" != "$old" ] && break
-        sleep 0.2
-    done
-    [ "$new" != "$old" ] || fail "$unit was not restarted"
+    until_restarted $unit "$old"
     now=$(past "$at")
     echo "$unit killed at step $at (process $old): restarted (process $new); the run is at step $now, generation $of became $(generation)"
 done
 
+old=$(main_pid m2t-worker)
 inside systemctl kill --kill-whom=main --signal=SIGTERM m2t-worker
-until_inactive m2t-worker
-said_to_end_well m2t-worker
-sleep 3
-[ "$(inside systemctl show -p ActiveState --value m2t-worker)" = inactive ] || fail "the drained worker was restarted"
-echo "drained by SIGTERM and not restarted"
+until_restarted m2t-worker "$old"
+past "$(step)" >/dev/null
+echo "drained by SIGTERM, and restarted"
 
-at=$(step)
-inside systemctl start m2t-worker
+operator stop
+for unit in m2t-coordinator m2t-worker; do
+    until_inactive $unit
+    said_to_end_well $unit
+done
+sleep 3      # longer than RestartSec
+for unit in m2t-coordinator m2t-worker; do
+    [ "$(inside systemctl show -p ActiveState --value $unit)" = inactive ] || fail "$unit was restarted after m2t stop"
+done
+echo "m2t stop leaves all down, at checkpoint $(find "$scratch/above/srv/m2t/runs/try/checkpoints" -maxdepth 1 -name 'step-*' -printf '%f\n' | sort | tail -1)"
+
+# A run with an end.
+sed -i -e "s|^M2T_OUTPUT=.*|M2T_OUTPUT=/srv/m2t/runs/short|" \
+    -e "s|^M2T_OPTIONS=.*|& --state /srv/m2t/runs/short-state --set steps=$n_steps|" "$in/etc/m2t/coordinator.env"
+security=/srv/m2t/runs/short-state/security
+start_both
+past 2 >/dev/null
+old=$(main_pid m2t-worker)
+inside systemctl restart m2t-coordinator
+at=$(past 0)
 past "$at" >/dev/null
-inside systemctl stop m2t-coordinator
-said_to_end_well m2t-coordinator
-echo "stopped at a checkpoint: $(find "$scratch/above/srv/m2t/runs/try/checkpoints" -maxdepth 1 -name 'step-*' -printf '%f\n' | sort | tail -1)"
+[ "$(main_pid m2t-worker)" = "$old" ] || fail "the worker did not outlive the coordinator"
+inside systemctl restart m2t-worker
+echo "restarted the coordinator at step $at, and the worker at step $(step)"
+until_inactive m2t-coordinator
+until_inactive m2t-worker
+digest_of() { grep -oE '"state_digest": *"[0-9a-f]+"' "$1/checkpoints/step-$(printf %09d "$n_steps")/manifest.json"; }
+M2T_TOKENS=$scratch/tokens "$bin/m2t" train -f "$root/deploy/config/try.toml" -d cpu:1 --data "$data" --set "steps=$n_steps" \
+    --output "$scratch/undisturbed" >"$scratch/undisturbed.log" 2>&1 || fail "$(cat "$scratch/undisturbed.log")"
+digest=$(digest_of "$scratch/undisturbed")
+[ "$(digest_of "$scratch/above/srv/m2t/runs/short")" = "$digest" ] || fail "the restarts changed the result"
+echo "finished with the digest of an undisturbed run: $digest"
 
 sed -i 's/^M2T_EXPERIMENT=.*/M2T_EXPERIMENT=no-such-run/' "$in/etc/m2t/coordinator.env"
 inside systemctl start m2t-coordinator || true

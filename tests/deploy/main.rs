@@ -3,7 +3,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod alerts;
 mod config;
+mod failure_policies;
 mod gpu_check;
 mod manifests;
 mod options;

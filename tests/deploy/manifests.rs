@@ -236,4 +236,5 @@ fn the_image_is_made_of_the_release_that_the_workspace_names() {
     // Only the last stage runs, and not as root.
     let last = dockerfile.rsplit("\nFROM ").next().unwrap();
     assert!(last.contains("\nUSER 7117:7117\n"), "{last}");
+    assert!(last.contains(" libibverbs1 ibverbs-providers "), "{last}");
 }

@@ -1,37 +1,68 @@
 //! Prometheus with the configuration of `deploy/prometheus`, which needs a viewer's token to read a run.
 
-use std::net::{Ipv4Addr, TcpListener};
-use std::path::Path;
+use std::io::Write;
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use m2t_common::Step;
+use serde_json::Value;
+use tempfile::TempDir;
 use testbed::{Cluster, ClusterSettings, PATIENCE, Process};
 
 use crate::read;
 use crate::tools::tool;
 
-struct Prometheus {
+/// A Prometheus that scrapes one coordinator often, with rules that wait for seconds instead of minutes.
+pub(crate) struct Prometheus {
     address: String,
-    _process: Process,
+    process: Process,
+    _folder: TempDir,
 }
 
-impl Prometheus {
-    fn of(cluster: &Cluster, program: &Path, folder: &Path, token: &str) -> Self {
-        let page = cluster.page();
-        let page = page.trim_start_matches("http://").trim_end_matches('/');
+/// The files of a Prometheus, before it starts.
+pub(crate) struct Setup {
+    program: PathBuf,
+    pub(crate) config: String,
+    pub(crate) rules: String,
+}
+
+impl Setup {
+    /// Reads the shipped files. Without Prometheus, the test is skipped.
+    pub(crate) fn new() -> Option<Self> {
+        let program = tool("prometheus")?;
         let config = read("prometheus/prometheus.yml");
-        let shipped = ["127.0.0.1:7118", "scrape_interval: 5s"];
-        assert!(shipped.iter().all(|text| config.contains(text)), "{config}");
-        let config = config
-            .replace(shipped[0], page)
-            .replace(shipped[1], "scrape_interval: 1s");
+        let config = replaced(&config, "scrape_interval: 5s", "scrape_interval: 1s");
+        let config = replaced(&config, "evaluation_interval: 15s", "evaluation_interval: 500ms");
+        let shorten = |line: &str| match line.split_once("  for: ") {
+            Some((indent, _)) => format!("{indent}  for: 2s\n"),
+            None => format!("{line}\n"),
+        };
+        let rules = read("prometheus/alerts.yml").lines().map(shorten).collect();
+        Some(Self {
+            program,
+            config,
+            rules,
+        })
+    }
+
+    pub(crate) fn start(&self, cluster: &Cluster) -> Prometheus {
+        let token = std::fs::read_to_string(cluster.token_file("viewer")).unwrap();
+        let page = cluster.page();
+        self.start_at(page.trim_start_matches("http://").trim_end_matches('/'), &token)
+    }
+
+    pub(crate) fn start_at(&self, target: &str, token: &str) -> Prometheus {
+        let folder = tempfile::tempdir().unwrap();
         for (name, text) in [
-            ("prometheus.yml", config.as_str()),
-            ("alerts.yml", &read("prometheus/alerts.yml")),
+            (
+                "prometheus.yml",
+                replaced(&self.config, "127.0.0.1:7118", target).as_str(),
+            ),
+            ("alerts.yml", &self.rules),
             ("viewer.token", token),
         ] {
-            std::fs::write(folder.join(name), text).unwrap();
+            std::fs::write(folder.path().join(name), text).unwrap();
         }
         // Prometheus does not report the port it chooses for port 0, so choose one here.
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
@@ -39,72 +70,94 @@ impl Prometheus {
             .local_addr()
             .unwrap()
             .to_string();
-        let mut command = Command::new(program);
+        let mut command = Command::new(&self.program);
         command
             .arg("--config.file=prometheus.yml")
             .arg("--storage.tsdb.path=data")
             .arg(format!("--web.listen-address={address}"))
-            .current_dir(folder);
-        Self {
+            .current_dir(folder.path());
+        Prometheus {
             address,
-            _process: Process::start("prometheus", &mut command),
-        }
-    }
-
-    fn wait_for(&self, promtool: &Path, expression: &str, wanted: impl Fn(&str) -> bool) -> String {
-        let began = Instant::now();
-        loop {
-            let asked = Command::new(promtool)
-                .args([
-                    "query",
-                    "instant",
-                    &format!("http://{}", self.address),
-                    expression,
-                ])
-                .output()
-                .unwrap();
-            let answer = String::from_utf8_lossy(&asked.stdout).into_owned();
-            if asked.status.success() && wanted(&answer) {
-                return answer;
-            }
-            assert!(began.elapsed() < PATIENCE, "{expression}: {answer}");
-            std::thread::sleep(Duration::from_millis(200));
+            process: Process::start("prometheus", &mut command),
+            _folder: folder,
         }
     }
 }
 
+impl Prometheus {
+    /// Waits until `expression` has a result, and returns the labels of all results.
+    pub(crate) fn wait_for(&self, expression: &str) -> Vec<Value> {
+        let began = Instant::now();
+        loop {
+            match self.query(expression) {
+                Some(found) if !found.is_empty() => return found,
+                _ => assert!(
+                    began.elapsed() < PATIENCE,
+                    "never saw {expression}\n{}",
+                    self.process.tail()
+                ),
+            }
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+
+    /// Returns the labels of each result; `None` if Prometheus does not answer.
+    pub(crate) fn query(&self, expression: &str) -> Option<Vec<Value>> {
+        let encoded: Vec<_> = expression.bytes().map(|byte| format!("%{byte:02x}")).collect();
+        let request = format!("GET /api/v1/query?query={} HTTP/1.0\r\n\r\n", encoded.concat());
+        let mut stream = TcpStream::connect(&self.address).ok()?;
+        stream.write_all(request.as_bytes()).ok()?;
+        let answer = std::io::read_to_string(stream).ok()?;
+        let answer: Value = serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()?;
+        let results = answer["data"]["result"].as_array()?;
+        Some(results.iter().map(|result| result["metric"].clone()).collect())
+    }
+}
+
+pub(crate) fn replaced(text: &str, old: &str, new: &str) -> String {
+    assert!(text.contains(old), "{old} is not in {text}");
+    text.replace(old, new)
+}
+
 #[test]
 fn a_prometheus_with_a_viewers_token_sees_a_run() {
-    let (Some(prometheus), Some(promtool)) = (tool("prometheus"), tool("promtool")) else {
-        return;
-    };
+    let Some(setup) = Setup::new() else { return };
     let mut cluster = Cluster::new(ClusterSettings::fake());
     cluster.control.hold(13);
     cluster.start_coordinator();
     cluster.start_daemon("a", "cpu:2");
     cluster.start_daemon("b", "cpu:2");
-    cluster.wait_for("step 13", |status| {
-        status
-            .progress
-            .as_ref()
-            .is_some_and(|progress| progress.step == Step(13))
-    });
-    let folder = tempfile::tempdir().unwrap();
-    let token = std::fs::read_to_string(cluster.token_file("viewer")).unwrap();
-    let with_token = Prometheus::of(&cluster, &prometheus, folder.path(), &token);
-    let steps = with_token.wait_for(&promtool, "m2t_steps_committed_total", |answer| {
-        answer.contains("=> 13 ")
-    });
-    assert!(steps.contains("job=\"m2t\""), "{steps}");
-    with_token.wait_for(&promtool, "m2t_phase{phase=\"training\"}", |answer| {
-        answer.contains("=> 1 ")
-    });
-    with_token.wait_for(&promtool, "up", |answer| answer.contains("=> 1 "));
+    cluster.wait_for_step(13);
+    let with_token = setup.start(&cluster);
+    let target = with_token.wait_for("up == 1").remove(0);
+    with_token.wait_for("m2t_steps_committed_total{job=\"m2t\"} == 13");
+    with_token.wait_for("m2t_phase{phase=\"training\"} == 1");
 
-    let folder = tempfile::tempdir().unwrap();
-    let cut = &token.trim()[..60];
-    let without = Prometheus::of(&cluster, &prometheus, folder.path(), cut);
-    without.wait_for(&promtool, "up", |answer| answer.contains("=> 0 "));
+    let token = std::fs::read_to_string(cluster.token_file("viewer")).unwrap();
+    let without = setup.start_at(target["instance"].as_str().unwrap(), &token.trim()[..60]);
+    without.wait_for("up == 0");
     cluster.control.release();
     cluster.expect_exit(0);
+}
+
+#[test]
+fn an_address_that_the_certificate_lacks_is_scraped_over_tls() {
+    let Some(mut setup) = Setup::new() else { return };
+    let mut cluster = Cluster::new(ClusterSettings::fake());
+    cluster.serve_page_at("0.0.0.0:0");
+    cluster.start_coordinator();
+    let root = cluster.token_file("viewer").with_file_name("root.pem");
+    let config = replaced(&setup.config, "# scheme", "scheme");
+    let config = replaced(&config, "# tls_config", "tls_config");
+    setup.config = replaced(
+        &config,
+        "ca_file: root.pem",
+        &format!("ca_file: {}", root.display()),
+    );
+    let page = cluster.page();
+    let (_, port) = page.trim_end_matches('/').rsplit_once(':').unwrap();
+    let token = std::fs::read_to_string(cluster.token_file("viewer")).unwrap();
+    setup
+        .start_at(&format!("127.0.0.2:{port}"), &token)
+        .wait_for("up == 1");
 }

@@ -41,7 +41,8 @@ fn systemd_takes_the_units_without_a_word() {
     let Some(analyze) = tool("systemd-analyze") else {
         return;
     };
-    let (_folder, paths) = units();
+    let (_folder, mut paths) = units();
+    paths.push(crate::deploy("systemd/m2t-gpus.service"));
     let said = succeed(Command::new(analyze).args(["verify", "--man=no"]).args(paths));
     // systemd also reports problems of this machine's own units.
     let of_ours: Vec<_> = said.lines().filter(|line| line.contains("m2t-")).collect();
@@ -74,12 +75,14 @@ fn a_unit_is_started_again_after_a_signal_but_not_after_an_end_that_was_meant() 
         for line in [
             "Restart=on-failure",
             "RestartPreventExitStatus=2 4",
-            "SuccessExitStatus=4",
+            "SuccessExitStatus=4 5",
+            "RestartForceExitStatus=5",
             "KillMode=mixed",
             "NoNewPrivileges=yes",
         ] {
             assert!(lines.contains(&line), "{unit}: {line}");
         }
+        assert!(text.contains(" --service "), "{unit}");
     }
 }
 

@@ -1,0 +1,80 @@
+//! The failure policies of the Kubernetes Jobs, held against the exit codes of the real programs.
+
+use rustix::process::Signal;
+use serde_json::Value;
+use testbed::{Cluster, ClusterSettings, Process};
+
+use crate::read;
+
+struct Job(Value);
+
+impl Job {
+    fn of(file: &str) -> Self {
+        let objects: Vec<Value> = serde_saphyr::from_multiple(&read(file)).unwrap();
+        Self(
+            objects
+                .into_iter()
+                .find(|object| object["kind"] == "Job")
+                .unwrap(),
+        )
+    }
+
+    /// Returns the options that decide how the program ends.
+    fn options(&self) -> Vec<&'static str> {
+        let arguments = self.0["spec"]["template"]["spec"]["containers"][0]["args"].as_array();
+        let is_service = arguments.unwrap().contains(&"--service".into());
+        Vec::from_iter(is_service.then_some("--service"))
+    }
+
+    /// Returns what the job controller does once the process has ended, in a pod that was not evicted.
+    fn action_after(&self, process: &mut Process) -> &str {
+        let code = Value::from(process.wait().unwrap_or(137));
+        let rules = self.0["spec"]["podFailurePolicy"]["rules"].as_array().unwrap();
+        let applies = |rule: &&Value| {
+            let codes = rule["onExitCodes"]["values"].as_array();
+            codes.is_some_and(|codes| codes.contains(&code))
+        };
+        let rule = rules.iter().find(applies);
+        rule.map_or("Count", |rule| rule["action"].as_str().unwrap())
+    }
+}
+
+#[test]
+fn a_pod_is_replaced_after_a_signal_but_not_after_a_stop_or_a_refusal() {
+    let coordinator = Job::of("kubernetes/coordinator.yaml");
+    let worker = Job::of("kubernetes/worker.yaml");
+    let mut cluster = Cluster::new(ClusterSettings {
+        min_devices: Some(1),
+        ..ClusterSettings::fake()
+    });
+    cluster.control.hold(13);
+    cluster.options = coordinator.options();
+    cluster.start_coordinator();
+    cluster.options = worker.options();
+    for name in ["a", "b", "c", "d"] {
+        cluster.start_daemon(name, "cpu:1");
+    }
+    cluster.wait_for_devices(4);
+    let mut twin = cluster.daemon_process("a", "cpu:1", &[]);
+    assert_eq!(worker.action_after(&mut twin), "FailIndex");
+    cluster.daemon("a").signal(Signal::TERM);
+    assert_eq!(worker.action_after(cluster.daemon("a")), "Ignore");
+    cluster.order(&["drain", "b"]).unwrap();
+    assert_eq!(worker.action_after(cluster.daemon("b")), "FailIndex");
+    cluster.daemon("c").signal(Signal::KILL);
+    assert_eq!(worker.action_after(cluster.daemon("c")), "Count");
+
+    cluster.coordinator().signal(Signal::TERM);
+    assert_eq!(coordinator.action_after(cluster.coordinator()), "Ignore");
+    cluster.options = coordinator.options();
+    cluster.start_coordinator();
+    cluster.wait_for_devices(1);
+    cluster.order(&["stop"]).unwrap();
+    assert_eq!(coordinator.action_after(cluster.coordinator()), "FailJob");
+    assert_eq!(worker.action_after(cluster.daemon("d")), "FailIndex");
+
+    let mut command = cluster.program("m2t-coordinator");
+    command.args(["--experiment", "no-such-recipe"]);
+    let mut refused = Process::start("coordinator", command.args(coordinator.options()));
+    assert_eq!(coordinator.action_after(&mut refused), "FailJob");
+}
