@@ -37,6 +37,7 @@ pub struct OpenedRun {
     pub(crate) history: RunHistory,
     pub(crate) security: Option<Arc<Security>>,
     pub(crate) mirror: Option<Mirror>,
+    pub(crate) is_service: bool,
 }
 
 /// Opens a new run, or one to be continued. Fails with [`UsageError`] if the input cannot be used.
@@ -209,6 +210,7 @@ fn resume_or_begin(
         output,
         security,
         mirror,
+        is_service: args.service,
     })
 }
 

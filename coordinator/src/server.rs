@@ -85,12 +85,17 @@ pub async fn serve(
     let mirror = mirror
         .map(|mirror| mirror.start(Some(handle.clone()), &run.history))
         .transpose()?;
+    let request = if opened.is_service {
+        Input::Interrupt
+    } else {
+        Input::Stop
+    };
     let driver =
         Driver::start(opened, feed, handle.clone(), commands, status).context("could not start a thread")?;
     tokio::spawn(async move {
         if stop.recv().await.is_some() {
             // The driver may have ended.
-            let _ = handle.send(Input::Stop).await;
+            let _ = handle.send(request).await;
         }
     });
     // The queue closes when the driver ends, also by a panic.
@@ -112,6 +117,10 @@ pub async fn serve(
     });
     let joined = joined.await;
     if let Some(page) = page {
+        // After an interruption or a crash the run needs a coordinator, and an alert is right if none follows.
+        if matches!(joined, Ok(Ok(outcome)) if outcome != RunOutcome::Interrupted) {
+            page.await_last_scrape().await;
+        }
         page.end().await;
     }
     joined.context("could not wait for the driver")?

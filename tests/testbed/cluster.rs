@@ -111,6 +111,8 @@ pub struct Cluster {
     pub sharing: Sharing,
     /// Timeout of each wait for a status.
     pub patience: Duration,
+    /// Further options of the coordinators and daemons that are started from now on.
+    pub options: Vec<&'static str>,
     // Dropped last, when no process writes to it.
     folder: TempDir,
 }
@@ -146,6 +148,7 @@ impl Cluster {
             coordinator_variables: Vec::new(),
             sharing: Sharing::Shared,
             patience: PATIENCE,
+            options: Vec::new(),
         }
     }
 
@@ -246,7 +249,8 @@ impl Cluster {
             .arg("--data")
             .arg(data)
             .arg("--output")
-            .arg(self.output());
+            .arg(self.output())
+            .args(&self.options);
         command.args(self.settings.log.iter().flat_map(|log| ["--log", log]));
         command
             .args(&self.coordinator_options)
@@ -304,6 +308,7 @@ impl Cluster {
             command.args(["--coordinator", &address]);
         }
         command.args(more);
+        command.args(&self.options);
         if !devices.is_empty() {
             command.args(["--devices", devices]);
         }

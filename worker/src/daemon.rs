@@ -18,6 +18,7 @@ pub mod preflight;
 mod probes;
 mod spool;
 mod survey;
+mod token_reminder;
 mod trainers;
 
 use std::collections::BTreeMap;
@@ -32,6 +33,7 @@ use m2t_common::{DeviceIndex, GpuName, Timestamp, error_chain};
 use m2t_program::log::set_context;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_system::Clock;
+use rustix::process::Signal;
 use tokio::sync::mpsc;
 
 use courier::Transfers;
@@ -54,6 +56,8 @@ pub struct DaemonSettings {
     pub trainer: PathBuf,
     /// Value of `--spool`.
     pub spool: Option<PathBuf>,
+    /// Whether a service manager or scheduler runs this daemon. Those may repeat SIGTERM, and end with SIGKILL.
+    pub is_service: bool,
 }
 
 #[derive(Debug)]
@@ -96,8 +100,14 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<ExitReason> {
     );
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let (events, signals) = (Events(sender.clone()), Events(sender));
-    m2t_system::on_stop_request(move |_| signals.send(Input::StopRequested))
-        .context("cannot listen for signals")?;
+    let mut is_leaving = false;
+    let request_stop = move |signal| {
+        if !(settings.is_service && is_leaving && signal == Signal::TERM) {
+            signals.send(Input::StopRequested);
+        }
+        is_leaving = true;
+    };
+    m2t_system::on_stop_request(request_stop).context("cannot listen for signals")?;
     let no_port = "cannot open a port for the probes of other machines";
     let probed = probes::listen().await.context(no_port)?;
     let probe_port = probed.local_addr().context(no_port)?.port();
@@ -108,6 +118,7 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<ExitReason> {
     let chosen = settings.spool.as_deref().map(chosen_spool).transpose()?;
     let spool = Spool::new(chosen.as_ref(), &trainers.sockets, transfers.courier.clone());
     let seed = settings.identity.instance;
+    tokio::spawn(token_reminder::remind(settings.coordinator.clone()));
     let stream = coordinator_stream::maintain(settings.coordinator, seed, events.clone());
     tokio::spawn(stream);
     let mut shell = DaemonShell {
@@ -131,7 +142,7 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<ExitReason> {
         supervisor.handle(shell.clock.now(), input, &mut effects);
         for effect in effects {
             if let Some(ending) = shell.execute(effect) {
-                return Ok(ending);
+                return Ok(supervisor.attribute(ending));
             }
         }
     }

@@ -71,6 +71,7 @@ enumeration!(
     RunOutcome = Outcome {
         Finished,
         Stopped,
+        Interrupted,
         Refused,
         Failed
     }

@@ -34,7 +34,6 @@ pub(super) fn write(
     if config.output_kind != OutputKind::Spool && is_checkpoint(&checkpoints.path(&name)) {
         return Ok(report); // The run resumed at this step.
     }
-    std::fs::create_dir_all(checkpoints.folder())?;
     let draft = checkpoints.draft(name.as_str())?;
     let ballast = vec![step.0 as u8; n_ballast];
     let view = |bytes| TensorView::new(Dtype::U8, vec![<[u8]>::len(bytes)], bytes);
