@@ -88,6 +88,7 @@ fn news() -> Vec<DeviceEvent> {
         },
         DeviceEvent::Ready { step: Step(0) },
         DeviceEvent::Stepped(StepReport {
+            peer_wait: Some(Duration::from_millis(1)),
             step,
             loss: 3.25,
             loss_by_rank: vec![3.0, 3.5],
