@@ -78,10 +78,9 @@ pub const IMPORTED: &str = "imported.json";
 
 /// Whether a file of an output folder describes the run. Locks, addresses, credentials and users' own files do not.
 pub fn is_record(name: &str) -> bool {
-    let fingerprint = name
-        .strip_prefix("data-")
-        .and_then(|rest| rest.strip_suffix(".listing.gz"));
-    let is_listing = fingerprint.is_some_and(|text| text.bytes().all(|digit| digit.is_ascii_hexdigit()));
+    let is_hash = |text: &str| text.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let of_data = name.strip_prefix("data-").and_then(|rest| rest.split_once('.'));
+    let is_listing = matches!(of_data, Some((hash, "listing.gz" | "versions")) if is_hash(hash));
     let is_recipe = name.strip_suffix(".toml") == Some(m2t_common::recipe::automatic::NAME);
     is_listing || is_recipe || seal::RECORDS.contains(&name) || [seal::SEAL, INIT, IMPORTED].contains(&name)
 }
