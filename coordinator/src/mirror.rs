@@ -74,7 +74,7 @@ impl RestoreCommand {
         let bucket = bucket(&self.mirror)?;
         let folder = LockedFolder::take(&self.output)?;
         let beat = RunTimeouts::default().machine_loss();
-        let mirror = Mirror::open(bucket, &folder, &self.output.join(STATE), beat)?;
+        let mirror = Mirror::open(&bucket, &folder, &self.output.join(STATE), beat)?;
         if mirror.lease.snapshot().is_none() && !self.if_any {
             refuse!(
                 "{} holds no run; give the address of its --mirror",
@@ -94,20 +94,20 @@ pub(crate) fn bucket(typed: &str) -> Result<Bucket, UsageError> {
 impl Mirror {
     /// Takes the mirror, and restores its run if `folder` has none. `beat` is the interval of the lease.
     pub(crate) fn open(
-        bucket: Bucket,
+        bucket: &Bucket,
         folder: &LockedFolder,
         state: &Path,
         beat: Duration,
     ) -> anyhow::Result<Self> {
         let id = blake3::hash(folder.probe.as_bytes()).to_hex().to_string();
-        let lease = Lease::take(&bucket, &id, beat)?;
+        let lease = Lease::take(bucket, &id, beat)?;
         let snapshot = lease.snapshot();
         if let Some(snapshot) = &snapshot {
             let (url, shown) = (bucket.url(), folder.path.display());
             let advice = "give an empty --output to continue from the mirror, or another --mirror";
             let own = CheckpointFolder::of(&folder.path).names().unwrap_or_default();
             if !restore::has_run(&folder.path) {
-                restore::restore(&bucket, snapshot, &folder.path, state)?;
+                restore::restore(bucket, snapshot, &folder.path, state)?;
             } else if snapshot.folder != id && !restore::is_copy_of(&folder.path, snapshot) {
                 refuse!(
                     "{url} holds another run than {shown}, or one that was continued elsewhere; {advice}"
@@ -119,7 +119,7 @@ impl Mirror {
                 refuse!("{url} has the checkpoint {newest}, and {shown} has none as new; {advice}");
             }
         }
-        let uploader = patiently(|| Uploader::new(&bucket, &folder.path, &id, snapshot.as_ref()))?;
+        let uploader = patiently(|| Uploader::new(bucket, &folder.path, &id, snapshot.as_ref()))?;
         let feed = Arc::default();
         Ok(Self {
             lease,

@@ -118,7 +118,7 @@ fn open_mirror(
     let bucket = mirror::bucket(typed)?;
     let locked = LockedFolder::take(output)?;
     let state = args.state.clone().unwrap_or_else(|| output.join(STATE));
-    let mirror = Mirror::open(bucket, &locked, &state, recipe.run.heartbeat_timeout)?;
+    let mirror = Mirror::open(&bucket, &locked, &state, recipe.run.heartbeat_timeout)?;
     Ok(Some((locked, mirror)))
 }
 

@@ -88,9 +88,9 @@ impl FakeGpus {
     /// Trains for one step and for two, and returns the difference on GPU 0.
     pub fn count_step(&self, data: &Path, options: &str) -> StepCounts {
         let [one, two] = [1, 2].map(|n_steps| {
-            let output = self
-                .train("counted", data, &format!("{options} --set steps={n_steps}"))
-                .output();
+            // A busy machine may leave out a measurement of the features in one of the runs.
+            let options = format!("{options} --set steps={n_steps} --set run.measured_images=0");
+            let output = self.train("counted", data, &options).output();
             let output = output.expect("bash runs");
             assert!(
                 output.status.success(),

@@ -358,7 +358,7 @@ impl Observed {
                 self.set_aside.remove(machine);
             }
             JournalRecord::Paused | JournalRecord::PausedBy { .. } | JournalRecord::NoMajority { .. } => {
-                self.paused = true
+                self.paused = true;
             }
             JournalRecord::Resumed => {
                 self.paused = false;
