@@ -321,6 +321,7 @@ impl Supervisor {
         }
         (self.generation, self.work) = (generation, work);
         self.reconcile();
+        self.repeat_standby();
     }
 
     fn describe_change(&self, generation: Generation, work: &Work) -> Option<String> {

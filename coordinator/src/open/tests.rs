@@ -91,7 +91,11 @@ fn leave_finished(output: &Path, step: Step) {
         recipe_digest: recipe.digest(),
         recipe: recipe.clone(),
         state_digest: "d".to_owned(),
-        files: Vec::new(),
+        files: vec![m2t_common::manifest::FileEntry {
+            name: m2t_common::manifest::STATE_FILE.to_owned(),
+            size: 0,
+            blake3: String::new(),
+        }],
         chain: None,
     };
     let name = format!("checkpoints/{}/{MANIFEST_FILE}", CheckpointName::new(step));

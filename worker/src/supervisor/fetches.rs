@@ -11,6 +11,8 @@ use m2t_common::report::DeviceEvent;
 use m2t_common::trainer_protocol::FromTrainer;
 use m2t_common::{Generation, Timestamp};
 
+use super::device_slot::STANDBY;
+use super::process_state::Stage;
 use super::{CoordinatorLink, Direction, Effect, Level, Supervisor, TransferEvent};
 
 /// The coordinator repeats the assignment with every heartbeat, and the first one after this pause tries again.
@@ -21,6 +23,8 @@ pub(super) struct Fetches {
     /// The number of the transfer, and the assignment that waits for it.
     pending: Option<(u64, Assignment)>,
     not_before: Timestamp,
+    /// Whether an assignment has waited since the last one that was carried out.
+    has_deferred: bool,
     /// The checkpoint that is in the spool, or on its way.
     pub(super) newest: Option<CheckpointName>,
     /// The newest generation whose assignment need not wait.
@@ -57,6 +61,7 @@ impl Supervisor {
         let Some(name) = self.missing_checkpoint(&assignment) else {
             return Some(assignment);
         };
+        self.fetches.has_deferred = true;
         if self.out.now < self.fetches.not_before {
             return None;
         }
@@ -68,6 +73,21 @@ impl Supervisor {
         let number = self.start_transfer(Direction::Fetch, &name, generation);
         self.fetches.pending = number.map(|number| (number, assignment));
         None
+    }
+
+    /// Names the trainers on standby again after an assignment has waited. Its generation may have ended before they
+    /// joined it, and the coordinator would wait for them to leave it.
+    pub(super) fn repeat_standby(&mut self) {
+        if !std::mem::take(&mut self.fetches.has_deferred) {
+            return;
+        }
+        let idle = self
+            .slots
+            .iter()
+            .filter(|(_, slot)| slot.stage() == Some(Stage::Standby));
+        for device in idle.map(|(device, _)| *device).collect::<Vec<_>>() {
+            self.report(device, STANDBY);
+        }
     }
 
     pub(super) fn cancel_fetch(&mut self) {

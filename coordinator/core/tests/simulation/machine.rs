@@ -301,6 +301,19 @@ impl Daemon {
                 _ => slot.stand_by(self.seen, cluster),
             });
         }
+        if self
+            .spool
+            .as_mut()
+            .is_some_and(|spool| std::mem::take(&mut spool.has_deferred))
+        {
+            let is_idle = |slot: &&DeviceSlot| slot.process.as_ref().is_some_and(Process::is_on_standby);
+            said.extend(
+                self.slots
+                    .iter()
+                    .filter(is_idle)
+                    .map(|slot| slot.message(DeviceEvent::Standby)),
+            );
+        }
         self.send(said)
     }
 }

@@ -13,6 +13,8 @@ pub(crate) struct Spool {
     /// The assignment whose checkpoint is being fetched.
     pub(crate) pending: Option<Assignment>,
     pub(crate) fetched: Generation,
+    /// Whether an assignment has waited since the last one that was carried out.
+    pub(crate) has_deferred: bool,
 }
 
 #[derive(Debug)]
@@ -35,6 +37,7 @@ impl Spool {
         let loads = matches!(&assignment.work, Work::Train(group) if matches!(group.start_from, StateSource::Checkpoint(_)));
         if loads && assignment.generation > self.fetched {
             self.pending = Some(assignment);
+            self.has_deferred = true;
             return None;
         }
         self.pending = None;

@@ -84,6 +84,19 @@ fn trainers_start_once_their_checkpoint_is_fetched() {
 }
 
 #[test]
+fn trainers_whose_generation_ends_during_the_fetch_are_on_standby_again() {
+    let mut bench = admitted();
+    bench.say(stand_by(0));
+    for device in [0, 1] {
+        bench.said(device, 0, DeviceEvent::Standby);
+    }
+    bench.say(train(1));
+    let standby = [0, 1].map(|device| news(0, device, DeviceEvent::Standby));
+    assert_eq!(bench.say(hold(1))[1..], standby);
+    assert_eq!(bench.say(hold(1)), []);
+}
+
+#[test]
 fn a_trainer_without_its_checkpoint_fails_with_the_cause() {
     let mut bench = admitted();
     bench.say(train(1));

@@ -166,7 +166,9 @@ fn data_is_indexed_and_sampled() {
         loaded.unwrap().recipe
     };
     let (recipe, evaluated) = (recipe("off"), recipe("full"));
-    let folder = tempfile::tempdir().unwrap();
+    // Held-out images are looked for beside the folder.
+    let scratch = tempfile::tempdir().unwrap();
+    let folder = tempfile::tempdir_in(&scratch).unwrap();
     let error = folders::data(&folder.path().join("none"), &recipe)
         .unwrap_err()
         .to_string();
