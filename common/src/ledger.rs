@@ -98,6 +98,10 @@ pub struct RunLedger {
     /// Steps that changed nothing, because their loss, gradient or statistics were not finite.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<Step>,
+    /// The newest generation as an empty span, until it has committed a step. A coordinator that lost its journal
+    /// must know it, because daemons refuse older generations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub begun: Option<LedgerSpan>,
 }
 
 pub const LEDGER_FILE: &str = "ledger.json";

@@ -23,7 +23,7 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     let recipe = read::<Recipe>(output, RECIPE).map(Box::new);
     let known = KnownHistory::of(known);
     let mut missing = Vec::new();
-    if known.generation.is_none() && end > Step(0) {
+    if known.generation.is_none() && (end > Step(0) || ledger.begun.is_some()) {
         missing.extend(recipe.clone().map(|recipe| JournalRecord::Run { recipe }));
         if !ledger.fingerprint.is_empty() {
             missing.push(JournalRecord::Data(DatasetInfo {
@@ -41,7 +41,7 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
         Some(JournalRecord::Extended { from, recipe })
     };
     let mut extended = ledger.extended.into_iter().skip(known.n_extended).peekable();
-    for span in ledger.ledger.spans {
+    for span in ledger.ledger.spans.into_iter().chain(ledger.begun) {
         let LedgerSpan { from, upto, .. } = span;
         while let Some(step) = extended.next_if(|step| *step <= from) {
             missing.extend(extension(step));

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use m2t_common::Generation;
+use m2t_common::ledger::{LEDGER_FILE, RunLedger};
 use m2t_common::manifest::CheckpointName;
 use m2t_common::status::PhaseName;
-use testbed::ClusterSettings;
 use testbed::fake::Fault;
+use testbed::{Cluster, ClusterSettings};
 
 use crate::{assert_finished, two_daemons, two_daemons_of_two, wait_held_at};
 
@@ -99,25 +100,38 @@ fn whatever_happens_while_the_coordinator_is_away_is_told_later() {
 }
 
 /// The daemons go on meanwhile, and the journal is one that does not know their generation.
+/// The ledger follows the journal by a moment.
+fn kill_coordinator_once_the_ledger_has(cluster: &mut Cluster, generation: Generation) {
+    testbed::wait_for(&format!("generation {generation} in the ledger"), || {
+        let text = std::fs::read(cluster.output().join(LEDGER_FILE)).ok()?;
+        let written: RunLedger = serde_json::from_slice(&text).unwrap();
+        let mut spans = written.ledger.spans.iter().chain(&written.begun);
+        spans.any(|span| span.generation == generation).then_some(())
+    });
+    cluster.coordinator().kill();
+}
+
 #[test]
 fn a_run_goes_on_after_its_journal_was_deleted_or_replaced_by_an_older_copy() {
     let mut cluster = two_daemons_of_two();
-    cluster.control.hold(13);
-    wait_held_at(&cluster, 13);
+    // Neither generation has reached a checkpoint when its journal is lost.
+    cluster.control.hold(5);
+    wait_held_at(&cluster, 5);
     let journal = cluster.output().join("state/journal.redb");
     let older = cluster.output().join("older");
-    cluster.coordinator().kill();
+    kill_coordinator_once_the_ledger_has(&mut cluster, Generation(1));
     std::fs::copy(&journal, &older).unwrap();
     std::fs::remove_file(&journal).unwrap();
     cluster.start_coordinator();
-    assert_eq!(wait_held_at(&cluster, 13).generation, Generation(1));
-    cluster.control.fault("b:1", 21, Fault::Die);
+    assert_eq!(wait_held_at(&cluster, 5).generation, Generation(1));
+    cluster.control.fault("b:1", 26, Fault::Die);
     cluster.control.hold(30);
-    wait_held_at(&cluster, 30);
-    cluster.coordinator().kill();
+    let newest = wait_held_at(&cluster, 30).generation;
+    assert!(newest > Generation(1));
+    kill_coordinator_once_the_ledger_has(&mut cluster, newest);
     std::fs::rename(&older, &journal).unwrap();
     cluster.start_coordinator();
-    assert!(wait_held_at(&cluster, 30).generation > Generation(1));
+    assert!(wait_held_at(&cluster, 30).generation >= newest);
     cluster.control.release();
     assert_finished(&mut cluster);
     let steps = cluster.metrics();

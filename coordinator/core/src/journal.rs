@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
-use m2t_common::ledger::Ledger;
+use m2t_common::ledger::{Ledger, LedgerSpan};
 use m2t_common::machine_protocol::{DatasetInfo, StateSource};
 use m2t_common::manifest::CheckpointName;
 use m2t_common::placement::PreferredRanks;
@@ -196,6 +196,21 @@ pub(crate) struct JournalState {
 }
 
 impl JournalState {
+    /// Returns the newest generation as an empty span, unless the ledger has steps of it.
+    pub(crate) fn generation_without_steps(&self) -> Option<LedgerSpan> {
+        let counted = self
+            .ledger
+            .spans
+            .last()
+            .map_or(Generation(0), |span| span.generation);
+        (self.generation > counted).then(|| LedgerSpan {
+            generation: self.generation,
+            placement: self.placement.clone(),
+            from: self.ledger.end(),
+            upto: self.ledger.end(),
+        })
+    }
+
     pub(crate) fn apply(&mut self, record: &JournalRecord) {
         match record {
             JournalRecord::Run { recipe } => self.recipe = Some((**recipe).clone()),

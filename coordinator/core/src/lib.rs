@@ -187,6 +187,7 @@ impl Core {
             extended: self.journal.extended.clone(),
             instruction_set: self.journal.instruction_set.clone(),
             skipped: self.journal.skipped.iter().copied().collect(),
+            begun: self.journal.generation_without_steps(),
         }
     }
 
