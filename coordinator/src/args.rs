@@ -86,6 +86,10 @@ pub struct Args {
     /// Listen on 127.0.0.1 only, on port 7117 or a free one, as `m2t train` does on one machine
     #[arg(long, conflicts_with = "listen")]
     pub loopback: bool,
+    /// Listen on all interfaces even with --insecure, on port 7117 or a free one, as `m2t train` does on several
+    /// machines
+    #[arg(long, conflicts_with_all = ["listen", "loopback"])]
+    pub all_interfaces: bool,
     /// Address of the page that shows the run and serves /metrics for Prometheus; `off` disables it [default:
     /// 127.0.0.1, and the port after that of --listen]
     #[arg(long, value_name = "HOST:PORT|off")]

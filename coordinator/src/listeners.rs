@@ -43,7 +43,8 @@ impl Listeners {
     pub async fn bind(args: &Args) -> anyhow::Result<Self> {
         let grpc = match args.listen {
             Some(address) => bind("--listen", address).await?,
-            // Without access control, only somebody who names an address opens the run to the network.
+            None if args.all_interfaces => on_some_port(Ipv4Addr::UNSPECIFIED, USUAL_PORT).await?,
+            // Without access control, only somebody who asks for it opens the run to the network.
             None if args.insecure || args.loopback => on_some_port(Ipv4Addr::LOCALHOST, USUAL_PORT).await?,
             None => on_some_port(Ipv4Addr::UNSPECIFIED, USUAL_PORT).await?,
         };

@@ -12,7 +12,7 @@ mod options;
 mod position;
 
 use std::ffi::OsString;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -36,9 +36,6 @@ use super::sibling_program;
 use extension::RunExtension;
 pub use options::{SharedTrainOptions, TrainOptions};
 pub(super) use position::MachinePosition;
-
-/// Default port of the coordinator, which `m2t status` also uses.
-const USUAL_PORT: u16 = 7117;
 
 #[derive(Debug)]
 enum MachineRole {
@@ -170,7 +167,9 @@ impl TrainOptions {
         self.shared.require_data()?;
         let experiment = self.experiment(position)?;
         let recipe = self.recipe(&experiment)?;
-        let (output, listen) = (self.output(&recipe.name)?, self.listen_on(position));
+        let output = self.output(&recipe.name)?;
+        let listen = self.shared.listen;
+        let is_open = listen.map_or(position.of > 1, |listen| listen.ip().is_unspecified());
         let mut run = RunArgs {
             set: self.sets(),
             ..self.shared.run.clone()
@@ -193,7 +192,10 @@ impl TrainOptions {
         coordinator.path("--output", &output);
         coordinator.option("--init", &self.init);
         coordinator.option("--listen", listen);
-        coordinator.flag("--loopback", listen.is_none());
+        // The coordinator chooses its port itself, because one that is free now may be taken when it starts. Other
+        // machines read the address in the output folder.
+        coordinator.flag("--loopback", listen.is_none() && !is_open);
+        coordinator.flag("--all-interfaces", listen.is_none() && is_open);
         run.pass_to(&mut coordinator);
         coordinator.flag("--extend", self.shared.extend);
         coordinator.flag("--insecure", insecure);
@@ -207,7 +209,7 @@ impl TrainOptions {
         let mut plan = LaunchPlan::default();
         plan.programs.extend([coordinator, daemon]);
         plan.has_other_daemons = position.of > 1;
-        if listen.is_some_and(|listen| listen.ip().is_unspecified()) {
+        if is_open {
             // Trainers on other machines reach this one at the address from which its daemon connects.
             let route = m2t_system::address_of_route().unwrap_or(Ipv4Addr::LOCALHOST.into());
             plan.address = Some(route.to_string());
@@ -318,17 +320,6 @@ impl TrainOptions {
             daemon.option("--name", [format!("{host}-{}", position.machine)]);
         }
         daemon
-    }
-
-    /// Returns `None` on a single machine, where the coordinator chooses a port of loopback and prints it.
-    /// Other machines read the address in the output folder, so a taken port is no obstacle.
-    fn listen_on(&self, position: MachinePosition) -> Option<SocketAddr> {
-        let open = || {
-            let ip = Ipv4Addr::UNSPECIFIED;
-            let port = TcpListener::bind((ip, USUAL_PORT)).map_or(0, |_| USUAL_PORT);
-            SocketAddr::from((ip, port))
-        };
-        self.shared.listen.or_else(|| (position.of > 1).then(open))
     }
 }
 

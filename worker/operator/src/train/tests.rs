@@ -91,7 +91,8 @@ fn four_machines_are_one_that_leads_and_three_that_follow() {
     let (coordinator, daemon) = led(&more, MachinePosition { machine: 0, of: 4 });
     assert!(
         coordinator.ends_with(" --start-devices 4 --set batch=4096")
-            && coordinator.contains("--listen 0.0.0.0:"),
+            && coordinator.contains(" --all-interfaces ")
+            && !coordinator.contains("--listen"),
         "{coordinator}"
     );
     let daemon = daemon
