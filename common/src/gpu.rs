@@ -20,6 +20,20 @@ pub struct GpuInfo {
     /// In the form of [`GpuName::Uuid`].
     pub uuid: String,
     pub name: String,
+    #[serde(default)]
+    pub capability: Capability,
+}
+
+/// A GPU's compute capability as in the names of architectures: 86 is sm_86.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Capability(pub u32);
+
+impl Capability {
+    /// Whether the GPU multiplies bfloat16 itself, as Ampere and its successors do.
+    pub fn has_bfloat16(self) -> bool {
+        self.0 >= 80
+    }
 }
 
 /// The network over which NCCL connects a machine's GPUs with those of other machines.

@@ -86,7 +86,7 @@ impl Hello {
     }
 
     pub fn has_gpus(&self) -> bool {
-        self.devices.iter().all(|device| device.kind != "cpu")
+        self.devices.iter().all(DeviceInfo::is_gpu)
     }
 
     pub fn as_peer(&self) -> Peer {
@@ -117,6 +117,12 @@ pub struct DeviceInfo {
     pub index: DeviceIndex,
     /// "cpu" or the name of a GPU.
     pub kind: String,
+}
+
+impl DeviceInfo {
+    pub fn is_gpu(&self) -> bool {
+        self.kind != "cpu"
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -19,6 +19,7 @@ mod diagnostics;
 mod duration;
 mod error;
 mod follow;
+mod gpu_speed;
 mod images;
 mod layers;
 mod linear_head;

@@ -1,6 +1,7 @@
 """Checks m2t on one GPU, the most valuable results first.
 
-Prints a line of JSON for each result as soon as it is known, and appends it to a file in results/. Run it in the
+Prints a line of JSON for each result as soon as it is known, and appends it to a file in results/. At the end, standard
+error gets a table of the speeds in Markdown. Run it in the
 folder that pack.sh makes, or in a clone after `cargo build --release`.
 
 Exit codes: 0 no check failed; 1 a check failed, or there is no GPU; 2 wrong arguments.
@@ -20,14 +21,16 @@ import tempfile
 import time
 from pathlib import Path
 
+from speed_table import speed_table
+
 HERE = Path(__file__).resolve().parent
 IS_PACKED = (HERE / "bin").is_dir()
 PROGRAMS = Path(os.environ.get("M2T_BINARIES") or HERE / ("bin" if IS_PACKED else "../../target/release"))
 BASELINE = HERE / ("pytorch_step.py" if IS_PACKED else "../baselines/pytorch_step.py")
 
 # The checks in their order, each with its time limit in seconds.
-LIMITS = {"nccl": 40, "step": 60, "published": 60, "pytorch": 60, "ours": 70, "two_processes": 60, "kill": 90,
-          "train": 120, "kernels": 40, "parity": 150}
+LIMITS = {"nccl": 40, "step": 60, "published": 60, "pytorch": 60, "ours": 100, "defaults": 120, "pytorch_default": 60,
+          "two_processes": 60, "kill": 90, "train": 120, "kernels": 40, "parity": 150, "compiled": 600}
 # Largest relative difference between losses in bfloat16 and float32.
 TOLERANCE = 3e-2
 
@@ -70,9 +73,24 @@ class Check:
     def pytorch(self):
         return self.baseline("best")
 
+    def pytorch_default(self):
+        return self.baseline("default")
+
+    def compiled(self):
+        return self.baseline("compiled")
+
+    def defaults(self):
+        """Measures a published preset as it is, and what the automatic recipe chooses for this GPU."""
+        dtype = "bfloat16" if self.given.capability >= 80 else "float32"
+        cases = {"preset": ["--set=dtype=float32"], "automatic": [f"--set=dtype={dtype}", "--set=reduction=float"]}
+        results = {case: self.answer(self.measure(self.given.batch, self.given.steps, *keys)) for case, keys in cases.items()}
+        speeds = {case: result["images_per_second"] for case, result in results.items()}
+        return {"images_per_second": speeds, "fused_norms": results["automatic"].get("fused_norms", []), "batch": self.given.batch}
+
     def ours(self):
-        """Measures the step with its images on the GPU, and what exact sums and repeatable bits cost."""
-        cases = {"exact": "reduction=exact", "float": "reduction=float", "deterministic": "run.deterministic=true"}
+        """Measures the step with its images on the GPU, and what exact sums, repeatable bits and libtorch's norms cost."""
+        cases = {"exact": "reduction=exact", "float": "reduction=float", "deterministic": "run.deterministic=true",
+                 "unfused": "run.fused_norms=false"}
         results = {case: self.answer(self.measure(self.given.batch, self.given.steps, f"--set={key}")) for case, key in cases.items()}
         speeds = {case: result["images_per_second"] for case, result in results.items()}
         return {"images_per_second": speeds, "gpu_peak_mib": results["exact"]["gpu_peak_mib"], "batch": self.given.batch}
@@ -102,7 +120,7 @@ class Check:
         run = self.start(
             "m2t", "train", "-f", "8x_v100_100e", "-d", f"gpu:{self.given.uuid}", "--world", 1, "-b", self.given.batch,
             "--data", "data/train", "--experiment-name", "check", "--listen", "127.0.0.1:0",
-            f"--set=run.loader_threads={min(len(os.sched_getaffinity(0)), 32)}", *self.settings(),
+            *self.settings(),
         )
         metrics = self.folder / "outputs/check/metrics.jsonl"
         self.wait(run, lambda: metrics.exists() and metrics.stat().st_size)
@@ -182,7 +200,7 @@ def arguments():
     parser = argparse.ArgumentParser("check.sh", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("gpu", nargs="?", default="0", help="number of the GPU [default: 0]")
     parser.add_argument("--only", type=lambda text: text.split(","), default=LIMITS, help=f"some of {','.join(LIMITS)}")
-    parser.add_argument("--seconds", type=float, default=500, help="time limit of all checks [default: 500]")
+    parser.add_argument("--seconds", type=float, default=1200, help="time limit of all checks [default: 1200]")
     parser.add_argument("--train-seconds", type=float, default=60, help="duration of m2t train [default: 60]")
     parser.add_argument("--batch", type=int, default=128, help="images per step [default: 128]")
     parser.add_argument("--steps", type=int, default=20, help="steps per measurement [default: 20]")
@@ -237,16 +255,20 @@ def main():
         except Failed as failed:
             sys.exit(str(failed))
     given.uuid, card = gpu["uuid"], {"gpu": gpu["name"], "driver": driver()}
+    given.capability = gpu["capability"]
     given.results.mkdir(parents=True, exist_ok=True)
     has_failed = False
+    lines = []
     with open(given.results / (re.sub(r"\W+", "-", gpu["name"].lower()) + ".jsonl"), "a") as file:
         for name in (name for name in LIMITS if name in given.only):
             began = time.monotonic()
             line = {"check": name, **card, **result(given, name, min(LIMITS[name], until - began))}
             line["seconds"] = round(time.monotonic() - began, 1)
             has_failed |= "failed" in line
+            lines.append(line)
             for out in (sys.stdout, file):
                 print(json.dumps(line), file=out, flush=True)
+    sys.stderr.write(speed_table(lines))
     return int(has_failed)
 
 

@@ -9,8 +9,13 @@ const CHECK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/gpu/check.sh
 const SMALL: &str = "--batch 4 --steps 1 --train-seconds 0 --set arch=resnet18 --set channels=8 --set hidden_dim=32 \
                      --set pixels=16 --set stem=small";
 
-/// Returns the exit code and the printed lines.
 fn check(options: &str) -> (Option<i32>, Vec<Value>) {
+    let (code, lines, _) = check_with_table(options);
+    (code, lines)
+}
+
+/// Returns the exit code, the printed lines, and standard error.
+fn check_with_table(options: &str) -> (Option<i32>, Vec<Value>, String) {
     let folder = tempfile::tempdir().unwrap();
     let mut command = FakeGpus::new(folder.path().to_owned()).command(CHECK.as_ref());
     command.env("M2T_BINARIES", Binaries::get().path("m2t").parent().unwrap());
@@ -21,31 +26,37 @@ fn check(options: &str) -> (Option<i32>, Vec<Value>) {
         .output()
         .unwrap();
     let kept = std::fs::read_to_string(folder.path().join("stand-in-gpu.jsonl")).unwrap_or_default();
-    assert_eq!(
-        kept,
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
-    );
+    assert_eq!(kept, String::from_utf8_lossy(&output.stdout));
     (
         output.status.code(),
         kept.lines().map(|line| line.parse().unwrap()).collect(),
+        String::from_utf8(output.stderr).unwrap(),
     )
 }
 
 #[test]
 fn each_check_gives_a_line_with_the_card() {
-    let (code, lines) = check(SMALL);
-    assert_eq!((code, lines.len()), (Some(0), 10), "{lines:#?}");
+    let (code, lines, table) = check_with_table(SMALL);
+    assert_eq!((code, lines.len()), (Some(0), 13), "{lines:#?}");
+    assert!(
+        table.contains("4 images a step. Fused norms: evaluation, teacher, student, warm start."),
+        "{table}"
+    );
+    assert_eq!(table.matches("not measured").count(), 3, "{table}");
     let expected = [
         ("nccl", "/made_anew_seconds"),
         ("step", "/bfloat16"),
         ("published", "/skipped"),
         ("pytorch", "/skipped"),
         ("ours", "/images_per_second/deterministic"),
+        ("defaults", "/images_per_second/automatic"),
+        ("pytorch_default", "/skipped"),
         ("two_processes", "/losses/3"),
         ("kill", "/aborted_seconds"),
         ("train", "/images_per_second"),
         ("kernels", "/operations/9/name"),
         ("parity", "/skipped"),
+        ("compiled", "/skipped"),
     ];
     for (line, (name, figure)) in lines.iter().zip(expected) {
         assert!(
@@ -97,4 +108,32 @@ fn without_a_gpu_everything_says_so_in_a_sentence() {
         );
         assert!(said.contains(expected), "{said}");
     }
+}
+
+#[test]
+fn the_table_has_the_ratios_to_each_baseline_that_ran() {
+    let script = r#"
+from speed_table import speed_table
+card = {"gpu": "G", "driver": "1", "batch": 8}
+print(speed_table([
+    {"check": "pytorch_default", "images_per_second": 100, **card},
+    {"check": "pytorch", "images_per_second": 200, **card},
+    {"check": "compiled", "failed": "out of time", **card},
+    {"check": "ours", "images_per_second": {"exact": 250, "float": 300, "deterministic": 1, "unfused": 2}, **card},
+]))"#;
+    let folder = std::path::Path::new(CHECK).parent().unwrap();
+    let output = Command::new("python3")
+        .args(["-B", "-c", script])
+        .current_dir(folder)
+        .output()
+        .unwrap();
+    let table = String::from_utf8(output.stdout).unwrap();
+    assert!(
+        table.contains("| m2t, best in bfloat16 | 300 | 3.00 | 1.50 |  |"),
+        "{table}"
+    );
+    assert!(
+        table.contains("| PyTorch, `torch.compile` with AMP | not measured |"),
+        "{table}"
+    );
 }

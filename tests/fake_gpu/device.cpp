@@ -131,6 +131,11 @@ Fault fault() {
   return device.fault;
 }
 
+void fail(Fault fault) {
+  std::lock_guard lock(device.mutex);
+  device.fault = fault;
+}
+
 const char* describe(int code) {
   return code == kLaunch ? "unspecified launch failure" : code == kEcc ? "uncorrectable ECC error encountered" : "unknown error";
 }
@@ -143,6 +148,18 @@ Counts& counts() {
     return static_cast<Counts*>(mmap(nullptr, sizeof(Counts), PROT_READ | PROT_WRITE, MAP_SHARED, file, 0));
   }();
   return *counts;
+}
+
+void count(int64_t n_kernels, int64_t n_bytes) {
+  ++counts().operations;
+  counts().kernels += n_kernels;
+  counts().bytes_moved += n_bytes;
+  modelled_time() += 5000 * n_kernels + n_bytes / 1000;
+}
+
+std::atomic<int64_t>& modelled_time() {
+  static std::atomic<int64_t> nanoseconds;
+  return nanoseconds;
 }
 
 Stream& pooled(int64_t id) {

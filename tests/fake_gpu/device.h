@@ -24,6 +24,8 @@ struct Stream {
   Clock clock{};
   // Set when the newest collective operation on this stream has finished.
   std::shared_ptr<std::atomic<bool>> done{};
+  // For an event of the driver: the modelled time of its record.
+  int64_t nanoseconds = 0;
 };
 
 // The state of a stream at one moment.
@@ -36,7 +38,7 @@ struct Access {
 };
 
 struct Counts {
-  std::atomic<int64_t> operations, host_reads, blocking_copies, bytes_to_device, bytes_to_host;
+  std::atomic<int64_t> operations, host_reads, blocking_copies, bytes_to_device, bytes_to_host, bytes_moved, kernels;
 };
 
 // The values are CUDA's error codes.
@@ -53,8 +55,13 @@ std::string path(const std::string& name);
 std::string injected(int number);
 // Once a process has a fault, it keeps it.
 Fault fault();
+void fail(Fault fault);
 const char* describe(int code);
 Counts& counts();
+// Counts an operation that launches these kernels, which read and write this many bytes of device memory.
+void count(int64_t n_kernels, int64_t n_bytes);
+// Returns the nanoseconds that all operations so far would take by a model. It is the same in every run.
+std::atomic<int64_t>& modelled_time();
 
 // libtorch's stream of this id; 0 is the default stream.
 Stream& pooled(int64_t id);

@@ -102,6 +102,9 @@ fake::Access access(const Tensor& x, bool writes) {
   return {x.const_data_ptr(), at::detail::computeStorageNbytes(x.sizes(), x.strides(), x.element_size()), writes};
 }
 
+// The bytes that one pass over a tensor moves. It may be expanded, or have gaps.
+int64_t bytes_of(const Tensor& x) { return std::min(access(x, false).n_bytes, x.nbytes()); }
+
 // Returns a CPU tensor with the same memory.
 Tensor alias(const Tensor& x) {
   if (x.numel() == 0) return at::detail::empty_cpu(x.sizes(), x.scalar_type());
@@ -125,7 +128,7 @@ Tensor empty(c10::IntArrayRef sizes, std::optional<c10::ScalarType> type, std::o
 Tensor& copy(Tensor& to, const Tensor& from, bool non_blocking) {
   if (to.numel() == 0) return to;
   check_device();
-  ++counts().operations;
+  fake::count(1, (from.is_cuda() ? bytes_of(from) : 0) + (to.is_cuda() ? bytes_of(to) : 0));
   if (from.is_cuda()) fake::launch(stream(), "a copy", {access(from, false)});
   if (to.is_cuda()) fake::launch(stream(), "a copy", {access(to, true)});
   alias(to).copy_(alias(from));
@@ -166,6 +169,14 @@ int64_t n_launches(const std::vector<Tensor>& left, const std::vector<Tensor>& r
   return 1;
 }
 
+// The least number of kernels of an operator. ATen's batch normalisation has one for the moments or a copy of the mean, one
+// for the inverse deviation, and one for the result. With channels last, its backward pass has one for sums and one for the
+// result.
+int64_t n_kernels(const std::string& name, const c10::IValue* arguments) {
+  if (name == "aten::_foreach_add_") return n_launches(arguments[0].toTensorVector(), arguments[1].toTensorVector());
+  return name == "aten::native_batch_norm" ? 3 : name == "aten::native_batch_norm_backward" ? 2 : 1;
+}
+
 // Whether CUDA's kernel makes the host wait for a number or a size.
 bool reads_back(const c10::FunctionSchema& schema, const c10::IValue* arguments) {
   const std::string& name = schema.name();
@@ -183,6 +194,13 @@ c10::OperatorHandle as_on_cuda(const c10::OperatorHandle& op, c10::IValue* argum
   reciprocal.unsafeGetTensorImpl()->set_wrapped_number(true);
   arguments[1] = reciprocal;
   return c10::Dispatcher::singleton().findSchemaOrThrow(name == "aten::div" ? "aten::mul" : "aten::mul_", overload.c_str());
+}
+
+// How often CUDA's kernels pass over an argument. Batch normalisation sums first, and an operator in place reads and writes.
+int n_passes(const std::string& name, const c10::IValue* arguments, size_t i) {
+  if (name == "aten::native_batch_norm" && i == 0 && arguments[5].toBool()) return 2;
+  if (name == "aten::native_batch_norm_backward" && i <= 1) return 2;
+  return i == 0 && name.back() == '_' && name != "aten::fill_" && name != "aten::zero_" ? 2 : 1;
 }
 
 // Faults that only some kernels have, and that leave the device usable.
@@ -206,20 +224,22 @@ void run_on_cpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
   check_kernel(name, arguments[0]);
   const c10::OperatorHandle computed = as_on_cuda(op, arguments);
   const bool is_read = reads_back(schema, arguments);
-  const bool is_foreach = name == "aten::_foreach_add_";
-  counts().operations += is_foreach ? n_launches(arguments[0].toTensorVector(), arguments[1].toTensorVector()) : 1;
+  const int64_t n_launched = n_kernels(name, arguments);
 
   std::vector<std::pair<Tensor, Tensor>> aliases;
   std::vector<fake::Access> accesses;
+  int64_t n_bytes = 0;
   for (size_t i = 0; i < schema.arguments().size(); ++i) {
     const auto& argument = schema.arguments()[i];
     // The schema of batch normalisation does not declare that it writes the running statistics in training.
     const bool is_running = name == "aten::native_batch_norm" && (i == 3 || i == 4) && arguments[5].toBool();
     const bool writes = is_running || (argument.alias_info() && argument.alias_info()->isWrite());
+    const int passes = n_passes(name, arguments, i);
     replace_tensors(arguments[i], [&](const Tensor& x) {
       if (x.is_cpu() && (x.dim() == 0 || argument.name() == "indices")) return x;
       TORCH_CHECK(x.is_cuda(), "Expected all tensors to be on the same device, but ", name, " got ", argument.name(), " on the CPU");
       accesses.push_back(access(x, writes));
+      n_bytes += passes * bytes_of(x);
       return aliases.emplace_back(x, alias(x)).second;
     });
   }
@@ -234,6 +254,7 @@ void run_on_cpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
     const auto given = std::find_if(aliases.begin(), aliases.end(), [&](const auto& pair) { return pair.second.is_same(result); });
     if (given != aliases.end() && given->first.sizes() == result.sizes()) return given->first;
     const Tensor fresh = empty_strided(result.sizes(), result.strides(), result.scalar_type(), {}, aliases.at(0).first.device(), {});
+    n_bytes += bytes_of(fresh);
     alias(fresh).copy_(result);
     if (given == aliases.end()) return fresh;
     // The kernel resized an output argument.
@@ -242,6 +263,7 @@ void run_on_cpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
     return given->first;
   };
   for (size_t i = first; i < stack->size(); ++i) replace_tensors((*stack)[i], to_device);
+  fake::count(n_launched, name.rfind("aten::convolution", 0) == 0 ? 0 : n_bytes);
   counts().host_reads += is_read;
   if (is_read) wait_for(stream());
 }

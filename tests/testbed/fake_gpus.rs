@@ -21,6 +21,9 @@ pub struct StepCounts {
     pub host_reads: i64,
     pub blocking_copies: i64,
     pub bytes_to_device: i64,
+    /// Read and written in the GPU's memory, outside convolutions.
+    pub bytes_moved: i64,
+    pub kernels: i64,
 }
 
 /// A link that fails in the operation number `offset` of a group, counted from its first all-reduce of `anchor` bytes, or
@@ -109,13 +112,22 @@ impl FakeGpus {
                 .map(i64::from_ne_bytes)
                 .collect::<Vec<_>>()
         });
-        let [operations, host_reads, blocking_copies, bytes_to_device] =
-            std::array::from_fn(|i| two[i] - one[i]);
+        let [
+            operations,
+            host_reads,
+            blocking_copies,
+            bytes_to_device,
+            _,
+            bytes_moved,
+            kernels,
+        ] = std::array::from_fn(|i| two[i] - one[i]);
         StepCounts {
             operations,
             host_reads,
             blocking_copies,
             bytes_to_device,
+            bytes_moved,
+            kernels,
         }
     }
 

@@ -80,7 +80,7 @@ fn a_step_reads_back_once_and_copies_only_its_images() {
     let options = "-d gpu:2 --world 2 -b 8 --set channels=8 --set hidden_dim=32 --set optimizer=lars";
     let counts = machine.gpus("a").count_step(&machine.data, options);
     assert_eq!((counts.host_reads, counts.blocking_copies), (1, 0), "{counts:?}");
-    assert!(counts.operations <= 1_650, "{counts:?}");
+    assert!(counts.kernels <= 1_300, "{counts:?}");
     let images = 2 * 4 * 3 * 224 * 224;
     assert!(
         (images..images * 101 / 100).contains(&counts.bytes_to_device),

@@ -4,6 +4,7 @@
 
 mod cut_links;
 mod evaluation;
+mod fused_norms;
 mod gpu;
 mod gpu_faults;
 mod regroup;

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, bail};
-use m2t_common::gpu::GpuInfo;
+use m2t_common::gpu::{Capability, GpuInfo};
 use m2t_common::machine_protocol::DeviceInfo;
 use m2t_common::{DeviceIndex, GpuName};
 use m2t_program::log::{ENV_VAR, LogFormat};
@@ -25,11 +25,14 @@ pub struct AvailableDevices {
     pub facts: Vec<DeviceInfo>,
     /// UUIDs of the GPUs. Their numbers change when one of them is lost.
     pub gpus: BTreeMap<DeviceIndex, GpuName>,
+    /// Of the oldest GPU; 0 without any.
+    pub least_capability: Capability,
 }
 
 /// Returns the machine's devices. Fails if a GPU is missing, or if the program `trainer` cannot train on it.
 pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<AvailableDevices> {
     let (mut kinds, mut gpus) = (BTreeMap::new(), BTreeMap::new());
+    let mut capabilities = Vec::new();
     match devices {
         Devices::Cpu(n_shares) => kinds.extend((0..*n_shares).map(|i| (DeviceIndex(i), "cpu".to_owned()))),
         Devices::Gpus(names) => {
@@ -39,11 +42,16 @@ pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<Availa
                     bail!("--devices {devices} names GPU {index} twice; name each once");
                 }
                 gpus.insert(index, GpuName::Uuid(gpu.uuid));
+                capabilities.push(gpu.capability);
             }
         }
     }
     let facts = Vec::from_iter(kinds.into_iter().map(|(index, kind)| DeviceInfo { index, kind }));
-    Ok(AvailableDevices { facts, gpus })
+    Ok(AvailableDevices {
+        facts,
+        gpus,
+        least_capability: capabilities.into_iter().min().unwrap_or_default(),
+    })
 }
 
 /// Returns the devices of a user who names none: all GPUs that the program `trainer` can use or, without any, one

@@ -107,6 +107,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         instance: draw_instance()?,
         instruction_set: m2t_system::instruction_set(),
+        n_cores: std::thread::available_parallelism().map_or(1, usize::from),
         devices: present.facts,
         network,
         data: data?,

@@ -52,6 +52,17 @@ pub enum Processor {
     /// One with instructions for bfloat16.
     CpuWithBfloat16,
     Gpu,
+    GpuWithBfloat16,
+}
+
+impl Processor {
+    fn is_gpu(self) -> bool {
+        matches!(self, Self::Gpu | Self::GpuWithBfloat16)
+    }
+
+    fn has_bfloat16(self) -> bool {
+        matches!(self, Self::CpuWithBfloat16 | Self::GpuWithBfloat16)
+    }
 }
 
 /// Returns the recipe as an experiment file, with the reason for each value. It includes `sets` and `world`.
@@ -110,7 +121,7 @@ impl Chooser<'_> {
             n_devices,
             ..
         } = *self.situation;
-        let is_gpu = self.situation.processor == Processor::Gpu;
+        let is_gpu = self.situation.processor.is_gpu();
         let affordable = match n_cores.saturating_mul(n_devices) {
             _ if is_gpu => 224,
             0..16 => 64,
@@ -160,7 +171,7 @@ impl Chooser<'_> {
             n_samples, n_devices, ..
         } = *self.situation;
         let usual = match self.situation.processor {
-            Processor::Gpu => 64 * u64::from(n_devices),
+            Processor::Gpu | Processor::GpuWithBfloat16 => 64 * u64::from(n_devices),
             Processor::Cpu | Processor::CpuWithBfloat16 => (16 * u64::from(n_devices)).max(64),
         };
         // An epoch has at least three steps.
@@ -186,18 +197,25 @@ impl Chooser<'_> {
         let Situation {
             n_cores, processor, ..
         } = *self.situation;
-        let dtype = if processor == Processor::CpuWithBfloat16 {
+        let dtype = if processor.has_bfloat16() {
             "bfloat16"
         } else {
             "float32"
         };
         self.pick("dtype", dtype.to_owned(), "for the devices' instructions");
-        let (n_computing, n_loading) = match processor {
-            Processor::Gpu => (1, n_cores.clamp(2, 32)),
-            Processor::Cpu | Processor::CpuWithBfloat16 => (n_cores.min(1024), (n_cores / 2).clamp(1, 32)),
-        };
-        self.pick("threads_per_device", n_computing, "for the cores of a device");
-        self.pick("run.loader_threads", n_loading, "for the cores of a device");
+        if processor.is_gpu() {
+            if self.known("run.deterministic") != Some(true) {
+                self.pick(
+                    "reduction",
+                    "float".to_owned(),
+                    "exact sums gain GPUs no equal bits",
+                );
+            }
+        } else {
+            let reason = "for the cores of a device";
+            self.pick("threads_per_device", n_cores.min(1024), reason);
+            self.pick("run.loader_threads", (n_cores / 2).clamp(1, 32), reason);
+        }
         self.pick(
             "run.mixed_arithmetic",
             "allow".to_owned(),
@@ -214,6 +232,7 @@ impl Chooser<'_> {
         // Multiply-adds in a second, and hours that a user will wait.
         let (speed, hours) = match self.situation.processor {
             Processor::Gpu => (5e12, 24.0),
+            Processor::GpuWithBfloat16 => (15e12, 24.0),
             Processor::Cpu => (15e9 * f64::from(self.situation.n_cores), 2.0),
             Processor::CpuWithBfloat16 => (30e9 * f64::from(self.situation.n_cores), 2.0),
         };

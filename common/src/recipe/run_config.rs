@@ -1,4 +1,4 @@
-//! How a run is operated: the keys of `[run]`. None of them changes the result.
+//! How a run is operated: the keys of `[run]`. None of them changes the mathematics.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -52,6 +52,10 @@ pub enum OnNotFinite {
     Stop,
 }
 
+/// The range of loader threads that m2t chooses by itself.
+const LEAST_LOADER_THREADS: u32 = 2;
+const MOST_LOADER_THREADS: usize = 32;
+
 /// Default of `replaced_limit`.
 pub const REPLACED_LIMIT: f64 = 0.001;
 
@@ -65,7 +69,7 @@ pub struct RunConfig {
     pub checkpoint_every: u64,
     /// Number of checkpoints to keep; at least 1.
     pub keep_checkpoints: u32,
-    /// Decoding threads of each trainer.
+    /// Decoding threads of each trainer; 0 leaves the number to its machine. See [`Self::n_loader_threads`].
     pub loader_threads: u32,
     /// Batches to load in advance.
     pub loader_ahead: u32,
@@ -79,6 +83,10 @@ pub struct RunConfig {
     pub mixed_arithmetic: MixedArithmetic,
     /// Whether GPUs keep to algorithms that repeat their bits.
     pub deterministic: bool,
+    /// Whether convolutions on GPUs may round float32 to TF32. See [`Self::uses_tf32`].
+    pub tf32: bool,
+    /// Whether GPUs may use m2t's own kernels for normalisations.
+    pub fused_norms: bool,
     /// What follows a step that is not finite. Only `skip` can change the result.
     pub on_not_finite: OnNotFinite,
     /// Share of the data set's files that may be damaged and replaced, 0 to 1. Above it, the run stops.
@@ -113,6 +121,25 @@ pub struct RunConfig {
 }
 
 impl RunConfig {
+    pub fn uses_tf32(&self) -> bool {
+        self.tf32 && !self.deterministic
+    }
+
+    pub fn n_loader_threads(&self) -> u32 {
+        match self.loader_threads {
+            0 => LEAST_LOADER_THREADS,
+            n => n,
+        }
+    }
+
+    /// Chooses the loader threads of a machine with GPUs, unless the user has. One core is left to drive each GPU.
+    pub fn fit_to_gpus(&mut self, n_gpus: usize, n_cores: usize) {
+        if self.loader_threads == 0 {
+            let spare = (n_cores / n_gpus.max(1)).saturating_sub(1);
+            self.loader_threads = (spare.min(MOST_LOADER_THREADS) as u32).max(LEAST_LOADER_THREADS);
+        }
+    }
+
     /// Whether the held-out images are a fifth of the training images, which pretraining sees without their labels.
     pub fn evaluates_within_data(&self) -> bool {
         self.evaluate_on == std::path::Path::new(".")

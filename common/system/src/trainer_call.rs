@@ -40,6 +40,8 @@ fn call(arguments: &[impl AsRef<OsStr>], errors: Stdio) -> Result<String, UsageE
     command.args(arguments).stdin(Stdio::null()).stderr(errors);
     // The trainer is not the child of the process that this variable names, and an error is read as a plain sentence.
     command.env_remove(crate::PARENT_ENV_VAR).env_remove("M2T_LOG");
+    // A trainer opens no GPU without this, which `m2t-worker` sets too.
+    command.env("NCCL_NVLS_ENABLE", "0");
     let output = command.output().map_err(|error| {
         usage!(
             "cannot run {}: {error}; install all programs of m2t in one folder",

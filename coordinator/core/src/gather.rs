@@ -1,7 +1,7 @@
 //! Gathers devices and forms generations.
 
 use m2t_common::machine_protocol::StateSource;
-use m2t_common::{DeviceId, Placement, Step};
+use m2t_common::{DeviceId, Generation, Placement, Step};
 
 use crate::group::LiveGroup;
 use crate::machine::{Connection, Machine, MachineState};
@@ -167,6 +167,7 @@ impl Core {
         };
         let (generation, start) = (self.journal.generation.next(), start_from.step());
         let n_devices = placement.devices.len();
+        self.advise_on_speed(&placement);
         self.record_arithmetic(&placement);
         self.refuse_other_arithmetic();
         self.persist(JournalRecord::Generation {
@@ -191,6 +192,21 @@ impl Core {
             start_from,
         });
         self.assign_all();
+    }
+
+    /// Names faster options before the first generation of a run on GPUs.
+    fn advise_on_speed(&mut self, placement: &Placement) {
+        let mut machines = placement
+            .devices
+            .iter()
+            .filter_map(|placed| self.members.get(&placed.device.machine));
+        let has_gpus = machines.any(|machine| machine.hello.has_gpus());
+        if self.journal.generation == Generation(0)
+            && has_gpus
+            && let Some(options) = self.settings.recipe.faster_on_gpus()
+        {
+            self.notify(Notice::CouldBeFaster { options });
+        }
     }
 
     /// Whether the newest checkpoint is that of the last step, given the data set that the run

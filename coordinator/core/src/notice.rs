@@ -129,6 +129,8 @@ pub enum Notice {
     Attached { machine: MachineName, n_devices: usize },
     #[error("on machine {machine}, {warning}")]
     SlowNetwork { machine: MachineName, warning: String },
+    #[error("a new run would be faster on GPUs with {options}")]
+    CouldBeFaster { options: String },
     #[error("machine {machine} reconnected")]
     Reconnected { machine: MachineName },
     #[error("machine {machine} is ready to train")]

@@ -18,7 +18,7 @@ use crate::workspace::{self, Workspace};
 const PURE_CRATES: [&str; 3] = ["-pm2t-common", "-pm2t-proto", "-pm2t-coordinator-core"];
 /// Tests of the trainer that compute on the GPU which `M2T_TEST_GPU` names. The other tests of GPUs start their own.
 const SOME_ON_GPUS: &str = "package(m2t-trainer) & (test(/^resnet18_(lars|sgd)_1rank::(float64|bfloat16)/) \
-                            | test(=warm_lars_2ranks_local::float32_first_step) | test(=warm_lars_1rank_batch::float64) \
+                            | test(/::float32_first_step$/) | test(=warm_lars_1rank_batch::float64) \
                             | test(all_but_the_blur) | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
 const ALL_ON_GPUS: &str =
     "binary(=parity) | binary(=training) | (package(m2t-trainer) & test(/^(step|evaluation|augment)::/))";

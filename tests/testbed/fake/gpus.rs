@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use m2t_common::GpuName;
-use m2t_common::gpu::GpuInfo;
+use m2t_common::gpu::{Capability, GpuInfo};
 
 use super::Control;
 
@@ -33,5 +33,6 @@ fn gpu(number: u32) -> GpuInfo {
         number,
         uuid: format!("GPU-8a1fb2c3-0011-2233-4455-6677889900{number:02x}"),
         name: "Fake GPU".to_owned(),
+        capability: Capability(80),
     }
 }

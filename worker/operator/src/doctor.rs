@@ -18,7 +18,7 @@ use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
 
 use estimate::Estimate;
-use finding::Finding;
+use finding::{CheckStatus, Finding};
 
 /// Recipe whose needs are checked if none is given.
 const USUAL_EXPERIMENT: &str = "8x_v100_100e";
@@ -79,7 +79,11 @@ pub fn run(options: &DoctorOptions, out: &mut impl Write) -> anyhow::Result<Exit
 fn examine(options: &DoctorOptions) -> Result<Vec<Finding>, UsageError> {
     let experiment = options.experiment.as_deref().unwrap_or(USUAL_EXPERIMENT);
     let loaded = load(experiment, &options.set, options.world, crate::recipe::read);
-    let recipe = loaded.map_err(UsageError::of)?.recipe;
+    let mut recipe = loaded.map_err(UsageError::of)?.recipe;
+    if let Devices::Gpus(gpus) = &options.devices {
+        let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
+        recipe.run.fit_to_gpus(gpus.len(), n_cores);
+    }
     crate::recipe::tell_assumption(experiment, options.world);
     let wanted = &Requirements {
         devices: options.devices.clone(),
@@ -97,14 +101,19 @@ fn examine(options: &DoctorOptions) -> Result<Vec<Finding>, UsageError> {
     let processes = probe::machine::processes(Path::new("/proc"));
     let coordinator = coordinator.as_ref().map(probe::link::link);
     let probe_data = |folder| probe::folders::data(folder, &wanted.recipe);
-    let data = m2t_system::data_paths::join_any(&options.data);
-    let data = data.as_deref().map(probe_data);
+    let folder = m2t_system::data_paths::join_any(&options.data);
+    let data = folder.as_deref().map(probe_data);
+    let gpus = check::gpus::all(&programs.tensor, &wanted.devices);
+    let can_train = matches!(data, Some(Ok(_))) && gpus.iter().all(|found| found.state == CheckStatus::Ok);
+    let loading = folder
+        .filter(|_| can_train)
+        .map(|folder| probe::loading::loading(&folder, wanted));
     let output = options.output.as_deref().map(probe::folders::output);
     let joins = matches!(coordinator, Some(Ok(_)));
     let findings = itertools::chain![
         check::programs::all(&programs),
         [Finding::ok("devices", &wanted.devices)],
-        check::gpus::all(&programs.tensor, &wanted.devices),
+        gpus,
         [check::gpus::network(network.as_ref())],
         check::machine::room(&resources, wanted),
         check::machine::limits(|limit| rustix::process::getrlimit(limit).current, wanted),
@@ -112,6 +121,7 @@ fn examine(options: &DoctorOptions) -> Result<Vec<Finding>, UsageError> {
         [check::machine::strays(&processes)],
         check::link::all(coordinator.as_ref()),
         check::folders::data(data.as_ref(), wanted),
+        [check::gpus::loading(loading.as_ref(), wanted)],
         check::folders::output(output.as_ref(), wanted),
         [check::folders::shared(output.as_ref(), joins)],
     ];

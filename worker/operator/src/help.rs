@@ -85,8 +85,9 @@ gradients do not pass through the coordinator.
 Checks: programs, libtorch, instruction-set, devices, driver, gpus, nccl,
 nccl-network, cpu-limit, threads, memory-limit, memory, open-files,
 process-limit, locked-memory, shared-memory, leftovers, strays, coordinator,
-clock, round-trip, data, decoding, held-out, output, output-space,
-output-shared.
+clock, round-trip, data, decoding, held-out, loading, output, output-space,
+output-shared. With GPUs and --data, loading runs the loader and a few steps of
+the recipe, and compares their speeds.
 
 --json prints an array on one line, with an object per check, in this order. The
 objects have the keys \"check\", \"state\" and \"found\", and for warn and bad also

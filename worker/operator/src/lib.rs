@@ -14,6 +14,7 @@ pub mod recipe;
 mod replaced_file;
 pub mod report;
 pub mod status;
+mod step_speed;
 pub mod table;
 pub mod train;
 pub mod watch;

@@ -18,6 +18,8 @@ pub struct MachineIdentity {
     pub instance: u64,
     /// Vector instructions of the processor.
     pub instruction_set: String,
+    /// Cores that the daemon may use, by its affinity and its control group.
+    pub n_cores: usize,
     pub devices: Vec<DeviceInfo>,
     pub network: Option<GpuNetwork>,
     /// Data folder on this machine, if it differs from the coordinator's.

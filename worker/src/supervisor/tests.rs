@@ -39,6 +39,7 @@ impl Bench {
         });
         let supervisor = Supervisor::new(MachineIdentity {
             instruction_set: "AVX2".into(),
+            n_cores: 16,
             network: None,
             machine: "a".parse().unwrap(),
             version: "1".to_owned(),

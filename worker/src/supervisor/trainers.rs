@@ -1,6 +1,6 @@
 //! How the supervisor handles trainers: it reconciles their device slots and forwards their events.
 
-use m2t_common::machine_protocol::{FromMachine, Work};
+use m2t_common::machine_protocol::{DeviceInfo, FromMachine, Work};
 use m2t_common::report::DeviceEvent;
 use m2t_common::trainer_protocol::{FromTrainer, GenerationConfig, OutputKind, Prepare};
 use m2t_common::{DeviceId, DeviceIndex};
@@ -43,6 +43,11 @@ impl Supervisor {
                 (spool.output, OutputKind::Spool)
             }
         };
+        if self.identity.devices.iter().any(DeviceInfo::is_gpu) {
+            recipe
+                .run
+                .fit_to_gpus(self.identity.devices.len(), self.identity.n_cores);
+        }
         let bound = folders.bound.clone();
         let machine = self.identity.machine.clone();
         let device = DeviceId { machine, index };

@@ -8,15 +8,15 @@
 
 extern "C" {
 
-// Disables TF32. cuDNN either keeps to deterministic algorithms, or tries all and takes the fastest.
-char* m2t_arithmetic(uint8_t deterministic) {
+// Only convolutions may use TF32, as in PyTorch. cuDNN either keeps to deterministic algorithms, or tries all and takes the fastest.
+char* m2t_arithmetic(uint8_t deterministic, uint8_t tf32) {
   return m2t::guarded([&] {
     auto& context = at::globalContext();
     context.setAllowTF32CuBLAS(false);
-    context.setAllowTF32CuDNN(false);
+    context.setAllowTF32CuDNN(tf32);
     context.setDeterministicCuDNN(deterministic);
     context.setBenchmarkCuDNN(!deterministic);
-    TORCH_CHECK(!context.allowTF32CuBLAS() && !context.allowTF32CuDNN(), "TF32 cannot be turned off");
+    TORCH_CHECK(!context.allowTF32CuBLAS() && context.allowTF32CuDNN() == (tf32 != 0), "TF32 cannot be set");
   });
 }
 

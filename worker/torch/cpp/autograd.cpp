@@ -3,6 +3,7 @@
 
 #include <ATen/ops/_foreach_add.h>
 #include <ATen/ops/cat.h>
+#include <torch/csrc/autograd/autograd.h>
 #include <torch/csrc/autograd/function.h>
 
 #include <map>
@@ -69,6 +70,16 @@ char* m2t_accumulate(at::Tensor* const* weights, const at::Tensor* const* buffer
       *weights[i] = weights[i]->variable_data();
       torch::autograd::create_gradient_edge(*weights[i], node);
     }
+  });
+}
+
+// Replaces each of the `n` tensors in `found` by the gradient of its leaf.
+char* m2t_gradients(const at::Tensor* y, const at::Tensor* dy, const at::Tensor* const* leaves, size_t n, at::Tensor* const* found) {
+  return m2t::guarded([&] {
+    variable_list inputs;
+    for (size_t i = 0; i < n; ++i) inputs.push_back(*leaves[i]);
+    const variable_list gradients = torch::autograd::grad({*y}, inputs, {*dy});
+    for (size_t i = 0; i < n; ++i) *found[i] = gradients[i];
   });
 }
 

@@ -98,10 +98,6 @@ char* m2t_descend(at::Tensor* p, at::Tensor* buffer, at::Tensor* g, double momen
 }
 
 // The CPU rounds the product, so that its result does not depend on fused multiply-add.
-char* m2t_add_scaled(at::Tensor* sum, const at::Tensor* x, double factor) {
-  return m2t::guarded([&] { sum->is_cpu() ? sum->add_(*x * factor) : sum->add_(*x, factor); });
-}
-
 char* m2t_follow(at::Tensor* teacher, at::Tensor* student, double momentum) {
   return m2t::guarded([&] {
     const int64_t n = teacher->numel();

@@ -1,7 +1,7 @@
 // Batch normalisation fused with the residual addition and ReLU that follow it.
 //
 // Forward and backward take two passes each: one for the sums, one for the result. On the CPU these are the
-// loops of kernels.h, in channels-last layout; other devices use libtorch's operations.
+// loops of kernels.h, in channels-last layout. GPUs use gpu_norm.h where it serves, and otherwise libtorch's operations.
 #include "shim.h"
 
 #include <ATen/ATen.h>
@@ -13,10 +13,14 @@
 #include <vector>
 
 #include "chunks.h"
+#include "gpu_norm.h"
 
 namespace {
 
 using at::Tensor;
+using m2t::dense;
+using m2t::gpu::Layer;
+using m2t::gpu::Operation;
 
 template <typename T>
 struct Stored {
@@ -77,10 +81,6 @@ void check_layer(const Tensor& x, const Tensor& weight, const Tensor& bias, cons
   check_per_channel(x, mean, "mean");
   check_per_channel(x, variance, "variance");
   if (residual) check_like(x, *residual, "residual");
-}
-
-Tensor dense(const Tensor& x) {
-  return x.dim() == 4 ? x.contiguous(at::MemoryFormat::ChannelsLast) : x.contiguous();
 }
 
 bool has_loops(const Tensor& x) {
@@ -293,6 +293,47 @@ class BatchNorm : public torch::autograd::Function<BatchNorm> {
   }
 };
 
+Layer checked_layer(Tensor* x, Tensor* weight, Tensor* bias, Tensor* mean, Tensor* variance, double epsilon, Tensor* residual,
+                    uint8_t rectified) {
+  check_layer(*x, *weight, *bias, *mean, *variance, residual);
+  return {*x, *weight, *bias, *mean, *variance, residual ? *residual : Tensor(), epsilon, rectified != 0};
+}
+
+void find_moments(const Tensor& x, Tensor* mean, Tensor* variance) {
+  if (!has_loops(x)) {
+    std::tie(*mean, *variance) = at::batch_norm_update_stats(x, {}, {}, 0.0);
+    return;
+  }
+  const Moments found = moments_of(dense(x));
+  *mean = at::empty({x.size(1)}, at::promote_types(x.scalar_type(), at::kFloat));
+  *variance = at::empty_like(*mean);
+  assign(*mean, found.mean);
+  assign(*variance, found.variance);
+}
+
+// Without a momentum it normalises by the layer's statistics.
+Tensor by_libtorch(const Layer& of, std::optional<double> momentum) {
+  const Tensor y = at::batch_norm(of.x, of.weight, of.bias, of.mean, of.variance, momentum.has_value(), momentum.value_or(0), of.epsilon, true);
+  return with_what_follows(y, of.residual, of.rectified);
+}
+
+Tensor plain_norm(const Layer& of) {
+  if (!has_loops(of.x)) return by_libtorch(of, std::nullopt);
+  const Tensor y = dense(of.x);
+  const Tensor residual = of.residual.defined() ? dense(of.residual) : Tensor();
+  normalise_into(y, y, of.weight, of.bias, {values(of.mean), values(of.variance)}, of.epsilon, residual, of.rectified);
+  return y;
+}
+
+Tensor trainable_norm(const Layer& of, std::optional<double> momentum) {
+  if (!has_loops(of.x)) return by_libtorch(of, momentum);
+  const auto beside = of.residual.defined() ? std::optional<Tensor>(of.residual) : std::nullopt;
+  return BatchNorm::apply(of.x, of.weight, of.bias, beside, of.mean, of.variance, momentum, of.epsilon, of.rectified);
+}
+
+// The CPU rounds the product before it adds. A GPU saves a kernel.
+void add_share(const Tensor& sum, const Tensor& x, double share) { sum.is_cpu() ? sum.add_(x * share) : sum.add_(x, share); }
+
 }  // namespace
 
 extern "C" {
@@ -304,15 +345,7 @@ char* m2t_moments(at::Tensor* x, at::Tensor* mean, at::Tensor* variance) {
     RECORD_FUNCTION("m2t::moments", c10::ArrayRef<const c10::IValue>{});
     check_activation(*x);
     check_values_a_channel(*x, 1);
-    if (has_loops(*x)) {
-      const Moments found = moments_of(dense(*x));
-      *mean = at::empty({x->size(1)}, at::promote_types(x->scalar_type(), at::kFloat));
-      *variance = at::empty_like(*mean);
-      assign(*mean, found.mean);
-      assign(*variance, found.variance);
-      return;
-    }
-    std::tie(*mean, *variance) = at::batch_norm_update_stats(*x, {}, {}, 0.0);
+    find_moments(*x, mean, variance);
   });
 }
 
@@ -322,16 +355,29 @@ char* m2t_normalise(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Ten
   return m2t::guarded([&] {
     at::NoGradGuard no_gradient;
     RECORD_FUNCTION("m2t::normalise", c10::ArrayRef<const c10::IValue>{});
-    check_layer(*x, *weight, *bias, *mean, *variance, residual);
-    const Tensor beside = residual ? *residual : Tensor();
-    if (has_loops(*x)) {
-      const Tensor y = dense(*x);
-      normalise_into(y, y, *weight, *bias, {values(*mean), values(*variance)}, epsilon, beside.defined() ? dense(beside) : beside, rectified);
-      *out = new Tensor(y);
+    const Layer layer = checked_layer(x, weight, bias, mean, variance, epsilon, residual, rectified);
+    *out = new Tensor(serves(Operation::kNormalise, layer) ? m2t::gpu::normalise(layer) : plain_norm(layer));
+  });
+}
+
+// As m2t_normalise, after it has added shares of the batch's moments to `mean` and `variance`, which it may overwrite.
+// Replaces `batch_mean` and `batch_variance` as m2t_moments does.
+char* m2t_blended_norm(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Tensor* mean, at::Tensor* variance, double mean_share,
+                       double variance_share, double epsilon, at::Tensor* residual, uint8_t rectified, at::Tensor* batch_mean,
+                       at::Tensor* batch_variance, at::Tensor** out) {
+  return m2t::guarded([&] {
+    at::NoGradGuard no_gradient;
+    RECORD_FUNCTION("m2t::blended_norm", c10::ArrayRef<const c10::IValue>{});
+    const Layer layer = checked_layer(x, weight, bias, mean, variance, epsilon, residual, rectified);
+    check_values_a_channel(*x, 1);
+    if (serves(Operation::kBlendedNorm, layer)) {
+      *out = new Tensor(m2t::gpu::blended_norm(layer, {mean_share, variance_share}, batch_mean, batch_variance));
       return;
     }
-    const Tensor y = at::batch_norm(*x, *weight, *bias, *mean, *variance, false, 0.0, epsilon, true);
-    *out = new Tensor(with_what_follows(y, beside, rectified));
+    find_moments(*x, batch_mean, batch_variance);
+    add_share(*mean, *batch_mean, mean_share);
+    add_share(*variance, *batch_variance, variance_share);
+    *out = new Tensor(plain_norm(layer));
   });
 }
 
@@ -339,17 +385,10 @@ char* m2t_batch_norm(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Te
                      double momentum, double epsilon, at::Tensor* residual, uint8_t rectified, at::Tensor** out) {
   return m2t::guarded([&] {
     RECORD_FUNCTION("m2t::batch_norm", c10::ArrayRef<const c10::IValue>{});
-    check_layer(*x, *weight, *bias, *running_mean, *running_variance, residual);
+    const Layer layer = checked_layer(x, weight, bias, running_mean, running_variance, epsilon, residual, rectified);
     // The unbiased variance divides by one less.
     check_values_a_channel(*x, 2);
-    if (has_loops(*x)) {
-      const auto beside = residual ? std::optional<Tensor>(*residual) : std::nullopt;
-      *out = new Tensor(BatchNorm::apply(*x, *weight, *bias, beside, *running_mean, *running_variance, std::optional<double>(momentum), epsilon,
-                                         rectified != 0));
-      return;
-    }
-    const Tensor y = at::batch_norm(*x, *weight, *bias, *running_mean, *running_variance, true, momentum, epsilon, true);
-    *out = new Tensor(with_what_follows(y, residual ? *residual : Tensor(), rectified));
+    *out = new Tensor(serves(Operation::kBatchNorm, layer) ? m2t::gpu::batch_norm(layer, momentum) : trainable_norm(layer, momentum));
   });
 }
 
@@ -358,14 +397,8 @@ char* m2t_fixed_norm(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Te
                      at::Tensor* residual, uint8_t rectified, at::Tensor** out) {
   return m2t::guarded([&] {
     RECORD_FUNCTION("m2t::fixed_norm", c10::ArrayRef<const c10::IValue>{});
-    check_layer(*x, *weight, *bias, *mean, *variance, residual);
-    if (has_loops(*x)) {
-      const auto beside = residual ? std::optional<Tensor>(*residual) : std::nullopt;
-      *out = new Tensor(BatchNorm::apply(*x, *weight, *bias, beside, *mean, *variance, std::optional<double>(), epsilon, rectified != 0));
-      return;
-    }
-    const Tensor y = at::batch_norm(*x, *weight, *bias, *mean, *variance, false, 0.0, epsilon, true);
-    *out = new Tensor(with_what_follows(y, residual ? *residual : Tensor(), rectified));
+    const Layer layer = checked_layer(x, weight, bias, mean, variance, epsilon, residual, rectified);
+    *out = new Tensor(serves(Operation::kFixedNorm, layer) ? m2t::gpu::fixed_norm(layer) : trainable_norm(layer, std::nullopt));
   });
 }
 

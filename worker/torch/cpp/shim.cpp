@@ -6,6 +6,7 @@
 #include "facts.cpp"
 #include "flat.cpp"
 #include "gloo.cpp"
+#include "gpu_norm.cpp"
 #include "memory.cpp"
 #include "norm.cpp"
 #include "profile.cpp"

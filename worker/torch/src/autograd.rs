@@ -5,7 +5,7 @@ use std::ffi::c_void;
 use tch::Tensor;
 
 use crate::TorchError;
-use crate::shim::{checked, m2t_accumulate};
+use crate::shim::{checked, m2t_accumulate, m2t_gradients};
 
 type Callback = Box<dyn Fn() + Send + Sync>;
 
@@ -38,6 +38,24 @@ pub fn accumulate(
         )
     })?;
     Ok(aliases)
+}
+
+/// Returns the gradients of `leaves`, given the gradient `dy` of `y`. tch has this only for a single number `y`.
+pub(crate) fn gradients(y: &Tensor, dy: &Tensor, leaves: &[&Tensor]) -> Result<Vec<Tensor>, TorchError> {
+    let mut found: Vec<Tensor> = leaves.iter().map(|_| Tensor::new()).collect();
+    let places: Vec<_> = found.iter_mut().map(Tensor::as_mut_ptr).collect();
+    let leaves: Vec<_> = leaves.iter().map(|leaf| leaf.as_ptr()).collect();
+    // SAFETY: both lists hold equally many live tensors, and the shim replaces only those that nobody else uses.
+    checked(unsafe {
+        m2t_gradients(
+            y.as_ptr(),
+            dy.as_ptr(),
+            leaves.as_ptr(),
+            leaves.len(),
+            places.as_ptr(),
+        )
+    })?;
+    Ok(found)
 }
 
 extern "C" fn call_callback(context: *mut c_void) {

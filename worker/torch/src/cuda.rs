@@ -1,12 +1,13 @@
 //! Optional CUDA: the driver and libtorch's CUDA library are opened at run time. Call [`load`] first.
 //!
-//! [`Driver`] wraps the functions of `libcuda.so.1` that the collectives need. All kernels are libtorch's.
+//! [`Driver`] wraps the functions of `libcuda.so.1` that the collectives and m2t's own kernels need.
 
 mod arithmetic;
 mod context;
 mod driver;
 mod gpu;
 mod memory;
+mod module;
 mod nvrtc;
 mod stream;
 
@@ -22,7 +23,9 @@ pub use driver::Driver;
 pub(crate) use driver::RawStream;
 pub use gpu::{check_kernels, find, gpus};
 pub use memory::{GpuMemory, PeakMemory};
-pub(crate) use stream::{CudaEvent, CudaStream};
+pub(crate) use module::{Kernel, Module};
+pub use nvrtc::{Compiled, Nvrtc, NvrtcError, Source};
+pub(crate) use stream::{CudaEvent, CudaStream, timed};
 
 use crate::library::{LibraryError, OpenLibrary, Scope, folder_of_libtorch};
 

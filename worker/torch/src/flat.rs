@@ -106,12 +106,6 @@ pub fn sgd_update(
     })
 }
 
-/// sum ← sum + factor·x.
-pub fn add_scaled(sum: &mut Tensor, x: &Tensor, factor: f64) -> Result<(), TorchError> {
-    // SAFETY: both tensors are live, `sum` is mutably borrowed, and libtorch checks the shapes.
-    checked(unsafe { shim::m2t_add_scaled(sum.as_mut_ptr(), x.as_ptr(), factor) })
-}
-
 /// teacher ← momentum·teacher + (1 − momentum)·student.
 pub fn ema_update(teacher: &mut Tensor, student: &Tensor, momentum: f64) -> Result<(), TorchError> {
     if !is_here(teacher) {

@@ -1,8 +1,8 @@
 //! Safe wrapper for libtorch and its collectives, with all C++ code; independent of models, steps and ranks.
 //!
 //! It adds what tch lacks: gradients as views of one buffer, with a hook for their completion ([`autograd`]),
-//! groups of devices ([`collective`]), optional CUDA ([`cuda`], [`stream`]), faster arithmetic and allocation on the CPU
-//! ([`norm`], [`flat`], [`memory`]), timing ([`profile`]) and version facts ([`facts`]).
+//! groups of devices ([`collective`]), optional CUDA ([`cuda`], [`stream`]), fused norms ([`norm`]), faster
+//! arithmetic and allocation on the CPU ([`flat`], [`memory`]), timing ([`profile`]) and version facts ([`facts`]).
 //!
 //! A program that uses this crate exits without libtorch's static destructors (`cpp/exit.cpp`).
 

@@ -1,15 +1,20 @@
 //! Batch normalisation fused with the residual addition and ReLU that follow it, to save passes over memory.
 //!
 //! CPU tensors use the loops of `cpp/norm.cpp`, which work channels last and give equal bits for any number
-//! of threads. Other devices use libtorch's operations. A tensor of another shape, kind or device than
+//! of threads. GPUs use libtorch's operations, until [`selection`] has found [`kernels`] right and faster.
+//! A tensor of another shape, kind or device than
 //! documented here is an error on every device.
+
+pub mod comparison;
+pub mod kernels;
+pub mod selection;
 
 use std::ptr;
 
 use tch::Tensor;
 
 use crate::TorchError;
-use crate::shim::{checked, m2t_batch_norm, m2t_fixed_norm, m2t_moments, m2t_normalise};
+use crate::shim::{checked, m2t_batch_norm, m2t_blended_norm, m2t_fixed_norm, m2t_moments, m2t_normalise};
 
 /// Weight and bias of a normalisation, `[C]` each.
 #[derive(Clone, Copy)]
@@ -23,6 +28,14 @@ pub struct Affine<'a> {
 pub struct Statistics<'a> {
     pub mean: &'a Tensor,
     pub variance: &'a Tensor,
+}
+
+/// Statistics that consist of `base` and of shares of the batch's mean and *biased* variance.
+pub struct Blend {
+    /// Mean and variance, `[C]` each. They may be overwritten.
+    pub base: [Tensor; 2],
+    pub mean_share: f64,
+    pub variance_share: f64,
 }
 
 #[derive(Clone, Copy)]
@@ -78,6 +91,40 @@ pub fn normalise(
             &raw mut out,
         ))?;
         Ok(Tensor::from_ptr(out))
+    }
+}
+
+/// Returns what [`normalise`] does for blended statistics, and the [`moments`] of `x`.
+pub fn blended_norm(
+    mut x: Tensor,
+    affine: Affine<'_>,
+    blend: Blend,
+    epsilon: f64,
+    epilogue: Epilogue<'_>,
+) -> Result<(Tensor, [Tensor; 2]), TorchError> {
+    let (residual, rectified) = epilogue.raw();
+    let [mut mean, mut variance] = blend.base;
+    let mut moments = [Tensor::new(), Tensor::new()];
+    let mut out = ptr::null_mut();
+    // SAFETY: all pointers are to live tensors or null, and the shim keeps none. Those that it overwrites or replaces
+    // are owned. It checks the shapes. On success `out` is a new tensor without another owner.
+    unsafe {
+        checked(m2t_blended_norm(
+            x.as_mut_ptr(),
+            affine.weight.as_ptr(),
+            affine.bias.as_ptr(),
+            mean.as_mut_ptr(),
+            variance.as_mut_ptr(),
+            blend.mean_share,
+            blend.variance_share,
+            epsilon,
+            residual,
+            rectified,
+            moments[0].as_mut_ptr(),
+            moments[1].as_mut_ptr(),
+            &raw mut out,
+        ))?;
+        Ok((Tensor::from_ptr(out), moments))
     }
 }
 

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use torch_sys::C_tensor;
 
 use crate::TorchError;
+use crate::cuda::RawStream;
 
 #[repr(C)]
 pub(crate) struct RawStore([u8; 0]);
@@ -16,6 +17,18 @@ pub(crate) struct RawGroup([u8; 0]);
 #[repr(C)]
 pub(crate) struct RawWork([u8; 0]);
 
+/// `Launch` of `cpp/gpu_norm.cpp`.
+#[repr(C)]
+pub(crate) struct RawLaunch {
+    pub(crate) kernel: u32,
+    pub(crate) is_wide: u32,
+    pub(crate) n_tiles: u32,
+    pub(crate) n_slabs: u32,
+    pub(crate) n_threads: u32,
+    pub(crate) arguments: *mut c_void,
+    pub(crate) stream: *mut RawStream,
+}
+
 unsafe extern "C" {
     pub(crate) fn m2t_accumulate(
         weights: *const *mut C_tensor,
@@ -24,6 +37,13 @@ unsafe extern "C" {
         call: extern "C" fn(*mut c_void),
         drop: extern "C" fn(*mut c_void),
         context: *mut c_void,
+    ) -> *mut c_char;
+    pub(crate) fn m2t_gradients(
+        y: *const C_tensor,
+        dy: *const C_tensor,
+        leaves: *const *const C_tensor,
+        n: usize,
+        found: *const *mut C_tensor,
     ) -> *mut c_char;
 
     pub(crate) fn m2t_store_serve(
@@ -82,6 +102,21 @@ unsafe extern "C" {
         rectified: u8,
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
+    pub(crate) fn m2t_blended_norm(
+        x: *mut C_tensor,
+        weight: *const C_tensor,
+        bias: *const C_tensor,
+        mean: *mut C_tensor,
+        variance: *mut C_tensor,
+        mean_share: f64,
+        variance_share: f64,
+        epsilon: f64,
+        residual: *const C_tensor,
+        rectified: u8,
+        batch_mean: *mut C_tensor,
+        batch_variance: *mut C_tensor,
+        out: *mut *mut C_tensor,
+    ) -> *mut c_char;
     pub(crate) fn m2t_batch_norm(
         x: *mut C_tensor,
         weight: *const C_tensor,
@@ -105,6 +140,12 @@ unsafe extern "C" {
         rectified: u8,
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
+    pub(crate) fn m2t_use_norm_kernels(
+        is_bfloat16: u8,
+        operations: u32,
+        launch: unsafe extern "C" fn(*const c_void, *const RawLaunch, *mut u8, usize) -> c_int,
+        module: *const c_void,
+    );
 
     pub(crate) fn m2t_largest(x: *const C_tensor, out: *mut f64) -> *mut c_char;
     pub(crate) fn m2t_square(x: *const C_tensor, out: *mut f64) -> *mut c_char;
@@ -119,11 +160,10 @@ unsafe extern "C" {
         decay: f64,
         outer: f64,
     ) -> *mut c_char;
-    pub(crate) fn m2t_add_scaled(sum: *mut C_tensor, x: *const C_tensor, factor: f64) -> *mut c_char;
     pub(crate) fn m2t_follow(teacher: *mut C_tensor, student: *const C_tensor, momentum: f64) -> *mut c_char;
 
     pub(crate) fn m2t_keep_memory() -> *mut c_char;
-    pub(crate) fn m2t_arithmetic(deterministic: u8) -> *mut c_char;
+    pub(crate) fn m2t_arithmetic(deterministic: u8, tf32: u8) -> *mut c_char;
 
     pub(crate) fn m2t_stream_enter(gpu: i8, side: u8, out: *mut *mut c_void) -> *mut c_char;
     pub(crate) fn m2t_stream_leave(guard: *mut c_void);

@@ -9,10 +9,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use itertools::Itertools;
+use m2t_common::Recipe;
 use m2t_common::gpu::{GpuInfo, GpuName};
+use m2t_torch::TorchError;
 use m2t_torch::collective::nccl::{Library, NcclBackend, clear_stale};
 use m2t_torch::cuda::{self, Context, CudaError, Driver};
 use tch::Device;
+
+use crate::fused_norms::FusedNorms;
 
 /// How long the driver may take to free the memory of a process that has ended.
 const CLEAN_UP: Duration = Duration::from_secs(20);
@@ -89,6 +93,16 @@ impl Hardware {
         match self {
             Self::Cpu => Device::Cpu,
             Self::Gpu(backend) => backend.tensors,
+        }
+    }
+
+    /// Sets up the arithmetic that the recipe asks for.
+    pub fn configure(&self, recipe: &Recipe, norms: &mut FusedNorms) -> Result<(), TorchError> {
+        m2t_torch::set_threads(recipe.training.threads_per_device);
+        cuda::configure(&recipe.run)?;
+        match self {
+            Self::Cpu => Ok(()),
+            Self::Gpu(backend) => Ok(norms.settle(&backend.context, recipe)?),
         }
     }
 

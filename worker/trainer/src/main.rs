@@ -18,6 +18,7 @@ use m2t_program::log::{Audience, LogOptions, Messages, Results};
 use m2t_torch::cuda::{CudaError, catch_failure};
 use m2t_trainer::check_gpu::{check_gpu, connect};
 use m2t_trainer::daemon_link::{DaemonConnection, EventSink, StdoutSink, TrainerTask};
+use m2t_trainer::fused_norms::FusedNorms;
 use m2t_trainer::hardware::{self, GpuSharing, Hardware};
 use m2t_trainer::input_error::{InputError, last_event};
 use m2t_trainer::knn::{ClassifyOptions, FeatureClassifier, classify};
@@ -250,7 +251,10 @@ fn under_a_daemon(socket: &std::path::Path, gpu: Option<&GpuName>) -> anyhow::Re
     let events: Arc<dyn EventSink> = Arc::new(link);
     let mut generation = Generation(0);
     let ended = Hardware::named(gpu, GpuSharing::Exclusive).and_then(|hardware| {
-        let mut life = TrainerProcess::new(Arc::clone(&events), hardware);
+        let norms = socket
+            .parent()
+            .map_or_else(FusedNorms::default, FusedNorms::with_marks_in);
+        let mut life = TrainerProcess::new(Arc::clone(&events), hardware, norms);
         let ended = life.run(&tasks);
         generation = life.generation;
         ended
@@ -275,7 +279,7 @@ fn by_hand(file: &std::path::Path, gpu: Option<&GpuName>) -> anyhow::Result<()> 
     let membership = Arc::new(Membership::new(config.generation));
     task.send(TrainerTask::Start(Box::new(config), membership))?;
     drop(task);
-    TrainerProcess::new(Arc::new(StdoutSink), hardware).run(&tasks)
+    TrainerProcess::new(Arc::new(StdoutSink), hardware, FusedNorms::default()).run(&tasks)
 }
 
 /// Has the kernel kill this process if the daemon dies, so that it releases the device. The signal is in fact

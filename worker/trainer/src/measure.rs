@@ -22,6 +22,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tch::{Device, Tensor};
 
+use crate::fused_norms::FusedNorms;
 use crate::group::Meeting;
 use crate::hardware::{GpuSharing, Hardware};
 use crate::membership::Membership;
@@ -118,6 +119,9 @@ pub struct StepBenchResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gpu_peak_mib: Option<u64>,
     pub instruction_set: String,
+    /// The norms that m2t's own kernels computed on a GPU.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fused_norms: Vec<String>,
 }
 
 /// Measures the step. The first of several devices calls `say` with the address for the others.
@@ -131,8 +135,8 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
     if let Some(core) = options.core {
         pin_to_core(core)?;
     }
-    m2t_torch::set_threads(recipe.training.threads_per_device);
-    cuda::configure(&recipe.run)?;
+    let mut norms = FusedNorms::default();
+    hardware.configure(&recipe, &mut norms)?;
     let rank = Rank(options.group.index);
     let announce = |meet| say(json!({ "meet": meet }));
     let group = options.group.meeting()?.join(&hardware, announce)?;
@@ -173,6 +177,7 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
         gpu_peak_mib: gpu_peak()?.map(|n| n >> 20),
         peak_mib: peak_mib()?,
         instruction_set: facts::libtorch().instruction_set,
+        fused_norms: norms.used.iter().map(ToString::to_string).collect(),
     })
 }
 

@@ -18,6 +18,7 @@ use m2t_torch::cuda::{self, CudaError};
 
 use crate::checkpoint::CheckpointWriter;
 use crate::daemon_link::{EventSink, TrainerTask};
+use crate::fused_norms::FusedNorms;
 use crate::generation_context::GenerationContext;
 use crate::group_exit::GroupExit;
 use crate::hardware::Hardware;
@@ -32,6 +33,7 @@ use crate::{generation, group};
 pub struct TrainerProcess {
     pub events: Arc<dyn EventSink>,
     pub hardware: Hardware,
+    norms: FusedNorms,
     /// The current or the last generation; 0 before the first.
     pub generation: Generation,
     /// Whether NCCL has formed a group of this GPU alone.
@@ -42,11 +44,12 @@ pub struct TrainerProcess {
 }
 
 impl TrainerProcess {
-    pub fn new(events: Arc<dyn EventSink>, hardware: Hardware) -> Self {
+    pub fn new(events: Arc<dyn EventSink>, hardware: Hardware, norms: FusedNorms) -> Self {
         Self {
             writer: CheckpointWriter::start(Arc::clone(&events)),
             events,
             hardware,
+            norms,
             generation: Generation(0),
             has_connected_alone: false,
             run: None,
@@ -60,6 +63,7 @@ impl TrainerProcess {
             match task {
                 TrainerTask::Prepare(prepare) => {
                     self.check_nccl(&prepare.recipe)?;
+                    self.configure(&prepare.recipe)?;
                     cuda::catch_failure(|| self.prepare(&prepare))?.map_err(InputError::mark)?;
                 }
                 TrainerTask::Start(config, membership) => match self.run_generation(&config, &membership)? {
@@ -87,8 +91,12 @@ impl TrainerProcess {
         Ok(())
     }
 
+    fn configure(&mut self, recipe: &Recipe) -> anyhow::Result<()> {
+        let configured = self.hardware.configure(recipe, &mut self.norms);
+        configured.with_context(|| format!("{} failed", self.hardware))
+    }
+
     fn prepare(&mut self, prepare: &Prepare) -> anyhow::Result<()> {
-        m2t_torch::set_threads(prepare.recipe.training.threads_per_device);
         let run = RunCache::of(
             &mut self.run,
             &prepare.recipe,
@@ -111,6 +119,7 @@ impl TrainerProcess {
     ) -> anyhow::Result<GenerationEnd> {
         self.generation = config.generation;
         self.check_nccl(&config.recipe)?;
+        self.configure(&config.recipe)?;
         let _reports = ProgressReports::start(Arc::clone(&self.events), config.generation);
         let end = cuda::catch_failure(|| self.train(config, membership));
         let end = end.unwrap_or_else(|error| Err(GroupExit::Failed(error.into())));
@@ -171,8 +180,6 @@ impl TrainerProcess {
         config: &GenerationConfig,
         membership: &Arc<Membership>,
     ) -> Result<GenerationEnd, GroupExit> {
-        m2t_torch::set_threads(config.recipe.training.threads_per_device);
-        cuda::configure(&config.recipe.run)?;
         update_log_context(config);
         let run = RunCache::of(&mut self.run, &config.recipe, &config.data, config.bound.as_ref());
         let index = generation::open_index(config, Arc::clone(&run.data), membership)?;

@@ -1,6 +1,7 @@
 //! Tests of the automatic recipe.
 
 use super::*;
+use crate::recipe::Reduction;
 use crate::recipe::{Arch, Dtype, EncoderStatistics, EvaluationMode, Length};
 
 fn laptop(n_samples: u64) -> Situation {
@@ -134,4 +135,37 @@ fn pretrained_weights_bring_their_network_and_keep_their_statistics() {
         (warm_start.encoder_statistics, warm_start.frozen_steps),
         (EncoderStatistics::Fixed, 7)
     );
+}
+
+#[test]
+fn gpus_get_bfloat16_if_they_have_it_and_float_sums_unless_the_run_is_deterministic() {
+    for (processor, sets, dtype, reduction) in [
+        (Processor::GpuWithBfloat16, "", Dtype::Bfloat16, Reduction::Float),
+        (Processor::Gpu, "", Dtype::Float32, Reduction::Float),
+        (
+            Processor::Gpu,
+            "run.deterministic=true",
+            Dtype::Float32,
+            Reduction::Exact,
+        ),
+        (
+            Processor::GpuWithBfloat16,
+            "dtype=float32 reduction=exact",
+            Dtype::Float32,
+            Reduction::Exact,
+        ),
+    ] {
+        let situation = Situation {
+            processor,
+            ..laptop(3409)
+        };
+        let recipe = chosen(&situation, sets);
+        assert_eq!(
+            (recipe.training.dtype, recipe.training.reduction),
+            (dtype, reduction),
+            "{sets}"
+        );
+        assert_eq!((recipe.run.loader_threads, recipe.faster_on_gpus()), (0, None));
+    }
+    assert_eq!(chosen(&laptop(3409), "").training.reduction, Reduction::Exact);
 }

@@ -67,6 +67,7 @@ impl Notice {
             Self::EvaluationFailed { .. } => ("evaluation_failed", Warning),
             Self::Attached { .. } => ("machine_attached", Info),
             Self::SlowNetwork { .. } => ("network_slow", Warning),
+            Self::CouldBeFaster { .. } => ("could_be_faster", Info),
             Self::Reconnected { .. } => ("machine_reconnected", Info),
             Self::Ready { .. } => ("machine_ready", Info),
             Self::Unable { .. } => ("machine_unable", Warning),

@@ -4,6 +4,7 @@
 
 pub(super) mod folders;
 pub(super) mod link;
+pub(super) mod loading;
 pub(super) mod machine;
 pub(super) mod programs;
 

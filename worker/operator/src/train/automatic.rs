@@ -107,7 +107,7 @@ fn choose_and_record(options: &TrainOptions, position: MachinePosition, file: &P
         held_out: held_out_of(&index, wishes)?,
         n_devices: position.n_devices(options.devices()),
         n_cores: (n_cores() / u32::try_from(options.devices().count())?).max(1),
-        processor: processor(options.devices()),
+        processor: processor(options.devices())?,
         pretrained: pretrained.map(|pretrained| pretrained.sets),
     };
     let toml = choose(&situation, &sets, world).map_err(|error| usage!("{error}"))?;
@@ -181,12 +181,15 @@ fn n_cores() -> u32 {
     std::thread::available_parallelism().map_or(1, |n| u32::try_from(n.get()).unwrap_or(u32::MAX))
 }
 
-fn processor(devices: &Devices) -> Processor {
-    match devices {
+fn processor(devices: &Devices) -> anyhow::Result<Processor> {
+    let present = gpus::probe_devices(devices, &crate::sibling_program("m2t-trainer")?);
+    let present = present.map_err(|error| usage!("{error}"))?;
+    Ok(match devices {
+        Devices::Gpus(_) if present.least_capability.has_bfloat16() => Processor::GpuWithBfloat16,
         Devices::Gpus(_) => Processor::Gpu,
         Devices::Cpu(_) if m2t_system::instruction_set().contains('+') => Processor::CpuWithBfloat16,
         Devices::Cpu(_) => Processor::Cpu,
-    }
+    })
 }
 
 /// Names a run after its data and its weights: `photos-resnet50.a1_in1k`.

@@ -5,10 +5,10 @@ use m2t_common::recipe::RunConfig;
 use crate::TorchError;
 use crate::shim::{checked, m2t_arithmetic};
 
-/// Turns TF32 off, and lets cuDNN search for its fastest algorithms unless the run is deterministic.
+/// Lets cuDNN search for its fastest algorithms and use TF32, as far as the run allows it.
 pub fn configure(run: &RunConfig) -> Result<(), TorchError> {
     // SAFETY: the shim only sets flags of libtorch. No memory is shared.
-    checked(unsafe { m2t_arithmetic(u8::from(run.deterministic)) })
+    checked(unsafe { m2t_arithmetic(u8::from(run.deterministic), u8::from(run.uses_tf32())) })
 }
 
 #[cfg(test)]
@@ -20,7 +20,11 @@ mod tests {
     #[test]
     fn libtorch_takes_to_it_and_says_so() {
         // The shim reads the flags back and fails if one did not take effect.
-        for set in ["run.deterministic=true", "run.deterministic=false"] {
+        for set in [
+            "run.deterministic=true",
+            "run.deterministic=false",
+            "run.tf32=false",
+        ] {
             let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &[set.to_owned()], None);
             configure(&recipe.unwrap().run).unwrap();
         }

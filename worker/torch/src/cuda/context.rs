@@ -39,6 +39,10 @@ impl Context {
         })
     }
 
+    pub fn device(&self) -> tch::Device {
+        tch::Device::Cuda(self.gpu.number as usize)
+    }
+
     /// Makes this the thread's current context, for the driver and for NCCL.
     pub(crate) fn enter(&self) -> Result<&Driver, CudaError> {
         // SAFETY: the context comes from the driver and is never released.

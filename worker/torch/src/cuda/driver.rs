@@ -1,6 +1,6 @@
 //! The functions of `libcuda.so.1` that m2t calls, with their errors as values.
 
-use std::ffi::{CStr, c_char, c_int, c_uint};
+use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::path::PathBuf;
 use std::ptr;
 
@@ -16,6 +16,12 @@ pub(crate) struct RawStream([u8; 0]);
 #[repr(C)]
 pub(super) struct RawEvent([u8; 0]);
 
+#[repr(C)]
+pub(super) struct RawModule([u8; 0]);
+
+#[repr(C)]
+pub(super) struct RawFunction([u8; 0]);
+
 /// `CUDA_ERROR_NOT_READY`: the work before an event has not finished.
 pub(super) const NOT_READY: c_int = 600;
 const NO_DEVICE: c_int = 100;
@@ -29,6 +35,7 @@ functions! {
         device_get = "cuDeviceGet"(device: *mut c_int, ordinal: c_int);
         device_name = "cuDeviceGetName"(name: *mut c_char, length: c_int, device: c_int);
         device_uuid = "cuDeviceGetUuid_v2"(uuid: *mut [u8; 16], device: c_int);
+        device_attribute = "cuDeviceGetAttribute"(value: *mut c_int, attribute: c_int, device: c_int);
         context = "cuDevicePrimaryCtxRetain"(context: *mut *mut RawContext, device: c_int);
         enter = "cuCtxSetCurrent"(context: *mut RawContext);
         memory = "cuMemGetInfo_v2"(free: *mut usize, total: *mut usize);
@@ -37,7 +44,24 @@ functions! {
         stream_free = "cuStreamDestroy_v2"(stream: *mut RawStream);
         event_new = "cuEventCreate"(event: *mut *mut RawEvent, flags: c_uint);
         event_record = "cuEventRecord"(event: *mut RawEvent, stream: *mut RawStream);
+        event_wait = "cuEventSynchronize"(event: *mut RawEvent);
+        event_time = "cuEventElapsedTime"(milliseconds: *mut f32, from: *mut RawEvent, to: *mut RawEvent);
         event_free = "cuEventDestroy_v2"(event: *mut RawEvent);
+        module_load = "cuModuleLoadData"(module: *mut *mut RawModule, image: *const c_void);
+        module_function = "cuModuleGetFunction"(function: *mut *mut RawFunction, module: *mut RawModule, name: *const c_char);
+        launch = "cuLaunchKernel"(
+            function: *mut RawFunction,
+            grid_x: c_uint,
+            grid_y: c_uint,
+            grid_z: c_uint,
+            block_x: c_uint,
+            block_y: c_uint,
+            block_z: c_uint,
+            shared_bytes: c_uint,
+            stream: *mut RawStream,
+            parameters: *mut *mut c_void,
+            extra: *mut *mut c_void
+        );
     }
     plain {
         error_string = "cuGetErrorString"(c_int, *mut *const c_char) -> c_int;

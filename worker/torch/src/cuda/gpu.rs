@@ -1,12 +1,15 @@
 //! Finds the GPUs of a machine.
 
-use std::ffi::CStr;
+use std::ffi::{CStr, c_int};
 
 use itertools::Itertools;
-use m2t_common::gpu::{GpuInfo, GpuName};
+use m2t_common::gpu::{Capability, GpuInfo, GpuName};
 use tch::{Device, Kind, Tensor};
 
 use super::{CudaError, Driver};
+
+/// `CU_DEVICE_ATTRIBUTE_COMPUTE_CAPABILITY_MAJOR` and `_MINOR`.
+const COMPUTE_CAPABILITY: [c_int; 2] = [75, 76];
 
 pub fn gpus(driver: &Driver) -> Result<Vec<GpuInfo>, CudaError> {
     (0..driver.n_gpus()?).map(|number| gpu(driver, number)).collect()
@@ -52,5 +55,16 @@ pub(super) fn gpu(driver: &Driver, number: u32) -> Result<GpuInfo, CudaError> {
     let digits = format!("{:032x}", u128::from_be_bytes(uuid));
     let groups = [0..8, 8..12, 12..16, 16..20, 20..32].map(|group| &digits[group]);
     let uuid = format!("GPU-{}", groups.join("-"));
-    Ok(GpuInfo { number, uuid, name })
+    let mut release = [0; 2];
+    for (part, attribute) in release.iter_mut().zip(COMPUTE_CAPABILITY) {
+        // SAFETY: `part` is a live local, and the driver checks the attribute.
+        unsafe { driver.device_attribute(part, attribute, device) }?;
+    }
+    let capability = Capability((10 * release[0] + release[1]).cast_unsigned());
+    Ok(GpuInfo {
+        number,
+        uuid,
+        name,
+        capability,
+    })
 }

@@ -1,15 +1,181 @@
-//! Prepares NVRTC, with which libtorch and cuDNN compile kernels at run time.
+//! NVRTC, with which m2t, libtorch and cuDNN compile kernels at run time.
 //!
 //! NVRTC opens `libnvrtc-builtins` by its bare name. pip installs both where the loader does not look, so every
 //! compilation fails unless that library is already open.
 
+use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::path::{Path, PathBuf};
+use std::ptr;
 
-use crate::library::{OpenLibrary, Scope};
+use m2t_common::gpu::Capability;
+
+use crate::library::{LibraryError, OpenLibrary, Scope, folder_of_libtorch, functions};
 
 /// Where pip puts NVRTC for CUDA 13 and for CUDA 12, and where an archive of libtorch has it.
 const FOLDERS: [&str; 3] = ["../../nvidia/cu13/lib", "../../nvidia/cuda_nvrtc/lib", "."];
 const LIBRARIES: [&str; 2] = ["libnvrtc-builtins.so.", "libnvrtc.so."];
+const OF_SYSTEM: [&str; 2] = ["libnvrtc.so.13", "libnvrtc.so.12"];
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NvrtcError {
+    #[error("NVRTC is missing: {0}")]
+    NoLibrary(#[from] LibraryError),
+    #[error("{call}: {message}")]
+    Call { call: &'static str, message: String },
+    /// Has the first line of the compiler's log.
+    #[error("NVRTC cannot compile them: {0}")]
+    Compilation(String),
+}
+
+/// CUDA C++ that includes one header.
+#[derive(Clone, Copy, Debug)]
+pub struct Source<'a> {
+    pub name: &'a str,
+    pub text: &'a str,
+    pub header_name: &'a str,
+    pub header: &'a str,
+    /// A macro as `NAME=VALUE`.
+    pub definition: &'a str,
+}
+
+/// Machine code for one architecture.
+#[derive(Clone, Debug)]
+pub struct Compiled {
+    image: Vec<u8>,
+    /// Has the registers and spills of each kernel.
+    pub log: String,
+}
+
+type Program = *mut c_void;
+type Texts = *const *const c_char;
+
+// The types are those of nvrtc.h since CUDA 11.1.
+functions! {
+    checked by Nvrtc -> NvrtcError {
+        create = "nvrtcCreateProgram"(
+            program: *mut Program,
+            text: *const c_char,
+            name: *const c_char,
+            n_headers: c_int,
+            headers: Texts,
+            header_names: Texts
+        );
+        translate = "nvrtcCompileProgram"(program: Program, n_options: c_int, options: Texts);
+        log_size = "nvrtcGetProgramLogSize"(program: Program, size: *mut usize);
+        log = "nvrtcGetProgramLog"(program: Program, log: *mut u8);
+        image_size = "nvrtcGetCUBINSize"(program: Program, size: *mut usize);
+        image = "nvrtcGetCUBIN"(program: Program, image: *mut u8);
+        destroy = "nvrtcDestroyProgram"(program: *mut Program);
+    }
+    plain {
+        error_string = "nvrtcGetErrorString"(c_int) -> *const c_char;
+    }
+}
+
+pub struct Nvrtc {
+    functions: Functions,
+}
+
+impl Nvrtc {
+    /// Opens the NVRTC beside libtorch, or else the system's. `M2T_NVRTC` names another one.
+    pub fn load() -> Result<Self, NvrtcError> {
+        if let Some(named) = std::env::var_os("M2T_NVRTC") {
+            return Self::open(&[named.into()]);
+        }
+        folder_of_libtorch().map_or_else(
+            || Self::open(&OF_SYSTEM.map(PathBuf::from)),
+            |folder| Self::beside(&folder),
+        )
+    }
+
+    /// Opens the NVRTC that belongs to the libtorch in this folder, or else the system's.
+    pub fn beside(libtorch: &Path) -> Result<Self, NvrtcError> {
+        preload(libtorch);
+        let mut found = places(libtorch, LIBRARIES[1]);
+        found.extend(OF_SYSTEM.map(PathBuf::from));
+        Self::open(&found)
+    }
+
+    fn open(places: &[PathBuf]) -> Result<Self, NvrtcError> {
+        let library = OpenLibrary::open(places, Scope::Own)?;
+        // SAFETY: the declared types are those of nvrtc.h.
+        let functions = unsafe { Functions::of(&library) }?;
+        Ok(Self { functions })
+    }
+
+    pub fn compile(&self, source: Source<'_>, target: Capability) -> Result<Compiled, NvrtcError> {
+        let [text, name, header, header_name] =
+            [source.text, source.name, source.header, source.header_name].map(terminated);
+        let options: [&str; 4] = [
+            &format!("--gpu-architecture=sm_{}", target.0),
+            &format!("-D{}", source.definition),
+            "--std=c++17",
+            "--ptxas-options=--verbose",
+        ];
+        let options = options.map(terminated);
+        let mut program = ptr::null_mut();
+        // SAFETY: `program` is a live local, all texts end in NUL, and both lists have one entry. The program is
+        // destroyed after its last use.
+        unsafe {
+            self.create(
+                &raw mut program,
+                text.as_ptr(),
+                name.as_ptr(),
+                1,
+                &header.as_ptr(),
+                &header_name.as_ptr(),
+            )?;
+            let compiled = self.finish(program, &options);
+            self.destroy(&raw mut program)?;
+            compiled
+        }
+    }
+
+    /// # Safety
+    /// The program must be alive.
+    unsafe fn finish(&self, program: Program, options: &[CString]) -> Result<Compiled, NvrtcError> {
+        let options: Vec<_> = options.iter().map(|option| option.as_ptr()).collect();
+        let mut size = 0;
+        // SAFETY: the caller guarantees the program, and each buffer has the size that NVRTC asked for.
+        unsafe {
+            let translated = self.translate(program, options.len() as c_int, options.as_ptr());
+            self.log_size(program, &raw mut size)?;
+            let mut log = vec![0; size];
+            self.log(program, log.as_mut_ptr())?;
+            let log = String::from_utf8_lossy(&log).trim_end_matches('\0').to_owned();
+            if let Err(error) = translated {
+                return Err(log
+                    .lines()
+                    .next()
+                    .map_or(error, |line| NvrtcError::Compilation(line.to_owned())));
+            }
+            self.image_size(program, &raw mut size)?;
+            let mut image = vec![0; size];
+            self.image(program, image.as_mut_ptr())?;
+            Ok(Compiled { image, log })
+        }
+    }
+
+    fn checked(&self, call: &'static str, code: c_int) -> Result<(), NvrtcError> {
+        if code == 0 {
+            return Ok(());
+        }
+        // SAFETY: NVRTC has a text for any code, which ends in NUL and lives as long as the library.
+        let message = unsafe { CStr::from_ptr((self.functions.error_string)(code)) };
+        let message = message.to_string_lossy().into_owned();
+        Err(NvrtcError::Call { call, message })
+    }
+}
+
+impl Compiled {
+    pub(super) fn image(&self) -> &[u8] {
+        &self.image
+    }
+}
+
+fn terminated(text: &str) -> CString {
+    CString::new(text).expect("sources and options contain no NUL")
+}
 
 /// Opens the NVRTC beside the folder of libtorch. Without one, the loader looks for the system's when it is needed.
 pub(super) fn preload(libtorch: &Path) {

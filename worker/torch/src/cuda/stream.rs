@@ -5,6 +5,7 @@
 
 use std::ffi::c_uint;
 use std::ptr;
+use std::time::Duration;
 
 use tch::Device;
 
@@ -16,6 +17,8 @@ use crate::TorchError;
 const APART: c_uint = 1;
 /// `CU_EVENT_DISABLE_TIMING`: the event only orders work.
 const WITHOUT_TIME: c_uint = 2;
+/// `CU_EVENT_DEFAULT`.
+const WITH_TIME: c_uint = 0;
 
 pub(crate) struct CudaStream {
     context: Context,
@@ -41,7 +44,7 @@ impl CudaStream {
 
     /// Records an event that completes after all current work on this stream.
     pub(crate) fn event(&self) -> Result<CudaEvent, CudaError> {
-        CudaEvent::recorded(&self.context, self.raw)
+        CudaEvent::recorded(&self.context, self.raw, WITHOUT_TIME)
     }
 
     /// Handle for NCCL, valid while the stream lives.
@@ -69,13 +72,17 @@ unsafe impl Send for CudaEvent {}
 impl CudaEvent {
     /// Records an event that completes after the work on libtorch's current stream.
     pub(crate) fn of_libtorch(context: &Context, device: Device) -> Result<Self, TorchError> {
-        Ok(Self::recorded(context, crate::stream::current(device)?)?)
+        Ok(Self::recorded(
+            context,
+            crate::stream::current(device)?,
+            WITHOUT_TIME,
+        )?)
     }
 
-    fn recorded(context: &Context, stream: *mut RawStream) -> Result<Self, CudaError> {
+    fn recorded(context: &Context, stream: *mut RawStream, flags: c_uint) -> Result<Self, CudaError> {
         let (driver, context, mut raw) = (context.enter()?, context.clone(), ptr::null_mut());
         // SAFETY: `raw` is a live local.
-        unsafe { driver.event_new(&raw mut raw, WITHOUT_TIME) }?;
+        unsafe { driver.event_new(&raw mut raw, flags) }?;
         let event = Self { context, raw };
         // SAFETY: the event is new, and the stream is libtorch's or that of a live `CudaStream`.
         unsafe { driver.event_record(raw, stream) }.map(|()| event)
@@ -98,4 +105,23 @@ impl Drop for CudaEvent {
         // SAFETY: this is the last use of the handle. A pending event still completes.
         let _ = unsafe { self.context.enter().map(|driver| driver.event_free(self.raw)) };
     }
+}
+
+/// Returns how long the GPU needs for what `work` queues on libtorch's current stream, with its waits for the host.
+pub(crate) fn timed(
+    context: &Context,
+    work: impl FnOnce() -> Result<(), TorchError>,
+) -> Result<Duration, TorchError> {
+    let stream = crate::stream::current(context.device())?;
+    let began = CudaEvent::recorded(context, stream, WITH_TIME)?;
+    work()?;
+    let ended = CudaEvent::recorded(context, stream, WITH_TIME)?;
+    let driver = context.enter()?;
+    let mut milliseconds = 0.0;
+    // SAFETY: both events are live and recorded, and the out-pointer refers to a live local.
+    unsafe {
+        driver.event_wait(ended.raw)?;
+        driver.event_time(&raw mut milliseconds, began.raw, ended.raw)?;
+    }
+    Ok(Duration::try_from_secs_f32(milliseconds / 1000.0).unwrap_or_default())
 }

@@ -2,8 +2,7 @@
 //!
 //! None of them changes the state. The caller keeps the statistics of a forward pass until the step commits.
 
-use m2t_torch::flat;
-use m2t_torch::norm::{self, Affine, Epilogue};
+use m2t_torch::norm::{self, Affine, Blend, Epilogue};
 use m2t_weights::layout::{LayoutPrefix, NormId, ParameterId, ParameterLayout};
 use tch::{Device, Kind, Tensor};
 
@@ -163,13 +162,15 @@ impl TeacherNorm {
 impl Normalise for TeacherNorm {
     fn normalise(&mut self, layer: NormId, x: Tensor, affine: Affine<'_>, epilogue: Epilogue<'_>) -> Tensor {
         let (i, n) = (layer.0, values_a_channel(&x));
-        [self.means[i], self.variances[i]] = norm::moments(&x).expect(SHAPES);
+        let blend = Blend {
+            base: self.blended.layer(layer),
+            mean_share: self.alpha,
+            variance_share: self.alpha * twice_unbiased(n),
+        };
+        let (y, moments) = norm::blended_norm(x, affine, blend, EPSILON, epilogue).expect(SHAPES);
+        [self.means[i], self.variances[i]] = moments;
         self.counts[i] = n;
-
-        let [mut mean, mut var] = self.blended.layer(layer);
-        flat::add_scaled(&mut mean, &self.means[i], self.alpha).expect(SHAPES);
-        flat::add_scaled(&mut var, &self.variances[i], self.alpha * twice_unbiased(n)).expect(SHAPES);
-        norm::normalise(x, affine, statistics(&mean, &var), EPSILON, epilogue).expect(SHAPES)
+        y
     }
 }
 

@@ -11,6 +11,8 @@ use m2t_common::Rank;
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::{Dtype, Reduction};
 use m2t_torch::collective::{Collective, Gloo, GlooTimeouts, RendezvousStore, SingleDevice};
+use m2t_torch::norm::kernels::Operation;
+use m2t_trainer::fused_norms::FusedNorms;
 use m2t_trainer::hardware::Hardware;
 use m2t_trainer::model::Network;
 use m2t_trainer::objective::pretraining;
@@ -165,11 +167,16 @@ pub(crate) fn be_one_of_several(job: &Job) {
 }
 
 fn train(path: &Path, settings: Settings, ranks: &[Rank], group: &Arc<dyn Collective>) -> Outcome {
-    m2t_torch::set_threads(1);
     let case = Case::read(path);
     let mut recipe = case.recipe(settings.dtype, settings.reduction);
     recipe.run.deterministic = true;
-    m2t_torch::cuda::configure(&recipe.run).unwrap();
+    let mut norms = FusedNorms::default();
+    Hardware::of_tests().configure(&recipe, &mut norms).unwrap();
+    let has_kernels = Hardware::of_tests().device().is_cuda() && settings.dtype != Dtype::Float64;
+    assert_eq!(
+        norms.used.len(),
+        if has_kernels { Operation::ALL.len() } else { 0 }
+    );
     let network = Network::new(&recipe.model);
     let kind = kind(&recipe);
     let flat = case

@@ -2,12 +2,14 @@
 
 use indicatif::BinaryBytes;
 use itertools::Itertools;
-use m2t_common::GpuName;
 use m2t_common::gpu::GpuNetwork;
 use m2t_common::torch_info::{CudaStatus, GpuStatus, NcclStatus, TorchInfo};
+use m2t_common::{GpuName, counted};
 use m2t_worker::devices::Devices;
 
+use crate::doctor::Requirements;
 use crate::doctor::finding::{CheckStatus, Finding};
+use crate::doctor::probe::loading::LoadingProbe;
 
 pub(crate) fn all(tensor: &anyhow::Result<TorchInfo>, devices: &Devices) -> [Finding; 3] {
     let Ok(tensor) = tensor else {
@@ -37,6 +39,26 @@ pub(crate) fn network(chosen: Option<&GpuNetwork>) -> Finding {
         Some(warning) => Finding::error("nccl-network", &warning).at_most(CheckStatus::Warn),
         None => Finding::ok("nccl-network", chosen),
     }
+}
+
+/// Compares what the cores can load with what the GPUs will ask for.
+pub(crate) fn loading(measured: Option<&anyhow::Result<LoadingProbe>>, wanted: &Requirements) -> Finding {
+    const CHECK: &str = "loading";
+    let LoadingProbe { loaded, asked } = match measured {
+        None => return Finding::skip(CHECK, "it needs usable --data, and usable GPUs in --devices"),
+        Some(Err(error)) => return Finding::error(CHECK, error).at_most(CheckStatus::Warn),
+        Some(Ok(measured)) => *measured,
+    };
+    let n_threads = wanted.recipe.run.n_loader_threads();
+    let found = format!(
+        "{} for each GPU load {loaded:.0} images/s in all, and the GPUs ask for {asked:.0}",
+        counted(n_threads.into(), "thread")
+    );
+    let n_needed = (f64::from(n_threads) * asked / loaded.max(1.0)).ceil();
+    let mend = format!(
+        "the GPUs will wait for images; give each about {n_needed} cores and as many run.loader_threads, shrink the images with m2t data pack, or set augment_on=device"
+    );
+    Finding::ok(CHECK, found).or_warn((loaded < asked).then_some(mend))
 }
 
 fn for_cpu(tensor: &TorchInfo) -> [Finding; 3] {

@@ -485,3 +485,22 @@ fn the_coordinators_mark_is_looked_for_where_there_is_a_coordinator() {
         assert_eq!(state(&[found], "output-shared"), expected, "{presence:?}");
     }
 }
+
+#[test]
+fn gpus_that_ask_for_more_than_the_cores_load_are_a_warning_with_the_cores_that_they_need() {
+    let of = |loaded| {
+        let measured = crate::doctor::probe::loading::LoadingProbe {
+            loaded,
+            asked: 4000.0,
+        };
+        [gpus::loading(Some(&Ok(measured)), &wanted("gpu:4"))]
+    };
+    assert_eq!(state(&of(4000.0), "loading"), "ok");
+    assert_eq!(state(&of(1000.0), "loading"), "warn");
+    let said = format!("{:?}", of(1000.0));
+    assert!(
+        said.contains("load 1000 images/s") && said.contains("about 8 cores"),
+        "{said}"
+    );
+    assert_eq!(state(&[gpus::loading(None, &wanted("cpu:1"))], "loading"), "skip");
+}

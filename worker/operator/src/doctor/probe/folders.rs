@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use m2t_common::{Recipe, error_chain};
 use m2t_data::index::IndexOrigin;
 use m2t_data::spot_check::{SpotCheck, spot_check};
-use m2t_data::{Cache, Note, Opener, held_out};
+use m2t_data::{Cache, Index, Note, Opener, held_out};
 
 const SAMPLED: u64 = 256;
 const PROBE: usize = 64 << 20;
@@ -55,8 +55,7 @@ pub(crate) struct DiskProbe {
 
 pub(crate) fn data(folder: &Path, recipe: &Recipe) -> Result<DatasetProbe> {
     let cache = Cache::usual();
-    // The held-out images lie beside the data folder, which may be given as `.`.
-    let index = Opener::new(&cache).open_for_run(&m2t_system::data_paths::absolute(folder)?, recipe, None)?;
+    let index = open(folder, recipe)?;
     let held_out = held_out::of_run(recipe, &index, &cache).map_err(|error| error_chain(&error));
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     Ok(DatasetProbe {
@@ -68,6 +67,12 @@ pub(crate) fn data(folder: &Path, recipe: &Recipe) -> Result<DatasetProbe> {
         held_out: held_out.map(|held_out| held_out.map(|index| (index.root().to_owned(), index.n_samples()))),
         sampled: spot_check(&index, SAMPLED, threads)?,
     })
+}
+
+pub(super) fn open(folder: &Path, recipe: &Recipe) -> Result<Index> {
+    // The held-out images lie beside the data folder, which may be given as `.`.
+    let folder = m2t_system::data_paths::absolute(folder)?;
+    Ok(Opener::new(&Cache::usual()).open_for_run(&folder, recipe, None)?)
 }
 
 pub(crate) fn output(output: &Path) -> Result<OutputProbe> {

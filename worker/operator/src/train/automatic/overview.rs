@@ -110,26 +110,8 @@ fn duration(
     plan: &TrainingPlan,
 ) -> Option<Duration> {
     let training = &recipe.training;
-    let mut arguments = ["measure", "--steps=2"].map(str::to_owned).to_vec();
-    arguments.push(format!("--batch={}", training.batch_per_rank));
-    if let Devices::Gpus(gpus) = options.devices() {
-        arguments.push(format!("--gpu={}", gpus.first()?));
-    }
-    let of_training = json!({
-        "pixels": training.pixels,
-        "dtype": training.dtype,
-        "optimizer": training.optimizer,
-        "threads_per_device": training.threads_per_device,
-    });
-    for keys in [json!(recipe.model), of_training] {
-        arguments.extend(
-            keys.as_object()?
-                .iter()
-                .map(|(key, value)| format!("--set={key}={value}")),
-        );
-    }
-    let measured: Value = serde_json::from_str(&m2t_system::call_trainer(&arguments).ok()?).ok()?;
-    let a_rank = f64::from(training.batch_per_rank) / measured["images_per_second"].as_f64()?;
+    let speed = crate::step_speed::images_per_second(recipe, options.devices()).ok()?;
+    let a_rank = f64::from(training.batch_per_rank) / speed;
     let a_step = a_rank * f64::from(training.world.div_ceil(situation.n_devices));
     let n_steps = plan.schedule.total_steps;
     let n_epochs = n_steps.div_ceil(plan.sampler.steps_per_epoch());

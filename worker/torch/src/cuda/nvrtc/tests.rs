@@ -1,34 +1,58 @@
-//! The preload with the real NVRTC, which needs no GPU to compile.
-
-use std::ffi::{c_char, c_int, c_void};
-use std::ptr;
+//! The real NVRTC, which needs no GPU to compile.
 
 use super::*;
+use crate::norm::kernels::{Element, kernel_names};
 
-type Texts = *const *const c_char;
-type Create =
-    unsafe extern "C" fn(*mut *mut c_void, *const c_char, *const c_char, c_int, Texts, Texts) -> c_int;
-type Compile = unsafe extern "C" fn(*mut c_void, c_int, Texts) -> c_int;
+/// Turing to Blackwell.
+const ARCHITECTURES: [u32; 7] = [75, 80, 86, 89, 90, 100, 120];
+
+fn real() -> Option<Nvrtc> {
+    let libtorch = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.python/torch/lib");
+    if places(&libtorch, "libnvrtc.so.").is_empty() {
+        println!("skipped: no NVRTC beside {}", libtorch.display());
+        return None;
+    }
+    Some(Nvrtc::beside(&libtorch).unwrap())
+}
+
+fn compiles_without_spills(element: Element) {
+    let Some(nvrtc) = real() else { return };
+    for architecture in ARCHITECTURES {
+        let Compiled { image, log } = nvrtc.compile(element.source(), Capability(architecture)).unwrap();
+        assert!(image.starts_with(b"\x7fELF"));
+        for name in kernel_names() {
+            let (_, about) = log
+                .split_once(&format!("Function properties for {name}\n"))
+                .expect(&log);
+            let memory = about.lines().next().unwrap();
+            assert!(
+                memory.ends_with(" 0 bytes stack frame, 0 bytes spill stores, 0 bytes spill loads"),
+                "{name} for sm_{architecture}: {memory}"
+            );
+        }
+        assert!(!log.contains("warning"), "{log}");
+    }
+}
 
 #[test]
-fn the_real_nvrtc_compiles_a_kernel_after_the_preload() {
-    let libtorch = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.python/torch/lib");
-    let found = places(&libtorch, "libnvrtc.so.");
-    if found.is_empty() {
-        println!("skipped: no NVRTC beside {}", libtorch.display());
-        return;
-    }
-    preload(&libtorch);
-    let nvrtc = OpenLibrary::open(&found, Scope::Own).unwrap();
-    let source = c"extern \"C\" __global__ void twice(float* x) { x[threadIdx.x] *= 2; }";
-    let mut program = ptr::null_mut();
-    // SAFETY: the types are those of nvrtc.h, the texts end in NUL, and `program` is a live local.
-    let codes = unsafe {
-        let create = nvrtc.function::<Create>("nvrtcCreateProgram").unwrap();
-        let compile = nvrtc.function::<Compile>("nvrtcCompileProgram").unwrap();
-        let none = ptr::null();
-        let created = create(&raw mut program, source.as_ptr(), ptr::null(), 0, none, none);
-        [created, compile(program, 0, none)]
-    };
-    assert_eq!(codes, [0, 0]);
+fn the_kernels_for_bfloat16_compile_for_every_architecture_without_spills() {
+    compiles_without_spills(Element::Bfloat16);
+}
+
+#[test]
+fn the_kernels_for_float32_compile_for_every_architecture_without_spills() {
+    compiles_without_spills(Element::Float32);
+}
+
+#[test]
+fn an_unknown_architecture_and_a_wrong_source_are_errors_in_the_compilers_words() {
+    let Some(nvrtc) = real() else { return };
+    let source = Element::Float32.source();
+    let error = nvrtc.compile(source, Capability(999)).unwrap_err().to_string();
+    assert!(error.contains("--gpu-architecture"), "{error}");
+    let text = "int x = nonsense;";
+    let error = nvrtc
+        .compile(Source { text, ..source }, Capability(80))
+        .unwrap_err();
+    assert!(error.to_string().contains("norm_kernels.cu(1): error"), "{error}");
 }

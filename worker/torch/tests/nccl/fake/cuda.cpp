@@ -131,3 +131,15 @@ ENTRY int cuEventDestroy_v2(Event* event) noexcept {
   delete event;
   return 0;
 }
+
+ENTRY int cuDeviceGetAttribute(int* value, int, int) noexcept {
+  *value = 0;
+  return 0;
+}
+
+// Groups run no kernels of their own. 801 is CUDA_ERROR_NOT_SUPPORTED.
+ENTRY int cuEventSynchronize() noexcept { return 801; }
+ENTRY int cuEventElapsedTime() noexcept { return 801; }
+ENTRY int cuModuleLoadData() noexcept { return 801; }
+ENTRY int cuModuleGetFunction() noexcept { return 801; }
+ENTRY int cuLaunchKernel() noexcept { return 801; }

@@ -1,0 +1,26 @@
+// m2t's own kernels, compiled for the host from the source that NVRTC gets.
+#pragma once
+
+#include <string>
+
+#include "../../worker/torch/cpp/gpu/norm_launch.h"
+#include "device.h"
+
+namespace fake {
+
+struct Kernel {
+  std::string element, name;
+  size_t element_bytes;
+  // Runs one block, its threads in this order within each phase.
+  void (*run_block)(const m2t::gpu::Arguments& arguments, int tile, int slab, const std::vector<int>& threads);
+};
+
+// Returns null if there is none. blocks.cpp has this function alone, so that a build with sanitizers can replace it.
+const Kernel* find_kernel(const std::string& element, const std::string& name);
+
+// Whether the device's fault is `kind:BEGINNING`, and the kernel's name begins so.
+bool has_fault(const Kernel& kernel, const std::string& kind);
+
+void launch_kernel(const Kernel& kernel, int n_tiles, int n_slabs, m2t::gpu::Arguments arguments, Stream& stream);
+
+}  // namespace fake

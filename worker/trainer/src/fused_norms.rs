@@ -1,0 +1,159 @@
+//! Turns on m2t's own kernels for the norms of a GPU, as far as they prove right and faster on it.
+//!
+//! Nothing here ends a run: libtorch computes whatever the kernels do not, and the log says why. A kernel can still take
+//! its process down, so a trainer leaves a mark while it checks them, and its successors keep to libtorch.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use itertools::Itertools;
+use m2t_common::Recipe;
+use m2t_common::recipe::Stem;
+use m2t_torch::TorchError;
+use m2t_torch::cuda::{self, Context, CudaError};
+use m2t_torch::norm::comparison::Ending;
+use m2t_torch::norm::kernels::{Element, NormKernels, Operation};
+use m2t_torch::norm::selection::{Criterion, Layer, Verdict, select};
+
+use crate::state::activations;
+
+/// The kernels of a process.
+#[derive(Default)]
+pub struct FusedNorms {
+    /// A folder that outlives this process, but not its daemon.
+    marks: Option<PathBuf>,
+    /// What the last check was for; `None` if the kernels are off.
+    checked: Option<Wish>,
+    kernels: Option<&'static NormKernels>,
+    /// The operations that use them.
+    pub used: Vec<Operation>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Wish {
+    element: Element,
+    criterion: Criterion,
+}
+
+impl FusedNorms {
+    pub fn with_marks_in(folder: &Path) -> Self {
+        Self {
+            marks: Some(folder.to_owned()),
+            ..Self::default()
+        }
+    }
+
+    /// Checks the kernels unless that is done. Fails only if the GPU does.
+    pub fn settle(&mut self, context: &Context, recipe: &Recipe) -> Result<(), CudaError> {
+        let wish = Wish::of(recipe);
+        if wish == self.checked {
+            return Ok(());
+        }
+        self.turn_off();
+        self.checked = wish;
+        let Some(wish) = wish else {
+            return Ok(());
+        };
+        let name = format!("checking-kernels-{}", context.gpu.uuid);
+        let mark = self.marks.as_ref().map(|folder| folder.join(name));
+        if mark.as_ref().is_some_and(|mark| mark.exists()) {
+            tell_unused("an earlier trainer of this GPU ended while it checked them");
+            return Ok(());
+        }
+        // Without the mark, a kernel that fails only costs more restarts.
+        let _ = mark.as_ref().map(|mark| fs::write(mark, ""));
+        self.check(context, wish, &typical_layers(recipe))?;
+        let _ = mark.map(fs::remove_file);
+        Ok(())
+    }
+
+    fn check(&mut self, context: &Context, wish: Wish, layers: &[Layer]) -> Result<(), CudaError> {
+        let kernels = match NormKernels::load(context, wish.element) {
+            Ok(kernels) => kernels,
+            Err(error) => {
+                tell_unused(error);
+                return Ok(());
+            }
+        };
+        self.kernels = Some(kernels);
+        let selected = cuda::catch_failure(|| tch::with_grad(|| select(kernels, layers, wish.criterion)));
+        match selected.unwrap_or_else(|error| Err(error.into())) {
+            Ok(verdicts) => self.accept(&verdicts),
+            Err(error) => {
+                self.turn_off();
+                require_working(context)?;
+                tell_unused(match error {
+                    TorchError::Cuda(CudaError::OutOfMemory) => "their check ran out of memory".to_owned(),
+                    error => error.to_string(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn accept(&mut self, verdicts: &[(Operation, Verdict)]) {
+        let (used, unused): (Vec<_>, Vec<_>) = verdicts.iter().partition(|(_, verdict)| verdict.is_used());
+        let list = |verdicts: &[(Operation, Verdict)]| {
+            let each = verdicts
+                .iter()
+                .map(|(operation, verdict)| format!("{operation} ({verdict})"));
+            each.format(", ").to_string()
+        };
+        if !used.is_empty() {
+            tracing::info!("fused norms are used for: {}", list(&used));
+        }
+        if !unused.is_empty() {
+            tracing::warn!(
+                "fused norms are not used, and libtorch computes instead, for: {}",
+                list(&unused)
+            );
+        }
+        self.used = used.into_iter().map(|(operation, _)| operation).collect();
+    }
+
+    fn turn_off(&mut self) {
+        if let Some(kernels) = self.kernels.take() {
+            kernels.use_for(&[]);
+        }
+        self.used.clear();
+    }
+}
+
+impl Wish {
+    fn of(recipe: &Recipe) -> Option<Self> {
+        let element = Element::of(activations(recipe)).filter(|_| recipe.run.fused_norms)?;
+        let criterion = match recipe.run.deterministic {
+            true => Criterion::Right,
+            false => Criterion::RightAndFaster,
+        };
+        Some(Self { element, criterion })
+    }
+}
+
+/// Returns layers of the first stage, of the last stage and of the heads, for the images of one rank.
+fn typical_layers(recipe: &Recipe) -> [Layer; 3] {
+    let (model, training) = (&recipe.model, &recipe.training);
+    let n_images = i64::from(training.batch_per_rank);
+    let first_side = training
+        .pixels
+        .div_ceil(if model.stem == Stem::Imagenet { 4 } else { 1 });
+    let layer = |n_channels, side: u32, ending| Layer {
+        shape: vec![n_images, n_channels, side.into(), side.into()],
+        ending,
+    };
+    [
+        layer(model.channels.into(), first_side, Ending::Relu),
+        layer(model.feature_width(), first_side.div_ceil(8), Ending::AddRelu),
+        layer(model.hidden_dim.into(), 1, Ending::Relu),
+    ]
+}
+
+/// Fails if the GPU has an error that lasts, as after an access to wrong memory.
+fn require_working(context: &Context) -> Result<(), CudaError> {
+    cuda::catch_failure(|| tch::Cuda::synchronize(context.gpu.number.into()))?;
+    context.memory().map(drop)
+}
+
+fn tell_unused(why: impl std::fmt::Display) {
+    tracing::warn!("fused norms are not used, and libtorch computes instead: {why}");
+}
