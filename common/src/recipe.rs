@@ -28,6 +28,7 @@ mod origin;
 mod resnet;
 mod run_config;
 mod state_size;
+mod teacher_norm;
 mod toml_reader;
 mod validate;
 mod warm_start;
@@ -55,6 +56,7 @@ pub use run_config::{
     EvaluationMode, LIGHT_HELD_OUT, LIGHT_MEMORY, LedgerDetail, MAX_SKIPPED_STEPS, MixedArithmetic,
     OnNotFinite, REPLACED_LIMIT, RunConfig,
 };
+pub use teacher_norm::TeacherNormKind;
 pub use warm_start::{EncoderStatistics, WarmStart};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -168,6 +170,9 @@ pub struct Training {
     pub trust_coefficient: f64,
     /// m₀, the initial momentum of the teacher's parameters.
     pub parameter_momentum: f64,
+    /// The statistics by which the teacher normalises.
+    #[serde(default, skip_serializing_if = "TeacherNormKind::is_momentum")]
+    pub teacher_norm: TeacherNormKind,
     /// The images that the teacher's running statistics cover.
     pub teacher_statistics: TeacherStatistics,
     /// How values are summed over ranks.

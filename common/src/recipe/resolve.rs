@@ -16,8 +16,8 @@ use super::origin::ValueOrigin;
 use super::validate::{Checked, Validator};
 use super::{
     Arch, Augment, AugmentOn, Dtype, EncoderStatistics, ImageRules, Length, LinearHead, Model, OptimizerKind,
-    Recipe, Reduction, RulesVersion, RunConfig, Stem, TeacherStatistics, Training, ValueRanges, WarmStart,
-    diagnostics, follow, presets,
+    Recipe, Reduction, RulesVersion, RunConfig, Stem, TeacherNormKind, TeacherStatistics, Training,
+    ValueRanges, WarmStart, diagnostics, follow, presets,
 };
 use crate::schedule::LearningRateSchedule;
 use crate::timeouts::RunTimeouts;
@@ -172,6 +172,7 @@ struct RawRecipe {
     weight_decay: f64,
     trust_coefficient: f64,
     parameter_momentum: f64,
+    teacher_norm: TeacherNormKind,
     teacher_statistics: TeacherStatistics,
     reduction: Reduction,
     augment_on: AugmentOn,
@@ -233,6 +234,7 @@ impl RawRecipe {
                 weight_decay: self.weight_decay,
                 trust_coefficient: self.trust_coefficient,
                 parameter_momentum: self.parameter_momentum,
+                teacher_norm: self.teacher_norm,
                 teacher_statistics: self.teacher_statistics,
                 reduction: self.reduction,
                 linear: self.linear,

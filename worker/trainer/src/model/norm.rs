@@ -9,7 +9,7 @@ use tch::{Device, Kind, Tensor};
 use crate::progress;
 
 pub const EPSILON: f64 = 1e-5;
-/// Momentum of the student's running statistics.
+/// Momentum of the running statistics of a [`BatchNorm`].
 pub const RUNNING_MOMENTUM: f64 = 0.1;
 
 pub trait Normalise {
@@ -102,11 +102,11 @@ impl Statistics {
 }
 
 /// Normalises by the statistics of the rank's own images, and updates its pending running statistics.
-pub struct StudentNorm<'a> {
+pub struct BatchNorm<'a> {
     pub running: &'a Statistics,
 }
 
-impl Normalise for StudentNorm<'_> {
+impl Normalise for BatchNorm<'_> {
     fn normalise(&mut self, layer: NormId, x: Tensor, affine: Affine<'_>, epilogue: Epilogue<'_>) -> Tensor {
         let [mean, var] = self.running.layer(layer);
         let running = statistics(&mean, &var);

@@ -17,7 +17,7 @@ use super::{Backward, Candidates, Loading, Objective, RankOutput, StepModel};
 use crate::encoder::FrozenEncoder;
 use crate::feature_cache::{FeatureCache, labels};
 use crate::model::classifier::Classifier;
-use crate::model::norm::{FrozenNorm, Statistics, StudentNorm};
+use crate::model::norm::{BatchNorm, FrozenNorm, Statistics};
 use crate::rank_images::RankImages;
 use crate::state::{State, StatisticsSet};
 
@@ -92,7 +92,7 @@ impl Objective for LinearProbe {
         backward: Backward<'_>,
     ) -> RankOutput {
         let running = model.statistics.student.map(Tensor::copy);
-        let mut norm = StudentNorm { running: &running };
+        let mut norm = BatchNorm { running: &running };
         let logits = self.classifier.forward(&inputs[0], model.student, &mut norm); // [B, classes]
         RankOutput {
             loss: backward.last(&cross_entropy(&logits, &inputs[1])),

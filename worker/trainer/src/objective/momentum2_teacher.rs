@@ -1,16 +1,18 @@
-//! Momentum² Teacher (arXiv 2101.07525): the student predicts the teacher's projection of the other view.
+//! Momentum² Teacher (arXiv 2101.07525): the student predicts the teacher's projection of the other view. With a
+//! teacher that normalises by its batch, this is BYOL (arXiv 2006.07733).
 
-use m2t_common::recipe::{EncoderStatistics, Recipe};
+use m2t_common::recipe::{EncoderStatistics, Recipe, TeacherNormKind};
 use tch::Tensor;
 
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
 use super::{Backward, Objective, RankOutput, StepModel};
 use crate::model::Network;
-use crate::model::norm::{PartlyFixedNorm, StudentNorm, TeacherNorm};
+use crate::model::norm::{BatchNorm, PartlyFixedNorm, Statistics, TeacherNorm};
 
 #[derive(Debug)]
 pub struct Momentum2Teacher {
     network: Network,
+    teacher_norm: TeacherNormKind,
     /// The layers and channels whose statistics are fixed. They come first.
     n_fixed_norms: usize,
     n_fixed_channels: i64,
@@ -23,9 +25,39 @@ impl Momentum2Teacher {
         let is_fixed = recipe.training.warm_start.encoder_statistics == EncoderStatistics::Fixed;
         Self {
             network,
+            teacher_norm: recipe.training.teacher_norm,
             n_fixed_norms: if is_fixed { encoder.n_norms } else { 0 },
             n_fixed_channels: if is_fixed { encoder.n_channels } else { 0 },
         }
+    }
+
+    /// Returns the teacher's projections of both views, [B, z] each and of unit length, and how they change its
+    /// statistics.
+    fn targets(&self, model: &StepModel<'_>, views: [&Tensor; 2]) -> ([Tensor; 2], StatisticsChange) {
+        let history = &model.statistics.teacher;
+        match self.teacher_norm {
+            TeacherNormKind::Momentum => {
+                let weight = model.rates.statistics_momentum;
+                let [(k1, moments1), (k2, moments2)] = views.map(|view| {
+                    let mut norm = self.partly_fixed(history, TeacherNorm::new(history, weight));
+                    let k = self.network.project(view, model.teacher, &mut norm);
+                    (k, norm.rest.into_moments())
+                });
+                let views = [moments1, moments2];
+                ([k1, k2], StatisticsChange::Blend { views, weight })
+            }
+            TeacherNormKind::Batch => {
+                let running = history.map(Tensor::copy);
+                let mut norm = self.partly_fixed(history, BatchNorm { running: &running });
+                let k = views.map(|view| self.network.project(view, model.teacher, &mut norm));
+                (k, StatisticsChange::Replace(running))
+            }
+        }
+    }
+
+    fn partly_fixed<'a, N>(&self, fixed: &'a Statistics, rest: N) -> PartlyFixedNorm<'a, N> {
+        let n_fixed = self.n_fixed_norms;
+        PartlyFixedNorm { n_fixed, fixed, rest }
     }
 }
 
@@ -36,26 +68,11 @@ impl Objective for Momentum2Teacher {
         inputs: &[Tensor],
         mut backward: Backward<'_>,
     ) -> RankOutput {
-        let (network, history) = (&self.network, &model.statistics.teacher);
-        let weight = model.rates.statistics_momentum;
-        let target = |view: &Tensor| {
-            let mut norm = PartlyFixedNorm {
-                n_fixed: self.n_fixed_norms,
-                fixed: history,
-                rest: TeacherNorm::new(history, weight),
-            };
-            let k = tch::no_grad(|| network.project(view, model.teacher, &mut norm)); // [B, z], unit length
-            (k, norm.rest.into_moments())
-        };
-        let ((k1, moments1), (k2, moments2)) = (target(&inputs[0]), target(&inputs[1]));
+        let ([k1, k2], teacher) = tch::no_grad(|| self.targets(model, [&inputs[0], &inputs[1]]));
         let running = model.statistics.student.map(Tensor::copy);
         let loss = |view: &Tensor, target: &Tensor| {
-            let mut norm = PartlyFixedNorm {
-                n_fixed: self.n_fixed_norms,
-                fixed: &model.statistics.student,
-                rest: StudentNorm { running: &running },
-            };
-            let q = network.predict(view, model.student, &mut norm); // [B, z], unit length
+            let mut norm = self.partly_fixed(&model.statistics.student, BatchNorm { running: &running });
+            let q = self.network.predict(view, model.student, &mut norm); // [B, z], unit length
             distance(&q, target)
         };
         // Each view has its own backward pass, so that only one view's activations are in memory.
@@ -65,10 +82,7 @@ impl Objective for Momentum2Teacher {
             loss,
             statistics: StatisticsChanges {
                 student: StatisticsChange::Replace(running),
-                teacher: StatisticsChange::Blend {
-                    views: [moments1, moments2],
-                    weight,
-                },
+                teacher,
                 n_fixed: self.n_fixed_channels,
             },
         }

@@ -11,7 +11,8 @@ use std::path::Path;
 use m2t_common::Rank;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{
-    Arch, Dtype, OptimizerKind, Recipe, Reduction, Stem, TeacherStatistics, WarmStart, resolve,
+    Arch, Dtype, OptimizerKind, Recipe, Reduction, Stem, TeacherNormKind, TeacherStatistics, WarmStart,
+    resolve,
 };
 use m2t_common::schedule::{LearningRateSchedule, Schedule};
 use m2t_trainer::model::view;
@@ -53,6 +54,8 @@ struct Settings {
     optimizer: OptimizerKind,
     weight_decay: f64,
     parameter_momentum: f64,
+    #[serde(default)]
+    teacher_norm: TeacherNormKind,
     teacher_statistics: TeacherStatistics,
     warm_start: Option<WarmStart>,
 }
@@ -111,6 +114,7 @@ impl Case {
         recipe.training.reduction = reduction;
         recipe.training.optimizer = case.optimizer;
         recipe.training.weight_decay = case.weight_decay;
+        recipe.training.teacher_norm = case.teacher_norm;
         recipe.training.teacher_statistics = case.teacher_statistics;
         recipe.training.warm_start = case.warm_start.unwrap_or_default();
         recipe

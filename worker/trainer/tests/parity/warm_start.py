@@ -1,4 +1,4 @@
-"""Writes the parity cases of warm starts: Momentum² Teacher in plain PyTorch and float64, one rank after the other.
+"""Writes the parity cases of warm starts and of BYOL, in plain PyTorch and float64, one rank after the other.
 
 Usage: .python/python worker/trainer/tests/parity/warm_start.py
 
@@ -35,6 +35,10 @@ CASES = {
     | {"teacher_statistics": "local"},
     "warm_lars_1rank_batch": {"ranks": 1, "optimizer": "lars", "lr": 0.1}
     | {"warm_start": FIXED | {"encoder_statistics": "batch"}},
+    "byol_sgd_3ranks_global": {"ranks": 3, "optimizer": "sgd", "lr": 0.02, "teacher_norm": "batch"}
+    | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 1.0}},
+    "byol_lars_2ranks_local": {"ranks": 2, "optimizer": "lars", "lr": 0.1, "warm_start": FIXED}
+    | {"teacher_statistics": "local", "teacher_norm": "batch"},
 }
 
 
@@ -162,10 +166,13 @@ class Run:
         def of_teacher(view):
             def norm(name, x):
                 statistics = self.history[rank][name]
+                affine = self.teacher[f"{name}.weight"], self.teacher[f"{name}.bias"]
+                if self.case.get("teacher_norm") == "batch":
+                    statistics = self.history[rank][name] = tuple(s.clone() for s in statistics)
+                    return functional.batch_norm(x, *statistics, *affine, training=not self.is_fixed(name))
                 if not self.is_fixed(name):
                     seen.setdefault(name, ([], []))[view].append(x)
                     statistics = blended(statistics, moments(x), alpha)
-                affine = self.teacher[f"{name}.weight"], self.teacher[f"{name}.bias"]
                 return functional.batch_norm(x, *statistics, *affine)
 
             return norm
@@ -200,6 +207,9 @@ class Run:
         if is_global:
             shared = {name: mean_of([own[name] for own in self.running]) for name in self.running[0]}
             self.running = [dict(shared) for _ in ranks]
+        if is_global and case.get("teacher_norm") == "batch":
+            shared = {name: mean_of([own[name] for own in self.history]) for name in self.history[0]}
+            self.history = [dict(shared) for _ in ranks]
         for name, p in self.teacher.items():
             p.lerp_(self.student[name].detach(), (1 - case["parameter_momentum"]) * later)
         return {
