@@ -215,6 +215,7 @@ impl Chooser<'_> {
             let reason = "for the cores of a device";
             self.pick("threads_per_device", n_cores.min(1024), reason);
             self.pick("run.loader_threads", (n_cores / 2).clamp(1, 32), reason);
+            self.pick("run.more_loader_threads", false, reason);
         }
         self.pick(
             "run.mixed_arithmetic",

@@ -16,6 +16,21 @@ pub(super) fn from_keys(layers: &mut Layers) {
     warm_up(layers);
     milestones(layers);
     ranks(layers);
+    loader_threads(layers);
+}
+
+/// The user's number of loader threads holds on every machine.
+fn loader_threads(layers: &mut Layers) -> Option<()> {
+    const MORE: &str = "run.more_loader_threads";
+    let n_threads = users(layers, "run.loader_threads")?;
+    if !layers.origin(MORE).is_users() {
+        layers.follow(
+            MORE,
+            false.into(),
+            &format!("follows run.loader_threads = {n_threads}"),
+        );
+    }
+    Some(())
 }
 
 /// A warm-up of more than half of the run becomes a tenth of it.

@@ -54,12 +54,12 @@ mod tests {
             ("", 8, 96, 11),
             ("", 8, 4, 2),
             ("", 1, 256, 32),
-            ("run.loader_threads=3", 8, 96, 3),
+            ("run.loader_threads=2", 8, 96, 2),
+            ("run.loader_threads=3 run.more_loader_threads=true", 8, 96, 11),
         ] {
             let mut run = published(sets).run;
             run.fit_to_gpus(n_gpus, n_cores);
-            assert_eq!(run.n_loader_threads(), expected, "{sets} {n_gpus} {n_cores}");
+            assert_eq!(run.loader_threads, expected, "{sets} {n_gpus} {n_cores}");
         }
-        assert_eq!(published("").run.n_loader_threads(), 2);
     }
 }

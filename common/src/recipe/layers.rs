@@ -91,7 +91,11 @@ impl Layers {
 
     /// Sets a key outside tables that follows from others.
     pub(super) fn follow(&mut self, key: &str, value: Value, reason: &str) {
-        let table = Table::from_iter([(key.to_owned(), value)]);
+        let entry = |key: &str, value| Table::from_iter([(key.to_owned(), value)]);
+        let table = match key.split_once('.') {
+            Some((name, key)) => entry(name, entry(key, value).into()),
+            None => entry(key, value),
+        };
         self.lay(table, |_| ValueOrigin::Followed(reason.to_owned()));
     }
 

@@ -52,8 +52,7 @@ pub enum OnNotFinite {
     Stop,
 }
 
-/// The range of loader threads that m2t chooses by itself.
-const LEAST_LOADER_THREADS: u32 = 2;
+/// The most loader threads that m2t chooses by itself.
 const MOST_LOADER_THREADS: usize = 32;
 
 /// Default of `replaced_limit`.
@@ -69,8 +68,10 @@ pub struct RunConfig {
     pub checkpoint_every: u64,
     /// Number of checkpoints to keep; at least 1.
     pub keep_checkpoints: u32,
-    /// Decoding threads of each trainer; 0 leaves the number to its machine. See [`Self::n_loader_threads`].
+    /// Decoding threads of each trainer.
     pub loader_threads: u32,
+    /// Whether a machine with GPUs may raise them. See [`Self::fit_to_gpus`].
+    pub more_loader_threads: bool,
     /// Batches to load in advance.
     pub loader_ahead: u32,
     /// Time to read a file before the read is repeated.
@@ -125,18 +126,11 @@ impl RunConfig {
         self.tf32 && !self.deterministic
     }
 
-    pub fn n_loader_threads(&self) -> u32 {
-        match self.loader_threads {
-            0 => LEAST_LOADER_THREADS,
-            n => n,
-        }
-    }
-
-    /// Chooses the loader threads of a machine with GPUs, unless the user has. One core is left to drive each GPU.
+    /// Raises the loader threads to the cores that a machine has for each GPU. One of them is left to drive the GPU.
     pub fn fit_to_gpus(&mut self, n_gpus: usize, n_cores: usize) {
-        if self.loader_threads == 0 {
+        if self.more_loader_threads {
             let spare = (n_cores / n_gpus.max(1)).saturating_sub(1);
-            self.loader_threads = (spare.min(MOST_LOADER_THREADS) as u32).max(LEAST_LOADER_THREADS);
+            self.loader_threads = self.loader_threads.max(spare.min(MOST_LOADER_THREADS) as u32);
         }
     }
 

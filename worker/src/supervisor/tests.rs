@@ -549,3 +549,18 @@ fn probes_are_passed_on_and_answered() {
         [Effect::Send(answer)]
     );
 }
+
+#[test]
+fn trainers_of_gpus_get_loader_threads_for_their_share_of_the_cores() {
+    for (kind, expected) in [("A100", 7), ("cpu", 2)] {
+        let mut bench = Bench::admitted();
+        for device in &mut bench.supervisor.identity.devices {
+            device.kind = kind.to_owned();
+        }
+        let threads = bench.say(train(1)).into_iter().filter_map(|effect| match effect {
+            Effect::Spawn(_, ToTrainer::Start(config)) => Some(config.recipe.run.loader_threads),
+            _ => None,
+        });
+        assert_eq!(threads.collect::<Vec<_>>(), [expected; 2], "{kind}");
+    }
+}

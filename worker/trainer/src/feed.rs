@@ -56,7 +56,7 @@ impl Feed {
             pixels: recipe.training.pixels,
             first_step: config.start_from.step(),
             last_step: plan.schedule.total_steps,
-            threads: recipe.run.n_loader_threads(),
+            threads: recipe.run.loader_threads,
             ahead: recipe.run.loader_ahead,
             augment_on: recipe.training.augment_on,
             element: match (recipe.training.augment_on, recipe.training.dtype) {

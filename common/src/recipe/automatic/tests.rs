@@ -165,7 +165,10 @@ fn gpus_get_bfloat16_if_they_have_it_and_float_sums_unless_the_run_is_determinis
             (dtype, reduction),
             "{sets}"
         );
-        assert_eq!((recipe.run.loader_threads, recipe.faster_on_gpus()), (0, None));
+        assert_eq!(
+            (recipe.run.more_loader_threads, recipe.faster_on_gpus()),
+            (true, None)
+        );
     }
     assert_eq!(chosen(&laptop(3409), "").training.reduction, Reduction::Exact);
 }

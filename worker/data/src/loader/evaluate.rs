@@ -38,7 +38,7 @@ impl CenterCrop {
             decoding: DecodeRules::of(recipe),
             pixels: recipe.training.pixels,
             normalization: Normalization::of(&recipe.augment),
-            threads: recipe.run.n_loader_threads(),
+            threads: recipe.run.loader_threads,
         }
     }
 }

@@ -49,7 +49,7 @@ pub(crate) fn loading(measured: Option<&anyhow::Result<LoadingProbe>>, wanted: &
         Some(Err(error)) => return Finding::error(CHECK, error).at_most(CheckStatus::Warn),
         Some(Ok(measured)) => *measured,
     };
-    let n_threads = wanted.recipe.run.n_loader_threads();
+    let n_threads = wanted.recipe.run.loader_threads;
     let found = format!(
         "{} for each GPU load {loaded:.0} images/s in all, and the GPUs ask for {asked:.0}",
         counted(n_threads.into(), "thread")
