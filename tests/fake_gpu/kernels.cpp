@@ -32,6 +32,7 @@ std::vector<Access> map_memory(const Kernel& kernel, m2t::gpu::Arguments& a) {
   map(a.residual, is_normalise, activation, false);
   map(a.y, !is_moments, activation, is_normalise);
   map(a.dy, is_backward, activation, false);
+  map(a.dy_of_fork, is_backward, activation, false);
   map(a.dx, is_input, activation, true);
   map(a.dresidual, is_sums, activation, true);
   for (auto* read : {&a.weight, &a.bias, &a.base_mean, &a.base_variance}) map(*read, is_normalise, vector, false);

@@ -203,6 +203,19 @@ int n_passes(const std::string& name, const c10::IValue* arguments, size_t i) {
   return i == 0 && name.back() == '_' && name != "aten::fill_" && name != "aten::zero_" ? 2 : 1;
 }
 
+// Computes a convolution or its backward pass in a wider type. Most CPUs are slow in bfloat16, and for a strided 1×1 weight
+// of few channels oneDNN writes beyond its buffer, unless the type is float64.
+void convolve(const c10::OperatorHandle& op, torch::jit::Stack* stack, size_t first) {
+  const Tensor weight = (*stack)[first + (op.schema().name() == "aten::convolution" ? 1 : 2)].toTensor();
+  const bool is_narrow = weight.size(1) < 16 && weight.size(2) == 1;
+  const auto convert = [&](at::ScalarType type) {
+    for (size_t i = first; i < stack->size(); ++i) replace_tensors((*stack)[i], [&](const Tensor& x) { return x.to(type); });
+  };
+  convert(is_narrow ? at::kDouble : at::promote_types(weight.scalar_type(), at::kFloat));
+  op.callBoxed(stack);
+  convert(weight.scalar_type());
+}
+
 // Faults that only some kernels have, and that leave the device usable.
 void check_kernel(const std::string& name, const c10::IValue& first) {
   if (name == "aten::fill_") {
@@ -248,7 +261,8 @@ void run_on_cpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
     arguments[0] = arguments[0].toTensor().to(at::kFloat);
   }
   fake::launch(stream(), name, accesses);
-  computed.callBoxed(stack);
+  const bool is_convolution = name.rfind("aten::convolution", 0) == 0;
+  is_convolution ? convolve(op, stack, first) : computed.callBoxed(stack);
 
   const auto to_device = [&](const Tensor& result) {
     const auto given = std::find_if(aliases.begin(), aliases.end(), [&](const auto& pair) { return pair.second.is_same(result); });
@@ -263,7 +277,7 @@ void run_on_cpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
     return given->first;
   };
   for (size_t i = first; i < stack->size(); ++i) replace_tensors((*stack)[i], to_device);
-  fake::count(n_launched, name.rfind("aten::convolution", 0) == 0 ? 0 : n_bytes);
+  fake::count(n_launched, is_convolution ? 0 : n_bytes);
   counts().host_reads += is_read;
   if (is_read) wait_for(stream());
 }

@@ -155,7 +155,7 @@ void follow(Communicator& group, Operation& operation) {
 int start(Communicator* group, Stream* stream, Operation operation) {
   follow(*group, operation);
   launch(*stream, "NCCL", {{operation.from, operation.n_bytes, false}, {operation.to, operation.n_bytes, true}});
-  ++counts().operations;
+  count(1, 0);
   stream->done = std::make_shared<std::atomic<bool>>(false);
   group->last = record(*stream);
   group->worker = std::thread([group, operation, done = stream->done, before = std::move(group->worker)]() mutable {

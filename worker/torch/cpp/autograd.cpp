@@ -74,11 +74,15 @@ char* m2t_accumulate(at::Tensor* const* weights, const at::Tensor* const* buffer
 }
 
 // Replaces each of the `n` tensors in `found` by the gradient of its leaf.
-char* m2t_gradients(const at::Tensor* y, const at::Tensor* dy, const at::Tensor* const* leaves, size_t n, at::Tensor* const* found) {
+char* m2t_gradients(const at::Tensor* const* outputs, const at::Tensor* const* of_outputs, size_t n_outputs,
+                    const at::Tensor* const* leaves, size_t n, at::Tensor* const* found) {
   return m2t::guarded([&] {
-    variable_list inputs;
-    for (size_t i = 0; i < n; ++i) inputs.push_back(*leaves[i]);
-    const variable_list gradients = torch::autograd::grad({*y}, inputs, {*dy});
+    const auto list = [](const at::Tensor* const* tensors, size_t n_tensors) {
+      variable_list copies;
+      for (size_t i = 0; i < n_tensors; ++i) copies.push_back(*tensors[i]);
+      return copies;
+    };
+    const variable_list gradients = torch::autograd::grad(list(outputs, n_outputs), list(leaves, n), list(of_outputs, n_outputs));
     for (size_t i = 0; i < n; ++i) *found[i] = gradients[i];
   });
 }

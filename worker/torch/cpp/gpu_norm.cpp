@@ -29,6 +29,7 @@ using LaunchFunction = int (*)(const void* module, const Launch* launch, char* t
 namespace {
 
 using at::Tensor;
+using torch::autograd::variable_list;
 
 // The kernels for one type of elements. A module lives as long as the process.
 struct Module {
@@ -116,12 +117,13 @@ Layer with_dense_activations(Layer layer) {
   return layer;
 }
 
-// Without a momentum it normalises by the layer's statistics, which stay as they are.
+// Without a momentum it normalises by the layer's statistics, which stay as they are. Its second output only makes room
+// for the gradient of `fork`.
 class FusedNorm : public torch::autograd::Function<FusedNorm> {
  public:
   // Autograd finds the tensors that have gradients only among the arguments themselves.
-  static Tensor forward(torch::autograd::AutogradContext* context, const Tensor&, const Tensor&, const Tensor&,
-                        const std::optional<Tensor>&, const Layer& given, std::optional<double> momentum) {
+  static variable_list forward(torch::autograd::AutogradContext* context, const Tensor&, const Tensor&, const Tensor&,
+                               const std::optional<Tensor>&, const Layer& given, std::optional<double> momentum) {
     const Layer layer = with_dense_activations(given);
     Tensor y = at::empty_like(layer.x);
     Pass pass = forward_pass(layer, y);
@@ -142,32 +144,39 @@ class FusedNorm : public torch::autograd::Function<FusedNorm> {
     context->saved_data["rectified"] = layer.rectified;
     context->saved_data["residual"] = layer.residual.defined();
     context->saved_data["by_batch"] = momentum.has_value();
-    return y;
+    context->set_materialize_grads(false);
+    return {y, y.tensor_data()};
   }
 
-  static torch::autograd::variable_list backward(torch::autograd::AutogradContext* context, torch::autograd::variable_list gradients) {
+  static variable_list backward(torch::autograd::AutogradContext* context, variable_list gradients) {
     const auto saved = context->get_saved_variables();
     const Tensor &x = saved[0], &used = saved[1], &y = saved[2];
+    if (!gradients[0].defined()) std::swap(gradients[0], gradients[1]);
+    if (!gradients[0].defined()) return variable_list(6);
     const Tensor dy = dense(gradients[0]);
+    const Tensor dy_of_fork = gradients[1].defined() ? dense(gradients[1]) : Tensor();
     // `set_data` can replace a saved tensor without autograd noticing.
     const auto is_like_dy = [&](const Tensor& kept) {
       return kept.sizes() == dy.sizes() && kept.dtype() == dy.dtype() && kept.device() == dy.device() && dense(kept).is_same(kept);
     };
     TORCH_CHECK(is_like_dy(x) && (!y.defined() || is_like_dy(y)), "an activation was replaced after the forward pass");
     const Tensor dx = at::empty_like(x);
-    const Tensor masked = y.defined() ? at::empty_like(x) : Tensor();
-    Pass pass({x, y, dy, dx, masked});
+    const bool has_residual = context->saved_data["residual"].toBool();
+    const bool is_dy_changed = y.defined() || dy_of_fork.defined();
+    const Tensor masked = has_residual && is_dy_changed ? at::empty_like(x) : Tensor();
+    Pass pass({x, y, dy, dy_of_fork, dx, masked});
     const Tensor daffine = pass.per_channel(2);
     Arguments& a = pass.arguments;
     a.used = floats(used);
     a.y = address(y);
     a.dy = address(dy);
+    a.dy_of_fork = address(dy_of_fork);
     a.dresidual = address(masked);
     a.is_rectified = context->saved_data["rectified"].toBool();
     pass.sum(kGradientSums);
     if (masked.defined()) {
       a.dy = address(masked);
-      a.y = a.dresidual = nullptr;
+      a.dy_of_fork = a.y = a.dresidual = nullptr;
       a.is_rectified = false;
     }
     a.dx = address(dx);
@@ -175,14 +184,14 @@ class FusedNorm : public torch::autograd::Function<FusedNorm> {
     a.dbias = floats(daffine[1]);
     a.is_by_batch = context->saved_data["by_batch"].toBool();
     pass.launch(kInputGradient);
-    const Tensor dresidual = !context->saved_data["residual"].toBool() ? Tensor() : masked.defined() ? masked : dy;
+    const Tensor dresidual = !has_residual ? Tensor() : masked.defined() ? masked : dy;
     return {dx, daffine[0], daffine[1], dresidual, Tensor(), Tensor()};
   }
 };
 
 Tensor with_backward(const Layer& layer, std::optional<double> momentum) {
   const auto residual = layer.residual.defined() ? std::optional<Tensor>(layer.residual) : std::nullopt;
-  return FusedNorm::apply(layer.x, layer.weight, layer.bias, residual, layer, momentum);
+  return FusedNorm::apply(layer.x, layer.weight, layer.bias, residual, layer, momentum)[0];
 }
 
 }  // namespace
@@ -224,6 +233,16 @@ Tensor fixed_norm(const Layer& layer) { return with_backward(layer, std::nullopt
 }  // namespace m2t::gpu
 
 extern "C" {
+
+// Replaces `second` by a tensor for a second use of y. If y comes from the kernels, their backward pass adds both gradients.
+char* m2t_fork(const at::Tensor* y, at::Tensor* second) {
+  return m2t::guarded([&] {
+    *second = *y;
+    if (!dynamic_cast<torch::autograd::CppNode<m2t::gpu::FusedNorm>*>(y->grad_fn().get())) return;
+    *second = y->variable_data();
+    torch::autograd::impl::set_gradient_edge(*second, {y->grad_fn(), 1});
+  });
+}
 
 // Lets the `operations` on tensors of one type use the kernels of a module, and all others libtorch's.
 void m2t_use_norm_kernels(uint8_t is_bfloat16, uint32_t operations, m2t::gpu::LaunchFunction launch, const void* handle) {

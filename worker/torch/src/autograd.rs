@@ -40,16 +40,18 @@ pub fn accumulate(
     Ok(aliases)
 }
 
-/// Returns the gradients of `leaves`, given the gradient `dy` of `y`. tch has this only for a single number `y`.
-pub(crate) fn gradients(y: &Tensor, dy: &Tensor, leaves: &[&Tensor]) -> Result<Vec<Tensor>, TorchError> {
+/// Returns the gradients of `leaves`, given outputs with their gradients. tch has this only for single numbers.
+pub(crate) fn gradients(outputs: &[[&Tensor; 2]], leaves: &[&Tensor]) -> Result<Vec<Tensor>, TorchError> {
     let mut found: Vec<Tensor> = leaves.iter().map(|_| Tensor::new()).collect();
     let places: Vec<_> = found.iter_mut().map(Tensor::as_mut_ptr).collect();
     let leaves: Vec<_> = leaves.iter().map(|leaf| leaf.as_ptr()).collect();
-    // SAFETY: both lists hold equally many live tensors, and the shim replaces only those that nobody else uses.
+    let [y, dy] = [0, 1].map(|i| Vec::from_iter(outputs.iter().map(|pair| pair[i].as_ptr())));
+    // SAFETY: each pair of lists holds equally many live tensors, and the shim replaces only those that nobody else uses.
     checked(unsafe {
         m2t_gradients(
             y.as_ptr(),
             dy.as_ptr(),
+            y.len(),
             leaves.as_ptr(),
             leaves.len(),
             places.as_ptr(),

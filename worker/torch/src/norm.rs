@@ -14,7 +14,9 @@ use std::ptr;
 use tch::Tensor;
 
 use crate::TorchError;
-use crate::shim::{checked, m2t_batch_norm, m2t_blended_norm, m2t_fixed_norm, m2t_moments, m2t_normalise};
+use crate::shim::{
+    checked, m2t_batch_norm, m2t_blended_norm, m2t_fixed_norm, m2t_fork, m2t_moments, m2t_normalise,
+};
 
 /// Weight and bias of a normalisation, `[C]` each.
 #[derive(Clone, Copy)]
@@ -184,6 +186,15 @@ pub fn fixed_norm(
         ))?;
         Ok(Tensor::from_ptr(out))
     }
+}
+
+/// Returns `y` for a second use. If a GPU's kernels have made `y`, their backward pass adds the gradients of both uses as
+/// it reads them, which saves libtorch's pass for that sum.
+pub fn fork(y: &Tensor) -> Result<Tensor, TorchError> {
+    let mut second = Tensor::new();
+    // SAFETY: both tensors are live, and the shim replaces the one that nobody else uses.
+    checked(unsafe { m2t_fork(y.as_ptr(), second.as_mut_ptr()) })?;
+    Ok(second)
 }
 
 #[cfg(test)]

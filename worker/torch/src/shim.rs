@@ -39,8 +39,9 @@ unsafe extern "C" {
         context: *mut c_void,
     ) -> *mut c_char;
     pub(crate) fn m2t_gradients(
-        y: *const C_tensor,
-        dy: *const C_tensor,
+        outputs: *const *const C_tensor,
+        of_outputs: *const *const C_tensor,
+        n_outputs: usize,
         leaves: *const *const C_tensor,
         n: usize,
         found: *const *mut C_tensor,
@@ -140,6 +141,7 @@ unsafe extern "C" {
         rectified: u8,
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
+    pub(crate) fn m2t_fork(y: *const C_tensor, second: *mut C_tensor) -> *mut c_char;
     pub(crate) fn m2t_use_norm_kernels(
         is_bfloat16: u8,
         operations: u32,

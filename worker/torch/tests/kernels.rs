@@ -156,7 +156,8 @@ fn seeded_shapes() {
         if operation == Operation::BatchNorm && shape.iter().product::<i64>() == shape[1] {
             operation = Operation::BlendedNorm;
         }
-        assert_agrees(&Case::new(&shape, ending, (element.kind(), GPU), seed), operation);
+        let case = Case::new(&shape, ending, (element.kind(), GPU), seed);
+        assert_agrees(&if seed % 5 < 2 { case.forked() } else { case }, operation);
     }
 }
 

@@ -60,6 +60,13 @@ M2T_DEVICE void round_into(BFloat16& to, float x) {
   to.bits = x != x ? 0x7fc0 : (bits + 0x7fff + (bits >> 16 & 1)) >> 16;
 }
 
+template <typename T>
+M2T_DEVICE float rounded(float x) {
+  T element;
+  round_into(element, x);
+  return widened(element);
+}
+
 // A number for each of a thread's W channels.
 template <int W>
 struct Values {
@@ -322,6 +329,11 @@ struct Normalise {
 template <typename T, int W>
 M2T_DEVICE Values<W> before_relu(const Arguments& a, long long at, const Values<W>& x, const Scaling<W>& scaling) {
   Values<W> g = load<T, W>(a.dy, at);
+  if (a.dy_of_fork) {
+    const Values<W> more = load<T, W>(a.dy_of_fork, at);
+    // Rounded, so that both kernels of the pass see the same gradient.
+    M2T_UNROLL for (int k = 0; k < W; ++k) g[k] = rounded<T>(g[k] + more[k]);
+  }
   if (a.y) {
     const Values<W> y = load<T, W>(a.y, at);
     M2T_UNROLL for (int k = 0; k < W; ++k) g[k] = y[k] <= 0 ? 0 : g[k];

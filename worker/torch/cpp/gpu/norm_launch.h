@@ -40,8 +40,9 @@ struct Arguments {
   const void* x;
   const void* residual;
   void* y;
-  // The gradients of y, of x and of the residual.
+  // The gradients of y, of x and of the residual. That of y is dy + dy_of_fork.
   const void* dy;
+  const void* dy_of_fork;
   void* dx;
   void* dresidual;
 

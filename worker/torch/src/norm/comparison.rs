@@ -31,6 +31,8 @@ pub struct Case {
     pub x: Tensor,
     residual: Tensor,
     dy: Tensor,
+    /// The gradient of the output's second use, if it has one.
+    dy_of_fork: Option<Tensor>,
     /// Weight, bias, mean and variance.
     vectors: [Tensor; 4],
     ending: Ending,
@@ -73,6 +75,7 @@ impl Case {
             residual: activation(rows(3)),
             // Sums of a gradient around zero would hide a missing row.
             dy: activation(rows(4) + 0.5),
+            dy_of_fork: None,
             vectors: [
                 noise(n_channels, 5) * 2.0,
                 noise(n_channels, 6),
@@ -80,6 +83,18 @@ impl Case {
                 noise(n_channels, 8) + 1.5,
             ],
             ending,
+        }
+    }
+
+    /// Gives the output a second use, as the shortcut of the next block is.
+    pub fn forked(self) -> Self {
+        // In bfloat16 the sum of these two is exact.
+        let dy = (&self.dy * 32.0).round() / 32.0;
+        let dy_of_fork = Some((&self.residual * 32.0).round() / 32.0);
+        Self {
+            dy,
+            dy_of_fork,
+            ..self
         }
     }
 
@@ -120,7 +135,7 @@ impl Case {
                 own(),
             ),
         };
-        let gradients = case.gradients(&y, &case.dy)?;
+        let gradients = case.gradients(&y)?;
         Ok(results(y, moments, gradients))
     }
 
@@ -196,10 +211,10 @@ impl Case {
             y += &case.residual;
         }
         if case.ending == Ending::Nothing {
-            let gradients = case.gradients(&y, &case.dy)?;
+            let gradients = case.gradients(&y)?;
             return Ok((results(y, moments, gradients), gain));
         }
-        let gradients = case.gradients(&y, &(&case.dy * found.gt(0.0)))?;
+        let gradients = case.gradients(&(&y * found.gt(0.0)))?;
         Ok((results(y.relu(), moments, gradients), gain))
     }
 
@@ -209,6 +224,7 @@ impl Case {
             x: copy(&self.x, activations),
             residual: copy(&self.residual, activations),
             dy: copy(&self.dy, activations),
+            dy_of_fork: self.dy_of_fork.as_ref().map(|dy| copy(dy, activations)),
             vectors: self.vectors.each_ref().map(|vector| copy(vector, vectors)),
             ending: self.ending,
         }
@@ -227,11 +243,14 @@ impl Case {
         leaves
     }
 
-    fn gradients(&self, y: &Tensor, dy: &Tensor) -> Result<Vec<Tensor>, TorchError> {
+    fn gradients(&self, y: &Tensor) -> Result<Vec<Tensor>, TorchError> {
         if !y.requires_grad() {
             return Ok(Vec::new());
         }
-        crate::autograd::gradients(y, dy, &self.leaves())
+        let second = super::fork(y)?;
+        let mut outputs = vec![[y, &self.dy]];
+        outputs.extend(self.dy_of_fork.as_ref().map(|dy| [&second, dy]));
+        crate::autograd::gradients(&outputs, &self.leaves())
     }
 }
 

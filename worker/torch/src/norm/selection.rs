@@ -73,11 +73,16 @@ pub fn select(
     criterion: Criterion,
 ) -> Result<Vec<(Operation, Verdict)>, TorchError> {
     let options = (kernels.element.kind(), kernels.context.device());
+    let case = |shape: &[i64], ending| match Case::new(shape, ending, options, 0) {
+        // The output of a block has two uses.
+        case if ending == Ending::AddRelu => case.forked(),
+        case => case,
+    };
     let of_network = layers
         .iter()
-        .map(|layer| Case::new(&affordable(&layer.shape), layer.ending, options, 0));
+        .map(|layer| case(&affordable(&layer.shape), layer.ending));
     let mut cases: Vec<Case> = of_network.collect();
-    cases.extend(Ending::ALL.map(|ending| Case::new(&ODD_SHAPE, ending, options, 0)));
+    cases.extend(Ending::ALL.map(|ending| case(&ODD_SHAPE, ending)));
     let timed = match criterion {
         Criterion::RightAndFaster => &cases[..layers.len()],
         Criterion::Right => &[],

@@ -1,7 +1,7 @@
 //! The encoder. `m2t-common` has the table of ResNets. Parameters have torchvision's names.
 
 use m2t_common::recipe::{BlockShape, ConvShape, Model, Stem};
-use m2t_torch::norm::Epilogue;
+use m2t_torch::norm::{Epilogue, fork};
 use m2t_weights::layout::{ParameterId, ParameterLayout, ParameterRole};
 use tch::Tensor;
 
@@ -106,9 +106,10 @@ impl ResidualBlock {
         for convolution in first {
             y = convolution.forward(&y, weights, norm, Epilogue::Relu);
         }
+        let x = fork(x).expect("any tensor can have a second use");
         let shortcut = match &self.downsample {
-            Some(downsample) => downsample.forward(x, weights, norm, Epilogue::Nothing),
-            None => x.shallow_clone(),
+            Some(downsample) => downsample.forward(&x, weights, norm, Epilogue::Nothing),
+            None => x,
         };
         last.forward(&y, weights, norm, Epilogue::AddRelu(&shortcut))
     }
