@@ -95,6 +95,9 @@ pub struct RunLedger {
     /// Vector instructions with which the steps were computed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instruction_set: Option<String>,
+    /// Build of libtorch with which the newest steps were computed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub libtorch: Option<String>,
     /// Steps that changed nothing, because their loss, gradient or statistics were not finite.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<Step>,

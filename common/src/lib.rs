@@ -11,6 +11,7 @@ pub mod evaluation;
 pub mod gpu;
 pub mod ids;
 pub mod ledger;
+pub mod libtorch;
 pub mod machine_protocol;
 pub mod manifest;
 pub mod measures;

@@ -60,6 +60,8 @@ pub struct Hello {
     pub instance: u64,
     /// Vector instructions of the processor, such as `AMD AVX2`; see `m2t_system::instruction_set`.
     pub instruction_set: String,
+    /// Name of the build of libtorch; empty if it is not known.
+    pub libtorch: String,
     pub devices: Vec<DeviceInfo>,
     /// `None` without GPUs, or if NCCL did not say.
     pub network: Option<GpuNetwork>,

@@ -34,6 +34,7 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
         if let Some(name) = ledger.instruction_set {
             missing.push(JournalRecord::InstructionSet { name });
         }
+        missing.extend(ledger.libtorch.map(|build| JournalRecord::Libtorch { build }));
         missing.extend(ledger.replaced.into_iter().map(JournalRecord::Replaced));
     }
     let extension = |from| {

@@ -9,5 +9,6 @@ pub mod daemon;
 pub mod devices;
 pub mod endpoint;
 pub mod gpus;
+pub mod libtorch;
 pub mod nccl;
 pub mod supervisor;

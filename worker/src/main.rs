@@ -108,6 +108,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         instance: draw_instance()?,
         instruction_set: m2t_system::instruction_set(),
         n_cores: std::thread::available_parallelism().map_or(1, usize::from),
+        libtorch: m2t_worker::libtorch::build(&trainer),
         devices: present.facts,
         network,
         data: data?,

@@ -171,6 +171,7 @@ impl Supervisor {
             version: self.identity.version.clone(),
             instance: self.identity.instance,
             instruction_set: self.identity.instruction_set.clone(),
+            libtorch: self.identity.libtorch.clone(),
             devices: self.identity.devices.clone(),
             network: self.identity.network.clone(),
             address: address.ip(),

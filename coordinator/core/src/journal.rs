@@ -34,6 +34,10 @@ pub enum JournalRecord {
     InstructionSet {
         name: String,
     },
+    /// Build of libtorch with which the current generation computes, if another one or none was known.
+    Libtorch {
+        build: String,
+    },
     Generation {
         generation: Generation,
         placement: Placement,
@@ -163,6 +167,8 @@ pub(crate) struct JournalState {
     pub(crate) data: Option<DatasetInfo>,
     /// Vector instructions with which the steps were computed.
     pub(crate) instruction_set: Option<String>,
+    /// Build of libtorch with which the newest steps were computed.
+    pub(crate) libtorch: Option<String>,
     /// The highest generation ever formed. `placement` and `start_from` belong to it.
     pub(crate) generation: Generation,
     pub(crate) placement: Placement,
@@ -222,6 +228,7 @@ impl JournalState {
             // Earlier versions did not name the vendor, so such a run is bound anew.
             JournalRecord::InstructionSet { name } if name.starts_with("AVX") => {}
             JournalRecord::InstructionSet { name } => self.instruction_set = Some(name.clone()),
+            JournalRecord::Libtorch { build } => self.libtorch = Some(build.clone()),
             JournalRecord::Generation {
                 generation,
                 placement,

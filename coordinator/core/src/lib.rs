@@ -186,6 +186,7 @@ impl Core {
             replaced: self.journal.damaged.values().cloned().collect(),
             extended: self.journal.extended.clone(),
             instruction_set: self.journal.instruction_set.clone(),
+            libtorch: self.journal.libtorch.clone(),
             skipped: self.journal.skipped.iter().copied().collect(),
             begun: self.journal.generation_without_steps(),
         }

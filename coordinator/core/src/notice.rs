@@ -139,6 +139,10 @@ pub enum Notice {
     SetAside { machine: MachineName, reason: String },
     #[error("the run mixes {kinds}, so its last bits depend on the placement")]
     MixedArithmetic { kinds: String },
+    #[error(
+        "the run continues with libtorch {now} after {before}, so its last bits may differ from those of an unbroken run"
+    )]
+    OtherLibtorch { before: String, now: String },
     #[error("GPU {device} is in quarantine: {reason}; to use it again, run m2t readmit {}", device.machine)]
     Quarantined { device: DeviceId, reason: String },
     #[error("machine {machine} cannot train: {reason}")]

@@ -272,6 +272,7 @@ fn hello(machine: &str, instance: u64, n_devices: u32) -> Hello {
     };
     Hello {
         instruction_set: "AMD AVX2".into(),
+        libtorch: String::new(),
         network: None,
         machine: machine.parse().unwrap(),
         version: "1".into(),
@@ -311,6 +312,7 @@ fn show_record(record: &JournalRecord) -> String {
         JournalRecord::Run { recipe } => format!("run {}", recipe.name),
         JournalRecord::Data(info) => format!("data {}", info.n_samples),
         JournalRecord::InstructionSet { name } => format!("instruction set {name}"),
+        JournalRecord::Libtorch { build } => format!("libtorch {build}"),
         JournalRecord::Generation {
             generation,
             placement,

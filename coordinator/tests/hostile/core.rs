@@ -105,6 +105,7 @@ impl Run {
                 stream,
                 FromMachine::Hello(Hello {
                     instruction_set: "AMD AVX2".into(),
+                    libtorch: String::new(),
                     network: None,
                     machine: machine.parse().unwrap(),
                     version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -104,6 +104,7 @@ impl Daemon {
     pub(crate) async fn attach_as(running: &Running, machine: &str, version: &str) -> Self {
         let hello = FromMachine::Hello(Hello {
             instruction_set: "AMD AVX2".into(),
+            libtorch: String::new(),
             network: None,
             machine: machine.parse().unwrap(),
             version: version.into(),

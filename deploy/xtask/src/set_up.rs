@@ -144,13 +144,16 @@ pub(crate) fn release_tools(workspace: &Workspace) -> Result<PathBuf> {
     Ok(tools)
 }
 
-/// Returns the packages of a file, one per line.
+/// Returns the packages of a file and of those that it includes, one per line.
 fn requirements(workspace: &Workspace, name: &str) -> Result<String> {
     let text = fs::read_to_string(workspace.root.join(format!("deploy/requirements/{name}.txt")))?;
-    Ok(text
-        .split_inclusive('\n')
-        .filter(|line| !line.starts_with('#'))
-        .collect())
+    let lines = text.lines().filter(|line| !line.starts_with('#'));
+    lines
+        .map(|line| match line.strip_prefix("-r ") {
+            Some(file) => requirements(workspace, file.trim_end_matches(".txt")),
+            None => Ok(format!("{line}\n")),
+        })
+        .collect()
 }
 
 /// Installs packages for their programs and libraries alone, so the version of Python does not matter.

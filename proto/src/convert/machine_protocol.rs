@@ -30,6 +30,7 @@ message!(
         version,
         instance,
         instruction_set,
+        libtorch,
         devices,
         network,
         address,

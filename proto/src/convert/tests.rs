@@ -155,6 +155,7 @@ fn every_message_of_a_daemon_survives_the_wire() {
     let mut messages = vec![
         FromMachine::Hello(Hello {
             instruction_set: "AVX2".into(),
+            libtorch: "2.11.0+cpu (5f0c1a2b)".into(),
             network: None,
             machine: "node-1".parse().unwrap(),
             version: "0.1.0".into(),

@@ -31,6 +31,7 @@ pub(crate) fn from_machine(machine: &str) -> Vec<FromMachine> {
     let mut messages = vec![
         FromMachine::Hello(Hello {
             instruction_set: "AVX2".into(),
+            libtorch: "2.11.0+cpu (5f0c1a2b)".into(),
             network: None,
             machine: machine.parse().unwrap(),
             version: env!("CARGO_PKG_VERSION").into(),

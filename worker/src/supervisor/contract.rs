@@ -20,6 +20,8 @@ pub struct MachineIdentity {
     pub instruction_set: String,
     /// Cores that the daemon may use, by its affinity and its control group.
     pub n_cores: usize,
+    /// Name of the build of libtorch; empty if it is not known.
+    pub libtorch: String,
     pub devices: Vec<DeviceInfo>,
     pub network: Option<GpuNetwork>,
     /// Data folder on this machine, if it differs from the coordinator's.

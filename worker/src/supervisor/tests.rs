@@ -40,6 +40,7 @@ impl Bench {
         let supervisor = Supervisor::new(MachineIdentity {
             instruction_set: "AVX2".into(),
             n_cores: 16,
+            libtorch: String::new(),
             network: None,
             machine: "a".parse().unwrap(),
             version: "1".to_owned(),

@@ -14,4 +14,9 @@ char* m2t_libtorch(char** release, char** instruction_set) {
   });
 }
 
+// The caller frees the string with free(3).
+char* m2t_libtorch_config(char** config) {
+  return m2t::guarded([&] { *config = strdup(at::show_config().c_str()); });
+}
+
 }  // extern "C"

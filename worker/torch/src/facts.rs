@@ -3,7 +3,7 @@
 use std::ffi::c_char;
 use std::ptr;
 
-use crate::shim::{checked, m2t_libtorch, taken};
+use crate::shim::{checked, m2t_libtorch, m2t_libtorch_config, taken};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LibtorchInfo {
@@ -26,6 +26,17 @@ pub fn libtorch() -> LibtorchInfo {
             instruction_set: taken(instruction_set),
         }
     }
+}
+
+/// Returns how the loaded libtorch was built, as `torch.__config__.show()` does. libtorch settles here whether it has
+/// CUDA, so a process that will load CUDA must not call this before.
+pub fn configuration() -> String {
+    let mut config: *mut c_char = ptr::null_mut();
+    // SAFETY: the out-pointer refers to a live local.
+    let answer = checked(unsafe { m2t_libtorch_config(&raw mut config) });
+    answer.expect("copying a text does not fail");
+    // SAFETY: on success the string comes from strdup(3), belongs to this function and is used only here.
+    unsafe { taken(config) }
 }
 
 #[cfg(test)]

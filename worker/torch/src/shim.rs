@@ -188,6 +188,7 @@ unsafe extern "C" {
         context: *mut c_void,
     ) -> *mut c_char;
 
+    pub(crate) fn m2t_libtorch_config(config: *mut *mut c_char) -> *mut c_char;
     pub(crate) fn m2t_libtorch(release: *mut *mut c_char, instruction_set: *mut *mut c_char) -> *mut c_char;
 
     fn free(pointer: *mut c_void);

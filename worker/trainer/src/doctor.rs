@@ -26,6 +26,11 @@ pub fn torch_info() -> TorchInfo {
     }
 }
 
+/// Must not run in a process that loads CUDA afterwards.
+pub fn libtorch_build() -> String {
+    m2t_common::libtorch::build_name(&facts::configuration(), &facts::libtorch().release)
+}
+
 fn cuda_facts(loaded: Result<Arc<Driver>, CudaError>) -> CudaStatus {
     let found = loaded.and_then(|driver| Ok((cuda::gpus(&driver)?, driver)));
     match found {

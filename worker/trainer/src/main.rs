@@ -126,11 +126,13 @@ enum Command {
     },
     /// Print what libtorch finds on this machine (driver, GPUs, NCCL) as a line of JSON, for `m2t doctor`
     Doctor,
+    /// Print the name of libtorch's build; m2t-worker calls this when it starts
+    Libtorch,
     /// Measure the training step on generated images; prints a line of JSON
     Measure(StepBenchOptions),
     /// Measure writing and reading the checkpoint of a recipe, without training; prints a line of JSON
     MeasureCheckpoint(checkpoint::measure::CheckpointBenchOptions),
-    /// Write a checkpoint's encoder or whole state for PyTorch, torchvision and timm, with a model card
+    /// Write a checkpoint's encoder or whole state for PyTorch, timm, transformers or ONNX, with a model card
     #[command(after_long_help = export::LOADING)]
     Export(export::Export),
     /// Create a run folder with a checkpoint from weights in a file, a folder or on the Hugging Face hub
@@ -205,6 +207,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::Probe { of, ridge } => print_json(&classify(&of, FeatureClassifier::Probe { ridge })?),
         Command::Doctor => print_json(&doctor::torch_info()),
+        Command::Libtorch => Ok(writeln!(Results, "{}", doctor::libtorch_build())?),
         Command::Measure(options) => print_json(&measure(&options, announce)?),
         Command::MeasureCheckpoint(options) => print_json(&checkpoint::measure::measure(&options)?),
         Command::Import(order) if order.describe => {

@@ -46,6 +46,7 @@ impl Notice {
             Self::SetAside { .. } => ("machine_set_aside", Warning),
             Self::Quarantined { .. } => ("gpu_quarantined", Warning),
             Self::MixedArithmetic { .. } => ("mixed_arithmetic", Warning),
+            Self::OtherLibtorch { .. } => ("other_libtorch", Warning),
             Self::DataBound { .. } => ("data_bound", Info),
             Self::CommandAccepted { .. } => ("ordered", Info),
             Self::Paused { .. } => ("paused", Info),

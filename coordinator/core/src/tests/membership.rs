@@ -269,6 +269,83 @@ fn a_run_takes_machines_of_one_instruction_set() {
     assert_refused(&story);
 }
 
+fn join_with_libtorch(story: &mut Story, stream: u64, name: &str, build: &str) {
+    let libtorch = build.to_owned();
+    let hello = hello(name, stream, 2);
+    story.say(stream, FromMachine::Hello(Hello { libtorch, ..hello }));
+    story.say(stream, FromMachine::Ready(facts()));
+}
+
+#[test]
+fn a_run_takes_machines_of_one_build_of_libtorch() {
+    let mut story = Story::new(4);
+    for (stream, name, build) in [
+        (1, "a", "2.11.0+cu130"),
+        (2, "b", "2.11.0+cpu"),
+        (3, "c", "2.11.0+cpu"),
+    ] {
+        join_with_libtorch(&mut story, stream, name, build);
+    }
+    (1..=3).for_each(|stream| story.warm(stream, 2));
+    let assert_refused = |story: &Story| {
+        let names_both = |effect: &Effect| {
+            matches!(effect, Effect::Notify { notice, .. } if notice.to_string()
+                .contains("refused: it computes with libtorch 2.11.0+cu130 and the run with libtorch 2.11.0+cpu"))
+        };
+        assert!(story.last.iter().any(names_both), "{:?}", story.effects());
+        assert_eq!(story.core.status().machines.len(), 2);
+    };
+    assert_refused(&story);
+    assert_eq!(story.core.run_ledger().libtorch.as_deref(), Some("2.11.0+cpu"));
+    join_with_libtorch(&mut story, 4, "late", "2.11.0+cu130");
+    assert_refused(&story);
+}
+
+#[test]
+fn builds_of_libtorch_mix_on_the_record_if_the_recipe_allows_it() {
+    let mut story = Story::new(4);
+    story.core.settings.recipe.run.mixed_arithmetic = m2t_common::recipe::MixedArithmetic::Allow;
+    join_with_libtorch(&mut story, 1, "a", "2.11.0+cu130");
+    join_with_libtorch(&mut story, 2, "b", "2.11.0+cpu");
+    (1..=2).for_each(|stream| story.warm(stream, 2));
+    assert_eq!(story.core.status().phase, PhaseName::Forming);
+    assert!(story.notices().contains(&"mixed_arithmetic"));
+}
+
+#[test]
+fn a_run_continues_with_another_libtorch_and_says_so() {
+    let begin = |story: &mut Story, build: &str| {
+        for (stream, name) in [(1, "a"), (2, "b")] {
+            join_with_libtorch(story, stream, name, build);
+            story.warm(stream, 2);
+        }
+        story.meet();
+    };
+    // Earlier releases recorded no build.
+    for (before, now, says_so) in [
+        ("2.11.0+cpu", "2.11.0+cpu", false),
+        ("2.11.0+cpu", "2.11.0+cu130", true),
+        ("", "2.11.0+cpu", false),
+        ("", "2.15.0+cpu", true),
+    ] {
+        let mut first = Story::new(4);
+        begin(&mut first, before);
+        first.step();
+        first.checkpoint();
+        let disk = crate::DiskState {
+            found: vec![super::found(1)],
+            ..crate::DiskState::default()
+        };
+        let mut second = Story::resumed(4, first.journal, disk);
+        begin(&mut second, now);
+        let status = second.core.status();
+        assert_eq!(status.phase, PhaseName::Training);
+        let has_said = status.events.iter().any(|event| event.kind == "other_libtorch");
+        assert_eq!(has_said, says_so, "{before} {now}");
+        assert_eq!(second.core.run_ledger().libtorch.as_deref(), Some(now));
+    }
+}
+
 #[test]
 fn models_of_gpus_mix_on_the_record_unless_the_run_is_deterministic() {
     for is_deterministic in [false, true] {

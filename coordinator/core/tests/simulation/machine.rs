@@ -88,6 +88,7 @@ impl Machine {
         };
         Some(Hello {
             instruction_set: "AMD AVX2".into(),
+            libtorch: String::new(),
             network: None,
             machine: self.name.clone(),
             version: "1".into(),

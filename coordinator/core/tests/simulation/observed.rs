@@ -371,6 +371,7 @@ impl Observed {
             | JournalRecord::Chained { .. }
             | JournalRecord::Sealed { .. }
             | JournalRecord::InstructionSet { .. }
+            | JournalRecord::Libtorch { .. }
             | JournalRecord::Extended { .. }
             | JournalRecord::Finished { .. } => {}
             JournalRecord::StatesAgreed { .. } | JournalRecord::StatesDiffered { .. } => {}

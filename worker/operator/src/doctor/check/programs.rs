@@ -14,8 +14,10 @@ const SETS: [&str; 3] = ["DEFAULT", "AVX2", "AVX512"];
 const FLAGS: [Option<&str>; 3] = [None, Some("avx2"), Some("avx512f")];
 
 pub(crate) fn all(programs: &Programs) -> [Finding; 3] {
-    let mend =
-        "install torch 2.11 in the Python environment of m2t, or build m2t-trainer into the folder of m2t";
+    let mend = &format!(
+        "install torch {} in the Python environment of m2t, or build m2t-trainer into the folder of m2t",
+        m2t_common::libtorch::release()
+    );
     match &programs.tensor {
         Ok(tensor) => [
             beside(programs),
