@@ -130,6 +130,11 @@ impl ViewParameters {
     }
 }
 
+/// Returns the shorter side of an image from which [`center_view`] cuts a view of this side.
+pub fn resized_side(pixels: u32) -> u64 {
+    (u64::from(pixels) * 256 + 112) / 224
+}
+
 /// Makes the view for evaluation: resizes the shorter side to `pixels · 256 / 224`, cuts out the centre, and
 /// writes it, normalised, to `out`: `[3, pixels, pixels]`.
 pub fn center_view(image: &Image, canvas: &mut Canvas, out: &mut [f32]) {

@@ -72,7 +72,7 @@ enum Command {
     Knn(TrainerArgs),
     /// Classify held-out images by ridge regression from features to classes (m2t-trainer probe)
     Probe(TrainerArgs),
-    /// Export a checkpoint's encoder, or its whole state, to a file for PyTorch, torchvision and timm
+    /// Export a checkpoint's encoder, or its whole state, for PyTorch, timm, transformers or ONNX
     /// (m2t-trainer export)
     Export(TrainerArgs),
     /// Write the features of every image in a folder to a file for other tools (m2t-trainer features)

@@ -18,7 +18,7 @@ use m2t_common::manifest::Manifest;
 use m2t_common::sampler::Sample;
 use m2t_data::loader::CenterCrop;
 use m2t_torch::bytes_of;
-use m2t_weights::export::ExportEncoder;
+use m2t_weights::export::{self, ExportEncoder};
 use m2t_weights::output_path;
 use serde_json::json;
 use tch::Kind;
@@ -39,6 +39,9 @@ pub struct FeaturesOptions {
     /// File to write, .safetensors or .npy
     #[arg(short = 'o', long, visible_alias = "output", value_name = "FILE")]
     pub to: PathBuf,
+    /// Take the run's best evaluated checkpoint, by the teacher's k-NN accuracy, instead of its newest
+    #[arg(long)]
+    pub best: bool,
     /// Network whose encoder to use
     #[arg(long, default_value = "teacher")]
     pub side: ExportEncoder,
@@ -58,7 +61,8 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
         output_path::check_writable(&file)?;
     }
     m2t_torch::set_threads(options.threads);
-    let (mut manifest, encoder) = read(&options.run, options.side)?;
+    let best = options.best.then(|| export::best(&options.run)).transpose()?;
+    let (mut manifest, encoder) = read(best.as_ref().unwrap_or(&options.run), options.side)?;
     let index = data_notes::open(&options.data)?.labelled();
     options.range.settle(&mut manifest.recipe, &[&index])?;
     let (recipe, step) = (&manifest.recipe, manifest.step);

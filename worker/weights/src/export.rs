@@ -1,4 +1,4 @@
-//! Exports a checkpoint's encoder as a file for torchvision and timm, or the checkpoint's whole state.
+//! Exports a checkpoint's encoder as a file or a model's folder, or the checkpoint's whole state.
 //!
 //! An exported encoder has no head, predictor or momentum. Nothing is folded or approximated, so a network
 //! that loads the file computes the trainer's own features. With per-rank statistics, those of rank 0 are
@@ -8,9 +8,14 @@
 //! therefore only sets the library that the metadata and the warnings refer to.
 
 mod about;
+mod folder;
 mod format;
 mod help;
 mod model_card;
+mod onnx;
+mod safetensors_file;
+mod timm;
+mod transformers;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -58,7 +63,8 @@ pub enum ExportScope {
 pub struct Export {
     /// Output folder of a run, for its newest checkpoint, or folder of a checkpoint
     pub run: PathBuf,
-    /// File to write; its extension sets the format: .safetensors, or .pth, .pt, .pth.tar
+    /// File to write; its extension sets the format: .safetensors, .onnx, or .pth, .pt, .pth.tar. With --format timm or
+    /// transformers, a folder
     #[arg(short = 'o', long, visible_alias = "output", value_name = "FILE")]
     pub to: PathBuf,
     /// Take the run's best evaluated checkpoint, by the teacher's k-NN accuracy, instead of its newest
@@ -76,7 +82,7 @@ pub struct Export {
     /// Library whose class will load the file [default: torchvision]
     #[arg(long)]
     pub names: Option<NamingScheme>,
-    /// Write no model card (FILE with the extension .md) beside the file
+    /// Write no model card (FILE with the extension .md, or README.md in a folder)
     #[arg(long)]
     pub no_card: bool,
 }
@@ -100,10 +106,18 @@ pub enum ExportError {
     Foreign { folder: PathBuf, source: MissingTensor },
     #[error("{} has a linear head and no encoder; give the run whose encoder it evaluates, or use --what all", checkpoint.display())]
     LinearHead { checkpoint: PathBuf },
-    #[error("the format is not clear from the name {}; end it in .safetensors or .pth, or add --format", .0.display())]
+    #[error("the format is not clear from the name {}; end it in .safetensors or .pth or .onnx, or add --format, such as --format timm for a folder", .0.display())]
     Format(PathBuf),
     #[error("--what all exports both networks under the checkpoint's names; leave out --side and --names")]
     AllHasNoSide,
+    #[error("the format {0} holds an encoder only; leave out --what all, or export to .safetensors or .pth")]
+    OnlyEncoder(ExportFormat),
+    #[error("the format {0} has its own names; leave out --names")]
+    OwnNames(ExportFormat),
+    #[error(
+        "{library} has no ResNet with {setting}; export to .onnx, or to .safetensors for m2t.load_encoder"
+    )]
+    NoSuchNetwork { library: ExportFormat, setting: String },
     #[error(transparent)]
     Place(#[from] OutputPathError),
 }
@@ -136,16 +150,12 @@ impl Export {
     }
 }
 
-/// Writes the file and its card, each completely or not at all. `spec` returns what the state of a recipe consists of.
+/// Writes the export and its card, each file completely or not at all. `spec` returns what the state of a recipe
+/// consists of.
 pub fn export(export: &Export, spec: impl Fn(&Recipe) -> StateSpec) -> Result<Exported, ExportError> {
-    output_path::check_writable(&export.to)?;
-    if export.what == ExportScope::All && (export.side.is_some() || export.names.is_some()) {
-        return Err(ExportError::AllHasNoSide);
-    }
-    let format = export.format.or_else(|| ExportFormat::by_ending(&export.to));
-    let format = format.ok_or_else(|| ExportError::Format(export.to.clone()))?;
+    let format = settle_format(export)?;
     let card = (!export.no_card)
-        .then(|| model_card::place(&export.to))
+        .then(|| model_card::place(&export.to, format))
         .transpose()?;
     let folder = if export.best {
         best(&export.run)?
@@ -165,19 +175,41 @@ pub fn export(export: &Export, spec: impl Fn(&Recipe) -> StateSpec) -> Result<Ex
             Err(source) => return Err(ExportError::Foreign { folder, source }),
         },
     };
-    let about = metadata(&manifest, export);
-    output_path::write_atomically(&export.to, |file| format.write(&tensors, &about, file))?;
+    let about = metadata(&manifest, export, format);
+    let summary = summary(export, &manifest, &tensors, card.as_deref());
+    format.write(recipe, tensors, &about, &export.to)?;
     if let Some(place) = &card {
         let text = model_card::write(export, format, &manifest, &folder);
         output_path::write_atomically(place, |file| file.write_all(text.as_bytes()))?;
     }
     Ok(Exported {
-        summary: summary(export, &manifest, &tensors, card.as_deref()),
-        misfit: misfit_of(export, &manifest),
+        summary,
+        misfit: misfit_of(export, format, &manifest),
     })
 }
 
-fn best(run: &Path) -> Result<PathBuf, ExportError> {
+/// Returns the format, after checking that it fits the place and the other options.
+fn settle_format(export: &Export) -> Result<ExportFormat, ExportError> {
+    let format = export.format.or_else(|| ExportFormat::by_ending(&export.to));
+    if format.is_some_and(ExportFormat::is_folder) {
+        folder::check_writable(&export.to)?;
+    } else {
+        output_path::check_writable(&export.to)?;
+    }
+    if export.what == ExportScope::All && (export.side.is_some() || export.names.is_some()) {
+        return Err(ExportError::AllHasNoSide);
+    }
+    let format = format.ok_or_else(|| ExportError::Format(export.to.clone()))?;
+    match (format, export.names) {
+        (ExportFormat::Safetensors | ExportFormat::Pth, _) => Ok(format),
+        _ if export.what == ExportScope::All => Err(ExportError::OnlyEncoder(format)),
+        (_, None) | (ExportFormat::Timm, Some(NamingScheme::Timm)) => Ok(format),
+        (_, Some(_)) => Err(ExportError::OwnNames(format)),
+    }
+}
+
+/// Returns the folder of the run's best evaluated checkpoint.
+pub fn best(run: &Path) -> Result<PathBuf, ExportError> {
     let found = m2t_run_files::quality::best_checkpoint(run).ok().flatten();
     let (name, _) = found.ok_or_else(|| ExportError::NoBest { run: run.to_owned() })?;
     Ok(CheckpointFolder::of(run).path(&name))
@@ -213,10 +245,12 @@ fn encoder(
     Ok(tensors)
 }
 
-fn misfit_of(export: &Export, manifest: &Manifest) -> Option<String> {
-    match export.what {
-        ExportScope::All => None,
-        ExportScope::Encoder => misfit(&manifest.recipe.model, export.names()),
+fn misfit_of(export: &Export, format: ExportFormat, manifest: &Manifest) -> Option<String> {
+    match (export.what, format) {
+        (ExportScope::Encoder, ExportFormat::Safetensors | ExportFormat::Pth) => {
+            misfit(&manifest.recipe.model, export.names())
+        }
+        _ => None,
     }
 }
 

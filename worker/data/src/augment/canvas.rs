@@ -57,7 +57,7 @@ impl Canvas {
     /// beside the centre count, as if the whole image had been resized and then cropped.
     pub(super) fn resized_center(&mut self, image: &Image) {
         let side = u64::from(self.side);
-        let short = (side * 256 + 112) / 224;
+        let short = super::resized_side(self.side);
         let centre = |old: u32| {
             let new = short * u64::from(old) / u64::from(image.width.min(image.height));
             let first = ((new - side) as f64 / 2.0).round_ties_even() as u64;

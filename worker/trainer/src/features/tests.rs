@@ -60,6 +60,7 @@ fn stage() -> (TempDir, State) {
 
 fn question(folder: &TempDir, to: &str, side: ExportEncoder) -> FeaturesOptions {
     FeaturesOptions {
+        best: false,
         range: RangeOption::default(),
         run: folder.path().join("run"),
         data: vec![folder.path().join("photographs/train")],

@@ -4,18 +4,33 @@ use std::collections::BTreeMap;
 
 use m2t_common::manifest::Manifest;
 use m2t_common::recipe::{Model, Stem};
+use m2t_data::augment::resized_side;
 
-use super::{Export, ExportScope, NamingScheme};
+use super::{Export, ExportFormat, ExportScope, NamingScheme};
+
+/// The key by which an export is recognised.
+pub(super) const VERSION_KEY: &str = "m2t_version";
+/// First lines of every card. A file that begins differently is not a card, and is not replaced.
+pub(super) const CARD_BEGINNING: &str = "---\ntags: [self-supervised, resnet, momentum2-teacher]\n---\n";
+/// Channels of the first convolution in the classes of torchvision and timm.
+pub(super) const PUBLISHED_CHANNELS: u32 = 64;
+
+/// Texts by key.
+pub(super) type About = BTreeMap<&'static str, String>;
 
 /// Returns the metadata. Numbers and lists are JSON.
-pub(super) fn metadata(manifest: &Manifest, export: &Export) -> BTreeMap<&'static str, String> {
+pub(super) fn metadata(manifest: &Manifest, export: &Export, format: ExportFormat) -> About {
     let recipe = &manifest.recipe;
     let json = serde_json::to_string(recipe).expect("a recipe is plain data");
+    let names = match format {
+        _ if format.is_folder() => format.to_string(),
+        _ => export.names().to_string(),
+    };
     let of = match export.what {
         ExportScope::Encoder => vec![
             ("what", "encoder".to_owned()),
             ("side", export.side().name().to_owned()),
-            ("names", export.names().to_string()),
+            ("names", names),
         ],
         // Everything that `m2t import` needs to continue the run elsewhere.
         ExportScope::All => vec![
@@ -27,7 +42,7 @@ pub(super) fn metadata(manifest: &Manifest, export: &Export) -> BTreeMap<&'stati
     let common = [
         // `transformers` and other libraries check this key before they load a file.
         ("format", "pt".to_owned()),
-        ("m2t_version", env!("CARGO_PKG_VERSION").to_owned()),
+        (VERSION_KEY, env!("CARGO_PKG_VERSION").to_owned()),
         ("arch", recipe.model.arch.to_string()),
         ("channels", recipe.model.channels.to_string()),
         ("stem", recipe.model.stem.to_string()),
@@ -36,6 +51,8 @@ pub(super) fn metadata(manifest: &Manifest, export: &Export) -> BTreeMap<&'stati
         ("recipe_digest", manifest.recipe_digest.to_string()),
         ("state_digest", manifest.state_digest.clone()),
         ("pixels", recipe.training.pixels.to_string()),
+        ("resize", resized_side(recipe.training.pixels).to_string()),
+        ("interpolation", "bilinear".to_owned()),
         ("mean", format!("{:?}", recipe.augment.mean)),
         ("std", format!("{:?}", recipe.augment.std)),
         ("background", format!("{:?}", recipe.images.background)),
@@ -49,7 +66,6 @@ pub(super) fn metadata(manifest: &Manifest, export: &Export) -> BTreeMap<&'stati
 
 /// Returns the reason, if no class of the library can load the file as it is.
 pub(super) fn misfit(model: &Model, library: NamingScheme) -> Option<String> {
-    const PUBLISHED_CHANNELS: u32 = 64;
     let arch = model.arch;
     if model.channels != PUBLISHED_CHANNELS {
         return Some(format!(

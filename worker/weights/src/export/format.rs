@@ -1,29 +1,37 @@
-//! File formats of an export.
+//! Formats of an export.
 
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{BufWriter, Write};
 use std::path::Path;
 
+use m2t_common::Recipe;
 use serde_json::json;
 
-use super::NamedTensor;
-use crate::checkpoint::file::{arrange, framed};
+use super::about::About;
+use super::{ExportError, NamedTensor, onnx, safetensors_file, timm, transformers};
+use crate::output_path::write_atomically;
 use crate::pth;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum ExportFormat {
     /// safetensors: tensors and text, nothing that can be executed
     Safetensors,
     /// PyTorch's format for `torch.load(FILE, weights_only=True)`
     Pth,
+    /// ONNX: the whole network, for onnxruntime and other runtimes
+    Onnx,
+    /// A folder for `timm.create_model("local-dir:FOLDER", pretrained=True)`
+    Timm,
+    /// A folder for `from_pretrained` of transformers
+    Transformers,
 }
 
-pub(super) const ENDINGS: [(&str, ExportFormat); 4] = [
+pub(super) const ENDINGS: [(&str, ExportFormat); 5] = [
     (".safetensors", ExportFormat::Safetensors),
     (".pth", ExportFormat::Pth),
     (".pt", ExportFormat::Pth),
     (".pth.tar", ExportFormat::Pth),
+    (".onnx", ExportFormat::Onnx),
 ];
 
 impl ExportFormat {
@@ -33,28 +41,29 @@ impl ExportFormat {
         Some(format)
     }
 
+    pub(super) fn is_folder(self) -> bool {
+        matches!(self, Self::Timm | Self::Transformers)
+    }
+
     pub(super) fn write(
         self,
-        tensors: &[NamedTensor],
-        about: &BTreeMap<&str, String>,
-        into: &mut File,
-    ) -> io::Result<()> {
-        let mut into = BufWriter::with_capacity(1 << 20, into);
-        match self {
-            Self::Safetensors => {
-                // The library writes the metadata in random order, but equal exports must be equal files.
-                let mut header = BTreeMap::from([("__metadata__".to_owned(), json!(about))]);
-                let mut tensors: Vec<_> = tensors.iter().map(|(name, tensor)| tensor.named(name)).collect();
-                for (name, info) in arrange(&mut tensors) {
-                    header.insert(name, json!(info));
-                }
-                into.write_all(&framed(serde_json::to_vec(&header)?))?;
-                for tensor in tensors {
-                    into.write_all(tensor.bytes)?;
-                }
-            }
-            Self::Pth => pth::write(&mut into, "archive", tensors, &format!("{:#}", json!(about)))?,
-        }
-        into.flush()
+        recipe: &Recipe,
+        tensors: Vec<NamedTensor>,
+        about: &About,
+        to: &Path,
+    ) -> Result<(), ExportError> {
+        let written = match self {
+            Self::Safetensors => write_atomically(to, |file| safetensors_file::write(&tensors, about, file)),
+            Self::Pth => write_atomically(to, |file| {
+                let into = BufWriter::with_capacity(1 << 20, file);
+                pth::write(into, "archive", &tensors, &format!("{:#}", json!(about)))
+            }),
+            Self::Onnx => write_atomically(to, |file| {
+                file.write_all(&onnx::encode(&recipe.model, tensors, about))
+            }),
+            Self::Timm => timm::folder(recipe, tensors)?.write(about, to),
+            Self::Transformers => transformers::folder(recipe, tensors)?.write(about, to),
+        };
+        Ok(written?)
     }
 }

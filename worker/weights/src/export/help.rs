@@ -3,6 +3,8 @@
 pub const EXPORT: &str = r#"Examples:
   m2t export outputs/demo --to encoder.safetensors
   m2t export outputs/demo --to encoder.pth                      for torch.load
+  m2t export outputs/demo --to encoder.onnx                     for onnxruntime
+  m2t export outputs/mine --to encoder --format timm            a folder; or --format transformers
   m2t export outputs/demo/checkpoints/step-000000400 --to student.pth --side student
   m2t export outputs/demo --to state.safetensors --what all     for m2t import, elsewhere
 
@@ -23,6 +25,16 @@ Load encoder.pth:
 
     weights = torch.load("encoder.pth", weights_only=True)
 
+Load a folder, with its preprocessing:
+
+    encoder = timm.create_model("local-dir:encoder", pretrained=True).eval()
+    preprocess = timm.data.create_transform(**timm.data.resolve_model_data_config(encoder))
+
+    encoder = transformers.AutoModel.from_pretrained("encoder")
+    preprocess = transformers.AutoImageProcessor.from_pretrained("encoder")
+
+encoder.onnx has the input `images` [N, 3, H, W] and the output `features` [N, d].
+
 The networks expect RGB images between 0 and 1, minus `mean`, divided by `std`. Both are in the file's metadata; in a .pth file, that is the
 record archive/m2t.json:
 
@@ -36,5 +48,5 @@ With stem = "small", the network has another first layer. If channels = 64, chan
 
 If each rank has its own statistics (teacher_statistics = "local"), those of rank 0 are exported, as in `m2t knn`.
 
-The model card, here encoder.md, is written beside the file. It has the recipe, the step, the newest metrics and evaluations, the digest, and
+The model card, here encoder.md, is written beside the file, or as README.md into the folder. It has the recipe, the step, the newest metrics and evaluations, the digest, and
 how to load the file."#;

@@ -7,19 +7,27 @@ use std::path::{Path, PathBuf};
 use m2t_common::Step;
 use m2t_common::manifest::Manifest;
 use m2t_common::recipe::{Arch, Augment, Length};
+use m2t_data::augment::resized_side;
 use m2t_run_files::{MetricsLine, Warnings, evaluations};
 
+use super::about::CARD_BEGINNING;
+use super::folder::CARD;
 use super::format::ENDINGS;
 use super::{Export, ExportFormat, ExportScope};
 use crate::import_record::ImportRecord;
 use crate::output_path::{self, OutputPathError};
 
-/// First lines of every card. A file that begins differently is not a card, and is not replaced.
-const BEGINNING: &str = "---\ntags: [self-supervised, resnet, momentum2-teacher]\n---\n";
-
 /// Returns the path of a file's card: the file with the extension `.md`, or with `.md` after its own
-/// extension if another file has the shorter name's card. Fails if both names belong to something else.
-pub(super) fn place(file: &Path) -> Result<PathBuf, OutputPathError> {
+/// extension if another file has the shorter name's card. Fails if both names belong to something else. A
+/// folder contains its card.
+pub(super) fn place(file: &Path, format: ExportFormat) -> Result<PathBuf, OutputPathError> {
+    if format.is_folder() {
+        let card = file.join(CARD);
+        if file.is_dir() {
+            card_owner(&card)?;
+        }
+        return Ok(card);
+    }
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let stem = ENDINGS.iter().find_map(|(ending, _)| name.strip_suffix(ending));
     let card = |stem: &str| file.with_file_name(format!("{stem}.md"));
@@ -37,7 +45,7 @@ fn card_owner(card: &Path) -> Result<Option<String>, OutputPathError> {
         return Ok(None);
     };
     let text = String::from_utf8_lossy(&text);
-    let Some(body) = text.strip_prefix(BEGINNING) else {
+    let Some(body) = text.strip_prefix(CARD_BEGINNING) else {
         return Err(OutputPathError::NoCard { card: card.into() });
     };
     let title = body.lines().find_map(|line| line.strip_prefix("# "));
@@ -47,7 +55,9 @@ fn card_owner(card: &Path) -> Result<Option<String>, OutputPathError> {
 /// Returns the card. The run's files may be missing, because a checkpoint may have been copied away from them.
 pub(super) fn write(export: &Export, format: ExportFormat, manifest: &Manifest, checkpoint: &Path) -> String {
     let run = m2t_run_files::checkpoints::run_of(checkpoint);
-    let file = export.to.file_name().unwrap_or_default().to_string_lossy();
+    // A folder may be named `.`.
+    let to = export.to.canonicalize().unwrap_or_else(|_| export.to.clone());
+    let file = to.file_name().unwrap_or_default().to_string_lossy();
     let arch = manifest.recipe.model.arch;
     let what = match export.what {
         ExportScope::Encoder => format!("the {}'s encoder, a {arch}", export.side().name()),
@@ -67,19 +77,21 @@ pub(super) fn write(export: &Export, format: ExportFormat, manifest: &Manifest, 
     let (origin, loading) = (origin(manifest), loading(export, format, &file, arch));
     let results = run.and_then(|run| results(run, manifest.step));
     let results = results.unwrap_or_else(|| "The run's metrics were not beside the checkpoint.\n".to_owned());
-    let note = super::misfit_of(export, manifest).map_or_else(String::new, |why| format!("\nNote: {why}.\n"));
+    let note = super::misfit_of(export, format, manifest)
+        .map_or_else(String::new, |why| format!("\nNote: {why}.\n"));
     let Augment { mean, std, .. } = manifest.recipe.augment;
     let pixels = manifest.recipe.training.pixels;
+    let resize = resized_side(pixels);
     let options = image_options(&manifest.recipe);
     let recipe = serde_json::to_string_pretty(&manifest.recipe).expect("a recipe is plain data");
     format!(
-        "{BEGINNING}\n# {file}\n\nThis is {what}, {made}.\n\n\
+        "{CARD_BEGINNING}\n# {file}\n\nThis is {what}, {made}.\n\n\
          ## Origin\n\n{origin}\n\
          ## Results\n\n{results}\n\
          ## How to load it\n\n{loading}{note}\n\
          The network expects RGB images between 0 and 1, minus the mean {mean:?}, divided by the standard deviation \
-         {std:?}, at {pixels} × {pixels} pixels. In Python, `m2t.load_image(path{options})` reads a file as m2t \
-         does.\n\n\
+         {std:?}, at {pixels} × {pixels} pixels. m2t resizes the shorter side to {resize} pixels, bilinearly, and cuts \
+         out the centre. In Python, `m2t.load_image(path{options})` reads a file as m2t does.\n\n\
          ## Recipe\n\n```json\n{recipe}\n```\n"
     )
 }
@@ -153,20 +165,36 @@ fn results(run: &Path, upto: Step) -> Option<String> {
 }
 
 fn loading(export: &Export, format: ExportFormat, file: &str, arch: Arch) -> String {
+    // A string of JSON is one of Python, whatever the name contains.
+    let quoted = |text: &str| serde_json::Value::from(text).to_string();
+    let (in_timm, file) = (quoted(&format!("local-dir:{file}")), quoted(file));
     let load = match format {
         ExportFormat::Safetensors => {
-            format!("import safetensors.torch\nweights = safetensors.torch.load_file(\"{file}\")")
+            format!("import safetensors.torch\nweights = safetensors.torch.load_file({file})")
         }
-        ExportFormat::Pth => format!("import torch\nweights = torch.load(\"{file}\", weights_only=True)"),
+        ExportFormat::Pth => format!("import torch\nweights = torch.load({file}, weights_only=True)"),
+        ExportFormat::Onnx => format!(
+            "import onnxruntime\nsession = onnxruntime.InferenceSession({file})\n\
+             # features, = session.run([\"features\"], {{\"images\": images}})  # float32 [N, 3, H, W], normalised"
+        ),
+        ExportFormat::Timm => format!(
+            "import timm\nencoder = timm.create_model({in_timm}, pretrained=True).eval()\n\
+             preprocess = timm.data.create_transform(**timm.data.resolve_model_data_config(encoder))"
+        ),
+        ExportFormat::Transformers => format!(
+            "from transformers import AutoImageProcessor, AutoModel\nencoder = AutoModel.from_pretrained({file})\n\
+             preprocess = AutoImageProcessor.from_pretrained({file})\n\
+             # features = encoder(**preprocess(images, return_tensors=\"pt\")).pooler_output.flatten(1)"
+        ),
     };
-    let network = match export.what {
-        ExportScope::Encoder => format!(
+    let network = match (export.what, format) {
+        (ExportScope::Encoder, ExportFormat::Safetensors | ExportFormat::Pth) => format!(
             "\n\nimport torch, torchvision\nencoder = torchvision.models.{arch}()\n\
              encoder.load_state_dict(weights, strict=False)  # misses fc.weight and fc.bias only\n\
              encoder.fc = torch.nn.Identity()\nencoder.eval()\n\n\
              import timm\nencoder = timm.create_model(\"{arch}\", num_classes=0)\nencoder.load_state_dict(weights)"
         ),
-        ExportScope::All => String::new(),
+        _ => String::new(),
     };
     format!("```python\n{load}{network}\n```\n")
 }

@@ -285,11 +285,11 @@ fn the_ending_says_the_format_unless_a_word_does_and_both_hold_equal_tensors() {
         export(&Export { format, ..order }).unwrap();
         assert!(read_pth(&path(name)) == expected, "{name}");
     }
-    let refused = export(&order(output.path(), &path("a.onnx"), ExportEncoder::Teacher)).unwrap_err();
+    let refused = export(&order(output.path(), &path("a.h5"), ExportEncoder::Teacher)).unwrap_err();
     assert!(
         refused
             .to_string()
-            .contains("a.onnx; end it in .safetensors or .pth"),
+            .contains("a.h5; end it in .safetensors or .pth"),
         "{refused}"
     );
 }

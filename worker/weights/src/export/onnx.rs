@@ -1,0 +1,141 @@
+//! An encoder as a graph of ONNX: normalised `images` [N, 3, H, W] to `features` [N, d], for any N, H and W.
+//!
+//! BatchNorm is not folded into the convolutions. Runtimes do so when they load the file.
+
+mod messages;
+
+use m2t_common::recipe::{BlockShape, ConvShape, Model, Stem};
+use prost::Message;
+use safetensors::Dtype;
+
+use super::NamedTensor;
+use super::about::About;
+use messages::{Attribute, Entry, FLOAT, Graph, ModelFile, Node, OperatorSet, Side, Tensor, ValueInfo};
+
+const INPUT: &str = "images";
+const OUTPUT: &str = "features";
+/// Operators and file format of ONNX 1.12, which runtimes have read since 2022.
+const OPERATOR_SET: i64 = 17;
+const IR_VERSION: i64 = 8;
+/// That of the trainer's BatchNorm, and of torchvision's.
+const EPSILON: f32 = 1e-5;
+
+/// Returns the bytes of the file. `tensors` are float32, with torchvision's names.
+pub(super) fn encode(model: &Model, tensors: Vec<NamedTensor>, about: &About) -> Vec<u8> {
+    // Leaves out `num_batches_tracked`, which no node reads.
+    let weights = tensors
+        .into_iter()
+        .filter(|(_, tensor)| tensor.dtype == Dtype::F32);
+    let initializer = weights.map(|(name, tensor)| Tensor {
+        dims: tensor.shape.iter().map(|&side| side as i64).collect(),
+        data_type: FLOAT,
+        name,
+        raw_data: tensor.bytes,
+    });
+    let images = [Side::free("N"), Side::fixed(3), Side::free("H"), Side::free("W")];
+    let features = [Side::free("N"), Side::fixed(model.feature_width())];
+    let graph = Graph {
+        node: Nodes::of(model).0,
+        name: model.arch.to_string(),
+        initializer: initializer.collect(),
+        input: vec![ValueInfo::floats(INPUT, images.into())],
+        output: vec![ValueInfo::floats(OUTPUT, features.into())],
+    };
+    // `format` describes files of tensors.
+    let about = about.iter().filter(|(key, _)| **key != "format");
+    let metadata = about.map(|(key, value)| Entry {
+        key: (*key).to_owned(),
+        value: value.clone(),
+    });
+    let file = ModelFile {
+        ir_version: IR_VERSION,
+        producer_name: "m2t".to_owned(),
+        producer_version: env!("CARGO_PKG_VERSION").to_owned(),
+        graph: Some(graph),
+        opset_import: vec![OperatorSet {
+            version: OPERATOR_SET,
+        }],
+        metadata_props: metadata.collect(),
+    };
+    file.encode_to_vec()
+}
+
+/// In the order of computation. A node has the name of its result, which each method returns.
+struct Nodes(Vec<Node>);
+
+impl Nodes {
+    fn of(model: &Model) -> Self {
+        let mut nodes = Self(Vec::new());
+        let mut x = nodes.conv_norm(INPUT, ["conv1", "bn1"], &model.first_convolution());
+        x = nodes.relu(&x);
+        if model.stem == Stem::Imagenet {
+            x = nodes.add("MaxPool", "maxpool", &[&x], window(3, 2));
+        }
+        for (stage, blocks) in (1..).zip(model.stages()) {
+            for (i, shape) in blocks.iter().enumerate() {
+                x = nodes.block(&x, &format!("layer{stage}.{i}"), shape);
+            }
+        }
+        x = nodes.add("GlobalAveragePool", "avgpool", &[&x], Vec::new());
+        nodes.add("Flatten", OUTPUT, &[&x], Vec::new());
+        nodes
+    }
+
+    fn block(&mut self, x: &str, name: &str, shape: &BlockShape) -> String {
+        let mut y = x.to_owned();
+        for (i, convolution) in (1..).zip(&shape.convolutions) {
+            if i > 1 {
+                y = self.relu(&y);
+            }
+            let [conv, norm] = ["conv", "bn"].map(|kind| format!("{name}.{kind}{i}"));
+            y = self.conv_norm(&y, [&conv, &norm], convolution);
+        }
+        let shortcut = match &shape.downsample {
+            Some(convolution) => {
+                let [conv, norm] = [0, 1].map(|i| format!("{name}.downsample.{i}"));
+                self.conv_norm(x, [&conv, &norm], convolution)
+            }
+            None => x.to_owned(),
+        };
+        let sum = self.add("Add", name, &[&y, &shortcut], Vec::new());
+        self.relu(&sum)
+    }
+
+    fn conv_norm(&mut self, x: &str, [conv, norm]: [&str; 2], shape: &ConvShape) -> String {
+        let weight = format!("{conv}.weight");
+        let y = self.add("Conv", conv, &[x, &weight], window(shape.kernel, shape.stride));
+        let [scale, bias, mean, var] =
+            ["weight", "bias", "running_mean", "running_var"].map(|tensor| format!("{norm}.{tensor}"));
+        let epsilon = vec![Attribute::float("epsilon", EPSILON)];
+        self.add(
+            "BatchNormalization",
+            norm,
+            &[&y, &scale, &bias, &mean, &var],
+            epsilon,
+        )
+    }
+
+    fn relu(&mut self, x: &str) -> String {
+        self.add("Relu", &format!("{x}.relu"), &[x], Vec::new())
+    }
+
+    fn add(&mut self, operator: &str, name: &str, inputs: &[&str], attribute: Vec<Attribute>) -> String {
+        self.0.push(Node {
+            input: inputs.iter().map(|&input| input.to_owned()).collect(),
+            output: vec![name.to_owned()],
+            name: name.to_owned(),
+            op_type: operator.to_owned(),
+            attribute,
+        });
+        name.to_owned()
+    }
+}
+
+/// Returns the attributes of a square window that is padded by half its side.
+fn window(kernel: i64, stride: i64) -> Vec<Attribute> {
+    vec![
+        Attribute::integers("kernel_shape", vec![kernel; 2]),
+        Attribute::integers("strides", vec![stride; 2]),
+        Attribute::integers("pads", vec![kernel / 2; 4]),
+    ]
+}

@@ -1,0 +1,25 @@
+//! Writes the tensors and the metadata of an export as safetensors.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufWriter, Write};
+
+use serde_json::json;
+
+use super::NamedTensor;
+use super::about::About;
+use crate::checkpoint::file::{arrange, framed};
+
+pub(super) fn write(tensors: &[NamedTensor], about: &About, into: impl Write) -> io::Result<()> {
+    let mut into = BufWriter::with_capacity(1 << 20, into);
+    // The library writes the metadata in random order, but equal exports must be equal files.
+    let mut header = BTreeMap::from([("__metadata__".to_owned(), json!(about))]);
+    let mut tensors: Vec<_> = tensors.iter().map(|(name, tensor)| tensor.named(name)).collect();
+    for (name, info) in arrange(&mut tensors) {
+        header.insert(name, json!(info));
+    }
+    into.write_all(&framed(serde_json::to_vec(&header)?))?;
+    for tensor in tensors {
+        into.write_all(tensor.bytes)?;
+    }
+    into.flush()
+}

@@ -1,0 +1,72 @@
+//! An encoder as a model of timm, which has torchvision's names for the tensors.
+
+use m2t_common::Recipe;
+use m2t_common::recipe::Stem;
+use m2t_data::augment::resized_side;
+use serde_json::json;
+
+use super::about::PUBLISHED_CHANNELS;
+use super::folder::{CONFIG, ModelFolder};
+use super::{ExportError, ExportFormat, NamedTensor};
+
+/// Fails if timm cannot build the network.
+pub(super) fn folder(recipe: &Recipe, tensors: Vec<NamedTensor>) -> Result<ModelFolder, ExportError> {
+    let model = &recipe.model;
+    let lacks = |setting| ExportError::NoSuchNetwork {
+        library: ExportFormat::Timm,
+        setting,
+    };
+    if model.stem != Stem::Imagenet {
+        return Err(lacks(format!("stem = \"{}\"", model.stem)));
+    }
+    if model.channels != PUBLISHED_CHANNELS {
+        return Err(lacks(format!("channels = {}", model.channels)));
+    }
+    let pixels = recipe.training.pixels;
+    let pooled = pixels.div_ceil(32);
+    let config = json!({
+        "architecture": model.arch.to_string(),
+        "num_classes": 0,
+        "num_features": model.feature_width(),
+        "pretrained_cfg": {
+            "input_size": [3, pixels, pixels],
+            "fixed_input_size": false,
+            "interpolation": "bilinear",
+            "crop_pct": crop_share(pixels),
+            "crop_mode": "center",
+            "mean": recipe.augment.mean,
+            "std": recipe.augment.std,
+            "num_classes": 0,
+            "pool_size": [pooled, pooled],
+            "first_conv": "conv1",
+            "classifier": "fc",
+        },
+    });
+    let configs = vec![(CONFIG, config)];
+    Ok(ModelFolder { tensors, configs })
+}
+
+/// timm resizes to `floor(pixels / share)`, so a quotient that is rounded the wrong way would cost a pixel.
+fn crop_share(pixels: u32) -> f64 {
+    let (pixels, side) = (f64::from(pixels), resized_side(pixels) as f64);
+    let share = pixels / side;
+    if pixels / share < side {
+        share.next_down()
+    } else {
+        share
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timm_resizes_to_the_side_of_the_evaluations() {
+        assert_eq!(crop_share(224), 0.875);
+        for pixels in 1..=4096 {
+            let side = (f64::from(pixels) / crop_share(pixels)).floor();
+            assert_eq!(side, resized_side(pixels) as f64, "{pixels}");
+        }
+    }
+}
