@@ -42,6 +42,14 @@ fn the_trainers_commands_are_passed_through() {
     let mut alone = m2t(&program, &["checkpoint", "digest", "x"]);
     alone.expect_exit(1);
     assert!(alone.output().contains("cargo build --release -p m2t-trainer"));
+    // As after `cargo install` of this one package.
+    let mut alone = m2t(&program, &["train", "photographs"]);
+    alone.expect_exit(2);
+    assert!(
+        alone
+            .output()
+            .contains("--git URL m2t m2t-coordinator m2t-worker m2t-trainer")
+    );
 
     let trainer = folder.path().join("m2t-trainer");
     std::fs::write(&trainer, "#!/bin/sh\necho \"$@\"\nexit 7\n").unwrap();

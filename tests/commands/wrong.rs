@@ -287,7 +287,22 @@ const OPERATOR: &[Row] = &[
     ("m2t knn", 2, &["--data"]),
     ("m2t export", 2, &["--to"]),
     ("m2t export empty --to x.safetensors", 2, &["empty"]),
-    ("m2t export empty --to x.onnx", 2, &["x.onnx", "--format"]),
+    (
+        "m2t train --tensorboard data",
+        2,
+        &["put DATA before --tensorboard"],
+    ),
+    (
+        "m2t export empty --to x.onnx --what all",
+        2,
+        &["onnx", "--what all"],
+    ),
+    (
+        "m2t export empty --to x --format transformers --names timm",
+        2,
+        &["--names"],
+    ),
+    ("m2t export empty --to x.h5", 2, &["x.h5", "--format"]),
     (
         "m2t export empty --to x.pth --what all --side teacher",
         2,

@@ -30,6 +30,11 @@ use m2t_worker::child::sibling_program;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
 use tokio::time::Instant;
 
+/// What to do about a missing program. `cargo install` of one package leaves out the others.
+const INSTALL_ALL: &str = "the four programs belong in one folder: install them with `pip install git+URL`, or with \
+    `LIBTORCH_USE_PYTORCH=1 cargo install --locked --git URL m2t m2t-coordinator m2t-worker m2t-trainer`, or in a clone \
+    with cargo build --release -p m2t-trainer -p m2t-coordinator -p m2t-worker";
+
 #[derive(Args, Clone, Debug)]
 pub struct CoordinatorArgs {
     /// Address of the coordinator, or output folder of its run
@@ -72,7 +77,7 @@ pub fn run_trainer(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
 fn trainer_status(prepare: impl FnOnce(&mut Command) -> &mut Command) -> anyhow::Result<ExitStatus> {
     let trainer = sibling_program("m2t-trainer")?;
     let (shown, status) = (trainer.display(), prepare(&mut Command::new(&trainer)).status());
-    status.with_context(|| format!("cannot run {shown}; build it with cargo build --release -p m2t-trainer"))
+    status.with_context(|| format!("cannot run {shown}; {INSTALL_ALL}"))
 }
 
 /// Returns the value of an option as it is typed.

@@ -5,6 +5,7 @@
 
 mod csv;
 mod file;
+mod live;
 mod tensorboard;
 
 use std::collections::BTreeSet;
@@ -23,6 +24,7 @@ use m2t_run_files::{
 };
 
 use csv::Csv;
+pub(crate) use live::LiveExport;
 use tensorboard::EventFile;
 
 #[derive(Args, Clone, Debug)]
@@ -55,7 +57,8 @@ pub fn run(options: &MetricsOptions, out: &mut impl Write) -> anyhow::Result<Exi
     let mut csv = options.csv.as_deref().map(Csv::create).transpose()?;
     let mut exports = Vec::new();
     for (folder, name) in options.runs.iter().zip(names) {
-        exports.push(RunExport::open(folder, name, options.tensorboard.as_deref())?);
+        let logs = options.tensorboard.as_ref().map(|logs| logs.join(safe(&name)));
+        exports.push(RunExport::open(folder, name, logs.as_deref())?);
     }
     let (stop, stop_requests) = std::sync::mpsc::channel();
     if options.follow {
@@ -113,13 +116,14 @@ struct RunExport {
 }
 
 impl RunExport {
+    /// `tensorboard` is the folder of the event file.
     fn open(folder: &Path, name: String, tensorboard: Option<&Path>) -> anyhow::Result<Self> {
         let mut warnings = Warnings::default();
         let recipe = m2t_run_files::recipe(folder, &mut warnings);
         let batch = recipe.and_then(|recipe| recipe.keys.get("batch")?.parse().ok());
         let events = EventSummary::read(folder, &mut warnings)?;
         let begun = events.span.map_or(0, |(first, _)| first / 1000);
-        let event_file = tensorboard.map(|logs| EventFile::create(&logs.join(safe(&name)), begun));
+        let event_file = tensorboard.map(|logs| EventFile::create(logs, begun));
         Ok(Self {
             folder: folder.to_owned(),
             name,

@@ -65,6 +65,8 @@ pub fn published_spelling(argument: OsString) -> OsString {
 
 /// Trains, and writes to `out` how good the encoder has become.
 pub fn train(mut options: TrainOptions, out: &mut impl std::io::Write) -> anyhow::Result<ExitCode> {
+    // The Python module names itself, so that its run does not outlive it.
+    m2t_system::follow_parent()?;
     if !options.images.is_empty() {
         options.shared.data = std::mem::take(&mut options.images);
     }
@@ -77,11 +79,12 @@ pub fn train(mut options: TrainOptions, out: &mut impl std::io::Write) -> anyhow
         let output = options.output(&recipe.name)?;
         let shown = output.to_string_lossy();
         let ending = m2t_run_files::quality::ending(&output, &shlex::try_quote(&shown)?);
-        writeln!(
-            out,
-            "\n{}",
-            ending.with_context(|| format!("cannot read the run in {shown}"))?
-        )?;
+        let ending = ending.with_context(|| format!("cannot read the run in {shown}"))?;
+        if options.live.json {
+            m2t_program::log::write_stderr(&ending);
+        } else {
+            writeln!(out, "\n{ending}")?;
+        }
     }
     Ok(code)
 }
@@ -90,6 +93,7 @@ pub fn train(mut options: TrainOptions, out: &mut impl std::io::Write) -> anyhow
 pub(crate) fn run_programs(options: &mut TrainOptions) -> anyhow::Result<ExitCode> {
     let trainer = sibling_program("m2t-trainer")?;
     let position = MachinePosition::of_environment()?;
+    require_programs(position)?;
     if options.experiment == m2t_common::recipe::automatic::NAME {
         automatic::settle(options, position, &trainer)?;
     } else if options.shared.devices.is_none() {
@@ -123,18 +127,33 @@ pub(crate) fn run_programs(options: &mut TrainOptions) -> anyhow::Result<ExitCod
             }
             // The daemon checks the devices too, but only after the coordinator has started.
             gpus::probe_devices(options.devices(), &trainer).map_err(|error| usage!("{error}"))?;
-            children::lead(&plan, &access)
+            children::lead(&plan, &access, &options.live, &output)
         }
         MachineRole::Follow { daemon, extension } => {
             let program = sibling_program("m2t-worker")?;
             if let Some(extension) = extension {
                 extension.await_start();
             }
+            if let Some(output) = options.output.as_ref().filter(|_| options.live.json) {
+                children::print_output_folder(output);
+            }
             // `exec` returns only if it fails.
             let error = Command::new(&program).args(daemon.arguments).exec();
             Err(error).with_context(|| format!("cannot run {}", program.display()))
         }
     }
+}
+
+/// Only machine 0 needs the coordinator.
+fn require_programs(position: MachinePosition) -> anyhow::Result<()> {
+    let coordinator = (position.machine == 0).then_some("m2t-coordinator");
+    for name in ["m2t-trainer", "m2t-worker"].into_iter().chain(coordinator) {
+        let program = sibling_program(name)?;
+        if !program.is_file() {
+            return Err(usage!("there is no {}; {}", program.display(), crate::INSTALL_ALL).into());
+        }
+    }
+    Ok(())
 }
 
 impl SharedTrainOptions {
@@ -162,6 +181,15 @@ impl TrainOptions {
         if let Some(coordinator) = &self.shared.coordinator {
             refuse!(
                 "--coordinator {coordinator} is not allowed on machine 0, which runs the coordinator itself; to join another machine, set MACHINE and MACHINE_TOTAL, otherwise leave --coordinator out"
+            );
+        }
+        if let Some(Some(logs)) = &self.live.tensorboard
+            && self.shared.data() == Path::new(USUAL_DATA)
+            && !Index::exists(&self.shared.data())
+        {
+            let logs = logs.display();
+            refuse!(
+                "--tensorboard took {logs} for the folder of its logs, so no data is named; put DATA before --tensorboard"
             );
         }
         self.shared.require_data()?;

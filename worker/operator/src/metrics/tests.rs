@@ -147,7 +147,8 @@ fn csv_has_a_line_a_step_and_numbers_to_the_bit() {
 fn a_run_that_goes_on_is_followed_and_nothing_is_handed_on_twice() {
     let root = made_run();
     let folder = root.path().join("demo");
-    let mut export = RunExport::open(&folder, "demo".to_owned(), Some(&root.path().join("logs"))).unwrap();
+    let mut export =
+        RunExport::open(&folder, "demo".to_owned(), Some(&root.path().join("logs/demo"))).unwrap();
     export.export_new(None).unwrap();
     assert!(export.has_ended());
     // The coordinator has truncated the metrics after a failure: step 2 is repeated, and step 3 is new.

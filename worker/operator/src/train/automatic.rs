@@ -78,7 +78,9 @@ fn restore(mirror: &str, output: &Path) -> anyhow::Result<()> {
     restore
         .args(["restore", "--if-any", "--output"])
         .arg(output)
-        .args(["--", mirror]);
+        .args(["--", mirror])
+        // It is not the child of the process that this variable names.
+        .env_remove(m2t_system::PARENT_ENV_VAR);
     let status = restore
         .status()
         .with_context(|| format!("cannot run {}", program.display()))?;

@@ -1,27 +1,66 @@
 //! Runs coordinator and daemon as a launch on this machine, with their output above a progress bar.
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
+use std::path::Path;
 use std::process::ExitCode;
 
+use m2t_program::log::Results;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorEndpoint};
+use serde_json::json;
 
+use super::options::LiveOptions;
 use crate::launch::{self, LISTENING, LaunchPlan};
+use crate::metrics::LiveExport;
 use crate::progress::RunProgressBar;
 use crate::{event_loop, status};
 
-/// `access` has the credentials for watching the run.
-pub(super) fn lead(plan: &LaunchPlan, access: &AccessArgs) -> anyhow::Result<ExitCode> {
+/// `access` has the credentials for watching the run in the folder `output`.
+pub(super) fn lead(
+    plan: &LaunchPlan,
+    access: &AccessArgs,
+    live: &LiveOptions,
+    output: &Path,
+) -> anyhow::Result<ExitCode> {
+    let logs = live.tensorboard.as_ref();
+    let export = logs
+        .map(|logs| LiveExport::prepare(output, logs.as_deref()))
+        .transpose()?;
     let progress = RunProgressBar::new();
     let print = |line: &str| {
+        // Only now is it certain that the output folder is this run's.
         if let Some(address) = line.strip_prefix(LISTENING) {
-            tokio::spawn(watch(plan.reachable(address), access.clone(), progress.clone()));
+            if live.json {
+                print_output_folder(output);
+            }
+            export.iter().for_each(LiveExport::begin);
+            let bar = (!live.json).then(|| progress.clone());
+            tokio::spawn(watch(plan.reachable(address), access.clone(), bar));
         }
         let token = line.starts_with("page at ").then(|| page_token(access));
         progress.println(&format!("{line}{}", token.unwrap_or_default()));
     };
     let code = event_loop()?.block_on(launch::run(plan, print));
     progress.clear();
+    if code.as_ref().is_ok_and(|code| *code == ExitCode::SUCCESS) {
+        // The coordinator of a run that was finished before may not have listened.
+        export.iter().for_each(LiveExport::begin);
+        if live.json {
+            print_output_folder(output);
+        }
+    }
+    export.into_iter().for_each(LiveExport::finish);
     code
+}
+
+/// Prints the line once.
+pub(super) fn print_output_folder(output: &Path) {
+    static ONCE: std::sync::Once = std::sync::Once::new();
+    ONCE.call_once(|| print_line(&json!({ "output": output.to_string_lossy() })));
+}
+
+fn print_line(line: &serde_json::Value) {
+    // The run goes on without a reader.
+    let _ = writeln!(Results, "{line}");
 }
 
 /// Returns what the page's address needs to open without a login. Only terminals get it, because logs must not hold
@@ -33,10 +72,14 @@ fn page_token(access: &AccessArgs) -> String {
     token.map_or_else(String::new, |token| format!("#token={}", token.trim()))
 }
 
-async fn watch(address: String, access: AccessArgs, progress: RunProgressBar) -> anyhow::Result<()> {
+/// Shows each status in the `bar`, or prints it as JSON if there is none.
+async fn watch(address: String, access: AccessArgs, bar: Option<RunProgressBar>) -> anyhow::Result<()> {
     let mut statuses = status::subscribe(&CoordinatorEndpoint::new(address.parse()?, &access)?).await?;
     while let Some(status) = statuses.next().await? {
-        progress.show(&status);
+        match &bar {
+            Some(bar) => bar.show(&status),
+            None => print_line(&json!({ "status": status })),
+        }
     }
     Ok(())
 }

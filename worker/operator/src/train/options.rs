@@ -61,7 +61,20 @@ pub struct TrainOptions {
     )]
     pub(super) experiment: String,
     #[command(flatten)]
+    pub(super) live: LiveOptions,
+    #[command(flatten)]
     pub(super) shared: SharedTrainOptions,
+}
+
+// What `m2t train` writes for other programs while it runs.
+#[derive(Args, Clone, Debug, Default)]
+pub(super) struct LiveOptions {
+    /// Log the metrics for TensorBoard while the run trains, to DIR/NAME [default: to tensorboard/ in the output folder]
+    #[arg(long, value_name = "DIR")]
+    pub(super) tensorboard: Option<Option<PathBuf>>,
+    /// Instead of a progress bar, print lines of JSON: {"output": FOLDER}, then {"status": STATUS} after each change
+    #[arg(long)]
+    pub(super) json: bool,
 }
 
 /// Options that `m2t train` and `m2t eval` share.
