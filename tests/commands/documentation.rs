@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use testbed::{Binaries, python};
+use testbed::Binaries;
 
 use crate::fixture::CommandFixture;
 
@@ -23,10 +23,9 @@ const GENERATED: [&str; 6] = [
 #[test]
 fn the_documented_commands_work() {
     let fixture = CommandFixture::new();
-    let Some(mut interpreter) = python(Path::new("block.py")) else {
+    let Some(mut interpreter) = fixture.python("block.py") else {
         return;
     };
-    fixture.write("m2t.py", include_str!("../../deploy/release/m2t/__init__.py"));
     let photographs = "m2t data synth photographs --train-per-class 12 --val-per-class 4";
     run(&fixture, photographs, &mut shell(&fixture, photographs));
     let mut n_blocks = 0;

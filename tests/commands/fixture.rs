@@ -1,6 +1,6 @@
 //! A temporary folder in which tests run command lines.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
@@ -24,6 +24,16 @@ checkpoint_every = 3
 measured_images = 192
 heartbeat_timeout = "500ms"
 "#;
+
+/// Keep the libraries of the clients from the network.
+const OFFLINE: [(&str, &str); 6] = [
+    ("DO_NOT_TRACK", "true"),
+    ("HF_HUB_OFFLINE", "1"),
+    ("MLFLOW_DISABLE_TELEMETRY", "true"),
+    ("ORT_DISABLE_TELEMETRY", "1"),
+    ("WANDB_ERROR_REPORTING", "false"),
+    ("WANDB_MODE", "offline"),
+];
 
 /// A folder with the experiment `tiny.toml` and a fake data set `data`.
 pub(crate) struct CommandFixture {
@@ -94,6 +104,34 @@ impl CommandFixture {
             .envs(variables)
             .current_dir(self.folder.path());
         command
+    }
+
+    /// Copies the Python module into the folder, so that scripts there import it and leave no bytecode in the clone.
+    pub(crate) fn install_module(&self) {
+        let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/release/m2t");
+        std::fs::create_dir_all(self.path("m2t")).unwrap();
+        for entry in std::fs::read_dir(module).unwrap().map(Result::unwrap) {
+            if entry.path().is_file() {
+                std::fs::copy(entry.path(), self.path("m2t").join(entry.file_name())).unwrap();
+            }
+        }
+    }
+
+    /// Returns the command for a script in the folder, with the module and the programs; `None` without Python.
+    pub(crate) fn python(&self, script: &str) -> Option<Command> {
+        let mut python = testbed::python(&self.path(script))?;
+        self.install_module();
+        let programs = self.command("m2t");
+        let variables = programs
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?)));
+        python
+            .envs(variables)
+            .envs(OFFLINE)
+            .env("HOME", self.folder.path())
+            .env_remove("MLFLOW_TRACKING_URI")
+            .current_dir(self.folder.path());
+        Some(python)
     }
 
     pub(crate) fn coordinator(&self, more: &str) -> (Process, String) {

@@ -80,7 +80,7 @@ fn turned_12_bit_scans_train_and_evaluate_as_their_upright_8_bit_copies() {
         card.contains("m2t.load_image(path, integer_range=[0, 4095])"),
         "{card}"
     );
-    fixture.write("m2t.py", include_str!("../../deploy/release/m2t/__init__.py"));
+    fixture.install_module();
     client(&fixture, "compare");
 
     let said = run(&fixture, "m2t data check blank");

@@ -17,6 +17,7 @@ mod metrics;
 mod numbers;
 mod other_data;
 mod published;
+mod python;
 mod quality;
 mod reference;
 mod spools;

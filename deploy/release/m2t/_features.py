@@ -1,0 +1,120 @@
+"""Features of images, as `m2t features` computes them."""
+
+from __future__ import annotations
+
+import json
+import os
+import tempfile
+from collections.abc import Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING, Literal, TypeAlias, overload
+
+from PIL import Image
+
+from . import _metadata, _programs
+from ._errors import InputError
+from ._images import is_image
+from ._preprocessing import Preprocessing
+from ._programs import AnyPath
+from ._weights import Side, exported_file
+
+if TYPE_CHECKING:
+    import numpy
+    from numpy.typing import NDArray
+
+    Features: TypeAlias = NDArray[numpy.float32]
+
+Images: TypeAlias = AnyPath | Image.Image | Iterable[AnyPath | Image.Image]
+
+
+@overload
+def embed(
+    run: AnyPath, images: Images, *, best: bool = ..., side: Side | None = ..., return_files: Literal[False] = ...
+) -> Features: ...
+@overload
+def embed(
+    run: AnyPath, images: Images, *, best: bool = ..., side: Side | None = ..., return_files: Literal[True]
+) -> tuple[Features, list[str]]: ...
+def embed(
+    run: AnyPath, images: Images, *, best: bool = False, side: Side | None = None, return_files: bool = False
+) -> Features | tuple[Features, list[str]]:
+    """Returns the features [N, d] that the encoder of a run, a checkpoint or an export gives the images.
+
+    `images` is one of these:
+
+    - A folder, a pack or an archive. The rows are sorted by class and path. Files that cannot be decoded are left out
+      with a warning. `return_files` adds the path of each row below `images`.
+    - An image, or several: paths, or images of Pillow. Each has its row, in their order. One that cannot be decoded
+      is an InputError.
+
+    Of a run it takes the teacher of the newest checkpoint, unless `best` or `side` say otherwise.
+    """
+    from safetensors.numpy import load_file
+
+    with tempfile.TemporaryDirectory(prefix="m2t-") as name:
+        scratch = Path(name)
+        export = exported_file(run, best=best, side=side)
+        source = _imported(export, scratch / "run") if export and export.exists() else run
+        if isinstance(images, str | os.PathLike) and (os.path.isdir(images) or not is_image(images)):
+            data, given, variables = os.fspath(images), None, {}
+        else:
+            data, variables = str(scratch / "images"), {"M2T_CACHE": str(scratch / "cache")}
+            given = _gather([images] if isinstance(images, str | os.PathLike | Image.Image) else images, Path(data))
+        table = scratch / "features.safetensors"
+        options = _programs.options(data=data, to=table, best=best, side=side, threads=len(os.sched_getaffinity(0)))
+        try:
+            _programs.call(["features", *options, "--", os.fspath(source)], **variables)
+        except InputError as error:
+            raise InputError(str(error).replace(data, data if given is None else "the images given")) from None
+        features: Features = load_file(table)["features"]
+        files: list[str] = json.loads(_metadata.read(table)["files"])
+    if given is not None:
+        rows = {file: row for row, file in enumerate(files)}
+        for file, shown in given.items():
+            if file not in rows:
+                raise InputError(f"{shown} cannot be decoded; m2t data decode says why")
+        features, files = features[[rows[file] for file in given]], list(given.values())
+    return (features, files) if return_files else features
+
+
+def _imported(export: Path, run: Path) -> Path:
+    """Makes a run of an export, because the program takes only runs."""
+    about = _metadata.read(export)
+    if about.get("what") != "encoder":
+        raise InputError(f"{export} is no encoder that m2t exported as .safetensors, .pth or a folder; give the run")
+    known = Preprocessing.of_metadata(about)
+    keys = {"pixels": known.pixels, "augment": {"mean": known.mean, "std": known.std}, "images": known.image_options}
+    _programs.call(["import", f"--to={run}", *_programs.sets(keys), "--", str(export)])
+    return run
+
+
+def _gather(images: Iterable[AnyPath | Image.Image], folder: Path) -> dict[str, str]:
+    """Puts the images into a new folder. Returns their names there, each with the name for the caller."""
+    folder.mkdir()
+    given = {}
+    for number, image in enumerate(images):
+        if isinstance(image, Image.Image):
+            name, shown = _save(image, folder / f"{number:09}").name, f"image {number}"
+        elif isinstance(image, str | os.PathLike):
+            name, shown = f"{number:09}{Path(image).suffix}", os.fspath(image)
+            if not (os.path.isfile(image) and is_image(name)):
+                raise InputError(f"{shown} is no file of an image; give a list of such files, or one folder")
+            (folder / name).symlink_to(os.path.abspath(image))
+        else:
+            raise InputError(f"image {number} is of type {type(image).__name__}; give paths, or images of Pillow")
+        given[name] = shown
+    if not given:
+        raise InputError("the list of images is empty")
+    return given
+
+
+def _save(image: Image.Image, stem: Path) -> Path:
+    """Saves an image without loss, with its orientation and its transparency."""
+    if image.mode.startswith(("I", "F")):
+        file = stem.with_suffix(".tiff")
+        image.save(file)
+    else:
+        file = stem.with_suffix(".png")
+        picture = image.convert("RGBA" if image.has_transparency_data else "RGB")
+        picture.save(file, compress_level=1, exif=image.info.get("exif", b""))
+    return file

@@ -1,0 +1,112 @@
+"""Reads images as m2t does."""
+
+import io
+import json
+import os
+import struct
+import subprocess
+import warnings
+from collections.abc import Sequence
+from pathlib import Path
+
+from PIL import Image
+
+from . import _metadata, _programs
+from ._errors import InputError
+
+_EXTENSIONS = "jpg jpeg jpe jfif jif jfi pjpeg pjp mpo png apng webp bmp tif tiff btf tf8 gif pbm pgm ppm pnm pam"
+_ORIENTATION_TAG = 274
+_TO_UPRIGHT = {
+    2: Image.Transpose.FLIP_LEFT_RIGHT,
+    3: Image.Transpose.ROTATE_180,
+    4: Image.Transpose.FLIP_TOP_BOTTOM,
+    5: Image.Transpose.TRANSPOSE,
+    6: Image.Transpose.ROTATE_270,
+    7: Image.Transpose.TRANSVERSE,
+    8: Image.Transpose.ROTATE_90,
+}
+
+
+def load_image(
+    path: str | os.PathLike[str],
+    *,
+    integer_range: Sequence[float] | None = None,
+    float_range: Sequence[float] | None = None,
+    background: Sequence[float] = (1.0, 1.0, 1.0),
+) -> Image.Image:
+    """Returns the RGB picture that m2t makes of a file: upright, over the background, and scaled to 8 bits.
+
+    The options are the recipe's keys in [images]; `image_options` returns those of a run. Pillow decodes JPEG, WebP
+    and PNG of up to 8 bits. The program m2t decodes all other files, because Pillow clips or refuses many of them.
+
+    Warns if the file needs a range and none is given. Raises OSError if it cannot be decoded.
+    """
+    with open(path, "rb") as file:
+        head = file.read(25)
+    is_plain_png = head.startswith(b"\x89PNG") and head[24:] != b"\x10"  # the last byte is the bit depth
+    if is_plain_png or head.startswith(b"\xff\xd8\xff") or head[8:12] == b"WEBP":
+        with Image.open(path) as stored:
+            return upright_rgb(stored, background)
+    keys = {"integer_range": integer_range, "float_range": float_range, "background": background}
+    return _decode_by_m2t(path, {key: value for key, value in keys.items() if value is not None})
+
+
+def image_options(source: str | os.PathLike[str]) -> dict[str, list[float]]:
+    """Returns the options of `load_image` with which an encoder was trained.
+
+    `source` is a run's output folder, one of its checkpoints, or an export other than ONNX.
+    """
+    path = Path(source)
+    file = _metadata.weights_file(path)
+    if file is not None and (file.exists() or file.suffix == ".safetensors"):
+        about = _metadata.read(file)
+        if not about and file.suffix != ".safetensors":
+            raise InputError(f"{source} is no export of m2t, so it does not say how its images were read")
+        return {key: json.loads(about[key]) for key in ("integer_range", "float_range", "background") if key in about}
+    manifests = sorted(path.glob("checkpoints/step-*[0-9]/manifest.json")) or list(path.glob("manifest.json"))
+    if not manifests:
+        raise InputError(f"{source} is neither a run with a checkpoint, nor an export")
+    recipe = json.loads(manifests[-1].read_text())["recipe"]
+    measured = {f"{kind}_range": values for kind, values in recipe.get("measured", {}).items()}
+    return measured | {key: value for key, value in recipe.get("images", {}).items() if isinstance(value, list)}
+
+
+def is_image(path: str | os.PathLike[str]) -> bool:
+    """Returns whether m2t takes a file of this name for an image; for `is_valid_file` of torchvision's ImageFolder."""
+    file = Path(path)
+    return not file.name.startswith(".") and file.suffix[1:].lower() in _EXTENSIONS.split()
+
+
+def upright_rgb(stored: Image.Image, background: Sequence[float] = (1.0, 1.0, 1.0)) -> Image.Image:
+    """Returns the picture that m2t makes of an image of up to 8 bits."""
+    if stored.mode.startswith(("I", "F")):
+        raise InputError(f"an image of mode {stored.mode} has more than 8 bits, which would be clipped; give its path")
+    image = stored.convert("RGBA" if stored.has_transparency_data else "RGB")
+    turn = _TO_UPRIGHT.get(_orientation(stored.info.get("exif", b"")))
+    if image.mode == "RGBA":
+        ground = Image.new("RGBA", image.size, (*(int(255 * share + 0.5) for share in background), 255))
+        image = Image.alpha_composite(ground, image).convert("RGB")
+    image.info.clear()  # so that nobody turns it again
+    return image if turn is None else image.transpose(turn)
+
+
+def _orientation(block: bytes) -> int:
+    """Reads the EXIF block alone. ImageOps.exif_transpose also obeys XMP, which browsers and m2t ignore."""
+    exif = Image.Exif()
+    try:
+        exif.load(block)
+        return int(exif.get(_ORIENTATION_TAG, 1))
+    except (SyntaxError, TypeError, ValueError, struct.error):
+        return 1
+
+
+def _decode_by_m2t(path: str | os.PathLike[str], keys: dict[str, Sequence[float]]) -> Image.Image:
+    sets = [f"--set=images.{key}={[float(value) for value in values]}" for key, values in keys.items()]
+    command = [_programs.program(), "data", "decode", "--to", "-", *sets, "--", os.fspath(path)]
+    done = subprocess.run(command, capture_output=True, check=False)
+    said = done.stderr.decode(errors="replace").strip()
+    if done.returncode != 0:
+        raise OSError(said)
+    if said:
+        warnings.warn(f"{said}; pass **m2t.image_options(RUN)", stacklevel=3)
+    return Image.open(io.BytesIO(done.stdout)).convert("RGB")

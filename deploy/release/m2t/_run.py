@@ -1,0 +1,159 @@
+"""A run's output folder: its metrics, evaluations, status and encoder."""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal
+
+from . import _programs
+from ._errors import Error, InputError
+from ._programs import AnyPath
+from ._weights import Side, load_encoder
+
+if TYPE_CHECKING:
+    from ._network import Encoder
+
+Format = Literal["safetensors", "pth", "onnx", "timm", "transformers"]
+
+_PHASE_AFTER = {"run_finished": "finished", "run_stopped": "stopped", "run_failed": "failed"}
+
+
+class Run:
+    """The run in an output folder, whoever trains it. It serves as a path wherever one is taken."""
+
+    def __init__(self, path: AnyPath) -> None:
+        self.path = Path(path).absolute()
+        if not self.path.is_dir():
+            raise InputError(f"{os.fspath(path)} is not a folder; give the output folder of a run")
+
+    def __fspath__(self) -> str:
+        return str(self.path)
+
+    def __repr__(self) -> str:
+        return f"m2t.Run({str(self.path)!r})"
+
+    def metrics(self) -> dict[str, list[Any]]:
+        """Returns the metrics by name, each with one value per step; see `read_metrics`."""
+        self._require_run()
+        return read_metrics(self) if (self.path / "metrics.jsonl").exists() else {}
+
+    def evaluations(self) -> list[dict[str, Any]]:
+        """Returns the newest result of each step, encoder and method, by step, with the fields of EvaluationLine."""
+        self._require_run()
+        lines = _lines(self.path / "evaluations.jsonl")
+        newest = {(line["step"], line["encoder"], line["method"]): line for line in lines}
+        return sorted(newest.values(), key=lambda line: line["step"])
+
+    def status(self) -> dict[str, Any]:
+        """Returns the fields of `m2t status --json`. Of a run that has ended, only `phase` and `reason` remain.
+
+        Raises Error if the run has not ended and its coordinator does not answer.
+        """
+        try:
+            status: dict[str, Any] = json.loads(_programs.call(["status", "--json", "--", str(self.path)]))
+            return status
+        except Error:
+            self._require_run()
+            events = _lines(self.path / "events.jsonl")
+            turns = [event for event in events if event["kind"] in (*_PHASE_AFTER, "generation_training")]
+            if not turns or turns[-1]["kind"] not in _PHASE_AFTER:
+                raise
+            return {"phase": _PHASE_AFTER[turns[-1]["kind"]], "reason": turns[-1]["text"]}
+
+    def encoder(self, *, best: bool = False, side: Side | None = None) -> Encoder:
+        """Returns the encoder with its preprocessing; see `load_encoder`."""
+        return load_encoder(self, best=best, side=side)
+
+    def export(
+        self, to: AnyPath, *, format: Format | None = None, best: bool = False, side: Side | None = None
+    ) -> Path:
+        """Writes the encoder and its card as `m2t export` does, and returns `to`.
+
+        The extension sets the format of a file. The formats `timm` and `transformers` are folders.
+        """
+        options = _programs.options(to=to, format=format, best=best, side=side)
+        _programs.call(["export", *options, "--", str(self.path)])
+        return Path(to)
+
+    def follow(self) -> Iterator[dict[str, Any]]:
+        """Yields the metrics of every step once, from the first on and as they are written, until the run ends.
+
+        Raises Error if the run fails or its coordinator goes away.
+        """
+        reader, has_ended = _NewSteps(self.path / "metrics.jsonl"), False
+        while True:
+            yield from reader.read()
+            if has_ended:
+                return self._raise_if_failed()
+            has_ended = self._ends_soon()
+
+    def _ends_soon(self) -> bool:
+        """Returns whether the run has ended, after a pause if it has not."""
+        if self.status()["phase"] in _PHASE_AFTER.values():
+            return True
+        time.sleep(1)
+        return False
+
+    def _raise_if_failed(self) -> None:
+        status = self.status()
+        if status["phase"] == "failed":
+            raise Error(status["reason"])
+
+    def _require_run(self) -> None:
+        if not any((self.path / name).exists() for name in ("recipe.json", "metrics.jsonl", "checkpoints")):
+            raise InputError(f"{self.path} is not the output folder of a run")
+
+
+def read_metrics(run: AnyPath) -> dict[str, list[Any]]:
+    """Returns the metrics of a run's output folder by name, each with one value per step.
+
+    `pandas.DataFrame(read_metrics(run))` makes a table of them. A value that a step lacks is None. The reference
+    page on JSON output (MetricsLine) has their meanings and units.
+    """
+    lines = (Path(run) / "metrics.jsonl").read_text().splitlines(keepends=True)
+    steps = [json.loads(line) for line in lines if line.endswith("\n")]  # the last line may be incomplete
+    names = dict.fromkeys(name for step in steps for name in step)
+    return {name: [step.get(name) for step in steps] for name in names}
+
+
+def _lines(file: Path) -> list[dict[str, Any]]:
+    return list(_parsed(file.read_bytes().splitlines())) if file.exists() else []
+
+
+def _parsed(lines: list[bytes]) -> Iterator[dict[str, Any]]:
+    """Skips lines that are still being written, or that a power failure has cut, as the programs do."""
+    for line in lines:
+        try:
+            yield json.loads(line)
+        except ValueError:
+            continue
+
+
+class _NewSteps:
+    """Reads a growing file of metrics. A run that returns to a checkpoint writes it anew, and repeats steps."""
+
+    def __init__(self, file: Path) -> None:
+        self._file = file
+        self._step = 0
+        # The last line that was read, and where it begins.
+        self._line, self._offset = b"", 0
+
+    def read(self) -> Iterator[dict[str, Any]]:
+        try:
+            with self._file.open("rb") as file:
+                file.seek(self._offset)
+                if file.read(len(self._line)) != self._line:
+                    self._line, self._offset = b"", file.seek(0)
+                lines = [line for line in file.read().splitlines(keepends=True) if line.endswith(b"\n")]
+        except FileNotFoundError:
+            return
+        for line in lines:
+            self._line, self._offset = line, self._offset + len(self._line)
+        for step in _parsed(lines):
+            if step["step"] > self._step:
+                self._step = step["step"]
+                yield step

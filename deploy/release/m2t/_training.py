@@ -1,0 +1,136 @@
+"""`train`: the command `m2t train` as a function."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from . import _programs
+from ._errors import Error, InputError, Stopped
+from ._process import TrainProcess
+from ._programs import AnyPath
+from ._run import Run
+
+_STOPPED = 4
+
+
+def train(
+    data: AnyPath | Sequence[AnyPath],
+    *,
+    init: AnyPath | None = None,
+    output: AnyPath | None = None,
+    experiment: AnyPath | None = None,
+    epochs: int | None = None,
+    batch_size: int | None = None,
+    lr: float | None = None,
+    seed: int | None = None,
+    devices: str | None = None,
+    world: int | None = None,
+    extend: bool = False,
+    tensorboard: bool | AnyPath = False,
+    set: Mapping[str, Any] | None = None,
+    arguments: Sequence[str] = (),
+    progress: bool = True,
+    wait: bool = True,
+) -> Training:
+    """Trains an encoder on the images in `data`, and returns the finished run.
+
+    The keywords up to `tensorboard` are the options of `m2t train`; m2t chooses what is left out. `set` has recipe
+    keys, such as `{"augment.hue": 0.05}`, and `arguments` any further words of the command. The same call continues a
+    stopped run, and returns a finished one.
+
+    Without `progress`, only warnings are shown. Without `wait`, the call returns as soon as the run has begun.
+
+    An interrupt stops the run with a checkpoint, and is then raised again. A second one stops it at once. The run
+    also stops with a checkpoint when Python exits.
+
+    Raises InputError if options or data cannot be used, Stopped after `m2t stop`, and Error if the run fails.
+    """
+    options = _programs.options(
+        init=init,
+        output=output,
+        experiment=experiment,
+        epochs=epochs,
+        batch_size=batch_size,
+        lr=lr,
+        seed=seed,
+        devices=devices,
+        world=world,
+        extend=extend,
+        tensorboard=tensorboard,
+    )
+    paths = [data] if isinstance(data, str | os.PathLike) else data
+    if not paths:
+        raise InputError("data is an empty list; name a folder with images")
+    words = [*options, *_programs.sets(set or {}), *arguments, "--", *(os.fspath(path) for path in paths)]
+    run = Training(TrainProcess(words, is_shown=progress))
+    return run.wait() if wait else run
+
+
+class Training(Run):
+    """A run that `train` has started. At the end of a `with` block it is waited for, or stopped after an exception."""
+
+    def __init__(self, process: TrainProcess) -> None:
+        self._process = process
+        self._is_stop_wanted = False
+        folder = os.getcwd()
+        process.start()
+        self._until(lambda: process.output is not None)
+        if process.output is None:
+            self._raise_if_failed()
+            raise Error("m2t train named no output folder; give one in `output`")
+        super().__init__(os.path.join(folder, process.output))
+
+    def __enter__(self) -> Training:
+        return self
+
+    def __exit__(self, kind: object, error: object, trace: object) -> None:
+        if error is None:
+            self.wait()
+        else:
+            self._halt()
+
+    def wait(self) -> Training:
+        """Shows the progress until the run has ended. Raises what `train` raises."""
+        self._until(lambda: False)
+        self._raise_if_failed()
+        return self
+
+    def stop(self) -> None:
+        """Stops the run with a checkpoint, and waits for that."""
+        self._halt()
+        self._raise_if_failed()
+
+    def _ends_soon(self) -> bool:
+        return self._until(lambda: True)
+
+    def _until(self, is_done: Callable[[], bool]) -> bool:
+        """Returns whether the program has ended."""
+        try:
+            while self._process.poll() is None:
+                if is_done():
+                    return False
+        except BaseException:
+            self._halt()
+            raise
+        return True
+
+    def _halt(self) -> None:
+        if not self._is_stop_wanted:
+            self._is_stop_wanted = True
+            self._process.interrupt()
+        while True:
+            try:
+                if self._process.poll() is not None:
+                    return
+            except KeyboardInterrupt:
+                self._process.interrupt()
+
+    def _raise_if_failed(self) -> None:
+        code = self._process.poll()
+        if not code or (code == _STOPPED and self._is_stop_wanted):
+            return
+        if code == _STOPPED:
+            raise Stopped(f"the run in {self._process.output} was stopped; the same call continues it")
+        raise _programs.error(code, self._process.log)

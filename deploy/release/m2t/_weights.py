@@ -1,0 +1,46 @@
+"""Loads the encoder of an export, a run or a checkpoint."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from pathlib import Path
+from typing import TYPE_CHECKING, Literal
+
+from . import _metadata, _programs
+from ._errors import InputError
+
+if TYPE_CHECKING:
+    from ._network import Encoder
+
+Side = Literal["teacher", "student"]
+
+
+def load_encoder(path: _programs.AnyPath, *, best: bool = False, side: Side | None = None) -> Encoder:
+    """Returns torchvision's ResNet with the weights of a run, of a checkpoint, or of what `m2t export` wrote.
+
+    The network is in evaluation mode and has no classifier. It maps images [N, 3, H, W] to features: [N, 512], or
+    [N, 2048] from ResNet-50 on. Its attribute `preprocessing` turns a file or an image into one of these images, with
+    the size, mean and standard deviation of the training.
+
+    Of a run it takes the teacher of the newest checkpoint, unless `best` or `side` say otherwise.
+
+    Raises InputError, which is a ValueError, if `path` holds no encoder of m2t.
+    """
+    from . import _network
+
+    if file := exported_file(path, best=best, side=side):
+        return _network.read(file)
+    with tempfile.TemporaryDirectory(prefix="m2t-") as folder:
+        file = Path(folder, "encoder.safetensors")
+        options = _programs.options(to=file, best=best, side=side, no_card=True)
+        _programs.call(["export", *options, "--", os.fspath(path)])
+        return _network.read(file)
+
+
+def exported_file(path: _programs.AnyPath, *, best: bool, side: Side | None) -> Path | None:
+    """Returns the file of weights if `path` is an export, and refuses the choices that only a run has."""
+    file = _metadata.weights_file(Path(path))
+    if file is not None and file.exists() and (best or side):
+        raise InputError(f"{os.fspath(path)} holds one encoder; leave out best and side, or give the run")
+    return file
