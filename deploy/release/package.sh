@@ -20,15 +20,8 @@ here=$source/deploy/release
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$source/Cargo.toml" | head -1)
 files=$out/parts/m2t-$version
 deb=$out/parts/deb
-mkdir -p "$files/bin" "$files/libexec/m2t" "$files/components"
-
-# --- programs: without debug information, and without the builder's path of libtorch ---
-for program in m2t m2t-coordinator m2t-worker; do
-    strip -o "$files/bin/$program" "$programs/$program"
-done
-strip -o "$files/libexec/m2t/m2t-trainer" "$programs/m2t-trainer"
-patchelf --remove-rpath "$files/libexec/m2t/m2t-trainer"
-install "$here/m2t-trainer.sh" "$files/bin/m2t-trainer"
+mkdir -p "$files/components"
+"$here/lay-out.sh" "$programs" "$files"
 
 # --- licences of the libraries, as their packages contain them; components: a list for each program ---
 (
@@ -52,14 +45,12 @@ tar --directory "$out/parts" --sort=name --owner=0 --group=0 --numeric-owner --m
     --use-compress-program='gzip -9n' --create --file "$out/m2t-$version-x86_64-linux.tar.gz" "m2t-$version"
 
 # --- wheel: auditwheel finds the oldest C library that it works with, and names it in the file's name ---
-cp -r "$here/m2t" "$files"
-sed "s/VERSION/$version/" "$here/pyproject.toml" >"$files/pyproject.toml"
-(cd "$files" && python3 -m hatchling build -t wheel -d "$out/parts")
-wheel=$(python3 -m wheel tags --remove --platform-tag linux_x86_64 "$out"/parts/*.whl)
-python3 -m auditwheel repair --exclude 'libtorch*' --exclude 'libc10*' --wheel-dir "$out" "$out/parts/$wheel"
+cp "$files/THIRD-PARTY-LICENSES" "$source"
+(cd "$source" && M2T_PACKAGE_FILES=$files python3 -m hatchling build -t wheel -d "$out/parts")
+python3 -m auditwheel repair --exclude 'libtorch*' --exclude 'libc10*' --wheel-dir "$out" "$out"/parts/*.whl
 
 # --- Debian package: the folders that deploy/systemd uses ---
-glibc=$(basename "$out"/*.whl | sed 's/.*manylinux_\([0-9]*\)_\([0-9]*\)_.*/\1.\2/')
+glibc=$(basename "$out"/*.whl | grep -oE 'manylinux_[0-9]+_[0-9]+' | sed -n '1s/manylinux_\(.*\)_/\1./p')
 doc=$deb/usr/share/doc/m2t
 mkdir -p "$deb/DEBIAN" "$deb/opt/m2t" "$deb/usr/bin" "$doc"
 cp -r "$files/bin" "$files/libexec" "$deb/opt/m2t"
@@ -69,7 +60,7 @@ install -D -m 644 -t "$deb/usr/lib/systemd/system" "$source"/deploy/systemd/*.se
 install -D -m 644 "$source/deploy/systemd/m2t.sysusers" "$deb/usr/lib/sysusers.d/m2t.conf"
 install -D -m 644 "$source/deploy/systemd/m2t.tmpfiles" "$deb/usr/lib/tmpfiles.d/m2t.conf"
 install -D -m 640 -t "$deb/etc/m2t" "$source"/deploy/systemd/*.env
-sed "s/VERSION/$version/; s/GLIBC/$glibc/" "$here/control" >"$deb/DEBIAN/control"
+"$here/with-torch-release.sh" "$here/control" | sed "s/VERSION/$version/; s/GLIBC/$glibc/" >"$deb/DEBIAN/control"
 printf '/etc/m2t/%s\n' coordinator.env worker.env >"$deb/DEBIAN/conffiles"
 install -t "$deb/DEBIAN" "$here/postinst" "$here/prerm"
 dpkg-deb --root-owner-group --build "$deb" "$out/m2t_${version}_amd64.deb"

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::root;
 
-const VISIBLE: [&str; 14] = [
+const VISIBLE: [&str; 15] = [
     "ARCHITECTURE.md",
     "CHANGELOG.md",
     "Cargo.lock",
@@ -18,6 +18,7 @@ const VISIBLE: [&str; 14] = [
     "deploy",
     "docs",
     "proto",
+    "pyproject.toml",
     "rust-toolchain.toml",
     "tests",
     "worker",

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use m2t_common::libtorch::release;
 use tempfile::TempDir;
 
 use crate::deploy;
@@ -20,16 +21,17 @@ impl Package {
         fs::create_dir_all(trainer.parent().unwrap()).unwrap();
         fs::write(&trainer, "#!/bin/sh\necho \"$LD_LIBRARY_PATH\" \"$@\"\n").unwrap();
         fs::set_permissions(&trainer, PermissionsExt::from_mode(0o755)).unwrap();
-        fs::copy(
-            deploy("release/m2t-trainer.sh"),
-            folder.path().join("bin/m2t-trainer"),
-        )
-        .unwrap();
+        let launcher = Command::new(deploy("release/with-torch-release.sh"))
+            .arg(deploy("release/m2t-trainer.sh"))
+            .output();
+        let installed = folder.path().join("bin/m2t-trainer");
+        fs::write(&installed, launcher.unwrap().stdout).unwrap();
+        fs::set_permissions(&installed, PermissionsExt::from_mode(0o755)).unwrap();
         Self(folder)
     }
 
     /// Returns the folder of torch in an environment of this package's folder.
-    fn torch(&self, environment: &str, release: &str) -> PathBuf {
+    fn torch(&self, environment: &str, version: &str) -> PathBuf {
         let torch = self
             .0
             .path()
@@ -37,7 +39,7 @@ impl Package {
             .join("lib/python3.12/site-packages/torch");
         fs::create_dir_all(torch.join("lib")).unwrap();
         fs::write(torch.join("lib/libtorch_cpu.so"), "").unwrap();
-        fs::write(torch.join("version.py"), format!("__version__ = '{release}'\n")).unwrap();
+        fs::write(torch.join("version.py"), format!("__version__ = '{version}'\n")).unwrap();
         torch
     }
 
@@ -64,13 +66,13 @@ fn the_trainer_starts_with_the_first_torch_of_its_release() {
     let at = |name| package.0.path().join(name);
     let chosen = |torch: &Path| (Some(0), format!("{}/lib:/other knn a b\n", torch.display()));
 
-    let conda = package.torch("conda", "2.11.1+cpu");
+    let conda = package.torch("conda", &format!("{}.1+cpu", release()));
     package.torch("venv", "2.9.0");
     let variables = [("VIRTUAL_ENV", &*at("venv")), ("CONDA_PREFIX", &at("conda"))];
     assert_eq!(package.start(&variables), chosen(&conda));
     assert_eq!(package.start(&[("LIBTORCH", &conda)]), chosen(&conda));
 
-    let own = package.torch(".", "2.11.0+cu130");
+    let own = package.torch(".", &format!("{}.0+cu130", release()));
     assert_eq!(package.start(&variables), chosen(&own.canonicalize().unwrap()));
     assert_eq!(package.start(&[("M2T_TORCH", &conda)]), chosen(&conda));
 }
@@ -81,7 +83,10 @@ fn a_missing_or_other_torch_is_refused_in_a_sentence() {
     let (code, said) = package.start(&[]);
     assert_eq!(code, Some(2));
     assert!(
-        said.starts_with("m2t-trainer: torch 2.11 was not found; install"),
+        said.starts_with(&format!(
+            "m2t-trainer: torch {} was not found; install",
+            release()
+        )),
         "{said}"
     );
     let other = package.torch("venv", "2.9.0");
@@ -90,5 +95,23 @@ fn a_missing_or_other_torch_is_refused_in_a_sentence() {
     assert!(
         said.contains("release 2.9.0 is in") && said.lines().count() == 1,
         "{said}"
+    );
+}
+
+/// Messages and pages spell out commands that install torch.
+#[test]
+fn every_command_that_installs_torch_names_its_one_release() {
+    let places = ["README.md", "common", "deploy", "docs", "worker"].map(|place| deploy("..").join(place));
+    let pins = Command::new("grep")
+        .args(["-rIoE", "torch==[0-9]+\\.[0-9]+", "--exclude-dir=target"])
+        .args(places)
+        .output();
+    let pins = String::from_utf8(pins.unwrap().stdout).unwrap();
+    assert!(pins.contains("requirements/torch.txt"), "{pins}");
+    let usual = format!(":torch=={}", release());
+    let others: Vec<&str> = pins.lines().filter(|pin| !pin.ends_with(&usual)).collect();
+    assert!(
+        others.is_empty(),
+        "deploy/requirements/torch.txt has another release: {others:?}"
     );
 }

@@ -24,12 +24,15 @@ fn scripts() -> Vec<PathBuf> {
 #[test]
 fn every_script_parses_and_stops_at_its_first_error() {
     for script in scripts() {
-        succeed(Command::new("bash").arg("-n").arg(&script));
         let text = std::fs::read_to_string(&script).unwrap();
-        assert!(
-            text.contains("\nset -euo pipefail\n"),
-            "{}: set -euo pipefail",
-            script.display()
-        );
+        // Scripts for machines without bash. Not every sh has pipefail.
+        let (shell, options) = if text.starts_with("#!/bin/sh\n") {
+            ("sh", "set -eu")
+        } else {
+            ("bash", "set -euo pipefail")
+        };
+        succeed(Command::new(shell).arg("-n").arg(&script));
+        let stops = text.lines().any(|line| line == options);
+        assert!(stops, "{}: {options}", script.display());
     }
 }

@@ -6,6 +6,7 @@
 
 mod gate;
 mod lint;
+mod release;
 mod set_up;
 mod test_counts;
 mod workspace;
@@ -133,7 +134,7 @@ fn run(task: Task) -> Result<ExitCode> {
         ),
         Task::Release { programs } => {
             let folders = [
-                programs.map_or_else(|| build(DIST), Ok)?,
+                programs.map_or_else(|| release::build(&workspace), Ok)?,
                 set_up::release_tools(&workspace)?,
                 workspace.target.join("release-files"),
             ];
