@@ -211,7 +211,7 @@ void convolve(const c10::OperatorHandle& op, torch::jit::Stack* stack, size_t fi
   const auto convert = [&](at::ScalarType type) {
     for (size_t i = first; i < stack->size(); ++i) replace_tensors((*stack)[i], [&](const Tensor& x) { return x.to(type); });
   };
-  convert(is_narrow ? at::kDouble : at::promote_types(weight.scalar_type(), at::kFloat));
+  convert(is_narrow ? at::kDouble : c10::promoteTypes(weight.scalar_type(), at::kFloat));
   op.callBoxed(stack);
   convert(weight.scalar_type());
 }
