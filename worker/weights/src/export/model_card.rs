@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::Step;
 use m2t_common::manifest::Manifest;
-use m2t_common::recipe::{Arch, Augment, Length};
+use m2t_common::recipe::{Arch, Augment, Length, TeacherNormKind};
 use m2t_data::augment::resized_side;
 use m2t_run_files::{MetricsLine, Warnings, evaluations};
 
@@ -65,8 +65,12 @@ pub(super) fn write(export: &Export, format: ExportFormat, manifest: &Manifest, 
             format!("the whole state of a {arch}'s run: student, teacher, heads, statistics, momentum")
         }
     };
+    let method = match manifest.recipe.training.teacher_norm {
+        TeacherNormKind::Momentum => "Momentum² Teacher (arXiv 2101.07525)",
+        TeacherNormKind::Batch => "BYOL (arXiv 2006.07733)",
+    };
     let trained = format!(
-        "pretrained without labels by Momentum² Teacher (arXiv 2101.07525) with m2t {}",
+        "pretrained without labels by {method} with m2t {}",
         env!("CARGO_PKG_VERSION")
     );
     let made = match &run.and_then(ImportRecord::of) {
