@@ -19,8 +19,10 @@ mod diagnostics;
 mod duration;
 mod error;
 mod follow;
+mod from_scratch;
 mod gpu_speed;
 mod images;
+mod initial_blocks;
 mod layers;
 mod linear_head;
 mod nearest;
@@ -48,6 +50,7 @@ pub use choice::Choice;
 pub use diagnostics::key_of_option;
 pub use error::RecipeError;
 pub use images::{Auto, ImageRules, RangeSetting, RulesVersion, ValueRange, ValueRanges};
+pub use initial_blocks::InitialBlocks;
 pub use linear_head::LinearHead;
 pub use origin::ValueOrigin;
 pub use resnet::{Arch, BlockKind, BlockShape, ConvShape, ResnetShape};
@@ -160,6 +163,9 @@ pub struct Training {
     pub milestone_epochs: Vec<u64>,
     /// Peak learning rate for a batch of 256 images; scaled by B / 256.
     pub lr256: f64,
+    /// The projector's learning rate, as a share of that of the predictor. Stored recipes leave the default out.
+    #[serde(default = "warm_start::whole", skip_serializing_if = "warm_start::is_whole")]
+    pub projector_lr_share: f64,
     /// The student's optimizer.
     pub optimizer: OptimizerKind,
     /// Momentum of the optimizer.
@@ -187,6 +193,9 @@ pub struct Training {
     pub threads_per_device: u32,
     /// Seed of initialisation, sample order and augmentation.
     pub seed: u64,
+    /// How the residual blocks of a random encoder begin.
+    #[serde(default, skip_serializing_if = "InitialBlocks::is_random")]
+    pub initial_blocks: InitialBlocks,
     /// How an encoder that was trained before is treated.
     #[serde(flatten)]
     pub warm_start: WarmStart,

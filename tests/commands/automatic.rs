@@ -14,6 +14,8 @@ fn the_recipe_is_chosen_told_recorded_and_kept_on_other_hardware() {
         "encoder   resnet18 from random weights, at 40 pixels",
         "batch     16 images in 2 ranks",
         "length    2 epochs, 6 steps: about ",
+        "views     60 to 100 % of an image, mostly grey; if colour matters, --set ",
+        "; encoder: 0.1 of the rate; projector: 0 of the rate",
         "judged by accuracy on the held-out images",
         "% at the start, ",
         "held out  16 images; standard error ",

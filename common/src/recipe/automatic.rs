@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 
 use super::resolve::RecipeSource;
 use super::{
-    Choice, LIGHT_HELD_OUT, LIGHT_MEMORY, Recipe, RecipeError, ResolvedRecipe, pretrained, resolve,
-    resolve_with_origins,
+    Choice, LIGHT_HELD_OUT, LIGHT_MEMORY, Recipe, RecipeError, ResolvedRecipe, from_scratch, pretrained,
+    resolve, resolve_with_origins,
 };
 
 /// Name of the recipe, and stem of the file in the output folder that records it.
@@ -151,15 +151,16 @@ impl Chooser<'_> {
             if is_large { 4096 } else { 1024 },
             "for the size of the data set",
         );
+        let is_wide = is_large || self.situation.pretrained.is_none();
         self.pick(
             "low_dim",
-            if is_large { 256 } else { 128 },
-            "for the size of the data set",
+            if is_wide { 256 } else { 128 },
+            "for the data set and the weights",
         );
         if pixels < 128 {
             let reason = "small views have little detail to lose";
             if self.situation.pretrained.is_none() {
-                self.pick("augment.crop_area", [0.2, 1.0], reason);
+                self.offer_all(from_scratch::small_views(n_samples));
             }
             self.pick("augment.blur_p", [0.0, 0.0], reason);
             self.pick("augment.solarize_p", [0.0, 0.0], reason);
@@ -253,23 +254,12 @@ impl Chooser<'_> {
     fn rates(&mut self, batch: u64, n_steps: u64) {
         if self.situation.pretrained.is_some() {
             self.pick("warmup_epochs", 0, "the frozen steps take its place");
-            return pretrained::settings(batch, n_steps)
-                .into_iter()
-                .for_each(|choice| self.offer(choice));
+            return self.offer_all(pretrained::settings(batch, n_steps));
         }
         let n_epochs = n_steps / (self.situation.n_samples / batch).max(1);
         let warmup = (n_epochs / 10).max(1).min(n_epochs / 3);
         self.pick("warmup_epochs", warmup, "a tenth of the run");
-        // Between the values of `clothing_demo`, for 2,000 steps, and the published ones, for 100,000.
-        let (lr256, decay, momentum) = match n_steps {
-            0..10_000 => (0.4, 5e-4, 0.97),
-            10_000..50_000 => (0.15, 5e-4, 0.99),
-            _ => (0.05, 1e-4, 0.99),
-        };
-        let lr256 = f64::min(lr256, 0.8 * 256.0 / batch as f64);
-        self.pick("lr256", lr256, "for the number of steps");
-        self.pick("weight_decay", decay, "for the number of steps");
-        self.pick("parameter_momentum", momentum, "for the number of steps");
+        self.offer_all(from_scratch::rates(batch, n_steps));
     }
 
     fn evaluation(&mut self, batch: u64, n_steps: u64) {
@@ -301,6 +291,12 @@ impl Chooser<'_> {
     fn offer(&mut self, choice: Choice) {
         if !self.choices.iter().any(|made| made.key == choice.key) {
             self.choices.push(choice);
+        }
+    }
+
+    fn offer_all(&mut self, choices: Vec<Choice>) {
+        for choice in choices {
+            self.offer(choice);
         }
     }
 

@@ -15,9 +15,9 @@ use super::layers::{Layers, leaves};
 use super::origin::ValueOrigin;
 use super::validate::{Checked, Validator};
 use super::{
-    Arch, Augment, AugmentOn, Dtype, EncoderStatistics, ImageRules, Length, LinearHead, Model, OptimizerKind,
-    Recipe, Reduction, RulesVersion, RunConfig, Stem, TeacherNormKind, TeacherStatistics, Training,
-    ValueRanges, WarmStart, diagnostics, follow, presets,
+    Arch, Augment, AugmentOn, Dtype, EncoderStatistics, ImageRules, InitialBlocks, Length, LinearHead, Model,
+    OptimizerKind, Recipe, Reduction, RulesVersion, RunConfig, Stem, TeacherNormKind, TeacherStatistics,
+    Training, ValueRanges, WarmStart, diagnostics, follow, presets,
 };
 use crate::schedule::LearningRateSchedule;
 use crate::timeouts::RunTimeouts;
@@ -167,6 +167,7 @@ struct RawRecipe {
     lr_schedule: LearningRateSchedule,
     milestones: Vec<u64>,
     lr256: f64,
+    projector_lr_share: f64,
     optimizer: OptimizerKind,
     momentum: f64,
     weight_decay: f64,
@@ -178,6 +179,7 @@ struct RawRecipe {
     augment_on: AugmentOn,
     threads_per_device: u32,
     seed: u64,
+    initial_blocks: InitialBlocks,
     encoder_statistics: EncoderStatistics,
     frozen_steps: u64,
     encoder_lr_share: f64,
@@ -229,6 +231,7 @@ impl RawRecipe {
                 course: self.lr_schedule,
                 milestone_epochs: self.milestones,
                 lr256: self.lr256,
+                projector_lr_share: self.projector_lr_share,
                 optimizer: self.optimizer,
                 momentum: self.momentum,
                 weight_decay: self.weight_decay,
@@ -241,6 +244,7 @@ impl RawRecipe {
                 augment_on: self.augment_on,
                 threads_per_device: self.threads_per_device,
                 seed: self.seed,
+                initial_blocks: self.initial_blocks,
                 warm_start: WarmStart {
                     encoder_statistics: self.encoder_statistics,
                     frozen_steps: self.frozen_steps,

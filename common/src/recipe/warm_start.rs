@@ -28,7 +28,7 @@ pub struct WarmStart {
     /// First steps, in which the encoder has no gradient and no update.
     #[serde(skip_serializing_if = "is_default")]
     pub frozen_steps: u64,
-    /// The encoder's learning rate, as a share of that of the heads.
+    /// The encoder's learning rate, as a share of that of the predictor.
     #[serde(skip_serializing_if = "is_whole")]
     pub encoder_lr_share: f64,
 }
@@ -55,6 +55,10 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
-fn is_whole(share: &f64) -> bool {
+pub(super) fn is_whole(share: &f64) -> bool {
     share.to_bits() == 1f64.to_bits()
+}
+
+pub(super) fn whole() -> f64 {
+    1.0
 }

@@ -205,9 +205,11 @@ fn list() -> String {
         );
     }
     let demonstrations = presets::demonstrations().join(", ");
+    let of_peers = presets::of_peers().join(", ");
     text + &format!(
         "\nWithout -f, m2t train runs momentum2_teacher: 8 ranks, batch 256, 40 epochs.\n\
-         Small runs for your own photographs, without a GPU: {demonstrations}\n"
+         Small runs for your own photographs, without a GPU: {demonstrations}\n\
+         Settings of other libraries' benchmarks: {of_peers}\n"
     )
 }
 

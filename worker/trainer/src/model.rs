@@ -122,6 +122,29 @@ mod tests {
     }
 
     #[test]
+    fn identity_blocks_are_those_without_a_convolution_in_their_shortcut() {
+        let names = |arch| -> Vec<String> {
+            let network = published(arch);
+            let flat = initial::parameters(&network.layout, 0, (tch::Kind::Float, tch::Device::Cpu));
+            initial::zero_branches(&network, &flat);
+            let weights = network
+                .layout
+                .parameters
+                .iter()
+                .filter(|p| p.name.ends_with(".weight"));
+            let zeros = weights.filter(|p| view::parameter(&flat, p).abs().max().double_value(&[]) == 0.0);
+            zeros.map(|p| p.name.clone()).collect()
+        };
+        let blocks = ["1.0", "1.1", "2.1", "3.1", "4.1"];
+        assert_eq!(
+            names(Arch::Resnet18),
+            blocks.map(|block| format!("layer{block}.bn2.weight"))
+        );
+        let of_resnet50 = names(Arch::Resnet50);
+        assert_eq!((of_resnet50.len(), &*of_resnet50[0]), (12, "layer1.1.bn3.weight"));
+    }
+
+    #[test]
     fn the_published_network_has_the_published_sizes() {
         let network = published(Arch::Resnet50);
         let student = n_elements(&network, network.layout.parameters.len());

@@ -10,7 +10,7 @@ pub mod running_statistics;
 
 use std::sync::Arc;
 
-use m2t_common::recipe::{Dtype, Recipe};
+use m2t_common::recipe::{Dtype, InitialBlocks, Recipe};
 use m2t_common::{Rank, Step};
 use m2t_torch::collective::Collective;
 use m2t_torch::stream::download;
@@ -47,8 +47,11 @@ impl State {
     pub fn initial(recipe: &Recipe, ranks: &[Rank], device: Device) -> Self {
         let spec = Arc::new(spec(recipe));
         let options = (kind(recipe), Device::Cpu);
-        let flat = initial::parameters(&spec.layout, recipe.training.seed, options).to_device(device);
-        Self::from_parameters(recipe, &spec, ranks, &flat)
+        let flat = initial::parameters(&spec.layout, recipe.training.seed, options);
+        if recipe.training.initial_blocks == InitialBlocks::Identity && recipe.training.linear.is_none() {
+            initial::zero_branches(&Network::new(&recipe.model), &flat);
+        }
+        Self::from_parameters(recipe, &spec, ranks, &flat.to_device(device))
     }
 
     /// Creates a state without values, to be overwritten by a checkpoint or another device's state.

@@ -35,6 +35,7 @@ pub struct Trainer<'a> {
     activations: Kind,
     optimizer: Box<dyn Optimizer>,
     warm_start: WarmStart,
+    projector_lr_share: f64,
     summation: Summation,
     readiness: Arc<BucketReadiness>,
     /// Of each hosted rank.
@@ -98,6 +99,7 @@ impl<'a> Trainer<'a> {
             gradients: ranks.iter().map(gradient).collect(),
             optimizer: optimizer::of(training),
             warm_start: training.warm_start,
+            projector_lr_share: training.projector_lr_share,
             summation: Summation {
                 reduction: training.reduction,
                 world: training.world,
@@ -277,8 +279,11 @@ impl<'a> Trainer<'a> {
                 buffers: state.buffers.iter_mut().map(|(_, buffer)| buffer).collect(),
                 gradient: &reduced.gradient,
                 learning_rate: at.at(step).learning_rate,
-                encoder: state.spec.encoder,
-                encoder_share: self.warm_start.share_at(step),
+                parts: optimizer::parts(
+                    &state.spec,
+                    self.warm_start.share_at(step),
+                    self.projector_lr_share,
+                ),
                 step,
             });
             batch_statistics::commit(&mut state.statistics, reduced.changes, values.vectors, world);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::recipe::Reduction;
-use crate::recipe::{Arch, Dtype, EncoderStatistics, EvaluationMode, Length};
+use crate::recipe::{Arch, Dtype, EncoderStatistics, EvaluationMode, InitialBlocks, Length};
 
 fn laptop(n_samples: u64) -> Situation {
     Situation {
@@ -116,6 +116,36 @@ fn a_key_of_the_user_stays_and_the_others_follow_it() {
         .unwrap_err()
         .to_string();
     assert!(refusal.contains("--set pixels=0"), "{refusal}");
+}
+
+#[test]
+fn only_a_short_run_from_scratch_leaves_the_published_method() {
+    let differs = |situation: &Situation, sets| {
+        let training = chosen(situation, sets).training;
+        [
+            training.initial_blocks == InitialBlocks::Identity,
+            training.projector_lr_share < 1.0,
+        ]
+    };
+    let warm = Situation {
+        pretrained: Some(Vec::new()),
+        ..laptop(50_000)
+    };
+    assert_eq!(differs(&laptop(50_000), "steps=29999"), [true, true]);
+    assert_eq!(differs(&laptop(50_000), "steps=30000"), [false, false]);
+    assert_eq!(differs(&warm, "steps=100"), [false, false]);
+}
+
+#[test]
+fn only_few_images_in_small_views_from_scratch_lose_their_colour() {
+    let grey = |situation: &Situation, sets| chosen(situation, sets).augment.grayscale_p > 0.2;
+    let warm = Situation {
+        pretrained: Some(Vec::new()),
+        ..laptop(3409)
+    };
+    assert!(grey(&laptop(3409), ""));
+    assert!(!grey(&laptop(3409), "pixels=128") && !grey(&laptop(3409), "augment.grayscale_p=0.1"));
+    assert!(!grey(&laptop(10_000), "") && !grey(&warm, ""));
 }
 
 #[test]

@@ -1,14 +1,14 @@
 //! Initial parameters, drawn from the seed alone and not by libtorch, so that they are equal on all devices.
 //!
 //! Convolutions: Kaiming normal, fan_out. Linear layers: uniform ±1/√fan_in, PyTorch's
-//! default. Normalisation: weight 1, bias 0, also in the last layer of a block. Linear
-//! head: normal with σ 0.01, bias 0.
+//! default. Normalisation: weight 1, bias 0, also in the last layer of a block, unless the recipe has
+//! `initial_blocks = "identity"`. Linear head: normal with σ 0.01, bias 0.
 
 use m2t_common::random::RandomStream;
 use m2t_weights::layout::{Parameter, ParameterLayout, ParameterRole};
 use tch::{Device, Kind, Tensor};
 
-use super::view;
+use super::{Network, view};
 
 pub fn parameters(layout: &ParameterLayout, seed: u64, options: (Kind, Device)) -> Tensor {
     let flat = Tensor::zeros([layout.prefix().n_elements], options);
@@ -21,6 +21,13 @@ pub fn parameters(layout: &ParameterLayout, seed: u64, options: (Kind, Device)) 
             .copy_(&Tensor::from_slice(&values).view(parameter.shape.as_slice()));
     }
     flat
+}
+
+/// Makes the identity of each block of the encoder that can be one.
+pub fn zero_branches(network: &Network, flat: &Tensor) {
+    for scale in network.encoder.branch_scales() {
+        let _ = view::parameter(flat, &network.layout.parameters[scale.0]).zero_();
+    }
 }
 
 fn value(parameter: &Parameter, stream: &mut RandomStream) -> f64 {

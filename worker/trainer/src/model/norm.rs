@@ -20,7 +20,7 @@ pub trait Normalise {
 /// A normalisation layer, as indices into the layout.
 #[derive(Clone, Copy, Debug)]
 pub struct Norm {
-    weight: ParameterId,
+    pub(super) weight: ParameterId,
     bias: ParameterId,
     layer: NormId,
 }

@@ -56,6 +56,13 @@ impl Encoder {
         }
         x.mean_dim([2, 3].as_slice(), false, None) // [B, d]
     }
+
+    /// Returns the last BatchNorm weight of each block whose shortcut is its input. Zeros there make it the identity.
+    pub fn branch_scales(&self) -> Vec<ParameterId> {
+        let blocks = self.blocks.iter().filter(|block| block.downsample.is_none());
+        let last_layers = blocks.filter_map(|block| block.convolutions.last());
+        last_layers.map(|layer| layer.norm.weight).collect()
+    }
 }
 
 impl ConvNorm {

@@ -34,7 +34,7 @@ impl Lars {
     }
 
     /// Returns a = lr·η·‖p‖/(‖g‖ + wd·‖p‖) for convolution and linear weights if ‖p‖·‖g‖ > 1e-8, otherwise
-    /// lr; in the encoder, times its share. Norms and rates have one float64 per parameter.
+    /// lr; times the share of its part. Norms and rates have one float64 per parameter.
     fn rates(&self, update: &Update<'_>, norms: impl Fn(&Tensor) -> Tensor) -> Tensor {
         let (p, g) = (norms(update.parameters), norms(update.gradient));
         let lr = update.learning_rate;
@@ -42,9 +42,9 @@ impl Lars {
         let adapts = upload(&adapts, p.device()).logical_and(&(&p * &g).gt(1e-8));
         let adapted = &p * (lr * self.trust_coefficient) / (g + p * self.weight_decay);
         let rates = adapted.where_scalarother(&adapts, lr);
-        if update.encoder_share != Some(1.0) {
-            let mut of_encoder = rates.narrow(0, 0, update.encoder.n_parameters as i64);
-            of_encoder *= update.encoder_share.unwrap_or(0.0);
+        for part in update.parts.iter().filter(|part| part.share != Some(1.0)) {
+            let mut of_part = rates.narrow(0, part.parameters.start as i64, part.parameters.len() as i64);
+            of_part *= part.share.unwrap_or(0.0);
         }
         rates
     }

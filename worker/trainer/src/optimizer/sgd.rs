@@ -23,7 +23,7 @@ impl Sgd {
         }
     }
 
-    fn update_part(&self, update: &Update<'_>, elements: Range<i64>, share: f64) {
+    fn update_part(&self, update: &Update<'_>, elements: &Range<i64>, share: f64) {
         let factors = SgdUpdate {
             momentum: self.momentum,
             inner: 1.0,
@@ -43,13 +43,10 @@ impl Optimizer for Sgd {
     }
 
     fn update(&self, update: Update<'_>) {
-        let (border, end) = (update.encoder.n_elements, update.layout.prefix().n_elements);
-        if update.encoder_share == Some(1.0) {
-            return self.update_part(&update, 0..end, 1.0);
+        for part in &update.parts {
+            if let Some(share) = part.share {
+                self.update_part(&update, &part.elements, share);
+            }
         }
-        if let Some(share) = update.encoder_share {
-            self.update_part(&update, 0..border, share);
-        }
-        self.update_part(&update, border..end, 1.0);
     }
 }

@@ -58,6 +58,7 @@ struct Settings {
     teacher_norm: TeacherNormKind,
     teacher_statistics: TeacherStatistics,
     warm_start: Option<WarmStart>,
+    projector_lr_share: Option<f64>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -117,6 +118,7 @@ impl Case {
         recipe.training.teacher_norm = case.teacher_norm;
         recipe.training.teacher_statistics = case.teacher_statistics;
         recipe.training.warm_start = case.warm_start.unwrap_or_default();
+        recipe.training.projector_lr_share = case.projector_lr_share.unwrap_or(1.0);
         recipe
     }
 

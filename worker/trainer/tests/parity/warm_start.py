@@ -39,6 +39,10 @@ CASES = {
     | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 1.0}},
     "byol_lars_2ranks_local": {"ranks": 2, "optimizer": "lars", "lr": 0.1, "warm_start": FIXED}
     | {"teacher_statistics": "local", "teacher_norm": "batch"},
+    "shares_sgd_2ranks_global": {"ranks": 2, "optimizer": "sgd", "lr": 0.1, "projector_lr_share": 0.0}
+    | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 0.1}},
+    "shares_lars_2ranks_global": {"ranks": 2, "optimizer": "lars", "lr": 0.1, "projector_lr_share": 0.4}
+    | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 1.0}},
 }
 
 
@@ -147,8 +151,10 @@ class Run:
         self.running = [dict(statistics) for _ in range(case["ranks"])]
         self.history = [{name: s for name, s in statistics.items() if name != "fc.5"} for _ in range(case["ranks"])]
         self.encoder = [p for name, p in self.student.items() if not name.startswith("fc.")]
-        heads = [p for name, p in self.student.items() if name.startswith("fc.")]
-        groups, options = [{"params": self.encoder}, {"params": heads}], {"weight_decay": case["weight_decay"]}
+        projector = [p for name, p in self.student.items() if name.startswith("fc.") and name in of_teacher]
+        predictor = [p for name, p in self.student.items() if name not in of_teacher]
+        groups = [{"params": part} for part in (self.encoder, projector, predictor)]
+        options = {"weight_decay": case["weight_decay"]}
         is_sgd = case["optimizer"] == "sgd"
         self.optimizer = torch.optim.SGD(groups, momentum=0.9, **options) if is_sgd else Lars(groups, options)
 
@@ -197,7 +203,8 @@ class Run:
         (sum(losses) / len(losses)).backward()
         gradient = torch.cat([p.grad.flatten() for p in self.student.values() if p.grad is not None])
         self.optimizer.param_groups[0]["lr"] = rate * case["warm_start"]["encoder_lr_share"]
-        self.optimizer.param_groups[1]["lr"] = rate
+        self.optimizer.param_groups[1]["lr"] = rate * case.get("projector_lr_share", 1.0)
+        self.optimizer.param_groups[2]["lr"] = rate
         self.optimizer.step()
         is_global = case["teacher_statistics"] == "global"
         for rank in ranks:

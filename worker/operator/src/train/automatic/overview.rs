@@ -61,6 +61,7 @@ pub(super) fn text(
             "length",
             format!("{epochs}, {}: {time}", counted(n_steps, "step")),
         ),
+        ("views", views(recipe)),
         ("rates", rates(recipe, plan)),
         ("judged by", judges(situation, recipe)),
         (
@@ -71,6 +72,16 @@ pub(super) fn text(
     rows.iter()
         .map(|(name, text)| format!("{name:<10}{text}\n"))
         .join("")
+}
+
+fn views(recipe: &Recipe) -> String {
+    let [least, most] = recipe.augment.crop_area.map(|share| 100.0 * share);
+    let crops = format!("{least:.0} to {most:.0} % of an image");
+    if recipe.augment.grayscale_p > 0.5 {
+        return crops
+            + ", mostly grey; if colour matters, --set augment.grayscale_p=0.2 --set augment.hue=0.1";
+    }
+    crops
 }
 
 fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {
@@ -87,6 +98,11 @@ fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {
             "; encoder: statistics fixed, frozen for {frozen}, then {} of the rate",
             warm_start.encoder_lr_share
         );
+    } else if warm_start.encoder_lr_share < 1.0 {
+        text += &format!("; encoder: {} of the rate", warm_start.encoder_lr_share);
+    }
+    if recipe.training.projector_lr_share < 1.0 {
+        text += &format!("; projector: {} of the rate", recipe.training.projector_lr_share);
     }
     text
 }
