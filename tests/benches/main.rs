@@ -4,10 +4,16 @@
 
 #![expect(clippy::print_stdout, reason = "the results go to standard output")]
 
+mod accuracy;
+mod claim;
+mod data_sets;
 mod gpu_counts;
 mod index;
+mod plot;
+mod programs;
 mod recovery;
 mod speed;
+mod step;
 mod transfer;
 mod warm_start;
 
@@ -28,7 +34,7 @@ struct Options {
     /// Measure each case N times; the result is the median
     #[arg(long, global = true, value_name = "N", default_value_t = 10, value_parser = value_parser!(u32).range(1..=1000))]
     runs: u32,
-    /// Measure torchrun N times; each time takes a minute or more
+    /// Measure torchrun and torchft N times; each time takes a minute or more
     #[arg(long, global = true, value_name = "N", default_value_t = 1, value_parser = value_parser!(u32).range(1..=100))]
     baseline_runs: u32,
 }
@@ -39,23 +45,20 @@ enum Benchmark {
     Recovery {
         #[arg(long, value_delimiter = ',', default_value = "trainer,daemon,cut")]
         cases: Vec<recovery::Case>,
-        #[arg(long, value_parser = ["torchrun"])]
-        against: Option<String>,
+        #[arg(long, value_delimiter = ',', value_parser = recovery::PEERS)]
+        against: Vec<String>,
     },
     /// Time from the start of a daemon to the first step
     Launch {
-        #[arg(long, value_parser = ["torchrun"])]
-        against: Option<String>,
+        #[arg(long, value_delimiter = ',', value_parser = recovery::PEERS)]
+        against: Vec<String>,
     },
     /// Decoding an image and making its two views
     Loader(speed::LoaderOptions),
     /// Indexing a tar of tars
     Index,
     /// Training step
-    Step {
-        #[arg(long, value_parser = ["pytorch"])]
-        against: Option<String>,
-    },
+    Step(step::Options),
     /// Saving and loading the training state
     Checkpoint {
         #[arg(long, value_parser = ["pytorch"])]
@@ -67,6 +70,10 @@ enum Benchmark {
     GpuCounts,
     /// Gain in k-NN accuracy from pretrained weights, with the automatic recipe
     WarmStart(warm_start::Options),
+    /// k-NN accuracy over the time of training from random weights
+    Accuracy(accuracy::Options),
+    /// Momentum statistics against synchronised and per-rank BatchNorm
+    Claim(claim::Options),
 }
 
 fn main() -> ExitCode {
@@ -86,27 +93,27 @@ fn run(options: Options) -> Result<()> {
     std::env::set_current_dir(std::env::var_os("PWD").map_or(ROOT.into(), PathBuf::from))?;
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
     let (folder, runs) = (folder.path(), options.runs);
-    let torchrun = |against: Option<String>| {
-        let each = (0..options.baseline_runs).map(|_| baseline(against.as_deref(), "recovery", &[]));
-        anyhow::Ok(each.collect::<Result<Vec<_>>>()?.concat())
-    };
     match options.benchmark {
         Benchmark::Recovery { cases, against } => {
-            let torchrun = torchrun(against)?;
+            let peers = recovery::of_peers(&against, &cases, options.baseline_runs)?;
             cases
                 .iter()
-                .try_for_each(|case| recovery::recovery(folder, *case, runs, &torchrun))
+                .try_for_each(|case| recovery::recovery(folder, *case, runs, &peers))
         }
         Benchmark::Launch { against } => {
-            torchrun(against).map(|lines| recovery::launch(folder, runs, &lines))
+            let peers = recovery::of_peers(&against, &[], options.baseline_runs)?;
+            recovery::launch(folder, runs, &peers);
+            Ok(())
         }
         Benchmark::Loader(options) => speed::loader(folder, runs, &options),
         Benchmark::Index => index::run(folder, runs),
-        Benchmark::Step { against } => speed::step(runs, against.as_deref()),
+        Benchmark::Step(options) => step::run(runs, &options),
         Benchmark::Checkpoint { against } => speed::checkpoint(folder, runs, against.as_deref()),
         Benchmark::Transfer(options) => transfer::run(runs, &options),
         Benchmark::GpuCounts => gpu_counts::run(folder),
         Benchmark::WarmStart(options) => warm_start::run(folder, &options),
+        Benchmark::Accuracy(options) => accuracy::run(folder, &options),
+        Benchmark::Claim(options) => claim::run(&options),
     }
 }
 
@@ -115,10 +122,16 @@ fn baseline(system: Option<&str>, task: &str, arguments: &[&Path]) -> Result<Vec
     let Some(system) = system else {
         return Ok(Vec::new());
     };
-    eprintln!("measuring {system}, which can take some minutes");
-    let script = format!("{ROOT}/deploy/baselines/{system}_{task}.py");
+    json_lines(script(&format!("{system}_{task}"))?.args(arguments))
+}
+
+/// Returns the command for `deploy/baselines/NAME.py`.
+fn script(name: &str) -> Result<Command> {
+    eprintln!("running {name}.py, which can take some minutes");
+    let script = format!("{ROOT}/deploy/baselines/{name}.py");
     let mut python = testbed::python(script.as_ref()).context("the baseline needs Python")?;
-    json_lines(python.env_remove("OMP_NUM_THREADS").args(arguments))
+    python.env_remove("OMP_NUM_THREADS");
+    Ok(python)
 }
 
 fn json_lines(command: &mut Command) -> Result<Vec<Value>> {

@@ -12,12 +12,12 @@ use serde_json::Value;
 use testbed::measurement::{Measurement, median, rounded};
 use testbed::{Cluster, ClusterSettings, Network, Steps, phases, signal};
 
-use crate::{largest, numbers, of_case};
+use crate::{json_lines, largest, numbers, of_case, script};
 
 /// Number of steps on all devices before each fault.
 const SETTLED: usize = 8;
-/// The baseline trains the same network with as many images per step.
-const LAUNCHED: &str = "arch = 'resnet18'\nbatch = 8\npixels = 64\nsteps = 1000000\nwarmup_epochs = 0\n";
+/// Their workers train the network of [`ClusterSettings::endless`], with as many processes and images.
+pub(super) const PEERS: [&str; 4] = ["torchrun", "torchrun_tuned", "torchft", "torchft_tuned"];
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Case {
@@ -29,17 +29,43 @@ pub(super) enum Case {
     Cut,
 }
 
+impl Case {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Trainer => "trainer",
+            Self::Daemon => "daemon",
+            Self::Cut => "cut",
+        }
+    }
+
+    /// Returns the name of the same fault in the peers' script, if it has one.
+    fn of_peers(self) -> Option<&'static str> {
+        match self {
+            Self::Trainer => Some("worker"),
+            Self::Daemon => Some("machine"),
+            Self::Cut => None,
+        }
+    }
+}
+
+/// Starts each peer `n_runs` times, and returns its lines on the launch and on the faults.
+pub(super) fn of_peers(peers: &[String], cases: &[Case], n_runs: u32) -> Result<Vec<Value>> {
+    let faults = cases.iter().filter_map(|case| case.of_peers());
+    let faults: Vec<String> = faults.map(|fault| format!("--case={fault}")).collect();
+    let mut lines = Vec::new();
+    for peer in (0..n_runs).flat_map(|_| peers) {
+        lines.extend(json_lines(script("peers_recovery")?.arg(peer).args(&faults))?);
+    }
+    Ok(lines)
+}
+
 /// One run serves all faults of a case, which hit a step at evenly spaced moments. Machine m1 suffers them; a device
 /// of m0 writes checkpoints and opens the rendezvous.
-pub(super) fn recovery(folder: &Path, case: Case, runs: u32, torchrun: &[Value]) -> Result<()> {
+pub(super) fn recovery(folder: &Path, case: Case, runs: u32, peers: &[Value]) -> Result<()> {
     let Some(mut cluster) = start(folder, case) else {
         return Ok(());
     };
-    let (name, torchrun) = match case {
-        Case::Trainer => ("trainer", of_case(torchrun, "worker")),
-        Case::Daemon => ("daemon", of_case(torchrun, "agent")),
-        Case::Cut => ("cut", Vec::new()),
-    };
+    let name = case.name();
     let mut steps = cluster.steps();
     let (mut seconds, mut step_seconds, mut steps_lost) = (Vec::new(), Vec::new(), 0);
     let mut events: BTreeMap<String, Vec<f64>> = BTreeMap::new();
@@ -74,9 +100,13 @@ pub(super) fn recovery(folder: &Path, case: Case, runs: u32, torchrun: &[Value])
     let line = Measurement::new("recovery", name, "s", &seconds)
         .with("step_median", rounded(median(&step_seconds)))
         .with("steps_lost", steps_lost)
-        .with("phases", phases.collect::<Value>())
-        .with("baseline_steps_lost", largest(&torchrun, "steps_lost"));
-    println!("{}", line.against("torchrun", &numbers(&torchrun, "median")));
+        .with("phases", phases.collect::<Value>());
+    print_against(
+        &line,
+        &case
+            .of_peers()
+            .map_or_else(Vec::new, |fault| of_case(peers, fault)),
+    );
     Ok(())
 }
 
@@ -109,23 +139,49 @@ fn settle(steps: &mut Steps, generation: u64) -> Result<f64> {
     Ok(median(&gaps))
 }
 
-pub(super) fn launch(folder: &Path, runs: u32, torchrun: &[Value]) {
+pub(super) fn launch(folder: &Path, runs: u32, peers: &[Value]) {
     let once = |_| {
         let mut cluster = Cluster::new(ClusterSettings {
-            world: 2,
-            min_devices: Some(2),
-            experiment: LAUNCHED.to_owned(),
+            min_devices: Some(4),
             ..ClusterSettings::endless(folder)
         });
         cluster.start_coordinator();
         let began = Instant::now();
-        cluster.start_daemon("a", "cpu:2");
+        cluster.start_daemon("m0", "cpu:2");
+        cluster.start_daemon("m1", "cpu:2");
         (cluster.steps().wait_for("the first step", Steps::last).at - began).as_secs_f64()
     };
     let seconds: Vec<f64> = (0..runs).map(once).collect();
     let line = Measurement::new("launch", "daemon_to_first_step", "s", &seconds);
-    println!(
-        "{}",
-        line.against("torchrun", &numbers(torchrun, "launch_to_first_step"))
-    );
+    print_against(&line, &of_case(peers, "launch"));
+}
+
+/// Prints the line once for each peer that has results, or alone.
+fn print_against(line: &Measurement, peers: &[Value]) {
+    if peers.is_empty() {
+        println!("{line}");
+    }
+    for peer in PEERS {
+        let theirs: Vec<Value> = peers
+            .iter()
+            .filter(|line| line["baseline"] == peer)
+            .cloned()
+            .collect();
+        let seconds = numbers(&theirs, "median");
+        if !seconds.is_empty() {
+            let steps = numbers(&theirs, "step_median");
+            let line = line
+                .clone()
+                .against(peer, &seconds)
+                .with("baseline_seconds", seconds);
+            let line = line.with(
+                "baseline_step_median",
+                (!steps.is_empty()).then(|| median(&steps)),
+            );
+            println!(
+                "{}",
+                line.with("baseline_steps_lost", largest(&theirs, "steps_lost"))
+            );
+        }
+    }
 }

@@ -1,25 +1,14 @@
-//! Measures the parts of a trainer: loader, step and checkpoints.
+//! Measures the parts of a trainer: loader and checkpoints.
 
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
-use testbed::Binaries;
-use testbed::measurement::{Measurement, median, processor, rounded};
+use testbed::measurement::{Measurement, median, rounded};
 
-use crate::{ROOT, baseline, json_lines, largest, numbers, of_case};
+use crate::{ROOT, baseline, json_lines, largest, numbers};
 
 const LOADED_IMAGES: &str = "300";
-/// Images per step, over all devices.
-const BATCH: u32 = 16;
-/// Name, recipe key and case of the baseline.
-const STEP_CASES: [(&str, &str, &str); 3] = [
-    ("float32", "dtype=float32", "float32"),
-    ("float32_float_sum", "reduction=float", "float32"),
-    ("bfloat16", "dtype=bfloat16", "bfloat16_channels_last"),
-];
 
 #[derive(clap::Args)]
 pub(super) struct LoaderOptions {
@@ -152,77 +141,4 @@ pub(super) fn cargo_bench(name: &str) -> Command {
         "--",
     ]);
     cargo
-}
-
-pub(super) fn step(runs: u32, against: Option<&str>) -> Result<()> {
-    let ours = |set| json_lines(measure(runs, BATCH).args(["--set", "threads_per_device=2", "--set", set]));
-    // Measures m2t before and after the baseline, so that other load on the machine affects both.
-    let before = STEP_CASES.map(|(_, set, _)| ours(set));
-    let pytorch = baseline(against, "step", &[BATCH.to_string().as_ref()])?;
-    for ((case, set, theirs), before) in STEP_CASES.into_iter().zip(before) {
-        let theirs = of_case(&pytorch, theirs);
-        let line = step_line(case, &[before?, ours(set)?].concat(), &theirs)
-            .against("pytorch", &numbers(&theirs, "median"));
-        println!("{}", line.with("baseline_runs", largest(&theirs, "runs")));
-    }
-    let (apart, group) = (on_two_cores(runs, 1)?, on_two_cores(runs, 2)?);
-    let speed = numbers(&apart, "images_per_second").iter().sum();
-    let line =
-        step_line("two_devices", &group[..1], &apart).against("two runs without an exchange", &[speed]);
-    println!("{}", line.with("baseline_runs", runs));
-    Ok(())
-}
-
-fn measure(runs: u32, batch: u32) -> Command {
-    let mut trainer = Command::new(Binaries::get().path("m2t-trainer"));
-    trainer.args([
-        "measure",
-        "--batch",
-        &batch.to_string(),
-        "--steps",
-        &runs.to_string(),
-    ]);
-    trainer
-}
-
-/// Runs two trainers at once, each on its own core, in groups of `n_devices`.
-fn on_two_cores(runs: u32, n_devices: u32) -> Result<Vec<Value>> {
-    let [mut first, mut second] = ["0", "1"].map(|core| {
-        let mut trainer = measure(runs, BATCH / 2);
-        trainer.args(["--core", core, "--devices", &n_devices.to_string()]);
-        trainer
-    });
-    let mut first = first.stdout(Stdio::piped()).spawn()?;
-    let mut lines = BufReader::new(first.stdout.take().expect("standard output is piped")).lines();
-    let mut next = || anyhow::Ok(lines.next().context("m2t-trainer failed")??.parse::<Value>()?);
-    if n_devices > 1 {
-        second.args([
-            "--index",
-            "1",
-            "--meet",
-            next()?["meet"].as_str().unwrap_or_default(),
-        ]);
-    }
-    let mut results = json_lines(&mut second)?;
-    results.insert(0, next()?);
-    first.wait()?;
-    Ok(results)
-}
-
-fn step_line(case: &str, ours: &[Value], theirs: &[Value]) -> Measurement {
-    let speeds: Vec<f64> = numbers(ours, "seconds")
-        .iter()
-        .map(|seconds| f64::from(BATCH) / seconds)
-        .collect();
-    let [sum, exposed] = ["sum_seconds", "sum_exposed_seconds"].map(|field| median(&numbers(ours, field)));
-    let flags = processor("flags");
-    let flags = flags
-        .split(' ')
-        .filter(|flag| ["avx", "amx", "fma"].iter().any(|kind| flag.starts_with(kind)));
-    Measurement::new("step", case, "images/s", &speeds)
-        .with("cpu_flags", flags.collect::<Vec<_>>().join(" "))
-        .with("peak_mib", largest(ours, "peak_mib"))
-        .with("baseline_peak_mib", largest(theirs, "peak_mib"))
-        .with("sum_seconds", rounded(sum))
-        .with("sum_hidden", rounded(1.0 - exposed / sum))
 }

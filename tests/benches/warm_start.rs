@@ -1,14 +1,17 @@
 //! `bench warm-start`: what `m2t train DATA --init WEIGHTS` gains in k-NN accuracy, with the automatic recipe.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
-use testbed::Binaries;
+use anyhow::Result;
+use m2t_common::Step;
+use m2t_common::manifest::CheckpointName;
+use m2t_run_files::checkpoints::CheckpointFolder;
 use testbed::measurement::{Measurement, rounded};
 
-use crate::json_lines;
+use crate::data_sets::DataSet;
+use crate::plot::{self, Curve, Panel, Point};
+use crate::programs::{self, KEEP_ALL, m2t, succeed};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -29,105 +32,102 @@ pub(crate) struct Options {
     init: String,
     #[arg(long, value_delimiter = ',', default_value = "1,2,3")]
     seeds: Vec<u32>,
+    /// Draw the accuracies over the steps; the checkpoint in the middle of each run is then measured, too
+    #[arg(long, value_name = "FILE.svg")]
+    plot: Option<PathBuf>,
 }
 
 struct Case {
-    data: PathBuf,
+    data: DataSet,
     pixels: u32,
     steps: u32,
-    folds: u32,
 }
 
 pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
+    let mut panels = Vec::new();
     for case in cases(folder, options)? {
-        let name = case.data.file_name().unwrap_or_default().to_string_lossy();
-        let imported = folder.join(format!("{name}-start"));
-        succeed(m2t("import").arg(&options.init).arg("--to").arg(&imported))?;
-        let start = case.accuracy(&imported)?;
-        let (mut ends, mut seconds) = (Vec::new(), Vec::new());
-        for seed in &options.seeds {
-            let output = folder.join(format!("{name}-{seed}"));
-            let began = Instant::now();
-            succeed(&mut case.training(&options.init, *seed, &output))?;
-            seconds.push(began.elapsed().as_secs());
-            ends.push(case.accuracy(&output)?);
-            eprintln!("{name}, seed {seed}: from {start} % to {ends:?} %, in {seconds:?} s");
-            std::fs::remove_dir_all(&output)?;
-        }
-        let gains: Vec<f64> = ends.iter().map(|end| end - start).collect();
-        let line =
-            Measurement::new("warm-start", &name, "points", &gains).with("init", options.init.as_str());
-        let line = line
-            .with("pixels", case.pixels)
-            .with("steps", case.steps)
-            .with("seconds", seconds);
-        println!("{}", line.with("start", start).with("ends", ends));
+        panels.push(case.measure(folder, options)?);
     }
-    Ok(())
+    plot::write(options.plot.as_deref(), &panels)
 }
 
 fn cases(folder: &Path, options: &Options) -> Result<Vec<Case>> {
-    let case = |data, pixels, steps, folds| Case {
-        data,
-        pixels,
-        steps,
-        folds,
-    };
+    let case = |data, pixels, steps| Case { data, pixels, steps };
     if let (Some(data), Some(pixels), Some(steps)) = (&options.data, options.pixels, options.steps) {
-        return Ok(vec![case(data.clone(), pixels, steps, options.folds)]);
+        return Ok(vec![case(DataSet::of_user(data, options.folds)?, pixels, steps)]);
     }
-    let missing = "the usual data sets are not there; name yours with --data, --pixels and --steps";
-    let photographs = testbed::real_photographs().context(missing)?;
-    let clothing = photographs.with_file_name("");
-    let cifar = folder.join("cifar10");
-    std::fs::create_dir(&cifar)?;
-    for part in ["train", "test"] {
-        let archive = clothing.join(format!("../cifar10/{part}.tar.xz"));
-        succeed(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(&cifar)).context(missing)?;
-    }
-    Ok(vec![case(clothing, 64, 212, 5), case(cifar, 32, 600, 0)])
+    Ok(vec![
+        case(DataSet::clothing()?, 64, 212),
+        case(DataSet::cifar10(folder)?, 32, 600),
+    ])
 }
 
 impl Case {
-    fn training(&self, init: &str, seed: u32, output: &Path) -> Command {
-        let mut train = m2t("train");
-        train
-            .arg(&self.data)
-            .args(["--init", init])
-            .arg("--output")
-            .arg(output);
-        train.arg(format!("--seed={seed}"));
-        train.args([
-            format!("--set=pixels={}", self.pixels),
-            format!("--set=steps={}", self.steps),
-        ]);
-        train
+    fn measure(&self, folder: &Path, options: &Options) -> Result<Panel> {
+        let name = self.data.name();
+        let imported = folder.join(format!("{name}-start"));
+        succeed(m2t("import").arg(&options.init).arg("--to").arg(&imported))?;
+        let start = self.point(&imported, 0)?;
+        let mut curves = Vec::new();
+        let mut ends = Vec::new();
+        let mut seconds = Vec::new();
+        for seed in &options.seeds {
+            let output = folder.join(format!("{name}-{seed}"));
+            let began = Instant::now();
+            succeed(programs::train(&self.data, &output, &self.sets(*seed)).args(["--init", &options.init]))?;
+            seconds.push(began.elapsed().as_secs());
+            let mut points = vec![start];
+            if options.plot.is_some() {
+                let middle =
+                    CheckpointFolder::of(&output).path(&CheckpointName::new(Step(self.middle().into())));
+                points.push(self.point(&middle, self.middle())?);
+            }
+            let end = self.point(&output, self.steps)?;
+            points.push(end);
+            ends.push(end.top1);
+            eprintln!(
+                "{name}, seed {seed}: from {} % to {ends:?} %, in {seconds:?} s",
+                start.top1
+            );
+            curves.push(Curve {
+                name: format!("seed {seed}"),
+                points,
+            });
+            std::fs::remove_dir_all(&output)?;
+        }
+        let gains: Vec<f64> = ends.iter().map(|end| rounded(end - start.top1)).collect();
+        let line = Measurement::new("warm-start", &name, "points", &gains)
+            .with("init", options.init.as_str())
+            .with("pixels", self.pixels)
+            .with("steps", self.steps)
+            .with("seconds", seconds);
+        println!("{}", line.with("start", start.top1).with("ends", ends));
+        Ok(Panel {
+            title: format!("{name} at {} pixels", self.pixels),
+            x_label: "steps",
+            curves,
+            levels: vec![("pretrained weights", start.top1)],
+        })
     }
 
-    /// Returns the k-NN accuracy of a run's last teacher, in %.
-    fn accuracy(&self, run: &Path) -> Result<f64> {
-        let mut knn = m2t("knn");
-        knn.arg(run).arg("--data").arg(&self.data);
-        knn.args([
-            format!("--pixels={}", self.pixels),
-            format!("--folds={}", self.folds),
-        ]);
-        knn.arg(format!("--threads={}", std::thread::available_parallelism()?));
-        let top1 = json_lines(&mut knn)?
-            .first()
-            .and_then(|line| line["top1"].as_f64());
-        Ok(rounded(100.0 * top1.context("m2t knn printed no accuracy")?))
+    fn middle(&self) -> u32 {
+        self.steps.div_ceil(2)
     }
-}
 
-fn m2t(subcommand: &str) -> Command {
-    let mut command = Command::new(Binaries::get().path("m2t"));
-    command.arg(subcommand);
-    command
-}
+    /// The keys of `[run]` change no result.
+    fn sets(&self, seed: u32) -> [String; 5] {
+        [
+            format!("seed={seed}"),
+            format!("pixels={}", self.pixels),
+            format!("steps={}", self.steps),
+            format!("run.checkpoint_every={}", self.middle()),
+            KEEP_ALL.to_owned(),
+        ]
+    }
 
-fn succeed(command: &mut Command) -> Result<()> {
-    let status = command.stdin(Stdio::null()).stdout(std::io::stderr()).status()?;
-    ensure!(status.success(), "{command:?} failed ({status})");
-    Ok(())
+    /// Returns the k-NN accuracy of the teacher of a checkpoint, or of a run's last one.
+    fn point(&self, run: &Path, step: u32) -> Result<Point> {
+        let accuracy = programs::accuracy("knn", run, &self.data, &[&format!("--pixels={}", self.pixels)])?;
+        Ok(accuracy.at(f64::from(step)))
+    }
 }

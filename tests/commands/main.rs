@@ -16,6 +16,7 @@ mod launch;
 mod metrics;
 mod numbers;
 mod other_data;
+mod peers;
 mod published;
 mod python;
 mod quality;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Measurement {
     fields: Value,
     median: f64,
@@ -66,6 +66,38 @@ impl fmt::Display for Measurement {
     }
 }
 
+/// The mean of independent runs.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Mean {
+    pub value: f64,
+    /// `None` for a single run.
+    pub standard_error: Option<f64>,
+}
+
+impl Mean {
+    /// There must be at least one value.
+    pub fn of(values: &[f64]) -> Self {
+        let n = values.len() as f64;
+        let value = values.iter().sum::<f64>() / n;
+        let squares: f64 = values.iter().map(|one| (one - value).powi(2)).sum();
+        let standard_error = (values.len() > 1).then(|| (squares / (n - 1.0) / n).sqrt());
+        Self {
+            value,
+            standard_error,
+        }
+    }
+}
+
+/// Returns when a curve of seconds and values first reaches `level`, with straight lines between its points.
+pub fn time_to_reach(curve: &[(f64, f64)], level: f64) -> Option<f64> {
+    let index = curve.iter().position(|&(_, value)| value >= level)?;
+    let (end, above) = curve[index];
+    let Some(&(start, below)) = curve[..index].last() else {
+        return Some(end);
+    };
+    Some(start + (end - start) * (level - below) / (above - below))
+}
+
 /// There must be at least one value.
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
@@ -110,6 +142,26 @@ mod tests {
             assert_eq!(line.fields["baseline"], "torchrun");
             assert_eq!(line.fields["baseline_median"], 45.0);
             assert_eq!(line.fields["ratio"], ratio);
+        }
+    }
+
+    #[test]
+    fn a_mean_has_an_error_from_two_runs_on() {
+        let mean = Mean::of(&[1.0, 5.0]);
+        assert_eq!((mean.value, mean.standard_error), (3.0, Some(2.0)));
+        assert_eq!(Mean::of(&[7.0]).standard_error, None);
+    }
+
+    #[test]
+    fn a_level_is_reached_between_two_points_and_never_before_the_first() {
+        let curve = [(10.0, 30.0), (20.0, 40.0), (30.0, 35.0), (40.0, 50.0)];
+        for (level, seconds) in [
+            (20.0, Some(10.0)),
+            (38.0, Some(18.0)),
+            (44.0, Some(36.0)),
+            (51.0, None),
+        ] {
+            assert_eq!(time_to_reach(&curve, level), seconds, "{level}");
         }
     }
 

@@ -109,6 +109,13 @@ fn run(task: Task) -> Result<ExitCode> {
         }
         Task::Bench { profile, passed_on } => {
             let programs = build(&profile)?;
+            if passed_on
+                .options
+                .iter()
+                .any(|option| option.starts_with("--against"))
+            {
+                set_up::python(&workspace)?;
+            }
             let mut cargo = workspace.cargo(&format!("bench --quiet --workspace --profile {profile}"));
             cargo.args(["--bench", "programs", "--"]).args(passed_on.options);
             cargo.env("M2T_BINARIES", programs).env("M2T_PROFILE", profile);

@@ -1,0 +1,150 @@
+//! `bench accuracy`: k-NN accuracy over the time of training from random weights.
+
+mod lightly;
+
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use anyhow::{Context, Result};
+use clap::value_parser;
+use serde_json::json;
+use testbed::measurement::{Measurement, rounded};
+
+use crate::data_sets::DataSet;
+use crate::plot::{self, Curve, Panel, Point};
+use crate::programs::{self, KEEP_ALL, succeed};
+
+/// Checkpoints of a run that are measured.
+const N_POINTS: usize = 4;
+const CIFAR10_EPOCHS: u32 = 10;
+const CLOTHING_EPOCHS: u32 = 100;
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Folder with train and val or test [default: cifar10 and clothing in M2T_SHARED/datasets, or ../shared/datasets]
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Length of the run on --data [default: the automatic recipe's]
+    #[arg(long, value_name = "N", requires = "data", conflicts_with = "against")]
+    epochs: Option<u32>,
+    /// Merge the training and held-out images, and hold out each of N parts once; 0: classify the held-out images
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 0,
+        requires = "data",
+        conflicts_with = "against"
+    )]
+    folds: u32,
+    #[arg(long, value_parser = ["lightly"])]
+    against: Option<String>,
+    /// Time for which the baseline trains
+    #[arg(long, value_name = "N", default_value_t = 1200, requires = "against", value_parser = value_parser!(u32).range(1..))]
+    seconds: u32,
+    /// Width of the ResNet-18 of both sides
+    #[arg(long, value_name = "N", default_value_t = 16, requires = "against")]
+    channels: u32,
+    #[arg(long, default_value_t = 1)]
+    seed: u32,
+    /// Draw the accuracies over time
+    #[arg(long, value_name = "FILE.svg")]
+    plot: Option<PathBuf>,
+}
+
+/// How the accuracy of a run rose. It has at least one point; `x` is in minutes since the command began.
+struct Course {
+    name: &'static str,
+    points: Vec<Point>,
+}
+
+pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
+    let data = match &options.data {
+        Some(data) => DataSet::of_user(data, options.folds)?,
+        None => DataSet::cifar10(folder)?,
+    };
+    let panels = if options.against.is_some() {
+        vec![lightly::race(folder, &data, options)?]
+    } else if options.data.is_some() {
+        vec![automatic(folder, &data, options.epochs, options.seed)?]
+    } else {
+        vec![
+            automatic(folder, &data, Some(CIFAR10_EPOCHS), options.seed)?,
+            automatic(folder, &DataSet::clothing()?, Some(CLOTHING_EPOCHS), options.seed)?,
+        ]
+    };
+    plot::write(options.plot.as_deref(), &panels)
+}
+
+/// Trains as a user does, and compares with the features that need no training.
+fn automatic(folder: &Path, data: &DataSet, n_epochs: Option<u32>, seed: u32) -> Result<Panel> {
+    let run = folder.join(format!("{}-run", data.name()));
+    let mut sets = vec![format!("seed={seed}"), KEEP_ALL.to_owned()];
+    sets.extend(n_epochs.map(|n_epochs| format!("epochs={n_epochs}")));
+    let began = SystemTime::now();
+    succeed(&mut programs::train(data, &run, &sets))?;
+    let seconds = began.elapsed()?.as_secs();
+    let course = Course::of_run("m2t train", &run, began, |checkpoint| {
+        programs::accuracy("knn", checkpoint, data, &[])
+    })?;
+    let random = programs::accuracy("knn", &run, data, &["--features=random"])?.top1;
+    let pixels = programs::accuracy("knn", &run, data, &["--features=pixels"])?.top1;
+    let line = course
+        .line(&data.name())
+        .with("epochs", n_epochs)
+        .with("seconds", seconds);
+    println!("{}", line.with("random", random).with("raw_pixels", pixels));
+    Ok(Panel {
+        title: data.name(),
+        x_label: "minutes",
+        curves: vec![course.curve()],
+        levels: vec![("random encoder", random), ("raw pixels", pixels)],
+    })
+}
+
+impl Course {
+    /// Measures evenly spaced checkpoints of a finished run, and its last.
+    fn of_run(
+        name: &'static str,
+        run: &Path,
+        began: SystemTime,
+        measure: impl Fn(&Path) -> Result<programs::Accuracy>,
+    ) -> Result<Self> {
+        let checkpoints = programs::checkpoints(run)?;
+        let mut counts: Vec<usize> = (1..=N_POINTS)
+            .map(|point| (point * checkpoints.len()).div_ceil(N_POINTS))
+            .collect();
+        counts.dedup();
+        let mut points = Vec::new();
+        for count in counts {
+            let checkpoint = checkpoints[..count].last().context("the run has no checkpoint")?;
+            let minutes = checkpoint.written_at.duration_since(began)?.as_secs_f64() / 60.0;
+            points.push(measure(&checkpoint.folder)?.at(minutes));
+        }
+        Ok(Self { name, points })
+    }
+
+    fn end(&self) -> Point {
+        *self.points.last().expect("a course has a point")
+    }
+
+    /// Returns pairs of seconds and accuracy.
+    fn pairs(&self) -> Vec<(f64, f64)> {
+        self.points
+            .iter()
+            .map(|point| (rounded(60.0 * point.x), point.top1))
+            .collect()
+    }
+
+    fn line(&self, case: &str) -> Measurement {
+        Measurement::new("accuracy", case, "%", &[self.end().top1])
+            .with("standard_error", rounded(self.end().error))
+            .with("curve", json!(self.pairs()))
+    }
+
+    fn curve(&self) -> Curve {
+        Curve {
+            name: self.name.to_owned(),
+            points: self.points.clone(),
+        }
+    }
+}

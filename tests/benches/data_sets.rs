@@ -1,0 +1,72 @@
+//! The labelled images of the benchmarks that measure accuracy.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use crate::programs::succeed;
+
+const MISSING: &str = "the usual data sets are not there; name yours with --data";
+
+/// A folder with `train` and held-out images.
+pub(crate) struct DataSet {
+    pub(crate) folder: PathBuf,
+    /// Parts of all images, of which each is held out once; 0 to classify the held-out images.
+    pub(crate) n_folds: u32,
+}
+
+impl DataSet {
+    /// Its held-out images are too few to be classified alone.
+    pub(crate) fn clothing() -> Result<Self> {
+        let folder = usual_folder()?.join("clothing");
+        Ok(Self { folder, n_folds: 5 })
+    }
+
+    /// Unpacks the images into `scratch`, unless they are there.
+    pub(crate) fn cifar10(scratch: &Path) -> Result<Self> {
+        let folder = scratch.join("cifar10");
+        if !folder.exists() {
+            let draft = tempfile::tempdir_in(scratch)?;
+            for part in ["train", "test"] {
+                let archive = usual_folder()?.join(format!("cifar10/{part}.tar.xz"));
+                succeed(
+                    Command::new("tar")
+                        .arg("-xf")
+                        .arg(archive)
+                        .arg("-C")
+                        .arg(draft.path()),
+                )
+                .context(MISSING)?;
+            }
+            std::fs::rename(draft.keep(), &folder)?;
+        }
+        Ok(Self { folder, n_folds: 0 })
+    }
+
+    pub(crate) fn of_user(folder: &Path, n_folds: u32) -> Result<Self> {
+        let folder = folder
+            .canonicalize()
+            .with_context(|| format!("cannot read {}", folder.display()))?;
+        Ok(Self { folder, n_folds })
+    }
+
+    pub(crate) fn name(&self) -> String {
+        self.folder
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned()
+    }
+
+    pub(crate) fn held_out(&self) -> Result<PathBuf> {
+        let mut folders = ["val", "test"].into_iter().map(|name| self.folder.join(name));
+        let found = folders.find(|folder| folder.is_dir());
+        found.with_context(|| format!("{} has no folder val or test", self.folder.display()))
+    }
+}
+
+fn usual_folder() -> Result<PathBuf> {
+    let clothing_train = testbed::real_photographs().context(MISSING)?;
+    Ok(clothing_train.join("../..").canonicalize()?)
+}

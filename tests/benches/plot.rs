@@ -1,0 +1,124 @@
+//! Draws accuracies as SVG, for the option `--plot`.
+
+use std::ops::Range;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use plotters::coord::Shift;
+use plotters::prelude::*;
+
+const PANEL_PIXELS: (u32, u32) = (460, 340);
+const FONT: &str = "sans-serif";
+/// Okabe and Ito's, which people with any kind of colour vision tell apart.
+const COLOURS: [RGBColor; 4] = [
+    RGBColor(0, 114, 178),
+    RGBColor(213, 94, 0),
+    RGBColor(0, 158, 115),
+    RGBColor(204, 121, 167),
+];
+const GREY: RGBColor = RGBColor(110, 110, 110);
+
+pub(crate) struct Panel {
+    pub(crate) title: String,
+    pub(crate) x_label: &'static str,
+    pub(crate) curves: Vec<Curve>,
+    /// Accuracies to compare with, as named horizontal lines.
+    pub(crate) levels: Vec<(&'static str, f64)>,
+}
+
+pub(crate) struct Curve {
+    pub(crate) name: String,
+    pub(crate) points: Vec<Point>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Point {
+    pub(crate) x: f64,
+    /// In %.
+    pub(crate) top1: f64,
+    /// Half the length of the error bar.
+    pub(crate) error: f64,
+}
+
+/// Draws the panels side by side, if a file is named.
+pub(crate) fn write(file: Option<&Path>, panels: &[Panel]) -> Result<()> {
+    let Some(file) = file else {
+        return Ok(());
+    };
+    let mut svg = String::new();
+    let (width, height) = PANEL_PIXELS;
+    let page = SVGBackend::with_string(&mut svg, (width * panels.len() as u32, height)).into_drawing_area();
+    page.fill(&WHITE)?;
+    for (area, panel) in page.split_evenly((1, panels.len())).iter().zip(panels) {
+        panel.draw(area)?;
+    }
+    page.present()?;
+    drop(page);
+    std::fs::write(file, svg).with_context(|| format!("cannot write {}", file.display()))
+}
+
+impl Panel {
+    fn draw(&self, area: &DrawingArea<SVGBackend<'_>, Shift>) -> Result<()> {
+        let end = 1.04 * self.points().map(|point| point.x).fold(0.0, f64::max);
+        let mut chart = ChartBuilder::on(area)
+            .caption(&self.title, (FONT, 18))
+            .margin(10)
+            .x_label_area_size(40)
+            .y_label_area_size(45)
+            .build_cartesian_2d(0.0..end, self.accuracies())?;
+        chart
+            .configure_mesh()
+            .max_light_lines(0)
+            .bold_line_style(BLACK.mix(0.1))
+            .x_labels(7)
+            .y_labels(8)
+            .x_label_formatter(&f64::to_string)
+            .y_label_formatter(&f64::to_string)
+            .label_style((FONT, 15))
+            .x_desc(self.x_label)
+            .y_desc("k-NN accuracy, %")
+            .draw()?;
+        for &(name, top1) in &self.levels {
+            chart.draw_series(DashedLineSeries::new(
+                [(0.0, top1), (end, top1)],
+                5,
+                4,
+                GREY.into(),
+            ))?;
+            let label = Text::new(name, (6, -14), (FONT, 15).into_font().color(&GREY));
+            chart.draw_series([EmptyElement::at((0.0, top1)) + label])?;
+        }
+        for (curve, colour) in self.curves.iter().zip(COLOURS.into_iter().cycle()) {
+            let stroke = colour.stroke_width(2);
+            let line = LineSeries::new(curve.points.iter().map(|point| (point.x, point.top1)), stroke);
+            chart
+                .draw_series(line)?
+                .label(&curve.name)
+                .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], stroke));
+            chart.draw_series(curve.points.iter().map(|&Point { x, top1, error }| {
+                ErrorBar::new_vertical(x, top1 - error, top1, top1 + error, colour.filled(), 6)
+            }))?;
+        }
+        let mut legend = chart.configure_series_labels();
+        legend
+            .position(SeriesLabelPosition::LowerRight)
+            .label_font((FONT, 15));
+        Ok(legend.background_style(WHITE.mix(0.9)).draw()?)
+    }
+
+    fn points(&self) -> impl Iterator<Item = &Point> {
+        self.curves.iter().flat_map(|curve| &curve.points)
+    }
+
+    /// Leaves room below for the legend.
+    fn accuracies(&self) -> Range<f64> {
+        let ends = self
+            .points()
+            .flat_map(|point| [point.top1 - point.error, point.top1 + point.error]);
+        let all: Vec<f64> = ends.chain(self.levels.iter().map(|level| level.1)).collect();
+        let least = all.iter().copied().fold(f64::MAX, f64::min);
+        let most = all.iter().copied().fold(f64::MIN, f64::max);
+        let room = (most - least).max(1.0) / 10.0;
+        least - 2.0 * room..most + room
+    }
+}

@@ -1,0 +1,96 @@
+//! Runs `m2t` for the benchmarks that measure accuracy.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::SystemTime;
+
+use anyhow::{Context, Result, ensure};
+use m2t_run_files::checkpoints::CheckpointFolder;
+use testbed::Binaries;
+use testbed::measurement::rounded;
+
+use crate::data_sets::DataSet;
+use crate::json_lines;
+use crate::plot::Point;
+
+pub(crate) const KEEP_ALL: &str = "run.keep_checkpoints=1000000";
+
+/// A top-1 accuracy and the error that the number of held-out images leaves, in %.
+#[derive(Clone, Copy)]
+pub(crate) struct Accuracy {
+    pub(crate) top1: f64,
+    pub(crate) standard_error: f64,
+}
+
+impl Accuracy {
+    pub(crate) fn at(self, x: f64) -> Point {
+        Point {
+            x,
+            top1: self.top1,
+            error: self.standard_error,
+        }
+    }
+}
+
+pub(crate) struct Checkpoint {
+    pub(crate) folder: PathBuf,
+    pub(crate) written_at: SystemTime,
+}
+
+/// Returns the command that trains on `data` with these keys of the recipe, or continues the run in `output`.
+pub(crate) fn train(data: &DataSet, output: &Path, sets: &[String]) -> Command {
+    let mut train = m2t("train");
+    train.arg(&data.folder).arg("--output").arg(output);
+    train.args(["--listen", "127.0.0.1:0"]);
+    train.args(sets.iter().map(|set| format!("--set={set}")));
+    train
+}
+
+/// Measures a run or a checkpoint with `m2t knn` or `m2t probe`, on all cores unless the options say otherwise.
+pub(crate) fn accuracy(method: &str, run: &Path, data: &DataSet, options: &[&str]) -> Result<Accuracy> {
+    let mut command = m2t(method);
+    command.arg(run).arg("--data").arg(&data.folder).args(options);
+    command.arg(format!("--folds={}", data.n_folds));
+    if !options.iter().any(|option| option.starts_with("--threads")) {
+        command.arg(format!("--threads={}", n_cores()));
+    }
+    let lines = json_lines(&mut command)?;
+    let percent = |pointer| {
+        let share = lines.first().and_then(|line| line.pointer(pointer)?.as_f64());
+        anyhow::Ok(rounded(
+            100.0 * share.with_context(|| format!("{command:?} printed no {pointer}"))?,
+        ))
+    };
+    Ok(Accuracy {
+        top1: percent("/top1")?,
+        standard_error: percent("/standard_error")?,
+    })
+}
+
+/// Returns the checkpoints of a finished run, oldest first.
+pub(crate) fn checkpoints(run: &Path) -> Result<Vec<Checkpoint>> {
+    let all = CheckpointFolder::of(run);
+    let checkpoint = |name| {
+        Ok(Checkpoint {
+            folder: all.path(&name),
+            written_at: all.written_at(&name)?,
+        })
+    };
+    all.names()?.into_iter().map(checkpoint).collect()
+}
+
+pub(crate) fn n_cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+pub(crate) fn m2t(subcommand: &str) -> Command {
+    let mut command = Command::new(Binaries::get().path("m2t"));
+    command.arg(subcommand);
+    command
+}
+
+pub(crate) fn succeed(command: &mut Command) -> Result<()> {
+    let status = command.stdin(Stdio::null()).stdout(std::io::stderr()).status()?;
+    ensure!(status.success(), "{command:?} failed ({status})");
+    Ok(())
+}

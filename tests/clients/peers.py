@@ -1,0 +1,51 @@
+"""Holds that the peers of the benchmarks get m2t's network and settings. Arguments: a recipe, and a state of its run."""
+
+import inspect
+import json
+import sys
+from pathlib import Path
+
+import safetensors.torch
+from lightly.transforms import BYOLView1Transform, BYOLView2Transform
+
+sys.path.insert(0, str(Path(__file__).parents[2] / "deploy" / "baselines"))
+
+import lightly_accuracy  # noqa: E402
+import recovery_worker  # noqa: E402
+
+
+def same_network_as_recovery_worker(state):
+    def shapes(tensors):
+        return sorted(tuple(tensor.shape) for tensor in tensors)
+
+    ours = [tensor for name, tensor in state.items() if name.startswith("student.") and "running_" not in name]
+    assert len(ours) == 72, len(ours)
+    assert shapes(ours) == shapes(recovery_worker.Training().trained)
+
+
+def same_settings_as_lightly(recipe):
+    augment, training = recipe["augment"], recipe["training"]
+    for view, kind in enumerate([BYOLView1Transform, BYOLView2Transform]):
+        theirs = {name: parameter.default for name, parameter in inspect.signature(kind).parameters.items()}
+        ours = {
+            "cj_prob": augment["jitter_p"],
+            "cj_bright": augment["brightness"],
+            "cj_contrast": augment["contrast"],
+            "cj_sat": augment["saturation"],
+            "cj_hue": augment["hue"],
+            "min_scale": augment["crop_area"][0],
+            "random_gray_scale": augment["grayscale_p"],
+            "solarization_prob": augment["solarize_p"][view],
+            "hf_prob": augment["flip_p"],
+            "normalize": {"mean": augment["mean"], "std": augment["std"]},
+        }
+        assert ours == {name: theirs[name] for name in ours}, (ours, theirs)
+    [optimizer] = lightly_accuracy.Byol(8).optimizer.param_groups
+    assert training["batch_per_rank"] == lightly_accuracy.BATCH
+    assert training["lr256"] * lightly_accuracy.BATCH / 256 * 4 == optimizer["lr"]
+    assert training["weight_decay"] / 4 == optimizer["weight_decay"]
+    assert training["parameter_momentum"] == lightly_accuracy.TEACHER_MOMENTUM
+
+
+same_settings_as_lightly(json.loads(Path(sys.argv[1]).read_text()))
+same_network_as_recovery_worker(safetensors.torch.load_file(sys.argv[2]))
