@@ -1,4 +1,4 @@
-"""Trains lightly's BYOL for a given time, and prints a line of JSON with its k-NN accuracy after each part of that time.
+"""Trains lightly's BYOL for a given time, and prints a line of JSON with its k-NN accuracy after each part of it.
 
 Network, heads, views, loss and optimizer are lightly's, with the settings of its CIFAR-10 benchmark. The rate falls
 along a cosine over the given time. The clock stops during evaluations, which see the images as `m2t knn` does.
@@ -19,7 +19,6 @@ from lightly.models.modules import BYOLPredictionHead, BYOLProjectionHead
 from lightly.models.utils import update_momentum
 from lightly.transforms import BYOLTransform, BYOLView1Transform, BYOLView2Transform
 from lightly.transforms.utils import IMAGENET_NORMALIZE
-from lightly.utils.benchmarking import knn_predict
 from torch import nn
 from torch.utils.data import DataLoader
 from torchvision import transforms
@@ -75,9 +74,10 @@ class Knn:
         hits = []
         for images, labels in self.held_out:
             features = nn.functional.normalize(frozen(images))
-            k = min(KNN_K, len(classes))
-            ranked = knn_predict(features, bank, classes, int(classes.max()) + 1, k, KNN_TEMPERATURE)
-            hits.append(ranked[:, 0] == labels)
+            cosines, nearest = (features @ bank).topk(min(KNN_K, len(classes)))
+            votes = torch.zeros(len(labels), int(classes.max()) + 1)
+            votes.scatter_add_(1, classes[nearest], (cosines / KNN_TEMPERATURE).exp())
+            hits.append(votes.argmax(1) == labels)
         percents = 100.0 * torch.cat(hits)
         error = percents.std().item() / math.sqrt(len(percents))
         return {"top1": round(percents.mean().item(), 3), "standard_error": round(error, 3)}

@@ -27,17 +27,20 @@ UNSHARE = "unshare --map-root-user --net --uts --pid --fork --kill-child --mount
 N_WORKERS = 4
 # Steps of all workers before each fault.
 SETTLED = 8
-PATIENCE_SECONDS = 300
+# As in the worker. A fault may hit any moment between two checkpoints.
+CHECKPOINT_EVERY = 10
+PATIENCE_SECONDS = 120
 
-# The tuned settings are as short as the peers accept; one heartbeat less would make a late one fatal.
+# torchrun takes whole seconds. With one attempt, a heartbeat that is a little late would count as a lost machine.
 TORCHRUN = {
     "torchrun": "",
     "torchrun_tuned": "last_call_timeout=1,keep_alive_interval=1,keep_alive_max_attempt=2",
 }
-# The first are those of torchft's README. A heartbeat is sent every 100 ms.
+# The first are those of torchft's README. A heartbeat is sent every 100 ms. Nobody waits for a worker whose heartbeats
+# have ended, so a shorter join timeout gains nothing; at 100 ms, a worker that falls behind never catches up.
 TORCHFT = {
     "torchft": {"join_timeout_ms": 10_000, "quorum_tick_ms": 100, "heartbeat_timeout_ms": 5000},
-    "torchft_tuned": {"join_timeout_ms": 100, "quorum_tick_ms": 10, "heartbeat_timeout_ms": 300},
+    "torchft_tuned": {"join_timeout_ms": 10_000, "quorum_tick_ms": 10, "heartbeat_timeout_ms": 300},
 }
 GLOO_SECONDS = {"torchft": 5, "torchft_tuned": 1}
 
@@ -48,7 +51,6 @@ class Step:
     at: float
     n_workers: int
     pid: int
-    n_weights: int
 
 
 class Peer:
@@ -93,9 +95,11 @@ class Peer:
 class Torchrun(Peer):
     def start_machine(self, machine: int) -> None:
         settings = ",".join(filter(None, [f"is_host={int(machine == 0)}", TORCHRUN[self.name]]))
-        options = "--nnodes=1:2 --nproc-per-node=2 --max-restarts=10 --rdzv-backend=c10d --rdzv-endpoint=localhost:29400"
+        options = "--nnodes=1:2 --nproc-per-node=2 --max-restarts=10 --rdzv-backend=c10d --rdzv-endpoint=localhost"
         arguments = ["-m", "torch.distributed.run", *options.split(), f"--rdzv-conf={settings}"]
-        self.last_agent = self.spawn([*arguments, str(WORKER), "torchrun", str(self.folder)], MACHINE=machine)
+        arguments += [str(WORKER), "torchrun", str(self.folder)]
+        # In the agents' store, restarted workers would find the addresses of their predecessors, and fail again.
+        self.last_agent = self.spawn(arguments, MACHINE=machine, TORCH_DISABLE_SHARE_RDZV_TCP_STORE=1)
 
     def kill_machine(self) -> None:
         self.last_agent.kill()
@@ -107,6 +111,10 @@ class Torchft(Peer):
         from torchft.coordination import LighthouseServer
 
         super().__init__(name, folder)
+        # The lighthouse writes several lines a step to standard error. Only Python's own still go there.
+        sys.stderr = os.fdopen(os.dup(2), "w")
+        with (folder / "log").open("a") as log:
+            os.dup2(log.fileno(), 2)
         self.lighthouse = LighthouseServer(bind="[::]:0", min_replicas=1, **TORCHFT[name])
 
     def start_machine(self, machine: int) -> None:
@@ -139,7 +147,7 @@ def settle(peer: Peer) -> list[Step]:
 def recovery(peer: Peer, fault: Callable[[], None]) -> dict[str, float]:
     settled = settle(peer)
     step_seconds = statistics.median(late.at - early.at for early, late in zip(settled, settled[1:], strict=False))
-    time.sleep(random.uniform(0, step_seconds))
+    time.sleep(random.uniform(0, CHECKPOINT_EVERY * step_seconds))
     fault_at = time.time()
     fault()
 
@@ -153,7 +161,6 @@ def recovery(peer: Peer, fault: Callable[[], None]) -> dict[str, float]:
         "median": round(steps[index].at - fault_at, 3),
         "steps_lost": steps[index - 1].step + 1 - steps[index].step,
         "step_median": round(step_seconds, 3),
-        "n_weights": steps[index].n_weights,
     }
 
 
@@ -193,8 +200,6 @@ def main() -> None:
     parser.add_argument("--case", choices=["worker", "machine"], action="append", default=[])
     given = parser.parse_args()
     enter_namespaces()
-    # The lighthouse would log each quorum.
-    os.environ["RUST_LOG"] = "error"
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         kind = Torchrun if given.peer in TORCHRUN else Torchft
         race(kind(given.peer, Path(folder)), given.case)

@@ -1,6 +1,6 @@
-"""Measures the most multiply-adds a second that a convolution reaches on this processor, as a line of JSON a precision.
+"""Measures the most multiply-adds a second that a convolution reaches on this processor, and prints a line of JSON.
 
-It tries the forward pass of large layers with the library that m2t uses too, and takes the fastest call of the fastest.
+It tries the forward pass of large layers with the library that m2t uses too, and takes the fastest call of any.
 """
 
 import argparse
@@ -12,7 +12,7 @@ import torch
 # Channels, side of the image and side of the kernel.
 LAYERS = [(128, 56, 3), (256, 28, 3), (512, 14, 3), (1024, 14, 1)]
 BATCH = 16
-N_CALLS = 8
+N_CALLS = 5
 
 
 def multiply_adds_a_second(n_channels: int, side: int, kernel: int, dtype: torch.dtype) -> float:
@@ -29,11 +29,12 @@ def multiply_adds_a_second(n_channels: int, side: int, kernel: int, dtype: torch
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("threads", type=int)
-    torch.set_num_threads(parser.parse_args().threads)
+    parser.add_argument("dtype", choices=["float32", "bfloat16"])
+    given = parser.parse_args()
+    torch.set_num_threads(given.threads)
     torch.set_grad_enabled(False)
-    for name in ["float32", "bfloat16"]:
-        peak = max(multiply_adds_a_second(*layer, getattr(torch, name)) for layer in LAYERS)
-        print(json.dumps({"case": name, "multiply_adds_a_second": round(peak)}), flush=True)
+    peak = max(multiply_adds_a_second(*layer, getattr(torch, given.dtype)) for layer in LAYERS)
+    print(json.dumps({"multiply_adds_a_second": round(peak)}))
 
 
 if __name__ == "__main__":

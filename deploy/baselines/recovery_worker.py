@@ -119,13 +119,18 @@ def under_torchft(training: Training) -> Iterator[int]:
         store_addr=store.host,
         store_port=store.port,
     )
-    model = torchft.DistributedDataParallel(manager, training.model, broadcast_buffers=False)
     views = torch.randn(VIEWS)
     while True:
         manager.start_quorum()
         training.optimizer.zero_grad()
-        model(views).backward()
+        training.model(views).backward()
+        # torchft's DistributedDataParallel ends with a failed assertion if a worker dies during the backward pass.
+        gradients = [parameter.grad for parameter in training.trained]
+        flat = torch.cat([gradient.flatten() for gradient in gradients])
+        manager.allreduce(flat).wait()
         if manager.should_commit():
+            for gradient, mean in zip(gradients, flat.split([one.numel() for one in gradients]), strict=True):
+                gradient.copy_(mean.view(gradient.shape))
             training.commit()
             yield manager.num_participants()
 
@@ -135,12 +140,11 @@ def main(system: str, folder: Path) -> None:
     name = f"{os.environ['MACHINE']}.{os.environ['LOCAL_RANK']}"
     (folder / f"{name}.pid").write_text(str(os.getpid()))
     training = Training()
-    n_weights = sum(parameter.numel() for parameter in training.trained)
     for n_workers in under_torchft(training) if system == "torchft" else under_torchrun(training, folder):
         if name == "0.0":
             line = {"step": training.step, "at": time.time(), "n_workers": n_workers, "pid": os.getpid()}
             with (folder / "steps").open("a") as steps:
-                steps.write(json.dumps(line | {"n_weights": n_weights}) + "\n")
+                steps.write(json.dumps(line) + "\n")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,9 @@
 //! `bench step`: the speed of a training step, against PyTorch's and against what the processor can do.
+//!
+//! The speed of a shared machine changes from one minute to the next, so the sides take turns step by step.
 
-use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::io::{BufRead, BufReader, Lines, Write};
+use std::process::{Child, ChildStdout, Command, Stdio};
 
 use anyhow::{Context, Result};
 use m2t_common::recipe::automatic::PASSES_AN_IMAGE;
@@ -11,26 +13,22 @@ use serde_json::Value;
 use testbed::Binaries;
 use testbed::measurement::{Measurement, median, processor, rounded};
 
-use crate::{json_lines, largest, numbers, of_case, script};
+use crate::{json_lines, largest, numbers, script};
 
 /// Images per step, over all devices.
 const BATCH: u32 = 16;
 const N_THREADS: &str = "2";
-const CASES: [Case; 3] = [
-    Case {
-        name: "float32",
-        set: "dtype=float32",
+const PRECISIONS: [Precision; 2] = [
+    Precision {
         dtype: "float32",
+        cases: &[
+            ("float32", "dtype=float32"),
+            ("float32_float_sum", "reduction=float"),
+        ],
     },
-    Case {
-        name: "float32_float_sum",
-        set: "reduction=float",
-        dtype: "float32",
-    },
-    Case {
-        name: "bfloat16",
-        set: "dtype=bfloat16",
+    Precision {
         dtype: "bfloat16",
+        cases: &[("bfloat16", "dtype=bfloat16")],
     },
 ];
 const PEERS: [Peer; 3] = [
@@ -57,11 +55,10 @@ pub(crate) struct Options {
     against: Vec<String>,
 }
 
-struct Case {
-    name: &'static str,
-    /// Its key of the recipe.
-    set: &'static str,
+struct Precision {
     dtype: &'static str,
+    /// The name of each, and its key of the recipe.
+    cases: &'static [(&'static str, &'static str)],
 }
 
 /// A way to run PyTorch, with its cases in `pytorch_step.py`.
@@ -71,44 +68,21 @@ struct Peer {
     bfloat16: &'static str,
 }
 
+/// A peer's process, which takes a step whenever it is told to.
+struct Rival {
+    name: &'static str,
+    process: Child,
+    lines: Lines<BufReader<ChildStdout>>,
+    steps: Vec<Value>,
+}
+
 pub(crate) fn run(runs: u32, options: &Options) -> Result<()> {
-    let peers: Vec<&Peer> = PEERS
-        .iter()
-        .filter(|peer| options.against.iter().any(|name| name == peer.name))
-        .collect();
-    let threads = format!("threads_per_device={N_THREADS}");
-    let ours = |case: &Case| json_lines(measure(runs, BATCH).args(["--set", &threads, "--set", case.set]));
-    // Measures m2t before and after the baselines, so that other load on the machine affects both.
-    let before = CASES.each_ref().map(ours);
-    let pytorch = of_peers(&peers, runs)?;
-    let peaks = if peers.is_empty() {
-        Vec::new()
-    } else {
-        json_lines(script("pytorch_peak")?.arg(N_THREADS))?
-    };
-    for (case, before) in CASES.iter().zip(before) {
-        let ours = [before?, ours(case)?].concat();
-        if peers.is_empty() {
-            println!("{}", step_line(case.name, &ours, &[]));
-        }
-        for peer in &peers {
-            let theirs = of_case(
-                &pytorch,
-                if case.dtype == "float32" {
-                    peer.float32
-                } else {
-                    peer.bfloat16
-                },
-            );
-            let peak = median(&numbers(&of_case(&peaks, case.dtype), "multiply_adds_a_second"));
-            let reached = multiply_adds_a_step()? / median(&numbers(&ours, "seconds"));
-            let line = step_line(case.name, &ours, &theirs)
-                .against(peer.name, &numbers(&theirs, "median"))
-                .with("baseline_runs", largest(&theirs, "runs"))
-                .with("peak_giga_multiply_adds", rounded(peak / 1e9))
-                .with("of_peak", rounded(reached / peak));
-            println!("{line}");
-        }
+    for precision in &PRECISIONS {
+        let peers = PEERS
+            .iter()
+            .filter(|peer| options.against.iter().any(|name| name == peer.name));
+        let rivals = peers.map(|peer| Rival::start(peer, precision, runs));
+        race(precision, rivals.collect::<Result<_>>()?, runs)?;
     }
     let apart = on_two_cores(runs, 1)?;
     let group = on_two_cores(runs, 2)?;
@@ -119,14 +93,88 @@ pub(crate) fn run(runs: u32, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Each case has a process of its own, which inherits no memory and no compiled code.
-fn of_peers(peers: &[&Peer], runs: u32) -> Result<Vec<Value>> {
-    let mut lines = Vec::new();
-    for case in peers.iter().flat_map(|peer| [peer.float32, peer.bfloat16]) {
-        let arguments = format!("{BATCH} 224 {N_THREADS} --steps={runs} --case={case}");
-        lines.extend(json_lines(script("pytorch_step")?.args(arguments.split(' ')))?);
+fn race(precision: &Precision, mut rivals: Vec<Rival>, runs: u32) -> Result<()> {
+    let n_turns = if rivals.is_empty() { 1 } else { runs };
+    let threads = format!("--set=threads_per_device={N_THREADS}");
+    let mut ours = vec![Vec::new(); precision.cases.len()];
+    let mut peaks = Vec::new();
+    for _ in 0..n_turns {
+        for ((_, set), lines) in precision.cases.iter().zip(&mut ours) {
+            lines.extend(json_lines(
+                measure(runs / n_turns, BATCH).args([&threads, "--set", set]),
+            )?);
+        }
+        if !rivals.is_empty() {
+            peaks.extend(json_lines(
+                script("pytorch_peak")?.args([N_THREADS, precision.dtype]),
+            )?);
+        }
+        rivals.iter_mut().try_for_each(Rival::step)?;
     }
-    Ok(lines)
+    for ((case, _), ours) in precision.cases.iter().zip(&ours) {
+        if rivals.is_empty() {
+            println!("{}", step_line(case, ours, &[]));
+        }
+        for rival in &rivals {
+            let peak = median(&numbers(&peaks, "multiply_adds_a_second"));
+            let reached = multiply_adds_a_step()? / median(&numbers(ours, "seconds"));
+            let line = step_line(case, ours, &rival.steps)
+                .against(rival.name, &speeds(&rival.steps))
+                .with("peak_giga_multiply_adds", rounded(peak / 1e9))
+                .with("of_peak", rounded(reached / peak));
+            println!("{line}");
+        }
+    }
+    Ok(())
+}
+
+impl Rival {
+    /// Returns after a first step, which compiles and does not count.
+    fn start(peer: &Peer, precision: &Precision, runs: u32) -> Result<Self> {
+        let case = if precision.dtype == "float32" {
+            peer.float32
+        } else {
+            peer.bfloat16
+        };
+        let arguments = format!("{BATCH} 224 {N_THREADS} --steps={runs} --case={case} --in-turns");
+        let mut python = script("pytorch_step")?;
+        python
+            .args(arguments.split(' '))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        let mut process = python.spawn()?;
+        let output = process.stdout.take().expect("standard output is piped");
+        let mut rival = Self {
+            name: peer.name,
+            process,
+            lines: BufReader::new(output).lines(),
+            steps: Vec::new(),
+        };
+        rival.next_line()?;
+        Ok(rival)
+    }
+
+    fn step(&mut self) -> Result<()> {
+        writeln!(self.process.stdin.as_ref().expect("standard input is piped"))?;
+        let line = self.next_line()?;
+        self.steps.push(line);
+        Ok(())
+    }
+
+    fn next_line(&mut self) -> Result<Value> {
+        let line = self
+            .lines
+            .next()
+            .with_context(|| format!("{} failed", self.name))?;
+        Ok(line?.parse()?)
+    }
+}
+
+impl Drop for Rival {
+    fn drop(&mut self) {
+        // Waiting closes its input, at which it ends. A failure has shown in its lines.
+        let _ = self.process.wait();
+    }
 }
 
 /// Counts the encoder's convolutions. The images need no gradient, but that and the heads are about 1 % each.
@@ -171,17 +219,18 @@ fn on_two_cores(runs: u32, n_devices: u32) -> Result<Vec<Value>> {
     Ok(results)
 }
 
+fn speeds(lines: &[Value]) -> Vec<f64> {
+    let seconds = numbers(lines, "seconds").into_iter();
+    seconds.map(|seconds| f64::from(BATCH) / seconds).collect()
+}
+
 fn step_line(case: &str, ours: &[Value], theirs: &[Value]) -> Measurement {
-    let speeds: Vec<f64> = numbers(ours, "seconds")
-        .iter()
-        .map(|seconds| f64::from(BATCH) / seconds)
-        .collect();
     let [sum, exposed] = ["sum_seconds", "sum_exposed_seconds"].map(|field| median(&numbers(ours, field)));
     let flags = processor("flags");
     let flags = flags
         .split(' ')
         .filter(|flag| ["avx", "amx", "fma"].iter().any(|kind| flag.starts_with(kind)));
-    Measurement::new("step", case, "images/s", &speeds)
+    Measurement::new("step", case, "images/s", &speeds(ours))
         .with("cpu_flags", flags.collect::<Vec<_>>().join(" "))
         .with("peak_mib", largest(ours, "peak_mib"))
         .with("baseline_peak_mib", largest(theirs, "peak_mib"))

@@ -1,4 +1,4 @@
-"""Holds that the peers of the benchmarks get m2t's network and settings. Arguments: a recipe, and a state of its run."""
+"""Holds that the benchmarks' peers get m2t's network and settings. Arguments: a recipe, and a state of its run."""
 
 import inspect
 import json
@@ -6,9 +6,11 @@ import sys
 from pathlib import Path
 
 import safetensors.torch
+import tomllib
 from lightly.transforms import BYOLView1Transform, BYOLView2Transform
 
-sys.path.insert(0, str(Path(__file__).parents[2] / "deploy" / "baselines"))
+DEPLOY = Path(__file__).parents[2] / "deploy"
+sys.path.insert(0, str(DEPLOY / "baselines"))
 
 import lightly_accuracy  # noqa: E402
 import recovery_worker  # noqa: E402
@@ -24,7 +26,9 @@ def same_network_as_recovery_worker(state):
 
 
 def same_settings_as_lightly(recipe):
-    augment, training = recipe["augment"], recipe["training"]
+    # A stored recipe leaves some defaults out.
+    augment = tomllib.loads((DEPLOY / "config" / "defaults.toml").read_text())["augment"] | recipe["augment"]
+    training = recipe["training"]
     for view, kind in enumerate([BYOLView1Transform, BYOLView2Transform]):
         theirs = {name: parameter.default for name, parameter in inspect.signature(kind).parameters.items()}
         ours = {

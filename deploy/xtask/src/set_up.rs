@@ -83,11 +83,13 @@ pub(crate) fn python(workspace: &Workspace) -> Result<()> {
     let answer = python_version_and_path()?;
     let (_, executable) = answer.trim().split_once(' ').context("python3 does not run")?;
     let packages = requirements(workspace, "tests")?;
+    let lightly = requirements(workspace, "lightly")?;
     provide(
         &workspace.root.join(".python"),
-        &format!("{packages}python {answer}"),
+        &format!("{packages}{lightly}python {answer}"),
         |folder| {
             pip(&packages, folder)?;
+            pip(&format!("--no-deps {lightly}"), folder)?;
             write_launcher(&folder.join("python"), executable)
         },
     )
