@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use plotters::coord::Shift;
 use plotters::prelude::*;
+use testbed::measurement::rounded;
 
 const PANEL_PIXELS: (u32, u32) = (460, 340);
 const FONT: &str = "sans-serif";
@@ -72,8 +73,8 @@ impl Panel {
             .bold_line_style(BLACK.mix(0.1))
             .x_labels(7)
             .y_labels(8)
-            .x_label_formatter(&f64::to_string)
-            .y_label_formatter(&f64::to_string)
+            .x_label_formatter(&|x| rounded(*x).to_string())
+            .y_label_formatter(&|y| rounded(*y).to_string())
             .label_style((FONT, 15))
             .x_desc(self.x_label)
             .y_desc("k-NN accuracy, %")
