@@ -36,8 +36,8 @@ TORCHRUN = {
     "torchrun": "",
     "torchrun_tuned": "last_call_timeout=1,keep_alive_interval=1,keep_alive_max_attempt=2",
 }
-# The first are those of torchft's README. A heartbeat is sent every 100 ms. Nobody waits for a worker whose heartbeats
-# have ended, so a shorter join timeout gains nothing; at 100 ms, a worker that falls behind never catches up.
+# A worker sends a heartbeat every 100 ms. Nobody waits for a worker whose heartbeats have ended, so a shorter join
+# timeout gains nothing; at 100 ms, a worker that falls behind never catches up.
 TORCHFT = {
     "torchft": {"join_timeout_ms": 10_000, "quorum_tick_ms": 100, "heartbeat_timeout_ms": 5000},
     "torchft_tuned": {"join_timeout_ms": 10_000, "quorum_tick_ms": 10, "heartbeat_timeout_ms": 300},
