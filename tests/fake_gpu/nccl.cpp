@@ -35,6 +35,8 @@ struct Cut {
 
 struct Shared {
   Cut cut;
+  // Whether the first member has started the operation that is cut. Nobody notices the cut before that.
+  std::atomic<bool> has_cut_begun;
   std::atomic<int> n_joined;
   // Chunks that an aborted member has run through. Nobody waits for them any more.
   std::atomic<uint64_t> n_run_through;
@@ -97,7 +99,8 @@ bool is_cut_off(const Communicator& group, const Operation& operation, Cut::Kind
 
 // Only the member at the receiving end notices.
 bool notices(const Communicator& group, const Operation& operation) {
-  return (operation.cut == Cut::kSend && group.rank == 1) || is_cut_off(group, operation, Cut::kReceive);
+  return (operation.cut == Cut::kSend && group.rank == 1 && group.shared->has_cut_begun) ||
+         is_cut_off(group, operation, Cut::kReceive);
 }
 
 void exchange(Communicator& group, const Operation& operation) {
@@ -150,6 +153,7 @@ void follow(Communicator& group, Operation& operation) {
   if (group.rank > 0 || group.size == 1) return;
   std::ofstream(path("collectives"), std::ios::app)
       << (operation.combine ? "all-reduce " : "broadcast ") << operation.n_bytes << (operation.cut ? " cut\n" : "\n");
+  if (operation.cut) group.shared->has_cut_begun = true;
 }
 
 int start(Communicator* group, Stream* stream, Operation operation) {
