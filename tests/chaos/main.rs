@@ -157,7 +157,7 @@ fn chaos(trainers: &str, usual_options: &str) {
     };
     let (seed, seconds) = (options.seed, options.seconds.unwrap_or(options.minutes * 60));
     let _replay = Replay(format!(
-        "M2T_SEED={seed} M2T_CHAOS='{typed}' cargo nextest run --release chaos_with_{trainers}"
+        "M2T_SEED={seed} M2T_CHAOS='{typed}' cargo test --release --workspace --test chaos chaos_with_{trainers}"
     ));
 
     let folder = tempfile::tempdir().unwrap();

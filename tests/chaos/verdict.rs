@@ -58,13 +58,26 @@ fn metrics(cluster: &Cluster) -> Vec<MetricsLine> {
 /// Describes the first difference, if there is one. Equal text of floats means equal bits.
 fn first_difference(calm: &[MetricsLine], lines: &[MetricsLine]) -> Option<String> {
     for (i, (calm, line)) in calm.iter().zip(lines).enumerate() {
-        let (calm, line) = (mathematics(calm), mathematics(line));
+        let (calm, line) = (mathematics(&measured_as(calm, line)), mathematics(line));
         if calm != line {
             return Some(format!("differs in line {}: {line} instead of {calm}", i + 1));
         }
     }
     let (n_calm, n) = (calm.len(), lines.len());
     (n_calm != n).then(|| format!("has {n} lines instead of {n_calm}"))
+}
+
+/// Returns `calm` without the measurements that `line` left out. A run does that if a device fails during one, or if
+/// its images are away.
+fn measured_as(calm: &MetricsLine, line: &MetricsLine) -> MetricsLine {
+    let mut calm = calm.clone();
+    if line.measures.is_empty() {
+        calm.measures.clear();
+    }
+    if line.initial_measures.is_empty() {
+        calm.initial_measures.clear();
+    }
+    calm
 }
 
 /// Returns the line as JSON, without what depends on the machines.
@@ -131,6 +144,23 @@ mod tests {
         let bit = f64::from_bits(0.25f64.to_bits() + 1);
         let said = first_difference(&calm, &[line(1, 0.5, 1), line(2, bit, 1)]).unwrap();
         assert!(said.starts_with("differs in line 2"), "{said}");
+    }
+
+    #[test]
+    fn a_measurement_may_be_left_out_but_not_differ() {
+        let plain = [line(1, 0.5, 1)];
+        let measured = |first: f64, then: f64| {
+            [MetricsLine {
+                initial_measures: [("effective_rank".into(), first)].into(),
+                measures: [("effective_rank".into(), then)].into(),
+                ..line(1, 0.5, 1)
+            }]
+        };
+        let calm = measured(9.0, 8.0);
+        assert_eq!(first_difference(&calm, &plain), None);
+        assert!(first_difference(&calm, &measured(7.0, 8.0)).is_some());
+        assert!(first_difference(&calm, &measured(9.0, 7.0)).is_some());
+        assert!(first_difference(&plain, &calm).is_some());
     }
 
     #[test]

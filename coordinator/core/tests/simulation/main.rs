@@ -3,7 +3,7 @@
 //! end all faults are repaired, and the run must finish.
 //!
 //! A history follows from its seed, and the gate always runs the same 10,000. For more, run a soak:
-//! `M2T_HISTORIES=1000000 cargo nextest run --release -p m2t-coordinator-core --test simulation`.
+//! `M2T_HISTORIES=1000000 cargo test --release -p m2t-coordinator-core --test simulation`.
 //!
 //! A history that fails prints its seed, the actions that matter, and the command that replays it:
 //! `M2T_SEED=chaos:4711 cargo test --release -p m2t-coordinator-core --test simulation one_history`.
