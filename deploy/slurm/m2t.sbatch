@@ -126,7 +126,10 @@ echo "m2t: the coordinator exited with code $code"
 [ "$code" != 4 ] || code=${failure:-4}
 
 requeue() {
-    [ "${SLURM_RESTART_COUNT:-0}" -lt "${M2T_MOST_RESTARTS:-100}" ] || return 0
+    if [ "${SLURM_RESTART_COUNT:-0}" -ge "${M2T_MOST_RESTARTS:-100}" ]; then
+        echo "m2t: not requeued, because M2T_MOST_RESTARTS is reached; submit the job again to continue the run"
+        exit 3
+    fi
     echo "m2t: requeued; the run continues from its checkpoint"
     scontrol requeue "$SLURM_JOB_ID"
     sleep 60 # Slurm ends the job meanwhile.

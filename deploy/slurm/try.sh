@@ -169,12 +169,17 @@ past "$left"
 echo "out of time: job $job stopped at checkpoint $left, requeued itself, now at step $(steps)"
 cancel
 
-# Jobs that cannot train end by themselves, and stay ended.
+# Jobs that cannot go on end by themselves, and stay ended.
 ends_with() {
     until_state 'COMPLETED|FAILED'
     [[ $(scontrol show job "$job") == *"Restarts=0 "*"ExitCode=$1:0"* ]] || fail "the job did not end with exit code $1"
     grep -E "$2" "$scratch/job-$job.log" || fail "the log lacks: $2"
 }
+left=$(steps)
+job=$(M2T_MOST_RESTARTS=0 submit --time=60)
+past $((left + 2))
+scancel --batch --signal=USR1 "$job"
+ends_with 3 'M2T_MOST_RESTARTS is reached'
 rm -rf "$output"
 began=$SECONDS
 job=$(M2T_DEVICES=gpu:63,62 submit --time=60)
