@@ -88,8 +88,9 @@ pub fn below_start(evaluations: &[EvaluationLine], stage: Stage) -> Option<Verdi
             kind: VerdictKind::BelowStart,
             text: format!(
                 "the encoder is worse than at the start: {method} accuracy fell from {:.1} % to {:.1} % at step {} \
-                 (standard error {:.1}); m2t export --best takes the best checkpoint; pretrained weights need \
-                 encoder_statistics = \"fixed\" and perhaps a lower encoder_lr_share",
+                 (standard error {:.1}); m2t export --best takes the best checkpoint; from random weights, this \
+                 may pass with more epochs; pretrained weights need encoder_statistics = \"fixed\" and perhaps a \
+                 lower encoder_lr_share",
                 100.0 * start.top1,
                 100.0 * end.top1,
                 end.step,

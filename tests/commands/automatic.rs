@@ -39,6 +39,33 @@ fn the_recipe_is_chosen_told_recorded_and_kept_on_other_hardware() {
 }
 
 #[test]
+fn views_that_lose_their_colour_are_told_until_every_cause_is_reset() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    let (grey, hue) = ("--set augment.grayscale_p=0.2", "--set augment.hue=0.1");
+    let cases = [
+        (
+            grey.to_owned(),
+            format!(", in other colours; if colour matters, {hue}"),
+        ),
+        (
+            hue.to_owned(),
+            format!(", mostly grey; if colour matters, {grey}"),
+        ),
+        (format!("{grey} {hue}"), String::new()),
+    ];
+    for (i, (sets, warning)) in cases.iter().enumerate() {
+        let short = "--set steps=1 --set run.evaluate=off";
+        let said = fixture.run(
+            &format!("m2t train set --output run{i} {short} {SMALL} {sets}"),
+            0,
+        );
+        let line = format!("views     60 to 100 % of an image{warning}\n");
+        assert!(said.contains(&line), "{line:?} is not in {said}");
+    }
+}
+
+#[test]
 fn images_without_labels_or_without_held_out_ones_are_judged_as_far_as_they_can_be() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();

@@ -12,6 +12,9 @@ use serde_json::{Value, json};
 use crate::table::span;
 use crate::train::TrainOptions;
 
+const LESS_GREY: &str = "--set augment.grayscale_p=0.2";
+const LESS_HUE: &str = "--set augment.hue=0.1";
+
 pub(super) fn text(
     options: &TrainOptions,
     situation: &Situation,
@@ -77,11 +80,16 @@ pub(super) fn text(
 fn views(recipe: &Recipe) -> String {
     let [least, most] = recipe.augment.crop_area.map(|share| 100.0 * share);
     let crops = format!("{least:.0} to {most:.0} % of an image");
-    if recipe.augment.grayscale_p > 0.5 {
-        return crops
-            + ", mostly grey; if colour matters, --set augment.grayscale_p=0.2 --set augment.hue=0.1";
-    }
-    crops
+    let is_grey = recipe.augment.grayscale_p > 0.5;
+    // A quarter of the circle of hues turns red into green or violet.
+    let has_any_hue = recipe.augment.hue >= 0.25;
+    let (loss, cure) = match (is_grey, has_any_hue) {
+        (true, true) => ("mostly grey", format!("{LESS_GREY} {LESS_HUE}")),
+        (true, false) => ("mostly grey", LESS_GREY.to_owned()),
+        (false, true) => ("in other colours", LESS_HUE.to_owned()),
+        (false, false) => return crops,
+    };
+    format!("{crops}, {loss}; if colour matters, {cure}")
 }
 
 fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {
