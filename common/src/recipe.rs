@@ -32,6 +32,7 @@ mod run_config;
 mod state_size;
 mod teacher_norm;
 mod toml_reader;
+mod tuned_rate;
 mod validate;
 mod warm_start;
 

@@ -1,12 +1,11 @@
 //! The rates and views of an automatic run that begins with random weights. `docs/benchmarks.md` has what they reach.
 
-use super::Choice;
+use super::{Choice, tuned_rate};
 
 /// From so many steps on, a run takes settings like the published ones.
 const LONG: u64 = 30_000;
 /// Below so many images, colour and brightness alone tell one from the others.
 const FEW_IMAGES: u64 = 10_000;
-const TUNED_BATCH: f64 = 64.0;
 
 /// Returns the settings for views of less than 128 pixels.
 pub(super) fn small_views(n_samples: u64) -> Vec<Choice> {
@@ -51,13 +50,11 @@ pub(super) fn rates(batch: u64, n_steps: u64) -> Vec<Choice> {
 /// spread again. They keep their directions if the projector cannot drop any, and the predictor is always ahead. The
 /// teacher need not be slow then.
 fn of_short_run(batch: u64) -> Vec<Choice> {
-    let peak = (batch as f64 / TUNED_BATCH).sqrt().min(2.0);
-    let lr256 = (peak * 256.0 / batch as f64 * 1e4).round() / 1e4;
     vec![
         Choice::new("initial_blocks", "identity", "a shallow start learns sooner"),
         Choice::new(
             "lr256",
-            lr256,
+            tuned_rate::lr256(1.0, batch),
             "the predictor's; grows with the root of the batch",
         ),
         Choice::new("encoder_lr_share", 0.1, "so that the predictor keeps up"),

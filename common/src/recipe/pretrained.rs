@@ -2,6 +2,7 @@
 
 use serde::Deserialize;
 
+use super::tuned_rate::{lr256, rounded};
 use super::{Choice, Length, ResolvedRecipe};
 
 /// What `m2t import --describe` says about pretrained weights.
@@ -13,8 +14,7 @@ pub struct Pretrained {
     pub sets: Vec<String>,
 }
 
-/// The run for which the settings are tuned.
-const TUNED_BATCH: f64 = 64.0;
+/// The length for which the settings are tuned.
 const TUNED_STEPS: f64 = 200.0;
 /// The number of steps that a run of some epochs is taken to have, because its data are not known yet.
 const ASSUMED_STEPS: u64 = 2000;
@@ -44,9 +44,7 @@ pub fn left_open(sets: &[String], resolved: &ResolvedRecipe) -> Vec<String> {
 /// The teacher is the result, and also what holds the student near the pretrained weights. It averages over half of the
 /// run, and a longer run takes smaller steps, so that it does not end much farther from them.
 pub(super) fn settings(batch: u64, n_steps: u64) -> Vec<Choice> {
-    let rounded = |value: f64| (value * 1e4).round() / 1e4;
     let length = (n_steps as f64 / TUNED_STEPS).clamp(1.0, 100.0);
-    let peak = 0.1 * (batch as f64 / TUNED_BATCH).sqrt().min(2.0);
     let by_length = "for pretrained weights and the number of steps";
     vec![
         Choice::new(
@@ -61,11 +59,7 @@ pub(super) fn settings(batch: u64, n_steps: u64) -> Vec<Choice> {
         ),
         Choice::new("optimizer", "lars", "its steps follow the scale of the weights"),
         Choice::new("trust_coefficient", 0.05, "for pretrained weights"),
-        Choice::new(
-            "lr256",
-            rounded(peak * 256.0 / batch as f64),
-            "grows with the root of the batch",
-        ),
+        Choice::new("lr256", lr256(0.1, batch), "grows with the root of the batch"),
         Choice::new("encoder_lr_share", rounded(0.2 / length.sqrt()), by_length),
         Choice::new("parameter_momentum", rounded(1.0 - 0.01 / length), by_length),
         Choice::new(
