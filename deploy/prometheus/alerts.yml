@@ -61,7 +61,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanize }} regroups after faults in an hour"
-          description: "Each takes about a second, and their cause persists. The table of regroups on the coordinator's page names it."
+          description: "Each interrupts the training, and their cause persists. The table of regroups on the coordinator's page names it."
       - alert: M2tSlowRecovery
         expr: rate(m2t_recovery_seconds_sum[1h]) / rate(m2t_recovery_seconds_count[1h]) > 10
         labels: { severity: warning }

@@ -32,8 +32,8 @@ A recipe is built in layers. Each layer overrides the ones before:
 differences between two recipes. In a file, the keys of a table follow its name in brackets. On the command line
 they have a dot: `--set augment.hue=0.05`.
 
-The keys of `[run]` do not affect the result, and may change when a run is resumed. All other keys must stay the
-same.
+The keys of `[run]` may change when a run is resumed, and [hardly any](training.md#recipes) affects the result. All
+other keys must stay the same.
 ";
 
 /// Valid values of the keys whose range depends on other keys, or is no interval.

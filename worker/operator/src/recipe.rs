@@ -64,7 +64,8 @@ Examples:
 
 The comment at the end of each line names the origin of the value. Later origins
 override earlier ones: default, preset, experiment file, --set, --world. The keys
-of [run] decide how a run is carried out. They never change its result.
+of [run] decide how a run is carried out. They leave its result as it is,
+except for steps that on_not_finite skips, and for the rounding on GPUs.
 
 Exit codes: 0 success; 2 the recipe is invalid.";
 
