@@ -9,6 +9,7 @@ import copy
 import itertools
 import json
 import math
+import os
 import time
 from pathlib import Path
 
@@ -30,6 +31,8 @@ RATE = 0.06
 TEACHER_MOMENTUM = 0.99
 KNN_K = 200
 KNN_TEMPERATURE = 0.1
+# Its benchmark has 8. On two cores it is fastest with none.
+N_WORKERS = 8 if len(os.sched_getaffinity(0)) > 2 else 0
 
 
 class Byol:
@@ -90,7 +93,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, required=True)
     parser.add_argument("--channels", type=int, default=64)
     parser.add_argument("--points", type=int, default=4, help="number of evaluations")
-    parser.add_argument("--workers", type=int, default=8, help="processes that load images")
+    parser.add_argument("--workers", type=int, default=N_WORKERS, help="processes that load images")
     parser.add_argument("--seed", type=int, default=0)
     given = parser.parse_args()
 

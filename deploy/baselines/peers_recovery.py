@@ -27,7 +27,7 @@ UNSHARE = "unshare --map-root-user --net --uts --pid --fork --kill-child --mount
 N_WORKERS = 4
 # Steps of all workers before each fault.
 SETTLED = 8
-# As in the worker. A fault may hit any moment between two checkpoints.
+# Steps between torchrun's checkpoints. A fault may hit any moment between two checkpoints.
 CHECKPOINT_EVERY = 10
 PATIENCE_SECONDS = 120
 
@@ -99,7 +99,9 @@ class Torchrun(Peer):
         arguments = ["-m", "torch.distributed.run", *options.split(), f"--rdzv-conf={settings}"]
         arguments += [str(WORKER), "torchrun", str(self.folder)]
         # In the agents' store, restarted workers would find the addresses of their predecessors, and fail again.
-        self.last_agent = self.spawn(arguments, MACHINE=machine, TORCH_DISABLE_SHARE_RDZV_TCP_STORE=1)
+        self.last_agent = self.spawn(
+            arguments, MACHINE=machine, CHECKPOINT_EVERY=CHECKPOINT_EVERY, TORCH_DISABLE_SHARE_RDZV_TCP_STORE=1
+        )
 
     def kill_machine(self) -> None:
         self.last_agent.kill()

@@ -21,7 +21,6 @@ CHANNELS = 16
 HIDDEN_DIM = 256
 LOW_DIM = 64
 VIEWS = (2, 8, 3, 32, 32)
-CHECKPOINT_EVERY = 10
 
 
 def convolution(n_inputs: int, n_outputs: int, kernel: int, stride: int) -> nn.Sequential:
@@ -99,7 +98,7 @@ def under_torchrun(training: Training, folder: Path) -> Iterator[int]:
         model(views).backward()
         training.commit()
         yield dist.get_world_size()
-        if dist.get_rank() == 0 and training.step % CHECKPOINT_EVERY == 0:
+        if dist.get_rank() == 0 and training.step % int(os.environ["CHECKPOINT_EVERY"]) == 0:
             torch.save(training.state_dict(), folder / "draft.pt")
             (folder / "draft.pt").rename(checkpoint)
 

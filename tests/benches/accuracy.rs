@@ -16,8 +16,8 @@ use crate::programs::{self, KEEP_ALL, succeed};
 
 /// Checkpoints of a run that are measured.
 const N_POINTS: usize = 4;
-const CIFAR10_EPOCHS: u32 = 10;
-const CLOTHING_EPOCHS: u32 = 100;
+const CIFAR10_EPOCHS: u32 = 5;
+const CLOTHING_EPOCHS: u32 = 25;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {

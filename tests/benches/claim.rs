@@ -9,12 +9,12 @@ use std::sync::Mutex;
 use anyhow::{Context, Result, ensure};
 use clap::value_parser;
 use serde_json::{Value, json};
-use testbed::measurement::{Mean, Measurement, rounded};
+use testbed::measurement::{Mean, Measurement, n_cores, rounded};
 
 use crate::data_sets::DataSet;
 use crate::numbers;
 use crate::plot::{self, Curve, Panel, Point};
-use crate::programs::{self, n_cores, succeed};
+use crate::programs::{self, succeed};
 
 const BATCH: u32 = 32;
 /// What all rows share. It does not follow the automatic recipe, so that the table can be repeated.
@@ -180,7 +180,7 @@ impl<'a> Claim<'a> {
                 .arg(self.folder.join("claim.toml")),
         )?;
         let top1 = |method, checkpoint: &Path| {
-            programs::accuracy(method, checkpoint, &self.data, &["--threads=1"]).map(|accuracy| accuracy.top1)
+            programs::accuracy_on(1, method, checkpoint, &self.data, &[]).map(|accuracy| accuracy.top1)
         };
         let mut knn_by_epoch = Vec::new();
         for checkpoint in programs::checkpoints(&run)? {

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use anyhow::{Context, Result, ensure};
 use m2t_run_files::checkpoints::CheckpointFolder;
 use testbed::Binaries;
-use testbed::measurement::rounded;
+use testbed::measurement::{n_cores, rounded};
 
 use crate::data_sets::DataSet;
 use crate::json_lines;
@@ -46,14 +46,22 @@ pub(crate) fn train(data: &DataSet, output: &Path, sets: &[String]) -> Command {
     train
 }
 
-/// Measures a run or a checkpoint with `m2t knn` or `m2t probe`, on all cores unless the options say otherwise.
+/// Measures a run or a checkpoint with `m2t knn` or `m2t probe`, on all cores.
 pub(crate) fn accuracy(method: &str, run: &Path, data: &DataSet, options: &[&str]) -> Result<Accuracy> {
+    accuracy_on(n_cores(), method, run, data, options)
+}
+
+pub(crate) fn accuracy_on(
+    n_threads: usize,
+    method: &str,
+    run: &Path,
+    data: &DataSet,
+    options: &[&str],
+) -> Result<Accuracy> {
     let mut command = m2t(method);
     command.arg(run).arg("--data").arg(&data.folder).args(options);
     command.arg(format!("--folds={}", data.n_folds));
-    if !options.iter().any(|option| option.starts_with("--threads")) {
-        command.arg(format!("--threads={}", n_cores()));
-    }
+    command.arg(format!("--threads={n_threads}"));
     let lines = json_lines(&mut command)?;
     let percent = |pointer| {
         let share = lines.first().and_then(|line| line.pointer(pointer)?.as_f64());
@@ -77,10 +85,6 @@ pub(crate) fn checkpoints(run: &Path) -> Result<Vec<Checkpoint>> {
         })
     };
     all.names()?.into_iter().map(checkpoint).collect()
-}
-
-pub(crate) fn n_cores() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 pub(crate) fn m2t(subcommand: &str) -> Command {

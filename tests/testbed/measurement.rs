@@ -13,17 +13,14 @@ pub struct Measurement {
 impl Measurement {
     /// In the unit "s" less is better, in all others more.
     pub fn new(bench: &str, case: &str, unit: &str, values: &[f64]) -> Self {
-        let (median, n_cores) = (
-            median(values),
-            std::thread::available_parallelism().map_or(0, usize::from),
-        );
+        let median = median(values);
         let mut fields = json!({
             "bench": bench,
             "case": case,
             "median": rounded(median),
             "unit": unit,
             "runs": values.len(),
-            "machine": format!("{n_cores} cores, {}", processor("model name")),
+            "machine": format!("{} cores, {}", n_cores(), processor("model name")),
         });
         if unit == "s" {
             fields["seconds"] = values.iter().copied().map(rounded).collect();
@@ -107,6 +104,10 @@ pub fn median(values: &[f64]) -> f64 {
 
 pub fn rounded(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
+}
+
+pub fn n_cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Returns a field of `/proc/cpuinfo`.

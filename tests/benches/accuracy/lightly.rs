@@ -5,12 +5,12 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
-use testbed::measurement::{rounded, time_to_reach};
+use testbed::measurement::{n_cores, rounded, time_to_reach};
 
 use super::{Course, N_POINTS, Options};
 use crate::data_sets::DataSet;
 use crate::plot::{Panel, Point};
-use crate::programs::{self, KEEP_ALL, n_cores, succeed};
+use crate::programs::{self, KEEP_ALL, succeed};
 use crate::{json_lines, largest, script};
 
 /// As in lightly's benchmark.
