@@ -111,6 +111,8 @@ exec unshare --cgroup --mount --pid --ipc --uts --net --fork --kill-child --prop
     # A bind mount, because units cannot see /tmp and /home, where the clone may be.
     mkdir -p "$in/opt/m2t/libtorch"
     mount --bind -o ro "$libtorch" "$in/opt/m2t/libtorch"
+    # An installed trainer does not find libtorch where it was built.
+    [ ! -d "$in$libtorch" ] || mount -t tmpfs tmpfs "$in$libtorch"
     cd "$in"
     mkdir -p old
     pivot_root . old
@@ -230,6 +232,24 @@ M2T_TOKENS=$scratch/tokens "$bin/m2t" train -f "$root/deploy/config/try.toml" -d
 digest=$(digest_of "$scratch/undisturbed")
 [ "$(digest_of "$scratch/above/srv/m2t/runs/short")" = "$digest" ] || fail "the restarts changed the result"
 echo "finished with the digest of an undisturbed run: $digest"
+
+# A run from pretrained weights, which the coordinator imports with a trainer of its own.
+"$bin/m2t" export "$scratch/undisturbed" --to "$scratch/weights.safetensors" >"$scratch/export.log" 2>&1 || fail "$(cat "$scratch/export.log")"
+install -m 644 "$scratch/weights.safetensors" "$in/srv/m2t/"
+sed -i -e "s|^M2T_OUTPUT=.*|M2T_OUTPUT=/srv/m2t/runs/warm|" \
+    -e "s|^M2T_OPTIONS=.*|M2T_OPTIONS=--init /srv/m2t/weights.safetensors|" "$in/etc/m2t/coordinator.env"
+inside systemctl start m2t-coordinator
+first=/srv/m2t/runs/warm/checkpoints/step-000000000/manifest.json
+for _ in $(seq 300); do
+    if inside test -s $first || [ "$(main_pid m2t-coordinator)" = 0 ]; then break; fi
+    sleep 0.2
+done
+inside test -s $first || fail "the coordinator did not import the weights"
+coordinator=$(main_pid m2t-coordinator)
+hub_cache=$(inside grep -z ^HF_HOME= "/proc/$coordinator/environ" | tr -d '\0' | cut -d= -f2) || fail "the coordinator has no HF_HOME"
+inside nsenter -t "$coordinator" --mount --setuid 7117 --setgid 7117 mkdir -p "$hub_cache/hub" || fail "the coordinator cannot write to $hub_cache"
+inside systemctl stop m2t-coordinator
+echo "--init: the weights are imported, and the hub's cache can be written"
 
 sed -i 's/^M2T_EXPERIMENT=.*/M2T_EXPERIMENT=no-such-run/' "$in/etc/m2t/coordinator.env"
 inside systemctl start m2t-coordinator || true
