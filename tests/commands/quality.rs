@@ -190,3 +190,19 @@ fn a_partial_collapse_is_told_by_the_rank_of_the_start_also_after_a_restart() {
         assert!(said.contains(&told), "{said}");
     }
 }
+
+#[test]
+fn a_run_whose_last_state_was_not_measured_says_so() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    let train = format!("{TRAIN} -d cpu:1 --set world=2 --set pixels=16 --output run");
+    let said = fixture.run(&format!("{train} --set steps=3"), 0);
+    assert!(!said.contains("last measured"), "{said}");
+
+    let told = "warning   the features were last measured at step 3 of 5";
+    let longer = format!("{train} --set steps=5 --extend --set run.measured_images=0");
+    for command in [longer.as_str(), "m2t status run"] {
+        let said = fixture.run(command, 0);
+        assert!(said.contains(told), "{said}");
+    }
+}

@@ -60,6 +60,16 @@ impl Quality<'_> {
         (!courses.is_empty()).then(|| courses.join(", "))
     }
 
+    /// Returns a warning if the newest measures are of an earlier state than that of `last_step`.
+    fn unmeasured(&self, last_step: u64) -> Option<String> {
+        let (measured, _) = self.measures.by_step().pop_last()?;
+        (measured < last_step).then(|| {
+            format!(
+                "the features were last measured at step {measured} of {last_step}, so a later collapse is not told"
+            )
+        })
+    }
+
     /// Returns the verdicts on the newest state, and on a collapse that has passed.
     pub fn verdicts(&self, stage: Stage) -> Vec<Verdict> {
         let mut by_step = self.measures.by_step();
@@ -92,7 +102,11 @@ pub fn best_checkpoint(folder: &Path) -> io::Result<Option<(CheckpointName, Eval
 pub fn ending(folder: &Path, typed: &str) -> io::Result<String> {
     let mut warnings = Warnings::default();
     let mut measures = MeasureSeries::default();
-    MetricsLine::each(folder, &mut warnings, |line| measures.add(line))?;
+    let mut last_step = 0;
+    MetricsLine::each(folder, &mut warnings, |line| {
+        measures.add(line);
+        last_step = line.step;
+    })?;
     let quality = Quality {
         evaluations: &crate::evaluations(folder, &mut warnings)?,
         measures: &measures,
@@ -103,6 +117,7 @@ pub fn ending(folder: &Path, typed: &str) -> io::Result<String> {
         ("probe", quality.accuracy(Method::Probe)),
         ("held out", quality.context()),
         ("features", quality.features()),
+        ("warning", quality.unmeasured(last_step)),
     ];
     let verdicts = quality.verdicts(Stage::Ended);
     rows.extend(

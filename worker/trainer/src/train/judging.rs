@@ -57,20 +57,25 @@ impl TrainingLoop<'_> {
         if !recipe.is_measurement(step, &self.context.plan) {
             return Ok(Measures::new());
         }
+        let measured = self.measure_teacher();
+        if let Err(error) = &measured {
+            tracing::warn!("the features of step {step} are not measured: {error}");
+        }
+        match measured {
+            Err(EvaluationError::Collective(error)) => Err(error.into()),
+            measured => Ok(measured.unwrap_or_default()),
+        }
+    }
+
+    fn measure_teacher(&self) -> Result<Measures, EvaluationError> {
+        let recipe = &self.context.config.recipe;
         let (group, state) = (self.trainer.group(), self.trainer.state());
         let statistics = state.statistics.of_rank_0(self.world(), group)?;
         let teacher = FrozenEncoder::of(recipe, state, EncoderKind::Teacher, &statistics);
         let n_images = recipe.run.measured_images.into();
         let images = ImageSet::sampled(&self.context.index, n_images, CenterCrop::of(recipe)).quiet();
         let observer = &Impatient(self.context);
-        match features::measure(&teacher, &images, EvaluationGroup { group, observer }) {
-            Ok(measures) => Ok(measures),
-            Err(EvaluationError::Collective(error)) => Err(error.into()),
-            Err(error) => {
-                tracing::warn!("the features of step {step} are not measured: {error}");
-                Ok(Measures::new())
-            }
-        }
+        features::measure(&teacher, &images, EvaluationGroup { group, observer })
     }
 }
 
