@@ -27,8 +27,8 @@ use testbed::{Binaries, Cluster, ClusterSettings, Network, pretend_data};
 
 use faults::{ChaosRun, Sharers};
 use outage::Outage;
-use plan::{FaultPlan, FleetShape};
-use verdict::Verdict;
+use plan::{FaultKind, FaultPlan, FleetShape};
+use verdict::{Images, Verdict};
 
 /// Mean time between two faults, unless `--faults` sets their number.
 const SECONDS_PER_FAULT: u32 = 6;
@@ -183,10 +183,17 @@ fn chaos(trainers: &str, usual_options: &str) {
         None => run.suffer(&FaultPlan::draw(seed, time, n_faults, &shape)),
     }
     let n_steps = run.stop();
+    let is_data_outage = matches!(options.outage, Some(Outage::Data | Outage::DataOfOne));
+    let images = if is_data_outage || run.faults.contains_key(FaultKind::Data.name()) {
+        Images::SometimesAway
+    } else {
+        Images::AlwaysThere
+    };
     let verdict = Verdict::of(
         &run.cluster,
         Cluster::new(options.settings(folder.path(), n_steps)),
         n_steps,
+        images,
     );
 
     let load = run.load.load();

@@ -15,9 +15,16 @@ pub(super) struct Verdict {
     pub(super) audit: String,
 }
 
+/// Whether the images were there throughout the run under faults.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Images {
+    AlwaysThere,
+    SometimesAway,
+}
+
 impl Verdict {
     /// `stopped` has done `n_steps`. `calm` has not begun, and writes a checkpoint after as many.
-    pub(super) fn of(stopped: &Cluster, mut calm: Cluster, n_steps: u64) -> Self {
+    pub(super) fn of(stopped: &Cluster, mut calm: Cluster, n_steps: u64, images: Images) -> Self {
         calm.control.hold(n_steps);
         calm.start_coordinator();
         calm.start_daemon("calm", "cpu:2");
@@ -41,7 +48,7 @@ impl Verdict {
             n_generations: lines.last().unwrap().generation,
             digest: digest(stopped, n_steps),
             calm_digest: digest(&calm, n_steps),
-            difference: first_difference(&metrics(&calm)[..n_steps as usize], &lines),
+            difference: first_difference(&metrics(&calm)[..n_steps as usize], &lines, images),
             audit: if audit.wait() == Some(0) {
                 "clean".to_owned()
             } else {
@@ -56,28 +63,33 @@ fn metrics(cluster: &Cluster) -> Vec<MetricsLine> {
 }
 
 /// Describes the first difference, if there is one. Equal text of floats means equal bits.
-fn first_difference(calm: &[MetricsLine], lines: &[MetricsLine]) -> Option<String> {
+fn first_difference(calm: &[MetricsLine], lines: &[MetricsLine], images: Images) -> Option<String> {
     for (i, (calm, line)) in calm.iter().zip(lines).enumerate() {
-        let (calm, line) = (mathematics(&measured_as(calm, line)), mathematics(line));
-        if calm != line {
-            return Some(format!("differs in line {}: {line} instead of {calm}", i + 1));
+        let mut calm = calm.clone();
+        // A run leaves a measurement out if its images are away, or if a device fails during it.
+        if line.measures.is_empty() && (images == Images::SometimesAway || may_end_generation(lines, i)) {
+            calm.measures.clear();
+        }
+        if line.initial_measures.is_empty() && images == Images::SometimesAway {
+            calm.initial_measures.clear();
+        }
+        let expected = mathematics(&calm);
+        let found = mathematics(line);
+        if found != expected {
+            return Some(format!(
+                "differs in line {}: {found} instead of {expected}",
+                i + 1
+            ));
         }
     }
     let (n_calm, n) = (calm.len(), lines.len());
     (n_calm != n).then(|| format!("has {n} lines instead of {n_calm}"))
 }
 
-/// Returns `calm` without the measurements that `line` left out. A run does that if a device fails during one, or if
-/// its images are away.
-fn measured_as(calm: &MetricsLine, line: &MetricsLine) -> MetricsLine {
-    let mut calm = calm.clone();
-    if line.measures.is_empty() {
-        calm.measures.clear();
-    }
-    if line.initial_measures.is_empty() {
-        calm.initial_measures.clear();
-    }
-    calm
+fn may_end_generation(lines: &[MetricsLine], i: usize) -> bool {
+    lines
+        .get(i + 1)
+        .is_none_or(|next| next.generation != lines[i].generation)
 }
 
 /// Returns the line as JSON, without what depends on the machines.
@@ -134,47 +146,62 @@ mod tests {
         }
     }
 
-    #[test]
-    fn only_the_mathematics_is_compared() {
-        let calm = [line(1, 0.5, 1), line(2, 0.25, 1)];
-        assert_eq!(
-            first_difference(&calm, &[line(1, 0.5, 1), line(2, 0.25, 7)]),
-            None
-        );
-        let bit = f64::from_bits(0.25f64.to_bits() + 1);
-        let said = first_difference(&calm, &[line(1, 0.5, 1), line(2, bit, 1)]).unwrap();
-        assert!(said.starts_with("differs in line 2"), "{said}");
+    fn difference(calm: &[MetricsLine], lines: &[MetricsLine]) -> Option<String> {
+        first_difference(calm, lines, Images::AlwaysThere)
     }
 
     #[test]
-    fn a_measurement_may_be_left_out_but_not_differ() {
-        let plain = [line(1, 0.5, 1)];
-        let measured = |first: f64, then: f64| {
-            [MetricsLine {
-                initial_measures: [("effective_rank".into(), first)].into(),
-                measures: [("effective_rank".into(), then)].into(),
-                ..line(1, 0.5, 1)
-            }]
+    fn only_the_mathematics_is_compared() {
+        let calm = [line(1, 0.5, 1), line(2, 0.25, 1)];
+        assert_eq!(difference(&calm, &[line(1, 0.5, 1), line(2, 0.25, 7)]), None);
+        let bit = f64::from_bits(0.25f64.to_bits() + 1);
+        let said = difference(&calm, &[line(1, 0.5, 1), line(2, bit, 1)]).unwrap();
+        assert!(said.starts_with("differs in line 2"), "{said}");
+    }
+
+    /// Returns two steps, with these measures before and after the first.
+    fn measured(before: Option<f64>, after: Option<f64>, next_generation: u64) -> [MetricsLine; 2] {
+        let measures = |rank: Option<f64>| {
+            rank.map(|rank| ("effective_rank".into(), rank))
+                .into_iter()
+                .collect()
         };
-        let calm = measured(9.0, 8.0);
-        assert_eq!(first_difference(&calm, &plain), None);
-        assert!(first_difference(&calm, &measured(7.0, 8.0)).is_some());
-        assert!(first_difference(&calm, &measured(9.0, 7.0)).is_some());
-        assert!(first_difference(&plain, &calm).is_some());
+        let first = MetricsLine {
+            initial_measures: measures(before),
+            measures: measures(after),
+            ..line(1, 0.5, 1)
+        };
+        [first, line(2, 0.25, next_generation)]
+    }
+
+    #[test]
+    fn a_measurement_may_be_left_out_only_at_a_regroup_or_without_images() {
+        let calm = measured(Some(9.0), Some(8.0), 1);
+        assert_eq!(difference(&calm, &measured(Some(9.0), None, 2)), None);
+        assert!(difference(&calm, &measured(Some(9.0), None, 1)).is_some());
+        assert!(difference(&calm, &measured(None, Some(8.0), 2)).is_some());
+        let none = measured(None, None, 1);
+        assert_eq!(first_difference(&calm, &none, Images::SometimesAway), None);
+    }
+
+    #[test]
+    fn a_measurement_may_never_differ() {
+        let calm = measured(Some(9.0), Some(8.0), 1);
+        for other in [
+            measured(Some(7.0), Some(8.0), 2),
+            measured(Some(9.0), Some(7.0), 2),
+        ] {
+            assert!(first_difference(&calm, &other, Images::SometimesAway).is_some());
+        }
+        assert!(first_difference(&measured(None, None, 1), &calm, Images::SometimesAway).is_some());
     }
 
     #[test]
     fn a_line_too_few_or_twice_is_a_difference() {
         let calm = [line(1, 0.5, 1), line(2, 0.25, 1)];
-        assert_eq!(
-            first_difference(&calm, &calm[..1]).unwrap(),
-            "has 1 lines instead of 2"
-        );
-        assert!(first_difference(&calm, &[line(1, 0.5, 1), line(1, 0.5, 2)]).is_some());
+        assert_eq!(difference(&calm, &calm[..1]).unwrap(), "has 1 lines instead of 2");
+        assert!(difference(&calm, &[line(1, 0.5, 1), line(1, 0.5, 2)]).is_some());
         let twice = [&calm[..], &calm[1..]].concat();
-        assert_eq!(
-            first_difference(&calm, &twice).unwrap(),
-            "has 3 lines instead of 2"
-        );
+        assert_eq!(difference(&calm, &twice).unwrap(), "has 3 lines instead of 2");
     }
 }
