@@ -122,6 +122,15 @@ pub struct RunConfig {
 }
 
 impl RunConfig {
+    /// The keys that can change the result although a resumed run may change them: by its rounding, or by skipped steps.
+    pub const AFFECTING_RESULT: [&str; 5] = [
+        "run.mixed_arithmetic",
+        "run.deterministic",
+        "run.tf32",
+        "run.fused_norms",
+        "run.on_not_finite",
+    ];
+
     pub fn uses_tf32(&self) -> bool {
         self.tf32 && !self.deterministic
     }

@@ -11,7 +11,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use m2t_common::recipe::presets::{DEFAULTS, find, names};
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::recipe::{RecipeError, resolve};
+use m2t_common::recipe::{RecipeError, RunConfig, resolve};
 
 use super::types::describe;
 
@@ -32,8 +32,8 @@ A recipe is built in layers. Each layer overrides the ones before:
 differences between two recipes. In a file, the keys of a table follow its name in brackets. On the command line
 they have a dot: `--set augment.hue=0.05`.
 
-The keys of `[run]` may change when a run is resumed, and [hardly any](training.md#recipes) affects the result. All
-other keys must stay the same.
+The keys of `[run]` may change when a run is resumed. All other keys must stay the same. Of `[run]`, only these
+[can change the result](training.md#recipes):
 ";
 
 /// Valid values of the keys whose range depends on other keys, or is no interval.
@@ -68,7 +68,8 @@ const RENAMED: (&str, &str) = ("milestones", "milestone_epochs");
 
 pub(super) fn page(root: &Path) -> Result<String> {
     let documented = documented(root)?;
-    let mut text = HEAD.to_owned();
+    let affecting = RunConfig::AFFECTING_RESULT.map(|key| format!("`{key}`"));
+    let mut text = format!("{HEAD}{}.\n", affecting.join(", "));
     for line in DEFAULTS.lines().skip_while(|line| !line.starts_with("# ---")) {
         if let Some(title) = line.strip_prefix("# ---") {
             let title = title.trim_end_matches('-').trim();

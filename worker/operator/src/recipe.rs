@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use itertools::Itertools;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::recipe::{ResolvedEntry, ResolvedRecipe, load, presets, resolve_with_origins};
+use m2t_common::recipe::{ResolvedEntry, ResolvedRecipe, RunConfig, load, presets, resolve_with_origins};
 use m2t_common::{UsageError, usage};
 use m2t_run_files::RECIPE;
 use m2t_worker::devices::Devices;
@@ -70,8 +70,8 @@ except for steps that on_not_finite skips, and for the rounding on GPUs.
 Exit codes: 0 success; 2 the recipe is invalid.";
 
 const DIFF_CODES: &str = "\
-Exit codes: 0 both compute the same result, because they differ at most in keys
-of [run]; 1 they compute different results; 2 a recipe is invalid.";
+Exit codes: 0 they differ at most in keys of [run], so each can resume the
+other's run; 1 they compute different results; 2 a recipe is invalid.";
 
 /// Runs the command and writes its result to `out`. Fails with [`UsageError`] if a recipe is invalid.
 pub fn run(options: &RecipeOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
@@ -235,9 +235,12 @@ fn diff(names: [&str; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
         rows.insert(0, ["key", names[0], names[1]].map(str::to_owned));
     }
     let [first, second, third] = [0, 1, 2].map(|column| widest(rows.iter().map(|row| &row[column])));
+    let can_change_result = |key: &str| RunConfig::AFFECTING_RESULT.contains(&key);
     for [key, mine, theirs] in &rows {
         let mut line = format!("{key:first$}  {mine:second$}  {theirs:third$}");
-        if key.starts_with("run.") {
+        if can_change_result(key) {
+            line += "  (can change the result)";
+        } else if key.starts_with("run.") {
             line += "  (does not change the result)";
         }
         writeln!(out, "{}", line.trim_end())?;
@@ -245,10 +248,12 @@ fn diff(names: [&str; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let [one, other] = [one.recipe.digest(), other.recipe.digest()];
     writeln!(out, "digest {one}  {}", names[0])?;
     writeln!(out, "digest {other}  {}", names[1])?;
-    let verdict = if one == other {
-        "equal digests: both recipes compute the same result, to the bit"
-    } else {
+    let verdict = if one != other {
         "different digests: neither recipe can resume checkpoints of the other"
+    } else if rows.iter().any(|[key, ..]| can_change_result(key)) {
+        "equal digests: each recipe can resume checkpoints of the other, but their results can differ"
+    } else {
+        "equal digests: both recipes compute the same result, to the bit"
     };
     writeln!(out, "{verdict}")?;
     Ok(u8::from(one != other).into())

@@ -154,6 +154,27 @@ fn the_recipe_of_a_run_is_found_in_its_folder() {
 }
 
 #[test]
+fn keys_of_operation_that_can_change_the_result_are_not_called_harmless() {
+    let folder = tempfile::tempdir().unwrap();
+    for setting in [
+        "tf32 = false",
+        "deterministic = true",
+        "fused_norms = false",
+        "mixed_arithmetic = \"allow\"",
+        "on_not_finite = \"skip\"",
+    ] {
+        let text = format!("base = \"8x_v100_100e\"\n[run]\n{setting}\n");
+        let (code, said) = printed(&["diff", "8x_v100_100e", &file(&folder, "other.toml", &text)]);
+        assert_eq!(code, ExitCode::SUCCESS);
+        assert!(said.contains("(can change the result)"), "{said}");
+        assert!(
+            !said.contains("does not change") && !said.contains("the same result"),
+            "{said}"
+        );
+    }
+}
+
+#[test]
 fn a_difference_is_named_and_told_from_one_of_operation() {
     let folder = tempfile::tempdir().unwrap();
     let changed = file(
