@@ -42,20 +42,28 @@ fn the_recipe_is_chosen_told_recorded_and_kept_on_other_hardware() {
 fn views_that_lose_their_colour_are_told_until_every_cause_is_reset() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();
-    let (grey, hue) = ("--set augment.grayscale_p=0.2", "--set augment.hue=0.1");
+    let grey = "--set augment.grayscale_p=0.2";
+    let hue = "--set augment.hue=0.1";
+    let solarisation = "--set 'augment.solarize_p=[0,0]'";
     let cases = [
         (
-            grey.to_owned(),
+            format!("{grey} {solarisation}"),
             format!(", in other colours; if colour matters, {hue}"),
         ),
         (
-            hue.to_owned(),
-            format!(", mostly grey; if colour matters, {grey}"),
+            format!("{grey} {hue}"),
+            format!(", in other colours; if colour matters, {solarisation}"),
         ),
-        (format!("{grey} {hue}"), String::new()),
+        (
+            hue.to_owned(),
+            format!(", mostly grey; if colour matters, {grey} {solarisation}"),
+        ),
+        (format!("{grey} {hue} {solarisation}"), String::new()),
     ];
     for (i, (sets, warning)) in cases.iter().enumerate() {
         let short = "--set steps=1 --set run.evaluate=off";
+        // No shell takes the quotes off.
+        let sets = sets.replace('\'', "");
         let said = fixture.run(
             &format!("m2t train set --output run{i} {short} {SMALL} {sets}"),
             0,

@@ -14,6 +14,7 @@ use crate::train::TrainOptions;
 
 const LESS_GREY: &str = "--set augment.grayscale_p=0.2";
 const LESS_HUE: &str = "--set augment.hue=0.1";
+const NO_SOLARISATION: &str = "--set 'augment.solarize_p=[0,0]'";
 
 pub(super) fn text(
     options: &TrainOptions,
@@ -83,11 +84,21 @@ fn views(recipe: &Recipe) -> String {
     let is_grey = recipe.augment.grayscale_p > 0.5;
     // A quarter of the circle of hues turns red into green or violet.
     let has_any_hue = recipe.augment.hue >= 0.25;
-    let (loss, cure) = match (is_grey, has_any_hue) {
-        (true, true) => ("mostly grey", format!("{LESS_GREY} {LESS_HUE}")),
-        (true, false) => ("mostly grey", LESS_GREY.to_owned()),
-        (false, true) => ("in other colours", LESS_HUE.to_owned()),
-        (false, false) => return crops,
+    // The published recipe solarises one view of ten.
+    let is_often_solarised = recipe.augment.solarize_p.iter().sum::<f64>() > 0.5;
+    let cures = [
+        is_grey.then_some(LESS_GREY),
+        has_any_hue.then_some(LESS_HUE),
+        is_often_solarised.then_some(NO_SOLARISATION),
+    ];
+    let cure = cures.into_iter().flatten().join(" ");
+    if cure.is_empty() {
+        return crops;
+    }
+    let loss = if is_grey {
+        "mostly grey"
+    } else {
+        "in other colours"
     };
     format!("{crops}, {loss}; if colour matters, {cure}")
 }
