@@ -43,7 +43,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Length of each run
-    #[arg(long, value_name = "N", default_value_t = 6, value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
     epochs: u32,
     /// Ranks that share a batch of 32 images: 2, 4, 8 or 16
     #[arg(long, value_name = "N", default_value_t = 8)]
@@ -81,12 +81,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let claim = Claim::open(options)?;
     claim.measure_all()?;
     let synchronised = claim.results(&ROWS[0])?;
+    let random = claim.random_encoder()?;
     let mut curves = Vec::new();
     for row in &ROWS {
         let results = claim.results(row)?;
         let mut line = Measurement::new("claim", row.name, "%", &numbers(&results, "knn"))
             .with("epochs", options.epochs)
-            .with("images_per_rank", BATCH / claim.world(row));
+            .with("images_per_rank", BATCH / claim.world(row))
+            .with("random", random);
         for method in ["knn", "probe"] {
             line = line.with(method, summary(&results, &synchronised, method));
         }
@@ -97,7 +99,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         title: format!("{}, {BATCH} images a step", claim.data.name()),
         x_label: "epochs",
         curves,
-        levels: Vec::new(),
+        levels: vec![("random encoder", random)],
     };
     plot::write(options.plot.as_deref(), &[panel])
 }
@@ -165,7 +167,7 @@ impl<'a> Claim<'a> {
         if file.exists() {
             return Ok(());
         }
-        let run = file.with_extension("");
+        let run = self.run_folder(row, seed);
         let sets = [
             format!("batch={BATCH}"),
             format!("world={}", self.world(row)),
@@ -192,6 +194,16 @@ impl<'a> Claim<'a> {
         let draft = file.with_extension("partial");
         std::fs::write(&draft, result.to_string())?;
         Ok(std::fs::rename(draft, file)?)
+    }
+
+    /// Returns the mean k-NN accuracy of the weights with which the runs begin.
+    fn random_encoder(&self) -> Result<f64> {
+        let mut by_seed = Vec::new();
+        for &seed in &self.options.seeds {
+            let run = self.run_folder(&ROWS[0], seed);
+            by_seed.push(programs::accuracy("knn", &run, &self.data, &["--features=random"])?.top1);
+        }
+        Ok(rounded(Mean::of(&by_seed).value))
     }
 
     /// Returns one for each seed.
@@ -226,7 +238,11 @@ impl<'a> Claim<'a> {
         }
     }
 
+    fn run_folder(&self, row: &Row, seed: u32) -> PathBuf {
+        self.folder.join(format!("{}-{seed}", row.name))
+    }
+
     fn result_file(&self, row: &Row, seed: u32) -> PathBuf {
-        self.folder.join(format!("{}-{seed}.json", row.name))
+        self.run_folder(row, seed).with_extension("json")
     }
 }
