@@ -22,14 +22,23 @@ def names() -> None:
     for name in m2t.__all__:
         print(f"python m2t.{name}")
         member = getattr(m2t, name)
-        if not inspect.isfunction(member):
-            continue
-        parameters = inspect.signature(member).parameters.values()
-        required = [parameter.name for parameter in parameters if parameter.default is parameter.empty]
-        print(f"python m2t.{name} requires ({', '.join(required)})")
-        for position, parameter in enumerate(parameters):
-            place = "by name" if parameter.kind is parameter.KEYWORD_ONLY else f"at {position}"
-            print(f"python m2t.{name} takes {parameter.name} {place}")
+        describe(name, member)
+        if inspect.isclass(member):
+            for attribute in {*vars(member), *inspect.get_annotations(member)}:
+                if not attribute.startswith("_"):
+                    print(f"python m2t.{name}.{attribute}")
+                    describe(f"{name}.{attribute}", vars(member).get(attribute))
+
+
+def describe(name: str, member: object) -> None:
+    if not inspect.isfunction(member):
+        return
+    parameters = inspect.signature(member).parameters.values()
+    required = [parameter.name for parameter in parameters if parameter.default is parameter.empty]
+    print(f"python m2t.{name} requires ({', '.join(required)})")
+    for position, parameter in enumerate(parameters):
+        place = "by name" if parameter.kind is parameter.KEYWORD_ONLY else f"at {position}"
+        print(f"python m2t.{name} takes {parameter.name} {place}")
 
 
 def read() -> None:

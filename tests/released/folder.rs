@@ -14,15 +14,22 @@ pub(crate) const ARCHIVE: &str = "stored.tar.xz";
 pub(crate) const HERE_ONLY: &str = "--devices cpu:1 --name machine --listen 127.0.0.1:0";
 /// The linear evaluation that `store.sh` ran.
 pub(crate) const EVAL: &str = "m2t eval outputs/finished --data data/train --world 2 --batch-size 12 --epochs 30 --set run.keep_checkpoints=1";
+/// The automatic run that `store.sh` stopped, apart from `--init`, and its folder in `outputs`.
+pub(crate) const AUTOMATIC: &str = "m2t train data/train";
+pub(crate) const AUTOMATIC_RUN: &str = "data-encoder.safetensors";
 
-pub(crate) struct Folder(TempDir);
+pub(crate) struct Folder {
+    root: TempDir,
+    /// For all commands.
+    pub(crate) variables: Vec<(&'static str, String)>,
+}
 
 impl Folder {
     pub(crate) fn of(release: &Path) -> Self {
         let folder = Self::empty();
         let mut tar = Command::new("tar");
         tar.arg("-xJf").arg(release.join(ARCHIVE));
-        Process::start("tar", tar.current_dir(folder.0.path())).expect_exit(0);
+        Process::start("tar", tar.current_dir(folder.root.path())).expect_exit(0);
         folder
     }
 
@@ -32,11 +39,14 @@ impl Folder {
     }
 
     pub(crate) fn empty() -> Self {
-        Self(tempfile::tempdir().unwrap())
+        Self {
+            root: tempfile::tempdir().unwrap(),
+            variables: Vec::new(),
+        }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
+        self.root.path().join(name)
     }
 
     pub(crate) fn read(&self, name: &str) -> String {
@@ -74,9 +84,10 @@ impl Folder {
         command
             .args(words)
             .env_remove("RUST_LOG")
+            .envs(self.variables.clone())
             .env("M2T_TOKENS", self.path(".tokens"))
             .env("M2T_CACHE", self.path(".cache"))
-            .current_dir(self.0.path());
+            .current_dir(self.root.path());
         command
     }
 

@@ -28,3 +28,11 @@ fn releases() -> Vec<PathBuf> {
     releases.sort();
     releases
 }
+
+/// Returns those from 0.2.0 on, which also stored an automatic run from pretrained weights, and its mirror.
+fn releases_with_mirrors() -> Vec<PathBuf> {
+    let mut releases = releases();
+    releases.retain(|release| !release.ends_with("0.1.0"));
+    assert!(!releases.is_empty(), "no mirror is stored");
+    releases
+}

@@ -3,6 +3,7 @@
 //! Each test lists one kind of names, one on a line, and compares them with a file of each release. With
 //! `M2T_STORE_NAMES=VERSION` it writes that file instead.
 
+mod automatic;
 mod commands;
 mod documented;
 mod grpc;
@@ -12,11 +13,12 @@ mod recipes;
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::PathBuf;
 
-use testbed::{Process, python};
+use testbed::{Process, S3, python};
 
 use crate::folder::Folder;
-use crate::{releases, root};
+use crate::{releases, releases_with_mirrors, root};
 
 type Names = BTreeSet<String>;
 
@@ -48,6 +50,13 @@ fn json_fields_files_routes_and_metrics_remain() {
 }
 
 #[test]
+fn files_and_metrics_of_automatic_runs_and_of_mirrors_remain() {
+    let Some(s3) = S3::start() else { return };
+    let present = automatic::list(&s3);
+    assert_kept_in(releases_with_mirrors, "automatic.txt", &present, |_| false);
+}
+
+#[test]
 fn rare_json_fields_and_kinds_of_events_remain() {
     assert_kept("documented.txt", &documented::list(), |_| false);
 }
@@ -74,6 +83,15 @@ fn functions_of_the_python_module_remain() {
 
 /// Fails if a release has a name in `file` that is neither present nor, as `is_accepted` finds by trying it, hidden.
 fn assert_kept(file: &str, present: &Names, is_accepted: impl Fn(&str) -> bool) {
+    assert_kept_in(releases, file, present, is_accepted);
+}
+
+fn assert_kept_in(
+    releases: fn() -> Vec<PathBuf>,
+    file: &str,
+    present: &Names,
+    is_accepted: impl Fn(&str) -> bool,
+) {
     if let Some(version) = std::env::var_os("M2T_STORE_NAMES") {
         let lines: Vec<&str> = present.iter().map(String::as_str).collect();
         let path = root().join("tests/released").join(version).join(file);

@@ -26,12 +26,12 @@ n_steps() {
 }
 
 # Usage: finish_and_stop FINISHED STOPPED COMMAND…. Runs the command to its end under the name FINISHED. Then runs it
-# as it is, which must write to outputs/STOPPED, and stops it after a few steps.
+# with the options in only_stopped, which must write to outputs/STOPPED, and stops it after a few steps.
 finish_and_stop() {
     local finished=$1 stopped=$2 code=0 job
     shift 2
     m2t "$@" --experiment-name "$finished"
-    m2t "$@" &
+    m2t "$@" "${only_stopped[@]}" &
     job=$!
     while [ "$(n_steps "$stopped")" -lt 4 ] && kill -0 "$job"; do sleep 0.01; done
     m2t stop --coordinator "outputs/$stopped"
@@ -74,6 +74,7 @@ knn_k = 3
 TOML
 m2t recipe tiny.toml >printed.toml
 
+only_stopped=()
 here_only=(--data data/train --devices cpu:1 --name machine --listen 127.0.0.1:0)
 finish_and_stop finished tiny train -f tiny.toml "${here_only[@]}"
 finish_and_stop finished-linear finished-linear_byol-teacher eval outputs/finished "${here_only[@]}" \
@@ -85,8 +86,20 @@ m2t import encoder.safetensors --to outputs/imported -f tiny.toml
 m2t features outputs/finished --data plain --to features.safetensors
 m2t metrics outputs/finished --csv steps.csv
 
+coproc store { "$python" -u "$here/../clients/s3_server.py" runs; }
+read -r port <&"${store[0]}"
+unset "${!AWS_@}"
+export AWS_ENDPOINT_URL=http://127.0.0.1:$port AWS_ACCESS_KEY_ID=dummy AWS_SECRET_ACCESS_KEY=dummy
+only_stopped=(--mirror s3://runs/automatic)
+finish_and_stop finished-automatic data-encoder.safetensors train data/train --init encoder.safetensors \
+    "${here_only[@]:2}" --epochs 16 --batch-size 12 --set hidden_dim=16 --set low_dim=8 --set dtype=float32 \
+    --set threads_per_device=1 --set run.keep_checkpoints=1
+"$python" "$here/download.py" runs mirrors
+# The tests compare only with the records and the digest of this run.
+rm outputs/finished-automatic/checkpoints/*/state.safetensors
+
 rm -r .tokens .cache outputs/*/state/security
-if grep -rlF -e "$HOME/" -e "$programs" -e 'PRIVATE KEY' . || grep -rlIFw -e "$(uname -n)" outputs ./*.md; then
+if grep -rlF -e "$HOME/" -e "$programs" -e 'PRIVATE KEY' . || grep -rlIFw -e "$(uname -n)" outputs mirrors ./*.md; then
     fail "the files above name this machine or hold a key"
 fi
 mkdir -p "$here/$version"

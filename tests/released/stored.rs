@@ -10,10 +10,10 @@ use std::path::Path;
 
 use safetensors::SafeTensors;
 use serde_json::Value;
-use testbed::{Process, python};
+use testbed::{Process, S3, python};
 
-use crate::folder::{EVAL, Folder, HERE_ONLY};
-use crate::{releases, root};
+use crate::folder::{AUTOMATIC, AUTOMATIC_RUN, EVAL, Folder, HERE_ONLY};
+use crate::{releases, releases_with_mirrors, root};
 
 const STEPS_PER_EPOCH: usize = 2;
 /// Largest relative difference that other instructions may cause in those steps, and in features. SSE4.1 and AVX2
@@ -48,6 +48,47 @@ fn a_stopped_linear_evaluation_continues_with_the_same_command() {
         let stopped = "finished-linear_byol-teacher";
         assert_continues(&Folder::of(&release), EVAL, stopped, "finished-linear");
     }
+}
+
+#[test]
+fn a_stopped_automatic_run_continues_with_its_recipe_and_without_its_weights() {
+    for release in releases_with_mirrors() {
+        let folder = Folder::of(&release);
+        fs::remove_file(folder.path("encoder.safetensors")).unwrap();
+        let line = automatic_in(&folder);
+        assert_continues(&folder, &line, AUTOMATIC_RUN, "finished-automatic");
+    }
+}
+
+#[test]
+fn a_mirror_restores_and_continues_with_or_without_its_folder() {
+    for release in releases_with_mirrors() {
+        for is_folder_lost in [true, false] {
+            let Some(s3) = S3::start() else { return };
+            let mut folder = Folder::of(&release);
+            folder.variables = s3.environment();
+            let mirror = s3.upload(&folder.path("mirrors/automatic"), "automatic");
+            let stopped = format!("outputs/{AUTOMATIC_RUN}");
+            let digest = folder.digest(AUTOMATIC_RUN);
+            if is_folder_lost {
+                fs::remove_dir_all(folder.path(&stopped)).unwrap();
+                folder.run(&format!("m2t-coordinator restore {mirror} --output {stopped}"));
+                assert_eq!(folder.digest(AUTOMATIC_RUN), digest);
+            }
+            let line = format!("{} --mirror {mirror}", automatic_in(&folder));
+            assert_continues(&folder, &line, AUTOMATIC_RUN, "finished-automatic");
+            folder.run(&format!("m2t-coordinator restore {mirror} --output outputs/copy"));
+            assert_eq!(folder.digest("copy"), folder.digest(AUTOMATIC_RUN));
+            folder.run("m2t audit outputs/copy");
+        }
+    }
+}
+
+/// Returns the command of the automatic run. It names the weights by the path that they had when they were stored.
+fn automatic_in(folder: &Folder) -> String {
+    let record = folder.read(&format!("outputs/{AUTOMATIC_RUN}/init.json"));
+    let record: Value = record.parse().unwrap();
+    format!("{AUTOMATIC} --init {}", record["source"].as_str().unwrap())
 }
 
 #[test]
@@ -139,7 +180,13 @@ fn the_python_module_reads_exports_and_metrics() {
 pub(crate) fn assert_continues(folder: &Folder, line: &str, stopped: &str, twin: &str) {
     let metrics = |run: &str| folder.lines(&format!("outputs/{run}/metrics.jsonl"));
     let before = metrics(stopped);
-    let has_same_bits = has_same_processor(folder, stopped);
+    // An automatic run allows any processor, and so records none. One processor made all runs of a release.
+    let bound = if stopped == AUTOMATIC_RUN {
+        "finished"
+    } else {
+        stopped
+    };
+    let has_same_bits = has_same_processor(folder, bound);
     let mixed = if has_same_bits {
         ""
     } else {

@@ -67,10 +67,7 @@ impl Run {
             "m2t-coordinator --experiment tiny.toml --set epochs=10000 --set run.evaluate_every=1 \
              --set run.keep_checkpoints=1000 --data data/train --output outputs/run --start-devices 1 --listen 127.0.0.1:0",
         );
-        let page = coordinator.wait_for_line("the address of its page", |line| {
-            let (_, address) = line.split_once("page at http://")?;
-            address.split('/').next().map(str::to_owned)
-        });
+        let page = page_of(&coordinator);
         // So that `data check` has a file to list as ignored.
         std::fs::write(folder.path("data/train/notes.txt"), "").unwrap();
         let worker = folder.start("m2t-worker --coordinator outputs/run --devices cpu:1");
@@ -157,23 +154,36 @@ impl Run {
         self.ask(&format!("GET {path}")).1.parse().unwrap()
     }
 
-    /// Returns the status code and the body. The stream of statuses has no end, so its body is not read.
     fn ask(&self, route: &str) -> (u16, String) {
-        let mut stream = TcpStream::connect(&self.page).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        let token = self.folder.read("outputs/run/state/security/viewer.token");
-        let headers = format!("Host: {}\r\nAuthorization: Bearer {}", self.page, token.trim());
-        write!(stream, "{route} HTTP/1.0\r\n{headers}\r\n\r\n").unwrap();
-        let limit = if route.ends_with("/stream") { 16 } else { u64::MAX };
-        let mut answer = String::new();
-        stream.take(limit).read_to_string(&mut answer).unwrap();
-        let code = answer.split(' ').nth(1).unwrap().parse().unwrap();
-        let (_, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
-        (code, body.to_owned())
+        ask(&self.folder, &self.page, route)
     }
 }
 
-fn add_fields(path: &str, value: &Value, names: &mut Names) {
+/// Returns host and port of the page, once a program has printed them.
+pub(super) fn page_of(program: &Process) -> String {
+    program.wait_for_line("the address of its page", |line| {
+        let (_, address) = line.split_once("page at http://")?;
+        address.split('/').next().map(str::to_owned)
+    })
+}
+
+/// Asks the page of `outputs/run`, and returns the status code and the body. The stream of statuses has no end, so its
+/// body is not read.
+pub(super) fn ask(folder: &Folder, page: &str, route: &str) -> (u16, String) {
+    let mut stream = TcpStream::connect(page).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let token = folder.read("outputs/run/state/security/viewer.token");
+    let headers = format!("Host: {page}\r\nAuthorization: Bearer {}", token.trim());
+    write!(stream, "{route} HTTP/1.0\r\n{headers}\r\n\r\n").unwrap();
+    let limit = if route.ends_with("/stream") { 16 } else { u64::MAX };
+    let mut answer = String::new();
+    stream.take(limit).read_to_string(&mut answer).unwrap();
+    let code = answer.split(' ').nth(1).unwrap().parse().unwrap();
+    let (_, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
+    (code, body.to_owned())
+}
+
+pub(super) fn add_fields(path: &str, value: &Value, names: &mut Names) {
     let kind = match value {
         Value::Object(fields) => {
             for (name, value) in fields {
@@ -196,7 +206,7 @@ fn add_fields(path: &str, value: &Value, names: &mut Names) {
 }
 
 /// Adds the metrics of Prometheus's text format, with their types and labels.
-fn add_metrics(text: &str, names: &mut Names) {
+pub(super) fn add_metrics(text: &str, names: &mut Names) {
     for line in text.lines() {
         if let Some(typed) = line.strip_prefix("# TYPE ") {
             names.insert(format!("metric {typed}"));
