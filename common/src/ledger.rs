@@ -105,6 +105,21 @@ pub struct RunLedger {
     /// must know it, because daemons refuse older generations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub begun: Option<LedgerSpan>,
+    /// The weights with which the run began, unless they were random.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub initial_weights: Option<InitialWeights>,
+}
+
+/// Weights that a run was given, by `--init` or by `m2t import`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InitialWeights {
+    /// A model's name or an absolute path.
+    pub source: String,
+    /// Of the file with the weights.
+    pub blake3: String,
+    /// The keys that `--init` set for them. `None` after `m2t import`, which a coordinator cannot repeat.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sets: Option<Vec<String>>,
 }
 
 pub const LEDGER_FILE: &str = "ledger.json";

@@ -90,7 +90,7 @@ impl Checkpoints {
     }
 }
 
-fn found(name: CheckpointName, manifest: Manifest) -> FoundCheckpoint {
+pub(crate) fn found(name: CheckpointName, manifest: Manifest) -> FoundCheckpoint {
     FoundCheckpoint {
         report: CheckpointReport {
             name,

@@ -162,6 +162,7 @@ impl DiskWriter {
             Effect::Send { .. }
             | Effect::Close { .. }
             | Effect::VerifyCheckpoint(_)
+            | Effect::ImportWeights(_)
             | Effect::Reply { .. } => {}
         }
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use m2t_common::ledger::InitialWeights;
 use m2t_common::machine_protocol::{RunOutcome, ToMachine};
 use m2t_common::operator_command::{CommandReply, OperatorCommand};
 use m2t_common::report::CheckpointReport;
@@ -21,6 +22,7 @@ use tokio::time::Instant;
 
 use crate::checkpoints::Checkpoints;
 use crate::disk_writer::{DiskTask, DiskWriter};
+use crate::init;
 use crate::mirror::Feed;
 use crate::open::OpenedRun;
 use crate::run_history::RunHistory;
@@ -257,6 +259,7 @@ impl Driver {
             Effect::Send { stream, message } => self.send(stream, message),
             Effect::Close { stream } => drop(self.outboxes.remove(&stream)),
             Effect::VerifyCheckpoint(report) => self.verify(report),
+            Effect::ImportWeights(weights) => self.import(weights),
             Effect::Reply { request, reply } => {
                 if let Some(waiting) = self.answers.remove(&request) {
                     // The operator may be gone.
@@ -290,6 +293,17 @@ impl Driver {
                 name: report.name,
                 problem: damage.to_string(),
             }),
+        });
+    }
+
+    /// Imports a run's initial weights on another thread, because they may have to be downloaded.
+    fn import(&self, weights: InitialWeights) {
+        let (settings, driver) = (self.settings.clone(), self.handle.clone());
+        tokio::task::spawn_blocking(move || {
+            let imported = init::import_again(weights, &settings.recipe, &settings.output);
+            driver.report(Input::WeightsImported(
+                imported.map_err(|error| format!("{error:#}")),
+            ));
         });
     }
 }

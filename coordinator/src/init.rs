@@ -1,32 +1,39 @@
 //! `--init`: a run that begins with pretrained weights.
 //!
 //! The trainer imports them as the checkpoint of step 0, from which the run continues like any other. The run's record
-//! of them is written first. A run that has the record and no checkpoint imports them again, so that it never begins
-//! with random weights instead.
+//! of them is written first, and then journalled. A run that has the record and no checkpoint imports the same weights
+//! again: at its start, or when the core asks for them.
 
 use std::ffi::OsStr;
 use std::fs;
 use std::path::Path;
 
 use anyhow::Context;
+use m2t_common::ledger::InitialWeights;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::recipe::pretrained::Pretrained;
 use m2t_common::recipe::{EncoderStatistics, ResolvedRecipe};
+use m2t_common::report::CheckpointReport;
 use m2t_common::{Recipe, Step, refuse};
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
-use m2t_run_files::{IMPORTED, INIT, InitRecord, if_found};
+use m2t_run_files::{IMPORTED, INIT, InitRecord, if_found, imported_weights};
 
+use crate::Args;
+use crate::checkpoints::found;
 use crate::output::replace;
 
-/// Returns the record that the run in `folder` has, or a new one for `typed`. Fetches the weights for a new one.
+/// Returns the record that the run in `folder` has, or a new one for `--init`. Fetches the weights for a new one.
 pub(crate) fn record(
-    typed: Option<&str>,
+    args: &Args,
     resolved: &ResolvedRecipe,
     folder: &Path,
 ) -> anyhow::Result<Option<InitRecord>> {
     let has_begun = m2t_run_files::begun_recipe(folder).is_some();
-    let stored = InitRecord::of(folder)?;
-    let Some(typed) = typed else {
+    let stored = match &args.state {
+        Some(state) => InitRecord::with_journal_in(state, folder)?,
+        None => InitRecord::of(folder)?,
+    };
+    let Some(typed) = args.init.as_deref() else {
         return Ok(stored);
     };
     let shown = folder.display();
@@ -64,24 +71,36 @@ pub(crate) fn import(record: &InitRecord, recipe: &Recipe, folder: &Path) -> any
     // A checkpoint of another recipe counts, too: the caller refuses that recipe.
     let is_whole = |name: &CheckpointName| checkpoints.whole(name, VerifyDepth::Bytes).is_ok();
     if checkpoints.names()?.iter().rev().any(is_whole) {
-        return Ok(());
+        return write_record(record, folder);
     }
-    let source = &record.source;
-    if m2t_run_files::begun_recipe(folder).is_some() && describe(source)?.blake3 != record.blake3 {
-        refuse!(
-            "the run in {} has no checkpoint, and {source} has changed since it began; use another output folder",
-            folder.display()
-        );
-    }
-    let scratch = folder.join(".init");
-    if_found(fs::remove_dir_all(&scratch))?;
-    let imported =
-        import_into(&scratch, source, recipe).and_then(|()| adopt(&scratch.join("run"), record, folder));
-    // What is left there is removed by the next import.
-    let _ = fs::remove_dir_all(&scratch);
-    imported?;
-    tracing::info!("the run begins with the {} of {source}", recipe.model.arch);
+    write_first_checkpoint(record, recipe, folder)?;
+    tracing::info!(
+        "the run begins with the {} of {}",
+        recipe.model.arch,
+        record.source
+    );
     Ok(())
+}
+
+/// Writes the checkpoint of step 0 for a run that has lost all others, and verifies it.
+pub(crate) fn import_again(
+    weights: InitialWeights,
+    recipe: &Recipe,
+    folder: &Path,
+) -> anyhow::Result<CheckpointReport> {
+    let record = InitRecord::of_weights(weights).context("--init did not give them")?;
+    write_first_checkpoint(&record, recipe, folder)?;
+    let name = CheckpointName::new(Step(0));
+    let manifest = CheckpointFolder::of(folder).inspect(&name, recipe, VerifyDepth::Bytes)?;
+    Ok(found(name, manifest).report)
+}
+
+/// Returns the weights with which the run in `folder` began, as far as its files name any.
+pub(crate) fn weights_of(folder: &Path) -> Option<InitialWeights> {
+    let given = InitRecord::read(folder).ok().flatten();
+    given
+        .map(InitialWeights::from)
+        .or_else(|| imported_weights(folder))
 }
 
 /// Warns of a new run whose statistics would stay those of a random encoder.
@@ -102,6 +121,24 @@ fn describe(source: &str) -> anyhow::Result<Pretrained> {
     serde_json::from_str(&described).context("m2t-trainer is of another version")
 }
 
+fn write_first_checkpoint(record: &InitRecord, recipe: &Recipe, folder: &Path) -> anyhow::Result<()> {
+    let scratch = folder.join(".init");
+    if_found(fs::remove_dir_all(&scratch))?;
+    let imported = import_into(&scratch, &record.source, recipe)
+        .and_then(|()| adopt(&scratch.join("run"), record, folder));
+    // What is left there is removed by the next import.
+    let _ = fs::remove_dir_all(&scratch);
+    imported
+}
+
+/// Writes `init.json` unless it holds `record`.
+fn write_record(record: &InitRecord, folder: &Path) -> anyhow::Result<()> {
+    if InitRecord::read(folder).ok().flatten().as_ref() != Some(record) {
+        replace(&folder.join(INIT), &serde_json::to_vec_pretty(record)?)?;
+    }
+    Ok(())
+}
+
 fn import_into(scratch: &Path, source: &str, recipe: &Recipe) -> anyhow::Result<()> {
     let (file, run) = (scratch.join("recipe.json"), scratch.join("run"));
     let written = fs::create_dir(scratch).and_then(|()| fs::write(&file, serde_json::to_vec(recipe)?));
@@ -120,7 +157,14 @@ fn import_into(scratch: &Path, source: &str, recipe: &Recipe) -> anyhow::Result<
 
 /// Moves an imported run's first checkpoint into `folder`, in place of a damaged one.
 fn adopt(run: &Path, record: &InitRecord, folder: &Path) -> anyhow::Result<()> {
-    replace(&folder.join(INIT), &serde_json::to_vec_pretty(record)?)?;
+    if imported_weights(run).is_none_or(|imported| imported.blake3 != record.blake3) {
+        refuse!(
+            "{} has changed since the run in {} began with it; restore it, or use another output folder",
+            record.source,
+            folder.display()
+        );
+    }
+    write_record(record, folder)?;
     let name = CheckpointName::new(Step(0));
     let checkpoints = CheckpointFolder::of(folder);
     let moved = fs::rename(run.join(IMPORTED), folder.join(IMPORTED))

@@ -25,6 +25,7 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     let mut missing = Vec::new();
     if known.generation.is_none() && (end > Step(0) || ledger.begun.is_some()) {
         missing.extend(recipe.clone().map(|recipe| JournalRecord::Run { recipe }));
+        missing.extend(ledger.initial_weights.map(JournalRecord::InitialWeights));
         if !ledger.fingerprint.is_empty() {
             missing.push(JournalRecord::Data(DatasetInfo {
                 n_samples: ledger.n_samples,

@@ -56,7 +56,7 @@ pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
     let (locked, mirror) = open_mirror(args, &output_folder, &resolved.recipe)?.unzip();
     mirror::require_whole(&output_folder)?;
     let begun = m2t_run_files::begun_recipe(&output_folder);
-    let init = init::record(args.init.as_deref(), &resolved, &output_folder)?;
+    let init = init::record(args, &resolved, &output_folder)?;
     let for_weights = init
         .as_ref()
         .map_or_else(Vec::new, |init| left_open(&init.sets, &resolved));
@@ -185,6 +185,7 @@ fn resume_or_begin(
         output.forget_evaluations()?;
     }
     disk.metrics = last_step;
+    disk.initial_weights = init::weights_of(&output.folder);
     disk.evaluations = output.evaluations.all(|line| serde_json::from_str(line).ok())?;
     disk.initial_measures = MetricsLine::initial_measures(&output.folder)?;
     // The files of a finished run stay as they were sealed.

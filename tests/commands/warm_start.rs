@@ -108,3 +108,52 @@ fn a_run_keeps_its_weights_without_their_file_and_never_begins_at_random_instead
     );
     assert!(longer.contains("finished at step 9"), "{longer}");
 }
+
+#[test]
+fn a_warm_start_without_its_record_and_checkpoints_imports_the_same_weights_or_ends() {
+    let fixture = with_weights();
+    let warm = format!("{TRAIN} -d cpu:1 --init start.safetensors");
+    fixture.run(&format!("{warm} --output whole"), 0);
+    let digest = fixture.run("m2t checkpoint digest whole", 0);
+    let start_coordinator = || {
+        let line = "m2t-coordinator --experiment tiny.toml --data set/train --output out --listen 127.0.0.1:0 \
+                    --start-devices 1 --init start.safetensors";
+        let coordinator = fixture.start(line);
+        let address = listening_on(&coordinator);
+        fixture.run(&format!("m2t status --coordinator {address}"), 0);
+        (
+            coordinator,
+            format!("m2t-worker --coordinator {address} --devices cpu:1"),
+        )
+    };
+    let (mut coordinator, _) = start_coordinator();
+    coordinator.signal(rustix::process::Signal::TERM);
+    coordinator.expect_exit(4);
+
+    // Only the journal knows the weights now.
+    std::fs::remove_dir_all(fixture.path("out/checkpoints")).unwrap();
+    std::fs::remove_file(fixture.path("out/imported.json")).unwrap();
+    fixture.write("out/init.json", "{");
+    std::fs::rename(
+        fixture.path("start.safetensors"),
+        fixture.path("kept.safetensors"),
+    )
+    .unwrap();
+    fixture.run("m2t export whole --to start.safetensors", 0);
+    let said = fixture.run(&format!("{TRAIN} -d cpu:1 --output out"), 2);
+    assert!(said.contains("start.safetensors has changed since"), "{said}");
+
+    std::fs::rename(
+        fixture.path("kept.safetensors"),
+        fixture.path("start.safetensors"),
+    )
+    .unwrap();
+    fixture.run(&format!("{TRAIN} -d cpu:1 --output out"), 0);
+    assert_eq!(fixture.run("m2t checkpoint digest out", 0), digest);
+    let record = |run: &str| std::fs::read(fixture.path(&format!("{run}/init.json"))).unwrap();
+    assert_eq!(record("out"), record("whole"));
+
+    std::fs::remove_dir_all(fixture.path("out/checkpoints")).unwrap();
+    let said = fixture.run(&format!("{warm} --output out --extend --set steps=9"), 2);
+    assert!(said.contains("was extended at step 8"), "{said}");
+}

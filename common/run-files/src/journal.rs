@@ -1,9 +1,10 @@
-//! `journal.redb`: the coordinator's records, and what an audit reads of them.
+//! `journal.redb`: the coordinator's records, and what other programs read of them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use m2t_common::Step;
+use m2t_common::ledger::InitialWeights;
 use m2t_common::machine_protocol::StateSource;
 use redb::backends::InMemoryBackend;
 use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
@@ -40,7 +41,7 @@ pub struct JournalDigests {
     pub seal: Option<String>,
 }
 
-/// The part of the coordinator's `JournalRecord` that concerns digests.
+/// The part of the coordinator's `JournalRecord` that concerns digests and initial weights.
 #[derive(Deserialize)]
 #[serde(tag = "record", rename_all = "snake_case")]
 enum Record {
@@ -55,21 +56,15 @@ enum Record {
         start_from: StateSource,
     },
     Extended {},
+    InitialWeights(InitialWeights),
     #[serde(other)]
     Other,
 }
 
 impl JournalDigests {
-    /// Reads a copy of the journal, so that a running coordinator keeps its lock and the file stays unchanged.
     pub fn read(path: &Path) -> Result<Self, JournalError> {
-        let bytes = std::fs::read(path)?;
-        // redb panics on some damaged files, which is no message for users.
-        let hook = std::panic::take_hook();
-        std::panic::set_hook(Box::new(|_| {}));
-        let read = std::panic::catch_unwind(|| records(&open_copy(&bytes)?));
-        std::panic::set_hook(hook);
         let mut digests = Self::default();
-        for (_, record) in read.map_err(|_| JournalError::Damaged)?? {
+        for (_, record) in read_copy(path)? {
             match record {
                 Record::Chained { step, head } => drop(digests.heads.entry(step).or_insert(head)),
                 Record::Sealed { digest } => digests.seal = Some(digest),
@@ -77,11 +72,31 @@ impl JournalDigests {
                     digests.heads.retain(|step, _| *step <= start_from.step());
                 }
                 Record::Extended {} => digests.seal = None,
-                Record::Other => {}
+                Record::InitialWeights(_) | Record::Other => {}
             }
         }
         Ok(digests)
     }
+}
+
+/// Returns the weights with which the journal's run began; `None` if it names none.
+pub(crate) fn initial_weights(path: &Path) -> Result<Option<InitialWeights>, JournalError> {
+    let mut newest_first = read_copy(path)?.into_iter().rev();
+    Ok(newest_first.find_map(|(_, record)| match record {
+        Record::InitialWeights(weights) => Some(weights),
+        _ => None,
+    }))
+}
+
+/// Reads a copy of the journal, so that a running coordinator keeps its lock and the file stays unchanged.
+fn read_copy(path: &Path) -> Result<Vec<(u64, Record)>, JournalError> {
+    let bytes = std::fs::read(path)?;
+    // redb panics on some damaged files, which is no message for users.
+    let hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(|_| {}));
+    let read = std::panic::catch_unwind(|| records(&open_copy(&bytes)?));
+    std::panic::set_hook(hook);
+    read.map_err(|_| JournalError::Damaged)?
 }
 
 /// Returns all records with their numbers, oldest first.

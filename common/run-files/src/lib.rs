@@ -34,7 +34,7 @@ use m2t_common::ledger::{LEDGER_FILE, RunLedger};
 pub use clock::StepClock;
 pub use evaluations::{EVALUATIONS, evaluations, kind};
 pub use events::{EVENTS, EventSummary, LoggedEvent, Severity};
-pub use init::{INIT, InitRecord};
+pub use init::{INIT, InitRecord, imported_weights};
 pub use jsonl::{JsonlReader, LineStats, MAX_LINE_BYTES};
 pub use measure_series::{MeasureCurve, MeasureSeries};
 pub use metrics::{METRICS, MetricsLine, RegroupPhases, StepOrder};

@@ -43,6 +43,7 @@ impl Core {
         if let Some((step, state_digest)) = self.journal.finished.clone() {
             return self.finish(step, state_digest);
         }
+        self.record_weights(disk.initial_weights);
         self.checkpoint_handler().reconcile(disk.found, disk.damaged);
         self.restore_progress();
         // A start is a new trial. Whatever failed may be repaired.

@@ -1,7 +1,7 @@
 //! Everything the core asks the shell to do.
 
 use m2t_common::evaluation::EvaluationLine;
-use m2t_common::ledger::SampleLine;
+use m2t_common::ledger::{InitialWeights, SampleLine};
 use m2t_common::machine_protocol::{RunOutcome, ToMachine};
 use m2t_common::manifest::CheckpointName;
 use m2t_common::operator_command::CommandReply;
@@ -45,6 +45,9 @@ pub enum Effect {
     /// [`Input::CheckpointVerified`](crate::Input::CheckpointVerified) or
     /// [`Input::CheckpointBroken`](crate::Input::CheckpointBroken).
     VerifyCheckpoint(CheckpointReport),
+    /// Write the checkpoint of step 0 from exactly these weights. The shell answers with
+    /// [`Input::WeightsImported`](crate::Input::WeightsImported).
+    ImportWeights(InitialWeights),
     /// Delete the folder of a checkpoint that newer ones replaced.
     DeleteCheckpoint(CheckpointName),
     /// Rename the folder of an unusable checkpoint, so that it is out of the way but can still be inspected.

@@ -23,6 +23,10 @@ impl Core {
                 return self.finish(step, digest);
             }
         }
+        let is_all_known = self.journal.is_ended() && self.checkpoints.verifying.is_empty();
+        if is_all_known && self.journal.state_on_disk().is_none() {
+            return self.replace_lost_state();
+        }
         let (mut devices, n_needed) = (self.available(), self.n_needed());
         let now = self.out.now;
         let Phase::Gathering { n_available, since } = &mut self.phase else {
@@ -42,8 +46,6 @@ impl Core {
             || (devices.len() >= n_needed && (nobody_comes || patience_over));
         // The generation may have to start from a checkpoint that is still being verified.
         if enough && self.checkpoints.verifying.is_empty() && !self.must_wait() {
-            let newest = self.journal.newest_checkpoint().map(|report| report.name.clone());
-            let on_disk = newest.map_or(StateSource::Initial, StateSource::Checkpoint);
             if let Some((source, step)) = self.newest_kept_state() {
                 if !devices.contains(&source) {
                     return self.save_state_of(source, step);
@@ -51,8 +53,10 @@ impl Core {
                 // If there are more devices than ranks, the source must take part.
                 devices.sort_by_key(|device| *device != source);
                 self.start_from_peer(source, step, &devices);
-            } else {
+            } else if let Some(on_disk) = self.journal.state_on_disk() {
                 self.form_generation(&devices, on_disk);
+            } else {
+                self.replace_lost_state();
             }
         } else if !enough && nobody_comes {
             self.refuse_other_data();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use m2t_common::machine_protocol::{GroupSpec, StateSource, StopRequest};
+use m2t_common::manifest::CheckpointName;
 use m2t_common::report::{Rendezvous, StepReport};
 use m2t_common::{DeviceId, Generation, MachineName, Placement, Step};
 
@@ -57,7 +58,13 @@ pub(crate) enum MemberStage {
 impl LiveGroup {
     /// Returns the newest generation of the journal, as it starts; `None` if it is over.
     pub(crate) fn of(journal: &JournalState) -> Option<Self> {
-        let start_from = journal.start_from.clone()?;
+        let start_from = match journal.start_from.clone()? {
+            // A record that was rebuilt from the ledger tells only the step.
+            StateSource::Initial if !journal.began_at_random() => {
+                StateSource::Checkpoint(CheckpointName::new(Step(0)))
+            }
+            other => other,
+        };
         let member = || Member {
             step: start_from.step(),
             ..Member::default()

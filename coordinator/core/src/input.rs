@@ -2,6 +2,7 @@
 
 use m2t_common::Step;
 use m2t_common::evaluation::EvaluationLine;
+use m2t_common::ledger::InitialWeights;
 use m2t_common::machine_protocol::FromMachine;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::measures::Measures;
@@ -35,6 +36,8 @@ pub enum Input {
         name: CheckpointName,
         problem: String,
     },
+    /// The verified checkpoint of an [`Effect::ImportWeights`](crate::Effect::ImportWeights), or why there is none.
+    WeightsImported(Result<CheckpointReport, String>),
     /// A signal asked the coordinator to stop.
     Stop,
     /// The same for a coordinator that runs as a service: the machines wait for its successor.
@@ -82,6 +85,8 @@ pub struct DiskState {
     pub evaluations: Vec<EvaluationLine>,
     /// Those of step 0.
     pub initial_measures: Measures,
+    /// The weights with which the run began, as far as its files name any.
+    pub initial_weights: Option<InitialWeights>,
 }
 
 /// A checkpoint as its manifest describes it.

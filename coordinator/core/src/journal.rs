@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
-use m2t_common::ledger::{Ledger, LedgerSpan};
+use m2t_common::ledger::{InitialWeights, Ledger, LedgerSpan};
 use m2t_common::machine_protocol::{DatasetInfo, StateSource};
 use m2t_common::manifest::CheckpointName;
 use m2t_common::placement::PreferredRanks;
@@ -28,6 +28,8 @@ pub enum JournalRecord {
     Run {
         recipe: Box<Recipe>,
     },
+    /// The run begins with these weights, and never with random ones.
+    InitialWeights(InitialWeights),
     /// The data set that binds every machine. A later record replaces it if no step was committed between them.
     Data(DatasetInfo),
     /// Vector instructions with which the current generation computes, if another one or none was known.
@@ -164,6 +166,9 @@ impl Deref for Journal {
 #[derive(Debug, Default)]
 pub(crate) struct JournalState {
     pub(crate) recipe: Option<Recipe>,
+    pub(crate) initial_weights: Option<InitialWeights>,
+    /// Whether the run had a checkpoint before its first generation, whoever put it there.
+    pub(crate) was_given_a_state: bool,
     pub(crate) data: Option<DatasetInfo>,
     /// Vector instructions with which the steps were computed.
     pub(crate) instruction_set: Option<String>,
@@ -220,6 +225,7 @@ impl JournalState {
     pub(crate) fn apply(&mut self, record: &JournalRecord) {
         match record {
             JournalRecord::Run { recipe } => self.recipe = Some((**recipe).clone()),
+            JournalRecord::InitialWeights(weights) => self.initial_weights = Some(weights.clone()),
             JournalRecord::Data(info) => {
                 // The damaged files were those of an earlier data set.
                 self.damaged.clear();
@@ -247,6 +253,11 @@ impl JournalState {
                 placement.update_preferred_ranks(&mut self.preferred_ranks);
             }
             JournalRecord::Checkpoint(report) => {
+                if self.generation == Generation(0) && !self.was_given_a_state {
+                    // No device computed it, and the run cannot go back before it.
+                    self.was_given_a_state = true;
+                    self.last_agreed = report.step;
+                }
                 self.checkpoints.insert(report.name.clone(), report.clone());
             }
             JournalRecord::CheckpointDropped { name, .. } => {
@@ -285,6 +296,8 @@ impl JournalState {
             JournalRecord::Extended { from, recipe } => {
                 self.recipe = Some((**recipe).clone());
                 self.extended.push(*from);
+                // It was the run's result, and the run cannot go back before it.
+                self.last_agreed = self.last_agreed.max(*from);
                 self.finished = None;
                 self.start_from = None;
             }

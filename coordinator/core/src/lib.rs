@@ -33,7 +33,8 @@
 //!   with a drain, too.
 //! - **Paused** replaces Gathering for as long as the run is to be paused.
 //! - **Failed:** every machine is set aside, because its trainers keep failing by themselves; or more files are
-//!   damaged than the recipe allows. Trouble with the network or the storage never ends a run.
+//!   damaged than the recipe allows; or every state is lost from which the run reaches its result (see `first_state`).
+//!   Other trouble with the network or the storage never ends a run.
 //!
 //! A generation ends when one of its trainers fails, a collective fails, one of its machines is lost, or no
 //! step is committed in time. The survivors report their steps, and the next generation starts from the
@@ -59,6 +60,7 @@ mod drain;
 mod durability;
 mod effect;
 mod evaluations;
+mod first_state;
 mod gather;
 mod group;
 mod growth;
@@ -189,6 +191,7 @@ impl Core {
             libtorch: self.journal.libtorch.clone(),
             skipped: self.journal.skipped.iter().copied().collect(),
             begun: self.journal.generation_without_steps(),
+            initial_weights: self.journal.initial_weights.clone(),
         }
     }
 
@@ -202,10 +205,11 @@ impl Core {
             Input::Started(disk) => self.reconcile_with_disk(disk),
             Input::Message { stream, message } => self.message(stream, message),
             Input::StreamEnded { stream } => self.stream_ended(stream),
-            Input::CheckpointVerified(_) | Input::CheckpointBroken { .. }
+            Input::CheckpointVerified(_) | Input::CheckpointBroken { .. } | Input::WeightsImported(_)
                 if self.phase.outcome().is_some() => {}
             Input::CheckpointVerified(report) => self.checkpoint_handler().verified(report),
             Input::CheckpointBroken { name, problem } => self.checkpoint_handler().broken(name, problem),
+            Input::WeightsImported(imported) => self.weights_imported(imported),
             Input::Stop => self.request_stop(RunOutcome::Stopped),
             Input::Interrupt => self.request_stop(RunOutcome::Interrupted),
             Input::Command { request, command } => self.handle_command(request, command),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use m2t_common::evaluation::{Evaluation, context_clause};
-use m2t_common::machine_protocol::StateSource;
+use m2t_common::machine_protocol::{RunOutcome, StateSource};
 use m2t_common::manifest::CheckpointName;
 use m2t_common::operator_command::OperatorCommand;
 use m2t_common::pace::StepTimes;
@@ -193,6 +193,8 @@ pub enum Notice {
     Damaged { name: CheckpointName, problem: String },
     #[error("checkpoint {name} is no longer in the output folder; using the one before it")]
     Missing { name: CheckpointName },
+    #[error("the run has no checkpoint left, so it imports {weights} again and repeats all its steps")]
+    ImportingAgain { weights: String },
     #[error(
         "at step {step} the state of {} differs from that of the other devices, although all were equal at step {agreed}; \
          the run continues with the state of the majority; if this happens again, check the device's memory and processor",
@@ -257,8 +259,8 @@ pub enum Notice {
 }
 
 fn describe_end(failure: &RunFailure) -> &'static str {
-    match failure {
-        RunFailure::Refused { .. } => "cannot be trained",
+    match failure.outcome() {
+        RunOutcome::Refused => "cannot be trained",
         _ => "failed",
     }
 }

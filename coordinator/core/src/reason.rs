@@ -150,12 +150,28 @@ pub enum RunFailure {
         n_samples: u64,
         limit: String,
     },
+    #[error(
+        "it has no checkpoint left, and its initial weights cannot be imported again: {problem}; once they can, the same command continues"
+    )]
+    WeightsLost { problem: String },
+    #[error(
+        "it began with imported weights and has no checkpoint left; put one back into checkpoints/, or repeat m2t import with another folder"
+    )]
+    ImportLost,
+    #[error(
+        "it was extended at step {from} and has no checkpoint of that step or a later one, and earlier steps had another schedule; \
+         put such a checkpoint back into checkpoints/, or use another output folder"
+    )]
+    ExtensionLost { from: Step },
 }
 
 impl RunFailure {
     pub(crate) fn outcome(&self) -> RunOutcome {
         match self {
-            Self::Refused { .. } => RunOutcome::Refused,
+            Self::Refused { .. }
+            | Self::WeightsLost { .. }
+            | Self::ImportLost
+            | Self::ExtensionLost { .. } => RunOutcome::Refused,
             Self::AllSetAside { .. } | Self::TooDamaged { .. } => RunOutcome::Failed,
         }
     }

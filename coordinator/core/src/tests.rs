@@ -5,6 +5,7 @@ mod connecting;
 mod data;
 mod ending;
 mod evaluations;
+mod first_state;
 mod forming;
 mod links;
 mod membership;
@@ -16,6 +17,7 @@ mod samples;
 mod scenarios;
 mod spools;
 mod stop_requests;
+mod text;
 mod training;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +33,7 @@ use m2t_common::{DeviceId, DeviceIndex, Generation, Placement, Recipe, Step, Tim
 use std::time::Duration;
 
 use crate::{Core, CoreSettings, DiskState, Effect, FoundCheckpoint, Input, JournalRecord, StreamId};
+use text::*;
 
 /// 4 ranks, a global batch of 8 and 12 steps. 24 images make 3 steps an epoch. Two checkpoints are kept, and
 /// the heartbeat timeout is 3 s.
@@ -281,125 +284,5 @@ fn hello(machine: &str, instance: u64, n_devices: u32) -> Hello {
         address: "10.0.0.1".parse().unwrap(),
         probe_port: 7,
         trainers: BTreeMap::new(),
-    }
-}
-
-fn show(effect: &Effect) -> Option<String> {
-    Some(match effect {
-        Effect::Notify { .. } => return None,
-        Effect::Persist(record) => format!("persist {}", show_record(record)),
-        Effect::Send { stream, message } => format!("to {}: {}", stream.0, show_message(message)),
-        Effect::Close { stream } => format!("close {}", stream.0),
-        Effect::WriteMetrics(step) => format!("metrics {}", step.report.step),
-        Effect::WriteSamples(line) => format!(
-            "samples {} of {} ranks",
-            line.step,
-            line.ranks.iter().flatten().count()
-        ),
-        Effect::WriteEvaluation(line) => format!("evaluated {}", line.step),
-        Effect::TruncateAfter { after } => format!("truncate after {after}"),
-        Effect::VerifyCheckpoint(report) => format!("verify {}", report.step),
-        Effect::DeleteCheckpoint(name) => format!("delete {}", name.step()),
-        Effect::SetAsideCheckpoint(name) => format!("set aside {}", name.step()),
-        Effect::Reply { .. } => "answer".into(),
-        Effect::Exit(outcome) => format!("exit {outcome:?}"),
-        Effect::GiveUp(outcome) => format!("give up {outcome:?}"),
-    })
-}
-
-fn show_record(record: &JournalRecord) -> String {
-    match record {
-        JournalRecord::Run { recipe } => format!("run {}", recipe.name),
-        JournalRecord::Data(info) => format!("data {}", info.n_samples),
-        JournalRecord::InstructionSet { name } => format!("instruction set {name}"),
-        JournalRecord::Libtorch { build } => format!("libtorch {build}"),
-        JournalRecord::Generation {
-            generation,
-            placement,
-            start_from,
-        } => {
-            let start = match start_from {
-                StateSource::Peer {
-                    device,
-                    step,
-                    desynced,
-                } if desynced.is_empty() => format!("{step} of {device}"),
-                StateSource::Peer {
-                    device,
-                    step,
-                    desynced,
-                } => format!("{step} of {device}, not of {}", show_devices(desynced)),
-                other => other.step().to_string(),
-            };
-            format!(
-                "generation {generation} from {start}: {}",
-                show_placement(placement)
-            )
-        }
-        JournalRecord::Checkpoint(report) => format!("checkpoint {}", report.step),
-        JournalRecord::CheckpointDropped { name, why } => format!("dropped {} {why:?}", name.step()),
-        JournalRecord::Ended => "ended".into(),
-        JournalRecord::Committed { upto } => format!("committed {upto}"),
-        JournalRecord::Skipped { step } => format!("skipped {step}"),
-        JournalRecord::Replaced(file) => format!("replaced {}", file.sample.0),
-        JournalRecord::SetAside { machine, .. } => format!("set aside {machine}"),
-        JournalRecord::Readmitted { machine } => format!("readmitted {machine}"),
-        JournalRecord::StatesAgreed { step } => format!("agreed {step}"),
-        JournalRecord::StatesDiffered { step, devices } => format!("differ {step} {}", show_devices(devices)),
-        JournalRecord::NoMajority { step } => format!("no majority {step}"),
-        JournalRecord::Extended { from, .. } => format!("extended {from}"),
-        JournalRecord::Chained { .. } | JournalRecord::Sealed { .. } => {
-            panic!("only the shell writes digests")
-        }
-        JournalRecord::Paused | JournalRecord::PausedBy { .. } => "paused".into(),
-        JournalRecord::Resumed => "resumed".into(),
-        JournalRecord::Finished { step, state_digest } => format!("finished {step} {state_digest}"),
-    }
-}
-
-fn show_devices(devices: &BTreeSet<DeviceId>) -> String {
-    devices
-        .iter()
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(" ")
-}
-
-fn show_placement(placement: &Placement) -> String {
-    let one = |placed: &m2t_common::DevicePlacement| {
-        let ranks: Vec<String> = placed.ranks.iter().map(ToString::to_string).collect();
-        format!("{}={}", placed.device, ranks.join(","))
-    };
-    placement.devices.iter().map(one).collect::<Vec<_>>().join(" ")
-}
-
-fn show_message(message: &ToMachine) -> String {
-    match message {
-        ToMachine::Welcome(_) => "welcome".into(),
-        ToMachine::Assign(assignment) => match &assignment.work {
-            Work::Idle => format!("idle {}", assignment.generation),
-            Work::StandBy => format!("stand by {}", assignment.generation),
-            Work::Quiesce { .. } => format!("quiesce {}", assignment.generation),
-            Work::Train(group) => {
-                let meet = if group.rendezvous.is_some() {
-                    " with rendezvous"
-                } else {
-                    ""
-                };
-                let boundary = match group.stop_request {
-                    StopRequest::Continue => "",
-                    StopRequest::Quiesce => " then quiesce",
-                    StopRequest::Stop => " then stop",
-                };
-                format!("train {}{meet}{boundary}", assignment.generation)
-            }
-        },
-        ToMachine::Probe(probe) => {
-            let peers: Vec<&str> = probe.peers.iter().map(|peer| peer.machine.as_str()).collect();
-            format!("probe {}", peers.join(" "))
-        }
-        ToMachine::Recorded { upto } => format!("recorded {upto}"),
-        ToMachine::Refuse { reason } => format!("refuse: {reason}"),
-        ToMachine::Dismiss(outcome) => format!("dismiss {outcome:?}"),
     }
 }

@@ -86,7 +86,7 @@ impl Notice {
             Self::Draining { .. } => ("draining", Info),
             Self::Checkpoint { .. } => ("checkpoint_complete", Info),
             Self::Damaged { .. } => ("checkpoint_damaged", Warning),
-            Self::Missing { .. } => ("checkpoint_missing", Warning),
+            Self::Missing { .. } | Self::ImportingAgain { .. } => ("checkpoint_missing", Warning),
             Self::ReplicaDiffers { .. } => ("replica_differs", Warning),
             Self::NoMajority { .. } => ("replicas_without_majority", Warning),
             Self::Suspect { .. } => ("checkpoint_suspect", Warning),

@@ -20,6 +20,7 @@ fn a_reload_knows_what_was_journalled_and_the_next_generation_is_higher() {
     let disk = DiskState {
         evaluations: vec![],
         initial_measures: Default::default(),
+        initial_weights: None,
         found: vec![found(1)],
         damaged: vec![],
         metrics: Step(0),
@@ -97,6 +98,7 @@ fn a_damaged_newest_checkpoint_gives_way_to_the_one_before() {
     let disk = DiskState {
         evaluations: vec![],
         initial_measures: Default::default(),
+        initial_weights: None,
         found: vec![found(1)],
         damaged: vec![(CheckpointName::new(Step(2)), "cut".into())],
         metrics: Step(0),
@@ -119,6 +121,7 @@ fn the_registry_follows_the_disk() {
     let disk = DiskState {
         evaluations: vec![],
         initial_measures: Default::default(),
+        initial_weights: None,
         found: vec![found(2), found(3), found(4)],
         damaged: vec![],
         metrics: Step(0),
@@ -145,6 +148,7 @@ fn a_lost_journal_is_replaced_by_the_checkpoints_and_their_data_set_binds() {
     let disk = DiskState {
         evaluations: vec![],
         initial_measures: Default::default(),
+        initial_weights: None,
         found: vec![found(3)],
         damaged: vec![],
         metrics: Step(0),
@@ -269,6 +273,7 @@ fn a_run_whose_last_checkpoint_is_of_the_last_step_is_finished() {
     let disk = DiskState {
         evaluations: vec![],
         initial_measures: Default::default(),
+        initial_weights: None,
         found: vec![found(12)],
         damaged: vec![],
         metrics: Step(0),

@@ -365,6 +365,7 @@ impl Observed {
                 self.without_data.clear();
             }
             JournalRecord::Run { .. }
+            | JournalRecord::InitialWeights(_)
             | JournalRecord::Data(_)
             | JournalRecord::Replaced(_)
             | JournalRecord::Skipped { .. }

@@ -272,6 +272,7 @@ impl Shell {
             }
             Effect::Notify { notice, .. } => self.notice(&notice),
             Effect::TruncateAfter { .. }
+            | Effect::ImportWeights(_)
             | Effect::WriteSamples(_)
             | Effect::WriteEvaluation(_)
             | Effect::Reply { .. } => {}

@@ -187,6 +187,7 @@ impl Script {
         let disk = DiskState {
             evaluations: vec![],
             initial_measures: Default::default(),
+            initial_weights: None,
             found,
             damaged: vec![],
             samples: Step(0),

@@ -1,0 +1,78 @@
+//! The state from which a generation starts if no device keeps one.
+//!
+//! That is the newest checkpoint. A run without any begins anew, but only if that leads to the same result:
+//!
+//! | the run | without a checkpoint |
+//! | --- | --- |
+//! | began with random weights | begins with them again |
+//! | began with `--init` | has the shell import the same weights again, and ends if that fails |
+//! | began with another state that it was given | ends |
+//! | was extended | ends, also with a checkpoint from before: those steps had another schedule |
+
+use m2t_common::Step;
+use m2t_common::ledger::InitialWeights;
+use m2t_common::machine_protocol::StateSource;
+use m2t_common::manifest::CheckpointName;
+use m2t_common::report::CheckpointReport;
+
+use crate::journal::JournalState;
+use crate::{Core, Effect, JournalRecord, Notice, RunFailure};
+
+impl JournalState {
+    /// Whether the run began with the random weights of its recipe.
+    pub(crate) fn began_at_random(&self) -> bool {
+        self.initial_weights.is_none() && !self.was_given_a_state && self.ledger.imported() == Step(0)
+    }
+
+    /// Returns the state to start from without a device's memory; `None` if there is none that gives the run's result.
+    pub(crate) fn state_on_disk(&self) -> Option<StateSource> {
+        let source = match self.newest_checkpoint() {
+            Some(newest) => StateSource::Checkpoint(newest.name.clone()),
+            None if self.began_at_random() => StateSource::Initial,
+            None => return None,
+        };
+        let is_of_schedule = self.extended.last().is_none_or(|from| *from <= source.step());
+        is_of_schedule.then_some(source)
+    }
+}
+
+impl Core {
+    /// Journals the weights that the output folder names. The account of an import does not replace what is known.
+    pub(crate) fn record_weights(&mut self, found: Option<InitialWeights>) {
+        let Some(found) = found else {
+            return;
+        };
+        let is_news = match &self.journal.initial_weights {
+            Some(known) => found.sets.is_some() && *known != found,
+            None => true,
+        };
+        if is_news {
+            self.persist(JournalRecord::InitialWeights(found));
+        }
+    }
+
+    /// Handles a run that has no state to start from: asks for its initial weights, or ends it.
+    pub(crate) fn replace_lost_state(&mut self) {
+        if let Some(&from) = self.journal.extended.last() {
+            return self.fail(RunFailure::ExtensionLost { from });
+        }
+        match self.journal.initial_weights.clone() {
+            Some(weights) if weights.sets.is_some() => {
+                self.checkpoints.verifying.insert(CheckpointName::new(Step(0)));
+
+                self.notify(Notice::ImportingAgain {
+                    weights: weights.source.clone(),
+                });
+                self.out.push(Effect::ImportWeights(weights));
+            }
+            _ => self.fail(RunFailure::ImportLost),
+        }
+    }
+
+    pub(crate) fn weights_imported(&mut self, imported: Result<CheckpointReport, String>) {
+        match imported {
+            Ok(report) => self.checkpoint_handler().verified(report),
+            Err(problem) => self.fail(RunFailure::WeightsLost { problem }),
+        }
+    }
+}

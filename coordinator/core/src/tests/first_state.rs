@@ -1,0 +1,132 @@
+//! Runs that have lost the checkpoints from which they could start.
+
+use m2t_common::ledger::InitialWeights;
+use m2t_common::operator_command::OperatorCommand;
+
+use super::*;
+use crate::RequestId;
+
+fn weights(sets: Option<Vec<String>>) -> InitialWeights {
+    InitialWeights {
+        source: "w.pth".into(),
+        blake3: "b".into(),
+        sets,
+    }
+}
+
+/// Returns a run that found the checkpoint of `step` at its start, and has done one more.
+fn given(step: u64, initial_weights: Option<InitialWeights>) -> Story {
+    let disk = DiskState {
+        found: vec![found(step)],
+        metrics: Step(step),
+        initial_weights,
+        ..DiskState::default()
+    };
+    let mut story = Story::resumed(4, Vec::new(), disk);
+    story.join(1, "a");
+    story.join(2, "b");
+    story.meet();
+    story.step();
+    story.checkpoint();
+    story
+}
+
+/// Starts the coordinator of a stopped run again, with these checkpoints and no file that names weights.
+fn restarted(mut journal: Vec<JournalRecord>, steps: &[u64]) -> Story {
+    journal.push(JournalRecord::Ended);
+    let disk = DiskState {
+        found: steps.iter().map(|step| found(*step)).collect(),
+        metrics: Step(steps.last().copied().unwrap_or(0)),
+        ..DiskState::default()
+    };
+    Story::resumed(4, journal, disk)
+}
+
+fn newest_start(story: &Story) -> Option<&StateSource> {
+    story.journal.iter().rev().find_map(|record| match record {
+        JournalRecord::Generation { start_from, .. } => Some(start_from),
+        _ => None,
+    })
+}
+
+#[test]
+fn a_warm_start_whose_checkpoints_are_all_set_aside_imports_its_weights_again() {
+    let mut story = restarted(given(0, Some(weights(Some(vec![])))).journal, &[1]);
+    story.join(1, "a");
+    story.join(2, "b");
+    story.meet();
+    for (stream, device) in [(1, 0), (1, 1), (2, 0), (2, 1)] {
+        let differing = StepReport {
+            state_digest: Some(stream.to_string()),
+            ..report(2)
+        };
+        story.news(stream, device, DeviceEvent::Stepped(differing));
+    }
+    let (request, command) = (RequestId(0), OperatorCommand::Resume);
+    story.input(Input::Command { request, command });
+    assert!(story.effects().contains(&"import w.pth".to_owned()));
+    story.warm(1, 2);
+    story.warm(2, 2);
+    assert_eq!(story.core.status().generation, Generation(2));
+    story.input(Input::WeightsImported(Ok(checkpoint(0))));
+    assert_eq!(
+        newest_start(&story),
+        Some(&StateSource::Checkpoint(checkpoint(0).name))
+    );
+}
+
+#[test]
+fn a_warm_start_ends_if_its_weights_cannot_be_imported_again() {
+    let mut story = restarted(given(0, Some(weights(Some(vec![])))).journal, &[]);
+    story.input(Input::WeightsImported(Err("w.pth has changed".into())));
+    assert_eq!(story.effects(), ["exit Refused"]);
+    assert!(
+        story
+            .phase_and_reason()
+            .contains("imported again: w.pth has changed")
+    );
+}
+
+#[test]
+fn an_imported_run_without_checkpoints_ends_whether_or_not_a_file_names_its_weights() {
+    for (step, initial_weights) in [(0, Some(weights(None))), (0, None), (3, None)] {
+        let story = restarted(given(step, initial_weights).journal, &[]);
+        assert_eq!(story.effects().last().unwrap(), "exit Refused");
+        assert!(story.phase_and_reason().contains("m2t import"));
+    }
+}
+
+#[test]
+fn an_extended_run_never_repeats_steps_of_its_first_schedule() {
+    let mut before = Story::training(4);
+    for _ in 0..2 {
+        before.step();
+        before.checkpoint();
+    }
+    let (from, recipe) = (Step(2), Box::new(recipe()));
+    before.journal.push(JournalRecord::Extended { from, recipe });
+    for left in [&[][..], &[1]] {
+        let story = restarted(before.journal.clone(), left);
+        assert_eq!(story.effects().last().unwrap(), "exit Refused");
+        assert!(story.phase_and_reason().contains("extended at step 2"));
+    }
+    let mut story = restarted(before.journal, &[1, 2]);
+    story.join(1, "a");
+    story.join(2, "b");
+    assert_eq!(
+        newest_start(&story),
+        Some(&StateSource::Checkpoint(checkpoint(2).name))
+    );
+}
+
+#[test]
+fn a_generation_that_was_rebuilt_from_the_ledger_starts_from_the_given_weights() {
+    let disk = DiskState {
+        found: vec![found(0)],
+        initial_weights: Some(weights(Some(vec![]))),
+        ..DiskState::default()
+    };
+    let story = Story::resumed(4, Story::training(4).journal, disk);
+    let start_from = &story.core.phase.group().unwrap().start_from;
+    assert_eq!(*start_from, StateSource::Checkpoint(checkpoint(0).name));
+}
