@@ -5,22 +5,24 @@
 
 #[path = "s3/proxy.rs"]
 mod proxy;
+#[path = "s3/server.rs"]
+mod server;
 
-use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
-use std::process::{Child, Stdio};
 
 use m2t_bucket::{Access, Bucket};
 
-use super::python::{python, workspace};
 pub use proxy::{StoreFault, StoreProxy};
+use server::Server;
 
 const BUCKET: &str = "tests";
+const KEY_ID: &str = "dummy-credential-id";
+const SECRET_KEY: &str = "dummy-credential-secret";
+const SESSION_TOKEN: &str = "dummy-credential-token";
 
 pub struct S3 {
-    server: Child,
-    address: SocketAddr,
+    server: Server,
     pub proxy: StoreProxy,
     /// The whole bucket, without the proxy.
     pub direct: Bucket,
@@ -30,32 +32,20 @@ impl S3 {
     /// Part of every dummy credential, so that a test can search for them all.
     pub const SECRET: &str = "dummy-credential";
 
-    /// Starts a server with one empty bucket. Without Python, the test is skipped.
+    /// Starts a server with one empty bucket. Without MinIO and Python, the test is skipped.
     pub fn start() -> Option<Self> {
-        let mut command = python(&workspace().join("tests/clients/s3_server.py"))?;
-        command.arg(BUCKET).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut server = command.spawn().expect("Python starts");
-        let mut port = String::new();
-        let mut output = BufReader::new(server.stdout.take().expect("the output is piped"));
-        output.read_line(&mut port).expect("the output is text");
-        let port: u16 = port
-            .trim()
-            .parse()
-            .expect("moto of deploy/requirements/tests.txt starts");
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let server = Server::start()?;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("loopback has a free port");
-        let url = format!("s3://{BUCKET}").parse().expect("the name is valid");
         Some(Self {
+            proxy: StoreProxy::start(listener, server.address),
+            direct: bucket_at(server.address),
             server,
-            address,
-            proxy: StoreProxy::start(listener, address),
-            direct: Bucket::open_with(&url, &access_at(address)).expect("the settings are valid"),
         })
     }
 
     /// The server's own address, for further proxies.
     pub fn address(&self) -> SocketAddr {
-        self.address
+        self.server.address
     }
 
     /// Returns `s3://BUCKET/name`.
@@ -69,13 +59,18 @@ impl S3 {
     }
 
     pub fn environment_at(endpoint: SocketAddr) -> Vec<(&'static str, String)> {
+        let token = if Server::takes_any_token() {
+            SESSION_TOKEN
+        } else {
+            ""
+        };
         vec![
             ("AWS_ENDPOINT_URL", format!("http://{endpoint}")),
             ("AWS_ENDPOINT_URL_S3", String::new()),
             ("AWS_REGION", "us-east-1".to_owned()),
-            ("AWS_ACCESS_KEY_ID", format!("{}-id", Self::SECRET)),
-            ("AWS_SECRET_ACCESS_KEY", format!("{}-secret", Self::SECRET)),
-            ("AWS_SESSION_TOKEN", format!("{}-token", Self::SECRET)),
+            ("AWS_ACCESS_KEY_ID", KEY_ID.to_owned()),
+            ("AWS_SECRET_ACCESS_KEY", SECRET_KEY.to_owned()),
+            ("AWS_SESSION_TOKEN", token.to_owned()),
             ("AWS_PROFILE", String::new()),
             ("AWS_CONFIG_FILE", "/dev/null".to_owned()),
             ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null".to_owned()),
@@ -125,11 +120,9 @@ impl S3 {
     }
 }
 
-impl Drop for S3 {
-    fn drop(&mut self) {
-        let _ = self.server.kill();
-        let _ = self.server.wait();
-    }
+fn bucket_at(endpoint: SocketAddr) -> Bucket {
+    let url = format!("s3://{BUCKET}").parse().expect("the name is valid");
+    Bucket::open_with(&url, &access_at(endpoint)).expect("the settings are valid")
 }
 
 fn access_at(endpoint: SocketAddr) -> Access {

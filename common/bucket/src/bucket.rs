@@ -8,6 +8,7 @@ use object_store::RetryConfig;
 use object_store::aws::AmazonS3;
 use object_store::path::Path;
 
+use crate::condition::EtagForm;
 use crate::error::Failure;
 use crate::transport::Transport;
 use crate::{Access, BucketError, BucketUrl};
@@ -19,6 +20,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_
 #[derive(Clone)]
 pub struct Bucket {
     pub(crate) store: AmazonS3,
+    pub(crate) etag_form: EtagForm,
     url: BucketUrl,
     patience: Duration,
 }
@@ -51,6 +53,7 @@ impl Bucket {
             .build();
         Ok(Self {
             store: built.map_err(|error| Failure::of(&error).at(url))?,
+            etag_form: EtagForm::default(),
             url: url.clone(),
             patience: PATIENCE,
         })

@@ -10,6 +10,7 @@
 mod access;
 mod address;
 mod bucket;
+mod condition;
 mod error;
 mod object;
 mod read;

@@ -36,10 +36,6 @@ impl ETag {
     pub(crate) fn of(answer: Option<&str>) -> Result<Self, Failure> {
         answer.and_then(Self::parse).ok_or_else(Failure::not_s3)
     }
-
-    pub(crate) fn quoted(&self) -> String {
-        format!("\"{}\"", self.0)
-    }
 }
 
 impl fmt::Display for ETag {

@@ -25,7 +25,7 @@ impl Bucket {
 
     /// Returns the present version of an object.
     pub fn find(&self, name: &str) -> Result<Object, BucketError> {
-        self.repeat(name, |key| self.object(&finish(self.store.head(key))?))
+        self.repeat(name, |key| self.find_once(key))
     }
 
     /// Returns the content of a small object, and its version.
@@ -63,6 +63,10 @@ impl Bucket {
         Ok(())
     }
 
+    pub(crate) fn find_once(&self, key: &Path) -> Result<Object, Failure> {
+        self.object(&finish(self.store.head(key))?)
+    }
+
     pub(crate) fn get_once(&self, key: &Path) -> Result<(Vec<u8>, ETag), Failure> {
         let answer = finish(self.store.get(key))?;
         let object = self.object(&answer.meta)?;
@@ -85,12 +89,14 @@ impl Bucket {
         left: &mut Range<u64>,
         out: &mut dyn Write,
     ) -> Result<io::Result<()>, Failure> {
-        let options = GetOptions {
-            if_match: Some(object.etag.quoted()),
-            range: Some(left.clone().into()),
-            ..GetOptions::default()
-        };
-        let answer = finish(self.store.get_opts(key, options))?;
+        let answer = self.if_match(key, &object.etag, |condition| {
+            let options = GetOptions {
+                if_match: Some(condition),
+                range: Some(left.clone().into()),
+                ..GetOptions::default()
+            };
+            finish(self.store.get_opts(key, options))
+        })?;
         // Not every store heeds the condition.
         if self.object(&answer.meta)? != *object || answer.range != *left {
             return Err(Failure::ConditionFailed);

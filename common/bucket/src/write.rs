@@ -5,6 +5,7 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 use object_store::multipart::MultipartStore;
+use object_store::path::Path;
 use object_store::{MultipartId, ObjectStore, ObjectStoreExt, PutMode, UpdateVersion};
 
 use crate::error::Failure;
@@ -18,7 +19,8 @@ const MAX_PARTS: u64 = 10_000;
 impl Bucket {
     /// Creates or replaces an object.
     pub fn put(&self, name: &str, bytes: &[u8]) -> Result<ETag, BucketError> {
-        self.put_in_mode(name, bytes, &PutMode::Overwrite)
+        let bytes = Bytes::copy_from_slice(bytes);
+        self.repeat(name, |key| self.put_once(key, &bytes, PutMode::Overwrite))
     }
 
     /// Creates an object, or returns [`BucketError::ConditionFailed`] if it exists.
@@ -26,17 +28,30 @@ impl Bucket {
     /// If an answer was lost, an object with these very bytes counts as this call's. So writers that compete for a name
     /// must write different bytes.
     pub fn create(&self, name: &str, bytes: &[u8]) -> Result<ETag, BucketError> {
-        self.put_in_mode(name, bytes, &PutMode::Create)
+        self.put_if(name, bytes, |key, bytes| {
+            self.put_once(key, bytes, PutMode::Create)
+        })
     }
 
     /// Replaces the version `expected`, or returns [`BucketError::ConditionFailed`] if the object is another or gone.
     /// Lost answers are treated as in [`Self::create`].
     pub fn update(&self, name: &str, bytes: &[u8], expected: &ETag) -> Result<ETag, BucketError> {
-        let version = UpdateVersion {
-            e_tag: Some(expected.quoted()),
-            version: None,
-        };
-        match self.put_in_mode(name, bytes, &PutMode::Update(version)) {
+        let updated = self.put_if(name, bytes, |key, bytes| {
+            // Some releases of MinIO heed the condition only if the object exists.
+            match self.find_once(key) {
+                // The answer to HEAD has no room for a reason.
+                Err(Failure::NotFound | Failure::Refused(_)) => drop(self.get_once(key)?),
+                found => drop(found?),
+            }
+            self.if_match(key, expected, |condition| {
+                let version = UpdateVersion {
+                    e_tag: Some(condition),
+                    version: None,
+                };
+                self.put_once(key, bytes, PutMode::Update(version))
+            })
+        });
+        match updated {
             Err(BucketError::NotFound(url)) => Err(BucketError::ConditionFailed(url)),
             result => result,
         }
@@ -71,23 +86,31 @@ impl Bucket {
         }
     }
 
-    fn put_in_mode(&self, name: &str, bytes: &[u8], mode: &PutMode) -> Result<ETag, BucketError> {
+    /// Repeats a conditional write, and recognises its own bytes after an answer was lost.
+    fn put_if(
+        &self,
+        name: &str,
+        bytes: &[u8],
+        write: impl Fn(&Path, &Bytes) -> Result<ETag, Failure>,
+    ) -> Result<ETag, BucketError> {
         let bytes = Bytes::copy_from_slice(bytes);
         let mut is_repeated = false;
         self.repeat(name, |key| {
             let may_have_arrived = std::mem::replace(&mut is_repeated, true);
-            match finish(
-                self.store
-                    .put_opts(key, bytes.clone().into(), mode.clone().into()),
-            ) {
+            match write(key, &bytes) {
                 Err(Failure::ConditionFailed) if may_have_arrived => match self.get_once(key) {
                     Ok((found, etag)) if found == bytes => Ok(etag),
                     Ok(_) | Err(Failure::NotFound) => Err(Failure::ConditionFailed),
                     Err(failure) => Err(failure),
                 },
-                answer => ETag::of(answer?.e_tag.as_deref()),
+                answer => answer,
             }
         })
+    }
+
+    fn put_once(&self, key: &Path, bytes: &Bytes, mode: PutMode) -> Result<ETag, Failure> {
+        let answer = finish(self.store.put_opts(key, bytes.clone().into(), mode.into()))?;
+        ETag::of(answer.e_tag.as_deref())
     }
 
     fn put_parts(

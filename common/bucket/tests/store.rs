@@ -72,6 +72,40 @@ fn conditional_writes_have_one_winner_even_if_an_answer_is_lost() {
 }
 
 #[test]
+fn conditions_hold_on_a_store_that_refuses_quoted_etags() {
+    let Some(s3) = S3::start() else { return };
+    s3.proxy.fail(StoreFault::RefusesQuotedEtags);
+    let bucket = open(&s3, &s3.url(""));
+    let clone = bucket.clone();
+    let first = bucket.create("lease", b"1").unwrap();
+    let second = bucket.update("lease", b"2", &first).unwrap();
+    clone.update("lease", b"3", &second).unwrap();
+    assert_eq!(s3.proxy.n_faults(), 1, "clones share the form that worked");
+    for writer in [bucket, open(&s3, &s3.url(""))] {
+        let stale = writer.update("lease", b"4", &second);
+        assert!(matches!(stale, Err(BucketError::ConditionFailed(_))));
+    }
+
+    let reader = open(&s3, &s3.url(""));
+    let mut copy = Vec::new();
+    reader
+        .download(&reader.find("lease").unwrap(), 0..1, &mut copy)
+        .unwrap();
+    assert_eq!(copy, b"3");
+}
+
+#[test]
+fn a_stale_update_reveals_a_store_that_ignores_conditions() {
+    let Some(s3) = S3::start() else { return };
+    s3.proxy.fail(StoreFault::IgnoresIfMatch);
+    let bucket = open(&s3, &s3.url("run"));
+    let first = bucket.create("lease", b"1").unwrap();
+    bucket.update("lease", b"2", &first).unwrap();
+    let third = bucket.update("lease", b"3", &first).unwrap();
+    assert_eq!(bucket.get("lease").unwrap(), (b"3".to_vec(), third));
+}
+
+#[test]
 fn failures_are_told_apart_and_repeat_no_credential() {
     let Some(s3) = S3::start() else { return };
     let patient = open(&s3, &s3.url(""));

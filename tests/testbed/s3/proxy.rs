@@ -1,5 +1,5 @@
-//! A TCP proxy that makes a store fail. The server closes each connection after one request, so a connection is a
-//! request.
+//! A TCP proxy that makes a store fail. It has the server close each connection after one request, so a connection is
+//! a request.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -18,8 +18,12 @@ pub enum StoreFault {
     Denied,
     /// Ends the body of each range after so many bytes.
     ShortBodies(u64),
-    /// Lets the server act, and closes the connection without its answer.
+    /// Lets the server act, and closes the connection without its answer. Spares `HEAD`, which has no effect.
     LostAnswer,
+    /// A quirk: answers 412 to every `If-Match` in quotes, as some gateways of Ceph do.
+    RefusesQuotedEtags,
+    /// A quirk: writes an object whatever `If-Match` says.
+    IgnoresIfMatch,
 }
 
 pub struct StoreProxy {
@@ -34,6 +38,8 @@ struct Shared(Mutex<State>);
 struct State {
     /// With the number of requests that it still hits.
     fault: Option<(StoreFault, u64)>,
+    /// Lasts beside the faults that come and go.
+    quirk: Option<StoreFault>,
     n_faults: u64,
     n_requests: u64,
     n_range_bytes: u64,
@@ -65,17 +71,25 @@ impl StoreProxy {
         self.address
     }
 
-    /// Applies the fault to all requests from now on.
+    /// Applies the fault to all requests from now on. It replaces an earlier fault, and a quirk an earlier quirk.
     pub fn fail(&self, fault: StoreFault) {
-        self.fail_next(u64::MAX, fault);
+        match fault {
+            StoreFault::RefusesQuotedEtags | StoreFault::IgnoresIfMatch => {
+                self.state.lock().quirk = Some(fault)
+            }
+            _ => self.fail_next(u64::MAX, fault),
+        }
     }
 
     pub fn fail_next(&self, n_requests: u64, fault: StoreFault) {
         self.state.lock().fault = Some((fault, n_requests));
     }
 
+    /// Ends the fault and the quirk.
     pub fn heal(&self) {
-        self.state.lock().fault = None;
+        let mut state = self.state.lock();
+        state.fault = None;
+        state.quirk = None;
     }
 
     /// Number of requests that met a fault.
@@ -129,11 +143,9 @@ impl Shared {
                 }
             }
             Some(StoreFault::ShortBodies(n_bytes)) => limit = n_bytes,
-            Some(StoreFault::LostAnswer) | None => {}
+            _ => {}
         }
-        let mut server = TcpStream::connect(server)?;
-        server.write_all(&[head.as_bytes(), &body].concat())?;
-        let mut answer = BufReader::new(server);
+        let mut answer = self.answer(&head, &body, server)?;
         let head = read_head(&mut answer)?;
         if fault == Some(StoreFault::LostAnswer) {
             return Ok(());
@@ -148,17 +160,58 @@ impl Shared {
         io::copy(&mut answer.take(limit), &mut client).map(drop)
     }
 
+    /// Returns the answer of a store with the present quirk.
+    fn answer(&self, head: &str, body: &[u8], server: SocketAddr) -> io::Result<Box<dyn BufRead>> {
+        let quirk = self.lock().quirk;
+        let own = match (quirk, header(head, "if-match")) {
+            (Some(StoreFault::RefusesQuotedEtags), Some(etag)) if etag.starts_with('"') => {
+                refusal(412, "<Code>PreconditionFailed</Code>")
+            }
+            (Some(StoreFault::IgnoresIfMatch), Some(_)) if head.starts_with("PUT ") => {
+                overwrite(head, body, server)?
+            }
+            _ => return Ok(Box::new(forward(head, body, server)?)),
+        };
+        self.lock().n_faults += 1;
+        Ok(Box::new(io::Cursor::new(own)))
+    }
+
     fn next_fault(&self, head: &str) -> Option<StoreFault> {
         let mut state = self.lock();
         state.n_requests += 1;
         let (fault, n_left) = state.fault.filter(|(_, n_left)| *n_left > 0)?;
-        if matches!(fault, StoreFault::ShortBodies(_)) && header(head, "range").is_none() {
+        let is_spared = match fault {
+            StoreFault::ShortBodies(_) => header(head, "range").is_none(),
+            StoreFault::LostAnswer => head.starts_with("HEAD "),
+            _ => false,
+        };
+        if is_spared {
             return None;
         }
         state.fault = Some((fault, n_left - 1));
         state.n_faults += 1;
         Some(fault)
     }
+}
+
+fn forward(head: &str, body: &[u8], server: SocketAddr) -> io::Result<BufReader<TcpStream>> {
+    let head = format!("{}\r\nConnection: close\r\n\r\n", head.trim_end());
+    let mut server = TcpStream::connect(server)?;
+    server.write_all(&[head.as_bytes(), body].concat())?;
+    Ok(BufReader::new(server))
+}
+
+/// The signature covers the condition, so it takes a new request to leave it out.
+fn overwrite(head: &str, body: &[u8], server: SocketAddr) -> io::Result<String> {
+    let path = head.split(' ').nth(1).unwrap_or_default();
+    let name = path.splitn(3, '/').nth(2).unwrap_or_default();
+    assert!(!name.contains('%'), "the proxy does not decode the name {name}");
+    let etag = super::bucket_at(server)
+        .put(name, body)
+        .map_err(io::Error::other)?;
+    Ok(format!(
+        "HTTP/1.1 200 OK\r\nETag: \"{etag}\"\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+    ))
 }
 
 fn read_head(stream: &mut impl BufRead) -> io::Result<String> {
@@ -178,9 +231,11 @@ fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
 }
 
 fn refuse(mut client: &TcpStream, status: u16, description: &str) -> io::Result<()> {
+    client.write_all(refusal(status, description).as_bytes())
+}
+
+fn refusal(status: u16, description: &str) -> String {
     let body = format!("<Error>{description}</Error>");
     let length = body.len();
-    let answer =
-        format!("HTTP/1.1 {status} No\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}");
-    client.write_all(answer.as_bytes())
+    format!("HTTP/1.1 {status} No\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}")
 }
