@@ -58,6 +58,9 @@ pub(super) fn list(archive: &impl Region, reached: &mut dyn FnMut(u64)) -> Resul
             EntryType::XGlobalHeader => {}
             _ => {
                 size = extended.size.unwrap_or(size);
+                if size > 0 && !has_content(archive, &header, &extended, position)? {
+                    size = 0;
+                }
                 members.extend(std::mem::take(&mut extended).member(&header, position, size)?);
             }
         }
@@ -130,6 +133,32 @@ fn has_right_checksum(header: &Header) -> bool {
     };
     let expected = sum(header.as_bytes()) - sum(&header.as_bytes()[CHECKSUM]) + sum(b"        ");
     header.cksum().is_ok_and(|found| found == expected)
+}
+
+/// Folders, links and devices have no content, whatever their size says. Only pax lets a hard link repeat its file's.
+fn has_content(
+    archive: &impl Region,
+    header: &Header,
+    extended: &Extended,
+    start: u64,
+) -> Result<bool, Flaw> {
+    let name = extended
+        .name
+        .as_deref()
+        .map_or_else(|| header.path_bytes(), Into::into);
+    Ok(match header.entry_type() {
+        EntryType::Directory | EntryType::Symlink | EntryType::Char | EntryType::Block | EntryType::Fifo => {
+            false
+        }
+        // The oldest format marks a folder only by its name.
+        EntryType::Regular => header.as_old().linkflag != [0] || !name.ends_with(b"/"),
+        EntryType::Link => {
+            let mut next = Header::new_old();
+            archive.read(start, next.as_mut_bytes())?;
+            next.as_bytes() != &[0; TAR_BLOCK as usize] && !has_right_checksum(&next)
+        }
+        _ => true,
+    })
 }
 
 fn start_of_content(archive: &impl Region, header: &Header, position: u64) -> Result<u64, Flaw> {

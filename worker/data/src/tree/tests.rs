@@ -78,6 +78,24 @@ fn a_tar_file_holds_what_unpacking_it_would_leave() {
 }
 
 #[test]
+fn folders_and_links_have_no_content_whatever_their_size_says() {
+    let files = named(&["a/1.jpg", "a/2.jpg"]);
+    let kinds = [
+        EntryType::Directory,
+        EntryType::Link,
+        EntryType::Symlink,
+        EntryType::Fifo,
+    ];
+    // The second size would skip exactly one file.
+    for (kind, size) in kinds.into_iter().flat_map(|kind| [(kind, 5000), (kind, 1024)]) {
+        let archive = [header(kind, "a/b", size), tar(&files)].concat();
+        assert_eq!(open("set.tar", &archive).as_ref(), Ok(&files), "{kind:?}");
+    }
+    let link_with_content = [header(EntryType::Link, "a/b", 512), vec![1; 512], tar(&files)];
+    assert_eq!(open("set.tar", &link_with_content.concat()), Ok(files));
+}
+
+#[test]
 fn names_of_windows_are_understood() {
     let mut archive = zip(&named(&["caf?\\1.jpg", "tea\\2.jpg"]), ZipKind::Deflated);
     let at = memchr::memmem::rfind(&archive, b"caf?").unwrap();
