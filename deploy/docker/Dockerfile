@@ -36,9 +36,9 @@ FROM ${BASE}
 LABEL org.opencontainers.image.title="m2t" \
       org.opencontainers.image.description="Pretrains ResNet encoders without labels (Momentum² Teacher) on many machines" \
       org.opencontainers.image.licenses="Apache-2.0"
-# NCCL looks for libibverbs at run time, and falls back to TCP without it.
+# NCCL looks for libibverbs at run time, and falls back to TCP without it. Buckets and model hubs need the certificates.
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends libstdc++6 libibverbs1 ibverbs-providers \
+    && apt-get install -y --no-install-recommends ca-certificates libstdc++6 libibverbs1 ibverbs-providers \
     && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 7117 m2t \
     && useradd --uid 7117 --gid m2t --home-dir /state --no-create-home --shell /usr/sbin/nologin m2t \

@@ -24,6 +24,26 @@ spec:
         - {protocol: UDP, port: 53}
         - {protocol: TCP, port: 53}
 ---
+# Allows the coordinator and workers to reach buckets, the model hub, and the services that give a pod its role.
+# A run that uses none of them does not need this policy.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: m2t-stores
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: m2t}
+    matchExpressions:
+      - {key: app.kubernetes.io/component, operator: In, values: [coordinator, worker]}
+  policyTypes: [Egress]
+  egress:
+    - ports:
+        - {protocol: TCP, port: 443}
+    - to:
+        - ipBlock: {cidr: 169.254.170.23/32} # the agent of EKS Pod Identity
+      ports:
+        - {protocol: TCP, port: 80}
+---
 # Allows gRPC from workers and operators, and the page from operators and Prometheus.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -69,6 +69,8 @@ spec:
               valueFrom:
                 secretKeyRef: {name: m2t-worker-token, key: worker.token}
             - {name: M2T_CACHE, value: /tmp/cache}
+            # Below the sizeLimit of the volume tmp, which m2t cannot see and beyond which the pod is evicted.
+            - {name: M2T_CACHE_SIZE, value: 16GiB}
           resources:
             # Ten cores for each GPU: eight loader threads, and two for the trainer and NCCL.
             requests: {cpu: "80", memory: 128Gi, nvidia.com/gpu: "8"}

@@ -138,6 +138,48 @@ fn every_policy_and_service_means_pods_that_there_are() {
 }
 
 #[test]
+fn coordinator_and_workers_may_reach_buckets_and_the_hub() {
+    let objects = cluster();
+    let is_https = |rule: &Value| rule.get("to").is_none() && rule["ports"][0]["port"] == 443;
+    let mut policies = objects.iter().map(|object| &object["spec"]);
+    let policy = policies.find(|policy| is_https(&policy["egress"][0])).unwrap();
+    let components = &policy["podSelector"]["matchExpressions"][0]["values"];
+    assert_eq!(list(components), ["coordinator", "worker"]);
+}
+
+#[test]
+fn a_workers_cache_stays_below_the_limit_of_its_volume() {
+    let job = documents("kubernetes/worker.yaml").pop().unwrap();
+    let pod = &job["spec"]["template"]["spec"];
+    let named = |items: &Value, name: &str| {
+        list(items)
+            .iter()
+            .find(|item| item["name"] == name)
+            .unwrap()
+            .clone()
+    };
+    let variables = &pod["containers"][0]["env"];
+    assert!(text(&named(variables, "M2T_CACHE")["value"]).starts_with("/tmp/"));
+    let number = |size: &Value, unit: &str| text(size).strip_suffix(unit).unwrap().parse::<u64>().unwrap();
+    let cache = number(&named(variables, "M2T_CACHE_SIZE")["value"], "GiB");
+    let limit = number(&named(&pod["volumes"], "tmp")["emptyDir"]["sizeLimit"], "Gi");
+    assert!(cache < limit);
+}
+
+#[test]
+fn image_and_package_bring_root_certificates() {
+    let dockerfile = read("docker/Dockerfile");
+    assert!(
+        dockerfile
+            .rsplit("\nFROM ")
+            .next()
+            .unwrap()
+            .contains(" ca-certificates ")
+    );
+    assert!(read("release/control").contains("\nDepends: ca-certificates,"));
+}
+
+#[test]
 fn kubernetes_own_schema_takes_the_cluster() {
     // The oldest version that the README allows, and the newest that the validator knows.
     const VERSIONS: [&str; 2] = ["-k1.31", "-k1.37"];
