@@ -164,11 +164,16 @@ fn commands_read_buckets_and_refuse_wrong_settings_in_one_sentence() {
 
     bench.fixture.write("hosts", "localhost\n");
     let with_password = format!("--data s3://me:{}@tests/set", S3::SECRET);
+    let proxy = bench.s3.proxy.address();
     let check = "m2t data check s3://tests/set";
     for (line, advice) in [
         (
             format!("AWS_ACCESS_KEY_ID= AWS_SECRET_ACCESS_KEY= {check}"),
             "has no keys for the bucket",
+        ),
+        (
+            format!("SSL_CERT_FILE=/dev/null SSL_CERT_DIR= AWS_ENDPOINT_URL=https://{proxy} {check}"),
+            "no root certificates; install the package ca-certificates",
         ),
         (format!("M2T_CACHE_SIZE=lots {check}"), "M2T_CACHE_SIZE"),
         (

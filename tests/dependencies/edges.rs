@@ -33,7 +33,13 @@ const WITHIN: &[(&str, &[&str])] = &[
     ("m2t-torch", &["m2t-common"]),
     (
         "m2t-weights",
-        &["m2t-common", "m2t-data", "m2t-run-files", "m2t-system"],
+        &[
+            "m2t-bucket",
+            "m2t-common",
+            "m2t-data",
+            "m2t-run-files",
+            "m2t-system",
+        ],
     ),
     (
         "m2t-trainer",
@@ -111,12 +117,9 @@ const RESERVED: &[(&str, &[&str])] = &[
     ("hyper", &["m2t-coordinator"]),
     ("hyper-util", &["m2t-coordinator", "m2t-worker"]),
     ("tower", &["m2t-coordinator", "m2t-worker"]),
-    (
-        "rustls",
-        &["m2t-bucket", "m2t-coordinator", "m2t-weights", "m2t-worker"],
-    ),
+    ("rustls", &["m2t-bucket", "m2t-coordinator", "m2t-worker"]),
     ("object_store", &["m2t-bucket"]),
-    ("rustls-native-certs", &["m2t-bucket", "m2t-weights"]),
+    ("rustls-native-certs", &["m2t-bucket"]),
     ("ureq", &["m2t-bucket", "m2t-weights"]),
     ("tokio-rustls", &["m2t-coordinator", "m2t-worker"]),
     ("rustls-webpki", &["m2t-coordinator", "m2t-worker"]),

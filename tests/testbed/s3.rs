@@ -10,6 +10,7 @@ mod server;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
+use std::process::Command;
 
 use m2t_bucket::{Access, Bucket};
 
@@ -85,6 +86,47 @@ impl S3 {
 
     pub fn put(&self, name: &str, bytes: &[u8]) {
         self.direct.put(name, bytes).expect("the server stores an object");
+    }
+
+    /// Like [`Self::put`], for a key with characters that m2t never writes. Without curl, the test is skipped.
+    #[expect(clippy::print_stdout, reason = "a skipped test says so")]
+    pub fn put_under_any_key(&self, key: &str, bytes: &[u8]) -> Option<()> {
+        let file = tempfile::NamedTempFile::new().expect("there is a temporary folder");
+        std::fs::write(&file, bytes).expect("the file is writable");
+        let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"/.-_~".contains(&byte) {
+            true => char::from(byte).to_string(),
+            false => format!("%{byte:02X}"),
+        };
+        let key: String = key.bytes().map(encode).collect();
+        let status = Command::new("curl")
+            .args([
+                "--disable",
+                "--silent",
+                "--show-error",
+                "--fail",
+                "--noproxy",
+                "*",
+            ])
+            .args([
+                "--aws-sigv4",
+                "aws:amz:us-east-1:s3",
+                "--user",
+                &format!("{KEY_ID}:{SECRET_KEY}"),
+            ])
+            .args([
+                "--header",
+                "x-amz-content-sha256: UNSIGNED-PAYLOAD",
+                "--upload-file",
+            ])
+            .arg(file.path())
+            .arg(format!("http://{}/{BUCKET}/{key}", self.address()))
+            .status();
+        let Ok(status) = status else {
+            println!("skipped: curl is not installed");
+            return None;
+        };
+        assert!(status.success(), "the server refuses {key}");
+        Some(())
     }
 
     pub fn get(&self, name: &str) -> Vec<u8> {

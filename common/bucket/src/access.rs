@@ -3,15 +3,18 @@
 //! Without keys, Amazon's libraries ask the cloud's metadata address. Here that happens only on request, because
 //! elsewhere that address belongs to somebody else, or makes every start wait.
 
+mod keys;
+mod process;
 mod profile;
 
 use std::fmt;
+use std::sync::Arc;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
-use ureq::Proxy;
+use object_store::aws::AmazonS3ConfigKey as Key;
 
-use crate::BucketError;
-use profile::Profile;
+use crate::{BucketError, Proxies};
+pub(crate) use keys::Keys;
+use profile::ProfileFiles;
 
 const DEFAULT_REGION: &str = "us-east-1";
 /// Chooses credentials other than keys.
@@ -42,30 +45,38 @@ const OF_INSTANCES: [(&str, Key); 8] = [
 pub struct Access {
     /// `None` for Amazon's own.
     endpoint: Option<String>,
-    region: String,
-    credentials: Vec<(Key, String)>,
-    pub(crate) proxy: Option<Proxy>,
+    pub(crate) region: String,
+    pub(crate) credentials: Credentials,
+    pub(crate) proxies: Proxies,
+}
+
+#[derive(Clone)]
+pub(crate) enum Credentials {
+    None,
+    Keys(Arc<Keys>),
+    /// With the settings that say where the role is to be had.
+    Role(Vec<(Key, String)>),
 }
 
 type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 impl Access {
     pub fn from_environment() -> Result<Self, BucketError> {
-        let mut access = Self::from_variables(|name| std::env::var(name).ok())?;
-        access.proxy = Proxy::try_from_env();
-        Ok(access)
+        Self::from_variables(|name| std::env::var(name).ok())
     }
 
-    /// Uses no proxy. An empty variable counts as unset.
+    /// An empty variable counts as unset.
     pub fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Self, BucketError> {
         let variable = |name: &str| {
             let value = variable(name)?.trim().to_owned();
             Some(value).filter(|value| !value.is_empty())
         };
-        let profile = Profile::read(&variable)?;
-        let endpoint = variable("AWS_ENDPOINT_URL_S3")
-            .or_else(|| variable("AWS_ENDPOINT_URL"))
-            .or_else(|| profile.get("endpoint_url"));
+        let files = ProfileFiles::find(&variable);
+        let profile = files.read()?;
+        let endpoint = match variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL")) {
+            None => profile.endpoint()?,
+            named => named,
+        };
         let region = variable("AWS_REGION")
             .or_else(|| variable("AWS_DEFAULT_REGION"))
             .or_else(|| profile.get("region"))
@@ -78,11 +89,23 @@ impl Access {
                 "the bucket's region is no name; set AWS_REGION to one such as eu-west-1",
             ));
         }
+        let endpoint = endpoint.as_deref().map(web_address).transpose()?;
+        let credentials = match variable(CHOICE).as_deref() {
+            None | Some("keys") => Credentials::Keys(Arc::new(Keys::find(&variable, files, &profile)?)),
+            Some("none") => Credentials::None,
+            Some("instance") => Credentials::Role(of_instance(&variable)?),
+            Some(_) => {
+                return Err(refused(&format!(
+                    "{CHOICE} is not keys, instance or none; set it to one of these"
+                )));
+            }
+        };
         Ok(Self {
-            endpoint: endpoint.as_deref().map(web_address).transpose()?,
+            endpoint,
             region,
-            credentials: credentials(&variable, &profile)?,
-            proxy: None,
+            credentials,
+            // Plain HTTP serves private networks and the metadata address.
+            proxies: Proxies::from_variables(variable).only_for_https(),
         })
     }
 
@@ -91,15 +114,9 @@ impl Access {
         self.endpoint.as_deref()
     }
 
-    pub(crate) fn builder(&self) -> AmazonS3Builder {
-        let mut builder = AmazonS3Builder::new().with_region(&self.region);
-        if let Some(endpoint) = &self.endpoint {
-            builder = builder.with_endpoint(endpoint);
-        }
-        for (key, value) in &self.credentials {
-            builder = builder.with_config(*key, value);
-        }
-        builder
+    pub(crate) fn endpoint_or_amazon(&self) -> String {
+        let of_amazon = || format!("https://s3.{}.amazonaws.com", self.region);
+        self.endpoint.clone().unwrap_or_else(of_amazon)
     }
 }
 
@@ -110,51 +127,6 @@ impl fmt::Debug for Access {
             .field("region", &self.region)
             .finish_non_exhaustive()
     }
-}
-
-fn credentials(variable: Variables<'_>, profile: &Profile) -> Result<Vec<(Key, String)>, BucketError> {
-    match variable(CHOICE).as_deref() {
-        None | Some("keys") => {}
-        Some("none") => return Ok(vec![(Key::SkipSignature, "true".to_owned())]),
-        Some("instance") => return of_instance(variable),
-        Some(_) => {
-            return Err(refused(&format!(
-                "{CHOICE} is not keys, instance or none; set it to one of these"
-            )));
-        }
-    }
-    let in_profile = |name: &str| profile.get(&name.to_lowercase());
-    match keys(variable)? {
-        Some(keys) => Ok(keys),
-        None => keys(&in_profile)?.ok_or_else(|| {
-            refused(&format!(
-                "this machine has no keys for the bucket; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
-                 AWS_PROFILE to a profile with keys, or {CHOICE}=instance for the machine's role, or {CHOICE}=none \
-                 for a public bucket"
-            ))
-        }),
-    }
-}
-
-fn keys(variable: Variables<'_>) -> Result<Option<Vec<(Key, String)>>, BucketError> {
-    let mut keys = match (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")) {
-        (None, None) => return Ok(None),
-        (Some(id), Some(secret)) => vec![(Key::AccessKeyId, id), (Key::SecretAccessKey, secret)],
-        _ => {
-            return Err(refused(
-                "only one of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY is set; set both",
-            ));
-        }
-    };
-    keys.extend(variable("AWS_SESSION_TOKEN").map(|token| (Key::Token, token)));
-    let is_printable = |value: &str| value.chars().all(|c| c == ' ' || c.is_ascii_graphic());
-    if !keys.iter().all(|(_, value)| is_printable(value)) {
-        return Err(refused(
-            "the bucket's keys have characters that no key has; correct AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY or \
-             AWS_SESSION_TOKEN",
-        ));
-    }
-    Ok(Some(keys))
 }
 
 fn of_instance(variable: Variables<'_>) -> Result<Vec<(Key, String)>, BucketError> {

@@ -1,7 +1,7 @@
 //! Addresses of the form `s3://bucket/prefix`.
 
 use std::ffi::OsStr;
-use std::fmt;
+use std::fmt::{self, Write};
 use std::str::FromStr;
 
 use object_store::path::Path;
@@ -48,14 +48,25 @@ impl BucketUrl {
         }
     }
 
+    /// The key for reading, which may contain control characters.
+    pub(crate) fn readable_key(&self) -> Result<&str, BucketError> {
+        if self.prefix.is_empty() || is_path(&self.prefix) {
+            return Ok(&self.prefix);
+        }
+        Err(self.misnamed())
+    }
+
     pub(crate) fn key(&self) -> Result<Path, BucketError> {
         match Path::parse(&self.prefix) {
             Ok(key) if key.as_ref() == self.prefix => Ok(key),
-            _ => Err(BucketError::Refused(format!(
-                "{:?} has an empty part, a part . or .., or a control character; write it as s3://BUCKET/FOLDER",
-                self.to_string()
-            ))),
+            _ => Err(self.misnamed()),
         }
+    }
+
+    fn misnamed(&self) -> BucketError {
+        BucketError::Refused(format!(
+            "\"{self}\" has an empty part, a part . or .., or a control character; write it as s3://BUCKET/FOLDER"
+        ))
     }
 }
 
@@ -97,12 +108,26 @@ impl FromStr for BucketUrl {
 }
 
 impl fmt::Display for BucketUrl {
+    /// Escapes control characters, so that an address is one line in messages and files.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.prefix.as_str() {
-            "" => write!(f, "{SCHEME}{}", self.bucket),
-            prefix => write!(f, "{SCHEME}{}/{prefix}", self.bucket),
+        write!(f, "{SCHEME}{}", self.bucket)?;
+        if !self.prefix.is_empty() {
+            f.write_char('/')?;
         }
+        self.prefix.chars().try_for_each(|c| match c.is_ascii_control() {
+            true => write!(f, "{}", c.escape_default()),
+            false => f.write_char(c),
+        })
     }
+}
+
+/// Whether a file below a folder can have this name.
+pub(crate) fn is_path(name: &str) -> bool {
+    name.split('/').all(is_file_name)
+}
+
+pub(crate) fn is_file_name(part: &str) -> bool {
+    !["", ".", ".."].contains(&part) && !part.contains('\0')
 }
 
 #[cfg(test)]

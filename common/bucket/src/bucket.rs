@@ -1,15 +1,19 @@
 //! A folder of a bucket, and the rule by which its requests are repeated.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use m2t_common::Backoff;
 use object_store::RetryConfig;
-use object_store::aws::AmazonS3;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider};
 use object_store::path::Path;
 
+use crate::access::Credentials;
 use crate::condition::EtagForm;
 use crate::error::Failure;
+use crate::request::Requests;
+use crate::signer::Signer;
 use crate::transport::Transport;
 use crate::{Access, BucketError, BucketUrl};
 
@@ -20,6 +24,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_
 #[derive(Clone)]
 pub struct Bucket {
     pub(crate) store: AmazonS3,
+    pub(crate) requests: Requests,
     pub(crate) etag_form: EtagForm,
     url: BucketUrl,
     patience: Duration,
@@ -43,16 +48,34 @@ impl Bucket {
             max_retries: 0,
             ..RetryConfig::default()
         };
-        let built = access
-            .builder()
+        let endpoint = access.endpoint_or_amazon();
+        let transport = Transport::new(&access.proxies);
+        let builder = AmazonS3Builder::new()
+            .with_region(&access.region)
+            .with_endpoint(&endpoint)
             .with_bucket_name(url.bucket())
-            .with_http_connector(Transport::new(access.proxy.clone()))
+            .with_http_connector(transport.clone())
             .with_retry(once)
             // Not every store deletes in bulk.
-            .with_disable_bulk_delete(true)
+            .with_disable_bulk_delete(true);
+        let refused = |error| Failure::of(&error).at(url);
+        let signer = match &access.credentials {
+            Credentials::None => Signer::Nobody,
+            Credentials::Keys(keys) => Signer::Keys(Arc::clone(keys)),
+            Credentials::Role(settings) => Signer::Role(role(builder.clone(), settings).map_err(refused)?),
+        };
+        let store = builder
+            .with_skip_signature(matches!(signer, Signer::Nobody))
+            .with_credentials(Arc::new(signer.clone()))
             .build();
         Ok(Self {
-            store: built.map_err(|error| Failure::of(&error).at(url))?,
+            store: store.map_err(refused)?,
+            requests: Requests {
+                address: format!("{endpoint}/{}", url.bucket()),
+                region: access.region.clone(),
+                signer,
+                transport,
+            },
             etag_form: EtagForm::default(),
             url: url.clone(),
             patience: PATIENCE,
@@ -77,13 +100,30 @@ impl Bucket {
     ) -> Result<T, BucketError> {
         let url = self.url.join(name);
         let key = url.key()?;
+        self.repeat_at(&url, || request(&key))
+    }
+
+    /// Like [`Self::repeat`] for requests that read, which take more keys.
+    pub(crate) fn repeat_read<T>(
+        &self,
+        name: &str,
+        mut request: impl FnMut(&str) -> Result<T, Failure>,
+    ) -> Result<T, BucketError> {
+        let url = self.url.join(name);
+        let key = url.readable_key()?;
+        self.repeat_at(&url, || request(key))
+    }
+
+    fn repeat_at<T>(
+        &self,
+        url: &BucketUrl,
+        mut request: impl FnMut() -> Result<T, Failure>,
+    ) -> Result<T, BucketError> {
         let mut attempts = self.attempts();
         loop {
-            match request(&key) {
+            match self.requests.signer.renewing(&mut request) {
                 Ok(answer) => return Ok(answer),
-                Err(failure) => attempts
-                    .pause_after(failure)
-                    .map_err(|failure| failure.at(&url))?,
+                Err(failure) => attempts.pause_after(failure).map_err(|failure| failure.at(url))?,
             }
         }
     }
@@ -107,6 +147,17 @@ impl Attempts {
         std::thread::sleep(pause);
         Ok(())
     }
+}
+
+/// The library hands out its ways to a role only as a part of a store.
+fn role(
+    mut builder: AmazonS3Builder,
+    settings: &[(AmazonS3ConfigKey, String)],
+) -> object_store::Result<AwsCredentialProvider> {
+    for (key, value) in settings {
+        builder = builder.with_config(*key, value);
+    }
+    Ok(Arc::clone(builder.build()?.credentials()))
 }
 
 impl fmt::Debug for Bucket {

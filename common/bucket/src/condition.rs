@@ -5,8 +5,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use object_store::path::Path;
-
 use crate::error::Failure;
 use crate::{Bucket, ETag};
 
@@ -20,7 +18,7 @@ impl Bucket {
     /// Calls `request` with the value of the header.
     pub(crate) fn if_match<T>(
         &self,
-        key: &Path,
+        key: &str,
         expected: &ETag,
         request: impl Fn(String) -> Result<T, Failure>,
     ) -> Result<T, Failure> {

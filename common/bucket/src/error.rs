@@ -36,6 +36,8 @@ pub(crate) enum Failure {
     NotFound,
     /// A clause about the store, with advice.
     Refused(String),
+    /// Like `Refused`, for a setting with which no request gets to any server.
+    Unreachable(String),
     Away(String),
     ConditionFailed,
 }
@@ -52,9 +54,9 @@ impl Failure {
                 Self::Away(format!("it answers {answer}"))
             }
             (_, "RequestTimeTooSkewed") => refused("set the clock of this machine"),
-            (_, "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired") => {
-                refused("renew the credentials and AWS_SESSION_TOKEN")
-            }
+            (_, "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired") => refused(
+                "renew the keys in the profile, or start again with new keys and a new AWS_SESSION_TOKEN",
+            ),
             (404, _) => Self::NotFound,
             (304 | 412 | 416, _) => Self::ConditionFailed,
             (300..=400, _) if !region.is_empty() => refused(&format!("set AWS_REGION={region}")),
@@ -74,12 +76,6 @@ impl Failure {
         if let Some(failure) = causes.find_map(|cause| cause.downcast_ref::<Self>()) {
             return failure.clone();
         }
-        if let object_store::Error::InvalidPath { source } = error {
-            return Self::Refused(format!(
-                "an object there has a name that is no path ({}); rename it",
-                source.to_string().escape_debug()
-            ));
-        }
         // The end of an upload may fail after the status 200 was sent.
         let text = error.to_string();
         match ["InternalError", "SlowDown"]
@@ -88,6 +84,19 @@ impl Failure {
         {
             Some(code) => Self::Away(format!("it answers {code}")),
             None => Self::not_s3(),
+        }
+    }
+
+    /// Rewords the failure of a request for a role, which says nothing about the store.
+    pub(crate) fn of_role(self) -> Self {
+        match self {
+            Self::Away(reason) => Self::Away(format!("the service for this machine's role fails: {reason}")),
+            Self::Unreachable(why) => Self::Unreachable(why),
+            _ => Self::Refused(
+                "this machine gets no role; attach one to the machine, container or pod, or unset M2T_S3_CREDENTIALS \
+                 and set keys"
+                    .to_owned(),
+            ),
         }
     }
 
@@ -101,7 +110,9 @@ impl Failure {
         let url = url.clone();
         match self {
             Self::NotFound => BucketError::NotFound(url),
-            Self::Refused(why) => BucketError::Refused(format!("{url} cannot be used: {why}")),
+            Self::Refused(why) | Self::Unreachable(why) => {
+                BucketError::Refused(format!("{url} cannot be used: {why}"))
+            }
             Self::Away(reason) => BucketError::Away { url, reason },
             Self::ConditionFailed => BucketError::ConditionFailed(url),
         }

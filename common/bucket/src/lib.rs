@@ -1,8 +1,9 @@
 //! Blocking access to S3 and compatible object stores.
 //!
 //! ```text
-//!  Bucket ──► object_store: S3's protocol and signatures ──► transport: one blocking HTTP request
-//!    repeats what may pass                                     says what a failure means
+//!  Bucket ─┬─► request: reads and lists ─┬─► transport ──► WebClient: proxies and certificates
+//!          └─► object_store: writes ─────┘
+//!  repeats what may pass                     says what a failure means
 //! ```
 //! Every call works on the calling thread, and any number of threads may share a [`Bucket`]. Credentials stay in
 //! [`Access`]: no error and no `Debug` output contains them, or text of the store that could repeat them.
@@ -12,9 +13,13 @@ mod address;
 mod bucket;
 mod condition;
 mod error;
+mod list;
 mod object;
 mod read;
+mod request;
+mod signer;
 mod transport;
+mod web;
 mod write;
 
 pub use access::Access;
@@ -22,3 +27,4 @@ pub use address::BucketUrl;
 pub use bucket::Bucket;
 pub use error::BucketError;
 pub use object::{ETag, Folder, Object};
+pub use web::{Proxies, WebClient, WebError, WebTimeouts};

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::address::is_file_name;
 use crate::error::Failure;
 
 /// One version of an object.
@@ -23,6 +24,21 @@ pub struct Folder {
 /// The store's name for the content of an object. It changes whenever the content does.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ETag(String);
+
+impl Object {
+    /// If the name is no path, as `a/b//c` or `a/b/../c`, returns the folder up to which it is one: `a/b`. Such an
+    /// object is listed, but cannot be read.
+    pub fn misnamed_in(&self) -> Option<&str> {
+        let mut length = 0;
+        for part in self.name.split('/') {
+            if !is_file_name(part) {
+                return Some(self.name[..length].trim_end_matches('/'));
+            }
+            length += part.len() + 1;
+        }
+        None
+    }
+}
 
 impl ETag {
     /// Returns `None` for text that no header can carry.

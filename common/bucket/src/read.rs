@@ -1,36 +1,24 @@
-//! Lists and reads objects.
+//! Reads objects.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::ops::Range;
 
-use futures_util::TryStreamExt;
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
-use object_store::path::Path;
-use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt};
+use ureq::Body;
+use ureq::http::{Method, Response};
 
 use crate::error::Failure;
-use crate::transport::finish;
-use crate::{Bucket, BucketError, ETag, Folder, Object};
+use crate::transport::{FRAME, failure_of_body};
+use crate::{Bucket, BucketError, ETag, Object};
 
 impl Bucket {
-    /// Returns all objects below `folder` at any depth, sorted by name. The empty name is the bucket's own address.
-    pub fn list(&self, folder: &str) -> Result<Vec<Object>, BucketError> {
-        Ok(self.list_pages(folder, None)?.objects)
-    }
-
-    /// Returns what lies directly in `folder`.
-    pub fn list_folder(&self, folder: &str) -> Result<Folder, BucketError> {
-        self.list_pages(folder, Some("/"))
-    }
-
     /// Returns the present version of an object.
     pub fn find(&self, name: &str) -> Result<Object, BucketError> {
-        self.repeat(name, |key| self.find_once(key))
+        self.repeat_read(name, |key| self.find_once(key))
     }
 
     /// Returns the content of a small object, and its version.
     pub fn get(&self, name: &str) -> Result<(Vec<u8>, ETag), BucketError> {
-        self.repeat(name, |key| self.get_once(key))
+        self.repeat_read(name, |key| self.get_once(key))
     }
 
     /// Writes a range of exactly this version of an object to `out`. A body that ends early is continued.
@@ -44,12 +32,13 @@ impl Bucket {
         out: &mut dyn Write,
     ) -> Result<(), BucketError> {
         let url = self.url().join(&object.name);
-        let key = url.key()?;
+        let key = url.readable_key()?;
         let mut left = range;
         let mut attempts = self.attempts();
         while !left.is_empty() {
             let before = left.start;
-            match self.download_once(&key, object, &mut left, out) {
+            let request = || self.download_once(key, object, &mut left, out);
+            match self.requests.signer.renewing(request) {
                 Ok(written) => written.map_err(|source| BucketError::Local {
                     url: url.clone(),
                     source,
@@ -63,53 +52,65 @@ impl Bucket {
         Ok(())
     }
 
-    pub(crate) fn find_once(&self, key: &Path) -> Result<Object, Failure> {
-        self.object(&finish(self.store.head(key))?)
+    pub(crate) fn find_once(&self, key: &str) -> Result<Object, Failure> {
+        let answer = self.requests.send(self.requests.for_object(Method::HEAD, key))?;
+        let size = header(&answer, "content-length").and_then(|size| size.parse().ok());
+        Ok(Object {
+            name: self.name_of(key),
+            size: size.ok_or_else(Failure::not_s3)?,
+            etag: ETag::of(header(&answer, "etag"))?,
+        })
     }
 
-    pub(crate) fn get_once(&self, key: &Path) -> Result<(Vec<u8>, ETag), Failure> {
-        let answer = finish(self.store.get(key))?;
-        let object = self.object(&answer.meta)?;
-        let mut body = answer.into_stream();
+    pub(crate) fn get_once(&self, key: &str) -> Result<(Vec<u8>, ETag), Failure> {
+        let answer = self.requests.send(self.requests.for_object(Method::GET, key))?;
+        let etag = ETag::of(header(&answer, "etag"))?;
+        let size = answer.body().content_length();
         let mut bytes = Vec::new();
-        while let Some(frame) = finish(body.try_next())? {
-            bytes.extend_from_slice(&frame);
-        }
-        if bytes.len() as u64 != object.size {
+        let mut body = answer.into_body().into_reader();
+        body.read_to_end(&mut bytes).map_err(failure_of_body)?;
+        if size.is_some_and(|size| size != bytes.len() as u64) {
             return Err(ended_early());
         }
-        Ok((bytes, object.etag))
+        Ok((bytes, etag))
     }
 
     /// Moves the start of `left` past what was written. The inner error is that of `out`.
     fn download_once(
         &self,
-        key: &Path,
+        key: &str,
         object: &Object,
         left: &mut Range<u64>,
         out: &mut dyn Write,
     ) -> Result<io::Result<()>, Failure> {
+        let range = format!("{}-{}", left.start, left.end - 1);
         let answer = self.if_match(key, &object.etag, |condition| {
-            let options = GetOptions {
-                if_match: Some(condition),
-                range: Some(left.clone().into()),
-                ..GetOptions::default()
-            };
-            finish(self.store.get_opts(key, options))
+            let request = self.requests.for_object(Method::GET, key);
+            let request = request.header("range", format!("bytes={range}"));
+            self.requests.send(request.header("if-match", condition))
         })?;
         // Not every store heeds the condition.
-        if self.object(&answer.meta)? != *object || answer.range != *left {
+        if ETag::of(header(&answer, "etag"))? != object.etag {
             return Err(Failure::ConditionFailed);
         }
-        let mut body = answer.into_stream();
-        while let Some(frame) = finish(body.try_next())? {
-            if frame.len() as u64 > left.end - left.start {
+        let sent = header(&answer, "content-range").ok_or_else(Failure::not_s3)?;
+        if sent != format!("bytes {range}/{}", object.size) {
+            return Err(Failure::ConditionFailed);
+        }
+        let mut body = answer.into_body().into_reader();
+        let mut frame = vec![0; (left.end - left.start).min(FRAME as u64) as usize];
+        loop {
+            let n_read = body.read(&mut frame).map_err(failure_of_body)?;
+            if n_read == 0 {
+                break;
+            }
+            if n_read as u64 > left.end - left.start {
                 return Err(Failure::not_s3());
             }
-            if let Err(error) = out.write_all(&frame) {
+            if let Err(error) = out.write_all(&frame[..n_read]) {
                 return Ok(Err(error));
             }
-            left.start += frame.len() as u64;
+            left.start += n_read as u64;
         }
         if left.is_empty() {
             Ok(Ok(()))
@@ -117,53 +118,10 @@ impl Bucket {
             Err(ended_early())
         }
     }
+}
 
-    fn list_pages(&self, folder: &str, delimiter: Option<&'static str>) -> Result<Folder, BucketError> {
-        let mut found = Folder::default();
-        let mut page_token = None;
-        loop {
-            page_token = self.repeat(folder, |key| {
-                let options = PaginatedListOptions {
-                    delimiter: delimiter.map(Into::into),
-                    page_token: page_token.clone(),
-                    ..PaginatedListOptions::default()
-                };
-                let prefix = format!("{key}/");
-                let prefix = Some(prefix.as_str()).filter(|prefix| *prefix != "/");
-                let page = match finish(self.store.list_paginated(prefix, options)) {
-                    // A folder without objects is an empty list, so it is the bucket that is missing.
-                    Err(Failure::NotFound) => Err(Failure::of_status(404, "NoSuchBucket", "")),
-                    page => page,
-                }?;
-                // Consoles mark a folder with an empty object of its name.
-                for meta in page.result.objects.iter().filter(|meta| meta.location != *key) {
-                    found.objects.push(self.object(meta)?);
-                }
-                found
-                    .folders
-                    .extend(page.result.common_prefixes.iter().map(|key| self.name_of(key)));
-                Ok(page.page_token)
-            })?;
-            if page_token.is_none() {
-                found.objects.sort_by(|a, b| a.name.cmp(&b.name));
-                found.folders.sort();
-                return Ok(found);
-            }
-        }
-    }
-
-    fn object(&self, meta: &ObjectMeta) -> Result<Object, Failure> {
-        Ok(Object {
-            name: self.name_of(&meta.location),
-            size: meta.size,
-            etag: ETag::of(meta.e_tag.as_deref())?,
-        })
-    }
-
-    fn name_of(&self, key: &Path) -> String {
-        let name = key.as_ref().strip_prefix(self.url().prefix());
-        name.unwrap_or(key.as_ref()).trim_start_matches('/').to_owned()
-    }
+fn header<'a>(answer: &'a Response<Body>, name: &str) -> Option<&'a str> {
+    answer.headers().get(name)?.to_str().ok()
 }
 
 fn ended_early() -> Failure {

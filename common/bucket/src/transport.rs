@@ -1,11 +1,11 @@
-//! The HTTP client under `object_store`.
+//! The HTTP client for all requests to a store, also those of `object_store`.
 //!
 //! It blocks, so the library's futures need no runtime and the programs no second HTTP stack. It also turns every
 //! answer other than a success into a [`Failure`], before the library can quote it: S3's errors repeat the key and the
 //! session token of the request.
 
 use std::fmt;
-use std::io::{ErrorKind, Read};
+use std::io::{self, ErrorKind, Read};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -21,25 +21,22 @@ use object_store::client::{
     HttpService,
 };
 use ureq::http::{Method, Request, Response};
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
-use ureq::{Agent, AsSendBody, Body, BodyReader, Proxy};
+use ureq::{AsSendBody, Body, BodyReader};
 
 use crate::error::Failure;
+use crate::{Proxies, WebClient, WebError, WebTimeouts};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest silence of a store.
-const SILENCE: Duration = Duration::from_secs(20);
-const IDLE_CONNECTIONS: usize = 64;
-const FRAME: usize = 128 << 10;
+const TIMEOUTS: WebTimeouts = WebTimeouts {
+    connect: Duration::from_secs(5),
+    silence: Duration::from_secs(20),
+};
+/// Most bytes of a body that are read at once.
+pub(crate) const FRAME: usize = 128 << 10;
 /// Bytes of an error's description that are searched for its code.
 const MAX_ERROR: u64 = 16 << 10;
 
 #[derive(Clone)]
-pub(crate) struct Transport {
-    /// For plain HTTP, which serves private networks and the metadata address, and so never takes the proxy.
-    plain: Agent,
-    secure: Agent,
-}
+pub(crate) struct Transport(WebClient);
 
 struct Frames(BodyReader<'static>);
 
@@ -58,38 +55,24 @@ pub(crate) fn finish<T>(future: impl Future<Output = object_store::Result<T>>) -
     }
 }
 
+pub(crate) fn failure_of_body(error: io::Error) -> Failure {
+    failure_of_client(&error.into())
+}
+
 impl Transport {
-    pub(crate) fn new(proxy: Option<Proxy>) -> Self {
-        // At the level "trace", the client logs the bytes of each request, with the session token.
-        log::set_max_level(log::max_level().min(log::LevelFilter::Debug));
-        let config = || {
-            Agent::config_builder()
-                .http_status_as_error(false)
-                .max_redirects(0)
-                .user_agent(concat!("m2t/", env!("CARGO_PKG_VERSION")))
-                .max_idle_connections(IDLE_CONNECTIONS)
-                .max_idle_connections_per_host(IDLE_CONNECTIONS)
-                .timeout_resolve(Some(CONNECT_TIMEOUT))
-                .timeout_connect(Some(CONNECT_TIMEOUT))
-                .timeout_per_read(Some(SILENCE))
-                .timeout_per_write(Some(SILENCE))
-        };
-        Self {
-            plain: config().proxy(None).build().new_agent(),
-            secure: config().proxy(proxy).tls_config(tls()).build().new_agent(),
-        }
+    pub(crate) fn new(proxies: &Proxies) -> Self {
+        Self(WebClient::new(proxies, TIMEOUTS))
     }
 
-    fn send(&self, request: Request<impl AsSendBody>) -> Result<HttpResponse, Failure> {
-        let agent = match request.uri().scheme_str() {
-            Some("http") => &self.plain,
-            _ => &self.secure,
-        };
-        let response = agent.run(request).map_err(|error| failure_of_client(&error))?;
+    pub(crate) fn send(&self, request: Request<impl AsSendBody>) -> Result<Response<Body>, Failure> {
+        let response = self.0.run(request).map_err(|error| match error {
+            WebError::Request(error) => failure_of_client(&error),
+            setting => Failure::Unreachable(setting.to_string()),
+        })?;
         if !response.status().is_success() {
             return Err(failure_of_answer(response));
         }
-        Ok(response.map(|body| HttpResponseBody::new(Frames(body.into_reader()))))
+        Ok(response)
     }
 }
 
@@ -115,7 +98,8 @@ impl HttpService for Transport {
             Method::PUT | Method::POST => self.send(Request::from_parts(head, &body[..])),
             _ => self.send(Request::from_parts(head, ())),
         };
-        sent.map_err(carried)
+        let response = sent.map_err(carried)?;
+        Ok(response.map(|body| HttpResponseBody::new(Frames(body.into_reader()))))
     }
 }
 
@@ -134,7 +118,7 @@ impl http_body::Body for Frames {
                 frame.truncate(n_read);
                 Some(Ok(Frame::data(frame.into())))
             }
-            Err(error) => Some(Err(carried(failure_of_client(&error.into())))),
+            Err(error) => Some(Err(carried(failure_of_body(error)))),
         })
     }
 }
@@ -156,7 +140,7 @@ fn failure_of_client(error: &ureq::Error) -> Failure {
         _ => None,
     };
     if let Some(error @ (rustls::Error::InvalidCertificate(_) | rustls::Error::InvalidMessage(_))) = of_tls {
-        return Failure::Refused(format!(
+        return Failure::Unreachable(format!(
             "no secure connection comes about ({error}); check AWS_ENDPOINT_URL, and name a private authority's \
              certificate in SSL_CERT_FILE"
         ));
@@ -187,17 +171,4 @@ fn failure_of_answer(response: Response<Body>) -> Failure {
         element("Code").filter(is_name).unwrap_or_default(),
         region.filter(is_name).unwrap_or_default(),
     )
-}
-
-/// Trusts the system's certificates, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
-fn tls() -> TlsConfig {
-    let found = rustls_native_certs::load_native_certs().certs;
-    let roots: Vec<_> = found
-        .iter()
-        .map(|der| Certificate::from_der(der).to_owned())
-        .collect();
-    TlsConfig::builder()
-        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .root_certs(RootCerts::new_with_certs(&roots))
-        .build()
 }

@@ -38,12 +38,12 @@ impl Bucket {
     pub fn update(&self, name: &str, bytes: &[u8], expected: &ETag) -> Result<ETag, BucketError> {
         let updated = self.put_if(name, bytes, |key, bytes| {
             // Some releases of MinIO heed the condition only if the object exists.
-            match self.find_once(key) {
+            match self.find_once(key.as_ref()) {
                 // The answer to HEAD has no room for a reason.
-                Err(Failure::NotFound | Failure::Refused(_)) => drop(self.get_once(key)?),
+                Err(Failure::NotFound | Failure::Refused(_)) => drop(self.get_once(key.as_ref())?),
                 found => drop(found?),
             }
-            self.if_match(key, expected, |condition| {
+            self.if_match(key.as_ref(), expected, |condition| {
                 let version = UpdateVersion {
                     e_tag: Some(condition),
                     version: None,
@@ -98,7 +98,7 @@ impl Bucket {
         self.repeat(name, |key| {
             let may_have_arrived = std::mem::replace(&mut is_repeated, true);
             match write(key, &bytes) {
-                Err(Failure::ConditionFailed) if may_have_arrived => match self.get_once(key) {
+                Err(Failure::ConditionFailed) if may_have_arrived => match self.get_once(key.as_ref()) {
                     Ok((found, etag)) if found == bytes => Ok(etag),
                     Ok(_) | Err(Failure::NotFound) => Err(Failure::ConditionFailed),
                     Err(failure) => Err(failure),

@@ -40,6 +40,7 @@ struct State {
     fault: Option<(StoreFault, u64)>,
     /// Lasts beside the faults that come and go.
     quirk: Option<StoreFault>,
+    added_keys: Vec<String>,
     n_faults: u64,
     n_requests: u64,
     n_range_bytes: u64,
@@ -90,6 +91,12 @@ impl StoreProxy {
         let mut state = self.state.lock();
         state.fault = None;
         state.quirk = None;
+    }
+
+    /// Shows these keys in every listing of a whole tree, in place of earlier ones. Amazon's store takes keys such as
+    /// `a//b`, but the servers of the tests do not.
+    pub fn add_to_listings(&self, keys: &[&str]) {
+        self.state.lock().added_keys = keys.iter().map(|key| (*key).to_owned()).collect();
     }
 
     /// Number of requests that met a fault.
@@ -162,6 +169,11 @@ impl Shared {
 
     /// Returns the answer of a store with the present quirk.
     fn answer(&self, head: &str, body: &[u8], server: SocketAddr) -> io::Result<Box<dyn BufRead>> {
+        let added_keys = self.lock().added_keys.clone();
+        if !added_keys.is_empty() && head.contains("list-type=") && !head.contains("delimiter=") {
+            let listing = with_keys(forward(head, body, server)?, &added_keys)?;
+            return Ok(Box::new(io::Cursor::new(listing)));
+        }
         let quirk = self.lock().quirk;
         let own = match (quirk, header(head, "if-match")) {
             (Some(StoreFault::RefusesQuotedEtags), Some(etag)) if etag.starts_with('"') => {
@@ -199,6 +211,17 @@ fn forward(head: &str, body: &[u8], server: SocketAddr) -> io::Result<BufReader<
     let mut server = TcpStream::connect(server)?;
     server.write_all(&[head.as_bytes(), body].concat())?;
     Ok(BufReader::new(server))
+}
+
+fn with_keys(mut listing: impl BufRead, keys: &[String]) -> io::Result<String> {
+    read_head(&mut listing)?;
+    let entry = |key| format!("<Contents><Key>{key}</Key><ETag>1</ETag><Size>1</Size></Contents>");
+    let entries: String = keys.iter().map(entry).collect();
+    let body = io::read_to_string(listing)?.replacen("<Contents>", &format!("{entries}<Contents>"), 1);
+    let length = body.len();
+    Ok(format!(
+        "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
+    ))
 }
 
 /// The signature covers the condition, so it takes a new request to leave it out.

@@ -17,7 +17,7 @@ mod filler;
 mod room;
 pub(crate) mod versions;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsString;
 use std::fmt;
 use std::io;
@@ -54,6 +54,8 @@ struct Listed {
     objects: HashMap<String, Arc<Version>>,
     /// Folders that were listed with all below them.
     complete: Vec<String>,
+    /// Objects whose names are no paths, by the folder up to which they are.
+    misnamed: HashMap<String, BTreeSet<String>>,
 }
 
 type Names = BTreeMap<String, FileKind>;
@@ -104,6 +106,15 @@ impl Remote {
         Ok(names.iter().map(|(name, kind)| (name.into(), *kind)).collect())
     }
 
+    /// Returns the addresses of the objects in a folder that [`Self::list_all`] could not give a path.
+    pub(crate) fn misnamed(&self, folder: &Path) -> Vec<String> {
+        let listed = lock(&self.listed);
+        let names = listed.misnamed.get(&name_of(folder)).into_iter().flatten();
+        names
+            .map(|name| format!("{}/{name}", self.bucket.url()))
+            .collect()
+    }
+
     /// Lists all below a folder, which takes far fewer requests than listing one folder after the other.
     pub(crate) fn list_all(&self, folder: &Path) -> Result<(), IndexError> {
         let top = name_of(folder);
@@ -113,8 +124,10 @@ impl Remote {
         let objects = self.bucket.list(&top)?;
         let mut folders: HashMap<String, Names> = HashMap::new();
         for object in &objects {
-            let mut name = object.name.as_str();
-            let mut kind = FileKind::File;
+            let (mut name, mut kind) = match object.misnamed_in() {
+                Some(folder) => (folder, FileKind::Folder),
+                None => (object.name.as_str(), FileKind::File),
+            };
             while name.len() > top.len() {
                 let (above, own) = split(name);
                 // A folder replaces the empty object with which a console marks it, and which sorts before its files.
@@ -192,7 +205,11 @@ impl Remote {
             return Ok(names);
         }
         let found = self.bucket.list_folder(name)?;
-        let files = found.objects.iter().map(|object| (&object.name, FileKind::File));
+        let files = found
+            .objects
+            .iter()
+            .filter(|object| object.misnamed_in().is_none());
+        let files = files.map(|object| (&object.name, FileKind::File));
         let folders = found.folders.iter().map(|name| (name, FileKind::Folder));
         let names = files
             .chain(folders)
@@ -204,6 +221,14 @@ impl Remote {
     fn remember(&self, folders: HashMap<String, Names>, objects: Vec<Object>) {
         let mut listed = lock(&self.listed);
         for object in objects {
+            if let Some(folder) = object.misnamed_in() {
+                listed
+                    .misnamed
+                    .entry(folder.to_owned())
+                    .or_default()
+                    .insert(object.name);
+                continue;
+            }
             let url = self.bucket.url().join(&object.name);
             let identity = format!("{}\0{url}\0{}\0{}", self.endpoint, object.etag, object.size);
             let key = *blake3::hash(identity.as_bytes())

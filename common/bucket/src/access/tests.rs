@@ -14,12 +14,21 @@ fn access(variables: &[(&str, &str)]) -> Result<Access, BucketError> {
     })
 }
 
+fn keys(access: &Access) -> [String; 2] {
+    let Credentials::Keys(keys) = &access.credentials else {
+        panic!("there are no keys");
+    };
+    let current = keys.current().unwrap();
+    assert_eq!(current.token, None);
+    [current.key_id.clone(), current.secret_key.clone()]
+}
+
 #[test]
 fn refuses_without_keys_unless_the_user_chooses_otherwise() {
     let refusal = access(&[]).unwrap_err().to_string();
     assert!(refusal.contains("AWS_ACCESS_KEY_ID") && refusal.contains("M2T_S3_CREDENTIALS=instance"));
     let unsigned = access(&[(CHOICE, "none")]).unwrap();
-    assert_eq!(unsigned.credentials, [(Key::SkipSignature, "true".to_owned())]);
+    assert!(matches!(unsigned.credentials, Credentials::None));
 }
 
 #[test]
@@ -40,6 +49,22 @@ fn wrong_settings_are_refused_without_being_repeated() {
 }
 
 #[test]
+fn the_endpoint_of_a_section_of_services_comes_before_the_profiles_own() {
+    let config = tempfile::NamedTempFile::new().unwrap();
+    let text = "[services local]\n  s3 =\n    endpoint_url = http://s3\n  sts =\n# a = b\n    endpoint_url = http://sts\n\
+                [services other]\nsts =\n  endpoint_url = http://sts\n\
+                [profile lab]\nservices = local\nendpoint_url = http://all\n\
+                [profile rest]\nservices = other\nendpoint_url = http://all\n\
+                [profile broken]\nservices = none\n";
+    std::fs::write(&config, text).unwrap();
+    let config = ("AWS_CONFIG_FILE", config.path().to_str().unwrap());
+    let of = |profile| access(&[config, ("AWS_PROFILE", profile), KEYS[0], KEYS[1]]);
+    assert_eq!(of("lab").unwrap().endpoint(), Some("http://s3"));
+    assert_eq!(of("rest").unwrap().endpoint(), Some("http://all"));
+    assert!(of("broken").unwrap_err().to_string().contains("[services none]"));
+}
+
+#[test]
 fn variables_override_the_profile() {
     let home = tempfile::tempdir().unwrap();
     let folder = home.path().join(".aws");
@@ -47,17 +72,13 @@ fn variables_override_the_profile() {
     let config = "[default]\nregion = a\n[profile lab]\nregion=b\ns3 =\n  endpoint_url = http://s3/\nsts =\n  \
                   endpoint_url = http://sts\n";
     std::fs::write(folder.join("config"), config).unwrap();
-    let keys = "[lab]\n# aws_session_token = old\naws_access_key_id = id\naws_secret_access_key = a=b\n";
-    std::fs::write(folder.join("credentials"), keys).unwrap();
+    let written = "[lab]\n# aws_session_token = old\naws_access_key_id = id\naws_secret_access_key = a=b\n";
+    std::fs::write(folder.join("credentials"), written).unwrap();
     let home = ("HOME", home.path().to_str().unwrap());
 
     let lab = access(&[home, ("AWS_PROFILE", "lab")]).unwrap();
     assert_eq!((lab.endpoint(), lab.region.as_str()), (Some("http://s3"), "b"));
-    let expected = [
-        (Key::AccessKeyId, "id".to_owned()),
-        (Key::SecretAccessKey, "a=b".to_owned()),
-    ];
-    assert_eq!(lab.credentials, expected);
+    assert_eq!(keys(&lab), ["id", "a=b"]);
     let own = access(&[
         home,
         ("AWS_PROFILE", "lab"),
@@ -66,10 +87,7 @@ fn variables_override_the_profile() {
         KEYS[1],
     ])
     .unwrap();
-    assert_eq!(
-        (own.region.as_str(), own.credentials[0].1.as_str()),
-        ("c", "hush-id")
-    );
+    assert_eq!((own.region.as_str(), keys(&own)[0].as_str()), ("c", "hush-id"));
     assert!(access(&[home]).unwrap_err().to_string().contains("no keys"));
     let unknown = access(&[home, ("AWS_PROFILE", "other")]).unwrap_err();
     assert!(unknown.to_string().contains("\"other\""));

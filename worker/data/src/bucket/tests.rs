@@ -260,6 +260,50 @@ fn held_out_images_and_their_labels_are_found_beside_the_data() {
 }
 
 #[test]
+fn names_with_control_characters_are_read_as_on_a_disk() {
+    let Some(bench) = Bench::start() else { return };
+    let images = named(&["a/1\n.jpg", "a/2 +%0D.jpg", "b\t/\u{1}3.jpg"]);
+    let files = [images.clone(), named(&["a/Icon\r"])].concat();
+    for (name, content) in &files {
+        let Some(()) = bench.s3.put_under_any_key(&format!("set/{name}"), content) else {
+            return;
+        };
+    }
+    let index = bench.open("set", &bench.cache());
+    bench.epoch(&index, &images);
+    let on_disk = Index::read(&put_all(&bench.path("set"), &files)).unwrap();
+    assert_eq!(index.facts(), on_disk.facts());
+    let versions = Versions::of(&index, None, &bench.path(""));
+    versions.record().unwrap();
+    versions.verify().unwrap();
+}
+
+#[test]
+fn keys_that_are_no_paths_are_ignored_unless_they_name_data() {
+    let Some(bench) = Bench::start() else { return };
+    bench.s3.put("set/a/1.jpg", b"image");
+    let open = |keys: &[&str]| {
+        bench.s3.proxy.add_to_listings(keys);
+        Index::open(
+            bench.s3.url("set").as_ref(),
+            &Cache::none().with_access(bench.s3.access()),
+        )
+    };
+    let harmless = [
+        "set//",
+        "set/a//notes.txt",
+        "set/./a/x",
+        "set/a/..",
+        "set/.cache//2.jpg",
+    ];
+    assert_eq!(open(&harmless).unwrap().n_samples(), 1);
+    for key in ["set//2.jpg", "set/a/./2.jpg", "set/b/../2.jpg", "set//more.tar"] {
+        let refusal = open(&[key]).unwrap_err().to_string();
+        assert!(refusal.contains(key) && refusal.contains("rename"), "{refusal}");
+    }
+}
+
+#[test]
 fn a_store_that_is_away_is_neither_damaged_images_nor_missing_ones() {
     let Some(bench) = Bench::start() else { return };
     for name in ["set/train/a/1.jpg", "set/train/b/2.jpg", "set/val/a/3.jpg"] {

@@ -114,12 +114,28 @@ impl Tree {
         if own_kind.is_some() {
             return Ok(content);
         }
+        if let Some(address) = remote.misnamed(&at).iter().find(|address| self.is_data(address)) {
+            return Err(IndexError::Bucket(format!(
+                "{address:?} cannot be read, because no file can have a name with an empty part or a part . or ..; \
+                 rename or delete this object"
+            )));
+        }
         for (name, kind) in listed {
             let path = folder.join(name);
             let kind = self.kind_by_name(&path, kind);
             content.add(path, kind, &[]);
         }
         Ok(content)
+    }
+
+    /// Whether a file of this name would add to the data set.
+    fn is_data(&self, address: &str) -> bool {
+        let name = OsStr::new(address.rsplit('/').next().unwrap_or_default());
+        match self.kind_by_name(name.as_ref(), FileKind::File) {
+            None => false,
+            Some(Kind::Other) => ArchiveName::parse(name).is_some() || pack::is_index_name(name),
+            Some(_) => true,
+        }
     }
 
     /// Returns the kind that a file gives to its folder.

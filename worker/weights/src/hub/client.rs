@@ -4,11 +4,11 @@
 //! redirect, and because only the hub's own address may get the token.
 
 use std::io;
-use std::sync::Arc;
 
+use m2t_bucket::{WebClient, WebError, WebTimeouts};
+use ureq::Body;
 use ureq::http::{HeaderMap, Method, Request, Response, Uri};
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
-use ureq::{Agent, Body};
+use url::Url;
 
 use super::name::{Commit, is_plain};
 use super::{HubError, HubSettings, ModelName};
@@ -20,7 +20,7 @@ const LINKED_SIZE: &str = "x-linked-size";
 const COMMIT: &str = "x-repo-commit";
 
 pub(super) struct Client {
-    agent: Agent,
+    web: WebClient,
     endpoint: Uri,
     pub(super) settings: HubSettings,
     pub(super) model: ModelName,
@@ -62,21 +62,12 @@ impl Client {
                 "HF_ENDPOINT is not a web address; write it as https://huggingface.co",
             ));
         };
-        // At the level "trace", the library logs the bytes of each request, with the token.
-        log::set_max_level(log::max_level().min(log::LevelFilter::Debug));
-        let config = Agent::config_builder()
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .https_only(endpoint.scheme_str() == Some("https"))
-            .proxy(settings.proxy.clone())
-            .tls_config(tls())
-            .user_agent(concat!("m2t/", env!("CARGO_PKG_VERSION")))
-            .timeout_resolve(Some(settings.timeout))
-            .timeout_connect(Some(settings.timeout))
-            .timeout_per_read(Some(settings.timeout))
-            .timeout_per_write(Some(settings.timeout));
+        let timeouts = WebTimeouts {
+            connect: settings.timeout,
+            silence: settings.timeout,
+        };
         Ok(Self {
-            agent: config.build().new_agent(),
+            web: WebClient::new(&settings.proxies, timeouts),
             endpoint,
             settings: settings.clone(),
             model: model.clone(),
@@ -175,6 +166,9 @@ impl Client {
         for _ in 0..=MAX_REDIRECTS {
             let uri =
                 web_address(&address).ok_or_else(|| self.unreachable("it redirects to no web address"))?;
+            if self.endpoint.scheme_str() == Some("https") && uri.scheme_str() != Some("https") {
+                return Err(self.unreachable("it redirects to an address without encryption"));
+            }
             let response = self
                 .send(method, &uri, start)
                 .map_err(|error| self.unreachable(error))?;
@@ -191,12 +185,12 @@ impl Client {
             }
             let location = text(response.headers(), "location");
             let location = location.ok_or_else(|| self.unreachable("it redirects to no address"))?;
-            address = resolved(&uri, location);
+            address = resolved(&address, location).unwrap_or_default();
         }
         Err(self.unreachable("it redirects in a circle"))
     }
 
-    fn send(&self, method: &Method, uri: &Uri, start: u64) -> Result<Response<Body>, ureq::Error> {
+    fn send(&self, method: &Method, uri: &Uri, start: u64) -> Result<Response<Body>, WebError> {
         // Sizes and ranges refer to the file, not to a compressed form.
         let mut request = Request::builder()
             .method(method)
@@ -205,25 +199,13 @@ impl Client {
         if start > 0 {
             request = request.header("range", format!("bytes={start}-"));
         }
-        let is_hub = uri.scheme() == self.endpoint.scheme() && uri.authority() == self.endpoint.authority();
-        if is_hub && let Some(token) = &self.settings.token {
+        if origin(uri) == origin(&self.endpoint)
+            && let Some(token) = &self.settings.token
+        {
             request = request.header("authorization", token.bearer());
         }
-        self.agent.run(request.body(())?)
+        self.web.run(request.body(()).map_err(ureq::Error::from)?)
     }
-}
-
-/// Trusts the system's certificates, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
-fn tls() -> TlsConfig {
-    let found = rustls_native_certs::load_native_certs().certs;
-    let roots: Vec<_> = found
-        .iter()
-        .map(|der| Certificate::from_der(der).to_owned())
-        .collect();
-    TlsConfig::builder()
-        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .root_certs(RootCerts::new_with_certs(&roots))
-        .build()
 }
 
 fn web_address(text: &str) -> Option<Uri> {
@@ -233,21 +215,46 @@ fn web_address(text: &str) -> Option<Uri> {
 }
 
 /// Returns the address that the header `Location` means in the response to `base`.
-fn resolved(base: &Uri, location: &str) -> String {
-    let scheme = base.scheme_str().unwrap_or_default();
-    let authority = base.authority().map_or("", |authority| authority.as_str());
+fn resolved(base: &str, location: &str) -> Option<String> {
+    // A whole address may be signed, so it keeps its spelling.
     if web_address(location).is_some() {
-        location.to_owned()
-    } else if location.starts_with("//") {
-        format!("{scheme}:{location}")
-    } else if location.starts_with('/') {
-        format!("{scheme}://{authority}{location}")
-    } else {
-        let (folder, _) = base.path().rsplit_once('/').unwrap_or_default();
-        format!("{scheme}://{authority}{folder}/{location}")
+        return Some(location.to_owned());
     }
+    Some(Url::parse(base).ok()?.join(location).ok()?.into())
+}
+
+/// Scheme, host and port, which do not depend on the spelling of an address.
+fn origin(uri: &Uri) -> (Option<&str>, Option<String>, u16) {
+    let usual_port = if uri.scheme_str() == Some("https") {
+        443
+    } else {
+        80
+    };
+    let host = uri.host().map(str::to_lowercase);
+    (uri.scheme_str(), host, uri.port_u16().unwrap_or(usual_port))
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_redirect_keeps_the_origin_of_the_hub_and_the_spelling_of_a_signature() {
+        let base = "https://Hub.example:443/a/b/c?d";
+        for (location, expected, is_hub) in [
+            ("/x%2Fy?z", "https://hub.example/x%2Fy?z", true),
+            ("../x", "https://hub.example/a/x", true),
+            ("//hub.example:8443/x", "https://hub.example:8443/x", false),
+            ("https://cdn.example/x?s=''", "https://cdn.example/x?s=''", false),
+        ] {
+            let address = resolved(base, location).unwrap();
+            assert_eq!(address, expected);
+            let is_same = origin(&address.parse().unwrap()) == origin(&base.parse().unwrap());
+            assert_eq!(is_same, is_hub, "{location}");
+        }
+    }
 }

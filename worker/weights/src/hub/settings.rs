@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fs};
 
-use ureq::Proxy;
+use m2t_bucket::Proxies;
 
 use super::HubError;
 
@@ -20,7 +20,7 @@ pub struct HubSettings {
     pub cache: PathBuf,
     pub token: Option<Token>,
     pub is_offline: bool,
-    pub proxy: Option<Proxy>,
+    pub proxies: Proxies,
     /// Longest silence of the hub.
     pub timeout: Duration,
     /// Time before a download that brought nothing is tried again.
@@ -33,12 +33,10 @@ pub struct Token(String);
 
 impl HubSettings {
     pub fn from_environment() -> Result<Self, HubError> {
-        let mut settings = Self::from_variables(|name| env::var(name).ok(), env::home_dir().as_deref())?;
-        settings.proxy = Proxy::try_from_env();
-        Ok(settings)
+        Self::from_variables(|name| env::var(name).ok(), env::home_dir().as_deref())
     }
 
-    /// Returns the settings without a proxy. An empty variable counts as unset.
+    /// An empty variable counts as unset.
     pub(super) fn from_variables(
         variable: impl Fn(&str) -> Option<String>,
         home: Option<&Path>,
@@ -74,7 +72,7 @@ impl HubSettings {
             cache,
             token: token.as_deref().map(Token::new).transpose()?,
             is_offline: is_on("HF_HUB_OFFLINE") || is_on("TRANSFORMERS_OFFLINE"),
-            proxy: None,
+            proxies: Proxies::from_variables(&variable),
             timeout: seconds.map_or(TIMEOUT, |seconds| Duration::from_secs(seconds.max(1).into())),
             retry_pause: RETRY_PAUSE,
         })

@@ -80,7 +80,7 @@ impl Hub {
             cache: cache.to_owned(),
             token: None,
             is_offline: false,
-            proxy: None,
+            proxies: m2t_bucket::Proxies::default(),
             timeout: Duration::from_secs(600),
             retry_pause: Duration::ZERO,
         }
