@@ -148,6 +148,12 @@ mod tests {
     }
 
     #[test]
+    fn an_address_is_shown_in_one_line() {
+        let url: BucketUrl = "s3://b/a".parse().unwrap();
+        assert_eq!(url.join("ä\n1").to_string(), "s3://b/a/ä\\n1");
+    }
+
+    #[test]
     fn refuses_malformed_addresses() {
         for text in [
             "b/a",

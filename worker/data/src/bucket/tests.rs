@@ -262,7 +262,7 @@ fn held_out_images_and_their_labels_are_found_beside_the_data() {
 #[test]
 fn names_with_control_characters_are_read_as_on_a_disk() {
     let Some(bench) = Bench::start() else { return };
-    let images = named(&["a/1\n.jpg", "a/2 +%0D.jpg", "b\t/\u{1}3.jpg"]);
+    let images = named(&["a/1\r.jpg", "a/2 +%0D.jpg", "b\t/\u{1}3.jpg"]);
     let files = [images.clone(), named(&["a/Icon\r"])].concat();
     for (name, content) in &files {
         let Some(()) = bench.s3.put_under_any_key(&format!("set/{name}"), content) else {
@@ -297,7 +297,7 @@ fn keys_that_are_no_paths_are_ignored_unless_they_name_data() {
         "set/.cache//2.jpg",
     ];
     assert_eq!(open(&harmless).unwrap().n_samples(), 1);
-    for key in ["set//2.jpg", "set/a/./2.jpg", "set/b/../2.jpg", "set//more.tar"] {
+    for key in ["set//2.jpg", "set/a/./2.jpg", "set/a/../2.jpg", "set//more.tar"] {
         let refusal = open(&[key]).unwrap_err().to_string();
         assert!(refusal.contains(key) && refusal.contains("rename"), "{refusal}");
     }
