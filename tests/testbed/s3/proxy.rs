@@ -76,7 +76,7 @@ impl StoreProxy {
     pub fn fail(&self, fault: StoreFault) {
         match fault {
             StoreFault::RefusesQuotedEtags | StoreFault::IgnoresIfMatch => {
-                self.state.lock().quirk = Some(fault)
+                self.state.lock().quirk = Some(fault);
             }
             _ => self.fail_next(u64::MAX, fault),
         }
