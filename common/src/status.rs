@@ -51,6 +51,9 @@ pub struct Status {
     pub progress: Option<RunProgress>,
     /// The newest complete checkpoint.
     pub checkpoint: Option<CheckpointReport>,
+    /// How far the copy in a bucket is; absent without `--mirror`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<MirrorStatus>,
     /// The newest result of each encoder and method.
     #[serde(default)]
     pub evaluations: Vec<EvaluationLine>,
@@ -83,6 +86,22 @@ impl Status {
             .iter()
             .filter(move |(name, wait)| !is_usual(name, *wait))
     }
+}
+
+/// The copy of a run in a bucket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MirrorStatus {
+    /// Its address.
+    pub url: String,
+    /// Step of its newest checkpoint.
+    pub step: Option<Step>,
+    /// Steps by which that checkpoint is older than the run's newest.
+    pub lag_steps: u64,
+    /// Age of the oldest checkpoint that is newer than the mirror's; 0 if there is none.
+    #[serde(with = "crate::seconds")]
+    pub lag: Duration,
+    /// Why the mirror cannot be brought up to date.
+    pub problem: Option<String>,
 }
 
 /// The phases of a run.

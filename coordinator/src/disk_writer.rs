@@ -47,6 +47,8 @@ pub(crate) struct DiskWriter {
     /// Step of the newest verified checkpoint, until its manifest has the head of the hash chain.
     unchained: Option<Step>,
     is_slow: bool,
+    /// [`SLOW_WRITE`], unless a simulation makes every write slow.
+    pub(crate) slow_write: Duration,
     /// Set by the last task.
     outcome: Option<RunOutcome>,
     has_given_up: bool,
@@ -60,7 +62,36 @@ struct Failure {
     backoff: Backoff,
 }
 
+impl Failure {
+    fn pause_left(self) -> Duration {
+        self.next_attempt.saturating_duration_since(Instant::now())
+    }
+}
+
 impl DiskWriter {
+    pub(crate) fn new(
+        journal: Box<dyn Journal>,
+        output: OutputFolder,
+        mirror: Option<Arc<Feed>>,
+        driver: DriverHandle,
+    ) -> Self {
+        Self {
+            journal,
+            checkpoints: Checkpoints::of(&output.folder),
+            output,
+            mirror,
+            driver,
+            records: Vec::new(),
+            n_durable: 0,
+            unchained: None,
+            is_slow: false,
+            slow_write: SLOW_WRITE,
+            outcome: None,
+            has_given_up: false,
+            failure: None,
+        }
+    }
+
     /// Starts the thread. It reports to `driver` which records are durable, what waits, and when it is done.
     pub(crate) fn start(
         journal: Box<dyn Journal>,
@@ -69,20 +100,7 @@ impl DiskWriter {
         driver: DriverHandle,
     ) -> std::io::Result<Sender<DiskTask>> {
         let (tasks, received) = channel();
-        let writer = Self {
-            journal,
-            checkpoints: Checkpoints::of(&output.folder),
-            output,
-            mirror,
-            driver: driver.clone(),
-            records: Vec::new(),
-            n_durable: 0,
-            unchained: None,
-            is_slow: false,
-            outcome: None,
-            has_given_up: false,
-            failure: None,
-        };
+        let writer = Self::new(journal, output, mirror, driver.clone());
         let work = move || {
             // This closes journal and folder, so that the next coordinator can open them.
             if let Some(outcome) = writer.run(&received) {
@@ -95,32 +113,38 @@ impl DiskWriter {
 
     /// Works until the run is over and nothing waits. Returns `None` if the driver ends before that.
     fn run(mut self, tasks: &Receiver<DiskTask>) -> Option<RunOutcome> {
-        let left = |failure: Failure| failure.next_attempt.saturating_duration_since(Instant::now());
-        let announcement = loop {
-            let next = match tasks.recv_timeout(self.failure.map_or(Duration::MAX, left)) {
+        loop {
+            let next = match tasks.recv_timeout(self.failure.map_or(Duration::MAX, Failure::pause_left)) {
                 Err(RecvTimeoutError::Disconnected) => return None,
                 next => next.ok(),
             };
-            for task in next.into_iter().chain(tasks.try_iter()) {
-                match task {
-                    DiskTask::Effect(effect) => self.accept(effect),
-                    DiskTask::Ledger(ledger) => self.output.ledger = Some(*ledger),
-                }
+            if let Some(outcome) = self.work(next.into_iter().chain(tasks.try_iter())) {
+                return Some(outcome);
             }
-            if self.failure.is_none_or(|failure| left(failure).is_zero()) {
-                self.write();
+        }
+    }
+
+    /// Takes some tasks, and writes what waits. Returns the run's outcome once nothing is left to do.
+    pub(crate) fn work(&mut self, tasks: impl Iterator<Item = DiskTask>) -> Option<RunOutcome> {
+        for task in tasks {
+            match task {
+                DiskTask::Effect(effect) => self.accept(effect),
+                DiskTask::Ledger(ledger) => self.output.ledger = Some(*ledger),
             }
-            match (self.outcome, self.failure) {
-                (Some(RunOutcome::Finished), None) => break Some(&CoordinatorFile::Finished),
-                (Some(RunOutcome::Stopped), None) => break Some(&CoordinatorFile::Stopped),
-                // Daemons wait for the next coordinator unless the folder says that the run has ended.
-                (Some(RunOutcome::Interrupted), None) => break None,
-                // The folder may be another run's by now.
-                _ if self.has_given_up => return self.outcome,
-                // A run that failed does not wait for its last lines.
-                (Some(RunOutcome::Failed | RunOutcome::Refused), _) => break None,
-                _ => {}
-            }
+        }
+        if self.failure.is_none_or(|failure| failure.pause_left().is_zero()) {
+            self.write();
+        }
+        let announcement = match (self.outcome, self.failure) {
+            (Some(RunOutcome::Finished), None) => Some(&CoordinatorFile::Finished),
+            (Some(RunOutcome::Stopped), None) => Some(&CoordinatorFile::Stopped),
+            // Daemons wait for the next coordinator unless the folder says that the run has ended.
+            (Some(RunOutcome::Interrupted), None) => None,
+            // The folder may be another run's by now.
+            _ if self.has_given_up => return self.outcome,
+            // A run that failed does not wait for its last lines.
+            (Some(RunOutcome::Failed | RunOutcome::Refused), _) => None,
+            _ => return None,
         };
         self.output.announce(announcement);
         self.outcome
@@ -172,6 +196,9 @@ impl DiskWriter {
         let journal = self.write_records();
         let output = self.output.write().map_err(anyhow::Error::from);
         if let Err(error) = journal.and(output).and_then(|()| self.write_digests()) {
+            if let Some(mirror) = &self.mirror {
+                mirror.release_checkpoint();
+            }
             let mut backoff = self.failure.map_or(BACKOFF, |last| last.backoff);
             let next_attempt = Instant::now() + backoff.next_pause();
             self.failure = Some(Failure {
@@ -190,16 +217,23 @@ impl DiskWriter {
         if self.failure.take().is_some() {
             self.driver.report(Input::Backlog(None));
         }
-        if let (Some(mirror), None) = (&self.mirror, self.unchained) {
-            mirror.settle();
+        if let Some(mirror) = &self.mirror {
+            mirror.settle(self.awaited());
         }
+    }
+
+    /// Returns the step of the newest checkpoint if the metrics end before it.
+    fn awaited(&self) -> Option<Step> {
+        let step = self.unchained?;
+        let written = self.output.metrics.last_step().ok().flatten();
+        (written.unwrap_or_default() < step).then_some(step)
     }
 
     fn write_records(&mut self) -> anyhow::Result<()> {
         if !self.records.is_empty() {
             let began = Instant::now();
             self.journal.append(&self.records)?;
-            self.is_slow = began.elapsed() > SLOW_WRITE;
+            self.is_slow = began.elapsed() > self.slow_write;
             self.n_durable += self.records.len() as u64;
             self.records.clear();
             let n_records = self.n_durable;

@@ -157,7 +157,8 @@ impl Driver {
     async fn run(mut self, mut queue: mpsc::Receiver<DriverCommand>) -> anyhow::Result<RunOutcome> {
         let mut batch = Vec::with_capacity(BATCH);
         loop {
-            let status = self.core.status();
+            let status = self.status();
+            self.history.log_mirror_lag();
             self.log_wait(&status);
             self.status.send_replace(status);
             let wait = self.core.next_deadline().map(|due| self.clock.until(due));
@@ -172,10 +173,17 @@ impl Driver {
             self.forgive_standstill(awake.elapsed());
             for command in batch.drain(..).chain([Input::Tick.into()]) {
                 if let Some(outcome) = self.handle_command(command) {
-                    self.status.send_replace(self.core.status());
+                    self.status.send_replace(self.status());
                     return Ok(outcome);
                 }
             }
+        }
+    }
+
+    fn status(&self) -> Status {
+        Status {
+            mirror: self.history.mirror(),
+            ..self.core.status()
         }
     }
 
@@ -233,7 +241,7 @@ impl Driver {
             DriverCommand::Status(answer) => {
                 self.handle_input(Input::Tick);
                 // The requester may be gone.
-                let _ = answer.send(self.core.status());
+                let _ = answer.send(self.status());
             }
             DriverCommand::Ask(look) => look(&self.core),
             DriverCommand::Written(outcome) => return Some(outcome),
@@ -329,7 +337,7 @@ fn log(effect: &Effect) {
 }
 
 /// Whether the ledger file must be written again after this effect.
-fn changes_ledger(effect: &Effect) -> bool {
+pub(crate) fn changes_ledger(effect: &Effect) -> bool {
     matches!(
         effect,
         Effect::Persist(

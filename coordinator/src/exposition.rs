@@ -11,10 +11,10 @@ mod text;
 use std::collections::BTreeMap;
 
 use m2t_common::evaluation::EvaluationLine;
-use m2t_common::status::{MachineActivity, MachineStatus, PhaseName, RunProgress, Status};
+use m2t_common::status::{MachineActivity, MachineStatus, MirrorStatus, PhaseName, RunProgress, Status};
 use m2t_common::verdict::VerdictKind;
 
-use crate::run_history::{CheckpointEntry, MirrorState, RECOVERY_BOUNDS, RunCounters, RunHistory};
+use crate::run_history::{CheckpointEntry, RECOVERY_BOUNDS, RunCounters, RunHistory};
 pub(crate) use health::ServerFacts;
 use text::{Histogram, MetricsText};
 
@@ -63,7 +63,7 @@ pub(crate) fn render(status: &Status, history: &RunHistory) -> String {
         newest_checkpoint(&mut text, &checkpoint);
     }
     if let Some(state) = history.mirror() {
-        mirror(&mut text, state);
+        mirror(&mut text, &state);
     }
     evaluations(&mut text, &history.evaluations());
     quality(&mut text, status);
@@ -110,11 +110,15 @@ fn write_progress(text: &mut MetricsText, progress: &RunProgress) {
     text.gauge("m2t_replaced_files", help, progress.replaced as f64);
 }
 
-fn mirror(text: &mut MetricsText, state: MirrorState) {
+fn mirror(text: &mut MetricsText, mirror: &MirrorStatus) {
     let help = "Step of the newest checkpoint in the mirror.";
-    text.gauge("m2t_mirror_step", help, state.step.map(|step| step.0 as f64));
+    text.gauge("m2t_mirror_step", help, mirror.step.map(|step| step.0 as f64));
     let help = "1 while the mirror cannot be written.";
-    text.gauge("m2t_mirror_failing", help, f64::from(state.is_failing));
+    text.gauge("m2t_mirror_failing", help, f64::from(mirror.problem.is_some()));
+    let help = "Steps by which the mirror's newest checkpoint is older than the run's.";
+    text.gauge("m2t_mirror_lag_steps", help, mirror.lag_steps as f64);
+    let help = "Age of the oldest checkpoint that is newer than the mirror's; 0 if there is none.";
+    text.gauge("m2t_mirror_lag_seconds", help, mirror.lag.as_secs_f64());
 }
 
 fn counts(text: &mut MetricsText, counters: &RunCounters) {

@@ -11,7 +11,6 @@ use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, StorageBackend, StorageError};
 
 use crate::output;
-use crate::security::make_private_folder;
 
 pub(crate) trait Journal: Send {
     /// Appends records in one transaction. They are durable when this returns. After a failure, the next call
@@ -29,7 +28,7 @@ pub(crate) struct RedbJournal {
 impl RedbJournal {
     /// Opens or creates the journal in `folder`. Returns all its records, oldest first.
     pub(crate) fn open(folder: &Path) -> anyhow::Result<(Self, Vec<JournalRecord>)> {
-        make_private_folder(folder)
+        m2t_system::make_private_folder(folder)
             .with_context(|| format!("could not create the state folder {}", folder.display()))?;
         let path = folder.join(JOURNAL);
         let failed = || format!("could not open the journal {}", path.display());

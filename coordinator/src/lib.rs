@@ -24,6 +24,7 @@ mod driver;
 mod exposition;
 mod init;
 mod journal;
+mod journalled;
 mod listeners;
 mod lost_journal;
 mod mirror;

@@ -1,6 +1,7 @@
 //! Prepares a run: recipe, output folder, journal, checkpoints. Refuses invalid input before the run starts.
 
 mod messages;
+mod result;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -13,16 +14,17 @@ use m2t_common::recipe::pretrained::left_open;
 use m2t_common::recipe::{ResolvedRecipe, load};
 use m2t_common::timeouts::RunTimeouts;
 use m2t_common::{Recipe, Step, UsageError, usage};
-use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord, extend};
+use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord};
 use m2t_run_files::MetricsLine;
 use m2t_run_files::journal::{JOURNAL, OUTDATED, STATE};
-use m2t_system::address_of_route;
+use m2t_system::{address_of_route, host_name};
 
 use crate::checkpoints::Checkpoints;
 use crate::journal::{Journal, RedbJournal};
+use crate::journalled::Journalled;
 use crate::listeners::PageAddress;
 use crate::lost_journal::missing_records;
-use crate::mirror::{self, Mirror};
+use crate::mirror::{self, Mirror, Store};
 use crate::output::{LockedFolder, OutputFolder};
 use crate::run_history::RunHistory;
 use crate::security::{self, Security};
@@ -42,6 +44,12 @@ pub struct OpenedRun {
 
 /// Opens a new run, or one to be continued. Fails with [`UsageError`] if the input cannot be used.
 pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
+    let store = args.mirror.as_deref().map(mirror::bucket).transpose()?;
+    open_with(args, store)
+}
+
+/// `store` is that of the mirror.
+pub(crate) fn open_with(args: &Args, store: Option<Arc<dyn Store>>) -> anyhow::Result<OpenedRun> {
     let mut resolved = recipe(args, &[])?;
     if let Some(assumption) = args
         .experiment
@@ -53,7 +61,7 @@ pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
     let usual_output = Path::new("outputs").join(&resolved.recipe.name);
     let output_folder = absolute("--output", args.output.as_ref().unwrap_or(&usual_output))?;
     // The rest reads the folder, which the mirror may have to fill first.
-    let (locked, mirror) = open_mirror(args, &output_folder, &resolved.recipe)?.unzip();
+    let (locked, mirror) = open_mirror(args, store, &output_folder, &resolved.recipe)?.unzip();
     mirror::require_whole(&output_folder)?;
     let begun = m2t_run_files::begun_recipe(&output_folder);
     let init = init::record(args, &resolved, &output_folder)?;
@@ -109,16 +117,16 @@ pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
 
 fn open_mirror(
     args: &Args,
+    store: Option<Arc<dyn Store>>,
     output: &Path,
     recipe: &Recipe,
 ) -> anyhow::Result<Option<(LockedFolder, Mirror)>> {
-    let Some(typed) = &args.mirror else {
+    let Some(store) = store else {
         return Ok(None);
     };
-    let bucket = mirror::bucket(typed)?;
-    let locked = LockedFolder::take(output)?;
+    let mut locked = LockedFolder::take(output)?;
     let state = args.state.clone().unwrap_or_else(|| output.join(STATE));
-    let mirror = Mirror::open(&bucket, &locked, &state, recipe.run.heartbeat_timeout)?;
+    let mirror = Mirror::open(store, &mut locked, &state, recipe.run.heartbeat_timeout)?;
     Ok(Some((locked, mirror)))
 }
 
@@ -155,13 +163,14 @@ fn resume_or_begin(
     }
     let (mut journal, mut records) = open_journal(&state, &output.folder, mirror.as_ref())?;
     let checkpoints = Checkpoints::of(&output.folder);
-    if args.extend {
-        let extension = extend(&records, &settings.recipe).map_err(UsageError::of)?;
-        if let Some(extension) = extension {
-            journal.append(std::slice::from_ref(&extension))?;
-            records.push(extension);
-        }
+    let reopening = result::reopening(&records, &checkpoints, &settings.recipe, args)?;
+    if !reopening.is_empty() {
+        // A crash must not leave the announcement of the end, from which a lost journal is completed.
+        output.announce(None);
+        journal.append(&reopening)?;
+        records.extend(reopening);
     }
+    let journalled = Journalled::of(&records);
     let last_step = output.last_step()?;
     let is_begun_anew = last_step == Step(0) && is_begun_anew(&records, &settings.recipe);
     if is_begun_anew {
@@ -173,13 +182,15 @@ fn resume_or_begin(
         // Other machines must neither take an extended run for finished, nor look for a killed coordinator.
         output.announce(None);
     }
-    if args.extend {
+    // A checkpoint from the mirror may be older than the extension.
+    if core.finished().is_none() && !core.run_ledger().extended.is_empty() {
         checkpoints.adopt(&settings.recipe)?;
     }
     let mut disk = checkpoints
         .scan(&settings.recipe)
         .with_context(|| format!("could not look for checkpoints in {}", output.folder.display()))?
         .map_err(UsageError::of)?;
+    result::reject_foreign(&mut disk, &journalled);
     if is_begun_anew {
         journal.append(&[JournalRecord::Ended])?;
         output.forget_evaluations()?;
@@ -294,7 +305,7 @@ impl OpenedRun {
         let Some(mirror) = self.mirror else {
             return Ok(());
         };
-        mirror.feed.settle();
+        mirror.feed.settle(None);
         mirror.start(None, &self.history)?.finish()
     }
 
@@ -319,10 +330,6 @@ fn reachable(address: SocketAddr) -> String {
         return address.to_string();
     }
     format!("{}:{}", host_name(), address.port())
-}
-
-pub(crate) fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 mod append_file;
 mod events;
+mod locked;
 pub(crate) mod metrics;
 mod samples;
 mod train_log;
@@ -13,15 +14,17 @@ use std::path::{Path, PathBuf};
 use m2t_common::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
 use m2t_common::ledger::{LEDGER_FILE, RunLedger, SampleLine};
 use m2t_common::recipe::LedgerDetail;
-use m2t_common::{Recipe, Step, UsageError, usage};
+use m2t_common::{Recipe, Step, UsageError};
 use m2t_coordinator_core::CommittedStep;
 use m2t_run_files::seal::{SEAL, Seal};
 use m2t_run_files::{EVALUATIONS, EVENTS, LogLine, METRICS, RECIPE, TRAIN_LOG, if_found};
-use m2t_system::{LockOutcome, disk_advice};
+use m2t_system::disk_advice;
 
 use append_file::AppendFile;
 pub(crate) use events::logged_event;
+pub(crate) use locked::{LockedFolder, PROBE};
 use samples::SamplesFile;
+pub(crate) use samples::is_retired as is_samples_file_retired;
 
 pub(crate) struct OutputFolder {
     pub(crate) folder: PathBuf,
@@ -40,47 +43,13 @@ pub(crate) struct OutputFolder {
     _lock: File,
 }
 
-/// An output folder in which no other coordinator works.
-pub(crate) struct LockedFolder {
-    pub(crate) path: PathBuf,
-    pub(crate) probe: String,
-    lock: File,
-}
-
-impl LockedFolder {
-    /// Creates the folder if necessary, and locks it against a second coordinator.
-    pub(crate) fn take(folder: &Path) -> anyhow::Result<Self> {
-        let shown = folder.display();
-        fs::create_dir_all(folder).map_err(|e| {
-            usage!("could not create the output folder {shown}: {e}; choose another with --output or --experiment-name")
-        })?;
-        let lock = open(&folder.join(".lock")).map_err(UsageError::of)?;
-        match m2t_system::lock(&lock) {
-            LockOutcome::Locked => {}
-            LockOutcome::LockedByFcntl => tracing::info!(
-                "the file system of {shown} has no flock; the folder is locked with fcntl instead"
-            ),
-            LockOutcome::Unsupported => tracing::warn!(
-                "the file system of {shown} has no locks; never start a second coordinator with this folder"
-            ),
-            LockOutcome::Taken => anyhow::bail!(usage!(
-                "another coordinator works in the output folder {shown}; stop it, or choose another folder with --output or --experiment-name"
-            )),
-        }
-        Ok(Self {
-            path: folder.to_owned(),
-            probe: write_probe(folder).map_err(UsageError::of)?,
-            lock,
-        })
-    }
-}
-
 impl OutputFolder {
     pub(crate) fn open(locked: LockedFolder) -> anyhow::Result<Self> {
         let LockedFolder {
             path: folder,
             probe,
             lock,
+            ..
         } = locked;
         let lines = |name, step_of| AppendFile::open(&folder.join(name), step_of).map_err(UsageError::of);
         Ok(Self {
@@ -191,7 +160,7 @@ impl OutputFolder {
 
     /// Writes displaced files again. Fails while the folder is missing, or belongs to another run.
     fn restore(&mut self) -> Result<(), DiskError> {
-        let probe = self.folder.join(".probe");
+        let probe = self.folder.join(PROBE);
         match if_found(fs::read_to_string(&probe)).map_err(failed("read", &probe))? {
             Some(found) if found == self.probe => {}
             Some(_) => {
@@ -211,7 +180,7 @@ impl OutputFolder {
 
     /// Whether the folder is missing, or belongs to another run. A disk that fails says neither.
     pub(crate) fn is_gone(&self) -> bool {
-        match fs::read_to_string(self.folder.join(".probe")) {
+        match fs::read_to_string(self.folder.join(PROBE)) {
             Ok(found) => found != self.probe,
             Err(error) if error.kind() == io::ErrorKind::NotFound => !self.folder.exists(),
             Err(error) => error.kind() == io::ErrorKind::NotADirectory,
@@ -246,21 +215,6 @@ impl OutputFolder {
         ];
         files.into_iter().chain(samples)
     }
-}
-
-/// Returns the unique text of `.probe`, and writes the file if necessary. A machine that reads this text in
-/// its output folder shares the folder. The text survives restarts, so that machines need not check again.
-fn write_probe(folder: &Path) -> Result<String, DiskError> {
-    if let Ok(probe) = fs::read_to_string(folder.join(".probe"))
-        && blake3::Hash::from_hex(&probe).is_ok()
-    {
-        return Ok(probe);
-    }
-    let (process, now) = (std::process::id(), std::time::SystemTime::now());
-    let seed = format!("{} {process} {now:?}", folder.display());
-    let probe = blake3::hash(seed.as_bytes()).to_hex().to_string();
-    replace(&folder.join(".probe"), probe.as_bytes())?;
-    Ok(probe)
 }
 
 /// Opens or creates a file for reading and writing.

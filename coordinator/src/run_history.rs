@@ -12,16 +12,18 @@
 mod backfill;
 mod counters;
 mod evaluations;
+mod mirror_lag;
 mod timeline;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::UNIX_EPOCH;
+use std::time::{Instant, UNIX_EPOCH};
 
 use m2t_common::evaluation::EvaluationLine;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::report::CheckpointReport;
+use m2t_common::status::MirrorStatus;
 use m2t_common::{Step, Timestamp};
 use m2t_coordinator_core::{Backlog, DiskState, Effect, JournalRecord, Notice};
 use m2t_run_files::LoggedEvent;
@@ -34,6 +36,8 @@ pub(crate) use counters::{RECOVERY_BOUNDS, RunCounters};
 
 use crate::lock;
 use crate::output::{logged_event, metrics};
+use mirror_lag::MirrorLag;
+pub(crate) use mirror_lag::MirrorState;
 use timeline::{GenerationSpan, Timeline};
 
 const MAX_LOG_EVENTS: usize = 300;
@@ -50,17 +54,9 @@ struct HistoryState {
     course: Course,
     checkpoints: BTreeMap<CheckpointName, CheckpointEntry>,
     counters: RunCounters,
-    /// `None` without a mirror.
-    mirror: Option<MirrorState>,
+    mirror: MirrorLag,
     /// Effects that wait until the backfill is done; `None` after it.
     queued: Option<Vec<Effect>>,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct MirrorState {
-    /// Of the mirror's newest checkpoint.
-    pub(crate) step: Option<Step>,
-    pub(crate) is_failing: bool,
 }
 
 /// Steps and events, of earlier starts as well.
@@ -110,11 +106,20 @@ impl RunHistory {
     }
 
     pub(crate) fn set_mirror(&self, mirror: MirrorState) {
-        lock(&self.state).mirror = Some(mirror);
+        lock(&self.state).mirror.set(mirror);
     }
 
-    pub(crate) fn mirror(&self) -> Option<MirrorState> {
-        lock(&self.state).mirror
+    /// Returns `None` without a mirror.
+    pub(crate) fn mirror(&self) -> Option<MirrorStatus> {
+        lock(&self.state).mirror.status(Instant::now())
+    }
+
+    /// Warns from time to time while the mirror lacks a checkpoint for long.
+    pub(crate) fn log_mirror_lag(&self) {
+        let warning = lock(&self.state).mirror.warning(Instant::now());
+        if let Some(warning) = warning {
+            tracing::warn!("{warning}");
+        }
     }
 
     pub(crate) fn start_backfill(&self) {
@@ -144,7 +149,7 @@ impl RunHistory {
         let mut state = lock(&self.state);
         match effect {
             Effect::WriteMetrics(_) => state.counters.n_steps += 1,
-            Effect::TruncateAfter { .. } => {}
+            Effect::TruncateAfter { after } => state.mirror.forget_after(*after),
             Effect::Notify { at, notice } => {
                 state.counters.notice(notice);
                 if let Notice::Checkpoint { name, .. } = notice
@@ -221,6 +226,7 @@ impl HistoryState {
             bytes: report.cost.n_bytes,
         };
         self.checkpoints.insert(report.name.clone(), entry);
+        self.mirror.add_checkpoint(report.step, Instant::now());
     }
 }
 

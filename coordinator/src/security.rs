@@ -34,7 +34,7 @@ use rustls::server::ResolvesServerCert;
 use tokio_rustls::TlsAcceptor;
 
 pub use cli::{TlsArgs, TokenCommand};
-pub(crate) use folder::{make as make_private_folder, remove_tokens};
+pub(crate) use folder::remove_tokens;
 
 use crate::args::Args;
 use client_certificates::ClientCertificates;

@@ -104,6 +104,20 @@ groups:
         annotations:
           summary: "The newest checkpoint is {{ $value | humanizeDuration }} old"
           description: "A power failure would lose all steps since then. run.checkpoint_every sets the interval."
+      - alert: M2tMirrorFailing
+        expr: m2t_mirror_failing == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The mirror cannot be written"
+          description: "Training continues, but its new steps are only on the coordinator's disk. The status gives the cause."
+      - alert: M2tMirrorBehind
+        expr: m2t_mirror_lag_seconds > 1800
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The mirror is {{ $value | humanizeDuration }} behind the run's checkpoints"
+          description: "The coordinator's disk or its link to the store is slow. Losing that disk would lose the steps since m2t_mirror_step."
       - alert: M2tTokenExpires
         expr: m2t_token_expiry_timestamp_seconds - time() < 7 * 86400
         labels: { severity: warning }

@@ -7,7 +7,7 @@ use m2t_common::status::PhaseName;
 use rustix::process::Signal;
 use serde_json::Value;
 use testbed::fake::Fault;
-use testbed::{Cluster, ClusterSettings, DiskFault, Process};
+use testbed::{Cluster, ClusterSettings, DiskFault, Process, S3, StoreFault};
 
 use crate::prometheus::{Prometheus, Setup, replaced};
 use crate::read;
@@ -198,4 +198,26 @@ fn a_slow_device_slow_data_a_collapse_and_a_full_disk_raise_alerts() {
     fires(&prometheus, "M2tEncoderIsBad");
     fires(&prometheus, "M2tCheckpointFailed");
     fires(&prometheus, "M2tCheckpointOld");
+}
+
+#[test]
+fn a_store_that_is_away_raises_the_alerts_of_the_mirror() {
+    let Some(mut setup) = Setup::new() else { return };
+    let Some(s3) = S3::start() else { return };
+    setup.rules = replaced(
+        &setup.rules,
+        "m2t_mirror_lag_seconds > 1800",
+        "m2t_mirror_lag_seconds > 1",
+    );
+    let mut cluster = endless(2, "");
+    cluster.coordinator_options = vec!["--mirror".to_owned(), s3.url("run")];
+    cluster.coordinator_variables = s3.environment();
+    let prometheus = watch(&mut cluster, &setup, 1);
+    prometheus.wait_for("m2t_mirror_step > 0");
+    s3.proxy.fail(StoreFault::Cut);
+    fires(&prometheus, "M2tMirrorFailing");
+    fires(&prometheus, "M2tMirrorBehind");
+    prometheus.wait_for("m2t_mirror_lag_steps > 0");
+    s3.proxy.heal();
+    prometheus.wait_for("m2t_mirror_failing == 0");
 }

@@ -56,6 +56,8 @@ enum Record {
         start_from: StateSource,
     },
     Extended {},
+    /// After the seal, only if the last checkpoint is lost.
+    CheckpointDropped {},
     InitialWeights(InitialWeights),
     #[serde(other)]
     Other,
@@ -71,7 +73,7 @@ impl JournalDigests {
                 Record::Generation { start_from } => {
                     digests.heads.retain(|step, _| *step <= start_from.step());
                 }
-                Record::Extended {} => digests.seal = None,
+                Record::Extended {} | Record::CheckpointDropped {} => digests.seal = None,
                 Record::InitialWeights(_) | Record::Other => {}
             }
         }
@@ -88,13 +90,32 @@ pub(crate) fn initial_weights(path: &Path) -> Result<Option<InitialWeights>, Jou
     }))
 }
 
-/// Reads a copy of the journal, so that a running coordinator keeps its lock and the file stays unchanged.
+/// Returns all records of a journal in which nothing is damaged, oldest first.
+pub fn read_whole<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>, JournalError> {
+    let read = with_copy(path, |database| {
+        if !database.check_integrity().map_err(redb::Error::from)? {
+            return Err(JournalError::Damaged);
+        }
+        records(database)
+    });
+    Ok(read?.into_iter().map(|(_, record)| record).collect())
+}
+
+/// Returns the records that are left after what redb can repair.
 fn read_copy(path: &Path) -> Result<Vec<(u64, Record)>, JournalError> {
+    with_copy(path, |database| {
+        database.check_integrity().map_err(redb::Error::from)?;
+        records(database)
+    })
+}
+
+/// Reads a copy of the journal, so that a running coordinator keeps its lock and the file stays unchanged.
+fn with_copy<T>(path: &Path, read: fn(&mut Database) -> Result<T, JournalError>) -> Result<T, JournalError> {
     let bytes = std::fs::read(path)?;
     // redb panics on some damaged files, which is no message for users.
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
-    let read = std::panic::catch_unwind(|| records(&open_copy(&bytes)?));
+    let read = std::panic::catch_unwind(|| read(&mut open_copy(&bytes)?));
     std::panic::set_hook(hook);
     read.map_err(|_| JournalError::Damaged)?
 }
@@ -122,7 +143,5 @@ fn open_copy(bytes: &[u8]) -> Result<Database, redb::Error> {
     let copy = InMemoryBackend::new();
     copy.set_len(bytes.len() as u64)?;
     copy.write(0, bytes)?;
-    let mut database = Database::builder().create_with_backend(copy)?;
-    database.check_integrity()?;
-    Ok(database)
+    Ok(Database::builder().create_with_backend(copy)?)
 }

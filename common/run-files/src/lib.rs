@@ -24,6 +24,7 @@ pub mod seal;
 pub mod series;
 mod train_log;
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -83,6 +84,21 @@ pub fn is_record(name: &str) -> bool {
     let is_listing = matches!(of_data, Some((hash, "listing.gz" | "versions")) if is_hash(hash));
     let is_recipe = name.strip_suffix(".toml") == Some(m2t_common::recipe::automatic::NAME);
     is_listing || is_recipe || seal::RECORDS.contains(&name) || [seal::SEAL, INIT, IMPORTED].contains(&name)
+}
+
+/// Returns the names of the files in `folder` that describe the run.
+pub fn record_names(folder: &Path) -> io::Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for entry in std::fs::read_dir(folder)? {
+        names.extend(
+            entry?
+                .file_name()
+                .into_string()
+                .ok()
+                .filter(|name| is_record(name)),
+        );
+    }
+    Ok(names)
 }
 
 /// Turns the error of a missing file into `None`.

@@ -65,7 +65,8 @@ impl Seal {
         first.or_else(|| (self != found).then(|| format!("{SEAL} was changed")))
     }
 
-    fn checksum(&self, file: &str) -> Option<&str> {
+    /// `file` is a path in the output folder.
+    pub fn checksum(&self, file: &str) -> Option<&str> {
         self.entries()
             .find_map(|(checksum, name)| (name == file).then_some(checksum))
     }

@@ -19,9 +19,11 @@ pub use clock::Clock;
 pub use disk_error::disk_advice;
 pub use file_lock::{LockOutcome, lock};
 pub use instruction_set::instruction_set;
-pub use listen_address::{address_of_route, listen_address, local_address_to, means_loopback_here};
+pub use listen_address::{
+    address_of_route, host_name, listen_address, local_address_to, means_loopback_here,
+};
 pub use parent::{PARENT_ENV_VAR, follow_parent};
-pub use privacy::{Privacy, privacy};
+pub use privacy::{Privacy, make_private_folder, privacy};
 pub use size::parse_size;
 pub use stop_signals::{on_stop_request, stop_signals};
 pub use sync_folder::sync_folder;

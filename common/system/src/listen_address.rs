@@ -21,7 +21,7 @@ pub fn listen_address(typed: &str) -> Result<SocketAddr, String> {
 /// Whether `host`, which resolves to `found`, is this machine's name in the network. Many systems map it to
 /// 127.0.1.1, which means another machine elsewhere.
 pub fn means_loopback_here(host: &str, found: IpAddr) -> bool {
-    found.is_loopback() && is_name_of(host, &rustix::system::uname().nodename().to_string_lossy())
+    found.is_loopback() && is_name_of(host, &host_name())
 }
 
 /// Whether `host` names the machine `own`. Either may be fully qualified.
@@ -50,6 +50,10 @@ fn unspecified(address: SocketAddr) -> IpAddr {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     }
+}
+
+pub fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 #[cfg(test)]

@@ -262,6 +262,14 @@ impl JournalState {
             }
             JournalRecord::CheckpointDropped { name, .. } => {
                 self.checkpoints.remove(name);
+                // A finished run that has lost its result repeats its last steps.
+                if self
+                    .finished
+                    .as_ref()
+                    .is_some_and(|(step, _)| *step == name.step())
+                {
+                    self.finished = None;
+                }
             }
             JournalRecord::Ended => self.start_from = None,
             JournalRecord::Committed { upto } => self.ledger.extend(self.generation, &self.placement, *upto),

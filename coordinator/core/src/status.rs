@@ -38,6 +38,7 @@ impl Core {
             machines: machines.map(|machine| self.machine_status(machine)).collect(),
             progress: self.progress.plan.as_ref().map(|plan| self.run_progress(plan)),
             checkpoint: self.journal.newest_checkpoint().cloned(),
+            mirror: None,
             evaluations: self.evaluations.newest(),
             measures: self.evaluations.measures.clone(),
             verdicts: self.verdicts(),

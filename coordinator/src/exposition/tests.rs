@@ -76,6 +76,7 @@ fn status() -> Status {
         events: vec![],
         name: "my_run".to_owned(),
         measures: Measures::new(),
+        mirror: None,
         verdicts: Vec::new(),
     }
 }

@@ -9,12 +9,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
+use m2t_bucket::ETag;
+use m2t_common::manifest::CheckpointName;
+use m2t_common::refuse;
 use m2t_run_files::checkpoints::CHECKPOINTS;
 use serde::{Deserialize, Serialize};
 
+use super::store::{Store, if_stored};
+
 pub(super) const HEAD: &str = "mirror.json";
-pub(super) const FORMAT: u32 = 1;
+const FORMAT: u32 = 1;
 pub(super) const RECORDS: &str = "records";
 /// The journal's records, one per line.
 pub(super) const JOURNAL: &str = "journal.jsonl";
@@ -22,16 +26,37 @@ pub(super) const SEGMENT_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Head {
-    pub(super) format: u32,
+    format: u32,
     /// `None` if no coordinator works on the mirror.
     pub(super) holder: Option<Holder>,
     /// `None` before the first copy.
+    #[serde(deserialize_with = "Option::deserialize")]
+    snapshot: Option<Snapshot>,
+    /// Of the snapshot. Release 0.2.0 wrote none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    checksum: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    claimed: BTreeSet<CheckpointName>,
+}
+
+/// What a head says about the objects of its mirror.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Content {
     pub(super) snapshot: Option<Snapshot>,
+    /// Checkpoints outside the snapshot that m2t is uploading or has yet to delete. It touches no others.
+    pub(super) claimed: BTreeSet<CheckpointName>,
+}
+
+/// What the store has under the name of the head.
+pub(super) enum StoredHead {
+    Missing,
+    Damaged(ETag),
+    Whole(Head, ETag),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Holder {
-    /// Identifies its output folder.
+    /// Identifies the lock that it holds on its output folder.
     pub(super) folder: String,
     /// Identifies its process.
     pub(super) instance: String,
@@ -45,25 +70,81 @@ pub(super) struct Holder {
 /// The run at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Snapshot {
-    /// Identifies the output folder of which this is a copy.
-    pub(super) folder: String,
     /// The hashes of each file's segments, by its path in the output folder. Manifests are among the files.
     pub(super) files: BTreeMap<String, Vec<String>>,
     pub(super) checkpoints: BTreeSet<CheckpointName>,
 }
 
-impl Snapshot {
-    /// Returns the names of all its objects.
-    pub(super) fn objects(&self) -> BTreeSet<String> {
-        let segments = self.files.values().flatten().map(|hash| segment(hash));
-        let files = |name| [STATE_FILE, MANIFEST_FILE].map(|file| in_checkpoint(name, file));
-        segments.chain(self.checkpoints.iter().flat_map(files)).collect()
+impl Head {
+    pub(super) fn new(holder: Option<Holder>, content: Content) -> Self {
+        Self {
+            format: FORMAT,
+            holder,
+            checksum: content.snapshot.as_ref().map(Snapshot::checksum),
+            snapshot: content.snapshot,
+            claimed: content.claimed,
+        }
     }
 
-    pub(super) fn digest(&self) -> String {
-        let json = serde_json::to_vec(self).expect("a snapshot is plain data");
-        blake3::hash(&json).to_hex().to_string()
+    pub(super) fn content(self) -> Content {
+        Content {
+            snapshot: self.snapshot,
+            claimed: self.claimed,
+        }
     }
+
+    pub(super) fn json(&self) -> Vec<u8> {
+        serde_json::to_vec_pretty(self).expect("a head is plain data")
+    }
+
+    fn is_whole(&self) -> bool {
+        self.checksum.is_none() || self.checksum == self.snapshot.as_ref().map(Snapshot::checksum)
+    }
+}
+
+impl StoredHead {
+    /// Refuses the head of a later format.
+    pub(super) fn read(store: &dyn Store) -> anyhow::Result<Self> {
+        #[derive(Deserialize)]
+        struct Version {
+            format: u32,
+        }
+        let Some((json, etag)) = if_stored(store.get(HEAD))? else {
+            return Ok(Self::Missing);
+        };
+        if serde_json::from_slice::<Version>(&json).is_ok_and(|version| version.format > FORMAT) {
+            refuse!(
+                "{} is of a newer m2t; use the version that wrote it, or another --mirror",
+                store.url().join(HEAD)
+            );
+        }
+        Ok(match serde_json::from_slice::<Head>(&json) {
+            Ok(head) if head.is_whole() => Self::Whole(head, etag),
+            _ => Self::Damaged(etag),
+        })
+    }
+
+    pub(super) fn etag(&self) -> Option<&ETag> {
+        match self {
+            Self::Missing => None,
+            Self::Damaged(etag) | Self::Whole(_, etag) => Some(etag),
+        }
+    }
+}
+
+impl Snapshot {
+    /// Returns the hashes of all its segments.
+    pub(super) fn segments(&self) -> BTreeSet<&str> {
+        self.files.values().flatten().map(String::as_str).collect()
+    }
+
+    fn checksum(&self) -> String {
+        hash(&serde_json::to_vec(self).expect("a snapshot is plain data"))
+    }
+}
+
+pub(super) fn hash(bytes: &[u8]) -> String {
+    blake3::hash(bytes).to_hex().to_string()
 }
 
 pub(super) fn segment(hash: &str) -> String {

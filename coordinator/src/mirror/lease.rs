@@ -7,14 +7,13 @@
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
-use m2t_bucket::{Bucket, BucketError, BucketUrl, ETag};
+use m2t_bucket::{BucketError, BucketUrl, ETag};
 use m2t_common::{UsageError, refuse, usage};
-use m2t_run_files::checkpoints::CHECKPOINTS;
 
-use super::head::{FORMAT, HEAD, Head, Holder, RECORDS, Snapshot};
-use super::{patiently, refusal, retried};
+use super::head::{Content, HEAD, Head, Holder, StoredHead, hash};
+use super::store::Store;
 use crate::lock;
 
 /// Beats without a write after which the holder counts as dead.
@@ -22,7 +21,6 @@ const N_MISSED_BEATS: u32 = 5;
 const LONGEST_BEAT: Duration = Duration::from_secs(10);
 
 pub(super) struct Lease {
-    url: BucketUrl,
     beat: Duration,
     held: Arc<Mutex<Held>>,
     /// The beats end when this is dropped.
@@ -30,22 +28,14 @@ pub(super) struct Lease {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LeaseError {
-    #[error(
-        "another coordinator has taken over the mirror {url}, so this one stops; continue the run there only"
-    )]
-    Taken { url: BucketUrl },
-    #[error("{HEAD} was deleted; start the coordinator again with an empty --mirror")]
-    Deleted,
-    #[error(transparent)]
-    Store(#[from] BucketError),
-}
+#[error("another coordinator has taken over the mirror {0}, so this one stops; continue the run there only")]
+pub(super) struct Taken(BucketUrl);
 
 struct Held {
-    bucket: Bucket,
+    store: Arc<dyn Store>,
     holder: Holder,
-    /// As in the version `etag` of the head.
-    snapshot: Option<Snapshot>,
+    /// What the head says, or will say once a write succeeds.
+    content: Content,
     etag: ETag,
     standing: Standing,
 }
@@ -59,40 +49,55 @@ enum Standing {
 }
 
 impl Lease {
-    /// Takes the mirror for the output folder with the identity `folder`.
-    pub(super) fn take(bucket: &Bucket, folder: &str, beat: Duration) -> anyhow::Result<Self> {
+    /// Replaces the head that `vacant_head` found with one that has `content`. `folder` identifies this process's lock
+    /// on its output folder.
+    pub(super) fn take(
+        store: &Arc<dyn Store>,
+        found: &StoredHead,
+        content: Content,
+        folder: &str,
+        beat: Duration,
+    ) -> anyhow::Result<Self> {
         let beat = beat.min(LONGEST_BEAT);
-        let held = Arc::new(Mutex::new(Held::take(bucket, holder(folder, beat))?));
+        let holder = holder(folder, beat);
+        let first = Head::new(Some(holder.clone()), content.clone()).json();
+        let etag = match store.put_if(HEAD, &first, found.etag()) {
+            Err(BucketError::ConditionFailed(_)) => return Err(unmet(&**store, found.etag())?.into()),
+            written => written?,
+        };
+        let held = Arc::new(Mutex::new(Held {
+            store: Arc::clone(store),
+            holder,
+            content,
+            etag,
+            standing: Standing::Holds,
+        }));
         let (beating, dropped) = channel();
-        let beaten = Arc::clone(&held);
+        let lease = Self {
+            beat,
+            held: Arc::clone(&held),
+            _beating: beating,
+        };
+        lock(&held).probe()?;
         thread::Builder::new().name("lease".to_owned()).spawn(move || {
             while dropped.recv_timeout(beat) == Err(RecvTimeoutError::Timeout) {
                 // `check` tells of a failure.
-                let _ = lock(&beaten).renew();
+                let _ = lock(&held).renew();
             }
         })?;
-        Ok(Self {
-            url: bucket.url().clone(),
-            beat,
-            held,
-            _beating: beating,
-        })
-    }
-
-    pub(super) fn url(&self) -> &BucketUrl {
-        &self.url
+        Ok(lease)
     }
 
     pub(super) fn beat(&self) -> Duration {
         self.beat
     }
 
-    pub(super) fn snapshot(&self) -> Option<Snapshot> {
-        lock(&self.held).snapshot.clone()
+    pub(super) fn content(&self) -> Content {
+        lock(&self.held).content.clone()
     }
 
     /// Fails unless the head can be written.
-    pub(super) fn check(&self) -> Result<(), LeaseError> {
+    pub(super) fn check(&self) -> anyhow::Result<()> {
         let mut held = lock(&self.held);
         match held.standing {
             Standing::Holds => Ok(()),
@@ -100,15 +105,15 @@ impl Lease {
         }
     }
 
-    pub(super) fn renew(&self) -> Result<(), LeaseError> {
+    pub(super) fn renew(&self) -> anyhow::Result<()> {
         lock(&self.held).renew()
     }
 
-    /// Makes `snapshot` the mirror's content. After an error it may or may not be.
-    pub(super) fn commit(&self, snapshot: Snapshot) -> Result<(), LeaseError> {
+    /// Makes `content` that of the mirror. After an error, the next renewal does.
+    pub(super) fn commit(&self, content: Content) -> anyhow::Result<()> {
         let mut held = lock(&self.held);
-        let holder = held.next_holder();
-        held.write(Some(holder), Some(snapshot))
+        held.content = content;
+        held.renew()
     }
 }
 
@@ -116,137 +121,115 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let mut held = lock(&self.held);
         if held.standing == Standing::Holds {
-            let snapshot = held.snapshot.clone();
+            let released = Head::new(None, held.content.clone()).json();
             // If this fails, the next coordinator waits for some beats.
-            let _ = held.write(None, snapshot);
+            let _ = held.store.put_if(HEAD, &released, Some(&held.etag));
         }
         held.standing = Standing::Ended;
     }
 }
 
 impl Held {
-    fn take(bucket: &Bucket, mut holder: Holder) -> Result<Self, UsageError> {
-        let url = bucket.url();
-        let found = vacant_head(bucket, &holder.folder)?;
-        let snapshot = found.as_ref().and_then(|(head, _)| head.snapshot.clone());
-        let first = json(Some(holder.clone()), snapshot.clone());
-        let written = retried(|| match &found {
-            Some((_, etag)) => bucket.update(HEAD, &first, etag),
-            None => bucket.create(HEAD, &first),
-        });
-        let etag = match written {
-            Err(BucketError::ConditionFailed(_)) => return Err(in_use(url, "started at the same moment")),
-            written => written.map_err(|error| refusal(&error))?,
-        };
-        holder.n_writes += 1;
-        let second = json(Some(holder.clone()), snapshot.clone());
-        match retried(|| bucket.create(HEAD, &second)) {
-            Err(BucketError::ConditionFailed(_)) => {}
-            Err(error) => return Err(refusal(&error)),
-            Ok(_) => refuse!(
-                "the store of {url} ignores conditional writes, so two coordinators could ruin the mirror; use a newer version of it, or another store"
-            ),
-        }
-        Ok(Self {
-            bucket: bucket.clone(),
-            holder,
-            snapshot,
-            etag,
-            standing: Standing::Holds,
-        })
-    }
-
-    fn next_holder(&mut self) -> Holder {
-        self.holder.n_writes += 1;
-        self.holder.clone()
-    }
-
-    fn renew(&mut self) -> Result<(), LeaseError> {
-        let holder = self.next_holder();
-        self.write(Some(holder), self.snapshot.clone())
-    }
-
-    fn write(&mut self, holder: Option<Holder>, snapshot: Option<Snapshot>) -> Result<(), LeaseError> {
-        let url = self.bucket.url().clone();
-        if self.standing == Standing::Ended {
-            return Err(LeaseError::Taken { url });
-        }
-        self.standing = Standing::InDoubt;
-        let head = json(holder, snapshot.clone());
-        self.etag = match self.bucket.update(HEAD, &head, &self.etag) {
-            Err(BucketError::ConditionFailed(_)) => {
-                // A write that seemed to fail may have succeeded. Nothing was deleted for it, so it can be replaced.
-                let Some(etag) = self.own_version()? else {
-                    self.standing = Standing::Ended;
-                    return Err(LeaseError::Taken { url });
-                };
-                self.bucket.update(HEAD, &head, &etag)?
-            }
+    /// Refuses a store that does not accept a true condition, or accepts a false one.
+    fn probe(&mut self) -> anyhow::Result<()> {
+        let head = self.next_head();
+        self.etag = match self.store.put_if(HEAD, &head, Some(&self.etag)) {
+            Err(BucketError::ConditionFailed(_)) => return Err(unmet(&*self.store, Some(&self.etag))?.into()),
             written => written?,
         };
-        self.snapshot = snapshot;
+        let other_version = ETag::parse(&"0".repeat(32));
+        for expected in [None, other_version.as_ref()] {
+            let head = self.next_head();
+            self.etag = match self.store.put_if(HEAD, &head, expected) {
+                Err(BucketError::ConditionFailed(_)) => continue,
+                written => written?,
+            };
+            refuse!(
+                "the store of {} ignores conditional writes, so two coordinators could ruin the mirror; use a newer version of it, or another store",
+                self.store.url()
+            );
+        }
+        Ok(())
+    }
+
+    fn next_head(&mut self) -> Vec<u8> {
+        self.holder.n_writes += 1;
+        Head::new(Some(self.holder.clone()), self.content.clone()).json()
+    }
+
+    fn renew(&mut self) -> anyhow::Result<()> {
+        if self.standing == Standing::Ended {
+            return Err(Taken(self.store.url().clone()).into());
+        }
+        self.standing = Standing::InDoubt;
+        let head = self.next_head();
+        self.etag = match self.store.put_if(HEAD, &head, Some(&self.etag)) {
+            Err(BucketError::ConditionFailed(_)) => self.replace_unless_taken(&head)?,
+            written => written?,
+        };
         self.standing = Standing::Holds;
         Ok(())
     }
 
-    /// Returns the head's version if this process wrote it.
-    fn own_version(&self) -> Result<Option<ETag>, LeaseError> {
-        let (bytes, etag) = match self.bucket.get(HEAD) {
-            Err(BucketError::NotFound(_)) => return Err(LeaseError::Deleted),
-            read => read?,
-        };
-        let holder = serde_json::from_slice::<Head>(&bytes)
-            .ok()
-            .and_then(|head| head.holder);
-        let is_own = holder.is_some_and(|holder| holder.instance == self.holder.instance);
-        Ok(is_own.then_some(etag))
+    /// The head has changed. A write that seemed to fail may have succeeded, or the head was deleted or damaged.
+    fn replace_unless_taken(&mut self, head: &[u8]) -> anyhow::Result<ETag> {
+        let found = StoredHead::read(&*self.store)?;
+        if let StoredHead::Whole(Head { holder, .. }, _) = &found {
+            if holder.as_ref().map(|holder| &holder.instance) != Some(&self.holder.instance) {
+                self.standing = Standing::Ended;
+                return Err(Taken(self.store.url().clone()).into());
+            }
+        } else {
+            let url = self.store.url().join(HEAD);
+            tracing::warn!("{url} was deleted or damaged, and is written again");
+        }
+        Ok(self.store.put_if(HEAD, head, found.etag())?)
     }
 }
 
-/// Returns the head once no other coordinator holds it; `None` for a new mirror.
-fn vacant_head(bucket: &Bucket, folder: &str) -> Result<Option<(Head, ETag)>, UsageError> {
-    let url = bucket.url();
-    let Some((head, etag)) = read(bucket)? else {
-        for own in [RECORDS, CHECKPOINTS] {
-            if !patiently(|| bucket.list(own))?.is_empty() {
-                refuse!(
-                    "{url} has a folder {own}, but no {HEAD}; give --mirror an empty folder of the bucket"
-                );
-            }
-        }
-        return Ok(None);
+/// Returns the head once no other coordinator holds it. `folder` identifies this process's lock on its output folder.
+pub(super) fn vacant_head(store: &dyn Store, folder: &str) -> anyhow::Result<StoredHead> {
+    let url = store.url();
+    let found = StoredHead::read(store)?;
+    let StoredHead::Whole(
+        Head {
+            holder: Some(other), ..
+        },
+        etag,
+    ) = &found
+    else {
+        return Ok(found);
     };
-    // This process has locked its output folder, so the folder's last coordinator is dead.
-    let Some(other) = head.holder.as_ref().filter(|other| other.folder != folder) else {
-        return Ok(Some((head, etag)));
-    };
+    // Two processes cannot hold one lock, so the other one is dead.
+    if other.folder == folder {
+        return Ok(found);
+    }
     let beat = other.beat.min(LONGEST_BEAT);
-    let (host, patience) = (other.host.escape_debug(), beat * N_MISSED_BEATS);
+    let host = other.host.escape_debug();
+    let patience = beat * N_MISSED_BEATS;
     tracing::info!("a coordinator on {host} has not released {url}; waiting {patience:?} for a sign of it");
-    let began = Instant::now();
-    while began.elapsed() < patience {
-        thread::sleep(beat / 2);
-        match read(bucket)? {
-            Some((_, now)) if now == etag => {}
-            Some((Head { holder: Some(_), .. }, _)) => return Err(in_use(url, &format!("on {host}"))),
+    for _ in 0..2 * N_MISSED_BEATS {
+        store.wait(beat / 2);
+        match StoredHead::read(store)? {
+            now if now.etag() == Some(etag) => {}
+            StoredHead::Whole(Head { holder: Some(_), .. }, _) => {
+                return Err(in_use(url, &format!("on {host}")).into());
+            }
             released => return Ok(released),
         }
     }
-    Ok(Some((head, etag)))
+    Ok(found)
 }
 
-fn read(bucket: &Bucket) -> Result<Option<(Head, ETag)>, UsageError> {
-    let (bytes, etag) = match retried(|| bucket.get(HEAD)) {
-        Err(BucketError::NotFound(_)) => return Ok(None),
-        read => read.map_err(|error| refusal(&error))?,
-    };
-    match serde_json::from_slice::<Head>(&bytes) {
-        Ok(head) if head.format == FORMAT => Ok(Some((head, etag))),
-        _ => refuse!(
-            "{} is damaged or of a newer m2t; use the version that wrote it, or another --mirror",
-            bucket.url().join(HEAD)
-        ),
+/// Explains why the store refused a write on the condition of the version `expected`.
+fn unmet(store: &dyn Store, expected: Option<&ETag>) -> anyhow::Result<UsageError> {
+    let url = store.url();
+    if StoredHead::read(store)?.etag() != expected {
+        return Ok(in_use(url, "started at the same moment"));
     }
+    Ok(usage!(
+        "the store of {url} refuses conditional writes whose condition holds; use a newer version of it, or another store"
+    ))
 }
 
 fn in_use(url: &BucketUrl, which: &str) -> UsageError {
@@ -257,19 +240,9 @@ fn holder(folder: &str, beat: Duration) -> Holder {
     let seed = format!("{folder} {} {:?}", std::process::id(), SystemTime::now());
     Holder {
         folder: folder.to_owned(),
-        instance: blake3::hash(seed.as_bytes()).to_hex().to_string(),
-        host: crate::open::host_name(),
+        instance: hash(seed.as_bytes()),
+        host: m2t_system::host_name(),
         beat,
         n_writes: 0,
     }
-}
-
-fn json(holder: Option<Holder>, snapshot: Option<Snapshot>) -> Vec<u8> {
-    let format = FORMAT;
-    serde_json::to_vec_pretty(&Head {
-        format,
-        holder,
-        snapshot,
-    })
-    .expect("a head is plain data")
 }

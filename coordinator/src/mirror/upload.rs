@@ -1,35 +1,47 @@
 //! Brings the mirror up to date, in passes. Each uploads what changed in the records and one checkpoint at most, and
 //! ends with a whole copy. A slow link therefore leaves checkpoints out, and always works on the newest.
+//!
+//! A pass also replaces what the bucket has lost or damaged. It never commits a snapshot whose newest checkpoint is
+//! older than the mirror's: if the run went back, the mirror waits for it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::Context;
-use m2t_bucket::{Bucket, BucketError};
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest, STATE_FILE};
-use m2t_coordinator_core::JournalRecord;
-use m2t_run_files::checkpoints::{CHECKPOINTS, CheckpointFolder};
-use m2t_run_files::{if_found, is_record};
+use m2t_bucket::BucketError;
+use m2t_common::Generation;
+use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
+use m2t_run_files::checkpoints::CheckpointFolder;
+use m2t_run_files::seal::SEAL;
+use m2t_run_files::{if_found, is_record, record_names};
 
-use super::Feed;
-use super::head::{JOURNAL, RECORDS, SEGMENT_BYTES, Snapshot, in_checkpoint, segment};
+use super::checkpoint::{ManifestFile, OpenCheckpoint};
+use super::compare::Comparison;
+use super::copy::MirrorCopy;
+use super::feed::{Feed, View};
+use super::head::{Content, JOURNAL, Snapshot, in_checkpoint, segment};
 use super::lease::Lease;
+use super::objects::Objects;
+use super::store::{Store, if_stored};
+use crate::journalled::Journalled;
 
 pub(super) struct Uploader {
-    bucket: Bucket,
+    store: Arc<dyn Store>,
     output: PathBuf,
-    /// Identifies the output folder.
-    id: String,
-    /// Objects that are in the bucket.
-    present: BTreeSet<String>,
-    /// Objects that an interrupted coordinator left.
-    strays: BTreeSet<String>,
-    /// The hash of each manifest at its usual place in the bucket.
-    manifests: BTreeMap<CheckpointName, Vec<String>>,
-    /// Length of the journal of which the mirror has everything.
-    n_records: usize,
+    objects: Objects,
+    /// The newest generation in the mirror's journal.
+    generation: Generation,
+    /// The version of the feed of which the mirror has everything that it can get.
+    copied: Option<u64>,
+    /// Objects that were read before the run ended; `None` until it has.
+    to_read_again: Option<Vec<String>>,
+    /// The mirror's newest checkpoint that is known to be whole.
+    pub(super) newest: Option<CheckpointName>,
+    /// Why the run's newest checkpoint cannot be copied.
+    pub(super) obstacle: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,242 +51,309 @@ pub(super) enum Pass {
     Partial,
 }
 
-/// A checkpoint with its files open, so that it may be deleted during its upload.
-struct OpenCheckpoint {
-    name: CheckpointName,
-    manifest: Vec<u8>,
-    state: File,
-    /// Whether the bucket has this very state.
-    is_present: bool,
+/// What the mirror has of a checkpoint that the run keeps.
+enum Placed {
+    Whole(Box<ManifestFile>),
+    /// It is left for the next pass.
+    Later,
+    Never {
+        why: String,
+    },
+}
+
+/// What the steps of one pass share.
+struct PassState<'a> {
+    lease: &'a Lease,
+    comparison: Comparison<'a>,
+    /// The manifests of the snapshot that this pass replaces.
+    mirrored: BTreeMap<CheckpointName, ManifestFile>,
+    has_uploaded: bool,
 }
 
 impl Uploader {
-    pub(super) fn new(
-        bucket: &Bucket,
-        output: &Path,
-        id: &str,
-        snapshot: Option<&Snapshot>,
-    ) -> Result<Self, BucketError> {
-        let listed = [bucket.list(RECORDS)?, bucket.list(CHECKPOINTS)?].concat();
-        let known = snapshot.map(Snapshot::objects).unwrap_or_default();
-        let (present, strays) = listed
-            .into_iter()
-            .map(|object| object.name)
-            .partition(|name| known.contains(name));
-        Ok(Self {
-            bucket: bucket.clone(),
+    pub(super) fn new(store: &Arc<dyn Store>, output: &Path, generation: Generation) -> Self {
+        Self {
+            store: Arc::clone(store),
             output: output.to_owned(),
-            id: id.to_owned(),
-            present,
-            strays,
-            manifests: BTreeMap::new(),
-            n_records: 0,
-        })
+            objects: Objects::new(Arc::clone(store)),
+            generation,
+            copied: None,
+            to_read_again: None,
+            newest: None,
+            obstacle: None,
+        }
+    }
+
+    /// Lets the next pass look at the bucket even if the run has no news.
+    pub(super) fn look_again(&mut self) {
+        self.copied = None;
     }
 
     pub(super) fn pass(&mut self, feed: &Feed, lease: &Lease) -> anyhow::Result<Pass> {
-        let Some(view) = feed.view(self.n_records) else {
+        let Some(view) = feed.view(self.copied) else {
             return Ok(Pass::Complete);
         };
         // A coordinator that stood still must learn of its successor before it touches a checkpoint.
         lease.renew()?;
-        let mut names = registered(&view.records);
-        if feed.is_closed() {
-            // The report of the last checkpoint may have been lost, and the seal covers every checkpoint.
-            let checkpoints = CheckpointFolder::of(&self.output);
-            let on_disk = checkpoints.names().context("cannot list the checkpoints")?;
-            names.extend(
-                on_disk
-                    .into_iter()
-                    .filter(|name| checkpoints.manifest(name).is_ok()),
-            );
+        self.objects.list()?;
+        if view.is_last && self.to_read_again.is_none() {
+            self.to_read_again = Some(self.objects.verified());
         }
-        let mut checkpoints = Vec::new();
-        for name in &names {
-            match self
-                .open(name)
-                .with_context(|| format!("cannot read the checkpoint {name}"))?
-            {
-                Some(checkpoint) => checkpoints.push(checkpoint),
-                // It was deleted, so the journal is about to change. The mirror keeps what it has until then.
-                None if Some(name) == names.last() && !feed.is_closed() => return Ok(Pass::Complete),
-                None if Some(name) == names.last() => anyhow::bail!("the checkpoint {name} is missing"),
-                None => {}
-            }
-        }
-        let mut snapshot = self.put_records(&view.records)?;
-        if !feed.still_shows(&view) {
+        if self.copy(&view, feed, lease)? == Pass::Partial {
             return Ok(Pass::Partial);
         }
-        let n_missing = checkpoints
-            .iter()
-            .filter(|checkpoint| !checkpoint.is_present)
-            .count();
-        let newest_missing = checkpoints.iter().rposition(|checkpoint| !checkpoint.is_present);
-        for (i, checkpoint) in checkpoints.into_iter().enumerate() {
-            if checkpoint.is_present || Some(i) == newest_missing {
-                self.put_checkpoint(checkpoint, &mut snapshot)?;
-            }
-        }
-        let before = lease.snapshot().unwrap_or_default();
-        if snapshot != before {
-            lease.commit(snapshot.clone())?;
-        }
-        if let Some(newest) = snapshot
-            .checkpoints
-            .last()
-            .filter(|&newest| Some(newest) != before.checkpoints.last())
-        {
-            tracing::info!("mirrored the run up to checkpoint {newest}");
-        }
-        self.keep_only(&snapshot);
-        if n_missing > 1 {
-            return Ok(Pass::Partial);
-        }
-        self.n_records = view.records.len();
-        Ok(Pass::Complete)
-    }
-
-    /// Returns `None` if the checkpoint is gone.
-    fn open(&self, name: &CheckpointName) -> anyhow::Result<Option<OpenCheckpoint>> {
-        let folder = CheckpointFolder::of(&self.output).path(name);
-        let state = if_found(File::open(folder.join(STATE_FILE)))?;
-        let manifest = if_found(fs::read(folder.join(MANIFEST_FILE)))?;
-        let Some((state, manifest)) = state.zip(manifest) else {
-            return Ok(None);
-        };
-        let is_present = self.has_state(name, &manifest)?;
-        let name = name.clone();
-        Ok(Some(OpenCheckpoint {
-            name,
-            manifest,
-            state,
-            is_present,
-        }))
-    }
-
-    /// Whether the bucket has the state of this manifest. A step that was undone and done again may have another.
-    fn has_state(&self, name: &CheckpointName, manifest: &[u8]) -> anyhow::Result<bool> {
-        if !self.present.contains(&in_checkpoint(name, STATE_FILE)) {
-            return Ok(false);
-        }
-        if self
-            .manifests
-            .get(name)
-            .is_some_and(|known| *known == [hash(manifest)])
-        {
-            return Ok(true);
-        }
-        let theirs = match self.bucket.get(&in_checkpoint(name, MANIFEST_FILE)) {
-            Err(BucketError::NotFound(_)) => return Ok(false),
-            read => read?.0,
-        };
-        let files = |json| Manifest::parse(json).map(|manifest| manifest.files);
-        Ok(files(&theirs).is_ok_and(|theirs| files(manifest) == Ok(theirs)))
-    }
-
-    fn put_records(&mut self, records: &[JournalRecord]) -> anyhow::Result<Snapshot> {
-        let mut journal = Vec::new();
-        for record in records {
-            serde_json::to_writer(&mut journal, record)?;
-            journal.push(b'\n');
-        }
-        let mut files = BTreeMap::from([(JOURNAL.to_owned(), self.put_segments(&journal[..])?)]);
-        let output = self.output.clone();
-        let unreadable = || format!("cannot read the files in {}", output.display());
-        for entry in fs::read_dir(&output).with_context(unreadable)? {
-            let name = entry
-                .with_context(unreadable)?
-                .file_name()
-                .to_string_lossy()
-                .into_owned();
-            if is_record(&name) {
-                let file = File::open(output.join(&name)).with_context(unreadable)?;
-                // What is added from now on belongs to the next pass.
-                let size = file.metadata().with_context(unreadable)?.len();
-                files.insert(name, self.put_segments(file.take(size))?);
-            }
-        }
-        Ok(Snapshot {
-            folder: self.id.clone(),
-            files,
-            checkpoints: BTreeSet::new(),
+        self.copied = Some(view.version);
+        // This comes last, so that it does not delay the last checkpoint.
+        let earlier = self
+            .to_read_again
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default();
+        self.objects.doubt(&earlier);
+        Ok(if earlier.is_empty() {
+            Pass::Complete
+        } else {
+            Pass::Partial
         })
     }
 
-    /// Returns the hashes of the segments.
-    fn put_segments(&mut self, mut content: impl Read) -> anyhow::Result<Vec<String>> {
-        let mut hashes = Vec::new();
-        let mut bytes = Vec::new();
-        while content.by_ref().take(SEGMENT_BYTES).read_to_end(&mut bytes)? > 0 {
-            let hash = hash(&bytes);
-            if !self.present.contains(&segment(&hash)) {
-                self.bucket.put(&segment(&hash), &bytes)?;
-                self.present.insert(segment(&hash));
-            }
-            hashes.push(hash);
-            bytes.clear();
+    fn copy(&mut self, view: &View, feed: &Feed, lease: &Lease) -> anyhow::Result<Pass> {
+        let (store, output) = (Arc::clone(&self.store), self.output.clone());
+        let before = lease.content().snapshot.unwrap_or_default();
+        let journalled = Journalled::of(&view.records);
+        let copy = MirrorCopy {
+            store: &*store,
+            snapshot: &before,
+        };
+        let mut pass = PassState {
+            lease,
+            comparison: Comparison::new(copy, self.generation, &output, &journalled)?,
+            mirrored: copy
+                .manifests()?
+                .into_iter()
+                .map(|file| (file.name(), file))
+                .collect(),
+            has_uploaded: false,
+        };
+        let wanted = self.open_checkpoints(view, &journalled)?;
+        self.newest = self.newest_whole(&pass, &journalled)?;
+        self.obstacle = None;
+        if wanted.last().map(|checkpoint| &checkpoint.name) < self.newest.as_ref() {
+            return Ok(Pass::Complete);
         }
-        Ok(hashes)
+        let mut snapshot = self.put_records(view, &pass.comparison, &journalled, &before)?;
+        if !feed.still_shows(view) {
+            return Ok(Pass::Partial);
+        }
+        let mut progress = Pass::Complete;
+        for (i, checkpoint) in wanted.iter().rev().enumerate() {
+            match self.place(checkpoint, &mut pass)? {
+                Placed::Whole(manifest) => self.put_manifest(&manifest, &mut snapshot)?,
+                Placed::Later => progress = Pass::Partial,
+                Placed::Never { why } if i == 0 => self.obstacle = Some(why),
+                Placed::Never { .. } => {}
+            }
+        }
+        if snapshot.checkpoints.last() >= self.newest.as_ref() {
+            self.generation = journalled.generation();
+            self.commit(snapshot, &before, lease)?;
+        }
+        Ok(progress)
     }
 
-    /// Uploads the state, and then the manifest.
-    fn put_checkpoint(
-        &mut self,
-        mut checkpoint: OpenCheckpoint,
-        snapshot: &mut Snapshot,
-    ) -> anyhow::Result<()> {
-        let name = checkpoint.name;
-        let [state, manifest] = [STATE_FILE, MANIFEST_FILE].map(|file| in_checkpoint(&name, file));
-        if !checkpoint.is_present {
-            self.manifests.remove(&name);
-            if self.present.remove(&manifest) {
-                self.bucket.delete(&manifest)?;
+    /// Opens the checkpoints that the mirror should have, oldest first.
+    fn open_checkpoints(
+        &self,
+        view: &View,
+        journalled: &Journalled,
+    ) -> anyhow::Result<Vec<Arc<OpenCheckpoint>>> {
+        let folder = CheckpointFolder::of(&self.output);
+        let mut names: BTreeSet<_> = view.settled(journalled).cloned().collect();
+        if view.is_last {
+            // The report of the last checkpoint may have been lost, and the seal covers every checkpoint.
+            let on_disk = folder.names().context("cannot list the checkpoints")?;
+            names.extend(on_disk.into_iter().filter(|name| folder.manifest(name).is_ok()));
+        }
+        let open = |name: &CheckpointName| {
+            let now = OpenCheckpoint::open(&folder, name);
+            match &view.newest {
+                Some(held) if held.name == *name && now.manifest.is_none() => Arc::clone(held),
+                _ => Arc::new(now),
             }
-            let size = checkpoint.state.metadata()?.len();
-            self.bucket.put_stream(&state, &mut checkpoint.state, size)?;
-            self.present.insert(state);
+        };
+        Ok(names.iter().map(open).collect())
+    }
+
+    fn newest_whole(
+        &mut self,
+        pass: &PassState<'_>,
+        journalled: &Journalled,
+    ) -> Result<Option<CheckpointName>, BucketError> {
+        for (name, file) in pass.mirrored.iter().rev() {
+            if !journalled.rejects(&file.manifest)
+                && self
+                    .objects
+                    .has(&in_checkpoint(name, STATE_FILE), file.state_hash())?
+            {
+                return Ok(Some(name.clone()));
+            }
         }
-        let hashes = self.put_segments(&checkpoint.manifest[..])?;
-        if self.manifests.get(&name) != Some(&hashes) {
-            self.bucket.put(&manifest, &checkpoint.manifest)?;
-            self.present.insert(manifest.clone());
-            self.manifests.insert(name.clone(), hashes.clone());
+        Ok(None)
+    }
+
+    fn put_records(
+        &mut self,
+        view: &View,
+        comparison: &Comparison<'_>,
+        journalled: &Journalled,
+        before: &Snapshot,
+    ) -> anyhow::Result<Snapshot> {
+        let mut journal = Vec::new();
+        for record in &view.records {
+            serde_json::to_writer(&mut journal, record)?;
+            journal.push(b'\n');
         }
-        snapshot.files.insert(manifest, hashes);
-        snapshot.checkpoints.insert(name);
+        let mut snapshot = Snapshot::default();
+        snapshot
+            .files
+            .insert(JOURNAL.to_owned(), self.objects.provide_segments(&journal[..])?);
+        let unreadable = format!("cannot read the files in {}", self.output.display());
+        let mut names = record_names(&self.output).context(unreadable.clone())?;
+        names.extend(before.files.keys().filter(|name| is_record(name)).cloned());
+        // The seal is written before its record, while the other files may still change.
+        names.retain(|name| name != SEAL || journalled.seal.is_some());
+        for name in names {
+            let hashes = if let Some(content) = comparison.mended(&name)? {
+                self.objects.provide_segments(&content[..])?
+            } else if let Some(file) =
+                if_found(File::open(self.output.join(&name))).context(unreadable.clone())?
+            {
+                // What is added from now on belongs to the next pass.
+                let size = file.metadata().context(unreadable.clone())?.len();
+                self.objects.provide_segments(file.take(size))?
+            } else {
+                continue;
+            };
+            snapshot.files.insert(name, hashes);
+        }
+        Ok(snapshot)
+    }
+
+    /// Uploads a checkpoint's state, unless the mirror has it or the folder's is damaged.
+    fn place(&mut self, checkpoint: &OpenCheckpoint, pass: &mut PassState<'_>) -> anyhow::Result<Placed> {
+        let name = &checkpoint.name;
+        let state = in_checkpoint(name, STATE_FILE);
+        let manifests = pass
+            .comparison
+            .manifests(checkpoint.manifest.as_ref(), pass.mirrored.get(name));
+        let stored = self.objects.hash_of(&state)?;
+        let mut manifest = manifests.iter().find(|file| Some(file.state_hash()) == stored);
+        let is_stored = manifest.is_some();
+        if !is_stored {
+            if pass.has_uploaded {
+                return Ok(Placed::Later);
+            }
+            let own = checkpoint.state_hash();
+            manifest = manifests
+                .iter()
+                .find(|file| Some(file.state_hash()) == own.as_deref());
+        }
+        let Some(&manifest) = manifest else {
+            let why = format!(
+                "the checkpoint {name} in {} is missing or damaged",
+                self.output.display()
+            );
+            return Ok(Placed::Never { why });
+        };
+        if !self.claim(manifest, pass.lease)? {
+            let url = self.store.url().join(&in_checkpoint(name, ""));
+            let why = format!("{url} has objects that are not this run's; move them away");
+            return Ok(Placed::Never { why });
+        }
+        if let Some(mut file) = checkpoint.state.as_ref().filter(|_| !is_stored) {
+            let size = file.metadata()?.len();
+            self.objects.put(&state, &mut file, size, manifest.state_hash())?;
+            pass.has_uploaded = true;
+        }
+        Ok(Placed::Whole(Box::new(manifest.clone())))
+    }
+
+    /// Notes in the head that the objects of a checkpoint are m2t's. Returns `false` if others have their names.
+    fn claim(&mut self, file: &ManifestFile, lease: &Lease) -> anyhow::Result<bool> {
+        let name = file.name();
+        let mut content = lease.content();
+        let is_listed = content
+            .snapshot
+            .as_ref()
+            .is_some_and(|snapshot| snapshot.checkpoints.contains(&name));
+        if is_listed || content.claimed.contains(&name) {
+            return Ok(true);
+        }
+        let state = self.objects.hash_of(&in_checkpoint(&name, STATE_FILE))?;
+        let has_other_state = state.is_some_and(|found| found != file.state_hash());
+        let manifest = if_stored(self.store.get(&in_checkpoint(&name, MANIFEST_FILE)))?;
+        let is_equal = |json| {
+            ManifestFile::parse(&name, json).is_some_and(|found| found.state_hash() == file.state_hash())
+        };
+        if has_other_state || manifest.is_some_and(|(json, _)| !is_equal(json)) {
+            return Ok(false);
+        }
+        content.claimed.insert(name);
+        lease.commit(content)?;
+        Ok(true)
+    }
+
+    fn put_manifest(&mut self, file: &ManifestFile, snapshot: &mut Snapshot) -> anyhow::Result<()> {
+        let path = in_checkpoint(&file.name(), MANIFEST_FILE);
+        let hashes = self.objects.provide_segments(&file.json[..])?;
+        self.objects.provide(&path, &file.json)?;
+        snapshot.files.insert(path, hashes);
+        snapshot.checkpoints.insert(file.name());
         Ok(())
     }
 
-    /// Deletes all other objects, each manifest before its state. What cannot be deleted now is tried again later.
-    fn keep_only(&mut self, snapshot: &Snapshot) {
-        let wanted = snapshot.objects();
-        self.manifests
-            .retain(|name, _| snapshot.checkpoints.contains(name));
-        self.strays
-            .extend(self.present.extract_if(.., |name| !wanted.contains(name)));
-        self.strays.retain(|name| !wanted.contains(name));
-        while let Some(name) = self.strays.first()
-            && self.bucket.delete(name).is_ok()
-        {
-            self.strays.pop_first();
+    /// Makes `snapshot` the mirror's, and deletes what it replaces.
+    fn commit(&mut self, snapshot: Snapshot, before: &Snapshot, lease: &Lease) -> anyhow::Result<()> {
+        let claimed = &lease.content().claimed | &before.checkpoints;
+        let mut content = Content {
+            claimed: &claimed - &snapshot.checkpoints,
+            snapshot: Some(snapshot.clone()),
+        };
+        if content != lease.content() {
+            lease.commit(content.clone())?;
         }
-    }
-}
-
-/// Returns the checkpoints that count after `records`.
-fn registered(records: &[JournalRecord]) -> BTreeSet<CheckpointName> {
-    let mut names = BTreeSet::new();
-    for record in records {
-        match record {
-            JournalRecord::Checkpoint(report) => drop(names.insert(report.name.clone())),
-            JournalRecord::CheckpointDropped { name, .. } => drop(names.remove(name)),
-            _ => {}
+        let newest = snapshot.checkpoints.last();
+        if let Some(newest) = newest.filter(|&newest| Some(newest) != self.newest.as_ref()) {
+            tracing::info!("mirrored the run up to checkpoint {newest}");
         }
+        self.newest = newest.cloned();
+        // What cannot be deleted now is tried again in the next pass.
+        let _ = self.delete_segments(&snapshot, before);
+        for name in content.claimed.clone() {
+            if Some(&name) < newest && self.delete_checkpoint(&name).is_ok() {
+                content.claimed.remove(&name);
+            }
+        }
+        if content != lease.content() {
+            lease.commit(content)?;
+        }
+        Ok(())
     }
-    names
-}
 
-pub(super) fn hash(bytes: &[u8]) -> String {
-    blake3::hash(bytes).to_hex().to_string()
+    /// Deletes the segments that `snapshot` lacks. One that no head listed is m2t's if its content has its name.
+    fn delete_segments(&mut self, snapshot: &Snapshot, before: &Snapshot) -> Result<(), BucketError> {
+        let (needed, listed) = (snapshot.segments(), before.segments());
+        for hash in self.objects.segment_names() {
+            let name = segment(&hash);
+            if !needed.contains(&*hash) && (listed.contains(&*hash) || self.objects.has(&name, &hash)?) {
+                self.objects.delete(&name)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn delete_checkpoint(&mut self, name: &CheckpointName) -> Result<(), BucketError> {
+        self.objects.delete(&in_checkpoint(name, MANIFEST_FILE))?;
+        self.objects.delete(&in_checkpoint(name, STATE_FILE))
+    }
 }

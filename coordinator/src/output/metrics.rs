@@ -38,7 +38,7 @@ fn phases(timing: RegroupTiming) -> RegroupPhases {
 }
 
 /// Returns the step of a line of metrics, evaluations or samples, or `None` if the line is not valid.
-pub(super) fn step_of(line: &str) -> Option<Step> {
+pub(crate) fn step_of(line: &str) -> Option<Step> {
     #[derive(Deserialize)]
     struct Key {
         step: Step,

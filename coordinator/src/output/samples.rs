@@ -14,6 +14,9 @@ use m2t_common::recipe::LedgerDetail;
 use super::append_file::AppendFile;
 use super::metrics::step_of;
 
+/// Beginning of the file's name once recording has ended.
+const RETIRED: &str = "samples.until-";
+
 pub(super) struct SamplesFile {
     pub(super) lines: AppendFile,
     pub(super) last: Step,
@@ -26,7 +29,7 @@ impl SamplesFile {
         match (detail, path.exists()) {
             (LedgerDetail::Brief, false) => return Ok(None),
             (LedgerDetail::Brief, true) => {
-                let aside = folder.join(format!("samples.until-{upto}.jsonl"));
+                let aside = folder.join(format!("{RETIRED}{upto}.jsonl"));
                 fs::rename(&path, &aside).with_context(|| format!("could not rename {}", path.display()))?;
                 tracing::warn!(
                     "consumed samples are no longer recorded: the recipe sets run.ledger = \"brief\"; earlier ones are in {}",
@@ -61,4 +64,10 @@ impl SamplesFile {
             self.lines.truncate_after(after);
         }
     }
+}
+
+/// Whether the run in `folder` has ended the recording, so that the file is not lost.
+pub(crate) fn is_retired(folder: &Path) -> bool {
+    let mut entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.any(|entry| entry.file_name().to_string_lossy().starts_with(RETIRED))
 }

@@ -2,14 +2,14 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use m2t_common::access::{Role, Token};
 use m2t_common::{UsageError, usage};
 use m2t_run_files::if_found;
-use m2t_system::{Privacy, privacy};
+use m2t_system::{Privacy, make_private_folder, privacy};
 
 /// Every file here is shorter; this limits the cost of reading a wrong one.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -21,7 +21,7 @@ impl SecurityFolder {
     /// Opens or creates the folder. Refuses one that others can access.
     pub(super) fn open(state: &Path) -> Result<Self, UsageError> {
         let folder = state.join("security");
-        let made = make(state).and_then(|()| make(&folder));
+        let made = make_private_folder(state).and_then(|()| make_private_folder(&folder));
         made.map_err(|e| usage!("could not create {}: {e}", folder.display()))?;
         if refuse_others(&folder, "700")? == Privacy::NotKept {
             tracing::warn!(
@@ -52,17 +52,6 @@ pub(crate) fn remove_tokens(state: &Path) {
     for role in Role::ALL {
         // Usually there is none.
         let _ = fs::remove_file(folder.token_file(role));
-    }
-}
-
-/// Creates a folder for its user alone, and missing folders above it.
-pub(crate) fn make(folder: &Path) -> io::Result<()> {
-    if let Some(above) = folder.parent() {
-        fs::create_dir_all(above)?;
-    }
-    match fs::DirBuilder::new().mode(0o700).create(folder) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        made => made,
     }
 }
 

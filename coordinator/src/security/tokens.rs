@@ -63,7 +63,7 @@ impl TokenStore {
 
 /// Copies a token to the keyring, and deletes expired tokens there.
 fn put(token: &Token, keyring: &Path) -> anyhow::Result<()> {
-    folder::make(keyring)?;
+    m2t_system::make_private_folder(keyring)?;
     let path = keyring.join(keyring_file(&token.fingerprint, token.grant.role));
     let exposed = format!("{}\n", token.expose());
     if fs::read_to_string(&path).ok().as_ref() != Some(&exposed) {

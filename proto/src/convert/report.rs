@@ -13,7 +13,8 @@ use m2t_common::report::{
     StepReport,
 };
 use m2t_common::status::{
-    DeviceStatus, MachineActivity, MachineStatus, PauseCause, PhaseName, RunEvent, RunProgress, Status,
+    DeviceStatus, MachineActivity, MachineStatus, MirrorStatus, PauseCause, PhaseName, RunEvent, RunProgress,
+    Status,
 };
 use m2t_common::verdict::{Verdict, VerdictKind};
 
@@ -187,9 +188,19 @@ value!(Option<KnnSettings> => (Option<u32>, Option<f64>);
 
 message!(Status = RunStatus {
     experiment, phase, reason, generation, world, batch_per_rank, min_devices, waits, machines, progress, checkpoint,
-    events, evaluations, name, measures, verdicts, paused_by, is_evaluating;
+    events, evaluations, name, measures, verdicts, paused_by, is_evaluating, mirror;
     at = at_unix_ms
 });
+
+message!(
+    MirrorStatus = Mirror {
+        url,
+        step,
+        lag_steps,
+        lag,
+        problem
+    }
+);
 
 enumeration!(
     PauseCause = PauseCause {

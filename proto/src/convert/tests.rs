@@ -355,6 +355,13 @@ fn status(phase: PhaseName) -> Status {
             text: "Generation 2 formed.".into(),
         }],
         name: "my_run".to_owned(),
+        mirror: Some(m2t_common::status::MirrorStatus {
+            url: "s3://runs/a".to_owned(),
+            step: Some(Step(8)),
+            lag_steps: 4,
+            lag: Duration::from_secs(3),
+            problem: Some("the store is away".to_owned()),
+        }),
         measures: Measures::from([("effective_rank".into(), 1.5)]),
         verdicts: vec![Verdict {
             kind: VerdictKind::Collapsed,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use itertools::Itertools;
 use m2t_common::report::LoaderStage;
 use m2t_common::status::{
-    DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunEvent, RunProgress, Status,
+    DeviceStatus, MachineActivity, MachineStatus, MirrorStatus, PhaseName, RunEvent, RunProgress, Status,
 };
 use m2t_common::{DeviceId, Rank, counted, measures};
 
@@ -53,6 +53,7 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
         [name].into_iter().chain(checkpoint.cost.describe()).join("  ")
     });
     rows.push(("checkpoint", checkpoint.unwrap_or("none yet".to_owned())));
+    rows.extend(status.mirror.iter().map(|state| ("mirror", mirror(state))));
     for result in &status.evaluations {
         rows.push(("evaluation", format!("{result}, after epoch {}", result.epoch)));
     }
@@ -81,6 +82,25 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
     );
     let lines = rows.iter().map(|(name, text)| format!("{name:<14}{text}"));
     lines.chain([String::new(), fleet]).collect()
+}
+
+fn mirror(mirror: &MirrorStatus) -> String {
+    let step = mirror
+        .step
+        .map_or("no checkpoint yet".to_owned(), |step| format!("step {step}"));
+    let lag = if mirror.lag.is_zero() {
+        "up to date".to_owned()
+    } else {
+        format!(
+            "{} and {} behind",
+            counted(mirror.lag_steps, "step"),
+            span(mirror.lag)
+        )
+    };
+    match &mirror.problem {
+        Some(problem) => format!("{}  {step}, {lag}  {BAD} {problem}", mirror.url),
+        None => format!("{}  {step}, {lag}", mirror.url),
+    }
 }
 
 fn slow_devices(machine: &MachineStatus) -> impl Iterator<Item = (&'static str, String)> {

@@ -23,8 +23,10 @@ const WORDS = { connecting: "connecting", live: "live", polling: "asking again a
 
 function showHead(status) {
   say(byId("experiment"), status.name);
-  byId("verdicts").hidden = status.verdicts.length === 0;
-  say(byId("verdicts"), status.verdicts.map(({ text }) => `${capital(text)}.`).join(" "));
+  const warnings = status.verdicts.map(({ text }) => text);
+  if (status.mirror?.problem) warnings.push(`the mirror ${status.mirror.url} falls behind: ${status.mirror.problem}`);
+  byId("verdicts").hidden = warnings.length === 0;
+  say(byId("verdicts"), warnings.map((text) => `${capital(text)}.`).join(" "));
   const place = byId("phase");
   place.className = `phase ${mood(status.phase)}`;
   say(place, status.phase);

@@ -30,6 +30,7 @@ export function showNumbers(status) {
   const checkpoint = status.checkpoint;
   const behind = checkpoint && at ? at.step - checkpoint.step : 0;
   tile("Checkpoint", checkpoint ? `step ${whole(checkpoint.step)}` : "none yet", checkpoint ? (behind === 0 ? "up to date" : behind === 1 ? "1 step ago" : `${whole(behind)} steps ago`) : "");
+  if (status.mirror) showMirror(status.mirror);
   for (const [name, value] of Object.entries(status.measures)) tile(titleOf(name), short(value), "of the teacher", "prepend");
   const accuracy = status.evaluations[0];
   if (accuracy) {
@@ -38,6 +39,11 @@ export function showNumbers(status) {
     tile(`Accuracy, ${accuracy.method}`, percent(accuracy.top1), context, "prepend");
   }
   if (at?.replaced > 0) tile("Replaced files", whole(at.replaced), "could not be decoded");
+}
+
+function showMirror({ step, lag, lag_steps: steps, problem }) {
+  const behind = lag === 0 ? "up to date" : `${whole(steps)} ${steps === 1 ? "step" : "steps"} and ${span(lag)} behind`;
+  tile("Mirror", step === null ? "none yet" : `step ${whole(step)}`, problem ? `failing; ${behind}` : behind);
 }
 
 const cost = (told) => (checkpoint) => (checkpoint.bytes > 0 ? told(checkpoint) : "–");

@@ -1,0 +1,72 @@
+//! Compares the checkpoints of a run that is opened with its journal, so that it neither ends with nor continues from
+//! a state that it did not compute.
+
+use m2t_common::manifest::CheckpointName;
+use m2t_common::{Recipe, UsageError, refuse};
+use m2t_coordinator_core::{DiskState, JournalRecord, ResumeError, extend};
+use m2t_run_files::checkpoints::VerifyDepth;
+
+use crate::Args;
+use crate::checkpoints::Checkpoints;
+use crate::journalled::{self, Journalled};
+
+/// Returns the records with which a finished run trains again: longer with `--extend`, or to repeat its last steps
+/// if their checkpoint is lost.
+pub(super) fn reopening(
+    records: &[JournalRecord],
+    checkpoints: &Checkpoints,
+    recipe: &Recipe,
+    args: &Args,
+) -> anyhow::Result<Vec<JournalRecord>> {
+    let journalled = Journalled::of(records);
+    let Some(step) = journalled.finished else {
+        return Ok(Vec::new());
+    };
+    let folder = &checkpoints.folder;
+    let is_whole = |name: &CheckpointName| {
+        let manifest = folder.whole(name, VerifyDepth::Bytes);
+        manifest.is_ok_and(|manifest| !journalled.rejects(&manifest))
+    };
+    let last = CheckpointName::new(step);
+    let lost = format!(
+        "the run's last checkpoint {} is missing or damaged",
+        folder.path(&last).display()
+    );
+    if args.extend {
+        let extension = extend(records, recipe).map_err(UsageError::of)?;
+        if !is_whole(&last) {
+            refuse!("{lost}; restore it, or first repeat the command that trained the run, without --extend");
+        }
+        return Ok(Vec::from_iter(extension));
+    }
+    if is_whole(&last) {
+        return Ok(Vec::new());
+    }
+    if let Some(then) = &journalled.recipe {
+        ResumeError::check(recipe, then).map_err(UsageError::of)?;
+    }
+    let Some(older) = folder.names()?.into_iter().rev().find(is_whole) else {
+        // Its owner may have deleted them to make room.
+        tracing::warn!("{lost}, and so are all others; restore it, or train again in another output folder");
+        return Ok(Vec::new());
+    };
+    tracing::warn!("{lost}, so the steps after {older} are repeated");
+    Ok(journalled::reopening(step).into())
+}
+
+/// Counts a checkpoint as damaged if the journal knows another state for its step.
+pub(super) fn reject_foreign(disk: &mut DiskState, journalled: &Journalled) {
+    for found in std::mem::take(&mut disk.found) {
+        let report = &found.report;
+        match journalled.checkpoints.get(&report.name) {
+            Some(digest) if *digest != report.state_digest => {
+                let problem = format!(
+                    "its state digest is {}, but the run's is {digest}",
+                    report.state_digest
+                );
+                disk.damaged.push((found.report.name, problem));
+            }
+            _ => disk.found.push(found),
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The lock of an output folder, and the probe by which machines recognise the folder.
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use m2t_common::{UsageError, refuse, usage};
+use m2t_system::LockOutcome;
+
+use super::{DiskError, open, replace};
+
+/// A machine that reads this file's text in its output folder shares the folder. The text survives restarts, so that
+/// machines need not check again.
+pub(crate) const PROBE: &str = ".probe";
+
+/// An output folder in which no other coordinator works.
+pub(crate) struct LockedFolder {
+    pub(crate) path: PathBuf,
+    pub(crate) probe: String,
+    /// Equal in two processes only if the first has ended. A copy of the folder has another one.
+    pub(crate) lock_id: String,
+    pub(super) lock: File,
+}
+
+impl LockedFolder {
+    /// Creates the folder if necessary, and locks it against a second coordinator.
+    pub(crate) fn take(folder: &Path) -> anyhow::Result<Self> {
+        let shown = folder.display();
+        fs::create_dir_all(folder).map_err(|e| {
+            usage!("could not create the output folder {shown}: {e}; choose another with --output or --experiment-name")
+        })?;
+        let lock = open(&folder.join(".lock")).map_err(UsageError::of)?;
+        let mut lock_id = identify(&lock);
+        match m2t_system::lock(&lock) {
+            LockOutcome::Locked => {}
+            LockOutcome::LockedByFcntl => tracing::info!(
+                "the file system of {shown} has no flock; the folder is locked with fcntl instead"
+            ),
+            LockOutcome::Unsupported => {
+                lock_id = None;
+                tracing::warn!(
+                    "the file system of {shown} has no locks; never start a second coordinator with this folder"
+                );
+            }
+            LockOutcome::Taken => refuse!(
+                "another coordinator works in the output folder {shown}; stop it, or choose another folder with --output or --experiment-name"
+            ),
+        }
+        Ok(Self {
+            path: folder.to_owned(),
+            probe: provide_probe(folder).map_err(UsageError::of)?,
+            lock_id: lock_id.unwrap_or_else(|| unique_text(folder)),
+            lock,
+        })
+    }
+
+    /// Writes a new probe if the file was removed.
+    pub(crate) fn renew_probe(&mut self) -> Result<(), DiskError> {
+        self.probe = provide_probe(&self.path)?;
+        Ok(())
+    }
+}
+
+/// Names an open file by its kernel, device and inode. No other file gets that inode while this one is open.
+fn identify(file: &File) -> Option<String> {
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let found = file.metadata().ok()?;
+    let text = format!("{boot} {} {}", found.dev(), found.ino());
+    Some(blake3::hash(text.as_bytes()).to_hex().to_string())
+}
+
+fn provide_probe(folder: &Path) -> Result<String, DiskError> {
+    if let Ok(probe) = fs::read_to_string(folder.join(PROBE))
+        && blake3::Hash::from_hex(&probe).is_ok()
+    {
+        return Ok(probe);
+    }
+    let probe = unique_text(folder);
+    replace(&folder.join(PROBE), probe.as_bytes())?;
+    Ok(probe)
+}
+
+fn unique_text(folder: &Path) -> String {
+    let seed = format!(
+        "{} {} {:?}",
+        folder.display(),
+        std::process::id(),
+        SystemTime::now()
+    );
+    blake3::hash(seed.as_bytes()).to_hex().to_string()
+}
