@@ -28,8 +28,8 @@ const IGNORED: [&str; 3] = ["data", "outputs", "target"];
 /// Places where `unsafe` is allowed: libtorch and its collectives, mapped files, and vector instructions.
 const UNSAFE: [&str; 3] = [
     "worker/torch",
-    "worker/data/src/index/mapped.rs",
-    "worker/data/src/simd.rs",
+    "worker/data/src/base/mapped.rs",
+    "worker/data/src/pictures/simd.rs",
 ];
 /// Crate with lints of its own.
 const OWN_LINTS: &str = "worker/torch";

@@ -10,11 +10,15 @@
 
 mod cache;
 mod columns;
-mod left_out;
-mod mapped;
+mod cost;
+pub mod held_out;
+pub mod listing;
 mod merge;
 mod open;
-mod refusal;
+mod scan;
+pub(crate) mod shards;
+mod source;
+pub(crate) mod versions;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,20 +27,18 @@ use std::sync::Arc;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::sampler::Sample;
 
-use crate::bucket::RemoteFile;
-use crate::layout::{ListingRules, Purpose};
-use crate::location::Location;
-use crate::note::Note;
-use crate::pack;
-pub use crate::source::ChangedSize;
-use crate::source::Source;
-pub use cache::Cache;
+use crate::base::cache::Cache;
+use crate::base::error::IndexError;
+use crate::base::note::Note;
+use crate::names::layout::{LayoutRules, Purpose};
+use crate::names::location::Location;
+use crate::storage::bucket::RemoteFile;
 pub use columns::EntryRef;
-pub(crate) use columns::{DraftFile, Holder, IndexColumns, IndexDraft, Times};
-pub use left_out::LeftOut;
-pub(crate) use mapped::map_file;
+pub(crate) use columns::{DraftFile, IndexColumns, IndexDraft};
 pub use open::Opener;
-pub use refusal::IndexError;
+use shards::Hash;
+pub use source::ChangedSize;
+use source::Source;
 
 /// All images of a data set, in the order that numbers the samples. Clones share the data.
 #[derive(Clone, Debug)]
@@ -55,7 +57,7 @@ pub(crate) struct About {
     origin: IndexOrigin,
     pub(crate) locations: Vec<Location>,
     pub(crate) cache: Cache,
-    pub(crate) rules: ListingRules,
+    pub(crate) rules: LayoutRules,
     purpose: Purpose,
     /// The held-out part that the layout found.
     pub(crate) held_out: Option<PathBuf>,
@@ -162,6 +164,20 @@ impl Index {
         self.source.read(self.row(sample), bytes)
     }
 
+    /// Like [`Self::read_file`], for work that goes on after a damaged file. The inner error is the reason why the file
+    /// is damaged. The outer one is a bucket's, and says nothing about the file.
+    pub(crate) fn try_read_file(
+        &self,
+        sample: Sample,
+        bytes: &mut Vec<u8>,
+    ) -> Result<Result<(), String>, IndexError> {
+        match self.read_file(sample, bytes).map_err(IndexError::of_store) {
+            Ok(()) => Ok(Ok(())),
+            Err(Ok(of_store)) => Err(of_store),
+            Err(Err(error)) => Ok(Err(format!("the file cannot be read: {error}"))),
+        }
+    }
+
     /// Whether the whole storage of a sample seems to be away, not a single file.
     pub(crate) fn is_away(&self, sample: Sample) -> bool {
         self.source.is_away(self.row(sample))
@@ -179,7 +195,7 @@ impl Index {
     }
 
     /// Returns the BLAKE3 that each file had when it was packed, in sample order; none unless all are in packs.
-    pub(crate) fn packed_hashes(&self) -> Result<Vec<pack::Hash>, IndexError> {
+    pub(crate) fn packed_hashes(&self) -> Result<Vec<Hash>, IndexError> {
         self.source.hashes()
     }
 

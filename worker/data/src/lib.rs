@@ -2,42 +2,64 @@
 //!
 //! Every result is a pure function of the files' bytes, the recipe and the seed, so any device, thread or
 //! restarted process makes bit-identical views. Nothing here depends on a neural network or on tensors.
+//!
+//! # Layers
+//!
+//! Each folder is a layer, and imports only from those below it. `tests/dependencies/circles.rs` checks that.
+//!
+//! | layer | job |
+//! | --- | --- |
+//! | `tools` | checks, surveys, arranges, packs and generates whole data sets |
+//! | [`loader`] | makes batches ahead of time |
+//! | [`index`] | numbers the samples, caches the result, and reads a sample by its number |
+//! | `names` | finds the images that a path means, and their classes |
+//! | `storage` | reads disks, buckets and archives |
+//! | `pictures` | decodes and augments, without files |
+//! | `base` | errors, notes, limits, the settings of the cache, threads |
+//!
+//! # Nouns
+//!
+//! ```text
+//!  path ─► location ─► tree ─► layout ─► scan ─► index ─► source ─► decode ─► augment ─► batch
+//! ```
+//!
+//! | noun | meaning |
+//! | --- | --- |
+//! | volume | the file system, or a bucket |
+//! | location | what a path after `--data` stands for: a folder or some archives on a volume |
+//! | tree | all names at a location, with those of the members of archives |
+//! | layout | the rules that select the wanted images in a tree, by their names alone |
+//! | scan | one pass over a location, which yields the draft of an index |
+//! | index | the samples in their order, each with its name, class and size |
+//! | holder | the file or archive that contains the bytes of a sample |
+//! | place | the position of these bytes in their holder |
+//! | source | turns the number of a sample into its bytes |
+//! | pack | an index and its images in a few large files, the shards |
+//! | listing | an index without a source, stored with a run so that machines can compare their data |
+//! | cache | a machine's folder for indices and for the blocks of objects in buckets |
 
-pub mod arrange;
-pub mod augment;
-mod bucket;
-mod catalogue;
-pub mod check;
-pub mod decode;
-pub mod file_names;
-pub mod findings;
-pub mod held_out;
+mod base;
 pub mod index;
-mod layout;
-mod limits;
-pub mod listing;
 pub mod loader;
-mod location;
-mod note;
-pub mod pack;
-mod parallel;
-mod place;
-mod simd;
-mod source;
-pub mod spot_check;
-pub mod survey;
-pub mod synth;
-mod temp_file;
-mod tree;
-mod volume;
+mod names;
+mod pictures;
+mod storage;
+mod tools;
 
 #[cfg(test)]
 mod fixtures;
 
-pub use augment::{Canvas, ViewKey, ViewParameters};
-pub use bucket::versions::{Versions, VersionsError};
-pub use decode::{DecodeError, Decoder, Image, decode};
-pub use index::{Cache, Index, IndexError, Opener};
+pub use base::cache::Cache;
+pub use base::error::IndexError;
+pub use base::file_names;
+pub use base::note::Note;
+pub use index::versions::{Versions, VersionsError};
+pub use index::{Index, Opener, held_out, listing};
 pub use loader::{Batch, ElementType, LoadError, Loader, LoaderSettings, Stopper, is_storage_away};
-pub use note::Note;
-pub use tree::Progress;
+pub use names::labels;
+pub use names::left_out::LeftOut;
+pub use names::tree::Progress;
+pub use pictures::augment::{self, Canvas, ViewKey, ViewParameters};
+pub use pictures::decode::{self, DecodeError, Decoder, Image, decode};
+pub use pictures::findings;
+pub use tools::{arrange, check, fuzzing, pack, spot_check, survey, synth};

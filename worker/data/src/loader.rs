@@ -11,6 +11,7 @@
 
 mod evaluate;
 mod files;
+pub(crate) mod filler;
 mod pending_batch;
 mod read_watchdog;
 mod stages;
@@ -27,11 +28,12 @@ use m2t_common::recipe::{Augment, AugmentOn};
 use m2t_common::sampler::{DistributedSampler, Sample, ViewCycle};
 use m2t_common::{Rank, Step};
 
-use crate::bucket::{Filler, StoreFailure};
-use crate::decode::DecodeRules;
+use crate::base::store_failure::StoreFailure;
 use crate::index::Index;
+use crate::pictures::decode::DecodeRules;
 pub use evaluate::{CenterCrop, CenterViews, center_views};
 use files::FileReader;
+use filler::Filler;
 pub use read_watchdog::SlowFile;
 pub use stages::StageTimes;
 pub use unreadable::Outage;

@@ -15,8 +15,8 @@ pub use decode::{DecodeOptions, decode};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use m2t_common::UsageError;
 use m2t_common::recipe::{ImageRules, RangeSetting};
-use m2t_data::arrange::labels::TableOptions;
 use m2t_data::arrange::{self, Arrange, ArrangeError, Transfer};
+use m2t_data::labels::TableOptions;
 use m2t_data::{Cache, IndexError, Note, Opener, Progress, check};
 pub use packs::{PackOptions, UnpackOptions, pack, unpack};
 

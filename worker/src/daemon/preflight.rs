@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use m2t_common::error_chain;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::EvaluationMode;
-use m2t_data::index::{Cache, Index, IndexOrigin};
-use m2t_data::{Note, Opener, Versions, held_out, listing};
+use m2t_data::index::IndexOrigin;
+use m2t_data::{Cache, Index, Note, Opener, Versions, held_out, listing};
 
 use crate::supervisor::{PreflightResult, RunFolders, SpoolFolders};
 

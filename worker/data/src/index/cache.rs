@@ -8,7 +8,7 @@
 //! The cache never causes an error: an index that cannot be found or stored is built in memory.
 //!
 //! In a bucket, hashes of the listed ETags take the place of times. Its objects are cached in the same folder: see
-//! [`bucket`](crate::bucket).
+//! [`bucket`](crate::storage::bucket).
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -16,20 +16,17 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use m2t_bucket::Access;
-use m2t_system::parse_size;
+use super::IndexColumns;
+use super::scan::Request;
+use crate::base::cache::Cache;
+use crate::base::mapped::map_file;
+use crate::base::metadata::times_of;
+use crate::base::spread::spread;
+use crate::base::{parallel, temp_file};
+use crate::names::location::Location;
+use crate::storage::place::Framing;
+use crate::storage::volume::Volume;
 
-use super::{IndexColumns, IndexError, map_file};
-use crate::catalogue::Request;
-use crate::location::Location;
-use crate::place::Storage;
-use crate::spot_check::spread;
-use crate::tree::times_of;
-use crate::volume::Volume;
-use crate::{parallel, temp_file};
-
-/// Coarsest resolution of file times. A later change within this period may leave a folder's times unchanged.
-const COARSEST_TIMES: Duration = Duration::from_secs(2);
 /// Number of files whose sizes are compared, evenly spread over the index.
 const SAMPLED: u64 = 4096;
 /// Changes whenever a new version finds other images in a folder. Older indices are then not used.
@@ -41,18 +38,6 @@ const HALF_WRITTEN: Duration = Duration::from_secs(24 * 3600);
 const PREFIX: &str = "index-";
 const SUFFIX: &str = ".m2t";
 const PREFIX_HALF_WRITTEN: &str = ".index-";
-
-/// The folder that stores indices and the data of buckets, or no folder.
-#[derive(Clone, Debug)]
-pub struct Cache {
-    folder: Option<PathBuf>,
-    pub(super) coarsest: Duration,
-    /// Whether people are told what it costs if the data of a bucket do not fit.
-    pub(super) is_wanted: bool,
-    /// These two take the place of the environment.
-    size: Option<u64>,
-    access: Option<Access>,
-}
 
 /// What an index is cached under.
 pub(super) struct Key {
@@ -79,80 +64,6 @@ impl Key {
 }
 
 impl Cache {
-    /// Uses `M2T_CACHE`, or else `m2t` in `XDG_CACHE_HOME` or `~/.cache`. No cache if `M2T_CACHE` is empty.
-    pub fn usual() -> Self {
-        let named = |name: &str| std::env::var_os(name).map(PathBuf::from);
-        Self::new(match named("M2T_CACHE") {
-            Some(folder) => Some(folder).filter(|folder| !folder.as_os_str().is_empty()),
-            // The XDG specification requires a relative path to be ignored.
-            None => named("XDG_CACHE_HOME")
-                .filter(|folder| folder.is_absolute())
-                .or_else(|| named("HOME").map(|home| home.join(".cache")))
-                .map(|folder| folder.join("m2t")),
-        })
-    }
-
-    /// For work that reads its data once.
-    pub fn none() -> Self {
-        Self {
-            is_wanted: false,
-            ..Self::new(None)
-        }
-    }
-
-    /// The folder is created when it is first needed.
-    pub fn at(folder: &Path) -> Self {
-        Self::new(Some(folder.to_owned()))
-    }
-
-    /// Limits the data of buckets to `size` bytes, whatever `M2T_CACHE_SIZE` says.
-    pub fn with_size(self, size: u64) -> Self {
-        Self {
-            size: Some(size),
-            ..self
-        }
-    }
-
-    /// Reaches buckets with `access`, whatever the environment says.
-    pub fn with_access(self, access: Access) -> Self {
-        Self {
-            access: Some(access),
-            ..self
-        }
-    }
-
-    fn new(folder: Option<PathBuf>) -> Self {
-        Self {
-            folder,
-            coarsest: COARSEST_TIMES,
-            is_wanted: true,
-            size: None,
-            access: None,
-        }
-    }
-
-    pub(crate) fn folder(&self) -> Option<&Path> {
-        self.folder.as_deref()
-    }
-
-    /// Returns the bytes that the data of buckets may take, if the user has chosen them.
-    pub(crate) fn size(&self) -> Result<Option<u64>, IndexError> {
-        let text = std::env::var_os("M2T_CACHE_SIZE").unwrap_or_default();
-        if self.size.is_some() || text.is_empty() {
-            return Ok(self.size);
-        }
-        match parse_size(&text.to_string_lossy()) {
-            Ok(size) => Ok(Some(size)),
-            Err(problem) => Err(IndexError::Bucket(format!(
-                "M2T_CACHE_SIZE cannot be used: {problem}"
-            ))),
-        }
-    }
-
-    pub(crate) fn access(&self) -> Result<Access, IndexError> {
-        Ok(self.access.clone().map_or_else(Access::from_environment, Ok)?)
-    }
-
     pub(super) fn file_of(&self, key: &Key) -> Option<PathBuf> {
         // The name depends on the machine, because home folders are often shared. Another machine with other
         // data at this path would otherwise replace a mapped file and so kill the processes that read it.
@@ -165,7 +76,7 @@ impl Cache {
         ];
         let hash = blake3::hash(&parts.join(&0));
         let name = format!("{PREFIX}{}{SUFFIX}", &hash.to_hex()[..24]);
-        Some(self.folder.as_ref()?.join(name))
+        Some(self.folder()?.join(name))
     }
 
     pub(super) fn find(&self, key: &Key) -> Option<IndexColumns> {
@@ -198,7 +109,7 @@ impl Cache {
             let mut path = columns.part().join(entry.path());
             if columns.has_places() {
                 let place = columns.place(sample);
-                if place.storage != Storage::File {
+                if place.framing != Framing::File {
                     return Ok(());
                 }
                 path = columns.holder_file(place).to_owned();

@@ -30,9 +30,10 @@ use std::path::Path;
 use bytes::{Buf, Bytes};
 use m2t_common::machine_protocol::DatasetInfo;
 
-use crate::note::Note;
-use crate::place::{Place, Storage};
-pub(crate) use draft::{DraftFile, Holder, IndexDraft};
+use crate::base::metadata::Times;
+use crate::base::note::Note;
+use crate::storage::place::{Framing, Place};
+pub(crate) use draft::{DraftFile, IndexDraft};
 use section::{Numbers, Texts, take};
 
 /// Each ends with the version of the layout. Packs have version 1, which must stay readable. Version 2 is only cached.
@@ -80,9 +81,6 @@ impl EntryRef<'_> {
         Path::new(self.class_name).join(self.below)
     }
 }
-
-/// Modification time and change time of a folder or file, each in seconds and nanoseconds.
-pub(crate) type Times = [[i64; 2]; 2];
 
 impl IndexColumns {
     /// The error says what is wrong with the bytes.
@@ -197,7 +195,7 @@ impl IndexColumns {
     }
 
     pub(super) fn has_only_archives(&self) -> bool {
-        self.has_places() && (0..self.n_samples()).all(|row| self.place(row).storage != Storage::File)
+        self.has_places() && (0..self.n_samples()).all(|row| self.place(row).framing != Framing::File)
     }
 
     pub(crate) fn place(&self, sample: u64) -> Place {

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use m2t_common::counted;
 use m2t_common::sampler::Sample;
 
+use super::scan::{Row, Rows};
+use super::source::MergedSource;
 use super::{About, Index, IndexOrigin};
-use crate::catalogue::{Row, Rows};
-use crate::note::Note;
-use crate::place::Place;
-use crate::source::MergedSource;
+use crate::base::note::Note;
+use crate::storage::place::Place;
 
 impl Index {
     /// Leaves out the images without a class, if others have classes. Whatever learns or measures classes uses this.

@@ -10,15 +10,18 @@ use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::RulesVersion;
 
 use super::cache::Key;
-use super::{About, Cache, Index, IndexColumns, IndexError, IndexOrigin, LeftOut, merge};
-use crate::bucket::describe_cost;
-use crate::catalogue::{self, Catalogue, Request};
-use crate::layout::{ArchiveName, ListingRules, Purpose, Selection};
-use crate::location::{Location, below};
-use crate::note::Note;
-use crate::pack;
-use crate::source::{BucketSource, FolderSource, PackSource, PlacesSource, Source};
-use crate::tree::Progress;
+use super::cost::describe_cost;
+use super::scan::{self, Request, Scanned};
+use super::source::{BucketSource, FolderSource, PackSource, PlacesSource, Source};
+use super::{About, Index, IndexColumns, IndexOrigin, merge, shards};
+use crate::base::cache::Cache;
+use crate::base::error::IndexError;
+use crate::base::note::Note;
+use crate::names::archive_name::ArchiveName;
+use crate::names::layout::{LayoutRules, Purpose, Selection};
+use crate::names::left_out::LeftOut;
+use crate::names::location::{Location, below};
+use crate::names::tree::Progress;
 
 /// How an index is opened.
 #[derive(Clone, Copy)]
@@ -33,7 +36,7 @@ impl<'a> Opener<'a> {
     /// Opens training images by the newest rules.
     pub fn new(cache: &'a Cache) -> Self {
         let request = Request {
-            rules: ListingRules::Current,
+            rules: LayoutRules::Current,
             purpose: Purpose::Training,
             spool: None,
             progress: &|_, _| {},
@@ -65,10 +68,10 @@ impl<'a> Opener<'a> {
     }
 
     pub fn with_listing(self, version: RulesVersion) -> Self {
-        self.with_rules(ListingRules::of(version))
+        self.with_rules(LayoutRules::of(version))
     }
 
-    pub(crate) fn with_rules(mut self, rules: ListingRules) -> Self {
+    pub(crate) fn with_rules(mut self, rules: LayoutRules) -> Self {
         self.request.rules = rules;
         self
     }
@@ -113,13 +116,13 @@ impl<'a> Opener<'a> {
         recipe: &Recipe,
         bound: Option<&DatasetInfo>,
     ) -> Result<Index, IndexError> {
-        let rules = ListingRules::of(recipe.images.listing);
+        let rules = LayoutRules::of(recipe.images.listing);
         let opened = self.with_rules(rules).open(data);
         let is_bound = |index: &Index| bound.is_none_or(|bound| *bound == index.facts());
-        if rules == ListingRules::Second
+        if rules == LayoutRules::Second
             && !opened.as_ref().is_ok_and(is_bound)
             && bound.is_some()
-            && let Ok(first) = self.with_rules(ListingRules::First).open(data)
+            && let Ok(first) = self.with_rules(LayoutRules::First).open(data)
             && is_bound(&first)
         {
             return Ok(first);
@@ -138,17 +141,17 @@ impl<'a> Opener<'a> {
         }
         // No earlier release read archives, so there are no old rules to keep.
         if !location.archives.is_empty() {
-            self.request.rules = ListingRules::Current;
+            self.request.rules = LayoutRules::Current;
         }
         let key = Key::of(&location, self.request).map_err(|_| IndexError::Missing(location.path()))?;
         let kept = self.cache.find(&key);
         if let Some(columns) = kept.filter(|columns| !self.is_anew || columns.has_only_archives()) {
             return Ok(self.of_columns(location, columns, IndexOrigin::Kept));
         }
-        let listed = catalogue::list(&location, self.request);
+        let listed = scan::scan(&location, self.request);
         let mut draft = match listed.map_err(|error| offer_pack(error, &location))? {
-            Catalogue::Pack(selection) => return self.of_pack(location, selection),
-            Catalogue::Files(draft, _) => draft,
+            Scanned::Pack(selection) => return self.of_pack(location, selection),
+            Scanned::Files(draft, _) => draft,
         };
         draft.root.clone_from(&key.folder);
         let walked = draft.finish();
@@ -187,7 +190,7 @@ impl<'a> Opener<'a> {
             IndexOrigin::Packed,
         );
         about.notes.extend(selection.notes);
-        let (columns, shards) = pack::open(&about.locations[0].volume, &about.root)?;
+        let (columns, shards) = shards::open(&about.locations[0].volume, &about.root)?;
         let columns = Arc::new(columns);
         let source = PackSource {
             root: about.root.clone(),
@@ -203,7 +206,7 @@ impl<'a> Opener<'a> {
         if part != location.inner {
             let is_part = part
                 .iter()
-                .any(|name| crate::layout::PartName::parse(name).is_some());
+                .any(|name| crate::names::part_name::PartName::parse(name).is_some());
             let holds = if is_part {
                 "the parts of a data set"
             } else {
@@ -245,7 +248,7 @@ impl Index {
         };
         let mut all = LeftOut::default();
         for location in &self.about.locations {
-            if let Catalogue::Files(_, left_out) = catalogue::list(location, request)? {
+            if let Scanned::Files(_, left_out) = scan::scan(location, request)? {
                 all.append(left_out);
             }
         }

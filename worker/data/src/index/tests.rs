@@ -21,8 +21,8 @@ impl Cache {
 
 /// What the training images of a whole folder are cached under.
 fn key(folder: &Path) -> Key {
-    let request = crate::catalogue::Request {
-        rules: ListingRules::Current,
+    let request = crate::index::scan::Request {
+        rules: LayoutRules::Current,
         purpose: Purpose::Training,
         spool: None,
         progress: &|_, _| {},
@@ -134,8 +134,11 @@ fn images_directly_in_the_folder_have_no_labels() {
         assert!(index.locate(Sample(0)).is_file());
         index.read_file(Sample(1), &mut Vec::new()).unwrap();
         let listing = dir.path().join("listing.gz");
-        crate::listing::write(&index, &listing).unwrap();
-        assert_eq!(crate::listing::read(&listing).unwrap().facts(), index.facts());
+        crate::index::listing::write(&index, &listing).unwrap();
+        assert_eq!(
+            crate::index::listing::read(&listing).unwrap().facts(),
+            index.facts()
+        );
     }
 }
 

@@ -7,11 +7,11 @@ use m2t_common::{Recipe, error_chain};
 
 use super::LoadError;
 use super::files::{DecodeScratch, FileReader};
-use crate::augment::{Canvas, Normalization, center_view};
-use crate::check::DamagedFile;
-use crate::decode::DecodeRules;
+use crate::base::error::DamagedFile;
+use crate::base::parallel::{catch_panic, try_map};
 use crate::index::Index;
-use crate::parallel::{catch_panic, try_map};
+use crate::pictures::augment::{Canvas, Normalization, center_view};
+use crate::pictures::decode::DecodeRules;
 
 /// The centres of some images, as evaluations see them.
 #[derive(Debug, Default, PartialEq)]

@@ -15,9 +15,9 @@ use super::pending_batch::ImageClaim;
 use super::read_watchdog::ReadWatchdog;
 use super::stages::{StageTimes, timed};
 use super::{LoadError, Replacement};
-use crate::bucket::StoreFailure;
-use crate::decode::{DecodeError, DecodeRules, Decoder, Image};
+use crate::base::store_failure::StoreFailure;
 use crate::index::{ChangedSize, Index};
+use crate::pictures::decode::{DecodeError, DecodeRules, Decoder, Image};
 
 /// Number of damaged files in a row after which the data folder counts as damaged.
 const MAX_DAMAGED_IN_A_ROW: u64 = 1_000;

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use m2t_common::sampler::Sample;
 
 use super::pending_batch::ImageClaim;
+use crate::base::parallel::lock;
 use crate::index::Index;
-use crate::parallel::lock;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlowFile {

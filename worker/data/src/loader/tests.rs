@@ -12,8 +12,8 @@ use std::sync::Mutex;
 use std::thread::{self, ThreadId};
 
 use super::*;
-use crate::augment::{Canvas, Normalization, ViewKey, ViewParameters};
 use crate::fixtures::{damage, data_set};
+use crate::pictures::augment::{Canvas, Normalization, ViewKey, ViewParameters};
 
 const PIXELS: u32 = 16;
 

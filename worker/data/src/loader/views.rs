@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use bytes::{Buf, BytesMut};
 use half::bf16;
 
-use crate::augment::Canvas;
-use crate::parallel::lock;
+use crate::base::parallel::lock;
+use crate::pictures::augment::Canvas;
 
 /// Alignment of views in bytes: a cache line, and the widest vector of a processor.
 const ALIGNMENT: usize = 64;
@@ -113,9 +113,9 @@ fn interleave<const N: usize>(canvas: &Canvas, out: &mut [u8], number: impl Fn(u
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::augment::{Normalization, center_view};
-    use crate::decode::Image;
     use crate::fixtures::gradient;
+    use crate::pictures::augment::{Normalization, center_view};
+    use crate::pictures::decode::Image;
 
     const PIXELS: u32 = 21;
 

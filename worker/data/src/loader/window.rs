@@ -21,8 +21,8 @@ use super::stages::timed;
 use super::unreadable::Unreadable;
 use super::views::ViewPool;
 use super::{Batch, LoadError, LoaderSettings};
-use crate::augment::{Canvas, Normalization, ViewKey, ViewParameters};
-use crate::parallel::{catch_panic, lock};
+use crate::base::parallel::{catch_panic, lock};
+use crate::pictures::augment::{Canvas, Normalization, ViewKey, ViewParameters};
 
 /// Maximum number of additional threads. If more threads hang, the whole storage hangs.
 const MAX_SUBSTITUTES: usize = 32;

@@ -7,9 +7,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use super::section::{Numbers, Texts, starts};
-use super::{CHECKSUM, IndexColumns, MAGIC, MAGIC_OF_PACKS, SECTIONS, SECTIONS_OF_PACKS, Times};
-use crate::note::Note;
-use crate::place::Place;
+use super::{CHECKSUM, IndexColumns, MAGIC, MAGIC_OF_PACKS, SECTIONS, SECTIONS_OF_PACKS};
+use crate::base::metadata::Times;
+use crate::base::note::Note;
+use crate::storage::place::{Holder, Place};
 
 const HASHED_AT_ONCE: usize = 1 << 16;
 
@@ -32,15 +33,6 @@ pub(crate) struct IndexDraft {
     pub(crate) holders: Vec<Holder>,
     /// One for each file, or none if each is `CLASS/PATH` in the selected folder.
     pub(crate) places: Vec<Place>,
-}
-
-/// An archive with samples, or a file that is one. Both paths are relative to the root.
-#[derive(Clone, Debug)]
-pub(crate) struct Holder {
-    /// The file on the disk.
-    pub(crate) file: PathBuf,
-    /// The archive as people know it, which may lie within that file.
-    pub(crate) name: PathBuf,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -4,9 +4,9 @@ use m2t_common::recipe::resolve::{RecipeSource, resolve};
 
 use super::*;
 use crate::fixtures::archives::put;
-use crate::layout::ListingRules;
-use crate::pack::make::{Pack, pack_index};
-use crate::pack::unpack::{UnpackError, unpack};
+use crate::names::layout::LayoutRules;
+use crate::tools::pack::make::{Pack, pack_index};
+use crate::tools::pack::unpack::{UnpackError, unpack};
 
 /// The first two sets of rules find equally many images here, but not the same.
 const FILES: [&str; 7] = [
@@ -52,7 +52,7 @@ fn a_stored_run_keeps_the_parts_that_it_took_for_classes() {
     for name in ["val.zip", "train/b/1.jpg"] {
         put(parts.path(), name, b"");
     }
-    let held_out = crate::held_out::beside(&open_for_run(parts.path(), ""), &Cache::none());
+    let held_out = crate::index::held_out::beside(&open_for_run(parts.path(), ""), &Cache::none());
     assert_eq!(held_out.unwrap().root(), parts.path().join("test"));
     let classes = folder(&["train/1.jpg", "val/1.jpg", "unlabeled/1.jpg"]);
     assert!(
@@ -68,7 +68,7 @@ fn a_pack_of_the_first_rules_is_unpacked_whole() {
     let room = tempfile::tempdir().unwrap();
     let cache = Cache::none();
     let index = Opener::new(&cache)
-        .with_rules(ListingRules::First)
+        .with_rules(LayoutRules::First)
         .open(dir.path())
         .unwrap();
     let what = Pack {

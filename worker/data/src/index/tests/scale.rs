@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use super::*;
+use crate::base::mapped::map_file;
 
 const N: u64 = 1_281_167;
 const CLASSES: u64 = 1_000;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use m2t_common::sampler::{DistributedSampler, Sample};
 use m2t_common::{Rank, Step};
 
+use super::super::{Loader, LoaderSettings, Views};
 use super::settings;
 use crate::fixtures::hostile_images;
 use crate::index::Index;
-use crate::loader::{Loader, LoaderSettings, Views};
 
 #[test]
 fn hostile_pictures_are_replaced_and_told_once_for_each_place() {

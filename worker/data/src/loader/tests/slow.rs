@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use m2t_common::Rank;
 
+use super::super::{Loader, LoaderSettings};
 use super::{all, read_disk, settings};
 use crate::fixtures::data_set;
 use crate::index::Index;
 use crate::loader::files::FileReader;
-use crate::loader::{Loader, LoaderSettings};
 
 const READ_TIMEOUT: Duration = Duration::from_millis(200);
 

@@ -1,0 +1,13 @@
+//! What all layers share: errors, notes, limits, the settings of the cache, and threads.
+
+pub(crate) mod cache;
+pub(crate) mod error;
+pub mod file_names;
+pub(crate) mod limits;
+pub(crate) mod mapped;
+pub(crate) mod metadata;
+pub(crate) mod note;
+pub(crate) mod parallel;
+pub(crate) mod spread;
+pub(crate) mod store_failure;
+pub(crate) mod temp_file;

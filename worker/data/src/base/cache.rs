@@ -1,0 +1,100 @@
+//! Where a machine caches indices and the data of buckets, how much of them, and how it reaches buckets.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use m2t_bucket::Access;
+use m2t_system::parse_size;
+
+use super::error::IndexError;
+
+/// Coarsest resolution of file times. A later change within this period may leave a folder's times unchanged.
+const COARSEST_TIMES: Duration = Duration::from_secs(2);
+
+/// The folder that stores indices and the data of buckets, or no folder.
+#[derive(Clone, Debug)]
+pub struct Cache {
+    folder: Option<PathBuf>,
+    pub(crate) coarsest: Duration,
+    /// Whether people are told what it costs if the data of a bucket do not fit.
+    pub(crate) is_wanted: bool,
+    /// These two take the place of the environment.
+    size: Option<u64>,
+    access: Option<Access>,
+}
+
+impl Cache {
+    /// Uses `M2T_CACHE`, or else `m2t` in `XDG_CACHE_HOME` or `~/.cache`. No cache if `M2T_CACHE` is empty.
+    pub fn usual() -> Self {
+        let named = |name: &str| std::env::var_os(name).map(PathBuf::from);
+        Self::new(match named("M2T_CACHE") {
+            Some(folder) => Some(folder).filter(|folder| !folder.as_os_str().is_empty()),
+            // The XDG specification requires a relative path to be ignored.
+            None => named("XDG_CACHE_HOME")
+                .filter(|folder| folder.is_absolute())
+                .or_else(|| named("HOME").map(|home| home.join(".cache")))
+                .map(|folder| folder.join("m2t")),
+        })
+    }
+
+    /// For work that reads its data once.
+    pub fn none() -> Self {
+        Self {
+            is_wanted: false,
+            ..Self::new(None)
+        }
+    }
+
+    /// The folder is created when it is first needed.
+    pub fn at(folder: &Path) -> Self {
+        Self::new(Some(folder.to_owned()))
+    }
+
+    /// Limits the data of buckets to `size` bytes, whatever `M2T_CACHE_SIZE` says.
+    pub fn with_size(self, size: u64) -> Self {
+        Self {
+            size: Some(size),
+            ..self
+        }
+    }
+
+    /// Reaches buckets with `access`, whatever the environment says.
+    pub fn with_access(self, access: Access) -> Self {
+        Self {
+            access: Some(access),
+            ..self
+        }
+    }
+
+    fn new(folder: Option<PathBuf>) -> Self {
+        Self {
+            folder,
+            coarsest: COARSEST_TIMES,
+            is_wanted: true,
+            size: None,
+            access: None,
+        }
+    }
+
+    pub(crate) fn folder(&self) -> Option<&Path> {
+        self.folder.as_deref()
+    }
+
+    /// Returns the bytes that the data of buckets may take, if the user has chosen them.
+    pub(crate) fn size(&self) -> Result<Option<u64>, IndexError> {
+        let text = std::env::var_os("M2T_CACHE_SIZE").unwrap_or_default();
+        if self.size.is_some() || text.is_empty() {
+            return Ok(self.size);
+        }
+        match parse_size(&text.to_string_lossy()) {
+            Ok(size) => Ok(Some(size)),
+            Err(problem) => Err(IndexError::Bucket(format!(
+                "M2T_CACHE_SIZE cannot be used: {problem}"
+            ))),
+        }
+    }
+
+    pub(crate) fn access(&self) -> Result<Access, IndexError> {
+        Ok(self.access.clone().map_or_else(Access::from_environment, Ok)?)
+    }
+}

@@ -1,0 +1,137 @@
+//! Reasons why data cannot be used. Each message says what to do.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use m2t_bucket::{BucketError, BucketUrl};
+use serde::Serialize;
+
+use super::file_names::READABLE;
+use super::store_failure::{StoreFailure, to_io};
+
+/// An image that cannot be read or decoded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct DamagedFile {
+    /// Relative to the data folder.
+    pub path: PathBuf,
+    pub reason: String,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum IndexError {
+    #[error(
+        "the data folder {0} does not exist on this machine; with --data, pass a folder of images or an archive"
+    )]
+    Missing(PathBuf),
+    #[error(
+        "{0} is a file, but its name is not that of a tar, zip or parquet file; pass a folder of images or an archive"
+    )]
+    NoArchive(PathBuf),
+    #[error("the pattern {pattern} cannot be used: {problem}; write it like train-{{0000..0145}}.tar")]
+    Pattern { pattern: PathBuf, problem: String },
+    #[error(
+        "the data folder {root} holds no class folder and no image ({READABLE}){found}; put the images of each class \
+         into a folder of its own, or images without classes directly into the data folder"
+    )]
+    NoImage {
+        root: PathBuf,
+        /// What it holds instead, as clauses that each begin with a semicolon.
+        found: String,
+    },
+    #[error("the class folder {0} holds no .jpg or other image file; add images or remove the folder")]
+    EmptyClass(PathBuf),
+    #[error(
+        "the folders of {root} look like parts of a data set ({names}), not like classes, and none is called train; \
+         pass one of them with --data"
+    )]
+    NoTrainingPart { root: PathBuf, names: String },
+    #[error(
+        "{root} holds parts of a data set, and it is not clear which images are meant; name one or more of these, \
+         each with --data: {candidates}"
+    )]
+    Ambiguous { root: PathBuf, candidates: String },
+    #[error("the archive {path} cannot be used: {problem}; download or copy it again")]
+    DamagedArchive { path: PathBuf, problem: String },
+    #[error(
+        "the archive {path} cannot be used: {problem}; unpack its images with another program, and pass their folder"
+    )]
+    UnsupportedArchive { path: PathBuf, problem: String },
+    #[error(
+        "{path} is {what}, whose images cannot be read in place; convert them once, and pass the pack instead: {command}"
+    )]
+    NeedsPack {
+        path: PathBuf,
+        what: &'static str,
+        /// As a shell takes it.
+        command: String,
+    },
+    #[error(
+        "the content of {path} cannot be written into the pack's folder; it needs twice the space of the images"
+    )]
+    Convert { path: PathBuf, source: io::Error },
+    #[error("the labels {path} cannot be used: {problem}; download them again, or move them away")]
+    Labels { path: PathBuf, problem: String },
+    #[error("the pack {0} is not finished; run m2t data pack with the same two folders again to complete it")]
+    UnfinishedPack(PathBuf),
+    #[error("the pack's file {path} cannot be read; restore it, or make the pack again with m2t data pack")]
+    ReadPack { path: PathBuf, source: io::Error },
+    #[error(
+        "the pack's file {path} is damaged ({what}); restore it, or make the pack again with m2t data pack"
+    )]
+    DamagedPack { path: PathBuf, what: String },
+    #[error("the name of the class folder {0} is not UTF-8; rename it")]
+    Name(PathBuf),
+    #[error("{path} cannot be read; check that it exists and that its permissions allow it")]
+    Read { path: PathBuf, source: io::Error },
+    #[error("{0} does not exist; check the names of the bucket and of the folder or archive in it")]
+    NoObject(PathBuf),
+    /// Access is denied, or an address or a setting is wrong.
+    #[error("{0}")]
+    Bucket(String),
+    /// The store is away, or an object has changed.
+    #[error("the data in the bucket cannot be read")]
+    Store(#[source] io::Error),
+    #[error(
+        "this command does not write to buckets; name a folder on a disk, and copy it to the bucket afterwards"
+    )]
+    WriteToBucket,
+}
+
+impl From<BucketError> for IndexError {
+    fn from(error: BucketError) -> Self {
+        Self::of_store(to_io(error)).unwrap_or_else(Self::Store)
+    }
+}
+
+impl IndexError {
+    /// Returns `error` itself if it is not that of a bucket.
+    pub(crate) fn of_store(error: io::Error) -> Result<Self, io::Error> {
+        match StoreFailure::within(&error) {
+            Some(StoreFailure::Refused(sentence)) => Ok(Self::Bucket(sentence.clone())),
+            Some(_) => Ok(Self::Store(error)),
+            None => Err(error),
+        }
+    }
+
+    pub(crate) fn unreadable(path: &Path) -> impl Fn(io::Error) -> Self {
+        move |source| {
+            let path = path.to_owned();
+            Self::of_store(source).unwrap_or_else(|source| Self::Read { path, source })
+        }
+    }
+
+    pub(crate) fn missing(path: &Path) -> Self {
+        match BucketUrl::is_meant(path) {
+            true => Self::NoObject(path.to_owned()),
+            false => Self::Missing(path.to_owned()),
+        }
+    }
+
+    /// Refuses a folder that a command would write to, if it lies in a bucket.
+    pub fn refuse_bucket(target: &Path) -> Result<(), Self> {
+        match BucketUrl::is_meant(target) {
+            true => Err(Self::WriteToBucket),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! The held-out images of evaluations: where they are, and whether their classes are those of the training
+//! images.
+
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
+use std::path::{Path, PathBuf};
+
+use m2t_bucket::BucketUrl;
+use m2t_common::recipe::{EvaluationMode, Recipe};
+
+use super::{Index, Opener};
+use crate::base::cache::Cache;
+use crate::base::error::IndexError;
+use crate::base::metadata::FileKind;
+use crate::names::archive_name::ArchiveName;
+use crate::names::layout::{LayoutRules, earlier_held_out_among};
+use crate::names::location::Location;
+use crate::names::part_name::held_out_among;
+use crate::storage::volume::Volume;
+
+/// Default of `run.evaluate_on`. If this folder does not exist, other usual names are tried.
+const DEFAULT: &str = "../val";
+
+#[derive(Debug, thiserror::Error)]
+pub enum HeldOutError {
+    #[error(
+        "there are no held-out images: the folder {0} does not exist; name one with --set run.evaluate_on=DIR, \
+         take a fifth of the training images with --set run.evaluate_on=., or turn evaluations off with --set run.evaluate=off"
+    )]
+    Missing(PathBuf),
+    #[error(
+        "the held-out images in {0} are among those that --data names; leave them out of --data, or name other \
+         held-out images"
+    )]
+    TrainedOn(PathBuf),
+    #[error(
+        "the images in {0} have no classes, which an evaluation needs; put the images of each class into a folder \
+         of its own (m2t data arrange does so with a file of labels)"
+    )]
+    NoLabels(PathBuf),
+    #[error(
+        "the class {class} has a folder in {with} but none in {without}; an evaluation needs the same classes in both"
+    )]
+    OtherClasses {
+        class: String,
+        with: PathBuf,
+        without: PathBuf,
+    },
+    #[error("the held-out images cannot be used")]
+    Index(#[from] IndexError),
+}
+
+/// Opens the held-out images with which a run on `train` evaluates its encoders. Returns `None` if the recipe
+/// turns evaluations off. Pretraining on images without labels has none, either.
+pub fn of_run(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<Index>, HeldOutError> {
+    let is_off = recipe.run.evaluate == EvaluationMode::Off;
+    if is_off || (recipe.training.linear.is_none() && !train.has_labels()) {
+        return Ok(None);
+    }
+    require_labels(train)?;
+    if recipe.run.evaluates_within_data() {
+        return match recipe.training.linear {
+            None => Ok(Some(train.labelled())),
+            Some(_) => Err(HeldOutError::TrainedOn(train.root().to_owned())),
+        };
+    }
+    let folder = folder(train, &recipe.run.evaluate_on)?;
+    let held_out = Opener::new(cache)
+        .held_out()
+        .with_rules(train.about.rules)
+        .open(&folder)?
+        .labelled();
+    require_same_classes(train, &held_out)?;
+    Ok(Some(held_out))
+}
+
+/// Whether the recipe gives a bucket's address for the held-out images.
+pub fn is_named_in_bucket(recipe: &Recipe) -> bool {
+    BucketUrl::is_meant(&recipe.run.evaluate_on)
+}
+
+/// Opens the images beside `train` that runs hold out by default.
+pub fn beside(train: &Index, cache: &Cache) -> Result<Index, HeldOutError> {
+    require_labels(train)?;
+    Ok(open(&folder(train, Path::new(DEFAULT))?, cache)?)
+}
+
+/// Opens the labelled images at `data`; of the parts of a data set, the held-out one.
+pub fn open(data: &Path, cache: &Cache) -> Result<Index, IndexError> {
+    Ok(Opener::new(cache).held_out().open(data)?.labelled())
+}
+
+/// Returns where the images are that runs on `train` hold out by default. They are never among those of `train`.
+pub fn usual_path(train: &Index) -> Result<Option<PathBuf>, IndexError> {
+    let given = &train.about.locations;
+    let mut found = Vec::from_iter(train.about.held_out.clone());
+    let name = train.root().file_name().unwrap_or_default();
+    found.extend(named_beside(&given[0].volume, train.root(), name)?);
+    for location in given {
+        found.extend(named_beside(
+            &location.volume,
+            &location.path(),
+            &location.name(),
+        )?);
+    }
+    let identity = |location: &Location| {
+        (
+            location.volume.canonical(&location.folder).ok(),
+            location.archives.clone(),
+            location.inner.clone(),
+        )
+    };
+    let is_given = |location: &Location| given.iter().any(|given| identity(given) == identity(location));
+    for path in found {
+        match Location::resolve(&path, &train.about.cache) {
+            Ok(locations) if !locations.iter().any(is_given) => return Ok(Some(path)),
+            Err(error @ (IndexError::Bucket(_) | IndexError::Store(_))) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(None)
+}
+
+pub fn require_labels(index: &Index) -> Result<(), HeldOutError> {
+    if index.has_labels() {
+        Ok(())
+    } else {
+        Err(HeldOutError::NoLabels(index.root().to_owned()))
+    }
+}
+
+pub fn require_same_classes(train: &Index, held_out: &Index) -> Result<(), HeldOutError> {
+    require_labels(train)?;
+    if held_out.n_class_folders() == 0 {
+        return Err(HeldOutError::NoLabels(held_out.root().to_owned()));
+    }
+    for (with, without) in [(train, held_out), (held_out, train)] {
+        let known: BTreeSet<&str> = without.classes().collect();
+        if let Some(class) = with
+            .classes()
+            .find(|class| !class.is_empty() && !known.contains(class))
+        {
+            return Err(HeldOutError::OtherClasses {
+                class: class.to_owned(),
+                with: with.root().to_owned(),
+                without: without.root().to_owned(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Finds the folder or archive `evaluate_on`, which is relative to the images of `train`.
+fn folder(train: &Index, evaluate_on: &Path) -> Result<PathBuf, HeldOutError> {
+    let named = relative_to(train.root(), evaluate_on);
+    if evaluate_on == Path::new(DEFAULT) {
+        let found = match train.about.rules {
+            LayoutRules::Current => usual_path(train)?,
+            _ => earlier_usual_path(&train.about.locations[0].volume, train.root())?,
+        };
+        return match found {
+            Some(path) => Ok(path),
+            None if Location::exists(&named, &train.about.cache).is_ok_and(|exists| exists) => {
+                Err(HeldOutError::TrainedOn(named))
+            }
+            None => Err(HeldOutError::Missing(named)),
+        };
+    }
+    if Location::exists(&named, &train.about.cache)? {
+        Ok(named)
+    } else {
+        Err(HeldOutError::Missing(named))
+    }
+}
+
+fn earlier_usual_path(volume: &Volume, train: &Path) -> Result<Option<PathBuf>, IndexError> {
+    let Some(parent) = train.parent() else {
+        return Ok(None);
+    };
+    let names = volume.names_nearby(parent)?.into_iter();
+    let folders = names
+        .filter(|(_, kind)| *kind == FileKind::Folder)
+        .map(|(name, _)| name);
+    let found = earlier_held_out_among(folders, train.file_name().unwrap_or_default());
+    Ok(found.map(|name| parent.join(name)))
+}
+
+/// `..` refers to the path of `folder` as given, even if that is a symbolic link.
+fn relative_to(mut folder: &Path, mut path: &Path) -> PathBuf {
+    if BucketUrl::is_meant(path) {
+        return path.to_owned();
+    }
+    while let (Ok(below), Some(parent)) = (path.strip_prefix(".."), folder.parent()) {
+        path = below;
+        folder = parent;
+    }
+    folder.join(path)
+}
+
+/// Finds the folder or the archives beside `train` that hold out images for a training part called `name`.
+fn named_beside(volume: &Volume, train: &Path, name: &OsStr) -> Result<Option<PathBuf>, IndexError> {
+    let Some(parent) = train.parent() else {
+        return Ok(None);
+    };
+    let folder_name = |(name, kind): (OsString, FileKind)| match kind {
+        FileKind::Folder => Some(name),
+        _ => ArchiveName::parse(&name).map(|archive| OsString::from(archive.folder)),
+    };
+    let folders = volume.names_nearby(parent)?.into_iter().filter_map(folder_name);
+    Ok(held_out_among(folders, name).map(|name| parent.join(name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use m2t_common::recipe::resolve::{RecipeSource, resolve};
+
+    use super::*;
+
+    fn data_set(root: &Path, classes: &[&str]) -> Index {
+        for class in classes {
+            std::fs::create_dir_all(root.join(class)).unwrap();
+            std::fs::write(root.join(class).join("1.jpg"), "").unwrap();
+        }
+        Index::read(root).unwrap()
+    }
+
+    fn recipe(evaluate_on: &str) -> Recipe {
+        let sets = [
+            "run.evaluate=full".to_owned(),
+            format!("run.evaluate_on={evaluate_on:?}"),
+        ];
+        resolve(RecipeSource::Preset("8x_v100_100e"), &sets, None).unwrap()
+    }
+
+    #[test]
+    fn held_out_images_lie_beside_the_data_under_their_usual_names() {
+        for (train, held_out, evaluate_on) in [
+            ("train", "val", DEFAULT),
+            ("train", "validation", DEFAULT),
+            ("train", "test", DEFAULT),
+            ("imagenet_train", "imagenet_val", DEFAULT),
+            ("my_training", "my_validation", DEFAULT),
+            ("imagenet_train", "val", DEFAULT),
+            ("photographs", "test", DEFAULT),
+            ("train", "held", "../held"),
+            ("train", "deep/er", "../deep/er"),
+        ] {
+            let place = tempfile::tempdir().unwrap();
+            let train = data_set(&place.path().join(train), &["a", "b"]);
+            let found = |evaluate_on: &str| of_run(&recipe(evaluate_on), &train, &Cache::none());
+            assert!(matches!(found(evaluate_on), Err(HeldOutError::Missing(_))));
+            data_set(&place.path().join(held_out), &["a", "b"]);
+            let index = found(evaluate_on).unwrap().expect("the images have labels");
+            assert_eq!(index.root(), place.path().join(held_out));
+            assert!(matches!(found("../other"), Err(HeldOutError::Missing(_))));
+        }
+        assert_eq!(relative_to(Path::new("a/b"), Path::new("/")), Path::new("/"));
+    }
+
+    #[test]
+    fn images_without_labels_are_pretrained_on_without_evaluations() {
+        let place = tempfile::tempdir().unwrap();
+        let train = data_set(&place.path().join("train"), &["all"]);
+        assert!(
+            of_run(&recipe(DEFAULT), &train, &Cache::none())
+                .unwrap()
+                .is_none()
+        );
+        let sets = ["linear.classes=2".to_owned(), "linear.digest=\"x\"".to_owned()];
+        let linear = resolve(RecipeSource::Preset("linear_byol"), &sets, None).unwrap();
+        let refused = of_run(&linear, &train, &Cache::none()).unwrap_err();
+        assert!(matches!(refused, HeldOutError::NoLabels(_)), "{refused}");
+    }
+
+    #[test]
+    fn a_class_that_one_folder_lacks_is_named() {
+        let place = tempfile::tempdir().unwrap();
+        let folder = |name: &str, classes: &[&str]| data_set(&place.path().join(name), classes);
+        let train = folder("train", &["cat", "dog"]);
+        for (held_out, expected) in [
+            (folder("less", &["cat"]), "the class dog has a folder in"),
+            (folder("other", &["cat", "emu"]), "the class dog has a folder in"),
+            (
+                folder("more", &["cat", "dog", "emu"]),
+                "the class emu has a folder in",
+            ),
+        ] {
+            let error = require_same_classes(&train, &held_out).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+        require_same_classes(&train, &folder("same", &["cat", "dog"])).unwrap();
+    }
+}

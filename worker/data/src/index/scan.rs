@@ -1,0 +1,218 @@
+//! Scans a location for the draft of its index: the samples with their classes and places.
+//!
+//! ```text
+//!  tree of names ─► layout selects ─► archives among the selected? ─ no ─► labels ─► sizes ─► sorted rows
+//!                        ▲                        │ yes
+//!                        └──── their members ◄────┘
+//! ```
+
+mod archives;
+mod notes;
+mod rows;
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use itertools::Itertools;
+
+use super::IndexDraft;
+use crate::base::error::IndexError;
+use crate::base::note::Note;
+use crate::base::parallel;
+use crate::names::bundled_labels;
+use crate::names::layout::{LayoutRules, Purpose, Selection, some_of, training_part_of_second_rules};
+use crate::names::left_out::LeftOut;
+use crate::names::location::{Location, below};
+use crate::names::tree::{Entry, Kind, Progress, Tree};
+use crate::storage::place::Framing;
+use notes::{describe_classes, doubt_classes};
+pub(crate) use rows::{Row, Rows};
+
+/// Number of files whose sizes a thread reads before it claims the next ones.
+const FILES_A_CLAIM: usize = 256;
+
+/// How a location is listed.
+#[derive(Clone, Copy)]
+pub(crate) struct Request<'a> {
+    pub(crate) rules: LayoutRules,
+    pub(crate) purpose: Purpose,
+    /// An absolute folder for the content of archives that cannot be read in place. Without one, they are refused.
+    pub(crate) spool: Option<&'a Path>,
+    pub(crate) progress: Progress<'a>,
+}
+
+pub(crate) enum Scanned {
+    Files(Box<IndexDraft>, LeftOut),
+    /// The selected folder is a pack, which has an index of its own.
+    Pack(Selection),
+}
+
+pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned, IndexError> {
+    // Taken before anything is read, so that changes during the walk are detected.
+    let began = SystemTime::now().duration_since(UNIX_EPOCH);
+    let mut tree = Tree::list(location, request.rules)?;
+    let mut selection = Selection::all_of(location, request.purpose);
+    match request.rules {
+        LayoutRules::First => {}
+        LayoutRules::Second => select_by_second_rules(&tree, &mut selection),
+        LayoutRules::Current => archives::select_and_read(&mut tree, &mut selection, request)?,
+    }
+    if tree
+        .entries
+        .iter()
+        .any(|entry| entry.kind == Kind::Pack && entry.path == selection.folder)
+    {
+        return Ok(Scanned::Pack(selection));
+    }
+    refuse_unreadable(&mut tree, &selection)?;
+    bundled_labels::apply(&mut tree, &selection)?;
+    let mut left_out = LeftOut::of(&tree, &selection);
+    if request.rules != LayoutRules::Current {
+        left_out.beside = remove_images_beside_classes(&mut tree, &selection);
+    }
+    tree.entries.retain(|entry| selection.contains(&entry.path));
+    require_images(&tree, &selection, &left_out)?;
+    let without_images = folders_without_images(&tree, &selection)?;
+    tree.entries.retain(|entry| entry.kind.is_image());
+    read_sizes(&mut tree)?;
+    if let Some(remote) = tree.volume.remote(&tree.folder) {
+        remote.forget_downloads();
+    }
+
+    let mut draft = Rows::of_tree(&mut tree, &selection)?.into_draft();
+    if draft.holders.is_empty() {
+        draft.places = Vec::new();
+    }
+    draft.walked_at = began.map_or(0, |now| u64::try_from(now.as_nanos()).unwrap_or(u64::MAX));
+    draft.notes = [selection.notes.clone(), tree.notes, draft.notes, left_out.notes()].concat();
+    draft.notes.extend(without_images);
+    if request.rules == LayoutRules::Current {
+        let is_guess = selection.folder != location.inner || !tree.archives.is_empty();
+        if is_guess {
+            draft.notes.extend(describe_classes(&draft));
+        }
+        draft.notes.extend(doubt_classes(&draft));
+    }
+    draft.folders = tree.stamps;
+    draft.part = selection.folder;
+    draft.held_out = selection.held_out.unwrap_or_default();
+    Ok(Scanned::Files(Box::new(draft), left_out))
+}
+
+fn select_by_second_rules(tree: &Tree, selection: &mut Selection) {
+    loop {
+        let is_inner = |entry: &&Entry| entry.path.parent() == Some(&selection.folder);
+        let is_folder =
+            |entry: &&Entry| matches!(entry.kind, Kind::Folder | Kind::Pack | Kind::Unreadable(_));
+        let folders = tree.entries.iter().filter(is_folder).filter(is_inner);
+        let folders = folders.map(Entry::name).sorted().collect_vec();
+        let holds_images = |name: &OsStr| {
+            let folder = selection.folder.join(name);
+            tree.entries
+                .iter()
+                .any(|entry| entry.kind.is_image() && entry.path.starts_with(&folder))
+        };
+        match training_part_of_second_rules(&folders, holds_images) {
+            Some(train) => selection.folder.push(train),
+            None => return,
+        }
+    }
+}
+
+/// Returns their paths within the selected folder.
+fn remove_images_beside_classes(tree: &mut Tree, selection: &Selection) -> BTreeSet<PathBuf> {
+    let is_beside = |entry: &Entry| entry.kind.is_image() && entry.folder() == selection.folder;
+    let is_in_class =
+        |entry: &Entry| entry.kind.is_image() && !is_beside(entry) && selection.contains(&entry.path);
+    if !tree.entries.iter().any(is_in_class) {
+        return BTreeSet::new();
+    }
+    let beside = tree.entries.extract_if(.., |entry| is_beside(entry));
+    beside.map(|entry| entry.name().into()).collect()
+}
+
+fn refuse_unreadable(tree: &mut Tree, selection: &Selection) -> Result<(), IndexError> {
+    let mut selected = tree
+        .entries
+        .iter()
+        .filter(|entry| matches!(entry.kind, Kind::Unreadable(_)));
+    match selected
+        .find(|entry| selection.contains(&entry.path))
+        .map(|entry| entry.kind)
+    {
+        Some(Kind::Unreadable(number)) => Err(tree.errors.swap_remove(number as usize)),
+        _ => Ok(()),
+    }
+}
+
+/// The error says what was found instead.
+fn require_images(tree: &Tree, selection: &Selection, left_out: &LeftOut) -> Result<(), IndexError> {
+    if tree.entries.iter().any(|entry| entry.kind.is_image()) {
+        return Ok(());
+    }
+    let root = selection.path();
+    if !left_out.packs.is_empty() {
+        let candidates = some_of(
+            left_out
+                .packs
+                .iter()
+                .map(|pack| root.join(pack).display().to_string()),
+        );
+        return Err(IndexError::Ambiguous { root, candidates });
+    }
+    let notes = [&selection.notes[..], &tree.notes, &left_out.notes()].concat();
+    let found = notes.iter().map(|note| format!("; {note}")).collect();
+    Err(IndexError::NoImage { root, found })
+}
+
+/// Names the folders beside the classes that hold other files only. Refuses an empty one, which is a class that is
+/// still being copied or has lost its images.
+fn folders_without_images(tree: &Tree, selection: &Selection) -> Result<Option<Note>, IndexError> {
+    let mut folders = BTreeSet::new();
+    let mut with_files = BTreeSet::new();
+    let mut with_images = BTreeSet::new();
+    for entry in &tree.entries {
+        let Some((class, _)) = selection.classify(&entry.path) else {
+            continue;
+        };
+        match entry.kind {
+            Kind::Folder if entry.folder() == selection.folder => folders.insert(entry.name()),
+            Kind::Folder => false,
+            Kind::Image | Kind::Labelled(_) => with_images.insert(class),
+            _ => with_files.insert(class),
+        };
+    }
+    let are_classes = !with_images.contains(OsStr::new("")) && tree.classes.is_empty();
+    if !are_classes || tree.rules != LayoutRules::Current {
+        return Ok(None);
+    }
+    let without_images = folders.difference(&with_images).collect_vec();
+    if let Some(empty) = without_images.iter().find(|name| !with_files.contains(**name)) {
+        return Err(IndexError::EmptyClass(below(&selection.path(), empty.as_ref())));
+    }
+    if without_images.is_empty() {
+        return Ok(None);
+    }
+    let names = some_of(without_images.iter().map(|name| name.display()));
+    let note = Note::Info(format!(
+        "these folders hold no images, so they are no classes: {names}"
+    ));
+    Ok(Some(note))
+}
+
+fn read_sizes(tree: &mut Tree) -> Result<(), IndexError> {
+    let folder = &tree.folder;
+    let volume = &tree.volume;
+    parallel::io(tree.entries.chunks_mut(FILES_A_CLAIM), |entries| {
+        for entry in entries
+            .iter_mut()
+            .filter(|entry| entry.place.framing == Framing::File)
+        {
+            entry.size = volume.size(&folder.join(&entry.path))?;
+        }
+        Ok::<_, IndexError>(())
+    })?;
+    Ok(())
+}

@@ -1,0 +1,80 @@
+//! What people are told about the classes of a data set.
+
+use itertools::Itertools;
+use m2t_common::counted;
+
+use super::super::IndexDraft;
+use crate::base::note::Note;
+use crate::names::layout::some_of;
+use crate::names::part_name::PartName;
+
+/// Among so few classes, any with a part's word in its name may be a part.
+const FEW_CLASSES: usize = 4;
+/// Number of files whose names are looked at, evenly spread.
+const SAMPLED_NAMES: usize = 2000;
+
+pub(super) fn describe_classes(draft: &IndexDraft) -> Option<Note> {
+    let classes = draft.classes.keys().filter(|name| !name.is_empty());
+    match classes.clone().count() {
+        0 | 1 => None,
+        n => Some(Note::Info(format!("{n} classes: {}", some_of(classes)))),
+    }
+}
+
+/// Tells of images without a class beside classes, and of classes and files that might be held out.
+pub(super) fn doubt_classes(draft: &IndexDraft) -> impl Iterator<Item = Note> + use<> {
+    [
+        without_class(draft),
+        classes_like_parts(draft),
+        files_like_parts(draft),
+    ]
+    .into_iter()
+    .flatten()
+}
+
+fn without_class(draft: &IndexDraft) -> Option<Note> {
+    let files = draft.classes.get("")?;
+    if draft.classes.len() <= 2 {
+        return None;
+    }
+    let images = counted(files.len() as u64, "image");
+    let first = files[0].below.display();
+    let consequence = "pretraining uses all images, but what needs classes leaves these out";
+    Some(Note::Info(format!(
+        "there is no class for {images}, such as {first}; {consequence}"
+    )))
+}
+
+fn classes_like_parts(draft: &IndexDraft) -> Option<Note> {
+    let is_few = draft.classes.len() <= FEW_CLASSES;
+    let is_like_part = |name: &&String| {
+        PartName::parse(name).is_some_and(|name| is_few || (name.is_plain() && name.is_held_out()))
+    };
+    let names = draft.classes.keys().filter(is_like_part).join(", ");
+    if names.is_empty() {
+        return None;
+    }
+    let advice = "if that is wrong, name the training images with --data";
+    Some(Note::Warning(format!(
+        "these are taken for classes, not for held-out or other parts of a data set: {names}; {advice}"
+    )))
+}
+
+/// Some data sets tell their parts apart only by the names of files, as in `train_1.jpg` and `test_1.jpg`.
+fn files_like_parts(draft: &IndexDraft) -> Option<Note> {
+    let n_files: usize = draft.classes.values().map(Vec::len).sum();
+    let sampled = draft
+        .classes
+        .values()
+        .flatten()
+        .step_by(n_files / SAMPLED_NAMES + 1);
+    let named = sampled.filter_map(|file| Some((PartName::parse(&file.below)?, &file.below)));
+    let (held_out, training): (Vec<_>, Vec<_>) = named.partition(|(name, _)| name.is_held_out());
+    let has_partner = |name: &PartName| training.iter().any(|(train, _)| train.data_set == name.data_set);
+    let (_, first) = held_out.iter().find(|(name, _)| has_partner(name))?;
+    let advice = "to keep them out of training, move them to a folder val";
+    Some(Note::Warning(format!(
+        "images such as {} may be held out by their names, but are used; {advice}",
+        first.display()
+    )))
+}

@@ -1,0 +1,131 @@
+//! Binds a run to the versions of its objects.
+//!
+//! A fingerprint covers names and sizes, so it misses an object that was replaced by one of the same shape. A process
+//! reads only the versions that it listed, but one that starts later would list the new ones. The run's folder
+//! therefore records the ETags with which it began:
+//!
+//! ```text
+//! m2t data versions 1
+//! 9b2cf535f27731c974343645a3985328 s3://lab/imagenet/train/shard-00000.m2t
+//! ```
+//! The file is named after the data's address, because machines may read copies in different buckets.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use super::Index;
+use crate::base::temp_file;
+
+const HEADER: &str = "m2t data versions 1";
+
+/// The ETag of each object that a run reads from buckets, and the file that records them.
+pub struct Versions {
+    etags: BTreeMap<String, String>,
+    file: PathBuf,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum VersionsError {
+    #[error(
+        "{object} was replaced after the run began; restore it, or begin another run, or, if it holds the same images, \
+         remove {record}"
+    )]
+    Replaced { object: String, record: PathBuf },
+    #[error("{0} is damaged; restore it, or remove it to accept the objects that the bucket has now")]
+    Damaged(PathBuf),
+    #[error("{path}, the record of the run's objects, cannot be read; check its permissions and the disk")]
+    Read { path: PathBuf, source: io::Error },
+    #[error("{path}, the record of the run's objects, cannot be written; check permissions and free space")]
+    Write { path: PathBuf, source: io::Error },
+}
+
+impl Versions {
+    /// `output` is the run's folder. For data on a disk there are no versions, and no method touches a file.
+    pub fn of(train: &Index, held_out: Option<&Index>, output: &Path) -> Self {
+        let objects = [train].into_iter().chain(held_out).flat_map(Index::objects);
+        let etags: BTreeMap<String, String> = objects
+            .map(|file| (file.url().to_string(), file.etag().to_string()))
+            .collect();
+        let address: PathBuf = train.root().components().collect();
+        let name = blake3::hash(address.as_os_str().as_bytes()).to_hex();
+        let file = output.join(format!("data-{}.versions", &name[..16]));
+        Self { etags, file }
+    }
+
+    /// Makes these versions the run's.
+    pub fn record(&self) -> Result<(), VersionsError> {
+        self.write(&self.etags)
+    }
+
+    /// Fails if the run began with another version of an object.
+    pub fn verify(&self) -> Result<(), VersionsError> {
+        self.verified_record().map(drop)
+    }
+
+    /// Like [`Self::verify`], and records the objects that are new to the run.
+    pub fn verify_and_extend(&self) -> Result<(), VersionsError> {
+        let mut recorded = self.verified_record()?;
+        let n_before = recorded.len();
+        recorded.extend(self.etags.clone());
+        if recorded.len() == n_before {
+            return Ok(());
+        }
+        self.write(&recorded)
+    }
+
+    fn verified_record(&self) -> Result<BTreeMap<String, String>, VersionsError> {
+        let recorded = self.read()?;
+        let is_replaced =
+            |(object, etag): &(&String, &String)| recorded.get(*object).is_some_and(|old| old != *etag);
+        match self.etags.iter().find(is_replaced) {
+            Some((object, _)) => Err(VersionsError::Replaced {
+                object: object.clone(),
+                record: self.file.clone(),
+            }),
+            None => Ok(recorded),
+        }
+    }
+
+    fn read(&self) -> Result<BTreeMap<String, String>, VersionsError> {
+        if self.etags.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let path = self.file.clone();
+        let text = match fs::read_to_string(&path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => String::new(),
+            Err(source) => return Err(VersionsError::Read { path, source }),
+        };
+        let mut lines = text.lines();
+        if lines.next() != Some(HEADER) || !text.ends_with('\n') {
+            return Err(VersionsError::Damaged(path));
+        }
+        let pairs = lines.map(|line| line.split_once(' '));
+        let pairs = pairs.map(|pair| pair.map(|(etag, object)| (object.to_owned(), etag.to_owned())));
+        pairs.collect::<Option<_>>().ok_or(VersionsError::Damaged(path))
+    }
+
+    fn write(&self, etags: &BTreeMap<String, String>) -> Result<(), VersionsError> {
+        if etags.is_empty() {
+            return Ok(());
+        }
+        let write = || {
+            let folder = self.file.with_file_name(".");
+            let mut out = BufWriter::new(temp_file::create(&folder, ".versions-")?);
+            writeln!(out, "{HEADER}")?;
+            for (object, etag) in etags {
+                writeln!(out, "{etag} {object}")?;
+            }
+            let beside = out.into_inner()?;
+            beside.as_file().sync_all()?;
+            beside.persist(&self.file)?;
+            m2t_system::sync_folder(&folder)
+        };
+        let path = self.file.clone();
+        write().map_err(|source| VersionsError::Write { path, source })
+    }
+}

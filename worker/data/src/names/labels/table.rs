@@ -1,0 +1,177 @@
+//! Turns the bytes of a table into rows of cells: encoding, line ends, separator and invisible characters.
+
+use csv::ReaderBuilder;
+use encoding_rs::{Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
+
+use super::LabelFile;
+use super::images::{ImageNames, Match};
+use super::tidy::tidy;
+
+/// In the order in which they win a tie. A space separates only the first two cells.
+const SEPARATORS: [u8; 5] = *b",\t;| ";
+/// Most characters of a line that a message quotes.
+const MAX_QUOTED: usize = 200;
+
+pub(super) struct Table<'a> {
+    pub(super) file: &'a str,
+    /// Without the empty ones.
+    pub(super) rows: Vec<Row<'a>>,
+    /// Whether it has one column, which names no image.
+    pub(super) is_list: bool,
+}
+
+pub(super) struct Row<'a> {
+    file: &'a str,
+    line: usize,
+    pub(super) typed: &'a str,
+    /// Tidy, and without the empty ones at the end.
+    pub(super) fields: Vec<String>,
+}
+
+/// Returns the text of a table, with "\n" at the ends of its lines.
+pub(super) fn decode(file: LabelFile<'_>, notes: &mut Vec<String>) -> Result<String, String> {
+    let LabelFile { name, bytes, options } = file;
+    if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xD0\xCF\x11\xE0") {
+        return Err(format!(
+            "{name} is a workbook or an archive, not text; save the table as CSV"
+        ));
+    }
+    let encoding = match (&options.encoding, bytes) {
+        (Some(label), _) => Encoding::for_label(label.as_bytes()).ok_or_else(|| {
+            format!("--encoding {label} is not known; write a name such as utf-8, windows-1251 or shift_jis")
+        })?,
+        (None, [1..=255, 0, ..]) => UTF_16LE,
+        (None, [0, 1..=255, ..]) => UTF_16BE,
+        _ if Encoding::for_bom(bytes).is_some() || str::from_utf8(bytes).is_ok() => encoding_rs::UTF_8,
+        _ => {
+            notes.push(format!(
+                "{name} is not UTF-8, and was read as Windows-1252; --encoding names another"
+            ));
+            WINDOWS_1252
+        }
+    };
+    // A byte order mark wins.
+    let (text, encoding, is_malformed) = encoding.decode(bytes);
+    if is_malformed || text.contains('\0') {
+        let encoding = encoding.name();
+        return Err(format!(
+            "{name} is not text in {encoding}; save it as CSV in UTF-8, or name its encoding with --encoding"
+        ));
+    }
+    // Old programs end a file with Ctrl-Z.
+    Ok(text
+        .trim_end_matches('\x1a')
+        .replace("\r\n", "\n")
+        .replace('\r', "\n"))
+}
+
+impl<'a> Table<'a> {
+    /// Splits at the separator with which most rows name an image, or else at the first that the first line has.
+    pub(super) fn split(file: &'a str, text: &'a str, names: &ImageNames<'_>) -> Self {
+        let is_label = |row: &&Row<'_>| row.n_cells() > 1 && row.names_an_image(names);
+        let (mut best, mut n_best) = (Vec::new(), 0);
+        for separator in SEPARATORS
+            .into_iter()
+            .filter(|byte| text.as_bytes().contains(byte))
+        {
+            let rows = rows(file, text, separator);
+            let n_labels = rows.iter().filter(is_label).count();
+            if n_labels > n_best {
+                (best, n_best) = (rows, n_labels);
+            }
+        }
+        if n_best == 0 {
+            let first = text.trim_start().lines().next().unwrap_or_default().trim_end();
+            let separator = SEPARATORS
+                .into_iter()
+                .find(|byte| first.as_bytes().contains(byte));
+            best = rows(file, text, separator.unwrap_or(b' '));
+        }
+        let is_list = n_best == 0 && best.first().is_some_and(|first| first.fields.len() == 1);
+        Self {
+            file,
+            rows: best,
+            is_list,
+        }
+    }
+}
+
+fn rows<'a>(file: &'a str, text: &'a str, separator: u8) -> Vec<Row<'a>> {
+    let mut rows = Vec::new();
+    if separator == b' ' {
+        for (line, typed) in (1..).zip(text.lines()) {
+            rows.push(Row::new(file, line, typed, typed.trim().splitn(2, ' ')));
+        }
+    } else {
+        let mut builder = ReaderBuilder::new();
+        builder.delimiter(separator).has_headers(false).flexible(true);
+        let mut reader = builder.from_reader(text.as_bytes());
+        let (mut record, mut start, mut line) = (csv::StringRecord::new(), 0, 1);
+        while reader
+            .read_record(&mut record)
+            .expect("text in memory is readable")
+        {
+            let end = reader.position().byte() as usize;
+            // The reader skips empty lines.
+            let typed = text[start..end].trim_start_matches('\n');
+            line += end - start - typed.len();
+            rows.push(Row::new(file, line, typed.trim_end_matches('\n'), record.iter()));
+            line += typed.matches('\n').count();
+            start = end;
+        }
+    }
+    rows.retain(|row| !row.fields.is_empty());
+    rows
+}
+
+impl<'a> Row<'a> {
+    fn new<'b>(file: &'a str, line: usize, typed: &'a str, cells: impl Iterator<Item = &'b str>) -> Self {
+        // Quotes that follow a space are still there.
+        let unquoted = |cell: &str| {
+            let inner = cell
+                .trim()
+                .strip_prefix('"')
+                .and_then(|rest| rest.strip_suffix('"'));
+            tidy(inner.filter(|inner| !inner.contains('"')).unwrap_or(cell))
+        };
+        let mut fields: Vec<String> = cells.map(unquoted).collect();
+        while fields.pop_if(|last| last.is_empty()).is_some() {}
+        Self {
+            file,
+            line,
+            typed,
+            fields,
+        }
+    }
+
+    pub(super) fn field(&self, column: usize) -> &str {
+        self.fields.get(column).map_or("", String::as_str)
+    }
+
+    /// Number of cells that are not empty.
+    pub(super) fn n_cells(&self) -> usize {
+        self.fields.iter().filter(|field| !field.is_empty()).count()
+    }
+
+    fn names_an_image(&self, names: &ImageNames<'_>) -> bool {
+        self.fields.iter().any(|field| names.find(field) != Match::None)
+    }
+
+    /// Returns the place and the text of the row: `line 3 of a.csv, "a.jpg,fox"`.
+    pub(super) fn cite(&self) -> String {
+        format!("line {} of {}, \"{}\"", self.line, self.file, self.quoted())
+    }
+
+    pub(super) fn refuse(&self, problem: &str, advice: &str) -> String {
+        let (line, file, quoted) = (self.line, self.file, self.quoted());
+        format!("line {line} of {file} {problem}: \"{quoted}\"; {advice}")
+    }
+
+    /// Returns the row as it was typed, without the control characters that a terminal would obey.
+    fn quoted(&self) -> String {
+        let shown = |c: char| if c.is_control() && c != '\t' { ' ' } else { c };
+        let mut characters = self.typed.chars().map(shown);
+        let quoted: String = characters.by_ref().take(MAX_QUOTED).collect();
+        quoted + characters.next().map_or("", |_| "…")
+    }
+}

@@ -1,0 +1,162 @@
+//! What a data folder holds besides its samples, and how to tell people about it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+
+use m2t_common::counted;
+use m2t_common::recipe::RulesVersion;
+
+use super::layout::Selection;
+use super::tree::{Kind, Tree};
+use crate::base::file_names::{ForeignFormat, NameKind, name_kind};
+use crate::base::note::Note;
+
+/// Files with which data sets such as CUB and Food-101 mark their held-out images.
+const LISTS_OF_PARTS: [&str; 4] = [
+    "test.txt",
+    "val.txt",
+    "train_test_split.txt",
+    "list_eval_partition.txt",
+];
+
+/// Kinds of entries that a note names; it only counts the others.
+const MAX_KINDS: usize = 8;
+
+/// Entries that are not samples. The paths are relative to the data folder.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LeftOut {
+    /// Hidden folders, and those that operating systems create.
+    pub folders: BTreeSet<PathBuf>,
+    /// Files that are not images of a known format.
+    pub files: BTreeSet<PathBuf>,
+    /// Images beside the class folders, in a run with the rules of an earlier release.
+    pub beside: BTreeSet<PathBuf>,
+    /// Symbolic links without a target, and those that lead in a circle.
+    pub links: BTreeSet<PathBuf>,
+    /// Packs among other data.
+    pub packs: BTreeSet<PathBuf>,
+    /// A file that may name held-out images among the samples.
+    list_of_parts: Option<PathBuf>,
+}
+
+impl LeftOut {
+    pub(crate) fn of(tree: &Tree, selection: &Selection) -> Self {
+        let mut left_out = Self::default();
+        for entry in &tree.entries {
+            let is_selected = || selection.contains(&entry.path);
+            let paths = match entry.kind {
+                Kind::SkippedFolder if is_selected() => &mut left_out.folders,
+                Kind::BrokenLink if is_selected() => &mut left_out.links,
+                Kind::Pack if is_selected() => &mut left_out.packs,
+                Kind::Label | Kind::Table if tree.classes.is_empty() && is_selected() => &mut left_out.files,
+                // The layout does not see foreign images, so it may have selected the wrong folder.
+                Kind::Other if is_selected() || foreign(&entry.path).is_some() => &mut left_out.files,
+                _ => continue,
+            };
+            paths.insert(
+                entry
+                    .path
+                    .strip_prefix(&selection.folder)
+                    .unwrap_or(&entry.path)
+                    .to_owned(),
+            );
+        }
+        let is_list = |path: &&PathBuf| LISTS_OF_PARTS.iter().any(|name| path.ends_with(name));
+        if selection.held_out.is_none() {
+            left_out.list_of_parts = left_out.files.iter().find(is_list).cloned();
+        }
+        left_out
+    }
+
+    pub(crate) fn append(&mut self, more: Self) {
+        self.folders.extend(more.folders);
+        self.files.extend(more.files);
+        self.beside.extend(more.beside);
+        self.links.extend(more.links);
+        self.packs.extend(more.packs);
+    }
+
+    /// Describes each kind of entry in a sentence, with numbers and names.
+    pub(crate) fn notes(&self) -> Vec<Note> {
+        let mut notes = Vec::new();
+        if let Some(names) = tally(self.folders.iter().filter_map(|path| path.file_name())) {
+            notes.push(Note::Info(format!(
+                "ignoring hidden folders and those of operating systems: {names}"
+            )));
+        }
+        let extension = |path: &PathBuf| path.extension().unwrap_or_default().to_ascii_lowercase();
+        if let Some(kinds) = tally(self.files.iter().map(extension)) {
+            notes.push(Note::Info(format!(
+                "ignoring files that are not read as images, by extension: {kinds}"
+            )));
+        }
+        let mut formats: BTreeMap<ForeignFormat, u64> = BTreeMap::new();
+        for format in self.files.iter().filter_map(|path| foreign(path)) {
+            *formats.entry(format).or_default() += 1;
+        }
+        for (format, n) in formats {
+            notes.push(Note::Warning(format!(
+                "leaving out {}: {format}",
+                counted(n, "image")
+            )));
+        }
+        if let Some(first) = self.beside.first() {
+            let images = counted(self.beside.len() as u64, "image");
+            let why = "as this run did when it began";
+            notes.push(Note::Warning(format!(
+                "ignoring {images} beside the class folders, such as {}, {why}",
+                first.display()
+            )));
+        }
+        if let Some(first) = self.links.first() {
+            let links = counted(self.links.len() as u64, "symbolic link");
+            let advice = "m2t data check lists them all";
+            notes.push(Note::Warning(format!(
+                "skipping {links} without a target, such as {}; {advice}",
+                first.display()
+            )));
+        }
+        if let Some(first) = self.packs.first() {
+            let packs = counted(self.packs.len() as u64, "pack");
+            let advice = "to use one, name it with another --data";
+            notes.push(Note::Warning(format!(
+                "leaving out {packs}, such as {}; {advice}",
+                first.display()
+            )));
+        }
+        if let Some(list) = &self.list_of_parts {
+            let advice = "to keep them out of training, move them to a folder val";
+            notes.push(Note::Warning(format!(
+                "{} may name held-out images, but is not read; {advice}",
+                list.display()
+            )));
+        }
+        notes
+    }
+}
+
+fn foreign(path: &Path) -> Option<ForeignFormat> {
+    match name_kind(path, RulesVersion::NEWEST) {
+        NameKind::Foreign(format) => Some(format),
+        NameKind::Image | NameKind::Other => None,
+    }
+}
+
+/// Counts equal names, the most frequent first: "tif (3), txt (1)".
+fn tally(names: impl Iterator<Item = impl AsRef<OsStr>>) -> Option<String> {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    for name in names {
+        let name = name.as_ref().to_string_lossy();
+        let name = if name.is_empty() { "none".into() } else { name };
+        *counts.entry(name.into_owned()).or_default() += 1;
+    }
+    let mut counts: Vec<_> = counts.into_iter().collect();
+    counts.sort_by_key(|(_, n)| std::cmp::Reverse(*n));
+    if counts.len() > MAX_KINDS {
+        let rest = counts.drain(MAX_KINDS..).map(|(_, n)| n).sum();
+        counts.push(("others".to_owned(), rest));
+    }
+    let each = counts.iter().map(|(name, n)| format!("{name} ({n})"));
+    each.reduce(|list, next| format!("{list}, {next}"))
+}

@@ -1,0 +1,182 @@
+//! What a path after `--data` stands for.
+//!
+//! ```text
+//! photographs                     a folder, or a pack
+//! set.zip                         an archive
+//! set.zip/images/train            a folder in an archive
+//! shards/train                    the archives shards/train.tar or shards/train-0000.tar, shards/train-0001.tar, …
+//! shards/train-{0000..0145}.tar   a pattern
+//! s3://bucket/shards/train        any of these in a bucket
+//! /a + /b                         several of these; see `m2t_system::data_paths`
+//! ```
+//! A path that exists always stands for itself.
+
+mod braces;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use itertools::Itertools;
+use m2t_bucket::BucketUrl;
+
+use super::archive_name::ArchiveName;
+use super::part_name::PartName;
+use crate::base::cache::Cache;
+use crate::base::error::IndexError;
+use crate::base::metadata::FileKind;
+use crate::storage::volume::Volume;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Location {
+    pub(crate) volume: Volume,
+    /// The folder on the volume, as it was given.
+    pub(crate) folder: PathBuf,
+    /// The archives in the folder that are meant; none if the whole folder is.
+    pub(crate) archives: Vec<OsString>,
+    /// The path under which people know the top of the listing.
+    pub(crate) top: PathBuf,
+    /// The folder below the top that is meant.
+    pub(crate) inner: PathBuf,
+}
+
+impl Location {
+    /// Returns at least one location.
+    pub(crate) fn resolve(data: &Path, cache: &Cache) -> Result<Vec<Self>, IndexError> {
+        if !BucketUrl::is_meant(data) && data.exists() {
+            return Ok(vec![Self::of(&Volume::default(), data)?]);
+        }
+        let mut locations = Vec::new();
+        for path in m2t_system::data_paths::split(data) {
+            locations.extend(Self::of_pattern(&Volume::of(&path, cache)?, &path)?);
+        }
+        Ok(locations)
+    }
+
+    /// Whether `data` names anything, which need not be usable. It is an error if a bucket cannot tell.
+    pub(crate) fn exists(data: &Path, cache: &Cache) -> Result<bool, IndexError> {
+        match Self::resolve(data, cache) {
+            Err(IndexError::Missing(path) | IndexError::NoObject(path)) => Ok(path != data),
+            Err(error @ (IndexError::Bucket(_) | IndexError::Store(_))) => Err(error),
+            _ => Ok(true),
+        }
+    }
+
+    /// The path that was given.
+    pub(crate) fn path(&self) -> PathBuf {
+        below(&self.top, &self.inner)
+    }
+
+    /// The name of what was given. That of archives is the folder that they stand for.
+    pub(crate) fn name(&self) -> OsString {
+        let archive = self.archives.first().and_then(|name| ArchiveName::parse(name));
+        match archive {
+            Some(archive) if self.is_archive() && self.inner == *"" => archive.folder.into(),
+            _ => self.path().file_name().unwrap_or_default().to_owned(),
+        }
+    }
+
+    /// Whether the user has chosen a part, such as `train`.
+    pub(crate) fn is_part(&self) -> bool {
+        PartName::parse(self.name()).is_some_and(|name| name.is_plain())
+    }
+
+    pub(crate) fn is_held_out(&self) -> bool {
+        PartName::parse(self.name()).is_some_and(|name| name.is_held_out())
+    }
+
+    /// Whether the top of the listing is the content of the archives, not the folder that holds them.
+    pub(crate) fn is_archive(&self) -> bool {
+        self.top != self.folder
+    }
+
+    fn of_pattern(volume: &Volume, pattern: &Path) -> Result<Vec<Self>, IndexError> {
+        if volume.kind(pattern)?.is_some() {
+            return Ok(vec![Self::of(volume, pattern)?]);
+        }
+        let paths = braces::expand(pattern).map_err(|problem| IndexError::Pattern {
+            pattern: pattern.to_owned(),
+            problem,
+        })?;
+        let each: Vec<Self> = paths.iter().map(|path| Self::of(volume, path)).try_collect()?;
+        let is_file = |one: &Self| matches!(&one.archives[..], [archive] if one.top.ends_with(archive));
+        let is_shard = |one: &Self| one.folder == each[0].folder && is_file(one) && one.inner == *"";
+        if each.len() == 1 || !each.iter().all(is_shard) {
+            return Ok(each);
+        }
+        let folder = each[0].folder.clone();
+        let archives: Vec<OsString> = each
+            .into_iter()
+            .flat_map(|one| one.archives)
+            .sorted()
+            .dedup()
+            .collect();
+        let mut names = archives.iter().filter_map(|name| ArchiveName::parse(name));
+        let top = match names.by_ref().map(|name| name.folder).all_equal() {
+            true => pattern.to_owned(),
+            false => folder.clone(),
+        };
+        Ok(vec![Self {
+            volume: volume.clone(),
+            folder,
+            archives,
+            top,
+            inner: PathBuf::new(),
+        }])
+    }
+
+    fn of(volume: &Volume, path: &Path) -> Result<Self, IndexError> {
+        let missing = || IndexError::missing(path);
+        if volume.kind(path)? == Some(FileKind::Folder) {
+            return Ok(Self {
+                volume: volume.clone(),
+                folder: path.to_owned(),
+                archives: Vec::new(),
+                top: path.to_owned(),
+                inner: PathBuf::new(),
+            });
+        }
+        let mut top = path;
+        let folder = loop {
+            let above = top.parent().ok_or_else(missing)?;
+            if volume.kind(&above.join("."))? == Some(FileKind::Folder) {
+                break above;
+            }
+            top = above;
+        };
+        let name = top.file_name().ok_or_else(missing)?;
+        let archives = if volume.kind(top)? != Some(FileKind::File) {
+            archives_called(volume, folder, name.as_ref())?
+        } else if ArchiveName::parse(name).is_some() {
+            vec![name.to_owned()]
+        } else {
+            return Err(IndexError::NoArchive(top.to_owned()));
+        };
+        if archives.is_empty() {
+            return Err(missing());
+        }
+        Ok(Self {
+            volume: volume.clone(),
+            folder: folder.to_owned(),
+            archives,
+            top: top.to_owned(),
+            inner: path.strip_prefix(top).map_err(|_| missing())?.to_owned(),
+        })
+    }
+}
+
+/// Like `join`, but adds no slash for an empty `rest`.
+pub(crate) fn below(folder: &Path, rest: &Path) -> PathBuf {
+    if rest == "" {
+        folder.to_owned()
+    } else {
+        folder.join(rest)
+    }
+}
+
+/// Returns the archives in `folder` that stand for a folder called `name`, sorted.
+fn archives_called(volume: &Volume, folder: &Path, name: &Path) -> Result<Vec<OsString>, IndexError> {
+    let is_called =
+        |file: &OsString| ArchiveName::parse(file).is_some_and(|archive| name == Path::new(&archive.folder));
+    let names = volume.names_nearby(folder)?.into_iter().map(|(name, _)| name);
+    Ok(names.filter(is_called).sorted().collect())
+}

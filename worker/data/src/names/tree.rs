@@ -1,0 +1,208 @@
+//! The tree of a location: everything in a folder or in archives, each with its kind and the place of its bytes.
+//!
+//! Folders are walked at once. An archive is one entry at first, within the folder that it stands for. Only if the
+//! [layout](crate::names::layout) selects it is it replaced by its members.
+
+mod archives;
+mod kind;
+mod reader;
+mod unpacked;
+mod walk;
+
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+
+use super::archive_name::ArchiveName;
+use super::layout::{LayoutRules, Outline};
+use super::location::Location;
+use crate::base::error::IndexError;
+use crate::base::metadata::Times;
+use crate::base::note::Note;
+use crate::storage::bucket::Reading;
+use crate::storage::place::{Framing, Holder, Place};
+use crate::storage::volume::Volume;
+pub(crate) use kind::{DEVKIT, GROUND_TRUTH, KAGGLE_TABLE, Kind, META, TINY_TABLE};
+pub(crate) use unpacked::as_unpacked;
+
+/// Receives the number of bytes of archives that were read, and their total.
+pub type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
+
+pub(crate) struct Tree {
+    pub(crate) volume: Volume,
+    /// The folder on the volume to which paths are relative.
+    pub(crate) folder: PathBuf,
+    pub(crate) rules: LayoutRules,
+    pub(crate) entries: Vec<Entry>,
+    /// By the number in [`Kind::Archive`].
+    pub(crate) archives: Vec<Archive>,
+    /// By the number in [`Place::holder`].
+    pub(crate) holders: Vec<Holder>,
+    /// By the number in [`Kind::Labelled`].
+    pub(crate) classes: Vec<String>,
+    class_numbers: HashMap<String, u32>,
+    /// By the number in [`Kind::Unreadable`].
+    pub(crate) errors: Vec<IndexError>,
+    /// The folders and files that the listing depends on, each with its times before it was read.
+    pub(crate) stamps: Vec<(PathBuf, Times)>,
+    pub(crate) notes: Vec<Note>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    /// Relative to the top of the listing.
+    pub(crate) path: PathBuf,
+    pub(crate) kind: Kind,
+    /// 0 for a file of its own, until it is needed.
+    pub(crate) size: u64,
+    pub(crate) place: Place,
+}
+
+pub(crate) struct Archive {
+    /// Relative to the folder on the disk, through the archives that contain it.
+    pub(crate) path: PathBuf,
+    pub(crate) name: ArchiveName,
+    /// 1 for a file on the disk.
+    level: u8,
+}
+
+impl Tree {
+    pub(crate) fn list(location: &Location, rules: LayoutRules) -> Result<Self, IndexError> {
+        let mut tree = Self {
+            volume: location.volume.clone(),
+            folder: location.folder.clone(),
+            rules,
+            entries: Vec::new(),
+            archives: Vec::new(),
+            holders: Vec::new(),
+            classes: Vec::new(),
+            class_numbers: HashMap::new(),
+            errors: Vec::new(),
+            stamps: Vec::new(),
+            notes: Vec::new(),
+        };
+        if location.archives.is_empty() {
+            tree.walk()?;
+        }
+        for file in &location.archives {
+            let mut name = ArchiveName::parse(file).expect("a location has only archives");
+            if location.is_archive() {
+                name.folder.clear();
+            }
+            let path = PathBuf::from(file);
+            tree.add_archive(
+                Entry::on_disk(path.clone(), Kind::Other),
+                Archive { path, name, level: 1 },
+            );
+        }
+        Ok(tree)
+    }
+
+    pub(crate) fn outline(&self) -> Outline {
+        let mut outline = Outline::default();
+        for run in self
+            .entries
+            .chunk_by(|a, b| a.kind.is_image() && b.kind.is_image() && a.folder() == b.folder())
+        {
+            let first = &run[0];
+            match first.kind {
+                Kind::Image | Kind::Labelled(_) => outline.add_images(first.folder(), run.len() as u64),
+                Kind::Archive(_) => outline.add_archive(first.folder()),
+                Kind::Pack => outline.add_archive(&first.path),
+                // It may hold images.
+                Kind::Unreadable(_) => outline.add_images(&first.path, 1),
+                _ => {}
+            }
+        }
+        outline
+    }
+
+    /// Reads a file whose size is at most `limit`.
+    pub(crate) fn read_small(&self, entry: &Entry, limit: u64) -> Result<Vec<u8>, IndexError> {
+        let read = || {
+            let file = self.volume.open(&self.file_of(entry), Reading::InOrder)?;
+            let mut bytes = Vec::new();
+            if entry.place.framing == Framing::File {
+                file.read_up_to(limit + 1, &mut bytes)?;
+            } else if entry.size <= limit {
+                entry.place.read(&file, entry.size, &mut bytes)?;
+            }
+            Ok(bytes)
+        };
+        let path = self.describe(entry);
+        let bytes = read().map_err(IndexError::unreadable(&path))?;
+        if entry.size.max(bytes.len() as u64) > limit {
+            let problem = format!("they are larger than the limit of {limit} bytes");
+            return Err(IndexError::Labels { path, problem });
+        }
+        Ok(bytes)
+    }
+
+    /// Returns where people find an entry.
+    pub(crate) fn describe(&self, entry: &Entry) -> PathBuf {
+        match (entry.kind, entry.place.framing) {
+            (Kind::Archive(number), _) => self.folder.join(&self.archives[number as usize].path),
+            (_, Framing::File) => self.folder.join(&entry.path),
+            _ => {
+                let archive = &self.holders[entry.place.holder as usize].name;
+                self.folder.join(archive).join(entry.name())
+            }
+        }
+    }
+
+    /// Makes a cached listing depend on a file or folder, or on its absence.
+    pub(crate) fn stamp(&mut self, path: &Path) {
+        // Without the times, the listing is made again next time.
+        let times = self.volume.stamp(&self.folder.join(path)).unwrap_or_default();
+        self.stamps.push((path.to_owned(), times));
+    }
+
+    /// Returns the kind of an image with this class.
+    pub(crate) fn labelled(&mut self, class: &str) -> Kind {
+        if let Some(number) = self.class_numbers.get(class) {
+            return Kind::Labelled(*number);
+        }
+        let number = self.classes.len() as u32;
+        self.classes.push(class.to_owned());
+        self.class_numbers.insert(class.to_owned(), number);
+        Kind::Labelled(number)
+    }
+
+    /// Returns the file on the disk that holds the bytes of an entry.
+    fn file_of(&self, entry: &Entry) -> PathBuf {
+        match entry.place.framing {
+            Framing::File => self.describe(entry),
+            _ => self.folder.join(&self.holders[entry.place.holder as usize].file),
+        }
+    }
+
+    /// Adds `entry` within the folder that `archive` stands for.
+    fn add_archive(&mut self, mut entry: Entry, archive: Archive) {
+        entry.path = entry.folder().join(&archive.name.folder).join(entry.name());
+        entry.kind = Kind::Archive(self.archives.len() as u32);
+        self.archives.push(archive);
+        self.entries.push(entry);
+    }
+}
+
+impl Entry {
+    pub(crate) fn on_disk(path: PathBuf, kind: Kind) -> Self {
+        Self {
+            path,
+            kind,
+            size: 0,
+            place: Place::default(),
+        }
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
+        self.path.parent().unwrap_or("".as_ref())
+    }
+
+    pub(crate) fn name(&self) -> &OsStr {
+        self.path.file_name().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests;

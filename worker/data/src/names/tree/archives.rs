@@ -1,0 +1,197 @@
+//! Replaces archives by their members.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use m2t_common::counted;
+
+use super::reader::{Listed, Reader, refusal};
+use super::{Archive, Entry, Kind, Progress, Tree};
+use crate::base::error::IndexError;
+use crate::base::limits::{MAX_IMAGE, MAX_NESTING, check_inflation};
+use crate::base::note::Note;
+use crate::base::parallel;
+use crate::names::archive_name::ArchiveName;
+use crate::storage::archive::convert::Compression;
+use crate::storage::archive::members::{Content, Member};
+use crate::storage::archive::region::{FileRange, Flaw};
+use crate::storage::bucket::Reading;
+use crate::storage::place::{Framing, Holder};
+
+/// Number of archives whose members are held twice at a time.
+const ARCHIVES_AT_ONCE: usize = 32;
+/// Conversions need a processor and the memory of a decoder, so fewer of them run at once.
+const CONVERSIONS_AT_ONCE: usize = 2;
+/// Bytes after which progress is reported.
+const REPORTED_STEP: u64 = 1 << 20;
+
+impl Tree {
+    /// Adds the members of `archives`. Converts those that cannot be read in place into files in `spool`, or refuses
+    /// them if there is none.
+    pub(crate) fn read_archives(
+        &mut self,
+        archives: &[Entry],
+        spool: Option<&Path>,
+        progress: Progress<'_>,
+    ) -> Result<(), IndexError> {
+        let mut sizes = Vec::new();
+        for entry in archives {
+            let mut size = entry.place.stored;
+            if entry.place.framing == Framing::File {
+                size = self.volume.size(&self.describe(entry))?;
+                self.stamp(&self.archive(entry).path.clone());
+            }
+            sizes.push(size);
+        }
+        let total = sizes.iter().fold(0u64, |total, size| total.saturating_add(*size));
+        let n_done = AtomicU64::new(0);
+        let advance = |n| progress(n_done.fetch_add(n, Ordering::Relaxed).saturating_add(n), total);
+        let at_once = spool.map_or(ARCHIVES_AT_ONCE, |_| CONVERSIONS_AT_ONCE);
+        for (entries, sizes) in archives.chunks(at_once).zip(sizes.chunks(at_once)) {
+            let listed = parallel::io(entries.iter().zip(sizes), |(entry, size)| {
+                let mut reported = 0;
+                let listed = self.list_archive(entry, spool, &mut |position| {
+                    if position > reported + REPORTED_STEP && position < *size {
+                        advance(position - std::mem::replace(&mut reported, position));
+                    }
+                });
+                advance(size - reported);
+                listed
+            })?;
+            for (entry, listed) in entries.iter().zip(listed) {
+                self.add_members(entry, listed)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// `entry` must be of the kind [`Kind::Archive`].
+    pub(crate) fn archive(&self, entry: &Entry) -> &Archive {
+        match entry.kind {
+            Kind::Archive(number) => &self.archives[number as usize],
+            kind => unreachable!("{kind:?} is no archive"),
+        }
+    }
+
+    fn list_archive(
+        &self,
+        entry: &Entry,
+        spool: Option<&Path>,
+        reached: &mut dyn FnMut(u64),
+    ) -> Result<Listed, IndexError> {
+        let archive = self.archive(entry);
+        let path = self.describe(entry);
+        let open = || {
+            if archive.level > MAX_NESTING {
+                let problem = format!("it lies deeper than the limit of {MAX_NESTING} levels of archives");
+                return Err(Flaw::Unsupported(problem));
+            }
+            let mut range = FileRange::whole(self.volume.open(&self.file_of(entry), Reading::InOrder)?)?;
+            if entry.place.framing != Framing::File {
+                range.start = entry.place.start(&range.file)?;
+                range.size = entry.place.stored;
+            }
+            Ok(range)
+        };
+        let range = open().map_err(|flaw| refusal(&path, flaw))?;
+        let file = match entry.place.framing {
+            Framing::File => archive.path.clone(),
+            _ => self.holders[entry.place.holder as usize].file.clone(),
+        };
+        let mut reader = Reader {
+            archive,
+            path,
+            spool,
+            file,
+            range,
+        };
+        if entry.place.framing == Framing::ZipDeflated {
+            reader.inflate(Compression::Deflate(entry.place.check), reached)?;
+        }
+        reader.list(reached)
+    }
+
+    fn add_members(&mut self, outer: &Entry, listed: Listed) -> Result<(), IndexError> {
+        let archive = self.archive(outer);
+        let name = archive.path.clone();
+        let level = archive.level + 1;
+        // An archive called like the one folder in it stands for that folder.
+        let stem = PathBuf::from(&archive.name.stem);
+        let is_within =
+            |member: &Member| member.path.starts_with(&stem) || member.content == Content::SkippedFolder;
+        let has_wrapper = listed.members.iter().all(is_within);
+        if let Some(first) = listed.replaced.first() {
+            let images = counted(listed.replaced.len() as u64, "image");
+            let why = "as unpacking would, because a later one has the same name";
+            self.notes.push(Note::Warning(format!(
+                "leaving out {images} of {}, such as {}, {why}",
+                name.display(),
+                first.display()
+            )));
+        }
+        let holder = self.holders.len() as u32;
+        self.holders.push(Holder {
+            file: listed.file,
+            name: name.clone(),
+        });
+        for mut member in listed.members {
+            let within = match member.path.strip_prefix(&stem) {
+                Ok(within) if has_wrapper => within,
+                _ => &member.path,
+            };
+            let kind = self.kind_of_member(&member, &name)?;
+            member.place.holder = holder;
+            member.place.offset += listed.start;
+            let mut path =
+                PathBuf::with_capacity(outer.folder().as_os_str().len() + 1 + within.as_os_str().len());
+            path.extend([outer.folder(), within]);
+            let entry = Entry {
+                path,
+                kind,
+                size: member.size,
+                place: member.place,
+            };
+            if kind == Kind::Other
+                && let Some(inner) = ArchiveName::parse(entry.name())
+            {
+                let path = name.join(&member.path);
+                self.add_archive(
+                    entry,
+                    Archive {
+                        path,
+                        name: inner,
+                        level,
+                    },
+                );
+            } else {
+                self.entries.push(entry);
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a member that is needed and cannot be read.
+    fn kind_of_member(&mut self, member: &Member, archive: &Path) -> Result<Kind, IndexError> {
+        let kind = match &member.content {
+            Content::Folder => return Ok(Kind::Folder),
+            Content::SkippedFolder => return Ok(Kind::SkippedFolder),
+            Content::Link(_) => return Ok(Kind::BrokenLink),
+            Content::Labelled(class) => self.labelled(class),
+            Content::File | Content::Unsupported(_) => Kind::of_file(&member.path, self.rules),
+        };
+        let name = &member.path;
+        let is_archive = || name.file_name().and_then(ArchiveName::parse).is_some();
+        let checked = match member.content {
+            Content::Unsupported(why) if kind != Kind::Other || is_archive() => {
+                Err(format!("{name:?} in it {why}"))
+            }
+            _ if !kind.is_image() => Ok(()),
+            _ if member.size > MAX_IMAGE => Err(format!(
+                "the image {name:?} in it is larger than the limit of {MAX_IMAGE} bytes"
+            )),
+            _ => check_inflation(member.place.stored, member.size),
+        };
+        checked.map_err(|problem| refusal(&self.folder.join(archive), Flaw::Unsupported(problem)))?;
+        Ok(kind)
+    }
+}

@@ -1,0 +1,214 @@
+//! Walks a folder in parallel: a network file system answers slowly, but many requests at once.
+
+use std::convert::Infallible;
+use std::ffi::OsStr;
+use std::fs::{self, DirEntry};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::kind::{MARK_OF_RUNS, is_skipped_folder};
+use super::{Archive, Entry, Kind, Tree};
+use crate::base::error::IndexError;
+use crate::base::file_names::{is_hidden, is_pack_index};
+use crate::base::metadata::{FileKind, Times, times};
+use crate::base::parallel;
+use crate::names::archive_name::ArchiveName;
+use crate::names::layout::LayoutRules;
+use crate::storage::bucket::Remote;
+
+/// Number of folders whose entries are held twice at a time.
+const FOLDERS_AT_ONCE: usize = 256;
+
+/// A folder that is still to be read.
+#[derive(Default)]
+struct Pending {
+    path: PathBuf,
+    /// Device and inode of the folders above it, to detect links that lead in a circle.
+    ancestors: Vec<(u64, u64)>,
+}
+
+#[derive(Default)]
+struct Content {
+    times: Times,
+    /// The folder itself, and its files sorted by name.
+    entries: Vec<Entry>,
+    folders: Vec<Pending>,
+}
+
+impl Tree {
+    /// Lists everything below the folder. The order does not depend on the threads' timing.
+    pub(super) fn walk(&mut self) -> Result<(), IndexError> {
+        if let Some(remote) = self.volume.remote(&self.folder) {
+            remote.list_all(&self.folder)?;
+        }
+        let mut pending = vec![Pending::default()];
+        while !pending.is_empty() {
+            let folders = pending.split_off(pending.len().saturating_sub(FOLDERS_AT_ONCE));
+            let read = |folder| Ok::<_, Infallible>(self.read_folder(folder));
+            let Ok(contents) = parallel::io(folders.iter(), read);
+            for (folder, content) in folders.into_iter().zip(contents) {
+                match content {
+                    Ok(content) => {
+                        self.stamps.push((folder.path, content.times));
+                        content
+                            .entries
+                            .into_iter()
+                            .for_each(|entry| self.add_found(entry));
+                        pending.extend(content.folders);
+                    }
+                    Err(error) if folder.path == *"" => return Err(error),
+                    Err(error) => {
+                        self.stamp(&folder.path);
+                        let kind = Kind::Unreadable(self.errors.len() as u32);
+                        self.errors.push(error);
+                        self.entries.push(Entry::on_disk(folder.path, kind));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_found(&mut self, entry: Entry) {
+        if entry.kind == Kind::Other
+            && self.rules == LayoutRules::Current
+            && let Some(name) = ArchiveName::parse(entry.name())
+        {
+            let path = entry.path.clone();
+            self.add_archive(entry, Archive { path, name, level: 1 });
+        } else {
+            self.entries.push(entry);
+        }
+    }
+
+    fn read_folder(&self, folder: &Pending) -> Result<Content, IndexError> {
+        let at = self.folder.join(&folder.path);
+        if let Some(remote) = self.volume.remote(&at) {
+            return self.read_folder_of_bucket(remote, &folder.path);
+        }
+        let found = fs::metadata(&at).map_err(IndexError::unreadable(&at))?;
+        let ancestors = [&folder.ancestors[..], &[(found.dev(), found.ino())]].concat();
+        let listed = fs::read_dir(&at).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let mut listed = listed.map_err(IndexError::unreadable(&at))?;
+        listed.sort_by_cached_key(DirEntry::file_name);
+        let own_kind = listed.iter().find_map(|entry| self.marked_by(&entry.file_name()));
+        let mut content = Content::of(&folder.path, times(&found), own_kind);
+        if own_kind.is_some() {
+            return Ok(content);
+        }
+        for entry in listed {
+            let path = folder.path.join(entry.file_name());
+            let kind = self.kind_of(&entry, &path, &ancestors);
+            let kind = kind.map_err(|source| IndexError::unreadable(&entry.path())(source))?;
+            content.add(path, kind, &ancestors);
+        }
+        Ok(content)
+    }
+
+    fn read_folder_of_bucket(&self, remote: &Remote, folder: &Path) -> Result<Content, IndexError> {
+        let at = self.folder.join(folder);
+        let listed = remote.names(&at)?;
+        let own_kind = listed.iter().find_map(|(name, _)| self.marked_by(name));
+        let mut content = Content::of(folder, remote.stamp(&at)?, own_kind);
+        if own_kind.is_some() {
+            return Ok(content);
+        }
+        if let Some(address) = remote.misnamed(&at).iter().find(|address| self.is_data(address)) {
+            return Err(IndexError::Bucket(format!(
+                "{address:?} cannot be read, because no file can have a name with an empty part or a part . or ..; \
+                 rename or delete this object"
+            )));
+        }
+        for (name, kind) in listed {
+            let path = folder.join(name);
+            let kind = self.kind_by_name(&path, kind);
+            content.add(path, kind, &[]);
+        }
+        Ok(content)
+    }
+
+    /// Whether a file of this name would add to the data set.
+    fn is_data(&self, address: &str) -> bool {
+        let name = OsStr::new(address.rsplit('/').next().unwrap_or_default());
+        match self.kind_by_name(name.as_ref(), FileKind::File) {
+            None => false,
+            Some(Kind::Other) => ArchiveName::parse(name).is_some() || is_pack_index(name),
+            Some(_) => true,
+        }
+    }
+
+    /// Returns the kind that a file gives to its folder.
+    fn marked_by(&self, name: &OsStr) -> Option<Kind> {
+        if name == MARK_OF_RUNS && self.rules != LayoutRules::First {
+            return Some(Kind::SkippedFolder);
+        }
+        is_pack_index(name).then_some(Kind::Pack)
+    }
+
+    /// Returns `None` for a hidden file.
+    fn kind_of(&self, entry: &DirEntry, path: &Path, ancestors: &[(u64, u64)]) -> io::Result<Option<Kind>> {
+        // Most file systems return the type together with the name. Only a link needs another request.
+        let file_type = entry.file_type()?;
+        let name = path.file_name().unwrap_or_default();
+        let mut is_folder = file_type.is_dir();
+        if file_type.is_symlink() && !is_hidden(name) {
+            match fs::metadata(entry.path()) {
+                Ok(target) if !ancestors.contains(&(target.dev(), target.ino())) => {
+                    is_folder = target.is_dir();
+                }
+                Err(error) if !leads_nowhere(&error) => return Err(error),
+                _ => return Ok(Some(Kind::BrokenLink)),
+            }
+        }
+        Ok(self.kind_by_name(
+            path,
+            if is_folder {
+                FileKind::Folder
+            } else {
+                FileKind::File
+            },
+        ))
+    }
+
+    /// Returns `None` for a hidden file.
+    fn kind_by_name(&self, path: &Path, found: FileKind) -> Option<Kind> {
+        let name = path.file_name().unwrap_or_default();
+        match found {
+            FileKind::Folder if is_skipped_folder(name, self.rules) => Some(Kind::SkippedFolder),
+            FileKind::Folder => Some(Kind::Folder),
+            _ if is_hidden(name) => None,
+            _ => Some(Kind::of_file(path, self.rules)),
+        }
+    }
+}
+
+impl Content {
+    fn of(folder: &Path, times: Times, own_kind: Option<Kind>) -> Self {
+        Self {
+            times,
+            entries: vec![Entry::on_disk(
+                folder.to_owned(),
+                own_kind.unwrap_or(Kind::Folder),
+            )],
+            folders: Vec::new(),
+        }
+    }
+
+    fn add(&mut self, path: PathBuf, kind: Option<Kind>, ancestors: &[(u64, u64)]) {
+        match kind {
+            Some(Kind::Folder) => self.folders.push(Pending {
+                path,
+                ancestors: ancestors.to_vec(),
+            }),
+            Some(kind) => self.entries.push(Entry::on_disk(path, kind)),
+            None => {}
+        }
+    }
+}
+
+/// Whether a symbolic link has no target, or refers to itself. Other errors may be temporary.
+fn leads_nowhere(error: &io::Error) -> bool {
+    let circular = rustix::io::Errno::LOOP.raw_os_error();
+    error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(circular)
+}

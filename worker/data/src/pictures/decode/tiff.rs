@@ -1,0 +1,152 @@
+//! Decodes the first page of a TIFF or BigTIFF file that is not a thumbnail.
+//!
+//! `page` reads what the tags say, `compression` inflates a strip or tile, and this module puts the values in their
+//! places. The crate `tiff` does not serve: it lacks palettes and packed 12-bit values, ignores the fill order, and
+//! decodes embedded JPEGs outside our limit on memory. A page that is not understood in every tag that changes its
+//! picture is refused.
+
+mod compression;
+mod page;
+mod scheme;
+
+use super::directory::{ByteOrder, Directory};
+use super::orientation::Orientation;
+use super::raster::Raster;
+use super::{DecodeError, Image, Stored};
+use compression::Inflater;
+use page::{Page, Predictor};
+
+const SUBFILE_TYPE: u16 = 254;
+/// Bits of the subfile type: a reduced copy, and a mask.
+const NOT_A_PAGE: u64 = 0b101;
+/// Directories that are looked at. A damaged file may link them in a circle.
+const MAX_DIRECTORIES: usize = 64;
+
+/// Whether the first page has values to which the range of a data set applies.
+pub(super) fn is_deep(bytes: &[u8]) -> bool {
+    let page = pages(bytes).next().and_then(|fields| Page::read(fields).ok());
+    page.is_some_and(|page| page.format.kind().is_some())
+}
+
+pub(super) fn read(bytes: &[u8], image: &mut Image) -> Result<Stored, DecodeError> {
+    Directory::first(bytes).ok_or(DecodeError::Truncated)?;
+    let mut pages = pages(bytes);
+    let only_thumbnails =
+        || DecodeError::UnsupportedTiff("nothing but a thumbnail on their pages".to_owned());
+    let fields = pages.next().ok_or_else(only_thumbnails)?;
+    let page = Page::read(fields)?;
+    let size = image.set_size(page.width, page.height)?;
+    let orientation = Orientation::of(&fields);
+    let needed = page
+        .memory()
+        .saturating_add(size as u64 + orientation.memory(size));
+    let turn = image.afford(needed, bytes)?;
+    Ok(Stored {
+        raster: raster(page)?,
+        orientation,
+        has_more_pages: pages.next().is_some(),
+        _turn: turn,
+    })
+}
+
+fn pages(bytes: &[u8]) -> impl Iterator<Item = Directory<'_>> {
+    let all = std::iter::successors(Directory::first(bytes), Directory::next).take(MAX_DIRECTORIES);
+    all.filter(|fields| fields.number(SUBFILE_TYPE).unwrap_or(0) & NOT_A_PAGE == 0)
+}
+
+fn raster(page: Page<'_>) -> Result<Raster, DecodeError> {
+    let (width, height) = (page.width as usize, page.height as usize);
+    let (chunk_width, chunk_height) = (page.chunk_width as usize, page.chunk_height as usize);
+    let (n_across, n_down) = (width.div_ceil(chunk_width), height.div_ceil(chunk_height));
+    let (value_size, pixel_size) = (page.format.value_type.size(), page.format.size());
+    let mut bytes = vec![0; width * height * pixel_size];
+    let mut inflater = Inflater::default();
+    let (mut chunk, mut values) = (Vec::new(), Vec::new());
+    for (number, data) in page.chunks()?.enumerate() {
+        let left = number % n_across * chunk_width;
+        let top = number / n_across % n_down * chunk_height;
+        let plane = number / (n_across * n_down);
+        chunk.resize(chunk_height.min(height - top) * page.row_size(), 0);
+        inflater.inflate(&page, data?, &mut chunk)?;
+        for (y, row) in (top..).zip(chunk.chunks_exact_mut(page.row_size())) {
+            let row = restore(&page, row, &mut values);
+            let place = &mut bytes[y * width * pixel_size..][left * pixel_size..width * pixel_size];
+            if page.n_planes == 1 {
+                let n = place.len().min(row.len());
+                place[..n].copy_from_slice(&row[..n]);
+                continue;
+            }
+            for (pixel, value) in place
+                .chunks_exact_mut(pixel_size)
+                .zip(row.chunks_exact(value_size))
+            {
+                pixel[plane * value_size..][..value_size].copy_from_slice(value);
+            }
+        }
+    }
+    let format = page.format;
+    Ok(Raster { bytes, format })
+}
+
+/// Returns the values of a stored row, in whole bytes and little-endian. They are in `row` or in `spare`.
+fn restore<'a>(page: &Page<'_>, row: &'a mut [u8], spare: &'a mut Vec<u8>) -> &'a [u8] {
+    let (size, n_channels) = (page.format.value_type.size(), page.n_chunk_channels());
+    let n_values = page.chunk_width as usize * n_channels;
+    spare.clear();
+    if page.bits as usize != 8 * size {
+        unpack(row, page.bits, size, spare);
+        return &spare[..n_values * size];
+    }
+    if page.predictor == Predictor::Float {
+        // The row holds differences of bytes: the highest byte of all values first, whatever the file's byte order.
+        accumulate::<1>(row, n_channels);
+        for value in 0..n_values {
+            spare.extend((0..size).rev().map(|byte| row[byte * n_values + value]));
+        }
+        return spare;
+    }
+    if page.fields.order == ByteOrder::Big {
+        row.chunks_exact_mut(size).for_each(<[u8]>::reverse);
+    }
+    match (page.predictor, size) {
+        (Predictor::Horizontal, 1) => accumulate::<1>(row, n_channels),
+        (Predictor::Horizontal, 2) => accumulate::<2>(row, n_channels),
+        (Predictor::Horizontal, 4) => accumulate::<4>(row, n_channels),
+        (Predictor::Horizontal, _) => accumulate::<8>(row, n_channels),
+        _ => {}
+    }
+    row
+}
+
+/// Appends the values of `bits` bits each, the highest bit first, in `size` bytes each.
+fn unpack(row: &[u8], bits: u32, size: usize, values: &mut Vec<u8>) {
+    let (mut held, mut n_held) = (0u32, 0);
+    for &byte in row {
+        held = held << 8 | u32::from(byte);
+        n_held += 8;
+        while n_held >= bits {
+            n_held -= bits;
+            let value = held >> n_held & ((1 << bits) - 1);
+            values.extend_from_slice(&value.to_le_bytes()[..size]);
+        }
+    }
+}
+
+/// Adds to each integer of `N` bytes the one `distance` places before it.
+///
+/// The sum stays in a variable. Rust 1.95 vectorises a loop that reads it back from the row as if the values did not
+/// depend on each other, which gives wrong pixels.
+fn accumulate<const N: usize>(row: &mut [u8], distance: usize) {
+    let (values, _) = row.as_chunks_mut::<N>();
+    for channel in 0..distance {
+        let mut sum = 0u64;
+        for value in values.iter_mut().skip(channel).step_by(distance) {
+            sum = sum.wrapping_add(ByteOrder::Little.number(value));
+            value.copy_from_slice(&sum.to_le_bytes()[..N]);
+        }
+    }
+}
+
+fn unsupported(what: &str) -> DecodeError {
+    DecodeError::UnsupportedTiff(what.to_owned())
+}

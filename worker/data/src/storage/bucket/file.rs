@@ -1,0 +1,184 @@
+//! Reads one version of an object, from the cache or from the store.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::io;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use m2t_bucket::{BucketUrl, ETag};
+
+use super::blocks::{BLOCK, Block, BlockCache};
+use super::{Remote, Version};
+use crate::base::parallel::lock;
+use crate::base::store_failure::to_io;
+
+/// Blocks that stay in memory for readers in order: three for each thread that lists archives.
+const MAX_DOWNLOADS: usize = 48;
+
+/// What the next reads will be, which decides how much is downloaded when the cache has no room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reading {
+    /// Near this one, as the headers of an archive: a whole block.
+    InOrder,
+    /// Anywhere, as samples: only what is read.
+    Scattered,
+}
+
+#[derive(Clone)]
+pub(crate) struct RemoteFile {
+    remote: Arc<Remote>,
+    version: Arc<Version>,
+    reading: Reading,
+    /// The position and the bytes of [`Self::read_ahead`].
+    ahead: (u64, Bytes),
+}
+
+/// Blocks that are being downloaded or just were, so that the threads of a process ask for each only once.
+#[derive(Default)]
+pub(super) struct Downloads(Mutex<VecDeque<(Block, Download)>>);
+
+type Download = Arc<Mutex<Option<Bytes>>>;
+
+impl RemoteFile {
+    pub(super) fn new(remote: Arc<Remote>, version: Arc<Version>, reading: Reading) -> Self {
+        Self {
+            remote,
+            version,
+            reading,
+            ahead: Default::default(),
+        }
+    }
+
+    pub(crate) fn size(&self) -> u64 {
+        self.version.object.size
+    }
+
+    /// Keeps the part of `range` that exists in memory.
+    pub(crate) fn read_ahead(&mut self, range: Range<u64>) -> io::Result<()> {
+        let length = range.end.min(self.size()).saturating_sub(range.start) as usize;
+        let mut bytes = Vec::new();
+        bytes.try_reserve_exact(length)?;
+        bytes.resize(length, 0);
+        self.read_exact_at(&mut bytes, range.start)?;
+        self.ahead = (range.start, bytes.into());
+        Ok(())
+    }
+
+    pub(crate) fn read_exact_at(&self, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
+        if offset.saturating_add(buffer.len() as u64) > self.size() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let (start, ahead) = &self.ahead;
+        let within = offset.checked_sub(*start).map(|within| within as usize);
+        if let Some(bytes) = within.and_then(|within| ahead.get(within..within + buffer.len())) {
+            buffer.copy_from_slice(bytes);
+            return Ok(());
+        }
+        while !buffer.is_empty() {
+            let block = self.block(offset / BLOCK);
+            let within = (offset % BLOCK) as usize;
+            let length = buffer.len().min(block.size - within);
+            if !self
+                .cache()
+                .is_some_and(|cache| cache.read(block, within, &mut buffer[..length]))
+            {
+                if self.reading == Reading::Scattered
+                    && !self.cache().is_some_and(|cache| cache.has_room(block))
+                {
+                    return self.download(offset, buffer);
+                }
+                buffer[..length].copy_from_slice(&self.fetch(block)?[within..][..length]);
+            }
+            buffer = &mut buffer[length..];
+            offset += length as u64;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn url(&self) -> BucketUrl {
+        self.remote.bucket.url().join(&self.version.object.name)
+    }
+
+    pub(crate) fn etag(&self) -> &ETag {
+        &self.version.object.etag
+    }
+
+    /// The error is a clause that says why there is no cache.
+    pub(crate) fn cache_or_reason(&self) -> Result<&BlockCache, &str> {
+        self.remote.blocks.as_ref().map_err(String::as_str)
+    }
+
+    pub(crate) fn cache(&self) -> Option<&BlockCache> {
+        self.cache_or_reason().ok()
+    }
+
+    pub(crate) fn blocks(&self) -> impl Iterator<Item = Block> {
+        (0..self.size().div_ceil(BLOCK)).map(|number| self.block(number))
+    }
+
+    /// Downloads a block, and offers it to the cache.
+    pub(crate) fn fetch(&self, block: Block) -> io::Result<Bytes> {
+        let download = self.remote.downloads.of(block);
+        let mut content = lock(&download);
+        if let Some(bytes) = &*content {
+            return Ok(bytes.clone());
+        }
+        let mut bytes = vec![0; block.size];
+        // Another thread may have finished it since the caller looked.
+        if !self.cache().is_some_and(|cache| cache.read(block, 0, &mut bytes)) {
+            self.download(block.number * BLOCK, &mut bytes)?;
+            if let Some(cache) = self.cache() {
+                cache.keep(block, &bytes);
+            }
+        }
+        if self.reading == Reading::Scattered {
+            self.remote.downloads.remove(block);
+        }
+        Ok(content.insert(bytes.into()).clone())
+    }
+
+    fn block(&self, number: u64) -> Block {
+        Block {
+            object: self.version.key,
+            number,
+            size: (self.size() - number * BLOCK).min(BLOCK) as usize,
+        }
+    }
+
+    fn download(&self, offset: u64, mut buffer: &mut [u8]) -> io::Result<()> {
+        let range = offset..offset + buffer.len() as u64;
+        let downloaded = self
+            .remote
+            .bucket
+            .download(&self.version.object, range, &mut buffer);
+        downloaded.map_err(to_io)
+    }
+}
+
+impl fmt::Debug for RemoteFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.url(), self.etag())
+    }
+}
+
+impl Downloads {
+    pub(super) fn clear(&self) {
+        lock(&self.0).clear();
+    }
+
+    fn of(&self, block: Block) -> Download {
+        let mut recent = lock(&self.0);
+        let position = recent.iter().position(|(known, _)| *known == block);
+        let known = position.and_then(|position| recent.remove(position));
+        let download = known.map(|(_, download)| download).unwrap_or_default();
+        recent.push_front((block, Arc::clone(&download)));
+        recent.truncate(MAX_DOWNLOADS);
+        download
+    }
+
+    fn remove(&self, block: Block) {
+        lock(&self.0).retain(|(known, _)| *known != block);
+    }
+}

@@ -1,0 +1,216 @@
+//! Keeps the blocks of all processes within the cache's size.
+//!
+//! A block is added under a lock, together with the count of used bytes. A count that is lost or damaged is made again
+//! from the files, and one that is too high is corrected before a block is turned away.
+//!
+//! Blocks of data that nobody has open make room, the oldest first. Blocks in use never displace each other: an epoch
+//! reads every sample once in a random order, so no block is worth more than another, and exchanging them would only
+//! cost downloads.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use super::claim::Claim;
+use super::key::{BLOCKS, object_of};
+use crate::base::parallel::lock;
+
+const USED: &str = "used";
+/// Only the holder of the lock writes it.
+const HALF_WRITTEN: &str = "half-written";
+/// The unit in which file systems give out space.
+const CLUSTER: u64 = 4096;
+/// A process that is suspended may hold the lock for ever.
+const LOCK_PATIENCE: Duration = Duration::from_secs(2);
+/// Time before a full cache is searched again for blocks that nobody needs.
+const SWEEP_PAUSE: Duration = Duration::from_secs(300);
+/// Time for which no block is offered after one could not be written.
+const FAILURE_PAUSE: Duration = Duration::from_secs(10);
+/// A sweep frees one part in so many, so that the next blocks need none.
+const SWEPT_SHARE: u64 = 8;
+
+pub(super) struct Room {
+    folder: PathBuf,
+    pub(super) limit: u64,
+    pub(super) claim: Claim,
+    next_sweep: Mutex<Instant>,
+    next_attempt: Mutex<Instant>,
+}
+
+impl Room {
+    /// Without a `size`, takes half of the space that the disk has for it. Always leaves a tenth of the free space.
+    pub(super) fn open(folder: &Path, size: Option<u64>) -> io::Result<Self> {
+        let mut room = Self {
+            folder: folder.to_owned(),
+            limit: u64::MAX,
+            claim: Claim::new(folder),
+            next_sweep: Mutex::new(Instant::now()),
+            next_attempt: Mutex::new(Instant::now()),
+        };
+        let count = room.open_count()?;
+        let used = read_count(&count).unwrap_or_else(|| room.files().iter().map(|file| file.size).sum());
+        let disk = rustix::fs::statvfs(folder)?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let wanted = size.unwrap_or(free.saturating_add(used) / 2);
+        room.limit = wanted.min((free / 10 * 9).saturating_add(used));
+        Ok(room)
+    }
+
+    /// Whether a file of `size` bytes can be added now. Makes room if it can.
+    pub(super) fn has(&self, size: u64) -> bool {
+        if Instant::now() < *lock(&self.next_attempt) {
+            return false;
+        }
+        let used = File::open(self.folder.join(USED))
+            .ok()
+            .and_then(|count| read_count(&count));
+        match used {
+            Some(used) if used + size <= self.limit => true,
+            Some(_) if !self.is_sweep_due() => false,
+            _ => self.under_lock(|count| Ok(self.make_room(count, size)? + size <= self.limit)),
+        }
+    }
+
+    /// Writes a file, unless it exists or there is no room.
+    pub(super) fn add(&self, path: &Path, bytes: &[u8]) {
+        let size = on_disk(bytes.len() as u64);
+        if !self.has(size) {
+            return;
+        }
+        self.under_lock(|count| {
+            let used = self.make_room(count, size)?;
+            if used + size > self.limit || path.exists() {
+                return Ok(false);
+            }
+            // First, so that a process that is killed leaves a count that is too high rather than too low.
+            write_count(count, used + size)?;
+            fs::create_dir_all(path.with_file_name(""))?;
+            let beside = self.folder.join(HALF_WRITTEN);
+            let written = fs::write(&beside, bytes).and_then(|()| fs::rename(&beside, path));
+            if written.is_err() {
+                fs::remove_file(&beside)?;
+            }
+            written.map(|()| true)
+        });
+    }
+
+    /// Has the files counted again before a block is turned away.
+    pub(super) fn doubt_count(&self) {
+        *lock(&self.next_sweep) = Instant::now();
+    }
+
+    /// Returns `false` after an error.
+    fn under_lock(&self, work: impl FnOnce(&File) -> io::Result<bool>) -> bool {
+        self.lock_count()
+            .and_then(|count| work(&count))
+            .unwrap_or_else(|_| {
+                *lock(&self.next_attempt) = Instant::now() + FAILURE_PAUSE;
+                false
+            })
+    }
+
+    fn open_count(&self) -> io::Result<File> {
+        fs::create_dir_all(self.folder.with_file_name(""))?;
+        // Other users may lack the keys to these data.
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.folder)?;
+        let mut options = File::options();
+        options.read(true).write(true).create(true).truncate(false);
+        options.open(self.folder.join(USED))
+    }
+
+    fn lock_count(&self) -> io::Result<File> {
+        let count = self.open_count()?;
+        let began = Instant::now();
+        loop {
+            match count.try_lock() {
+                Ok(()) => return Ok(count),
+                Err(TryLockError::WouldBlock) if began.elapsed() < LOCK_PATIENCE => {
+                    std::thread::sleep(Duration::from_millis(1));
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    fn is_sweep_due(&self) -> bool {
+        Instant::now() >= *lock(&self.next_sweep)
+    }
+
+    /// Returns the bytes in use, after trying to make room for `size` more.
+    fn make_room(&self, count: &File, size: u64) -> io::Result<u64> {
+        self.claim.publish();
+        let counted = read_count(count);
+        if let Some(used) = counted.filter(|used| used + size <= self.limit || !self.is_sweep_due()) {
+            return Ok(used);
+        }
+        let used = self.sweep(size);
+        if used + size > self.limit {
+            *lock(&self.next_sweep) = Instant::now() + SWEEP_PAUSE;
+        }
+        write_count(count, used)?;
+        Ok(used)
+    }
+
+    /// Counts the files. If `size` more bytes do not fit, removes some. Returns the bytes that stay.
+    fn sweep(&self, size: u64) -> u64 {
+        let mut files = self.files();
+        let mut used: u64 = files.iter().map(|file| file.size).sum();
+        if used + size <= self.limit {
+            return used;
+        }
+        let claimed = self.claim.of_all_processes();
+        let is_claimed = |file: &StoredFile| object_of(&file.path).is_some_and(|key| claimed.contains(&key));
+        files.sort_by_cached_key(|file| (is_claimed(file), file.written));
+        let with_room = self.limit.saturating_sub(size.max(self.limit / SWEPT_SHARE));
+        for file in files {
+            // Blocks in use go only if the cache was made smaller.
+            let target = if is_claimed(&file) { self.limit } else { with_room };
+            if used > target && fs::remove_file(&file.path).is_ok() {
+                used -= file.size;
+            }
+        }
+        used
+    }
+
+    fn files(&self) -> Vec<StoredFile> {
+        let entries = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
+        let files = entries(self.folder.join(BLOCKS)).flat_map(|folder| entries(folder.path()));
+        let described = files.filter_map(|file| {
+            let found = file.metadata().ok()?;
+            Some(StoredFile {
+                path: file.path(),
+                size: on_disk(found.len()),
+                written: found.modified().ok()?,
+            })
+        });
+        described.collect()
+    }
+}
+
+struct StoredFile {
+    path: PathBuf,
+    size: u64,
+    written: std::time::SystemTime,
+}
+
+pub(super) fn on_disk(size: u64) -> u64 {
+    size.next_multiple_of(CLUSTER)
+}
+
+/// The count is followed by its complement, which damage and a read during a write are unlikely to keep.
+fn read_count(file: &File) -> Option<u64> {
+    let mut words = [[0; 8]; 2];
+    file.read_exact_at(words.as_flattened_mut(), 0).ok()?;
+    let [used, complement] = words.map(u64::from_le_bytes);
+    (used == !complement && used < 1 << 62).then_some(used)
+}
+
+fn write_count(file: &File, used: u64) -> io::Result<()> {
+    file.write_all_at([used, !used].map(u64::to_le_bytes).as_flattened(), 0)
+}

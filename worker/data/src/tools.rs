@@ -1,0 +1,10 @@
+//! What commands do with whole data sets, apart from training on them.
+
+pub mod arrange;
+pub mod check;
+#[doc(hidden)]
+pub mod fuzzing;
+pub mod pack;
+pub mod spot_check;
+pub mod survey;
+pub mod synth;

@@ -1,0 +1,235 @@
+//! Reads and decodes every file of a data folder, to find all damaged files before a run does.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
+
+use m2t_common::error_chain;
+pub use m2t_common::recipe::REPLACED_LIMIT;
+use m2t_common::recipe::{ImageRules, ValueRanges};
+use m2t_common::sampler::Sample;
+use serde::Serialize;
+
+use super::survey;
+pub use crate::base::error::DamagedFile;
+use crate::base::error::IndexError;
+use crate::base::parallel;
+use crate::index::Index;
+use crate::loader::LoadError;
+use crate::pictures::decode::{DecodeRules, Decoder, Image, ImageKind, kind};
+use crate::pictures::findings::{Appearance, Findings};
+
+const IMAGENET_CLASSES: usize = 1_000;
+/// Number of images in ImageNet 2012's training and validation set.
+const IMAGENET: [(&str, u64); 2] = [("training", 1_281_167), ("validation", 50_000)];
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct DatasetReport {
+    /// 0 if the images lie directly in the folder.
+    pub n_classes: usize,
+    pub n_samples: u64,
+    pub fingerprint: String,
+    pub bytes: u64,
+    /// `None` if no file decodes.
+    pub pixels: Option<ImageSizes>,
+    /// `None` if no file decodes.
+    pub colors: Option<ColorStatistics>,
+    /// Black and white of the images with more than 8 bits, as a run would use them.
+    pub ranges: ValueRanges,
+    pub findings: Findings,
+    pub kinds: BTreeMap<ImageKind, u64>,
+    /// Files whose extension contradicts their content. The content decides how they are decoded.
+    pub misnamed: Vec<PathBuf>,
+    /// Files that a run would replace, in the order of the index.
+    pub damaged: Vec<DamagedFile>,
+    /// Symbolic links without a target. A run skips them.
+    pub broken_links: Vec<PathBuf>,
+    /// Files of other kinds, and images beside the class folders.
+    pub ignored: Vec<PathBuf>,
+    /// Hidden folders, and those that operating systems create.
+    pub ignored_folders: Vec<PathBuf>,
+    /// Number of files with the same content as an earlier file.
+    pub n_twins: u64,
+    /// Number of twins whose first copy belongs to another class.
+    pub n_twins_across: u64,
+    /// Set if the class folders are those of ImageNet.
+    pub imagenet: Option<ImageNet>,
+}
+
+/// Width and height of the smallest, the median and the largest image, by number of pixels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct ImageSizes {
+    pub min: (u32, u32),
+    pub median: (u32, u32),
+    pub max: (u32, u32),
+}
+
+/// Mean and standard deviation of the red, green and blue values, 0 to 1. Each image counts equally.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub struct ColorStatistics {
+    pub mean: [f64; 3],
+    pub std: [f64; 3],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct ImageNet {
+    /// "training" or "validation".
+    pub part: &'static str,
+    /// Number of images in the whole part.
+    pub complete: u64,
+}
+
+impl DatasetReport {
+    /// Share of damaged files, from 0 to 1.
+    pub fn damaged_share(&self) -> f64 {
+        self.damaged.len() as f64 / self.n_samples.max(1) as f64
+    }
+}
+
+/// A file that could be read.
+struct FileCheck {
+    content: blake3::Hash,
+    kind: Option<ImageKind>,
+    picture: Result<Picture, String>,
+}
+
+struct Picture {
+    size: (u32, u32),
+    appearance: Appearance,
+    /// Mean of the values and of their squares, for each channel.
+    moments: [[f64; 2]; 3],
+}
+
+/// Checks every file by the rules of a new run, on `threads` threads. Calls `progress` after each file.
+pub fn check(
+    index: &Index,
+    threads: usize,
+    progress: &(dyn Fn() + Sync),
+) -> Result<DatasetReport, IndexError> {
+    check_by(index, &ImageRules::default(), threads, progress)
+}
+
+/// Like [`check`], by the rules `images`.
+pub fn check_by(
+    index: &Index,
+    images: &ImageRules,
+    threads: usize,
+    progress: &(dyn Fn() + Sync),
+) -> Result<DatasetReport, IndexError> {
+    let (left_out, packed) = (index.left_out()?, index.packed_hashes()?);
+    let ranges = match survey::measure_ranges(index, images) {
+        Err(LoadError::Store(source)) => return Err(IndexError::Store(source)),
+        // A file that cannot be read is reported below.
+        measured => measured.unwrap_or_default(),
+    };
+    let rules = DecodeRules::new(images, ranges);
+    let looked = parallel::try_map(threads, 0..index.n_samples(), Vec::new, |bytes, sample| {
+        let looked = index
+            .try_read_file(Sample(sample), bytes)?
+            .map(|()| look(bytes, rules, packed.get(sample as usize)));
+        progress();
+        Ok::<_, IndexError>(looked)
+    })?;
+    Ok(DatasetReport {
+        n_classes: index.n_class_folders() as usize,
+        n_samples: index.facts().n_samples,
+        fingerprint: index.facts().fingerprint,
+        broken_links: Vec::from_iter(left_out.links),
+        ignored: left_out.files.union(&left_out.beside).cloned().collect(),
+        ignored_folders: Vec::from_iter(left_out.folders),
+        imagenet: imagenet(index.classes(), index.n_samples()),
+        ranges: rules.ranges,
+        ..report_of_files(index, looked)
+    })
+}
+
+/// `packed` is the hash that the file had when it was packed, if it comes from a pack.
+fn look(bytes: &[u8], rules: DecodeRules, packed: Option<&[u8; 32]>) -> FileCheck {
+    let content = blake3::hash(bytes);
+    let mut decoder = Decoder::new(rules);
+    let image = match packed {
+        Some(packed) if content != *packed => Err("it changed since it was packed".to_owned()),
+        _ => decoder.picture(bytes).map_err(|error| error_chain(&error)),
+    };
+    FileCheck {
+        content,
+        kind: kind(bytes),
+        picture: image.map(|image| Picture {
+            size: (image.width, image.height),
+            appearance: Appearance::of(&image, decoder.traits()),
+            moments: moments(&image),
+        }),
+    }
+}
+
+fn moments(image: &Image) -> [[f64; 2]; 3] {
+    let mut sums = [[0u64; 2]; 3];
+    for pixel in image.pixels.as_chunks::<3>().0 {
+        for (sums, value) in sums.iter_mut().zip(pixel) {
+            let value = u64::from(*value);
+            sums[0] += value;
+            sums[1] += value * value;
+        }
+    }
+    let n = (image.pixels.len() / 3).max(1) as f64;
+    sums.map(|[values, squares]| [values as f64 / (255.0 * n), squares as f64 / (255.0 * 255.0 * n)])
+}
+
+/// Fills in the part of a report that depends on the files' contents.
+fn report_of_files(index: &Index, looked: Vec<Result<FileCheck, String>>) -> DatasetReport {
+    let mut report = DatasetReport::default();
+    let (mut pictures, mut first_classes) = (Vec::new(), HashMap::new());
+    for (entry, file) in index.entries().zip(looked) {
+        report.bytes += entry.size;
+        let path = entry.path();
+        let counted = file.and_then(|file| {
+            report.n_twins += u64::from(first_classes.contains_key(&file.content));
+            let first_class = *first_classes.entry(file.content).or_insert(entry.class);
+            report.n_twins_across += u64::from(first_class != entry.class);
+            let extension = path.extension().unwrap_or_default();
+            if file.kind.is_some_and(|kind| !kind.has_extension(extension)) {
+                report.misnamed.push(path.clone());
+            }
+            let picture = file.picture?;
+            report.findings.add(&path, picture.appearance);
+            pictures.push(picture);
+            Ok(file.kind.unwrap_or(ImageKind::Jpeg))
+        });
+        match counted {
+            Ok(kind) => *report.kinds.entry(kind).or_default() += 1,
+            Err(reason) => report.damaged.push(DamagedFile { path, reason }),
+        }
+    }
+    if let n @ 1.. = pictures.len() {
+        report.colors = Some(colors(&pictures));
+        pictures.sort_unstable_by_key(|Picture { size: (w, h), .. }| (u64::from(*w) * u64::from(*h), *w));
+        let [min, median, max] = [0, n / 2, n - 1].map(|i| pictures[i].size);
+        report.pixels = Some(ImageSizes { min, median, max });
+    }
+    report
+}
+
+fn colors(pictures: &[Picture]) -> ColorStatistics {
+    let mean_of = |channel: usize, moment: usize| {
+        let moments = pictures.iter().map(|picture| picture.moments[channel][moment]);
+        moments.sum::<f64>() / pictures.len() as f64
+    };
+    let mean = [0, 1, 2].map(|channel| mean_of(channel, 0));
+    let std = [0, 1, 2].map(|channel| (mean_of(channel, 1) - mean[channel].powi(2)).max(0.0).sqrt());
+    ColorStatistics { mean, std }
+}
+
+/// Recognises ImageNet by 1,000 class folders with `WordNet` ids, and the part by the number of images.
+fn imagenet<'a>(classes: impl Iterator<Item = &'a str>, n_samples: u64) -> Option<ImageNet> {
+    let is_noun = |name: &str| {
+        let digits = name.strip_prefix('n');
+        digits.is_some_and(|digits| digits.len() == 8 && digits.bytes().all(|byte| byte.is_ascii_digit()))
+    };
+    let [training, validation @ (_, n_validation)] = IMAGENET;
+    let is_small = n_samples <= 2 * n_validation;
+    let (part, complete) = if is_small { validation } else { training };
+    let is_imagenet = classes.map(is_noun).eq([true; IMAGENET_CLASSES]);
+    is_imagenet.then_some(ImageNet { part, complete })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,93 @@
+//! Packs archives that cannot be read in place: compressed tar files and parquet files.
+//!
+//! Their content is first written to a hidden folder within the pack's, and then packed like that of any archive.
+//! Held-out images could not be read in place either, so they are converted too: the folder then holds the packs
+//! `train` and `val`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::job::{Pack, PackError, Packed};
+use super::writer::{Output, SPOOL, plan, unwritable, write};
+use crate::base::note::Note;
+use crate::index::{Index, Opener, held_out};
+
+const TRAIN: &str = "train";
+const VAL: &str = "val";
+
+/// Removes the folder when it is dropped.
+struct Spool(PathBuf);
+
+pub(super) fn convert(
+    what: &Pack,
+    opener: Opener<'_>,
+    progress: &dyn Fn(u64, u64),
+) -> Result<Packed, PackError> {
+    let before = &|_: &Path| Ok(());
+    let _lock = Output { to: &what.to, before }.enter(&what.from)?;
+    refuse_other_files(&what.to)?;
+    let spool = Spool::create(&what.to)?;
+    let opener = opener.with_spool(&spool.0);
+    let pack_into = |to: &Path, index: &Index| {
+        fs::create_dir_all(to).map_err(|source| unwritable(to, source))?;
+        write(
+            index,
+            &plan(&index.columns, what.shard_size)?,
+            &Output { to, before },
+            progress,
+        )
+    };
+    let train = opener.open(&what.from)?;
+    let held_out = match held_out::usual_path(&train)? {
+        Some(held_out) if !train.about.locations[0].is_held_out() => held_out,
+        _ => return pack_into(&what.to, &train),
+    };
+    // First, so that the folder is refused as unfinished until both are complete.
+    let val = what.to.join(VAL);
+    let of_val = pack_into(&val, &opener.held_out().open(&held_out)?)?;
+    let mut packed = pack_into(&what.to.join(TRAIN), &train)?;
+    let images = m2t_common::counted(of_val.n_samples, "held-out image");
+    packed.notes.push(Note::Info(format!(
+        "packed {images} of {} into {}",
+        held_out.display(),
+        val.display()
+    )));
+    packed.notes.extend(
+        of_val
+            .notes
+            .into_iter()
+            .filter(|note| matches!(note, Note::Warning(_))),
+    );
+    Ok(packed)
+}
+
+/// Refuses before the conversion what packing would refuse after it.
+fn refuse_other_files(to: &Path) -> Result<(), PackError> {
+    for entry in fs::read_dir(to)
+        .map_err(|source| unwritable(to, source))?
+        .flatten()
+    {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if ![SPOOL, TRAIN, VAL].contains(&name.as_str()) && !name.trim_end_matches(".part").ends_with(".m2t")
+        {
+            return Err(PackError::Occupied(to.to_owned()));
+        }
+    }
+    Ok(())
+}
+
+impl Spool {
+    /// Replaces what a killed process left.
+    fn create(pack: &Path) -> Result<Self, PackError> {
+        let folder = std::path::absolute(pack.join(SPOOL)).map_err(|source| unwritable(pack, source))?;
+        let _ = fs::remove_dir_all(&folder);
+        fs::create_dir(&folder).map_err(|source| unwritable(&folder, source))?;
+        Ok(Self(folder))
+    }
+}
+
+impl Drop for Spool {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}

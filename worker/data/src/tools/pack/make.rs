@@ -1,0 +1,48 @@
+//! Packs a folder or archives. If the process is killed at any point, the same call continues.
+
+use std::io;
+use std::path::Path;
+
+use super::convert::convert;
+pub use super::job::{Pack, PackError, Packed, SHARD_SIZE};
+use super::writer::{Output, plan, write};
+use crate::base::cache::Cache;
+use crate::base::error::IndexError;
+use crate::index::{Index, IndexOrigin, Opener};
+use crate::names::tree::Progress;
+
+/// Calls `progress` with the number of finished images and their total.
+pub fn pack(what: &Pack, progress: &dyn Fn(u64, u64)) -> Result<Packed, PackError> {
+    pack_reading(what, &|_, _| {}, progress)
+}
+
+/// Like [`pack`], and calls `reading` while archives are listed or converted.
+pub fn pack_reading(
+    what: &Pack,
+    reading: Progress<'_>,
+    progress: &dyn Fn(u64, u64),
+) -> Result<Packed, PackError> {
+    IndexError::refuse_bucket(&what.to)?;
+    let cache = Cache::none();
+    let opener = Opener::new(&cache).with_progress(reading);
+    match opener.open(&what.from) {
+        Err(IndexError::NeedsPack { .. }) => convert(what, opener, progress),
+        index => pack_index(&index?, what, progress, &|_| Ok(())),
+    }
+}
+
+/// Calls `before` ahead of each change on disk, so that tests can make any change fail.
+pub(crate) fn pack_index(
+    index: &Index,
+    what: &Pack,
+    progress: &dyn Fn(u64, u64),
+    before: &dyn Fn(&Path) -> io::Result<()>,
+) -> Result<Packed, PackError> {
+    if *index.origin() == IndexOrigin::Packed {
+        return Err(PackError::IsPack(what.from.clone()));
+    }
+    let plan = plan(&index.columns, what.shard_size)?;
+    let out = Output { to: &what.to, before };
+    let _lock = out.enter(&what.from)?;
+    write(index, &plan, &out, progress)
+}

@@ -1,0 +1,175 @@
+//! Measures the ranges that a data set uses, and looks at some of its pictures before they are used.
+//!
+//! The ranges depend on nothing but the order, names and bytes of the files. Every machine therefore finds the same,
+//! and a continued run finds them again. That makes sample and rounding a part of version 2 of the decoding rules:
+//! changing them needs a new version.
+
+use m2t_common::recipe::{ImageRules, RulesVersion, ValueRange, ValueRanges};
+use m2t_common::sampler::Sample;
+
+use crate::base::error::IndexError;
+use crate::base::file_names::{PNG, PNM, TIFF, is_among};
+use crate::base::parallel;
+use crate::base::spread::spread;
+use crate::base::store_failure::StoreFailure;
+use crate::index::Index;
+use crate::loader::LoadError;
+use crate::pictures::decode::{DecodeRules, Decoder, Extent, Image, ValueKind, extent};
+use crate::pictures::findings::{Appearance, Findings};
+
+/// Files from which ranges are measured.
+const MEASURED: SampleSize = SampleSize {
+    most_files: 256,
+    most_bytes: 128 << 20,
+};
+/// Files that are looked at before they are used.
+const LOOKED_AT: SampleSize = SampleSize {
+    most_files: 64,
+    most_bytes: 16 << 20,
+};
+/// Files of a sample, however large they are.
+const FEWEST_FILES: u64 = 8;
+/// One image in so many may reach beyond the range on each side, such as a mask or an overexposed one.
+const OUTLIER: usize = 50;
+const THREADS: usize = 4;
+
+struct SampleSize {
+    most_files: u64,
+    most_bytes: u64,
+}
+
+/// What people should know about a data set before it is used.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Remarks {
+    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+/// Returns the ranges that `images` leaves to the data. Reads only files whose names allow more than 8 bits.
+///
+/// # Errors
+/// A file that cannot be read: leaving it out would make the ranges depend on chance.
+pub fn measure_ranges(index: &Index, images: &ImageRules) -> Result<ValueRanges, LoadError> {
+    let fixed = images.fixed_ranges();
+    if images.decoding == RulesVersion::V1 || fixed.by_key().count() == 2 {
+        return Ok(ValueRanges::default());
+    }
+    let may_be_deep = |sample: &Sample| {
+        let extension = index.entry(*sample).below.extension().unwrap_or_default();
+        [PNG, TIFF, PNM].iter().any(|format| is_among(extension, format))
+    };
+    let candidates: Vec<Sample> = (0..index.n_samples()).map(Sample).filter(may_be_deep).collect();
+    let sampled = MEASURED.pick(index, &candidates);
+    let measure = |bytes: &mut Vec<u8>, sample| match index.read_file(sample, bytes) {
+        Ok(()) => Ok(extent(bytes)),
+        Err(source) if StoreFailure::within(&source).is_some() => Err(LoadError::Store(source)),
+        Err(source) => {
+            let path = index.locate(sample);
+            Err(LoadError::Read { path, source })
+        }
+    };
+    let extents = parallel::try_map(THREADS, sampled.into_iter(), Vec::new, measure)?;
+    let extents: Vec<Extent> = extents.into_iter().flatten().collect();
+    let range_of = |kind, fixed: Option<ValueRange>| range(&extents, kind).filter(|_| fixed.is_none());
+    Ok(ValueRanges {
+        integer: range_of(ValueKind::Integer, fixed.integer),
+        float: range_of(ValueKind::Float, fixed.float),
+    })
+}
+
+/// Decodes a sample of the images. Damaged files are left to the loader, which reports them. `range_option` names the
+/// way to set a range.
+pub fn remarks(index: &Index, rules: DecodeRules, range_option: &str) -> Remarks {
+    let all: Vec<Sample> = (0..index.n_samples()).map(Sample).collect();
+    let (mut bytes, mut image) = (Vec::new(), Image::default());
+    let (mut decoder, mut findings) = (Decoder::new(rules), Findings::default());
+    for sample in LOOKED_AT.pick(index, &all) {
+        // A store that is away would make each further sample wait, too.
+        let Ok(read) = index.try_read_file(sample, &mut bytes) else {
+            break;
+        };
+        if read.is_ok() && decoder.decode(&bytes, &mut image).is_ok() {
+            findings.add(
+                &index.entry(sample).path(),
+                Appearance::of(&image, decoder.traits()),
+            );
+        }
+    }
+    let mut remarks = Remarks {
+        notes: findings.notes(rules.ranges),
+        warnings: findings.warnings(range_option),
+    };
+    if findings.n_images < index.n_samples() {
+        for warning in &mut remarks.warnings {
+            warning.insert_str(0, "in a sample, ");
+        }
+    }
+    remarks
+}
+
+/// Returns the median length of the shorter side in a sample of the images; `None` if none of them can be decoded.
+pub fn typical_side(index: &Index) -> Result<Option<u32>, IndexError> {
+    let all: Vec<Sample> = (0..index.n_samples()).map(Sample).collect();
+    let mut bytes = Vec::new();
+    let mut sides = Vec::new();
+    for sample in LOOKED_AT.pick(index, &all) {
+        if index.try_read_file(sample, &mut bytes)?.is_ok()
+            && let Ok(image) = crate::pictures::decode::decode(&bytes)
+        {
+            sides.push(image.width.min(image.height));
+        }
+    }
+    sides.sort_unstable();
+    Ok(sides.get(sides.len() / 2).copied())
+}
+
+impl SampleSize {
+    /// Returns some of `samples`, evenly spread.
+    fn pick(&self, index: &Index, samples: &[Sample]) -> Vec<Sample> {
+        let n_all = samples.len() as u64;
+        let bytes: u64 = samples.iter().map(|sample| index.entry(*sample).size).sum();
+        let affordable = self.most_bytes / (bytes / n_all.max(1)).max(1);
+        let n = affordable.clamp(FEWEST_FILES, self.most_files).min(n_all);
+        (0..n)
+            .map(|number| samples[spread(number, n, n_all) as usize])
+            .collect()
+    }
+}
+
+/// Returns the range of the pictures of one kind. Values that begin near 0 get the range of their bits, so that a
+/// sample's brightest value does not decide it: 0 to 4095, 0 to 65535, or 0 to 1.
+fn range(extents: &[Extent], kind: ValueKind) -> Option<ValueRange> {
+    let mut extents: Vec<&Extent> = extents.iter().filter(|extent| extent.kind == kind).collect();
+    if extents.iter().any(|extent| extent.low < extent.high) {
+        extents.retain(|extent| extent.low < extent.high);
+    }
+    let n_outliers = extents.len() / OUTLIER;
+    extents.sort_by(|a, b| a.low.total_cmp(&b.low));
+    let low = extents.get(n_outliers)?.low;
+    extents.sort_by(|a, b| b.high.total_cmp(&a.high));
+    let high = extents[n_outliers].high;
+    if low < 0.0 || 2.0 * low >= high {
+        return ValueRange::new(low, high);
+    }
+    let white = match kind {
+        ValueKind::Integer => power_of_two(high + 1.0) - 1.0,
+        // Resampling overshoots a little. Floats that large are copies of integers.
+        ValueKind::Float => match power_of_two(high / 1.05) {
+            power @ 256.0.. => power - 1.0,
+            power => power,
+        },
+    };
+    ValueRange::new(0.0, white)
+}
+
+/// Returns the smallest power of two that is at least `value`, without a logarithm, which machines round differently.
+fn power_of_two(value: f64) -> f64 {
+    let mut power = f64::MIN_POSITIVE;
+    while power < value {
+        power *= 2.0;
+    }
+    power
+}
+
+#[cfg(test)]
+mod tests;
