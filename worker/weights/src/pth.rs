@@ -9,8 +9,8 @@
 //! Two formats are read: the zip that PyTorch writes since 1.6, and the older stream, which the published
 //! implementation uses (`container`). Only the zip is written.
 //!
-//! Existing unpickling crates do not support persistent ids, by which a pickle refers to the tensors' bytes,
-//! and build more kinds of objects than is safe here.
+//! The unpickler is m2t's own because files come from strangers: it must keep the limit on memory above, and resolve
+//! the persistent ids by which a pickle refers to the tensors' bytes.
 
 mod container;
 mod graph;
