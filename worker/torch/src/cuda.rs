@@ -20,11 +20,10 @@ use std::sync::Arc;
 pub use arithmetic::configure;
 pub use context::{Context, MAX_USED_VARIABLE, max_used_mib};
 pub use driver::Driver;
-pub(crate) use driver::RawStream;
 pub use gpu::{check_kernels, find, gpus};
 pub use memory::{GpuMemory, PeakMemory};
 pub(crate) use module::{Kernel, Module};
-pub use nvrtc::{Compiled, Nvrtc, NvrtcError, Source};
+pub use nvrtc::{Compiled, Header, Nvrtc, NvrtcError, Source};
 pub(crate) use stream::{CudaEvent, CudaStream, timed};
 
 use crate::library::{LibraryError, OpenLibrary, Scope, folder_of_libtorch};

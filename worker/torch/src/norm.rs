@@ -1,6 +1,6 @@
 //! Batch normalisation fused with the residual addition and ReLU that follow it, to save passes over memory.
 //!
-//! CPU tensors use the loops of `cpp/norm.cpp`, which work channels last and give equal bits for any number
+//! CPU tensors use the loops of `cpp/cpu_norm.cpp`, which work channels last and give equal bits for any number
 //! of threads. GPUs use libtorch's operations, until [`selection`] has found [`kernels`] right and faster.
 //! A tensor of another shape, kind or device than
 //! documented here is an error on every device.

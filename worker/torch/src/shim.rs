@@ -6,7 +6,10 @@ use std::net::IpAddr;
 use torch_sys::C_tensor;
 
 use crate::TorchError;
-use crate::cuda::RawStream;
+
+/// A stream of the CUDA driver, which libtorch and m2t share.
+#[repr(C)]
+pub(crate) struct RawStream([u8; 0]);
 
 #[repr(C)]
 pub(crate) struct RawStore([u8; 0]);

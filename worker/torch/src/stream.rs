@@ -12,8 +12,7 @@ use tch::kind::Element;
 use tch::{Device, Kind, Tensor};
 use zerocopy::{Immutable, IntoBytes};
 
-use crate::cuda::RawStream;
-use crate::shim::{self, checked};
+use crate::shim::{self, RawStream, checked};
 use crate::{TorchError, put_bytes};
 pub use moment::Moment;
 

@@ -18,7 +18,7 @@ use m2t_common::report::{DeviceEvent, Rendezvous};
 use m2t_common::timeouts::RunTimeouts;
 use m2t_common::trainer_protocol::{GenerationConfig, OutputKind};
 use m2t_torch::TorchError;
-use m2t_torch::collective::nccl::{CallFault, NcclBackend, NcclError, NcclTimeouts, UniqueId};
+use m2t_torch::collective::nccl::{CallFault, NcclBackend, NcclError, NcclTimeouts};
 use m2t_torch::collective::{
     Collective, DeviceRelease, Gloo, GlooTimeouts, Nccl, RendezvousStore, SingleDevice,
 };
@@ -83,7 +83,7 @@ pub fn connect_alone(gpu: &NcclBackend, timeouts: RunTimeouts) -> anyhow::Result
         parting: timeouts.gpu_abort(),
     };
     let connect = || {
-        let group = Nccl::start_connecting(gpu, UniqueId::fresh(&gpu.library)?, (0, 1), timeouts)?;
+        let group = Nccl::start_connecting(gpu, gpu.library.fresh_id()?, (0, 1), timeouts)?;
         group.wait_connected()?;
         group.barrier()?.wait()
     };
@@ -141,7 +141,7 @@ impl Meeting {
 
     pub fn by_nccl(&self, gpu: &NcclBackend, announce: impl FnOnce(String)) -> Result<Arc<Nccl>, GroupExit> {
         let id = if self.index == 0 {
-            let id = UniqueId::fresh(&gpu.library).context("cannot create the group's id")?;
+            let id = gpu.library.fresh_id().context("cannot create the group's id")?;
             announce(id.to_string());
             id
         } else {

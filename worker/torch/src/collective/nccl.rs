@@ -17,6 +17,7 @@ mod abort;
 mod communicator;
 mod group_state;
 mod library;
+mod remains;
 mod runner;
 mod shared_memory;
 mod unique_id;

@@ -6,12 +6,10 @@ use std::ptr;
 
 use super::{CudaError, CudaRelease};
 use crate::library::{OpenLibrary, Scope, functions};
+use crate::shim::RawStream;
 
 #[repr(C)]
 pub(super) struct RawContext([u8; 0]);
-
-#[repr(C)]
-pub(crate) struct RawStream([u8; 0]);
 
 #[repr(C)]
 pub(super) struct RawEvent([u8; 0]);

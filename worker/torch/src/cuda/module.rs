@@ -3,8 +3,9 @@
 use std::ffi::{CString, c_void};
 use std::ptr;
 
-use super::driver::{RawFunction, RawModule, RawStream};
+use super::driver::{RawFunction, RawModule};
 use super::{Compiled, Context, CudaError};
+use crate::shim::RawStream;
 
 pub(crate) struct Module {
     context: Context,

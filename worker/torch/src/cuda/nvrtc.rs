@@ -27,15 +27,20 @@ pub enum NvrtcError {
     Compilation(String),
 }
 
-/// CUDA C++ that includes one header.
+/// CUDA C++ with all headers that it includes.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
     pub name: &'a str,
     pub text: &'a str,
-    pub header_name: &'a str,
-    pub header: &'a str,
+    pub headers: &'a [Header<'a>],
     /// A macro as `NAME=VALUE`.
     pub definition: &'a str,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Header<'a> {
+    pub name: &'a str,
+    pub text: &'a str,
 }
 
 /// Machine code for one architecture.
@@ -104,8 +109,19 @@ impl Nvrtc {
     }
 
     pub fn compile(&self, source: Source<'_>, target: Capability) -> Result<Compiled, NvrtcError> {
-        let [text, name, header, header_name] =
-            [source.text, source.name, source.header, source.header_name].map(terminated);
+        let [text, name] = [source.text, source.name].map(terminated);
+        let headers: Vec<_> = source
+            .headers
+            .iter()
+            .map(|header| terminated(header.text))
+            .collect();
+        let names: Vec<_> = source
+            .headers
+            .iter()
+            .map(|header| terminated(header.name))
+            .collect();
+        let header_pointers: Vec<_> = headers.iter().map(|text| text.as_ptr()).collect();
+        let name_pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
         let options: [&str; 4] = [
             &format!("--gpu-architecture=sm_{}", target.0),
             &format!("-D{}", source.definition),
@@ -114,16 +130,16 @@ impl Nvrtc {
         ];
         let options = options.map(terminated);
         let mut program = ptr::null_mut();
-        // SAFETY: `program` is a live local, all texts end in NUL, and both lists have one entry. The program is
-        // destroyed after its last use.
+        // SAFETY: `program` is a live local, all texts end in NUL, and both lists have an entry for each header.
+        // The program is destroyed after its last use.
         unsafe {
             self.create(
                 &raw mut program,
                 text.as_ptr(),
                 name.as_ptr(),
-                1,
-                &header.as_ptr(),
-                &header_name.as_ptr(),
+                headers.len() as c_int,
+                header_pointers.as_ptr(),
+                name_pointers.as_ptr(),
             )?;
             let compiled = self.finish(program, &options);
             self.destroy(&raw mut program)?;

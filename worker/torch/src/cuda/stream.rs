@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use tch::Device;
 
-use super::driver::{RawEvent, RawStream};
+use super::driver::RawEvent;
 use super::{Context, CudaError};
 use crate::TorchError;
+use crate::shim::RawStream;
 
 /// `CU_STREAM_NON_BLOCKING`: no implicit order with the default stream.
 const APART: c_uint = 1;

@@ -6,12 +6,38 @@ use std::fmt;
 use itertools::iproduct;
 use tch::Kind;
 
-use crate::cuda::{Context, CudaError, Kernel, Module, Nvrtc, NvrtcError, Source};
+use crate::cuda::{Context, CudaError, Header, Kernel, Module, Nvrtc, NvrtcError, Source};
 use crate::shim::{RawLaunch, m2t_use_norm_kernels};
 
 /// In the order of `Kernel` in `cpp/gpu/norm_launch.h`.
 const KERNELS: [&str; 4] = ["moments", "normalise", "gradient_sums", "input_gradient"];
 const VARIANTS: [&str; 2] = ["narrow", "wide"];
+const HEADERS: [Header<'static>; 6] = [
+    Header {
+        name: "norm_backward.h",
+        text: include_str!("../../cpp/gpu/norm_backward.h"),
+    },
+    Header {
+        name: "norm_elements.h",
+        text: include_str!("../../cpp/gpu/norm_elements.h"),
+    },
+    Header {
+        name: "norm_forward.h",
+        text: include_str!("../../cpp/gpu/norm_forward.h"),
+    },
+    Header {
+        name: "norm_launch.h",
+        text: include_str!("../../cpp/gpu/norm_launch.h"),
+    },
+    Header {
+        name: "norm_sums.h",
+        text: include_str!("../../cpp/gpu/norm_sums.h"),
+    },
+    Header {
+        name: "norm_threads.h",
+        text: include_str!("../../cpp/gpu/norm_threads.h"),
+    },
+];
 
 /// The types of activations for which there are kernels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,8 +89,7 @@ impl Element {
         Source {
             name: "norm_kernels.cu",
             text: include_str!("../../cpp/gpu/norm_kernels.cu"),
-            header_name: "norm_launch.h",
-            header: include_str!("../../cpp/gpu/norm_launch.h"),
+            headers: &HEADERS,
             definition: match self {
                 Self::Float32 => "M2T_ELEMENT=float",
                 Self::Bfloat16 => "M2T_ELEMENT=m2t::gpu::BFloat16",

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use m2t_torch::TorchError;
-use m2t_torch::collective::nccl::{NcclTimeouts, UniqueId};
+use m2t_torch::collective::nccl::NcclTimeouts;
 use m2t_torch::collective::{Collective, DeviceRelease, Handle, Nccl, ReduceOp};
 use tch::Tensor;
 
@@ -214,7 +214,7 @@ fn a_group_whose_members_do_not_all_come_is_given_up() {
 fn an_abort_ends_the_wait_for_devices_that_do_not_come() {
     let fake = Fake::new();
     let backend = fake.backend();
-    let id = UniqueId::fresh(&backend.library).unwrap();
+    let id = backend.library.fresh_id().unwrap();
     let group = Nccl::start_connecting(&backend, id, (0, 2), PATIENT).unwrap();
     thread::scope(|scope| {
         let waiter = scope.spawn(|| group.wait_connected());

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use m2t_torch::TorchError;
 use m2t_torch::collective::Nccl;
-use m2t_torch::collective::nccl::{Library, NcclBackend, NcclTimeouts, UniqueId};
+use m2t_torch::collective::nccl::{Library, NcclBackend, NcclTimeouts};
 use m2t_torch::cuda::{self, Context, Driver};
 use tch::Device;
 
@@ -107,7 +107,7 @@ impl Fake {
         timeouts: NcclTimeouts,
     ) -> Vec<Result<Nccl, TorchError>> {
         let backend = self.backend();
-        let id = UniqueId::fresh(&backend.library).unwrap();
+        let id = backend.library.fresh_id().unwrap();
         thread::scope(|scope| {
             let connecting: Vec<_> = members
                 .into_iter()

@@ -71,7 +71,7 @@ fn a_library_calls_its_own_functions_beside_the_nccl_of_libtorch() {
 fn an_id_that_cannot_be_made_says_why() {
     let fake = Fake::new();
     fake.tell(&["ncclGetUniqueId * fail 2"]);
-    let error = UniqueId::fresh(&fake.library()).unwrap_err().to_string();
+    let error = fake.library().fresh_id().unwrap_err().to_string();
     assert_eq!(
         error,
         "NCCL: ncclGetUniqueId: an error of the fake: no more is known"
@@ -126,9 +126,9 @@ fn a_real_nccl_is_opened_and_fails_in_words_without_a_gpu() {
     }
     let library = Arc::new(Library::open(&[path]).unwrap());
     assert!(library.version() >= Version(22_700), "{}", library.version());
-    let id = UniqueId::fresh(&library).unwrap();
+    let id = library.fresh_id().unwrap();
     assert_eq!(id.to_string().parse::<UniqueId>().unwrap(), id);
-    assert_ne!(UniqueId::fresh(&library).unwrap(), id);
+    assert_ne!(library.fresh_id().unwrap(), id);
     let fake = Fake::new();
     let backend = NcclBackend {
         library,

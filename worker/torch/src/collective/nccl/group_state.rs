@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::communicator::Communicator;
-use super::runner::RunnerRemains;
+use super::remains::RunnerRemains;
 use super::{DeviceRelease, NcclError};
 use crate::TorchError;
 

@@ -9,8 +9,8 @@ use m2t_common::torch_message::plain_message;
 
 use super::unique_id::UniqueId;
 use super::{CallFault, NcclError};
-use crate::cuda::RawStream;
 use crate::library::{OpenLibrary, Scope, folder_of_libtorch, functions};
+use crate::shim::RawStream;
 
 /// Environment variable with the path of another libnccl than the one beside libtorch.
 pub const PATH_VARIABLE: &str = "M2T_NCCL";
@@ -182,6 +182,13 @@ impl Library {
             _ => CallFault::Other,
         };
         Err(NcclError::Call { call, fault, message })
+    }
+
+    /// Creates an id. This process then serves the group while it connects. Fails without a network.
+    pub fn fresh_id(&self) -> Result<UniqueId, NcclError> {
+        let mut id = UniqueId::BLANK;
+        // SAFETY: like ncclUniqueId, the type has 128 bytes and alignment 1, and `id` is a live local.
+        unsafe { self.unique_id(&raw mut id) }.map(|()| id)
     }
 }
 

@@ -12,6 +12,7 @@ use tch::Tensor;
 
 use super::communicator::Communicator;
 use super::group_state::GroupState;
+use super::remains::{InFlight, RunnerRemains};
 use super::{NcclError, NcclTimeouts};
 use crate::TorchError;
 use crate::collective::Operation;
@@ -30,21 +31,6 @@ pub(super) struct StartedOperation {
     pub(super) tensor: Tensor,
     /// Completes when libtorch's earlier work on the tensor is done.
     pub(super) ready: CudaEvent,
-}
-
-/// An operation that may still run on the GPU, which needs the tensor until then.
-struct InFlight {
-    number: u64,
-    _tensor: Tensor,
-    over: CudaEvent,
-    launched: Instant,
-}
-
-/// What a runner leaves behind. It must not be freed before the abort is over.
-#[derive(Default)]
-pub(super) struct RunnerRemains {
-    _in_flight: VecDeque<InFlight>,
-    _stream: Option<CudaStream>,
 }
 
 /// Interval at which an idle runner asks NCCL whether the group is intact.

@@ -6,7 +6,6 @@ use std::str::FromStr;
 use m2t_common::random::RandomStream;
 
 use super::NcclError;
-use super::library::Library;
 
 const N_BYTES: usize = 128;
 
@@ -16,12 +15,7 @@ const N_BYTES: usize = 128;
 pub struct UniqueId([u8; N_BYTES]);
 
 impl UniqueId {
-    /// Creates an id. This process then serves the group while it connects. Fails without a network.
-    pub fn fresh(library: &Library) -> Result<Self, NcclError> {
-        let mut id = Self([0; N_BYTES]);
-        // SAFETY: like ncclUniqueId, the type has 128 bytes and alignment 1, and `id` is a live local.
-        unsafe { library.unique_id(&raw mut id) }.map(|()| id)
-    }
+    pub(super) const BLANK: Self = Self([0; N_BYTES]);
 
     /// Returns a number that is equal for equal ids in every build.
     pub(super) fn hash(self) -> u64 {

@@ -1,0 +1,97 @@
+// How kernels load, round and store the elements of activations, on a GPU and on the host.
+#ifndef M2T_NORM_ELEMENTS_H
+#define M2T_NORM_ELEMENTS_H
+
+#ifdef __CUDACC_RTC__
+#define M2T_DEVICE __device__ __forceinline__
+#define M2T_UNROLL _Pragma("unroll")
+// Lets the loads of several rows be on their way at once.
+#define M2T_OVERLAP _Pragma("unroll 2")
+#else
+#include <cmath>
+#include <cstring>
+#define M2T_DEVICE inline
+#define M2T_UNROLL
+#define M2T_OVERLAP
+#endif
+
+namespace m2t::gpu {
+
+#ifdef __CUDACC_RTC__
+M2T_DEVICE float float_of(unsigned bits) { return __uint_as_float(bits); }
+M2T_DEVICE unsigned bits_of(float x) { return __float_as_uint(x); }
+#else
+inline float float_of(unsigned bits) {
+  float x;
+  memcpy(&x, &bits, sizeof x);
+  return x;
+}
+
+inline unsigned bits_of(float x) {
+  unsigned bits;
+  memcpy(&bits, &x, sizeof bits);
+  return bits;
+}
+#endif
+
+struct BFloat16 {
+  unsigned short bits;
+};
+
+M2T_DEVICE float widened(float x) { return x; }
+M2T_DEVICE float widened(BFloat16 x) { return float_of(static_cast<unsigned>(x.bits) << 16); }
+
+M2T_DEVICE void round_into(float& to, float x) { to = x; }
+
+// Rounds to the nearest, and ties to even.
+M2T_DEVICE void round_into(BFloat16& to, float x) {
+  const unsigned bits = bits_of(x);
+  to.bits = x != x ? 0x7fc0 : (bits + 0x7fff + (bits >> 16 & 1)) >> 16;
+}
+
+template <typename T>
+M2T_DEVICE float rounded(float x) {
+  T element;
+  round_into(element, x);
+  return widened(element);
+}
+
+// A number for each of a thread's W channels.
+template <int W>
+struct Values {
+  float of[W];
+  M2T_DEVICE float& operator[](int k) { return of[k]; }
+  M2T_DEVICE float operator[](int k) const { return of[k]; }
+};
+
+// The alignment makes the compiler move all elements with one instruction.
+template <typename T, int W>
+struct alignas(sizeof(T) * W) Packed {
+  T of[W];
+};
+
+template <typename T, int W>
+M2T_DEVICE Values<W> load(const void* activation, long long at) {
+  const Packed<T, W> packed = *reinterpret_cast<const Packed<T, W>*>(static_cast<const T*>(activation) + at);
+  Values<W> values;
+  M2T_UNROLL for (int k = 0; k < W; ++k) values[k] = widened(packed.of[k]);
+  return values;
+}
+
+template <typename T, int W>
+M2T_DEVICE void store(void* activation, long long at, const Values<W>& values) {
+  Packed<T, W> packed;
+  M2T_UNROLL for (int k = 0; k < W; ++k) round_into(packed.of[k], values[k]);
+  *reinterpret_cast<Packed<T, W>*>(static_cast<T*>(activation) + at) = packed;
+}
+
+template <int W>
+M2T_DEVICE Values<W> values_at(const float* first) {
+  Values<W> values;
+  M2T_UNROLL for (int k = 0; k < W; ++k) values[k] = first[k];
+  return values;
+}
+
+}  // namespace m2t::gpu
+
+#endif
