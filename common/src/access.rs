@@ -14,6 +14,7 @@
 //! - A [`Role::Viewer`] token may also be sent whole ([`Token::from_bearer`]), for browsers, Prometheus and scripts. It
 //!   cannot change anything.
 
+mod denied;
 mod grant;
 mod keyring;
 mod keys;
@@ -22,9 +23,10 @@ mod token;
 
 use std::time::Duration;
 
+pub use denied::AccessDenied;
 pub use grant::{BadGrant, Grant, Permission, Role, TokenId};
 pub use keyring::{KEYRING_ENV_VAR, keyring_file, keyring_folder};
-pub use keys::{AccessDenied, Keys};
+pub use keys::Keys;
 pub use proof::{ChannelBinding, Credential, Proof};
 pub use token::{BadToken, Fingerprint, Secret, Token};
 

@@ -3,6 +3,7 @@
 //! Without keys, Amazon's libraries ask the cloud's metadata address. Here that happens only on request, because
 //! elsewhere that address belongs to somebody else, or makes every start wait.
 
+mod issued;
 mod keys;
 mod process;
 mod profile;

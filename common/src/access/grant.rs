@@ -5,7 +5,6 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::keys::AccessDenied;
 use crate::Timestamp;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -43,12 +42,6 @@ impl Role {
             Self::Operator => "an operator",
             Self::Viewer => "a viewer",
         }
-    }
-
-    /// Returns this role, unless it lacks `right`.
-    pub fn require(self, right: Permission) -> Result<Self, AccessDenied> {
-        let denied = AccessDenied::NotAllowed { role: self, right };
-        if self.may(right) { Ok(self) } else { Err(denied) }
     }
 
     /// Returns whether the role has `right`. No role may both join and steer, so a stolen worker token cannot

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::grant::{Grant, Permission, Role, TokenId};
+use super::denied::AccessDenied;
+use super::grant::{Grant, Role, TokenId};
 use super::proof::{ChannelBinding, Credential, Proof};
 use super::token::{Fingerprint, Secret, Token};
 use crate::Timestamp;
@@ -35,33 +36,6 @@ struct Key {
     /// When the tokens of this key become invalid. Set by a rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     until: Option<Timestamp>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AccessDenied {
-    #[error(
-        "a token is needed to {0}; name its file with --token-file, or ask whoever runs the coordinator for one"
-    )]
-    MissingCredential(Permission),
-    #[error(
-        "the authorization header holds neither a valid proof nor a valid token; use the token exactly as the coordinator wrote it"
-    )]
-    Malformed,
-    #[error(
-        "the token is not one of this coordinator's, or its proof belongs to another connection; ask for a new one"
-    )]
-    Unknown,
-    #[error("the {role} token {id} has expired; create another one with m2t-coordinator token new")]
-    Expired { role: Role, id: TokenId },
-    #[error("the {role} token {id} was revoked; ask for a new one")]
-    Revoked { role: Role, id: TokenId },
-    #[error("{}'s token does not let you {right}", .role.with_article())]
-    NotAllowed { role: Role, right: Permission },
-    #[error(
-        "{}'s token must not be sent whole; m2t sends a proof instead, and other programs need a viewer's token",
-        .0.with_article()
-    )]
-    BearerNotAllowed(Role),
 }
 
 impl Keys {

@@ -5,8 +5,8 @@ use std::str::FromStr;
 
 use blake3::Hash;
 
+use super::denied::AccessDenied;
 use super::grant::Grant;
-use super::keys::AccessDenied;
 use super::token::{Secret, Token, hash};
 
 /// Prefix of the `authorization` header's value.

@@ -5,8 +5,8 @@ use std::str::FromStr;
 
 use blake3::Hash;
 
+use super::denied::AccessDenied;
 use super::grant::{BadGrant, Grant};
-use super::keys::AccessDenied;
 
 const TOKEN_PREFIX: &str = "m2t.";
 
