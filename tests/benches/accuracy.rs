@@ -51,12 +51,6 @@ pub(crate) struct Options {
     plot: Option<PathBuf>,
 }
 
-/// How the accuracy of a run rose. It has at least one point; `x` is in minutes since the command began.
-struct Course {
-    name: &'static str,
-    points: Vec<Point>,
-}
-
 pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
     let data = match &options.data {
         Some(data) => DataSet::of_user(data, options.folds)?,
@@ -83,12 +77,12 @@ fn automatic(folder: &Path, data: &DataSet, n_epochs: Option<u32>, seed: u32) ->
     let began = SystemTime::now();
     succeed(&mut programs::train(data, &run, &sets))?;
     let seconds = began.elapsed()?.as_secs();
-    let course = Course::of_run("m2t train", &run, began, |checkpoint| {
+    let curve = Curve::of_run("m2t train", &run, began, |checkpoint| {
         programs::accuracy("knn", checkpoint, data, &[])
     })?;
     let random = programs::accuracy("knn", &run, data, &["--features=random"])?.top1;
     let pixels = programs::accuracy("knn", &run, data, &["--features=pixels"])?.top1;
-    let line = course
+    let line = curve
         .line(&data.name())
         .with("epochs", n_epochs)
         .with("seconds", seconds);
@@ -96,15 +90,16 @@ fn automatic(folder: &Path, data: &DataSet, n_epochs: Option<u32>, seed: u32) ->
     Ok(Panel {
         title: data.name(),
         x_label: "minutes",
-        curves: vec![course.curve()],
+        curves: vec![curve],
         levels: vec![("random encoder", random), ("raw pixels", pixels)],
     })
 }
 
-impl Course {
+/// How the accuracy of a run rose. Such a curve has at least one point; `x` is in minutes since the command began.
+impl Curve {
     /// Measures evenly spaced checkpoints of a finished run, and its last.
     fn of_run(
-        name: &'static str,
+        name: &str,
         run: &Path,
         began: SystemTime,
         measure: impl Fn(&Path) -> Result<programs::Accuracy>,
@@ -120,11 +115,14 @@ impl Course {
             let minutes = checkpoint.written_at.duration_since(began)?.as_secs_f64() / 60.0;
             points.push(measure(&checkpoint.folder)?.at(minutes));
         }
-        Ok(Self { name, points })
+        Ok(Self {
+            name: name.to_owned(),
+            points,
+        })
     }
 
     fn end(&self) -> Point {
-        *self.points.last().expect("a course has a point")
+        *self.points.last().expect("a curve has a point")
     }
 
     /// Returns pairs of seconds and accuracy.
@@ -139,12 +137,5 @@ impl Course {
         Measurement::new("accuracy", case, "%", &[self.end().top1])
             .with("standard_error", rounded(self.end().error))
             .with("curve", json!(self.pairs()))
-    }
-
-    fn curve(&self) -> Curve {
-        Curve {
-            name: self.name.to_owned(),
-            points: self.points.clone(),
-        }
     }
 }

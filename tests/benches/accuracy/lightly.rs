@@ -7,9 +7,9 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use testbed::measurement::{n_cores, rounded, time_to_reach};
 
-use super::{Course, N_POINTS, Options};
+use super::{N_POINTS, Options};
 use crate::data_sets::DataSet;
-use crate::plot::{Panel, Point};
+use crate::plot::{Curve, Panel, Point};
 use crate::programs::{self, KEEP_ALL, succeed};
 use crate::{json_lines, largest, script};
 
@@ -33,8 +33,8 @@ pub(super) fn race(folder: &Path, data: &DataSet, options: &Options) -> Result<P
         options,
     };
     let lines = race.baseline()?;
-    let theirs = Course {
-        name: "lightly",
+    let theirs = Curve {
+        name: "lightly".to_owned(),
         points: lines
             .iter()
             .map(point_of)
@@ -51,7 +51,7 @@ pub(super) fn race(folder: &Path, data: &DataSet, options: &Options) -> Result<P
     Ok(Panel {
         title: format!("{}, ResNet-18 with {} channels", data.name(), options.channels),
         x_label: "minutes",
-        curves: [automatic, theirs, matched].iter().map(Course::curve).collect(),
+        curves: vec![automatic, theirs, matched],
         levels: Vec::new(),
     })
 }
@@ -64,7 +64,7 @@ fn point_of(line: &Value) -> Option<Point> {
     })
 }
 
-fn report(case: &str, ours: &Course, theirs: &Course, n_steps: u64) {
+fn report(case: &str, ours: &Curve, theirs: &Curve, n_steps: u64) {
     let goal = theirs.end();
     let seconds = time_to_reach(&ours.pairs(), goal.top1);
     let line = ours
@@ -96,7 +96,7 @@ impl Race<'_> {
         json_lines(lightly.args(options.split(' ')))
     }
 
-    fn train(&self, name: &'static str, recipe: &str, batch: u64, n_steps: u64) -> Result<Course> {
+    fn train(&self, name: &'static str, recipe: &str, batch: u64, n_steps: u64) -> Result<Curve> {
         let Options { channels, seed, .. } = self.options;
         let network = format!("arch=resnet18 stem=small channels={channels} pixels=32 dtype=float32");
         let length = format!("batch={batch} steps={n_steps} seed={seed}");
@@ -110,7 +110,7 @@ impl Race<'_> {
         let run = self.folder.join(recipe);
         let began = SystemTime::now();
         succeed(programs::train(self.data, &run, &sets).args(["-d", "cpu:1", "-f", recipe]))?;
-        Course::of_run(name, &run, began, |checkpoint| {
+        Curve::of_run(name, &run, began, |checkpoint| {
             programs::accuracy("knn", checkpoint, self.data, &KNN)
         })
     }
