@@ -16,6 +16,11 @@ use crate::workspace::{self, Workspace};
 
 /// Crates without I/O, whose tests take seconds.
 const PURE_CRATES: [&str; 3] = ["-pm2t-common", "-pm2t-proto", "-pm2t-coordinator-core"];
+/// All tests but those that start coordinators, daemons, trainers, groups of processes or a store.
+const WITHOUT_PROCESSES: &str = "!((package(m2t-tests) & kind(test) & !binary(=dependencies)) \
+                                 | ((package(m2t) | package(m2t-trainer) | package(m2t-torch)) & kind(test)) \
+                                 | (package(m2t-bucket) & kind(test)) \
+                                 | (package(m2t-data) & test(/^(storage::bucket|index::source)::tests::/)))";
 /// Tests of the trainer that compute on the GPU which `M2T_TEST_GPU` names. The other tests of GPUs start their own.
 const SOME_ON_GPUS: &str = "package(m2t-trainer) & (test(/^resnet18_(lars|sgd)_1rank::(float64|bfloat16)/) \
                             | test(/::float32_first_step$/) | test(=warm_lars_1rank_batch::float64) \
@@ -28,6 +33,9 @@ pub(crate) struct Options {
     /// Run only formatting, clippy and the tests of the pure crates
     #[arg(long)]
     quick: bool,
+    /// Run formatting, all linters, and the tests that start no real processes
+    #[arg(long, conflicts_with_all = ["quick", "gpu"])]
+    medium: bool,
     /// Run only the tests of parity, transactions, evaluation and training, on stand-in GPUs
     #[arg(long, conflicts_with = "quick")]
     gpu: bool,
@@ -65,19 +73,18 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
     if options.quick {
         gate.check_sources();
         gate.test("tests", gate.nextest(), &PURE_CRATES);
+    } else if options.medium {
+        gate.check_all_sources();
+        gate.test(
+            "tests",
+            gate.nextest(),
+            &["--workspace", "--filterset", WITHOUT_PROCESSES],
+        );
     } else if options.gpu {
         gate.check("build", &mut workspace.cargo(build));
         gate.test_on_gpus(ALL_ON_GPUS);
     } else {
-        std::thread::scope(|scope| {
-            let python = scope.spawn(|| set_up::python(workspace));
-            gate.check_sources();
-            gate.lint();
-            // The tests that need the packages are then skipped.
-            if let Ok(Err(error)) = python.join() {
-                eprintln!("{error:#}");
-            }
-        });
+        gate.check_all_sources();
         gate.check("build", &mut workspace.cargo(build));
         gate.test("tests", gate.nextest(), &["--workspace"]);
         gate.test_on_gpus(SOME_ON_GPUS);
@@ -103,6 +110,20 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
 }
 
 impl Gate<'_> {
+    /// Meanwhile installs the Python packages of the tests.
+    fn check_all_sources(&mut self) {
+        let workspace = self.workspace;
+        std::thread::scope(|scope| {
+            let python = scope.spawn(|| set_up::python(workspace));
+            self.check_sources();
+            self.lint();
+            // The tests that need the packages are then skipped.
+            if let Ok(Err(error)) = python.join() {
+                eprintln!("{error:#}");
+            }
+        });
+    }
+
     fn check_sources(&mut self) {
         self.check("fmt", &mut self.workspace.cargo("fmt --all --check"));
         let clippy = "clippy --release --workspace --all-targets -- -D warnings";
@@ -182,7 +203,7 @@ impl Gate<'_> {
                 println!("passed");
             }
         }
-        print!("\n{}", self.counts.skips());
+        print!("\n{}{}", self.counts.slowest(), self.counts.skips());
         println!("gate: {verdict} in {}", duration(start.elapsed()));
         println!("{}", self.counts.closing_line());
         code

@@ -1,12 +1,14 @@
 //! Counts nextest's results. A test that prints a line which begins with `skipped:` has not passed, but is skipped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quick_junit::{Report, TestCase, TestCaseStatus};
 
 /// Begins the lacks that no installation can supply.
 const HARDWARE: &str = "the processor lacks";
+const N_SLOWEST: usize = 10;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct TestCounts {
@@ -14,6 +16,8 @@ pub(super) struct TestCounts {
     n_failed: u64,
     /// What each skipped test lacks, by its name.
     skipped: Vec<(String, Vec<String>)>,
+    /// How long each test took, with its program and name.
+    times: BTreeSet<(Duration, String)>,
 }
 
 impl TestCounts {
@@ -21,6 +25,10 @@ impl TestCounts {
         let report = Report::deserialize_from_str(xml).context("cannot read nextest's results")?;
         for case in report.test_suites.iter().flat_map(|suite| &suite.test_cases) {
             let name = case.name.as_str();
+            if let Some(time) = case.time {
+                let program = case.classname.as_deref().unwrap_or_default();
+                self.times.insert((time, format!("{program} {name}")));
+            }
             let lacks = lacks_of(case);
             match &case.status {
                 TestCaseStatus::NonSuccess { .. } => self.n_failed += 1,
@@ -43,6 +51,18 @@ impl TestCounts {
             .iter()
             .filter(|(_, lacks)| is_avoidable(lacks))
             .count()
+    }
+
+    /// Lists the tests that took longest, the slowest first.
+    pub(super) fn slowest(&self) -> String {
+        if self.times.is_empty() {
+            return String::new();
+        }
+        let mut text = "slowest tests:\n".to_owned();
+        for (time, name) in self.times.iter().rev().take(N_SLOWEST) {
+            text += &format!("{:>8.1} s  {name}\n", time.as_secs_f64());
+        }
+        text + "\n"
     }
 
     /// Lists each lack, and below it the tests that were skipped for it.
@@ -139,6 +159,22 @@ mod tests {
         )]);
         assert_eq!(counts.closing_line(), "tests: 0 passed, 0 failed, 1 skipped");
         assert_eq!(counts.n_avoidable_skips(), 0);
+    }
+
+    #[test]
+    fn the_ten_slowest_tests_of_all_runs_are_listed() {
+        let mut counts = TestCounts::default();
+        assert_eq!(counts.slowest(), "");
+        for seconds in [3, 12, 1, 7, 9, 2, 11, 4, 10, 5, 8, 6] {
+            let case = format!(r#"<testcase name="t{seconds}" classname="m2t::a" time="{seconds}.5"/>"#);
+            let xml =
+                format!(r#"<testsuites name="gate"><testsuite name="a">{case}</testsuite></testsuites>"#);
+            counts.add_junit(&xml).unwrap();
+        }
+        let slowest = counts.slowest();
+        let lines: Vec<&str> = slowest.trim_end().lines().collect();
+        assert_eq!(lines[..2], ["slowest tests:", "    12.5 s  m2t::a t12"]);
+        assert_eq!(lines[10..], ["     3.5 s  m2t::a t3"]);
     }
 
     #[test]
