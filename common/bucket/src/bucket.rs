@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use m2t_common::Backoff;
@@ -10,7 +11,6 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredent
 use object_store::path::Path;
 
 use crate::access::Credentials;
-use crate::condition::EtagForm;
 use crate::error::Failure;
 use crate::request::Requests;
 use crate::signer::Signer;
@@ -34,6 +34,12 @@ pub struct Bucket {
 pub(crate) struct Attempts {
     deadline: Instant,
     backoff: Backoff,
+}
+
+/// Whether the store takes ETags only without quotes. Clones share what one of them has found out.
+#[derive(Clone, Default)]
+pub(crate) struct EtagForm {
+    pub(crate) is_bare: Arc<AtomicBool>,
 }
 
 impl Bucket {

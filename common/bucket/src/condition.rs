@@ -2,17 +2,10 @@
 //!
 //! HTTP puts an ETag in quotes. Some gateways of Ceph answer 412 to that, and take the ETag only without them.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use crate::error::Failure;
 use crate::{Bucket, ETag};
-
-/// Clones share what one of them has found out.
-#[derive(Clone, Default)]
-pub(crate) struct EtagForm {
-    is_bare: Arc<AtomicBool>,
-}
 
 impl Bucket {
     /// Calls `request` with the value of the header.

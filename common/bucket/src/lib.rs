@@ -10,6 +10,7 @@
 
 mod access;
 mod address;
+mod address_checks;
 mod bucket;
 mod condition;
 mod error;

@@ -37,7 +37,7 @@ pub use evaluations::{EVALUATIONS, evaluations, kind};
 pub use events::{EVENTS, EventSummary, LoggedEvent, Severity};
 pub use init::{INIT, InitRecord, imported_weights};
 pub use jsonl::{JsonlReader, LineStats, MAX_LINE_BYTES};
-pub use measure_series::{MeasureCurve, MeasureSeries};
+pub use measure_series::{MAX_BUCKETS, MeasureCurve, MeasureSeries};
 pub use metrics::{METRICS, MetricsLine, RegroupPhases, StepOrder};
 pub use recipe::{KeyDifference, RECIPE, RecipeRecord, begun_recipe, checkpoint_recipe, experiment};
 pub use train_log::{LogLine, TRAIN_LOG};

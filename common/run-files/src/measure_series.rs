@@ -7,7 +7,9 @@ use m2t_common::measures::Measures;
 use serde::Serialize;
 
 use crate::MetricsLine;
-use crate::series::MAX_BUCKETS;
+
+/// Points that a curve has at most, whether of a measure or of the steps.
+pub const MAX_BUCKETS: usize = 1024;
 
 /// A curve for each measure, by name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]

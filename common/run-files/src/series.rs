@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 use m2t_common::Step;
 use serde::Serialize;
 
+use crate::measure_series::MAX_BUCKETS;
 use crate::{MeasureSeries, MetricsLine};
 use Summary::{Last, MeanAndExtremes};
-
-pub const MAX_BUCKETS: usize = 1024;
 
 /// What a bucket shows of its steps.
 enum Summary {
