@@ -44,6 +44,7 @@ pub(crate) fn status() -> Status {
         phase: PhaseName::Training,
         reason: "4 of 4 devices".to_owned(),
         paused_by: None,
+        mirror: None,
         is_evaluating: false,
         generation: Generation(2),
         world: 4,
