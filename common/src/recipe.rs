@@ -1,25 +1,25 @@
 //! A recipe: everything that decides the result of a run, and how the run is operated.
 //!
 //! A recipe has two forms. The written form is a stack of TOML tables: the defaults, a preset, an experiment
-//! file, `--set` (see `resolve`). The resolved form is [`Recipe`]: validated, typed and complete. Only this
-//! form leaves the module.
+//! file, `--set`. The resolved form is [`Recipe`]: validated, typed and complete. Only this form leaves the module.
+//! [`decide()`] makes it from what the user asked for ([`Request`]) and what m2t found ([`Facts`]).
 //!
 //! The digest of a recipe covers what can change the result ([`Model`], [`Training`], [`Augment`],
 //! [`ImageRules`]), but not [`RunConfig`]. A resumed run may therefore write checkpoints more often, but cannot
 //! train at another rate.
 
 pub mod automatic;
+pub mod facts;
 pub mod presets;
-pub mod pretrained;
 pub mod resolve;
 
 mod augment;
 mod choice;
+mod decide;
 mod diagnostics;
+mod draft;
 mod duration;
 mod error;
-mod follow;
-mod from_scratch;
 mod gpu_speed;
 mod images;
 mod initial_blocks;
@@ -27,14 +27,17 @@ mod layers;
 mod linear_head;
 mod nearest;
 mod origin;
+mod request;
 mod resnet;
+mod resolved;
+mod rules;
 mod run_config;
 mod state_size;
 mod teacher_norm;
 mod toml_reader;
-mod tuned_rate;
 mod validate;
 mod warm_start;
+mod written;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,14 +51,18 @@ use crate::sampler::{DistributedSampler, ViewCycle};
 use crate::schedule::{LearningRateSchedule, Schedule};
 pub use augment::{Augment, AugmentOn};
 pub use choice::Choice;
+pub use decide::decide;
 pub use diagnostics::key_of_option;
 pub use error::RecipeError;
+pub use facts::Facts;
 pub use images::{Auto, ImageRules, RangeSetting, RulesVersion, ValueRange, ValueRanges};
 pub use initial_blocks::InitialBlocks;
 pub use linear_head::LinearHead;
 pub use origin::ValueOrigin;
+pub use request::{Base, Request};
 pub use resnet::{Arch, BlockKind, BlockShape, ConvShape, ResnetShape};
-pub use resolve::{ResolvedEntry, ResolvedRecipe, load, resolve, resolve_with_origins};
+pub use resolve::{load, resolve, resolve_with_origins};
+pub use resolved::{ResolvedEntry, ResolvedRecipe};
 pub use run_config::{
     EvaluationMode, LIGHT_HELD_OUT, LIGHT_MEMORY, LedgerDetail, MAX_SKIPPED_STEPS, MixedArithmetic,
     OnNotFinite, REPLACED_LIMIT, RunConfig,

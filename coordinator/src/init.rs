@@ -11,8 +11,7 @@ use std::path::Path;
 use anyhow::Context;
 use m2t_common::ledger::InitialWeights;
 use m2t_common::manifest::CheckpointName;
-use m2t_common::recipe::pretrained::Pretrained;
-use m2t_common::recipe::{EncoderStatistics, ResolvedRecipe};
+use m2t_common::recipe::EncoderStatistics;
 use m2t_common::report::CheckpointReport;
 use m2t_common::{Recipe, Step, refuse};
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
@@ -22,19 +21,22 @@ use crate::Args;
 use crate::checkpoints::found;
 use crate::output::replace;
 
-/// Returns the record that the run in `folder` has, or a new one for `--init`. Fetches the weights for a new one.
-pub(crate) fn record(
-    args: &Args,
-    resolved: &ResolvedRecipe,
-    folder: &Path,
-) -> anyhow::Result<Option<InitRecord>> {
+pub(crate) enum InitSource {
+    /// The run in the output folder has a record of its weights.
+    Recorded(InitRecord),
+    /// The value of `--init` for a new run; a path is absolute.
+    New(String),
+}
+
+/// Returns the weights with which the run in `folder` began or is to begin. Refuses others than it began with.
+pub(crate) fn source(args: &Args, recipe: &Recipe, folder: &Path) -> anyhow::Result<Option<InitSource>> {
     let has_begun = m2t_run_files::begun_recipe(folder).is_some();
     let stored = match &args.state {
         Some(state) => InitRecord::with_journal_in(state, folder)?,
         None => InitRecord::of(folder)?,
     };
     let Some(typed) = args.init.as_deref() else {
-        return Ok(stored);
+        return Ok(stored.map(InitSource::Recorded));
     };
     let shown = folder.display();
     let source = m2t_system::weights_source(typed);
@@ -43,7 +45,7 @@ pub(crate) fn record(
         stored == source || std::path::absolute(typed).is_ok_and(|path| path == Path::new(stored))
     };
     match stored {
-        Some(stored) if has_begun && is_same(&stored.source) => return Ok(Some(stored)),
+        Some(stored) if has_begun && is_same(&stored.source) => Ok(Some(InitSource::Recorded(stored))),
         Some(InitRecord { source, .. }) if has_begun => {
             refuse!(
                 "the run in {shown} began with --init {source}; give the same weights, or use another output folder"
@@ -52,17 +54,11 @@ pub(crate) fn record(
         None if has_begun => {
             refuse!("the run in {shown} began without --init; leave it out, or use another output folder")
         }
-        _ if resolved.recipe.training.linear.is_some() => {
+        _ if recipe.training.linear.is_some() => {
             refuse!("--init is for pretraining; evaluate weights with m2t import and m2t eval")
         }
-        _ => {}
+        _ => Ok(Some(InitSource::New(source))),
     }
-    let pretrained = describe(&source)?;
-    Ok(Some(InitRecord {
-        sets: pretrained.sets_for(resolved),
-        blake3: pretrained.blake3,
-        source,
-    }))
 }
 
 /// Writes the checkpoint of step 0 unless the run has a checkpoint. The caller has locked `folder`.
@@ -114,11 +110,6 @@ pub(crate) fn warn_without_weights(recipe: &Recipe, folder: &Path, record: Optio
             "encoder_statistics = \"fixed\" without pretrained weights leaves the encoder without normalisation; give --init, or leave the key out"
         );
     }
-}
-
-fn describe(source: &str) -> anyhow::Result<Pretrained> {
-    let described = m2t_system::describe_weights(source)?;
-    serde_json::from_str(&described).context("m2t-trainer is of another version")
 }
 
 fn write_first_checkpoint(record: &InitRecord, recipe: &Recipe, folder: &Path) -> anyhow::Result<()> {

@@ -1,6 +1,7 @@
 //! Prepares a run: recipe, output folder, journal, checkpoints. Refuses invalid input before the run starts.
 
 mod messages;
+mod recipe;
 mod result;
 
 use std::net::SocketAddr;
@@ -9,9 +10,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use m2t_common::coordinator_file::CoordinatorFile;
-use m2t_common::recipe::presets::{self, USUAL_DATA};
-use m2t_common::recipe::pretrained::left_open;
-use m2t_common::recipe::{ResolvedRecipe, load};
+use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::timeouts::RunTimeouts;
 use m2t_common::{Recipe, Step, UsageError, usage};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord};
@@ -29,6 +28,7 @@ use crate::output::{LockedFolder, OutputFolder};
 use crate::run_history::RunHistory;
 use crate::security::{self, Security};
 use crate::{Args, init};
+use recipe::Decision;
 
 pub struct OpenedRun {
     pub(crate) core: Core,
@@ -50,33 +50,15 @@ pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
 
 /// `store` is that of the mirror.
 pub(crate) fn open_with(args: &Args, store: Option<Arc<dyn Store>>) -> anyhow::Result<OpenedRun> {
-    let mut resolved = recipe(args, &[])?;
-    if let Some(assumption) = args
-        .experiment
-        .as_ref()
-        .and_then(|name| presets::assumption(name, args.world))
-    {
-        tracing::info!("{assumption}");
-    }
-    let usual_output = Path::new("outputs").join(&resolved.recipe.name);
+    let request = recipe::request(args)?;
+    let provisional = recipe::provisional(&request)?;
+    let usual_output = Path::new("outputs").join(&provisional.name);
     let output_folder = absolute("--output", args.output.as_ref().unwrap_or(&usual_output))?;
     // The rest reads the folder, which the mirror may have to fill first.
-    let (locked, mirror) = open_mirror(args, store, &output_folder, &resolved.recipe)?.unzip();
+    let (locked, mirror) = open_mirror(args, store, &output_folder, &provisional)?.unzip();
     mirror::require_whole(&output_folder)?;
-    let begun = m2t_run_files::begun_recipe(&output_folder);
-    let init = init::record(args, &resolved, &output_folder)?;
-    let for_weights = init
-        .as_ref()
-        .map_or_else(Vec::new, |init| left_open(&init.sets, &resolved));
-    if !for_weights.is_empty() {
-        resolved = recipe(args, &for_weights)?;
-        tracing::info!("for the pretrained weights: {}", for_weights.join(", "));
-    }
-    if begun.is_none() {
-        resolved.followed().for_each(|choice| tracing::info!("{choice}"));
-    }
-    init::warn_without_weights(&resolved.recipe, &output_folder, init.as_ref());
-    let recipe = resolved.continuing(begun.as_ref());
+    let Decision { recipe, init } = Decision::make(args, &request, &provisional, &output_folder)?;
+    init::warn_without_weights(&recipe, &output_folder, init.as_ref());
     let world = recipe.training.world;
     let devices = |option: &str, n: u32| {
         let refuse = || usage!("{option} {n} is more than the world of {world} ranks; give at most {world}");
@@ -263,20 +245,6 @@ fn is_begun_anew(records: &[JournalRecord], recipe: &Recipe) -> bool {
         }
     }
     differs
-}
-
-/// `more` are keys that the user left open.
-fn recipe(args: &Args, more: &[String]) -> anyhow::Result<ResolvedRecipe> {
-    let (experiment, sets) = match &args.experiment {
-        Some(experiment) => (experiment.as_str(), args.set.clone()),
-        None => {
-            let choice = presets::for_world(args.world.unwrap_or_default());
-            (choice.preset, choice.below(&args.set))
-        }
-    };
-    let read = |path: &Path| std::fs::read_to_string(path);
-    let resolved = load(experiment, &[more, &sets].concat(), args.world, read);
-    Ok(resolved.map_err(|e| usage!("{e}"))?)
 }
 
 /// Makes a path absolute, because other machines receive it as text. Refuses a path that is not UTF-8.

@@ -129,3 +129,67 @@ fn a_preset_gives_way_to_few_images_a_short_run_and_a_missing_held_out_folder() 
         "{refused}"
     );
 }
+
+#[test]
+fn the_automatic_recipe_is_printed_and_checked_without_a_run() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    let small = "-d cpu:2 --set channels=8 --set hidden_dim=16 --set epochs=1";
+    let said = fixture.run(&format!("m2t recipe set {small}"), 0);
+    for text in [
+        "# for the data and the devices",
+        "# --set channels=8",
+        "# length    1 epoch, 3 steps: about ",
+    ] {
+        assert!(said.contains(text), "{text:?} is not in {said}");
+    }
+    fixture.write("printed.toml", &said);
+    let json = fixture.run(&format!("m2t recipe set {small} --json"), 0);
+    let json: serde_json::Value = json.parse().unwrap();
+    assert_eq!(
+        json["keys"]["batch"]["origin"]["chosen"],
+        "for the data and the devices"
+    );
+    assert!(json["steps"] == 3 && json["expected_seconds"].is_u64(), "{json}");
+
+    let checked = fixture.run(&format!("m2t doctor set {small}"), 0);
+    for text in [
+        "automatic: resnet18 at 40 pixels, 3 steps of 16 images in 2 ranks",
+        "a checkpoint of automatic",
+    ] {
+        assert!(checked.contains(text), "{text:?} is not in {checked}");
+    }
+    assert!(!fixture.path("outputs").exists());
+
+    fixture.run(&format!("m2t train set {small} --listen 127.0.0.1:0"), 0);
+    let difference = fixture.run("m2t recipe diff printed.toml outputs/set", 0);
+    assert!(!difference.contains("key "), "{difference}");
+    // A new run would be longer, and have one rank.
+    let checked = fixture.run("m2t doctor set -d cpu:1", 0);
+    assert!(checked.contains("3 steps of 16 images in 2 ranks"), "{checked}");
+
+    fixture.run("m2t export outputs/set --to start.safetensors", 0);
+    let said = fixture.run("m2t recipe set --init start.safetensors", 0);
+    let channels = said
+        .lines()
+        .find(|line| line.starts_with("channels = 8 "))
+        .unwrap();
+    assert!(channels.ends_with("# of the pretrained weights"), "{said}");
+}
+
+#[test]
+fn what_keeps_m2t_from_choosing_is_refused_by_recipe_and_found_by_doctor() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    for (line, code, expected) in [
+        ("m2t recipe set --set batch=64", 2, "fewer than one global batch"),
+        ("m2t recipe set --init missing.pth", 2, "missing.pth"),
+        ("m2t recipe demo --init missing.pth", 2, "demo is not a folder"),
+        ("m2t recipe sets/train", 2, "sets/train does not exist"),
+        ("m2t doctor set --set btach=8", 2, "did you mean `batch`"),
+        ("m2t doctor set --init missing.pth", 1, "missing.pth"),
+    ] {
+        let said = fixture.run(line, code);
+        assert!(said.contains(expected), "{line}: {said}");
+    }
+}

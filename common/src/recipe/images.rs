@@ -2,7 +2,7 @@
 //!
 //! A correction of these rules changes the result of a run, so the rules have versions. A recipe that was stored
 //! without the table has version 1, and its digest does not cover the table. A run continues under the versions that
-//! it began with ([`ResolvedRecipe::continuing`](super::ResolvedRecipe::continuing)).
+//! it began with (`rules/images.rs`).
 
 use std::fmt;
 

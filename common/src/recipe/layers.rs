@@ -89,14 +89,14 @@ impl Layers {
         self.lay(table, |_| ValueOrigin::World(world));
     }
 
-    /// Sets a key outside tables that follows from others.
-    pub(super) fn follow(&mut self, key: &str, value: Value, reason: &str) {
+    /// Sets one key. Dots separate tables.
+    pub(super) fn put(&mut self, key: &str, value: Value, origin: &ValueOrigin) {
         let entry = |key: &str, value| Table::from_iter([(key.to_owned(), value)]);
         let table = match key.split_once('.') {
             Some((name, key)) => entry(name, entry(key, value).into()),
             None => entry(key, value),
         };
-        self.lay(table, |_| ValueOrigin::Followed(reason.to_owned()));
+        self.lay(table, |_| origin.clone());
     }
 
     /// Returns the origin of `key`, or of the first key in the table of that name.
@@ -175,7 +175,7 @@ fn lay_over(below: &mut Table, above: Table, prefix: &str, wrote: &mut impl FnMu
 }
 
 /// Parses `a.b=value` into a table. A value that is not TOML is taken as text, so quotes may be left out.
-fn parse_set(text: &str) -> Option<Table> {
+pub(super) fn parse_set(text: &str) -> Option<Table> {
     let (key, value) = text.split_once('=')?;
     let (key, value) = (key.trim(), value.trim());
     let is_bare =

@@ -14,6 +14,9 @@ pub enum ValueOrigin {
     /// No layer set it so: it follows from what the user set, for this reason.
     #[display("{_0}")]
     Followed(String),
+    /// m2t chose it for the data, the devices or the pretrained weights, for this reason.
+    #[display("{_0}")]
+    Chosen(String),
     #[display("{name}, line {line}")]
     File { name: String, line: usize },
     #[display("--set {_0}")]
@@ -32,7 +35,7 @@ impl ValueOrigin {
     pub(super) fn precedence(&self) -> u8 {
         match self {
             Self::Default => 0,
-            Self::Preset(_) | Self::Followed(_) => 1,
+            Self::Preset(_) | Self::Followed(_) | Self::Chosen(_) => 1,
             Self::File { .. } => 2,
             Self::Set(_) => 3,
             Self::World(_) => 4,

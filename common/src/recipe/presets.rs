@@ -156,15 +156,11 @@ pub fn for_world(world: u32) -> WorldChoice {
 }
 
 impl WorldChoice {
-    /// Returns the user's `sets`, after one that keeps the preset's batch per rank if the worlds differ.
-    pub fn below(self, sets: &[String]) -> Vec<String> {
+    /// Returns the batch that keeps the preset's batch per rank, if the worlds differ.
+    pub(super) fn other_batch(self) -> Option<i64> {
         let number = |key| find(self.preset)?.get(key)?.as_integer();
-        let per_rank = number("batch")
-            .zip(number("world"))
-            .map(|(batch, world)| batch / world);
-        let batch = per_rank.expect("a published run has both") * i64::from(self.world);
-        let own = (!self.is_published()).then(|| format!("batch={batch}"));
-        own.into_iter().chain(sets.iter().cloned()).collect()
+        let per_rank = number("batch")? / number("world")?;
+        (!self.is_published()).then_some(per_rank * i64::from(self.world))
     }
 
     fn is_published(self) -> bool {

@@ -1,26 +1,13 @@
-//! Resolves layers of TOML tables into a [`Recipe`].
-//!
-//! The caller reads the files; this module does no I/O.
+//! Short forms of [`decide()`] for callers that know nothing about data, devices, weights or an earlier run.
 
-use std::ffi::OsStr;
 use std::path::Path;
-use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use toml::{Table, Value};
-
-use super::choice::Choice;
+use super::Recipe;
+use super::decide::decide;
 use super::error::RecipeError;
-use super::layers::{Layers, leaves};
-use super::origin::ValueOrigin;
-use super::validate::{Checked, Validator};
-use super::{
-    Arch, Augment, AugmentOn, Dtype, EncoderStatistics, ImageRules, InitialBlocks, Length, LinearHead, Model,
-    OptimizerKind, Recipe, Reduction, RulesVersion, RunConfig, Stem, TeacherNormKind, TeacherStatistics,
-    Training, ValueRanges, WarmStart, diagnostics, follow, presets,
-};
-use crate::schedule::LearningRateSchedule;
-use crate::timeouts::RunTimeouts;
+use super::facts::Facts;
+use super::request::{Base, Request};
+use super::resolved::ResolvedRecipe;
 
 #[derive(Clone, Copy, Debug)]
 pub enum RecipeSource<'a> {
@@ -32,315 +19,37 @@ pub enum RecipeSource<'a> {
     },
 }
 
-/// A recipe with the origin of each value.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ResolvedRecipe {
-    pub recipe: Recipe,
-    /// All keys in the order of the defaults. Written as lines of TOML, they resolve to the same recipe.
-    pub entries: Vec<ResolvedEntry>,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct ResolvedEntry {
-    /// Dots separate tables: `augment.hue`.
-    pub key: String,
-    pub value: Value,
-    pub origin: ValueOrigin,
-}
-
-impl ResolvedRecipe {
-    /// Returns the recipe for a run that began with `stored`, if it has begun. The versions of the rules for images are
-    /// the run's, unless a layer above the defaults names them. So is a warm-up that only follows the run's length.
-    pub fn continuing(self, stored: Option<&Recipe>) -> Recipe {
-        let Self { mut recipe, entries } = self;
-        let Some(stored) = stored else {
-            return recipe;
-        };
-        for entry in entries {
-            match (entry.key.as_str(), entry.origin) {
-                ("images.listing", ValueOrigin::Default) => recipe.images.listing = stored.images.listing,
-                ("images.decoding", ValueOrigin::Default) => recipe.images.decoding = stored.images.decoding,
-                ("warmup_epochs", ValueOrigin::Followed(_))
-                    if recipe.training.length == stored.training.length =>
-                {
-                    recipe.training.warmup_epochs = stored.training.warmup_epochs;
-                }
-                _ => {}
-            }
-        }
-        recipe
-    }
-
-    /// Returns whether the user wrote this key, in a file or on the command line.
-    pub fn is_users(&self, key: &str) -> bool {
-        self.entries
-            .iter()
-            .any(|entry| entry.key == key && entry.origin.is_users())
-    }
-
-    /// Returns the keys that gave way to those of the user.
-    pub fn followed(&self) -> impl Iterator<Item = Choice> {
-        self.entries.iter().filter_map(|entry| match &entry.origin {
-            ValueOrigin::Followed(reason) => Some(Choice::new(&entry.key, &entry.value, reason)),
-            _ => None,
-        })
-    }
-}
-
-impl ResolvedEntry {
-    /// Returns the value as TOML, with small numbers as people write them: 1e-6.
-    pub fn value_text(&self) -> String {
-        match self.value {
-            Value::Float(number) if number != 0.0 && number.abs() < 1e-3 => format!("{number:e}"),
-            ref other => other.to_string(),
-        }
-    }
-}
-
-/// Resolves the defaults, `source`, `sets` and `world`, in this order: later layers win. Fails with the first
-/// key or value that is wrong.
 pub fn resolve(source: RecipeSource<'_>, sets: &[String], world: Option<u32>) -> Result<Recipe, RecipeError> {
     resolve_with_origins(source, sets, world).map(|resolved| resolved.recipe)
 }
 
-/// Like [`resolve`], with the origin of each value.
+/// Like [`resolve()`], with the origin of each value.
 pub fn resolve_with_origins(
     source: RecipeSource<'_>,
     sets: &[String],
     world: Option<u32>,
 ) -> Result<ResolvedRecipe, RecipeError> {
-    let mut layers = Layers::of_defaults();
-    let name = match source {
-        RecipeSource::Preset(name) => layers.preset(name).map(|()| name)?,
-        RecipeSource::Experiment { name, toml } => layers.experiment(name, toml).map(|()| name)?,
+    let base = match source {
+        RecipeSource::Preset(name) => Base::Preset(name.to_owned()),
+        RecipeSource::Experiment { name, toml } => Base::Experiment {
+            name: name.to_owned(),
+            toml: toml.to_owned(),
+        },
     };
-    for set in sets {
-        layers.set(set)?;
-    }
-    if let Some(world) = world {
-        layers.world(world);
-    }
-    follow::from_keys(&mut layers);
-    let written: RawRecipe = diagnostics::read(&layers)?;
-    let entries = written.entries(&layers);
-    written.check(&Validator(&layers), &entries)?;
-    let recipe = written.into_recipe(name);
-    Ok(ResolvedRecipe { recipe, entries })
+    without_facts(base, sets, world)
 }
 
-/// Resolves the recipe that a command line names: a file ending in `.toml`, a preset, or the path of a
-/// published experiment file ([`presets::choose`]). Calls `read` for the text of a file.
+/// Resolves the recipe that a command line names ([`Base::named`]).
 pub fn load(
     named: &str,
     sets: &[String],
     world: Option<u32>,
     read: impl FnOnce(&Path) -> std::io::Result<String>,
 ) -> Result<ResolvedRecipe, RecipeError> {
-    let path = Path::new(named);
-    if path.extension().is_none_or(|extension| extension != "toml") {
-        let name = presets::choose(named, presets::if_published(named, world))?;
-        return resolve_with_origins(RecipeSource::Preset(&name), sets, world);
-    }
-    let toml = read(path).map_err(|source| RecipeError::Unreadable {
-        path: path.to_owned(),
-        source,
-    })?;
-    let name = path.file_stem().and_then(OsStr::to_str).unwrap_or("experiment");
-    resolve_with_origins(RecipeSource::Experiment { name, toml: &toml }, sets, world)
+    without_facts(Base::named(named, world, read)?, sets, world)
 }
 
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawRecipe {
-    arch: Arch,
-    channels: u32,
-    stem: Stem,
-    hidden_dim: u32,
-    low_dim: u32,
-    world: u32,
-    batch: u32,
-    pixels: u32,
-    dtype: Dtype,
-    epochs: Option<u64>,
-    steps: Option<u64>,
-    warmup_epochs: u64,
-    lr_schedule: LearningRateSchedule,
-    milestones: Vec<u64>,
-    lr256: f64,
-    projector_lr_share: f64,
-    optimizer: OptimizerKind,
-    momentum: f64,
-    weight_decay: f64,
-    trust_coefficient: f64,
-    parameter_momentum: f64,
-    teacher_norm: TeacherNormKind,
-    teacher_statistics: TeacherStatistics,
-    reduction: Reduction,
-    augment_on: AugmentOn,
-    threads_per_device: u32,
-    seed: u64,
-    initial_blocks: InitialBlocks,
-    encoder_statistics: EncoderStatistics,
-    frozen_steps: u64,
-    encoder_lr_share: f64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    linear: Option<LinearHead>,
-    augment: Augment,
-    images: ImageRules,
-    run: RunConfig,
-}
-
-impl RawRecipe {
-    /// Returns all keys in canonical form: numbers in the type of their key, durations in their largest unit.
-    fn entries(&self, layers: &Layers) -> Vec<ResolvedEntry> {
-        let mut table = Table::try_from(self).expect("a recipe is plain data");
-        // Serde skips some defaults of `augment`.
-        let defaults = presets::defaults().get("augment").cloned();
-        if let (Some(Value::Table(mut all)), Some(Value::Table(own))) = (defaults, table.get_mut("augment")) {
-            all.extend(std::mem::take(own));
-            *own = all;
-        }
-        let leaves = leaves(&table).into_iter();
-        leaves
-            .map(|(key, value)| ResolvedEntry {
-                origin: layers.origin(&key),
-                key,
-                value,
-            })
-            .collect()
-    }
-
-    fn into_recipe(self, name: &str) -> Recipe {
-        let steps = Length::Steps(self.steps.unwrap_or(0));
-        Recipe {
-            name: name.to_owned(),
-            model: Model {
-                arch: self.arch,
-                channels: self.channels,
-                stem: self.stem,
-                hidden_dim: self.hidden_dim,
-                low_dim: self.low_dim,
-            },
-            training: Training {
-                world: self.world,
-                batch_per_rank: self.batch / self.world,
-                pixels: self.pixels,
-                dtype: self.dtype,
-                length: self.epochs.map_or(steps, Length::Epochs),
-                warmup_epochs: self.warmup_epochs,
-                course: self.lr_schedule,
-                milestone_epochs: self.milestones,
-                lr256: self.lr256,
-                projector_lr_share: self.projector_lr_share,
-                optimizer: self.optimizer,
-                momentum: self.momentum,
-                weight_decay: self.weight_decay,
-                trust_coefficient: self.trust_coefficient,
-                parameter_momentum: self.parameter_momentum,
-                teacher_norm: self.teacher_norm,
-                teacher_statistics: self.teacher_statistics,
-                reduction: self.reduction,
-                linear: self.linear,
-                augment_on: self.augment_on,
-                threads_per_device: self.threads_per_device,
-                seed: self.seed,
-                initial_blocks: self.initial_blocks,
-                warm_start: WarmStart {
-                    encoder_statistics: self.encoder_statistics,
-                    frozen_steps: self.frozen_steps,
-                    encoder_lr_share: self.encoder_lr_share,
-                },
-            },
-            augment: self.augment,
-            images: self.images,
-            measured: ValueRanges::default(),
-            run: self.run,
-        }
-    }
-
-    fn check(&self, check: &Validator<'_>, entries: &[ResolvedEntry]) -> Checked {
-        self.linear.iter().try_for_each(|linear| linear.check(check))?;
-        entries.iter().try_for_each(|entry| check.within_bounds(entry))?;
-        self.check_batch(check)?;
-        self.check_schedule(check)?;
-        self.check_images(check)?;
-        self.check_durations(check)
-    }
-
-    fn check_images(&self, check: &Validator<'_>) -> Checked {
-        let is_plain = self.images.corrected() == ImageRules::FIRST.corrected();
-        if self.images.decoding == RulesVersion::V1 && !is_plain {
-            let others = ["images.integer_range", "images.float_range", "images.background"];
-            let problem = "knows neither ranges nor a background; leave out this key or those";
-            return check.refuse("images.decoding", &others, problem);
-        }
-        Ok(())
-    }
-
-    fn check_durations(&self, check: &Validator<'_>) -> Checked {
-        const HEARTBEAT: &str = "run.heartbeat_timeout";
-        let shortest = Duration::from_millis(100);
-        let step = RunTimeouts::of(self.run.heartbeat_timeout).step();
-        // A read that hangs must be repeated before its step times out.
-        if !(shortest..=step).contains(&self.run.read_timeout) {
-            let problem = format!(
-                "must lie between \"100ms\" and the shortest deadline of a step, which is {} s with {}",
-                step.as_secs_f64(),
-                check.cite(HEARTBEAT)
-            );
-            check.refuse("run.read_timeout", &[HEARTBEAT], problem)
-        } else if self.run.data_wait < Duration::from_secs(1) {
-            check.refuse("run.data_wait", &[], "must be at least \"1s\"")
-        } else if !(shortest..=Duration::from_secs(3600)).contains(&self.run.heartbeat_timeout) {
-            check.refuse(HEARTBEAT, &[], "must lie between \"100ms\" and \"1h\"")
-        } else {
-            Ok(())
-        }
-    }
-
-    fn check_batch(&self, check: &Validator<'_>) -> Checked {
-        let (batch, world) = (u64::from(self.batch), u64::from(self.world));
-        let (group, cited) = (batch / world, check.cite("world"));
-        let problem = if group < 2 {
-            format!(
-                "makes BatchNorm groups of {group} for {cited}; a group needs at least 2 images, so raise the batch to {}",
-                2 * world
-            )
-        } else if !batch.is_multiple_of(world) {
-            let smaller = group * world;
-            format!("is not a multiple of {cited}; the nearest smaller multiple is {smaller}")
-        } else {
-            return Ok(());
-        };
-        check.refuse("batch", &["world"], problem)
-    }
-
-    /// Checks the schedule as far as possible without the data set. `Recipe::plan` checks the rest.
-    fn check_schedule(&self, check: &Validator<'_>) -> Checked {
-        if !self.milestones.is_sorted_by(|one, next| one < next) {
-            return check.refuse("milestones", &[], "must ascend, each epoch once");
-        }
-        let Some(epochs) = self.epochs else {
-            return Ok(());
-        };
-        match self.lr_schedule {
-            LearningRateSchedule::WarmupCosine if self.warmup_epochs > epochs => {
-                let problem = format!(
-                    "is longer than the run of {}; lower warmup_epochs, for example to {}, or train longer",
-                    check.cite("epochs"),
-                    epochs / 10
-                );
-                check.refuse("warmup_epochs", &["epochs", "lr_schedule"], problem)
-            }
-            LearningRateSchedule::Multistep if self.milestones.last().is_some_and(|last| *last >= epochs) => {
-                let problem = format!(
-                    "does not end before {}; write the epochs at which the rate drops, from 1 to {}",
-                    check.cite("epochs"),
-                    epochs - 1
-                );
-                check.refuse("milestones", &["epochs", "lr_schedule"], problem)
-            }
-            _ => Ok(()),
-        }
-    }
+fn without_facts(base: Base, sets: &[String], world: Option<u32>) -> Result<ResolvedRecipe, RecipeError> {
+    let sets = sets.to_vec();
+    decide(&Request { base, sets, world }, &Facts::default())
 }

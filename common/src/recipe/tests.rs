@@ -1,5 +1,6 @@
 //! Tests of recipes: layers, digests and plans.
 
+mod following;
 mod images;
 mod origins;
 mod refusals;

@@ -3,7 +3,8 @@
 use toml::Value;
 
 use super::layers::Layers;
-use super::{Recipe, RecipeError, ResolvedEntry};
+use super::resolved::ResolvedEntry;
+use super::{Recipe, RecipeError};
 
 pub(super) type Checked = Result<(), RecipeError>;
 
@@ -63,7 +64,7 @@ impl Recipe {
 }
 
 /// Returns what is wrong if the value, or a number in its list, lies outside the bounds of its key.
-fn violation(key: &str, value: &Value) -> Option<String> {
+pub(super) fn violation(key: &str, value: &Value) -> Option<String> {
     let [low, high] = bounds(key)?;
     let (values, must) = match value {
         Value::Array(values) => (values.as_slice(), "must hold numbers"),

@@ -3,19 +3,46 @@
 /// Names the vendor and the widest set that libtorch and oneDNN use, such as `AMD AVX2`. The vendor counts because MKL
 /// chooses other kernels on Intel's processors. What follows a plus only changes computations in bfloat16.
 pub fn instruction_set() -> String {
-    of(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default())
+    of(&cpuinfo())
 }
 
-fn of(cpuinfo: &str) -> String {
+/// Whether the processor has instructions with which oneDNN computes in bfloat16.
+pub fn has_bfloat16() -> bool {
+    matches!(widest(&cpuinfo()), Vectors::Amx | Vectors::Avx512Bfloat16)
+}
+
+enum Vectors {
+    Amx,
+    Avx512Bfloat16,
+    Avx512,
+    Avx2,
+    Narrower,
+}
+
+fn cpuinfo() -> String {
+    std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default()
+}
+
+fn widest(cpuinfo: &str) -> Vectors {
     let line = cpuinfo.lines().find(|line| line.starts_with("flags"));
     let has = |flag: &str| line.is_some_and(|line| line.split_whitespace().any(|word| word == flag));
     let avx512 = ["avx512f", "avx512bw", "avx512dq", "avx512vl"];
-    let widest = match avx512.into_iter().all(has) {
-        true if has("amx_bf16") => "AVX-512+AMX",
-        true if has("avx512_bf16") => "AVX-512+bfloat16",
-        true => "AVX-512",
-        false if has("avx2") => "AVX2",
-        false => std::env::consts::ARCH,
+    match avx512.into_iter().all(has) {
+        true if has("amx_bf16") => Vectors::Amx,
+        true if has("avx512_bf16") => Vectors::Avx512Bfloat16,
+        true => Vectors::Avx512,
+        false if has("avx2") => Vectors::Avx2,
+        false => Vectors::Narrower,
+    }
+}
+
+fn of(cpuinfo: &str) -> String {
+    let widest = match widest(cpuinfo) {
+        Vectors::Amx => "AVX-512+AMX",
+        Vectors::Avx512Bfloat16 => "AVX-512+bfloat16",
+        Vectors::Avx512 => "AVX-512",
+        Vectors::Avx2 => "AVX2",
+        Vectors::Narrower => std::env::consts::ARCH,
     };
     let vendor = cpuinfo
         .lines()

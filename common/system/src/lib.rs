@@ -18,7 +18,7 @@ mod write_back;
 pub use clock::Clock;
 pub use disk_error::disk_advice;
 pub use file_lock::{LockOutcome, lock};
-pub use instruction_set::instruction_set;
+pub use instruction_set::{has_bfloat16, instruction_set};
 pub use listen_address::{
     address_of_route, host_name, listen_address, local_address_to, means_loopback_here,
 };
@@ -27,5 +27,5 @@ pub use privacy::{Privacy, make_private_folder, privacy};
 pub use size::parse_size;
 pub use stop_signals::{on_stop_request, stop_signals};
 pub use sync_folder::sync_folder;
-pub use trainer_call::{BRIEF_ENV_VAR, call_trainer, describe_weights, weights_source};
+pub use trainer_call::{call_trainer, describe_weights, weights_source};
 pub use write_back::WriteBack;

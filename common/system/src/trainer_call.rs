@@ -5,23 +5,23 @@ use std::io::IsTerminal;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use m2t_common::recipe::facts::Pretrained;
 use m2t_common::{UsageError, usage};
-
-/// Set by `m2t train` for its coordinator, which then says less at the start and nothing about the encoder at the end.
-pub const BRIEF_ENV_VAR: &str = "M2T_BRIEF";
 
 /// Runs the trainer beside this program, and returns what it printed. The error is the trainer's last line.
 pub fn call_trainer(arguments: &[impl AsRef<OsStr>]) -> Result<String, UsageError> {
     call(arguments, Stdio::piped())
 }
 
-/// Fetches pretrained weights, and returns their description as JSON. A terminal shows the progress of a download.
-pub fn describe_weights(source: &str) -> Result<String, UsageError> {
+/// Fetches and reads pretrained weights. A terminal shows the progress of a download.
+pub fn describe_weights(source: &str) -> Result<Pretrained, UsageError> {
     let arguments = ["import", "--describe", "--encoder-only", "--", source];
-    if std::io::stderr().is_terminal() {
-        return call(&arguments, Stdio::inherit()).map_err(|_| usage!("cannot begin with --init {source}"));
-    }
-    call_trainer(&arguments).map_err(|error| usage!("--init: {error}"))
+    let said = if std::io::stderr().is_terminal() {
+        call(&arguments, Stdio::inherit()).map_err(|_| usage!("cannot begin with --init {source}"))?
+    } else {
+        call_trainer(&arguments).map_err(|error| usage!("--init: {error}"))?
+    };
+    serde_json::from_str(&said).map_err(|_| usage!("m2t-trainer is of another version"))
 }
 
 /// Returns a value of `--init` that means the same in every folder.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use m2t_common::access::Role;
 use m2t_common::recipe::{automatic, presets};
 
+use super::recipe::is_brief;
 use super::{OpenedRun, addresses, reachable};
 use crate::Args;
 use crate::listeners::Listeners;
@@ -23,11 +24,6 @@ impl Ending {
             .inspect_err(|error| tracing::warn!("could not read the run's results: {error}"))
             .ok()
     }
-}
-
-/// Whether `m2t train` started this coordinator, and speaks to the user itself.
-fn is_brief() -> bool {
-    std::env::var_os(m2t_system::BRIEF_ENV_VAR).is_some()
 }
 
 fn quoted(word: &str) -> String {

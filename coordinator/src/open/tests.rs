@@ -17,13 +17,17 @@ fn args(output: &Path, more: &[&str]) -> Args {
     Args::parse_from(typed.chain(more.iter().copied()))
 }
 
+fn recipe_of(args: &Args) -> Recipe {
+    recipe::provisional(&recipe::request(args).unwrap()).unwrap()
+}
+
 /// Returns the output folder of a run whose first generation formed, followed by `more`.
 fn begun(more: &[JournalRecord]) -> TempDir {
     let output = tempfile::tempdir().unwrap();
     let (mut journal, _) = RedbJournal::open(&output.path().join("state")).unwrap();
     let records = [
         JournalRecord::Run {
-            recipe: Box::new(recipe(&args(output.path(), &[]), &[]).unwrap().recipe),
+            recipe: Box::new(recipe_of(&args(output.path(), &[]))),
         },
         JournalRecord::Data(DatasetInfo {
             n_samples: 1_281_167,
@@ -75,7 +79,7 @@ fn leave_finished(output: &Path, step: Step) {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, content.to_string()).unwrap();
     };
-    let recipe = recipe(&args(output, &[]), &[]).unwrap().recipe;
+    let recipe = recipe_of(&args(output, &[]));
     let mut ledger = Ledger::default();
     ledger.extend(Generation(1), &Placement::default(), step);
     let ledger = RunLedger {

@@ -48,7 +48,7 @@ pub fn run(messages: &mut impl Write, out: &mut impl Write) -> anyhow::Result<Ex
         make_photographs()?;
     }
     writeln!(messages, "$ {TRAIN}")?;
-    let code = run_programs(&mut TrainOptions::parse_from(TRAIN.split(' ').skip(1)))?;
+    let code = run_programs(&TrainOptions::parse_from(TRAIN.split(' ').skip(1)))?.code;
     if code != ExitCode::SUCCESS {
         return Ok(code);
     }

@@ -13,10 +13,11 @@ use std::process::ExitCode;
 
 use clap::Args;
 use m2t_common::recipe::load;
-use m2t_common::{Recipe, UsageError};
+use m2t_common::{Recipe, UsageError, counted};
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
 
+use crate::train::{Decision, Invocation, MachinePosition, StoredRun, TrainOptions, tell_assumption};
 use estimate::Estimate;
 use finding::{CheckStatus, Finding};
 
@@ -26,6 +27,12 @@ const USUAL_EXPERIMENT: &str = "8x_v100_100e";
 #[derive(Args, Clone, Debug)]
 #[command(after_long_help = super::help::DOCTOR)]
 pub struct DoctorOptions {
+    /// Training images: check the recipe, the devices and the output folder that `m2t train DATA` would use
+    #[arg(value_name = "DATA", conflicts_with = "data")]
+    images: Vec<PathBuf>,
+    /// With DATA: the pretrained weights of `m2t train`
+    #[arg(long, value_name = "WEIGHTS", requires = "images")]
+    init: Option<String>,
     /// Folder, pack or archive: check that it is valid and that its images decode. May be given several times
     #[arg(long, value_name = "DIR")]
     data: Vec<PathBuf>,
@@ -38,10 +45,11 @@ pub struct DoctorOptions {
     #[command(flatten)]
     access: AccessArgs,
     /// Devices to train on: cpu:N splits the CPU into N devices; gpu:8, gpu:0,2, 0-7 and gpu:UUID name GPUs
-    #[arg(short, long, default_value = "cpu:1", value_name = "cpu:N|LIST")]
-    devices: Devices,
+    /// [default: cpu:1; with DATA, those of `m2t train`]
+    #[arg(short, long, value_name = "cpu:N|LIST")]
+    devices: Option<Devices>,
     /// Recipe that this machine is to train: a published run or an experiment file ending in .toml [default:
-    /// 8x_v100_100e]
+    /// 8x_v100_100e; with DATA, automatic]
     #[arg(short = 'f', long, value_name = "PRESET|FILE.toml")]
     experiment: Option<String>,
     /// Override a recipe key, for example run.evaluate=full; can be repeated
@@ -64,6 +72,16 @@ pub(crate) struct Requirements {
     estimate: Estimate,
 }
 
+/// The run for which the machine is checked.
+struct Subject {
+    recipe: Recipe,
+    devices: Devices,
+    data: Option<PathBuf>,
+    output: Option<PathBuf>,
+    /// With DATA: whether `m2t train` would find a recipe.
+    choice: Option<Finding>,
+}
+
 /// Writes the findings to `out`. Problems of the machine are not an error, but exit code 1.
 pub fn run(options: &DoctorOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let findings = examine(options)?;
@@ -75,20 +93,82 @@ pub fn run(options: &DoctorOptions, out: &mut impl Write) -> anyhow::Result<Exit
     Ok(u8::from(finding::any_bad(&findings)).into())
 }
 
-/// Runs all checks, in the order of `--help`.
-fn examine(options: &DoctorOptions) -> Result<Vec<Finding>, UsageError> {
-    let experiment = options.experiment.as_deref().unwrap_or(USUAL_EXPERIMENT);
-    let loaded = load(experiment, &options.set, options.world, crate::recipe::read);
-    let mut recipe = loaded.map_err(UsageError::of)?.recipe;
-    if let Devices::Gpus(gpus) = &options.devices {
-        let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
-        recipe.run.fit_to_gpus(gpus.len(), n_cores);
+impl Subject {
+    fn as_named(options: &DoctorOptions) -> Result<Self, UsageError> {
+        let experiment = options.experiment.as_deref().unwrap_or(USUAL_EXPERIMENT);
+        let loaded = load(experiment, &options.set, options.world, crate::recipe::read);
+        let recipe = loaded.map_err(UsageError::of)?.recipe;
+        tell_assumption(experiment, options.world);
+        Ok(Self {
+            recipe,
+            devices: options.devices.clone().unwrap_or(Devices::Cpu(1)),
+            data: m2t_system::data_paths::join_any(&options.data),
+            output: options.output.clone(),
+            choice: None,
+        })
     }
-    crate::recipe::tell_assumption(experiment, options.world);
+
+    /// Decides as `m2t train DATA` does. If that fails, the other checks may show why, so they run with the user's keys.
+    fn as_trained(options: &DoctorOptions) -> anyhow::Result<Self> {
+        let mut training = TrainOptions::for_data(options.images.clone());
+        if let Some(experiment) = &options.experiment {
+            training.experiment.clone_from(experiment);
+        }
+        training.init.clone_from(&options.init);
+        training.output.clone_from(&options.output);
+        training.shared.devices.clone_from(&options.devices);
+        training.shared.run.set.clone_from(&options.set);
+        training.shared.run.world = options.world;
+        let invocation = Invocation::on_this_machine(&training, MachinePosition::of_environment()?)?;
+        let stored = StoredRun::read(&invocation.output)?;
+        let mut recipe = invocation.provisional_recipe(&stored)?;
+        let choice = match Decision::make(&invocation, &stored) {
+            Ok(decision) => {
+                recipe.clone_from(&decision.resolved.recipe);
+                match decision.check(&invocation, &stored) {
+                    Ok(plan) => Finding::ok("recipe", summary(&recipe, plan.schedule.total_steps)),
+                    Err(error) => Finding::error("recipe", error),
+                }
+            }
+            Err(error) => Finding::error("recipe", format!("{error:#}")),
+        };
+        Ok(Self {
+            recipe,
+            devices: invocation.devices(stored.begun.as_ref()),
+            data: Some(m2t_system::data_paths::join(&options.images)),
+            output: Some(invocation.output),
+            choice: Some(choice),
+        })
+    }
+}
+
+fn summary(recipe: &Recipe, n_steps: u64) -> String {
+    format!(
+        "{}: {} at {} pixels, {} of {} images in {}",
+        recipe.name,
+        recipe.model.arch,
+        recipe.training.pixels,
+        counted(n_steps, "step"),
+        recipe.global_batch(),
+        counted(recipe.training.world.into(), "rank")
+    )
+}
+
+/// Runs all checks, in the order of `--help`.
+fn examine(options: &DoctorOptions) -> anyhow::Result<Vec<Finding>> {
+    let mut subject = if options.images.is_empty() {
+        Subject::as_named(options)?
+    } else {
+        Subject::as_trained(options)?
+    };
+    if let Devices::Gpus(gpus) = &subject.devices {
+        let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
+        subject.recipe.run.fit_to_gpus(gpus.len(), n_cores);
+    }
     let wanted = &Requirements {
-        devices: options.devices.clone(),
-        estimate: Estimate::of(&recipe),
-        recipe,
+        devices: subject.devices,
+        estimate: Estimate::of(&subject.recipe),
+        recipe: subject.recipe,
         is_recipe_given: options.experiment.is_some(),
     };
     let endpoint = |address| CoordinatorEndpoint::new(address, &options.access).map_err(UsageError::of);
@@ -101,16 +181,17 @@ fn examine(options: &DoctorOptions) -> Result<Vec<Finding>, UsageError> {
     let processes = probe::machine::processes(Path::new("/proc"));
     let coordinator = coordinator.as_ref().map(probe::link::link);
     let probe_data = |folder| probe::folders::data(folder, &wanted.recipe);
-    let folder = m2t_system::data_paths::join_any(&options.data);
+    let folder = subject.data;
     let data = folder.as_deref().map(probe_data);
     let gpus = check::gpus::all(&programs.tensor, &wanted.devices);
     let can_train = matches!(data, Some(Ok(_))) && gpus.iter().all(|found| found.state == CheckStatus::Ok);
     let loading = folder
         .filter(|_| can_train)
         .map(|folder| probe::loading::loading(&folder, wanted));
-    let output = options.output.as_deref().map(probe::folders::output);
+    let output = subject.output.as_deref().map(probe::folders::output);
     let joins = matches!(coordinator, Some(Ok(_)));
     let findings = itertools::chain![
+        subject.choice,
         check::programs::all(&programs),
         [Finding::ok("devices", &wanted.devices)],
         gpus,

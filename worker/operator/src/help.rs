@@ -89,12 +89,17 @@ clock, round-trip, data, decoding, held-out, loading, output, output-space,
 output-shared. With GPUs and --data, loading runs the loader and a few steps of
 the recipe, and compares their speeds.
 
+With DATA, the checks use the recipe, the devices and the output folder of
+`m2t train DATA`, or of the run that has begun there. A further check, recipe,
+then comes first.
+
 --json prints an array on one line, with an object per check, in this order. The
 objects have the keys \"check\", \"state\" and \"found\", and for warn and bad also
 \"mend\", the remedy. Names of checks and states are stable; the other texts are
 for people and may change.
 
 Examples:
+  m2t doctor photos/ --init timm/resnet50.a1_in1k
   m2t doctor --data /data/imagenet/train -d cpu:8 -f 32x_v100_100e
   m2t doctor --data /fast/packed --output /shared/runs/resnet50 \\
       --coordinator 10.0.0.1:7117 --devices gpu:8

@@ -134,7 +134,7 @@ pub struct LaunchOptions {
 }
 
 // Options that `m2t launch`, `m2t train` and `m2t eval` pass to the coordinator.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub(crate) struct RunArgs {
     /// Number of ranks [default: the recipe's]. Fewer devices host several ranks each, with equal results
     #[arg(long, value_name = "N")]

@@ -160,7 +160,7 @@ fn main() -> ExitCode {
 fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Demo => demo::run(&mut Messages, &mut Results),
-        Command::Train(options) => train::train(options, &mut Messages),
+        Command::Train(options) => train::train(&options, &mut Messages),
         Command::Eval(options) => train::eval::eval(&options, &mut Messages),
         Command::Launch(options) => launch::launch(&options),
         Command::LaunchSeat => launch::serve_launcher().map(|()| ExitCode::SUCCESS),

@@ -1,30 +1,42 @@
-//! `m2t recipe`: prints a recipe with the origin of each value, or lists or compares recipes.
+//! `m2t recipe`: prints a recipe with the origin of each value, also the one that m2t would choose for some images, or
+//! lists or compares recipes.
 
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use itertools::Itertools;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::recipe::{ResolvedEntry, ResolvedRecipe, RunConfig, load, presets, resolve_with_origins};
-use m2t_common::{UsageError, usage};
+use m2t_common::recipe::{
+    Base, ResolvedEntry, ResolvedRecipe, RunConfig, load, presets, resolve_with_origins,
+};
+use m2t_common::{UsageError, refuse, usage};
+use m2t_data::Index;
 use m2t_run_files::RECIPE;
 use m2t_worker::devices::Devices;
 use serde_json::json;
 
 use super::table::widest;
-use super::train::MachinePosition;
+use super::train::{
+    Decision, Invocation, MachinePosition, Overview, StoredRun, TrainOptions, tell_assumption,
+};
 
 #[derive(Args)]
 #[command(args_conflicts_with_subcommands = true, after_long_help = EXAMPLES)]
 pub struct RecipeOptions {
     #[command(subcommand)]
     command: Option<Command>,
-    /// Published run, by name or published file, a .toml file, or the output folder of a run [default: list
-    /// the published runs]
-    #[arg(value_name = "PRESET|FILE.toml|RUN")]
+    /// Published run, by name or published file, a .toml file, the output folder of a run, or images for which m2t
+    /// chooses a recipe [default: list the published runs]
+    #[arg(value_name = "PRESET|FILE.toml|RUN|DATA")]
     name: Option<String>,
+    /// More images, as for `m2t train`
+    #[arg(value_name = "DATA")]
+    more_data: Vec<PathBuf>,
+    /// With DATA: choose for these pretrained weights, as `m2t train` does
+    #[arg(long, value_name = "WEIGHTS", requires = "name")]
+    init: Option<String>,
     /// Override a key, for example lr256=0.3 or augment.hue=0.05; can be repeated
     #[arg(long, value_name = "KEY=VALUE", requires = "name")]
     set: Vec<String>,
@@ -32,7 +44,7 @@ pub struct RecipeOptions {
     #[arg(long, value_name = "N", requires = "name")]
     world: Option<u32>,
     /// Devices of this machine, as for `m2t train`. With MACHINE_TOTAL, they decide between the two runs that
-    /// were published with one file
+    /// were published with one file, and the choices for DATA follow them
     #[arg(short, long, value_name = "cpu:N|LIST", requires = "name")]
     devices: Option<Devices>,
     /// Print one line of JSON instead of TOML
@@ -59,6 +71,7 @@ Examples:
   m2t recipe                             list the published runs
   m2t recipe 32x_v100_100e > mine.toml   write an experiment file with all keys
   m2t recipe mine.toml --set lr256=0.3 --world 16
+  m2t recipe photos/ --init timm/resnet50.a1_in1k
   m2t recipe diff 32x_v100_100e mine.toml
   m2t recipe diff outputs/one outputs/two
 
@@ -67,7 +80,11 @@ override earlier ones: default, preset, experiment file, --set, --world. The key
 of [run] decide how a run is carried out. They leave its result as it is,
 except for steps that on_not_finite skips, and for the rounding on GPUs.
 
-Exit codes: 0 success; 2 the recipe is invalid.";
+With DATA, it prints what `m2t train DATA` would choose for a new run, with the
+reason for each choice and the expected duration. It starts no run. Write ./demo
+for a folder that has the name of a preset.
+
+Exit codes: 0 success; 2 the recipe, the data or the weights are invalid.";
 
 const DIFF_CODES: &str = "\
 Exit codes: 0 they differ at most in keys of [run], so each can resume the
@@ -77,12 +94,57 @@ other's run; 1 they compute different results; 2 a recipe is invalid.";
 pub fn run(options: &RecipeOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     match (&options.command, &options.name) {
         (Some(Command::Diff { one, other }), _) => return diff([one, other], out),
+        (None, Some(name)) if is_data(name) => print_automatic(name, options, out)?,
+        (None, Some(name)) if options.init.is_some() || !options.more_data.is_empty() => refuse!(
+            "{name} is not a folder, pack or archive of images; --init and further arguments need images, as in m2t recipe photos/ --init WEIGHTS"
+        ),
+        (None, Some(name)) if is_missing_folder(name) => {
+            refuse!("{name} does not exist; name a folder of images, the output folder of a run, or a preset")
+        }
         (None, Some(name)) if options.json => writeln!(out, "{}", as_json(&choose(name, options)?))?,
         (None, Some(name)) => write!(out, "{}", as_toml(&choose(name, options)?))?,
         (None, None) if options.json => writeln!(out, "{}", json!(presets::names()))?,
         (None, None) => write!(out, "{}", list())?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Presets, experiment files and runs come first.
+fn is_data(name: &str) -> bool {
+    let is_preset = presets::find(name).is_some() || !presets::published(name).is_empty();
+    let is_run = Path::new(name).join(RECIPE).is_file();
+    !is_preset && !is_run && Base::name_of_file(name).is_none() && Index::exists(Path::new(name))
+}
+
+/// No preset has a slash in its name, and every experiment file has an extension.
+fn is_missing_folder(name: &str) -> bool {
+    let path = Path::new(name);
+    name.contains('/') && path.extension().is_none() && !path.exists()
+}
+
+/// Prints the recipe of `m2t train DATA` in a new output folder.
+fn print_automatic(data: &str, options: &RecipeOptions, out: &mut impl Write) -> anyhow::Result<()> {
+    let mut training = TrainOptions::for_data([&[data.into()], &options.more_data[..]].concat());
+    training.init.clone_from(&options.init);
+    training.shared.devices.clone_from(&options.devices);
+    training.shared.run.set.clone_from(&options.set);
+    training.shared.run.world = options.world;
+    let invocation = Invocation::on_this_machine(&training, MachinePosition::of_environment()?)?;
+    let stored = StoredRun::default();
+    let decision = Decision::make(&invocation, &stored)?;
+    let plan = decision.check(&invocation, &stored)?;
+    let overview = Overview::of(&invocation, &decision, &plan).expect("a new automatic run has an overview");
+    if options.json {
+        let mut json = as_json(&decision.resolved);
+        json["steps"] = json!(plan.schedule.total_steps);
+        json["expected_seconds"] = json!(overview.duration.map(|duration| duration.as_secs()));
+        return Ok(writeln!(out, "{json}")?);
+    }
+    writeln!(out, "{}", as_toml(&decision.resolved))?;
+    for line in overview.to_string().lines() {
+        writeln!(out, "# {}", line.replace(char::is_control, " "))?;
+    }
+    Ok(())
 }
 
 fn choose(name: &str, options: &RecipeOptions) -> Result<ResolvedRecipe, UsageError> {
@@ -95,13 +157,6 @@ fn choose(name: &str, options: &RecipeOptions) -> Result<ResolvedRecipe, UsageEr
     let preset = presets::choose(name, deciding).map_err(|error| usage!("{error}"))?;
     tell_assumption(name, deciding);
     find(&preset, &options.set, options.world)
-}
-
-/// Says on standard error which run a published file is taken for, if `n_devices` leaves that open.
-pub(crate) fn tell_assumption(name: &str, n_devices: Option<u32>) {
-    if let Some(assumption) = presets::assumption(name, n_devices) {
-        m2t_program::log::write_stderr(&format!("m2t: {assumption}"));
-    }
 }
 
 /// Loads a recipe by name, from an experiment file, or from the output folder of a run.
@@ -122,7 +177,7 @@ pub(crate) fn read(path: &Path) -> std::io::Result<String> {
 }
 
 /// Formats a recipe as an experiment file with aligned comments.
-fn as_toml(ResolvedRecipe { recipe, entries }: &ResolvedRecipe) -> String {
+fn as_toml(ResolvedRecipe { recipe, entries, .. }: &ResolvedRecipe) -> String {
     let lines = entries.iter().map(line).collect_vec();
     let (name, width) = (&recipe.name, widest(lines.iter()));
     let mut text = format!("# {name}: all keys, each with the origin of its value\n\n");
@@ -159,7 +214,7 @@ fn value_of(resolved: &ResolvedRecipe, key: &str) -> String {
     entry.map_or_else(|| "not set".to_owned(), ResolvedEntry::value_text)
 }
 
-fn as_json(ResolvedRecipe { recipe, entries }: &ResolvedRecipe) -> serde_json::Value {
+fn as_json(ResolvedRecipe { recipe, entries, .. }: &ResolvedRecipe) -> serde_json::Value {
     let mut keys = json!({});
     for entry in entries {
         keys[&entry.key] = json!({"value": entry.value, "origin": entry.origin});

@@ -1,8 +1,51 @@
 //! Tests of the automatic recipe.
 
 use super::*;
-use crate::recipe::Reduction;
-use crate::recipe::{Arch, Dtype, EncoderStatistics, EvaluationMode, InitialBlocks, Length};
+use crate::recipe::facts::{DataFacts, DeviceFacts, HeldOut, Pretrained, Processor, Weights};
+use crate::recipe::resolve::{RecipeSource, resolve};
+use crate::recipe::{
+    Arch, Base, Dtype, EncoderStatistics, EvaluationMode, Facts, InitialBlocks, Length, Recipe, RecipeError,
+    Reduction, Request, decide,
+};
+
+/// The facts of a new run, side by side.
+#[derive(Debug)]
+struct Situation {
+    n_samples: u64,
+    side: u32,
+    held_out: HeldOut,
+    n_devices: u32,
+    n_cores: u32,
+    processor: Processor,
+    pretrained: Option<Vec<String>>,
+}
+
+fn choose(situation: &Situation, sets: &[String]) -> Result<ResolvedRecipe, RecipeError> {
+    let request = Request {
+        base: Base::Automatic,
+        sets: sets.to_vec(),
+        world: None,
+    };
+    let weights = |sets| {
+        let blake3 = String::new();
+        Weights::New(Pretrained { blake3, sets })
+    };
+    let facts = Facts {
+        data: Some(DataFacts {
+            n_samples: situation.n_samples,
+            side: Some(situation.side),
+            held_out: situation.held_out,
+        }),
+        devices: Some(DeviceFacts {
+            n_devices: situation.n_devices,
+            n_cores: situation.n_cores,
+            processor: situation.processor,
+        }),
+        weights: situation.pretrained.clone().map(weights),
+        begun: None,
+    };
+    decide(&request, &facts)
+}
 
 fn laptop(n_samples: u64) -> Situation {
     Situation {
@@ -18,8 +61,11 @@ fn laptop(n_samples: u64) -> Situation {
 
 fn chosen(situation: &Situation, sets: &str) -> Recipe {
     let sets: Vec<String> = sets.split_whitespace().map(str::to_owned).collect();
-    let toml = &choose(situation, &sets, None).unwrap();
-    resolve(RecipeSource::Experiment { name: NAME, toml }, &[], None).unwrap()
+    let resolved = choose(situation, &sets).unwrap();
+    let toml = &record(&resolved);
+    let recorded = resolve(RecipeSource::Experiment { name: NAME, toml }, &[], None).unwrap();
+    assert_eq!(recorded, resolved.recipe, "{toml}");
+    recorded
 }
 
 #[test]
@@ -112,9 +158,7 @@ fn a_key_of_the_user_stays_and_the_others_follow_it() {
     };
     assert!(epochs("pixels=224") * 4 < epochs(""));
     assert_eq!(chosen(&four, "pixels=224").augment.blur_p, [1.0, 0.1]);
-    let refusal = choose(&four, &["pixels=0".to_owned()], None)
-        .unwrap_err()
-        .to_string();
+    let refusal = choose(&four, &["pixels=0".to_owned()]).unwrap_err().to_string();
     assert!(refusal.contains("--set pixels=0"), "{refusal}");
 }
 

@@ -1,21 +1,21 @@
 //! Tests of the table `[images]`, and of recipes that were stored without it.
 
 use super::meant;
-use crate::recipe::resolve::{RecipeSource, resolve_with_origins};
-use crate::recipe::{ImageRules, Recipe, RulesVersion, ValueRange};
+use crate::recipe::{Base, Facts, ImageRules, Recipe, Request, RulesVersion, ValueRange, decide};
 
 /// What release 0.1.0 prints for `m2t recipe 8x_v100_100e`.
 const FIRST_DIGEST: &str = "d27242b1f6acc5ea4f7c7028dd3a78c0e3b76b0fd813af1e2fe4944e0d774578";
 
 fn continued(sets: &[&str], stored: Option<ImageRules>) -> Recipe {
-    let sets: Vec<String> = sets.iter().map(|set| (*set).to_owned()).collect();
-    let resolved = resolve_with_origins(RecipeSource::Preset("8x_v100_100e"), &sets, None);
-    let resolved = resolved.unwrap();
-    let stored = stored.map(|images| Recipe {
-        images,
-        ..resolved.recipe.clone()
-    });
-    resolved.continuing(stored.as_ref())
+    let request = Request {
+        base: Base::Preset("8x_v100_100e".to_owned()),
+        sets: sets.iter().map(|set| (*set).to_owned()).collect(),
+        world: None,
+    };
+    let mut facts = Facts::default();
+    let new = decide(&request, &facts).unwrap().recipe;
+    facts.begun = stored.map(|images| Recipe { images, ..new });
+    decide(&request, &facts).unwrap().recipe
 }
 
 #[test]

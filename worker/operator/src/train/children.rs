@@ -9,18 +9,14 @@ use m2t_worker::endpoint::{AccessArgs, CoordinatorEndpoint};
 use serde_json::json;
 
 use super::options::LiveOptions;
-use crate::launch::{self, LISTENING, LaunchPlan};
+use super::programs::Leader;
+use crate::launch::{self, LISTENING};
 use crate::metrics::LiveExport;
 use crate::progress::RunProgressBar;
 use crate::{event_loop, status};
 
-/// `access` has the credentials for watching the run in the folder `output`.
-pub(super) fn lead(
-    plan: &LaunchPlan,
-    access: &AccessArgs,
-    live: &LiveOptions,
-    output: &Path,
-) -> anyhow::Result<ExitCode> {
+pub(super) fn lead(leader: &Leader, live: &LiveOptions, output: &Path) -> anyhow::Result<ExitCode> {
+    let Leader { plan, access } = leader;
     let logs = live.tensorboard.as_ref();
     let export = logs
         .map(|logs| LiveExport::prepare(output, logs.as_deref()))

@@ -1,76 +1,146 @@
-//! Checks the images of a run before anything starts.
+//! Opens and checks the images of a run before anything starts.
 
 use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-use m2t_common::machine_protocol::DatasetInfo;
-use m2t_common::recipe::{Choice, ResolvedRecipe};
-use m2t_common::{Recipe, Step, UsageError, refuse, usage};
-use m2t_data::held_out::HeldOutError;
-use m2t_data::{Cache, Index, Note, Opener, Versions, held_out};
-use m2t_run_files::{Warnings, account};
+use m2t_common::recipe::facts::{DataFacts, HeldOut};
+use m2t_common::recipe::{EvaluationMode, TrainingPlan};
+use m2t_common::{Recipe, UsageError, error_chain, refuse, usage};
+use m2t_data::held_out::{self, HeldOutError};
+use m2t_data::{Cache, Index, IndexError, Note, Opener, Versions, survey};
+use m2t_program::log::write_stderr;
 use m2t_worker::daemon::preflight;
 
+use super::stored::StoredRun;
 use crate::data::with_archive_bar;
 
-/// Refuses images on which `recipe` cannot train or cannot be evaluated as it asks, and images other than those of
-/// the run that `output` holds. If keys that the user left open do not fit the images, returns values that do instead.
-pub(super) fn check(
-    data: &Path,
-    resolved: &ResolvedRecipe,
-    output: &Path,
-) -> Result<Vec<Choice>, UsageError> {
-    let recipe = &resolved.recipe;
-    let data = m2t_system::data_paths::absolute(data)?;
-    let bound = data_of_run(output);
-    let index = open(&data, recipe, bound.as_ref())?;
-    if let Some(bound) = bound.as_ref().filter(|bound| **bound != index.facts()) {
-        refuse!(
-            "{} differs from the data of the run in {}: {}; restore the data, or begin another run with --experiment-name",
-            data.display(),
-            output.display(),
-            preflight::difference(&index, output, bound)
-        );
-    }
-    let fitting = resolved.fitted_to(index.n_samples());
-    if !fitting.is_empty() {
-        return Ok(fitting);
-    }
-    if let Err(error) = recipe.plan(index.n_samples()) {
-        // What was left out may be the reason.
-        let warnings = index
-            .notes()
-            .iter()
-            .filter(|note| matches!(note, Note::Warning(_)));
-        let warnings: String = warnings.map(|warning| format!("; {warning}")).collect();
-        return Err(usage!("{error}{warnings}"));
-    }
-    let is_open = recipe.training.linear.is_none() && !resolved.is_users("run.evaluate_on");
-    match held_out::of_run(recipe, &index, &Cache::usual()) {
-        Err(HeldOutError::Missing(_)) if is_open => {
-            let reason =
-                "there are no held-out images, so a fifth of the training images is classified by the others";
-            Ok(vec![Choice::new("run.evaluate_on", ".", reason)])
-        }
-        Err(error) => Err(UsageError::of(error)),
-        Ok(held_out) if bound.is_some() => {
-            let versions = Versions::of(&index, held_out.as_ref(), output);
-            versions.verify().map(|()| Vec::new()).map_err(UsageError::of)
-        }
-        Ok(_) => Ok(Vec::new()),
-    }
+pub(super) struct Images {
+    index: Index,
+    /// The images to evaluate on, once they have been found.
+    held_out: Option<Index>,
 }
 
-/// Lists the images as a run with `recipe` does, which may be `bound` to some.
-pub(super) fn open(data: &Path, recipe: &Recipe, bound: Option<&DatasetInfo>) -> Result<Index, UsageError> {
-    let cache = Cache::usual();
-    let _listing = announce_if_slow(data.display().to_string());
-    let index = with_archive_bar(|progress| {
-        let opener = Opener::new(&cache).with_progress(progress);
-        opener.open_for_run(data, recipe, bound)
-    });
-    index.map_err(UsageError::of)
+impl Images {
+    /// Lists the images as a run with `recipe` does. Refuses others than those of the run that `output` holds.
+    pub(super) fn open(
+        data: &Path,
+        recipe: &Recipe,
+        stored: &StoredRun,
+        output: &Path,
+    ) -> Result<Self, UsageError> {
+        let data = m2t_system::data_paths::absolute(data)?;
+        let cache = Cache::usual();
+        let listing = announce_if_slow(data.display().to_string());
+        let index = with_archive_bar(|progress| {
+            let opener = Opener::new(&cache).with_progress(progress);
+            opener.open_for_run(&data, recipe, stored.data.as_ref())
+        });
+        drop(listing);
+        let index = index.map_err(UsageError::of)?;
+        if let Some(bound) = stored.data.as_ref().filter(|bound| **bound != index.facts()) {
+            refuse!(
+                "{} differs from the data of the run in {}: {}; restore the data, or begin another run with --experiment-name",
+                data.display(),
+                output.display(),
+                preflight::difference(&index, output, bound)
+            );
+        }
+        Ok(Self {
+            index,
+            held_out: None,
+        })
+    }
+
+    /// Returns the facts that a named recipe needs.
+    pub(super) fn count(&mut self, recipe: &Recipe) -> Result<DataFacts, UsageError> {
+        Ok(DataFacts {
+            n_samples: self.index.n_samples(),
+            side: None,
+            held_out: self.find_held_out(recipe).map_err(UsageError::of)?,
+        })
+    }
+
+    /// Returns the facts that an automatic recipe needs. If the images beside the data do not fit, the training images
+    /// serve for evaluations.
+    pub(super) fn survey(&mut self, mut recipe: Recipe) -> Result<DataFacts, UsageError> {
+        let side = self.typical_side()?;
+        recipe.run.evaluate = EvaluationMode::Light;
+        let held_out = match self.find_held_out(&recipe) {
+            Ok(held_out) => held_out,
+            Err(HeldOutError::Index(error @ (IndexError::Store(_) | IndexError::Bucket(_)))) => {
+                return Err(UsageError::of(error));
+            }
+            Err(error) => {
+                write_stderr(&format!(
+                    "m2t: the held-out images are not used: {}",
+                    error_chain(&error)
+                ));
+                HeldOut::WithinData
+            }
+        };
+        Ok(DataFacts {
+            n_samples: self.index.n_samples(),
+            side: Some(side),
+            held_out,
+        })
+    }
+
+    pub(super) fn plan(&self, recipe: &Recipe) -> Result<TrainingPlan, UsageError> {
+        recipe.plan(self.index.n_samples()).map_err(|error| {
+            // What was left out may be the reason.
+            let warnings = self
+                .index
+                .notes()
+                .iter()
+                .filter(|note| matches!(note, Note::Warning(_)));
+            let warnings: String = warnings.map(|warning| format!("; {warning}")).collect();
+            usage!("{error}{warnings}")
+        })
+    }
+
+    /// Refuses a recipe whose held-out images are missing, and objects in buckets that have changed since the run began.
+    pub(super) fn check_held_out(
+        &self,
+        recipe: &Recipe,
+        stored: &StoredRun,
+        output: &Path,
+    ) -> Result<(), UsageError> {
+        let instead = match self.held_out {
+            Some(_) => None,
+            None => held_out::of_run(recipe, &self.index, &Cache::usual()).map_err(UsageError::of)?,
+        };
+        if stored.data.is_none() {
+            return Ok(());
+        }
+        let held_out = self.held_out.as_ref().or(instead.as_ref());
+        Versions::of(&self.index, held_out, output)
+            .verify()
+            .map_err(UsageError::of)
+    }
+
+    fn find_held_out(&mut self, recipe: &Recipe) -> Result<HeldOut, HeldOutError> {
+        self.held_out = match held_out::of_run(recipe, &self.index, &Cache::usual()) {
+            Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) => return Ok(HeldOut::WithinData),
+            found => found?,
+        };
+        Ok(match &self.held_out {
+            None => HeldOut::None,
+            Some(_) if recipe.run.evaluates_within_data() => HeldOut::WithinData,
+            Some(held_out) => HeldOut::Apart(held_out.n_samples()),
+        })
+    }
+
+    fn typical_side(&self) -> Result<u32, UsageError> {
+        let root = self.index.root().display();
+        if self.index.n_samples() < 2 {
+            refuse!("{root} has one image, and training needs at least two; name a folder with more");
+        }
+        let side = survey::typical_side(&self.index).map_err(UsageError::of)?;
+        side.ok_or_else(|| {
+            usage!("none of a sample of the images in {root} can be decoded; m2t data check says why")
+        })
+    }
 }
 
 /// Reading a folder of many files takes minutes on a file server. Says so after a while, until the value is dropped.
@@ -78,18 +148,8 @@ fn announce_if_slow(folder: String) -> Sender<()> {
     let (until_dropped, dropped) = channel();
     std::thread::spawn(move || {
         if dropped.recv_timeout(Duration::from_secs(2)) == Err(RecvTimeoutError::Timeout) {
-            m2t_program::log::write_stderr(&format!("reading the list of images in {folder}"));
+            write_stderr(&format!("reading the list of images in {folder}"));
         }
     });
     until_dropped
-}
-
-/// Returns what is known of a run's data set, once the run has committed a step.
-fn data_of_run(output: &Path) -> Option<DatasetInfo> {
-    let ledger = account(output, &mut Warnings::default())?;
-    let is_bound = ledger.ledger.end() > Step(0) && !ledger.fingerprint.is_empty();
-    is_bound.then_some(DatasetInfo {
-        n_samples: ledger.n_samples,
-        fingerprint: ledger.fingerprint,
-    })
 }

@@ -11,15 +11,17 @@ use std::process::ExitCode;
 use clap::{Args, ValueEnum};
 use m2t_common::evaluation::Method;
 use m2t_common::manifest::Manifest;
-use m2t_common::recipe::RulesVersion;
-use m2t_common::{UsageError, refuse, usage};
+use m2t_common::recipe::{RulesVersion, decide};
+use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_data::held_out::HeldOutError;
 use m2t_data::{Cache, Index, IndexError, Opener, held_out};
 use m2t_run_files::Warnings;
 use m2t_run_files::checkpoints;
 use serde_json::json;
 
-use super::{SharedTrainOptions, TrainOptions, output, run_programs};
+use super::options::{SharedTrainOptions, TrainOptions, folder_in_outputs};
+use super::run_programs;
+use super::stored::StoredRun;
 use crate::data::with_archive_bar;
 use crate::value_name;
 
@@ -99,19 +101,30 @@ pub fn eval(options: &EvalOptions, out: &mut impl std::io::Write) -> anyhow::Res
     // As published, --experiment-name names the run if nothing else does.
     let encoder = match (&options.run, &options.shared.experiment_name) {
         (Some(run), _) => find(run)?,
-        (None, Some(name)) => find(&output(name)?)?,
+        (None, Some(name)) => find(&folder_in_outputs(name)?)?,
         (None, None) => refuse!(
             "name the run to evaluate: m2t eval RUN, as in m2t eval outputs/my_run, or --experiment-name my_run; see m2t eval --help"
         ),
     };
-    let mut training = options.training(&encoder)?;
-    let folder = output(training.shared.experiment_name.as_deref().unwrap_or_default())?;
-    folder::refuse_another_evaluation(&folder, &training.recipe(&training.experiment)?)?;
-    let code = run_programs(&mut training)?;
+    let training = options.training(&encoder)?;
+    let folder = folder_in_outputs(training.shared.experiment_name.as_deref().unwrap_or_default())?;
+    folder::refuse_another_evaluation(&folder, &recipe_of(&training)?)?;
+    let code = run_programs(&training)?.code;
     if code == ExitCode::SUCCESS {
         write!(out, "{}", accuracy_summary(&folder).unwrap_or_default())?;
     }
     Ok(code)
+}
+
+/// Returns the recipe of an evaluation, with the rules of one that has begun in its folder.
+fn recipe_of(options: &TrainOptions) -> Result<Recipe, UsageError> {
+    let request = options.request(&options.experiment)?;
+    let stored = match options.output(request.base.name()) {
+        Ok(output) => StoredRun::read(&output)?,
+        Err(_) => StoredRun::default(),
+    };
+    let resolved = decide(&request, &stored.facts());
+    Ok(resolved.map_err(|error| usage!("{error}"))?.recipe)
 }
 
 struct EncoderCheckpoint {
@@ -142,8 +155,7 @@ impl EvalOptions {
     /// Converts the options to those of `m2t train`. An evaluation that has begun keeps the classes that it found.
     fn training(&self, encoder: &EncoderCheckpoint) -> Result<TrainOptions, UsageError> {
         let has_first_rules = |options: &TrainOptions| {
-            let recipe = options.recipe(&options.experiment);
-            recipe.is_ok_and(|recipe| recipe.images.listing == RulesVersion::V1)
+            recipe_of(options).is_ok_and(|recipe| recipe.images.listing == RulesVersion::V1)
         };
         match self.training_by(encoder, RulesVersion::NEWEST) {
             Ok(options) if !has_first_rules(&options) => Ok(options),
@@ -171,7 +183,7 @@ impl EvalOptions {
             shared,
         };
         // The recipe of a linear head is incomplete before the encoder is known.
-        let recipe = options.recipe(&options.experiment);
+        let recipe = recipe_of(&options);
         if recipe.is_ok_and(|recipe| recipe.training.linear.is_none()) {
             refuse!(
                 "{} is a recipe for an encoder, not for a linear head; add base = \"linear_byol\" or \"linear_moco\" to it, or use m2t train",
@@ -181,7 +193,7 @@ impl EvalOptions {
         let cache = Cache::usual();
         let index = with_archive_bar(|progress| {
             let opener = Opener::new(&cache).with_listing(listing).with_progress(progress);
-            opener.open(&self.shared.data())
+            opener.open(&options.data())
         });
         let index = index.map_err(|error| match error {
             IndexError::Missing(_) => usage!("{error}; name the training images with --data"),
@@ -190,7 +202,7 @@ impl EvalOptions {
         held_out::require_labels(&index).map_err(|error| usage!("{error}"))?;
         // The user's keys come later, and win.
         options.shared.run.set.splice(..0, self.sets(encoder, &index)?);
-        let recipe = options.recipe(&options.experiment)?;
+        let recipe = recipe_of(&options)?;
         match held_out::of_run(&recipe, &index, &cache) {
             Ok(Some(_)) => {}
             Ok(None) => refuse!("run.evaluate = \"off\" leaves nothing to evaluate; leave it out"),

@@ -1,13 +1,14 @@
 //! The options of `m2t train`, and those that it shares with `m2t eval`.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::builder::ArgPredicate;
 use clap::{Args, Parser};
-use m2t_common::MachineName;
-use m2t_common::recipe::automatic;
 use m2t_common::recipe::presets::{DEFAULT_FILE, USUAL_DATA};
+use m2t_common::recipe::{Base, Request, automatic};
+use m2t_common::{MachineName, UsageError, refuse, usage};
+use m2t_system::data_paths;
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress};
 
@@ -35,7 +36,7 @@ run continues when the terminal closes.
 Exit codes: 0 the run finished; 2 invalid options or input; 3 the run failed and
 cannot continue; 4 the run was stopped by hand.";
 
-#[derive(Parser, Clone, Debug)]
+#[derive(Parser, Clone, Debug, Default)]
 #[command(after_help = EXAMPLES, args_override_self = true)]
 pub struct TrainOptions {
     /// Training images, as for --data. The recipe is then automatic, unless -f names one
@@ -44,10 +45,10 @@ pub struct TrainOptions {
     /// Begin with pretrained weights: a file, a folder, a run, or a model's name on the Hugging Face hub. Network and
     /// rates follow the weights, unless an experiment file or --set names them
     #[arg(long, value_name = "WEIGHTS")]
-    pub(super) init: Option<String>,
+    pub(crate) init: Option<String>,
     /// Output folder [default: outputs/NAME; for an automatic recipe, NAME is made of DATA and WEIGHTS]
     #[arg(short, long, value_name = "DIR", conflicts_with = "experiment_name")]
-    pub(super) output: Option<PathBuf>,
+    pub(crate) output: Option<PathBuf>,
     /// Recipe: a published run by name (`m2t recipe` lists them) or by the path of its file, an experiment file ending
     /// in .toml, or automatic
     #[arg(
@@ -59,11 +60,11 @@ pub struct TrainOptions {
         default_value_if("images", ArgPredicate::IsPresent, automatic::NAME),
         value_name = "PRESET|FILE.toml"
     )]
-    pub(super) experiment: String,
+    pub(crate) experiment: String,
     #[command(flatten)]
     pub(super) live: LiveOptions,
     #[command(flatten)]
-    pub(super) shared: SharedTrainOptions,
+    pub(crate) shared: SharedTrainOptions,
 }
 
 // What `m2t train` writes for other programs while it runs.
@@ -78,7 +79,7 @@ pub(super) struct LiveOptions {
 }
 
 /// Options that `m2t train` and `m2t eval` share.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct SharedTrainOptions {
     /// Images per step over all machines [default: the recipe's]
     #[arg(short, long = "batch-size", alias = "batch_size", value_name = "N")]
@@ -86,7 +87,7 @@ pub struct SharedTrainOptions {
     /// Devices to train on: cpu:N splits the CPU into N devices; gpu:8, gpu:0,2, 0-7 and gpu:UUID name GPUs
     /// [default: all GPUs, or cpu:1 if there are none]
     #[arg(short, long, value_name = "cpu:N|LIST")]
-    pub(super) devices: Option<Devices>,
+    pub(crate) devices: Option<Devices>,
     /// Write the output to outputs/NAME [default: the name of the recipe]
     #[arg(long, visible_alias = "expn", alias = "experiment_name", value_name = "NAME")]
     pub(super) experiment_name: Option<String>,
@@ -94,7 +95,7 @@ pub struct SharedTrainOptions {
     #[arg(long, value_name = "DIR", default_value = USUAL_DATA)]
     pub(super) data: Vec<PathBuf>,
     #[command(flatten)]
-    pub(super) run: RunArgs,
+    pub(crate) run: RunArgs,
     /// Length of the run in epochs [default: the recipe's]
     #[arg(long, value_name = "N")]
     pub(super) epochs: Option<u64>,
@@ -119,4 +120,72 @@ pub struct SharedTrainOptions {
     /// Name of this machine in the run [default: its host name]
     #[arg(long)]
     pub(super) name: Option<MachineName>,
+}
+
+impl TrainOptions {
+    /// Returns the options of `m2t train DATA`.
+    pub(crate) fn for_data(images: Vec<PathBuf>) -> Self {
+        Self {
+            images,
+            experiment: automatic::NAME.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the training images as one path.
+    pub(super) fn data(&self) -> PathBuf {
+        data_paths::join(self.data_paths())
+    }
+
+    pub(super) fn data_paths(&self) -> &[PathBuf] {
+        if self.images.is_empty() {
+            &self.shared.data
+        } else {
+            &self.images
+        }
+    }
+
+    /// Returns the output folder. Unless an option names it, it is called `usual`.
+    pub(super) fn output(&self, usual: &str) -> Result<PathBuf, UsageError> {
+        match &self.output {
+            Some(folder) => Ok(folder.clone()),
+            None => folder_in_outputs(self.shared.experiment_name.as_deref().unwrap_or(usual)),
+        }
+    }
+
+    /// Returns the request for a preset or an experiment file, which it reads.
+    pub(super) fn request(&self, named: &str) -> Result<Request, UsageError> {
+        let base = Base::named(named, self.shared.run.world, |path| std::fs::read_to_string(path));
+        Ok(self.request_on(base.map_err(|error| usage!("{error}"))?))
+    }
+
+    pub(super) fn request_on(&self, base: Base) -> Request {
+        Request {
+            base,
+            sets: self.sets(),
+            world: self.shared.run.world,
+        }
+    }
+
+    /// Returns the recipe keys that are set on the command line.
+    pub(super) fn sets(&self) -> Vec<String> {
+        let shared = &self.shared;
+        let mut sets = shared.run.set.clone();
+        sets.extend(shared.batch.map(|batch| format!("batch={batch}")));
+        sets.extend(shared.epochs.map(|epochs| format!("epochs={epochs}")));
+        // As TOML writes numbers: 1.0 and 1e-7.
+        sets.extend(shared.lr.map(|lr| format!("lr256={lr:?}")));
+        sets.extend(shared.seed.map(|seed| format!("seed={seed}")));
+        sets
+    }
+}
+
+pub(super) fn folder_in_outputs(name: &str) -> Result<PathBuf, UsageError> {
+    let is_plain = |c: char| c.is_alphanumeric() || matches!(c, '.' | '_' | '-' | '+' | ' ');
+    if name.is_empty() || name.starts_with('.') || !name.chars().all(is_plain) {
+        refuse!(
+            "--experiment-name {name:?} must be the name of a folder in outputs/; use letters, digits, dots, hyphens and underscores"
+        );
+    }
+    Ok(Path::new("outputs").join(name))
 }

@@ -2,6 +2,10 @@
 
 use clap::Parser;
 
+use m2t_common::recipe::Facts;
+use m2t_worker::devices::Devices;
+
+use super::extension::RunExtension;
 use super::*;
 
 #[derive(Parser)]
@@ -21,6 +25,34 @@ fn typed(arguments: &[&str]) -> TrainOptions {
 
 const ALONE: MachinePosition = MachinePosition { machine: 0, of: 1 };
 
+#[derive(Debug)]
+enum MachineRole {
+    Lead(Leader),
+    Follow(Follower),
+}
+
+impl TrainOptions {
+    fn invocation(&self, position: MachinePosition) -> Result<Invocation<'_>, UsageError> {
+        Invocation::new(
+            self,
+            position,
+            self.shared.devices.clone().unwrap_or(Devices::Cpu(1)),
+        )
+    }
+
+    /// Takes the steps of `run_programs` that need neither images nor other programs.
+    fn role(&self, position: MachinePosition) -> Result<MachineRole, UsageError> {
+        let invocation = self.invocation(position)?;
+        if position.machine > 0 {
+            return Follower::new(&invocation).map(MachineRole::Follow);
+        }
+        invocation.check_for_machine_0()?;
+        let recipe = invocation.provisional_recipe(&StoredRun::default())?;
+        let leader = Leader::new(&invocation, &recipe, &invocation.devices(None), &Facts::default());
+        Ok(MachineRole::Lead(leader))
+    }
+}
+
 fn text(arguments: &[OsString]) -> String {
     let words: Vec<_> = arguments.iter().map(|word| word.to_string_lossy()).collect();
     words.join(" ")
@@ -28,8 +60,8 @@ fn text(arguments: &[OsString]) -> String {
 
 fn led(arguments: &[&str], position: MachinePosition) -> (String, String) {
     match typed(arguments).role(position).unwrap() {
-        MachineRole::Lead { plan, .. } => [0, 1].map(|i| text(&plan.programs[i].arguments)).into(),
-        MachineRole::Follow { .. } => panic!("it follows"),
+        MachineRole::Lead(Leader { plan, .. }) => [0, 1].map(|i| text(&plan.programs[i].arguments)).into(),
+        MachineRole::Follow(_) => panic!("it follows"),
     }
 }
 
@@ -103,7 +135,7 @@ fn four_machines_are_one_that_leads_and_three_that_follow() {
         "{daemon}"
     );
     let follow = [&more[..], &["--coordinator", "first:7117"]].concat();
-    let MachineRole::Follow { daemon, .. } = typed(&follow)
+    let MachineRole::Follow(Follower { daemon, .. }) = typed(&follow)
         .role(MachinePosition { machine: 3, of: 4 })
         .unwrap()
     else {
@@ -140,7 +172,7 @@ fn machines_that_share_the_output_folder_find_machine_0_there() {
         (&["-f", "32x_v100_100e"][..], "outputs/32x_v100_100e"),
         (&["-f", "32x_v100_100e", "-expn", "mine"], "outputs/mine"),
     ] {
-        let MachineRole::Follow { daemon, .. } = typed(arguments).role(follower).unwrap() else {
+        let MachineRole::Follow(Follower { daemon, .. }) = typed(arguments).role(follower).unwrap() else {
             panic!("it leads");
         };
         let expected = format!(" --coordinator {folder} --token-file {folder}/state/security/worker.token");
@@ -208,7 +240,7 @@ fn other_machines_wait_until_machine_0_extends_a_finished_run() {
     let follower = MachinePosition { machine: 1, of: 2 };
     let arguments = ["-f", "8x_v100_100e", "--epochs", "200", "--extend"];
     let role = typed(&arguments).role(follower).unwrap();
-    let MachineRole::Follow { extension, .. } = role else {
+    let MachineRole::Follow(Follower { extension, .. }) = role else {
         panic!("it leads");
     };
     let extension = RunExtension {
@@ -218,7 +250,12 @@ fn other_machines_wait_until_machine_0_extends_a_finished_run() {
     let write = |name: &str, json: serde_json::Value| {
         std::fs::write(output.path().join(name), json.to_string()).unwrap();
     };
-    let shorter = typed(&["-f", "8x_v100_100e"]).recipe("8x_v100_100e").unwrap();
+    let shorter = typed(&["-f", "8x_v100_100e"]);
+    let shorter = shorter
+        .invocation(ALONE)
+        .unwrap()
+        .provisional_recipe(&StoredRun::default())
+        .unwrap();
     write("recipe.json", serde_json::to_value(shorter).unwrap());
     assert!(!extension.is_awaited(), "its daemon waits for the coordinator");
     write("coordinator.json", "finished".into());

@@ -5,11 +5,11 @@ use std::path::Path;
 use m2t_common::{Recipe, Step, UsageError, usage};
 use m2t_run_files::{Warnings, account};
 
-use crate::train::output;
+use crate::train::options::folder_in_outputs;
 
 /// Returns `usual`, unless this evaluation was begun only under the name `former`.
 pub(super) fn choose_name(usual: String, former: String, recipe: &Recipe) -> String {
-    let begun = |name: &str| begun_with(&output(name).ok()?);
+    let begun = |name: &str| begun_with(&folder_in_outputs(name).ok()?);
     let is_same = |before: Recipe| before.name == recipe.name && difference(&before, recipe).is_none();
     if begun(&usual).is_some() || !begun(&former).is_some_and(is_same) {
         return usual;

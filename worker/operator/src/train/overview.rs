@@ -1,81 +1,92 @@
 //! The lines that tell what an automatic recipe has chosen, and how long it will take.
 
+use std::fmt;
 use std::time::Duration;
 
 use itertools::Itertools;
-use m2t_common::recipe::automatic::{HeldOut, PASSES_AN_IMAGE, Situation, passes_an_evaluation};
+use m2t_common::recipe::automatic::PASSES_AN_IMAGE;
+use m2t_common::recipe::facts::{HeldOut, Situation};
 use m2t_common::recipe::{EncoderStatistics, EvaluationMode, TrainingPlan};
 use m2t_common::{Recipe, counted};
 use m2t_worker::devices::Devices;
 use serde_json::{Value, json};
 
+use super::decision::Decision;
+use super::invocation::Invocation;
 use crate::table::span;
-use crate::train::TrainOptions;
 
 const LESS_GREY: &str = "--set augment.grayscale_p=0.2";
 const LESS_HUE: &str = "--set augment.hue=0.1";
 const NO_SOLARISATION: &str = "--set 'augment.solarize_p=[0,0]'";
 
-pub(super) fn text(
-    options: &TrainOptions,
-    situation: &Situation,
-    recipe: &Recipe,
-    plan: &TrainingPlan,
-) -> String {
+pub(crate) struct Overview {
+    /// Names and texts.
+    rows: [(&'static str, String); 7],
+    /// `None` if the trainer could not time a step.
+    pub(crate) duration: Option<Duration>,
+}
+
+impl Overview {
+    /// Returns `None` unless m2t has just chosen the recipe. Times two steps on the first device.
+    pub(crate) fn of(invocation: &Invocation<'_>, decision: &Decision, plan: &TrainingPlan) -> Option<Self> {
+        let situation = &decision.situation()?;
+        let recipe = &decision.resolved.recipe;
+        let duration = duration(&decision.devices, situation, recipe, plan);
+        let data = format!(
+            "{} images of about {} pixels",
+            situation.data.n_samples, situation.side
+        );
+        let origin = invocation.options.init.as_deref().unwrap_or("random weights");
+        let encoder = format!(
+            "{} from {origin}, at {} pixels",
+            recipe.model.arch, recipe.training.pixels
+        );
+        let rows = [
+            ("data", data),
+            ("encoder", encoder),
+            ("batch", batch(&decision.devices, situation, recipe)),
+            ("length", length(plan, duration)),
+            ("views", views(recipe)),
+            ("rates", rates(recipe, plan)),
+            ("judged by", judges(situation, recipe)),
+        ];
+        Some(Self { rows, duration })
+    }
+}
+
+impl fmt::Display for Overview {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.rows
+            .iter()
+            .try_for_each(|(name, text)| writeln!(f, "{name:<10}{text}"))
+    }
+}
+
+fn batch(devices: &Devices, situation: &Situation, recipe: &Recipe) -> String {
     let training = &recipe.training;
-    let origin = options.init.as_deref().unwrap_or("random weights");
-    let ranks = counted(training.world.into(), "rank");
-    let devices = match options.devices() {
+    let kind = match devices {
         Devices::Cpu(_) => format!(
             "CPU, {} each",
             counted(training.threads_per_device.into(), "thread")
         ),
         Devices::Gpus(_) => "GPUs".to_owned(),
     };
-    let n_devices = counted(situation.n_devices.into(), "device");
+    format!(
+        "{} images in {}; {} on {} ({kind})",
+        recipe.global_batch(),
+        counted(training.world.into(), "rank"),
+        word(json!(training.dtype)),
+        counted(situation.devices.n_devices.into(), "device")
+    )
+}
+
+fn length(plan: &TrainingPlan, duration: Option<Duration>) -> String {
     let n_steps = plan.schedule.total_steps;
     let epochs = counted(n_steps.div_ceil(plan.sampler.steps_per_epoch()), "epoch");
-    let time = duration(options, situation, recipe, plan).map_or("of unknown duration".to_owned(), |time| {
+    let time = duration.map_or("of unknown duration".to_owned(), |time| {
         format!("about {}", span(time))
     });
-    let rows = [
-        (
-            "data",
-            format!(
-                "{} images of about {} pixels",
-                situation.n_samples, situation.side
-            ),
-        ),
-        (
-            "encoder",
-            format!(
-                "{} from {origin}, at {} pixels",
-                recipe.model.arch, training.pixels
-            ),
-        ),
-        (
-            "batch",
-            format!(
-                "{} images in {ranks}; {} on {n_devices} ({devices})",
-                recipe.global_batch(),
-                word(json!(training.dtype))
-            ),
-        ),
-        (
-            "length",
-            format!("{epochs}, {}: {time}", counted(n_steps, "step")),
-        ),
-        ("views", views(recipe)),
-        ("rates", rates(recipe, plan)),
-        ("judged by", judges(situation, recipe)),
-        (
-            "recipe",
-            format!("{}; options and --set override a choice", options.experiment),
-        ),
-    ];
-    rows.iter()
-        .map(|(name, text)| format!("{name:<10}{text}\n"))
-        .join("")
+    format!("{epochs}, {}: {time}", counted(n_steps, "step"))
 }
 
 fn views(recipe: &Recipe) -> String {
@@ -127,7 +138,7 @@ fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {
 }
 
 fn judges(situation: &Situation, recipe: &Recipe) -> String {
-    match situation.held_out {
+    match situation.data.held_out {
         HeldOut::None => "spread and rank of the features; an accuracy needs a folder per class".to_owned(),
         _ if recipe.run.evaluate == EvaluationMode::Off => "spread and rank of the features".to_owned(),
         HeldOut::Apart(_) => "accuracy on the held-out images".to_owned(),
@@ -139,20 +150,21 @@ fn judges(situation: &Situation, recipe: &Recipe) -> String {
 
 /// Estimates the duration of the run from two steps of one rank on the first device. It does not count a wait for data.
 fn duration(
-    options: &TrainOptions,
+    devices: &Devices,
     situation: &Situation,
     recipe: &Recipe,
     plan: &TrainingPlan,
 ) -> Option<Duration> {
     let training = &recipe.training;
-    let speed = crate::step_speed::images_per_second(recipe, options.devices()).ok()?;
+    let speed = crate::step_speed::images_per_second(recipe, devices).ok()?;
     let a_rank = f64::from(training.batch_per_rank) / speed;
-    let a_step = a_rank * f64::from(training.world.div_ceil(situation.n_devices));
+    let a_step = a_rank * f64::from(training.world.div_ceil(situation.devices.n_devices));
     let n_steps = plan.schedule.total_steps;
     let n_epochs = n_steps.div_ceil(plan.sampler.steps_per_epoch());
-    let mut n_passes = (1 + n_epochs) * situation.n_samples.min(recipe.run.measured_images.into());
+    let mut n_passes = (1 + n_epochs) * situation.data.n_samples.min(recipe.run.measured_images.into());
     if recipe.run.evaluate != EvaluationMode::Off {
-        n_passes += (1 + n_epochs.div_ceil(recipe.run.evaluate_every)) * passes_an_evaluation(situation);
+        n_passes +=
+            (1 + n_epochs.div_ceil(recipe.run.evaluate_every)) * situation.data.passes_an_evaluation();
     }
     let judging = n_passes as f64 / PASSES_AN_IMAGE / recipe.global_batch() as f64;
     let seconds = a_step * (n_steps as f64 + judging);

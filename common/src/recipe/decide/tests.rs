@@ -1,0 +1,142 @@
+//! A table of requests and facts, with the keys that m2t decides for them.
+
+use super::*;
+use crate::recipe::facts::{DataFacts, DeviceFacts, HeldOut, Pretrained, Processor};
+use crate::recipe::presets;
+
+/// Each row has a command, the facts, and keys of the result. A command is a preset, `automatic` or `-`, then values of
+/// `--set` and `--world=N`. Facts are a number of images, `apart` or `within` for the held-out ones, a machine, and `init`.
+const TABLE: &str = "
+automatic | 48 apart laptop | pixels=64 batch=16 world=1 epochs=100 warmup_epochs=10 lr256=8.0 augment.hue=0.5
+automatic | 48 within laptop | run.evaluate=light run.evaluate_on=. run.evaluate_every=5 threads_per_device=2
+automatic | 50000 laptop | epochs=3 warmup_epochs=1 run.evaluate=off augment.crop_area=[0.2,1.0] dtype=float32
+automatic steps=40000 | 50000 laptop | lr256=0.15 weight_decay=0.0005 warmup_epochs=5 initial_blocks=random
+automatic batch=99 epochs=30 | 3409 server | world=3 pixels=128 dtype=bfloat16 warmup_epochs=3 run.loader_threads=4
+automatic --world=3 | 3409 server | batch=63
+automatic | 1281167 apart gpus | arch=resnet50 pixels=224 batch=2048 world=32 lr256=0.05 reduction=float epochs=100
+automatic run.loader_threads=3 | 3409 gpus | arch=resnet18 batch=1120 world=32 run.more_loader_threads=false
+automatic | 3409 apart laptop init | arch=resnet34 low_dim=128 epochs=6 warmup_epochs=0 encoder_lr_share=0.1586
+automatic steps=70 lr256=0.2 | 3409 laptop init | frozen_steps=10 lr256=0.2 optimizer=lars augment.crop_area=[0.5,1.0]
+automatic epochs=3 | | arch=resnet50 batch=1024 warmup_epochs=1
+demo | 4000 apart laptop | batch=64 world=4 threads_per_device=1 lr256=0.4
+demo | 6 | batch=6 world=3
+demo --world=2 | 7 | batch=6 world=2
+clothing_demo epochs=3 | 48 within | batch=48 warmup_epochs=1 run.evaluate_on=.
+clothing_demo run.evaluate=off | 48 within | run.evaluate_on=../val
+8x_v100_100e steps=5 | 48 | batch=48 warmup_epochs=0
+demo steps=1000 | init | arch=resnet34 frozen_steps=30 encoder_lr_share=0.0894 parameter_momentum=0.998
+demo | init | encoder_lr_share=0.0632 parameter_momentum=0.999 warmup_epochs=1
+demo | 6 init | batch=6 lr256=1.3064
+demo optimizer=sgd arch=resnet50 | init | optimizer=sgd arch=resnet50 encoder_statistics=fixed
+- --world=32 | | batch=4096 optimizer=lars
+- --world=3 | | batch=384 optimizer=sgd
+- --world=4 batch=64 | | batch=64
+";
+
+fn request(command: &str) -> Request {
+    let mut words = command.split_whitespace();
+    let name = words.next().unwrap();
+    let world = words
+        .clone()
+        .find_map(|word| word.strip_prefix("--world=")?.parse().ok());
+    let base = match name {
+        "automatic" => Base::Automatic,
+        "-" => Base::ByWorld(presets::for_world(world.unwrap())),
+        preset => Base::Preset(preset.to_owned()),
+    };
+    let sets = words
+        .filter(|word| !word.starts_with("--"))
+        .map(str::to_owned)
+        .collect();
+    Request { base, sets, world }
+}
+
+fn facts(words: &str) -> Facts {
+    let machine = |n_devices, n_cores, processor| {
+        Some(DeviceFacts {
+            n_devices,
+            n_cores,
+            processor,
+        })
+    };
+    let mut facts = Facts::default();
+    for word in words.split_whitespace() {
+        match word {
+            "apart" => facts.data.as_mut().unwrap().held_out = HeldOut::Apart(16),
+            "within" => facts.data.as_mut().unwrap().held_out = HeldOut::WithinData,
+            "laptop" => facts.devices = machine(1, 2, Processor::Cpu),
+            "server" => facts.devices = machine(4, 8, Processor::CpuWithBfloat16),
+            "gpus" => facts.devices = machine(32, 12, Processor::GpuWithBfloat16),
+            "init" => {
+                facts.weights = Some(Weights::New(Pretrained {
+                    blake3: String::new(),
+                    sets: vec!["arch=resnet34".to_owned()],
+                }));
+            }
+            n_samples => {
+                facts.data = Some(DataFacts {
+                    n_samples: n_samples.parse().unwrap(),
+                    side: Some(400),
+                    held_out: HeldOut::None,
+                });
+            }
+        }
+    }
+    facts
+}
+
+#[test]
+fn decides_the_keys_of_the_table() {
+    let mut wrong = Vec::new();
+    for row in TABLE.trim().lines() {
+        let columns: Vec<&str> = row.split('|').collect();
+        let resolved = decide(&request(columns[0]), &facts(columns[1])).unwrap();
+        for expected in columns[2].split_whitespace() {
+            let (key, _) = expected.split_once('=').unwrap();
+            let entry = resolved.entries.iter().find(|entry| entry.key == key).unwrap();
+            let found = format!("{key}={}", entry.value).replace(['"', ' '], "");
+            if found != expected {
+                wrong.push(format!("{found} in {row}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn a_run_keeps_the_keys_that_it_recorded_for_its_weights() {
+    let mut facts = facts("4000");
+    facts.weights = Some(Weights::Recorded(vec!["encoder_lr_share=0.0632".to_owned()]));
+    let training = decide(&request("demo"), &facts).unwrap().recipe.training;
+    assert_eq!(training.warm_start.encoder_lr_share.to_string(), "0.0632");
+    assert_eq!(training.warm_start.frozen_steps, 0, "no rule adds to the record");
+
+    facts.weights = Some(Weights::Recorded(vec!["nonsense".to_owned()]));
+    let refusal = decide(&request("demo"), &facts).unwrap_err().to_string();
+    assert!(
+        refusal.starts_with("recorded in init.json: \"nonsense\""),
+        "{refusal}"
+    );
+}
+
+#[test]
+fn a_wrong_value_is_refused_whatever_the_facts() {
+    let facts = facts("3409 within server init");
+    for base in ["automatic", "clothing_demo"] {
+        for set in [
+            "batch=0",
+            "world=0",
+            "pixels=x",
+            "channels=4000000000",
+            "steps=0",
+            "epochs=-1",
+            "arch=vit",
+        ] {
+            let refusal = decide(&request(&format!("{base} {set}")), &facts).unwrap_err();
+            assert!(
+                refusal.to_string().starts_with(&format!("--set {set}: ")),
+                "{refusal}"
+            );
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! A recipe while the rules work on it: what they may read, and how they give a key its value.
+//!
+//! A rule never changes a value of the user or an earlier choice. It sees no value of a wrong type or out of bounds;
+//! [`Draft::finish`] refuses those.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::choice::Choice;
+use super::error::RecipeError;
+use super::facts::{Facts, Situation, Weights};
+use super::layers::{Layers, leaves, parse_set};
+use super::origin::ValueOrigin;
+use super::request::Base;
+use super::resolved::ResolvedRecipe;
+use super::{validate, written};
+
+pub(super) struct Draft<'a> {
+    pub(super) base: &'a Base,
+    pub(super) facts: &'a Facts,
+    layers: Layers,
+    /// The keys for pretrained weights, as values of `--set`.
+    for_weights: Vec<String>,
+}
+
+impl<'a> Draft<'a> {
+    pub(super) fn new(layers: Layers, base: &'a Base, facts: &'a Facts) -> Self {
+        Self {
+            base,
+            facts,
+            layers,
+            for_weights: Vec::new(),
+        }
+    }
+
+    /// Returns the situation if m2t is to choose the recipe, and knows enough for that.
+    pub(super) fn automatic(&self) -> Option<Situation> {
+        self.facts.situation().filter(|_| *self.base == Base::Automatic)
+    }
+
+    /// Whether the run begins with pretrained weights, and has not recorded its keys for them yet.
+    pub(super) fn has_new_weights(&self) -> bool {
+        matches!(self.facts.weights, Some(Weights::New(_)))
+    }
+
+    pub(super) fn origin(&self, key: &str) -> ValueOrigin {
+        self.layers.origin(key)
+    }
+
+    pub(super) fn is_users(&self, key: &str) -> bool {
+        self.origin(key).is_users()
+    }
+
+    /// Returns the value that `key` has so far.
+    pub(super) fn get<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        let value = self.layers.value(key)?;
+        if validate::violation(key, value).is_some() {
+            return None;
+        }
+        value.clone().try_into().ok()
+    }
+
+    /// Returns the value of `key` if it is a positive whole number.
+    pub(super) fn count(&self, key: &str) -> Option<u64> {
+        self.get::<u32>(key).filter(|&n| n > 0).map(u64::from)
+    }
+
+    /// Like [`Self::count`], if the user set the key.
+    pub(super) fn users(&self, key: &str) -> Option<u64> {
+        self.count(key).filter(|_| self.is_users(key))
+    }
+
+    /// Chooses a value for the data or the devices. `automatic.toml` records it.
+    pub(super) fn choose(&mut self, key: &str, value: impl Serialize, reason: &str) {
+        self.offer(Choice::new(key, value, reason), ValueOrigin::Chosen);
+    }
+
+    /// Chooses a value for pretrained weights. `init.json` records it, too.
+    pub(super) fn choose_for_weights(&mut self, key: &str, value: impl Serialize, reason: &str) {
+        let choice = Choice::new(key, value, reason);
+        self.for_weights.push(choice.as_set());
+        self.offer(choice, ValueOrigin::Chosen);
+    }
+
+    /// Lets a value of the defaults or of a preset give way. Every start of the run finds the new value again.
+    pub(super) fn follow(&mut self, key: &str, value: impl Serialize, reason: &str) {
+        self.offer(Choice::new(key, value, reason), ValueOrigin::Followed);
+    }
+
+    /// Takes the keys that come with pretrained weights, as values of `--set`.
+    pub(super) fn adopt(&mut self, sets: &[String], reason: &str) -> Result<(), RecipeError> {
+        for set in sets {
+            let Some(table) = parse_set(set) else {
+                let problem =
+                    format!("{set:?} is not of the form key=value; correct it, or begin another run");
+                return Err(RecipeError::at(ValueOrigin::Chosen(reason.to_owned()), problem));
+            };
+            for (key, value) in leaves(&table) {
+                let reason = reason.to_owned();
+                self.offer(Choice { key, value, reason }, ValueOrigin::Chosen);
+            }
+            self.for_weights.push(set.clone());
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish(self) -> Result<ResolvedRecipe, RecipeError> {
+        let mut resolved = written::read(&self.layers, self.base.name())?;
+        resolved.for_weights = self.for_weights;
+        Ok(resolved)
+    }
+
+    fn offer(&mut self, choice: Choice, origin: fn(String) -> ValueOrigin) {
+        let present = self.origin(&choice.key);
+        if !present.is_users() && !matches!(present, ValueOrigin::Chosen(_)) {
+            self.layers.put(&choice.key, choice.value, &origin(choice.reason));
+        }
+    }
+}

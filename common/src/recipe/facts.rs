@@ -1,0 +1,126 @@
+//! What m2t found out before it decides a recipe. A program gathers what it can; a rule that lacks a fact does not apply.
+//!
+//! No fact is a measurement, so one command on one kind of machine always gives one recipe.
+
+use serde::{Deserialize, Serialize};
+
+use super::{LIGHT_HELD_OUT, LIGHT_MEMORY, Recipe};
+
+/// Holds the facts as JSON, for the coordinator that `m2t train` starts. That coordinator decides the same recipe
+/// from them, and leaves it to `m2t train` to talk to the user.
+pub const ENV_VAR: &str = "M2T_FACTS";
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Facts {
+    pub data: Option<DataFacts>,
+    pub devices: Option<DeviceFacts>,
+    pub weights: Option<Weights>,
+    /// The recipe of the run in the output folder, if that has begun. Each program reads it there.
+    #[serde(skip)]
+    pub begun: Option<Recipe>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataFacts {
+    pub n_samples: u64,
+    /// Typical length of an image's shorter side, in pixels. Only an automatic recipe needs it.
+    pub side: Option<u32>,
+    pub held_out: HeldOut,
+}
+
+/// The images on which accuracy can be measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HeldOut {
+    /// The images have no labels, or the recipe evaluates nothing.
+    None,
+    /// So many, apart from the training images.
+    Apart(u64),
+    /// Only the training images have labels.
+    WithinData,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceFacts {
+    /// Over all machines.
+    pub n_devices: u32,
+    /// Processor cores for each device.
+    pub n_cores: u32,
+    pub processor: Processor,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Processor {
+    Cpu,
+    /// One with instructions for bfloat16.
+    CpuWithBfloat16,
+    Gpu,
+    GpuWithBfloat16,
+}
+
+/// The pretrained weights with which a run begins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Weights {
+    /// Those of `--init`, for a run that has not begun.
+    New(Pretrained),
+    /// The keys that the run has recorded for its weights, as values of `--set`. No rule adds to them.
+    Recorded(Vec<String>),
+}
+
+/// What `m2t import --describe` says about pretrained weights.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pretrained {
+    /// Of the file with the weights.
+    pub blake3: String,
+    /// Their network, and their normalisation of images if it is known, as values of `--set`.
+    pub sets: Vec<String>,
+}
+
+/// The facts that an automatic recipe needs, all of them known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Situation {
+    pub data: DataFacts,
+    /// Typical length of an image's shorter side, in pixels.
+    pub side: u32,
+    pub devices: DeviceFacts,
+    pub is_pretrained: bool,
+}
+
+impl Facts {
+    pub fn situation(&self) -> Option<Situation> {
+        Some(Situation {
+            data: self.data?,
+            side: self.data?.side?,
+            devices: self.devices?,
+            is_pretrained: self.weights.is_some(),
+        })
+    }
+}
+
+impl DataFacts {
+    /// Returns the steps of an epoch, and 1 if the images do not fill a batch.
+    pub fn steps_per_epoch(&self, batch: u64) -> u64 {
+        (self.n_samples / batch).max(1)
+    }
+
+    /// Returns the forward passes of one light evaluation, through teacher and student.
+    pub fn passes_an_evaluation(&self) -> u64 {
+        let passes = |n_memory: u64, n_held_out: u64| {
+            2 * (n_memory.min(LIGHT_MEMORY) + n_held_out.min(LIGHT_HELD_OUT))
+        };
+        match self.held_out {
+            HeldOut::None => 0,
+            HeldOut::Apart(n) => passes(self.n_samples, n),
+            HeldOut::WithinData => passes(self.n_samples * 4 / 5, self.n_samples / 5),
+        }
+    }
+}
+
+impl Processor {
+    pub(super) fn is_gpu(self) -> bool {
+        matches!(self, Self::Gpu | Self::GpuWithBfloat16)
+    }
+
+    pub(super) fn has_bfloat16(self) -> bool {
+        matches!(self, Self::CpuWithBfloat16 | Self::GpuWithBfloat16)
+    }
+}

@@ -1,0 +1,69 @@
+//! What the user asked for: a recipe to begin with, and the keys of the command line.
+
+use std::ffi::OsStr;
+use std::path::Path;
+
+use super::error::RecipeError;
+use super::{automatic, presets};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Request {
+    pub base: Base,
+    /// Values of `--set`. Later ones win.
+    pub sets: Vec<String>,
+    /// The value of `--world`.
+    pub world: Option<u32>,
+}
+
+/// What lies between the defaults and the keys of the command line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Base {
+    Preset(String),
+    Experiment {
+        /// Stem of the file's name.
+        name: String,
+        toml: String,
+    },
+    /// The published run that is nearest to the world.
+    ByWorld(presets::WorldChoice),
+    /// m2t chooses from the data and the devices.
+    Automatic,
+}
+
+impl Base {
+    /// Returns what a command line names: a file ending in `.toml`, a preset, or the path of a published experiment
+    /// file, among whose runs `world` may choose. Calls `read` for the text of a file.
+    pub fn named(
+        named: &str,
+        world: Option<u32>,
+        read: impl FnOnce(&Path) -> std::io::Result<String>,
+    ) -> Result<Self, RecipeError> {
+        let Some(name) = Self::name_of_file(named) else {
+            return presets::choose(named, presets::if_published(named, world)).map(Self::Preset);
+        };
+        let toml = read(Path::new(named)).map_err(|source| RecipeError::Unreadable {
+            path: named.into(),
+            source,
+        })?;
+        Ok(Self::Experiment {
+            name: name.to_owned(),
+            toml,
+        })
+    }
+
+    /// Returns the name of the recipe in an experiment file, or `None` if `named` is not the path of one.
+    pub fn name_of_file(named: &str) -> Option<&str> {
+        let path = Path::new(named);
+        let stem = path.file_stem().and_then(OsStr::to_str);
+        stem.filter(|_| path.extension() == Some(OsStr::new("toml")))
+    }
+
+    /// Returns the name of the recipe.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Preset(name) | Self::Experiment { name, .. } => name,
+            Self::ByWorld(choice) => choice.preset,
+            Self::Automatic => automatic::NAME,
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! The rules for keys that the user left open. All rules for a key are in one file.
+//!
+//! A rule returns `None` as soon as it lacks a fact or a value, and then does not apply. Choices for an automatic recipe
+//! begin with `draft.automatic()?`, and those for pretrained weights ask `draft.has_new_weights()`.
+
+mod batch;
+mod devices;
+mod evaluation;
+mod images;
+mod length;
+mod network;
+mod rates;
+mod views;
+mod warm_up;
+
+use super::draft::Draft;
+
+/// Each file sees the keys of those before it.
+pub(super) fn apply(draft: &mut Draft<'_>) {
+    images::apply(draft);
+    network::apply(draft);
+    batch::apply(draft);
+    devices::apply(draft);
+    length::apply(draft);
+    warm_up::apply(draft);
+    rates::apply(draft);
+    views::apply(draft);
+    evaluation::apply(draft);
+}

@@ -1,0 +1,101 @@
+//! `batch` and `world`. Each rank needs the same number of images, at least 2.
+
+use crate::recipe::draft::Draft;
+use crate::recipe::request::Base;
+
+pub(super) fn apply(draft: &mut Draft<'_>) {
+    choose(draft);
+    keep_batch_per_rank(draft);
+    follow_batch(draft);
+    follow_world(draft);
+    follow_data(draft);
+}
+
+fn choose(draft: &mut Draft<'_>) -> Option<()> {
+    let situation = draft.automatic()?;
+    let n_devices = u64::from(situation.devices.n_devices);
+    let usual = if situation.devices.processor.is_gpu() {
+        64 * n_devices
+    } else {
+        (16 * n_devices).max(64)
+    };
+    // An epoch has at least three steps.
+    let usual = usual.min(4096).min(situation.data.n_samples / 3).max(2);
+    let given = draft.users("batch");
+    // The heads' BatchNorm needs some images in each rank.
+    let most = n_devices.min(given.unwrap_or(usual) / 8).max(1);
+    let world = (1..=most).rfind(|&world| given.is_none_or(|batch| batch.is_multiple_of(world)))?;
+    draft.choose("world", world, "a rank for each device that the batch can feed");
+    let world = draft.count("world")?;
+    draft.choose(
+        "batch",
+        nearest_fitting(usual, world),
+        "for the data and the devices",
+    );
+    Some(())
+}
+
+/// A published run that stands in for another world keeps its batch per rank.
+fn keep_batch_per_rank(draft: &mut Draft<'_>) -> Option<()> {
+    let Base::ByWorld(choice) = draft.base else {
+        return None;
+    };
+    draft.follow(
+        "batch",
+        choice.other_batch()?,
+        "keeps the published batch per rank",
+    );
+    Some(())
+}
+
+/// The world becomes the largest smaller one that divides the user's batch.
+fn follow_batch(draft: &mut Draft<'_>) -> Option<()> {
+    let batch = draft.users("batch")?;
+    let usual = draft.count("world")?;
+    let world = (1..=usual).rfind(|&world| fits(batch, world))?;
+    if world != usual {
+        draft.follow("world", world, &format!("follows batch = {batch}"));
+    }
+    Some(())
+}
+
+fn follow_world(draft: &mut Draft<'_>) -> Option<()> {
+    let world = draft.users("world")?;
+    let usual = draft.count("batch")?;
+    if !fits(usual, world) {
+        draft.follow(
+            "batch",
+            nearest_fitting(usual, world),
+            &format!("follows world = {world}"),
+        );
+    }
+    Some(())
+}
+
+/// A batch is no larger than the data set.
+fn follow_data(draft: &mut Draft<'_>) -> Option<()> {
+    let n_samples = draft.facts.data?.n_samples;
+    if n_samples >= draft.count("batch")? || draft.is_users("batch") {
+        return None;
+    }
+    let usual = draft.count("world")?;
+    let world = draft.users("world").unwrap_or(usual.min(n_samples / 2).max(1));
+    if n_samples / world < 2 {
+        return None;
+    }
+    let reason = format!("follows the {n_samples} images");
+    draft.follow("batch", nearest_fitting(n_samples, world), &reason);
+    if world != usual {
+        draft.follow("world", world, &reason);
+    }
+    Some(())
+}
+
+fn fits(batch: u64, world: u64) -> bool {
+    batch == nearest_fitting(batch, world)
+}
+
+/// Rounds `batch` down to a multiple of `world`, but not below 2 images a rank.
+fn nearest_fitting(batch: u64, world: u64) -> u64 {
+    (batch / world).max(2) * world
+}

@@ -1,0 +1,83 @@
+//! The optimizer, its rates, the teacher's momentum, and how the encoder begins. `docs/benchmarks.md` has what these
+//! settings reach.
+
+use super::length::n_steps;
+use crate::recipe::draft::Draft;
+
+/// The batch at which the rates were tuned.
+const TUNED_BATCH: f64 = 64.0;
+/// The length for which the settings of pretrained weights are tuned.
+const TUNED_STEPS: f64 = 200.0;
+/// From so many steps on, a run from random weights takes settings like the published ones.
+const LONG: u64 = 30_000;
+
+pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
+    let batch = draft.count("batch")?;
+    let n_steps = n_steps(draft)?;
+    if draft.has_new_weights() {
+        for_pretrained_weights(draft, batch, n_steps);
+    } else if draft.automatic()?.is_pretrained {
+        // The run has recorded these keys.
+    } else if n_steps < LONG {
+        for_short_run(draft, batch);
+    } else {
+        for_long_run(draft, batch, n_steps);
+    }
+    Some(())
+}
+
+/// The teacher is the result, and also what holds the student near the pretrained weights. It averages over half of the
+/// run, and a longer run takes smaller steps, so that it does not end much farther from them.
+fn for_pretrained_weights(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
+    let reason = "statistics of augmented views would ruin the encoder";
+    draft.choose_for_weights("encoder_statistics", "fixed", reason);
+    let reason = "until the heads give useful gradients";
+    draft.choose_for_weights("frozen_steps", (n_steps / 7).min(30), reason);
+    draft.choose_for_weights("optimizer", "lars", "its steps follow the scale of the weights");
+    draft.choose_for_weights("trust_coefficient", 0.05, "for pretrained weights");
+    draft.choose_for_weights("lr256", lr256(0.1, batch), "grows with the root of the batch");
+    let length = (n_steps as f64 / TUNED_STEPS).clamp(1.0, 100.0);
+    let reason = "for pretrained weights and the number of steps";
+    draft.choose_for_weights("encoder_lr_share", rounded(0.2 / length.sqrt()), reason);
+    draft.choose_for_weights("parameter_momentum", rounded(1.0 - 0.01 / length), reason);
+    let reason = "fixed statistics would not follow weights that shrink";
+    draft.choose_for_weights("weight_decay", 0.0, reason);
+}
+
+/// With one rate for all parts, the features first shrink to a few directions, and a short run ends before they have
+/// spread again. They keep their directions if the projector cannot drop any, and the predictor is always ahead. The
+/// teacher need not be slow then.
+fn for_short_run(draft: &mut Draft<'_>, batch: u64) {
+    draft.choose("initial_blocks", "identity", "a shallow start learns sooner");
+    let reason = "the predictor's; grows with the root of the batch";
+    draft.choose("lr256", lr256(1.0, batch), reason);
+    draft.choose("encoder_lr_share", 0.1, "so that the predictor keeps up");
+    draft.choose(
+        "projector_lr_share",
+        0.0,
+        "a random projector keeps the features' rank",
+    );
+    draft.choose("weight_decay", 5e-4, "for a short run");
+    draft.choose("parameter_momentum", 0.8, "for a short run");
+}
+
+fn for_long_run(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
+    let is_very_long = n_steps >= 50_000;
+    let usual = if is_very_long { 0.05 } else { 0.15 };
+    let reason = "for the number of steps";
+    draft.choose("lr256", f64::min(usual, 0.8 * 256.0 / batch as f64), reason);
+    draft.choose("weight_decay", if is_very_long { 1e-4 } else { 5e-4 }, reason);
+    draft.choose("parameter_momentum", 0.99, reason);
+}
+
+/// Returns the `lr256` of a peak rate that is `tuned` at a batch of 64. The rate grows with the root of the batch, to
+/// twice as much.
+fn lr256(tuned: f64, batch: u64) -> f64 {
+    let peak = tuned * (batch as f64 / TUNED_BATCH).sqrt().min(2.0);
+    rounded(peak * 256.0 / batch as f64)
+}
+
+/// Keeps four decimals, because people read the chosen values.
+fn rounded(value: f64) -> f64 {
+    (value * 1e4).round() / 1e4
+}

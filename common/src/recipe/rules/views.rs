@@ -1,0 +1,44 @@
+//! The keys of `[augment]`. Pretrained weights have brought their own mean and deviation.
+
+use crate::recipe::draft::Draft;
+
+/// Below so many images, colour and brightness alone tell one from the others.
+const FEW_IMAGES: u64 = 10_000;
+const LITTLE_DETAIL: &str = "small views have little detail to lose";
+
+pub(super) fn apply(draft: &mut Draft<'_>) {
+    if draft.has_new_weights() {
+        draft.choose_for_weights("augment.crop_area", [0.5, 1.0], "for pretrained weights");
+    }
+    choose_small_views(draft);
+}
+
+/// Views from 128 pixels on are the published ones.
+fn choose_small_views(draft: &mut Draft<'_>) -> Option<()> {
+    let situation = draft.automatic()?;
+    if draft.count("pixels")? >= 128 {
+        return None;
+    }
+    if !situation.is_pretrained && situation.data.n_samples < FEW_IMAGES {
+        hide_colour(draft);
+    }
+    draft.choose("augment.crop_area", [0.2, 1.0], LITTLE_DETAIL);
+    draft.choose("augment.blur_p", [0.0, 0.0], LITTLE_DETAIL);
+    draft.choose("augment.solarize_p", [0.0, 0.0], LITTLE_DETAIL);
+    Some(())
+}
+
+fn hide_colour(draft: &mut Draft<'_>) {
+    draft.choose(
+        "augment.crop_area",
+        [0.6, 1.0],
+        "without colour, a view must show the shape",
+    );
+    let reason = "few images could be told apart by colour alone";
+    draft.choose("augment.brightness", 0.6, reason);
+    draft.choose("augment.contrast", 0.6, reason);
+    draft.choose("augment.saturation", 0.8, reason);
+    draft.choose("augment.hue", 0.5, reason);
+    draft.choose("augment.grayscale_p", 0.8, reason);
+    draft.choose("augment.solarize_p", [0.5, 0.5], reason);
+}

@@ -1,0 +1,58 @@
+//! `warmup_epochs`.
+
+use super::length::n_steps;
+use crate::recipe::Length;
+use crate::recipe::draft::Draft;
+use crate::schedule::LearningRateSchedule;
+
+const KEY: &str = "warmup_epochs";
+
+pub(super) fn apply(draft: &mut Draft<'_>) {
+    choose(draft);
+    follow_epochs(draft);
+    follow_steps(draft);
+}
+
+fn choose(draft: &mut Draft<'_>) -> Option<()> {
+    let situation = draft.automatic()?;
+    if situation.is_pretrained {
+        draft.choose(KEY, 0, "the frozen steps take its place");
+    } else {
+        let epochs = n_steps(draft)? / situation.data.steps_per_epoch(draft.count("batch")?);
+        draft.choose(KEY, a_tenth(epochs), "a tenth of the run");
+    }
+    Some(())
+}
+
+/// A warm-up of more than half of the run becomes a tenth of it.
+fn follow_epochs(draft: &mut Draft<'_>) -> Option<()> {
+    let epochs = draft.users("epochs")?;
+    if draft.count(KEY)? > epochs / 2 {
+        let shorter = of_begun_run(draft, Length::Epochs(epochs)).unwrap_or(a_tenth(epochs));
+        draft.follow(KEY, shorter, &format!("follows epochs = {epochs}"));
+    }
+    Some(())
+}
+
+/// So does a warm-up that has more steps than the run.
+fn follow_steps(draft: &mut Draft<'_>) -> Option<()> {
+    let steps = draft.count("steps")?;
+    let per_epoch = draft.facts.data?.n_samples / draft.count("batch")?;
+    let warms_up = draft.get("lr_schedule") == Some(LearningRateSchedule::WarmupCosine);
+    if warms_up && draft.count(KEY)?.saturating_mul(per_epoch) > steps {
+        let shorter = of_begun_run(draft, Length::Steps(steps)).unwrap_or(steps / 10 / per_epoch);
+        draft.follow(KEY, shorter, &format!("follows steps = {steps}"));
+    }
+    Some(())
+}
+
+/// Returns the warm-up of a run that has begun with this length.
+fn of_begun_run(draft: &Draft<'_>, length: Length) -> Option<u64> {
+    let training = &draft.facts.begun.as_ref()?.training;
+    (training.length == length).then_some(training.warmup_epochs)
+}
+
+/// Returns at least one epoch, unless that is more than a third of the run.
+fn a_tenth(epochs: u64) -> u64 {
+    (epochs / 10).max(1).min(epochs / 3)
+}

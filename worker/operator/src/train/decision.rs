@@ -1,0 +1,88 @@
+//! Gathers the facts about data, weights and devices, once each, and has the recipe decided. Writes nothing to the
+//! output folder, so `m2t recipe` and `m2t doctor` can ask what `m2t train` would do.
+
+use m2t_common::recipe::facts::{DeviceFacts, Processor, Situation, Weights};
+use m2t_common::recipe::{Base, Facts, ResolvedRecipe, TrainingPlan, decide};
+use m2t_common::{UsageError, usage};
+use m2t_worker::devices::Devices;
+use m2t_worker::gpus;
+
+use super::data::Images;
+use super::invocation::{Invocation, n_cores};
+use super::position::MachinePosition;
+use super::stored::StoredRun;
+
+pub(crate) struct Decision {
+    pub(crate) resolved: ResolvedRecipe,
+    pub(super) facts: Facts,
+    pub(super) devices: Devices,
+    images: Images,
+}
+
+impl Decision {
+    pub(crate) fn make(invocation: &Invocation<'_>, stored: &StoredRun) -> anyhow::Result<Self> {
+        let request = invocation.request(stored)?;
+        let mut facts = stored.facts();
+        // It has the rules by which the images are listed, and refuses a wrong key before the slow work begins.
+        let provisional = decide(&request, &facts)
+            .map_err(|error| usage!("{error}"))?
+            .recipe;
+        let mut images = Images::open(
+            &invocation.options.data(),
+            &provisional,
+            stored,
+            &invocation.output,
+        )?;
+        facts.data = Some(match request.base {
+            Base::Automatic => images.survey(provisional)?,
+            _ => images.count(&provisional)?,
+        });
+        if let Some(init) = &invocation.options.init
+            && stored.begun.is_none()
+        {
+            facts.weights = Some(Weights::New(m2t_system::describe_weights(init)?));
+        }
+        let devices = invocation.devices(stored.begun.as_ref());
+        facts.devices = Some(probe(&devices, invocation.position)?);
+        Ok(Self {
+            resolved: decide(&request, &facts).map_err(|error| usage!("{error}"))?,
+            facts,
+            devices,
+            images,
+        })
+    }
+
+    /// Refuses a recipe that cannot train on the images, or cannot be evaluated as it asks.
+    pub(crate) fn check(
+        &self,
+        invocation: &Invocation<'_>,
+        stored: &StoredRun,
+    ) -> Result<TrainingPlan, UsageError> {
+        let recipe = &self.resolved.recipe;
+        let plan = self.images.plan(recipe)?;
+        self.images.check_held_out(recipe, stored, &invocation.output)?;
+        Ok(plan)
+    }
+
+    /// Returns the facts from which m2t has just chosen the recipe; `None` for a named or a recorded one.
+    pub(super) fn situation(&self) -> Option<Situation> {
+        self.facts.situation()
+    }
+}
+
+/// The daemon checks the devices too, but only after the coordinator has started.
+fn probe(devices: &Devices, position: MachinePosition) -> anyhow::Result<DeviceFacts> {
+    let present = gpus::probe_devices(devices, &crate::sibling_program("m2t-trainer")?);
+    let present = present.map_err(|error| usage!("{error}"))?;
+    let processor = match devices {
+        Devices::Gpus(_) if present.least_capability.has_bfloat16() => Processor::GpuWithBfloat16,
+        Devices::Gpus(_) => Processor::Gpu,
+        Devices::Cpu(_) if m2t_system::has_bfloat16() => Processor::CpuWithBfloat16,
+        Devices::Cpu(_) => Processor::Cpu,
+    };
+    Ok(DeviceFacts {
+        n_devices: position.n_devices(devices),
+        n_cores: (n_cores() / u32::try_from(devices.count())?).max(1),
+        processor,
+    })
+}

@@ -1,0 +1,222 @@
+//! What a command line of `m2t train` means on this machine: experiment, output folder and devices.
+
+use std::path::{Path, PathBuf};
+
+use m2t_common::recipe::automatic::NAME;
+use m2t_common::recipe::presets::{self, USUAL_DATA};
+use m2t_common::recipe::{Base, Facts, Request, decide};
+use m2t_common::{Recipe, UsageError, refuse, usage};
+use m2t_data::Index;
+use m2t_system::data_paths;
+use m2t_worker::devices::Devices;
+use m2t_worker::gpus;
+
+use super::options::TrainOptions;
+use super::position::MachinePosition;
+use super::stored::StoredRun;
+
+/// More threads than these gain little within one device.
+const CORES_A_DEVICE: u32 = 8;
+
+#[derive(Debug)]
+pub(crate) struct Invocation<'a> {
+    pub(super) options: &'a TrainOptions,
+    pub(super) position: MachinePosition,
+    /// What the coordinator gets: a preset, the user's file, or the file that records an automatic recipe.
+    pub(super) experiment: String,
+    pub(crate) output: PathBuf,
+    /// Those of `-d`, else all GPUs, else one share of the CPU.
+    devices: Devices,
+}
+
+impl<'a> Invocation<'a> {
+    /// Looks for GPUs unless the user named the devices. Does not read the output folder.
+    pub(crate) fn on_this_machine(
+        options: &'a TrainOptions,
+        position: MachinePosition,
+    ) -> anyhow::Result<Self> {
+        let devices = match &options.shared.devices {
+            Some(devices) => devices.clone(),
+            None => gpus::default_devices(&crate::sibling_program("m2t-trainer")?),
+        };
+        Ok(Self::new(options, position, devices)?)
+    }
+
+    pub(super) fn new(
+        options: &'a TrainOptions,
+        position: MachinePosition,
+        devices: Devices,
+    ) -> Result<Self, UsageError> {
+        let mut experiment = settle_published_file(options, position, &devices)?;
+        let output = if experiment == NAME {
+            let output = options.output(&usual_name(&options.data_paths()[0], options.init.as_deref()))?;
+            let Ok(file) = output.join(format!("{NAME}.toml")).into_os_string().into_string() else {
+                refuse!("--output {} is not UTF-8; choose another path", output.display());
+            };
+            experiment = file;
+            output
+        } else if is_told_where_to_join(options, position) {
+            options.output(NAME)?
+        } else {
+            options.output(&name_of_recipe(options, &experiment)?)?
+        };
+        Ok(Self {
+            options,
+            position,
+            experiment,
+            output,
+            devices,
+        })
+    }
+
+    pub(super) fn is_automatic(&self) -> bool {
+        self.options.experiment == NAME
+    }
+
+    /// Refuses what makes no sense for the machine that runs the coordinator.
+    pub(super) fn check_for_machine_0(&self) -> Result<(), UsageError> {
+        if let Some(coordinator) = &self.options.shared.coordinator {
+            refuse!(
+                "--coordinator {coordinator} is not allowed on machine 0, which runs the coordinator itself; to join another machine, set MACHINE and MACHINE_TOTAL, otherwise leave --coordinator out"
+            );
+        }
+        let data = self.options.data();
+        data_paths::refuse_malformed(&data)?;
+        if Index::exists(&data) {
+            return Ok(());
+        }
+        if let Some(Some(logs)) = &self.options.live.tensorboard
+            && data == Path::new(USUAL_DATA)
+        {
+            let logs = logs.display();
+            refuse!(
+                "--tensorboard took {logs} for the folder of its logs, so no data is named; put DATA before --tensorboard"
+            );
+        }
+        refuse!(
+            "the data folder {} does not exist; put the training images there, or name another folder with --data",
+            data.display()
+        )
+    }
+
+    /// An automatic run that has begun asks for its recorded recipe, so it continues unchanged on other hardware and
+    /// with later releases.
+    pub(super) fn request(&self, stored: &StoredRun) -> Result<Request, UsageError> {
+        match &stored.begun {
+            None if self.is_automatic() => Ok(self.options.request_on(Base::Automatic)),
+            Some(Recipe { name, .. }) if self.is_automatic() && !Path::new(&self.experiment).is_file() => {
+                refuse!(
+                    "{} holds a run of the recipe {name}; continue it with its own -f, or name another folder with --output",
+                    self.output.display()
+                )
+            }
+            _ => self.options.request(&self.experiment),
+        }
+    }
+
+    /// Returns the recipe as far as it is known without data, devices and new weights.
+    pub(crate) fn provisional_recipe(&self, stored: &StoredRun) -> Result<Recipe, UsageError> {
+        let resolved = decide(&self.request(stored)?, &stored.facts());
+        Ok(resolved.map_err(|error| usage!("{error}"))?.recipe)
+    }
+
+    /// Without `-d` and without GPUs, an automatic run gets as many shares of the processor as keep it busy.
+    pub(crate) fn devices(&self, begun: Option<&Recipe>) -> Devices {
+        let is_open = self.is_automatic() && self.options.shared.devices.is_none();
+        if !is_open || matches!(self.devices, Devices::Gpus(_)) {
+            return self.devices.clone();
+        }
+        let Some(Recipe { training, .. }) = begun else {
+            return Devices::Cpu(n_cores().div_ceil(CORES_A_DEVICE));
+        };
+        let n_shares = n_cores() / training.threads_per_device.max(1);
+        Devices::Cpu(n_shares.min(training.world).max(1))
+    }
+}
+
+/// Says on standard error which run a published file is taken for, if `n_devices` leaves that open.
+pub(crate) fn tell_assumption(name: &str, n_devices: Option<u32>) {
+    if let Some(assumption) = presets::assumption(name, n_devices) {
+        m2t_program::log::write_stderr(&format!("m2t: {assumption}"));
+    }
+}
+
+/// Counts the cores that this process may use.
+pub(super) fn n_cores() -> u32 {
+    std::thread::available_parallelism().map_or(1, |n| u32::try_from(n.get()).unwrap_or(u32::MAX))
+}
+
+/// Whether this machine finds machine 0 without knowing the recipe.
+fn is_told_where_to_join(options: &TrainOptions, position: MachinePosition) -> bool {
+    let is_named = options.output.is_some() || options.shared.experiment_name.is_some();
+    position.machine > 0 && (is_named || options.shared.coordinator.is_some())
+}
+
+/// Replaces a published file by its run with so many ranks or, if it has none, by its largest run. Only devices that
+/// the user names are a reason to refuse the file.
+fn settle_published_file(
+    options: &TrainOptions,
+    position: MachinePosition,
+    devices: &Devices,
+) -> Result<String, UsageError> {
+    let named = &options.experiment;
+    let world = options.shared.run.world;
+    let mut deciding = Some(world.unwrap_or(position.n_devices(devices)));
+    if world.is_some() || options.shared.devices.is_none() || is_told_where_to_join(options, position) {
+        deciding = presets::if_published(named, deciding);
+        tell_assumption(named, deciding);
+    }
+    presets::choose(named, deciding).map_err(UsageError::of)
+}
+
+/// Refuses an unknown preset. Reads no file, because that may lie in an output folder that the mirror has yet to fill.
+fn name_of_recipe(options: &TrainOptions, experiment: &str) -> Result<String, UsageError> {
+    if let Some(name) = Base::name_of_file(experiment) {
+        return Ok(name.to_owned());
+    }
+    let resolved = decide(&options.request(experiment)?, &Facts::default());
+    Ok(resolved.map_err(|error| usage!("{error}"))?.recipe.name)
+}
+
+/// Names a run after its data and its weights: `photos-resnet50.a1_in1k`.
+fn usual_name(data: &Path, init: Option<&str>) -> String {
+    let data: PathBuf = data.canonicalize().unwrap_or_else(|_| data.to_owned());
+    let mut parts = data.iter().rev().map(|part| part.to_string_lossy());
+    let mut name = parts
+        .find(|part| part != "train")
+        .unwrap_or_default()
+        .into_owned();
+    if let Some(weights) = init.and_then(|init| Path::new(init).file_name()) {
+        name = format!("{name}-{}", weights.to_string_lossy());
+    }
+    let name = name.replace(
+        |c: char| !c.is_alphanumeric() && !matches!(c, '.' | '_' | '-'),
+        "_",
+    );
+    match name.trim_start_matches(['.', '-']) {
+        "" => NAME.to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_is_named_after_its_data_and_its_weights() {
+        for (data, init, name) in [
+            ("no/photos/", None, "photos"),
+            (
+                "no/clothing/train",
+                Some("timm/resnet50.a1_in1k"),
+                "clothing-resnet50.a1_in1k",
+            ),
+            ("no/.my photos", Some("outputs/first/"), "my_photos-first"),
+            ("no/shard-{0..9}.tar", None, "shard-_0..9_.tar"),
+        ] {
+            assert_eq!(usual_name(Path::new(data), init), name);
+            assert!(crate::train::options::folder_in_outputs(name).is_ok());
+        }
+    }
+}

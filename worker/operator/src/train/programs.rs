@@ -1,0 +1,142 @@
+//! The command lines of this machine's coordinator and daemon. Runs nothing.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use m2t_common::recipe::presets::USUAL_DATA;
+use m2t_common::recipe::{Facts, facts};
+use m2t_common::{Recipe, UsageError};
+use m2t_data::Index;
+use m2t_run_files::begun_recipe;
+use m2t_worker::daemon::SHARED_LOG;
+use m2t_worker::devices::Devices;
+use m2t_worker::endpoint::{AccessArgs, SECURITY};
+
+use super::extension::RunExtension;
+use super::invocation::Invocation;
+use super::stored::StoredRun;
+use crate::launch::{LaunchPlan, Program, RunArgs};
+
+/// Machine 0: coordinator and daemon.
+#[derive(Debug)]
+pub(super) struct Leader {
+    pub(super) plan: LaunchPlan,
+    /// Credentials for watching the run.
+    pub(super) access: AccessArgs,
+}
+
+/// Any other machine: a daemon only.
+#[derive(Debug)]
+pub(super) struct Follower {
+    pub(super) daemon: Program,
+    /// What machine 0 does first, if the output folder is shared.
+    pub(super) extension: Option<RunExtension>,
+}
+
+impl Leader {
+    pub(super) fn new(
+        invocation: &Invocation<'_>,
+        recipe: &Recipe,
+        devices: &Devices,
+        facts: &Facts,
+    ) -> Self {
+        let options = invocation.options;
+        let position = invocation.position;
+        let listen = options.shared.listen;
+        let is_open = listen.map_or(position.of > 1, |listen| listen.ip().is_unspecified());
+        let mut run = RunArgs {
+            set: options.sets(),
+            ..options.shared.run.clone()
+        };
+        run.start_devices
+            .get_or_insert(position.n_devices(devices).min(recipe.training.world));
+        let insecure = options.shared.access.insecure;
+        let access = |file| AccessArgs {
+            insecure,
+            token_file: (!insecure).then(|| invocation.output.join(SECURITY).join(file)),
+            ..AccessArgs::default()
+        };
+
+        let mut coordinator = Program::new("m2t-coordinator");
+        // A restarted coordinator might listen on another port.
+        coordinator.n_restarts = 0;
+        coordinator.option("--experiment", [&invocation.experiment]);
+        coordinator.path("--data", options.data());
+        coordinator.path("--output", &invocation.output);
+        coordinator.option("--init", &options.init);
+        coordinator.option("--listen", listen);
+        // The coordinator chooses its port itself, because one that is free now may be taken when it starts. Other
+        // machines read the address in the output folder.
+        coordinator.flag("--loopback", listen.is_none() && !is_open);
+        coordinator.flag("--all-interfaces", listen.is_none() && is_open);
+        run.pass_to(&mut coordinator);
+        coordinator.flag("--extend", options.shared.extend);
+        coordinator.flag("--insecure", insecure);
+        let facts = serde_json::to_string(facts).expect("facts are plain data");
+        coordinator.environment.push((facts::ENV_VAR.to_owned(), facts));
+        let mut daemon = daemon(invocation, devices);
+        daemon.arguments.extend(access("worker.token").to_args());
+        daemon.environment.push((SHARED_LOG.to_owned(), "1".to_owned()));
+
+        let mut plan = LaunchPlan::default();
+        plan.programs.extend([coordinator, daemon]);
+        plan.has_other_daemons = position.of > 1;
+        if is_open {
+            // Trainers on other machines reach this one at the address from which its daemon connects.
+            let route = m2t_system::address_of_route().unwrap_or(Ipv4Addr::LOCALHOST.into());
+            plan.address = Some(route.to_string());
+        }
+        Self {
+            plan,
+            access: access("operator.token"),
+        }
+    }
+}
+
+impl Follower {
+    /// Joins machine 0, whose address and token are in the output folder unless they are given.
+    pub(super) fn new(invocation: &Invocation<'_>) -> Result<Self, UsageError> {
+        let options = invocation.options;
+        let output = &invocation.output;
+        let mut daemon = daemon(invocation, &invocation.devices(begun_recipe(output).as_ref()));
+        let mut access = options.shared.access.clone();
+        let mut extension = None;
+        daemon.option("--coordinator", &options.shared.coordinator);
+        if options.shared.coordinator.is_none() {
+            daemon.path("--coordinator", output);
+            if access == AccessArgs::default() {
+                access.token_file = Some(output.join(SECURITY).join("worker.token"));
+            }
+            let is_named = options.output.is_some() || options.shared.experiment_name.is_some();
+            if options.shared.extend {
+                extension = Some(RunExtension {
+                    recipe: Box::new(invocation.provisional_recipe(&StoredRun::read(output)?)?),
+                    output: output.clone(),
+                });
+            } else if !is_named {
+                // A mistyped recipe would name a folder in which no run ever appears.
+                invocation.provisional_recipe(&StoredRun::default())?;
+            }
+        }
+        daemon.arguments.extend(access.to_args());
+        let data = options.data();
+        if data != Path::new(USUAL_DATA) || Index::exists(&data) {
+            daemon.path("--data", data);
+        }
+        Ok(Self { daemon, extension })
+    }
+}
+
+/// Returns the daemon, without the coordinator's address.
+fn daemon(invocation: &Invocation<'_>, devices: &Devices) -> Program {
+    let name = &invocation.options.shared.name;
+    let mut daemon = Program::new("m2t-worker");
+    daemon.option("--devices", [devices]);
+    daemon.option("--name", name);
+    if name.is_none() && invocation.position.of > 1 {
+        // Cloned machines share a host name, so the machine's number is appended.
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        daemon.option("--name", [format!("{host}-{}", invocation.position.machine)]);
+    }
+    daemon
+}
