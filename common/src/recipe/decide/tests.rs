@@ -26,7 +26,8 @@ clothing_demo run.evaluate=off | 48 within | run.evaluate_on=../val
 8x_v100_100e steps=5 | 48 | batch=48 warmup_epochs=0
 demo steps=1000 | init | arch=resnet34 frozen_steps=30 encoder_lr_share=0.0894 parameter_momentum=0.998
 demo | init | encoder_lr_share=0.0632 parameter_momentum=0.999 warmup_epochs=1
-demo | 6 init | batch=6 lr256=1.3064
+demo | 6 init | batch=6 lr256=1.3064 frozen_steps=1 encoder_lr_share=0.2
+demo | 4000 init | encoder_lr_share=0.127 parameter_momentum=0.996
 demo optimizer=sgd arch=resnet50 | init | optimizer=sgd arch=resnet50 encoder_statistics=fixed
 - --world=32 | | batch=4096 optimizer=lars
 - --world=3 | | batch=384 optimizer=sgd
