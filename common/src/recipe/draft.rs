@@ -19,7 +19,7 @@ pub(super) struct Draft<'a> {
     pub(super) base: &'a Base,
     pub(super) facts: &'a Facts,
     layers: Layers,
-    /// The keys for pretrained weights, as values of `--set`.
+    /// The keys for pretrained weights, each with the value in use.
     for_weights: Vec<String>,
 }
 
@@ -78,7 +78,8 @@ impl<'a> Draft<'a> {
     /// Chooses a value for pretrained weights. `init.json` records it, too.
     pub(super) fn choose_for_weights(&mut self, key: &str, value: impl Serialize, reason: &str) {
         let choice = Choice::new(key, value, reason);
-        self.for_weights.push(choice.as_set());
+        self.for_weights
+            .push(self.users_set(key).unwrap_or(choice.as_set()));
         self.offer(choice, ValueOrigin::Chosen);
     }
 
@@ -96,10 +97,12 @@ impl<'a> Draft<'a> {
                 return Err(RecipeError::at(ValueOrigin::Chosen(reason.to_owned()), problem));
             };
             for (key, value) in leaves(&table) {
+                let is_overridden = self.has_new_weights() && self.layers.value(&key) != Some(&value);
+                let instead = self.users_set(&key).filter(|_| is_overridden);
+                self.for_weights.push(instead.unwrap_or(set.clone()));
                 let reason = reason.to_owned();
                 self.offer(Choice { key, value, reason }, ValueOrigin::Chosen);
             }
-            self.for_weights.push(set.clone());
         }
         Ok(())
     }
@@ -108,6 +111,12 @@ impl<'a> Draft<'a> {
         let mut resolved = written::read(&self.layers, self.base.name())?;
         resolved.for_weights = self.for_weights;
         Ok(resolved)
+    }
+
+    /// Returns the user's value of `key` as a value of `--set`.
+    fn users_set(&self, key: &str) -> Option<String> {
+        let value = self.layers.value(key).filter(|_| self.is_users(key))?;
+        Some(format!("{key}={value}"))
     }
 
     fn offer(&mut self, choice: Choice, origin: fn(String) -> ValueOrigin) {

@@ -121,6 +121,21 @@ fn a_run_keeps_the_keys_that_it_recorded_for_its_weights() {
 }
 
 #[test]
+fn the_record_of_new_weights_has_the_values_in_use() {
+    let resolved = decide(&request("demo lr256=0.3 arch=resnet50"), &facts("4000 init")).unwrap();
+    for set in ["lr256=0.3", "arch=\"resnet50\"", "encoder_lr_share=0.127"] {
+        assert!(
+            resolved.for_weights.contains(&set.to_owned()),
+            "{:?}",
+            resolved.for_weights
+        );
+    }
+    let mut later = facts("4000");
+    later.weights = Some(Weights::Recorded(resolved.for_weights));
+    assert_eq!(decide(&request("demo"), &later).unwrap().recipe, resolved.recipe);
+}
+
+#[test]
 fn a_wrong_value_is_refused_whatever_the_facts() {
     let facts = facts("3409 within server init");
     for base in ["automatic", "clothing_demo"] {
