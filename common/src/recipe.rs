@@ -60,7 +60,7 @@ pub use initial_blocks::InitialBlocks;
 pub use linear_head::LinearHead;
 pub use origin::ValueOrigin;
 pub use request::{Base, Request};
-pub use resnet::{Arch, BlockKind, BlockShape, ConvShape, ResnetShape};
+pub use resnet::{Arch, BlockKind, BlockShape, ConvShape, ResnetShape, SizedConv};
 pub use resolve::{load, resolve, resolve_with_origins};
 pub use resolved::{ResolvedEntry, ResolvedRecipe};
 pub use run_config::{

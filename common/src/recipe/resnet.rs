@@ -71,6 +71,24 @@ pub struct BlockShape {
     pub downsample: Option<ConvShape>,
 }
 
+/// A convolution on images of a known size.
+pub struct SizedConv {
+    pub shape: ConvShape,
+    /// Of its output, in pixels.
+    pub side: f64,
+}
+
+impl SizedConv {
+    fn new(shape: ConvShape, input_side: f64) -> Self {
+        let side = (input_side / shape.stride as f64).ceil();
+        Self { shape, side }
+    }
+
+    pub fn n_weights(&self) -> f64 {
+        (self.shape.from * self.shape.to * self.shape.kernel * self.shape.kernel) as f64
+    }
+}
+
 impl Model {
     pub fn first_convolution(&self) -> ConvShape {
         let (kernel, stride) = match self.stem {
@@ -100,28 +118,31 @@ impl Model {
         })
     }
 
-    /// Returns the multiply-adds of the encoder's convolutions for one view with this side.
-    pub fn multiply_adds(&self, pixels: u32) -> f64 {
-        let mut total = 0.0;
-        let mut convolve = |shape: &ConvShape, side: f64| {
-            let side = (side / shape.stride as f64).ceil();
-            total += (shape.from * shape.to * shape.kernel * shape.kernel) as f64 * side * side;
-            side
-        };
-        let mut side = convolve(&self.first_convolution(), f64::from(pixels));
+    /// Returns every convolution of the encoder, with the side of its output for a view of `pixels`.
+    pub fn convolutions(&self, pixels: u32) -> Vec<SizedConv> {
+        let first = SizedConv::new(self.first_convolution(), f64::from(pixels));
+        let mut side = first.side;
+        let mut all = vec![first];
         if self.stem == Stem::Imagenet {
             side = (side / 2.0).ceil(); // pooling
         }
-        for block in self.stages().iter().flatten() {
-            if let Some(shortcut) = &block.downsample {
-                convolve(shortcut, side);
+        for block in self.stages().into_iter().flatten() {
+            all.extend(block.downsample.map(|shortcut| SizedConv::new(shortcut, side)));
+            for shape in block.convolutions {
+                let next = SizedConv::new(shape, side);
+                side = next.side;
+                all.push(next);
             }
-            side = block
-                .convolutions
-                .iter()
-                .fold(side, |side, shape| convolve(shape, side));
         }
-        total
+        all
+    }
+
+    /// Returns the multiply-adds of the encoder's convolutions for one view with this side.
+    pub fn multiply_adds(&self, pixels: u32) -> f64 {
+        let all = self.convolutions(pixels);
+        all.iter()
+            .map(|conv| conv.n_weights() * conv.side * conv.side)
+            .sum()
     }
 
     /// Returns d, the number of features.

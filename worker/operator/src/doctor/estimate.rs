@@ -1,7 +1,7 @@
 //! Estimates of the memory and disk space that a recipe needs, accurate to about 50 %, for warnings.
 
 use m2t_common::Recipe;
-use m2t_common::recipe::{ConvShape, Dtype, Model, Stem};
+use m2t_common::recipe::{Dtype, Model};
 
 /// Memory for the backward pass of one view, relative to the outputs of the encoder's convolutions. Measured
 /// with a ResNet-50: 105 MB per image in float32, 52 MB in bfloat16.
@@ -50,29 +50,12 @@ struct Sizes {
 impl Sizes {
     fn of_encoder(model: &Model, pixels: u32) -> Self {
         let mut sizes = Self::default();
-        let mut side = sizes.add(&model.first_convolution(), f64::from(pixels));
-        if model.stem == Stem::Imagenet {
-            side /= 2.0; // pooling
-        }
-        for block in model.stages().iter().flatten() {
-            if let Some(shortcut) = &block.downsample {
-                sizes.add(shortcut, side);
-            }
-            for shape in &block.convolutions {
-                side = sizes.add(shape, side);
-            }
+        for conv in model.convolutions(pixels) {
+            let channels = conv.shape.to as f64;
+            sizes.parameters += conv.n_weights() + 2.0 * channels;
+            sizes.activations += channels * conv.side * conv.side;
         }
         sizes
-    }
-
-    /// Adds a convolution of images with this side, in pixels. Returns the side of its output.
-    fn add(&mut self, shape: &ConvShape, side: f64) -> f64 {
-        let [from, to, kernel, stride] =
-            [shape.from, shape.to, shape.kernel, shape.stride].map(|number| number as f64);
-        let side = side / stride;
-        self.parameters += to * (from * kernel * kernel + 2.0);
-        self.activations += to * side * side;
-        side
     }
 }
 
