@@ -236,14 +236,7 @@ pub(crate) fn replace(path: &Path, content: &[u8]) -> Result<(), DiskError> {
 
 /// Replaces a file atomically with what `write` writes.
 fn replace_by(path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> Result<(), DiskError> {
-    let beside = path.with_extension("new");
-    let put_there = || -> io::Result<()> {
-        let mut file = File::create(&beside)?;
-        write(&mut file)?;
-        file.sync_all()?;
-        fs::rename(&beside, path)
-    };
-    put_there().map_err(failed("write", path))
+    m2t_system::replace_own_file(path, write).map_err(failed("write", path))
 }
 
 /// A file of the run that could not be read or written.

@@ -98,9 +98,8 @@ impl CheckpointFolder {
     /// Replaces the manifest of its step's checkpoint. Readers see the old one or the new.
     pub fn replace_manifest(&self, manifest: &Manifest) -> io::Result<()> {
         let path = self.path(&CheckpointName::new(manifest.step)).join(MANIFEST_FILE);
-        let beside = path.with_extension("new");
-        write_synced(&beside, &serde_json::to_vec_pretty(manifest)?)?;
-        fs::rename(beside, path)
+        let json = serde_json::to_vec_pretty(manifest)?;
+        m2t_system::replace_own_file(&path, |file| io::Write::write_all(file, &json))
     }
 
     /// Deletes a checkpoint, manifest first, so that a half-deleted folder does not count as complete.

@@ -9,6 +9,7 @@ mod instruction_set;
 mod listen_address;
 mod parent;
 mod privacy;
+mod replace_file;
 mod size;
 mod stop_signals;
 mod sync_folder;
@@ -24,6 +25,7 @@ pub use listen_address::{
 };
 pub use parent::{PARENT_ENV_VAR, follow_parent};
 pub use privacy::{Privacy, make_private_folder, privacy};
+pub use replace_file::{draft_in, folder_of, replace_file, replace_own_file};
 pub use size::parse_size;
 pub use stop_signals::{on_stop_request, stop_signals};
 pub use sync_folder::sync_folder;

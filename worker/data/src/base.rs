@@ -10,4 +10,3 @@ pub(crate) mod note;
 pub(crate) mod parallel;
 pub(crate) mod spread;
 pub(crate) mod store_failure;
-pub(crate) mod temp_file;

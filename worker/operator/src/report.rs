@@ -13,7 +13,7 @@ mod run;
 mod thumbnail;
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -86,7 +86,8 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
         writeln!(out, "wrote {n_plots} to {}, as SVG", folder.display())?;
     }
     let page = page::page(&runs, &views);
-    replace(&options.to, page.as_bytes()).with_context(|| format!("could not write {to}"))?;
+    m2t_system::replace_file(&options.to, |file| file.write_all(page.as_bytes()))
+        .with_context(|| format!("could not write {to}"))?;
     writeln!(out, "wrote {to}, {} kB", page.len().div_ceil(1000))?;
     for run in &runs {
         for sentence in run.warnings.sentences() {
@@ -94,17 +95,6 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Replaces a file atomically.
-pub(crate) fn replace(path: &Path, content: &[u8]) -> std::io::Result<()> {
-    let folder = path.parent().unwrap_or(Path::new("."));
-    // The permissions are set on creation, because some file systems refuse to change them.
-    let usual = std::os::unix::fs::PermissionsExt::from_mode(0o666);
-    let mut file = tempfile::Builder::new().permissions(usual).tempfile_in(folder)?;
-    file.write_all(content)?;
-    file.persist(path)?;
-    Ok(())
 }
 
 #[cfg(test)]

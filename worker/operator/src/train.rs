@@ -17,6 +17,7 @@ mod programs;
 mod stored;
 
 use std::ffi::OsString;
+use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -52,7 +53,7 @@ pub fn published_spelling(argument: OsString) -> OsString {
 }
 
 /// Trains, and writes to `out` how good the encoder has become.
-pub fn train(options: &TrainOptions, out: &mut impl std::io::Write) -> anyhow::Result<ExitCode> {
+pub fn train(options: &TrainOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     // The Python module names itself, so that its run does not outlive it.
     m2t_system::follow_parent()?;
     let outcome = run_programs(options)?;
@@ -148,7 +149,7 @@ fn record(invocation: &Invocation<'_>, decision: &Decision) -> Result<(), UsageE
     let file = Path::new(&invocation.experiment);
     let toml = automatic::record(&decision.resolved);
     let written = std::fs::create_dir_all(&invocation.output)
-        .and_then(|()| crate::report::replace(file, toml.as_bytes()));
+        .and_then(|()| m2t_system::replace_file(file, |draft| draft.write_all(toml.as_bytes())));
     written.map_err(|error| {
         usage!(
             "could not write {}: {error}; choose another folder with --output",

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use m2t_common::manifest::MANIFEST_FILE;
+use m2t_system::folder_of;
 
 #[derive(Debug, thiserror::Error)]
 pub enum OutputPathError {
@@ -34,34 +35,13 @@ pub fn check_writable(to: &Path) -> Result<(), OutputPathError> {
     Err(OutputPathError::Unfit(problem))
 }
 
-/// Creates a file beside `to`, lets `fill` write it, syncs it, and renames it to `to`.
+/// Lets `fill` write the file, completely or not at all.
 pub fn write_atomically(
     to: &Path,
     fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> Result<(), OutputPathError> {
-    let folder = folder_of(to);
-    let beside = folder.join(format!(".m2t-export-{}", std::process::id()));
-    let written = File::create(&beside).and_then(|mut file| {
-        fill(&mut file)?;
-        file.sync_all()?;
-        drop(file);
-        fs::rename(&beside, to)?;
-        m2t_system::sync_folder(folder)
-    });
-    written.map_err(|source| {
-        // The partial file may be what fills the disk. The first error is reported, not that of the removal.
-        let _ = fs::remove_file(&beside);
-        OutputPathError::Write {
-            to: to.into(),
-            source,
-        }
+    m2t_system::replace_file(to, fill).map_err(|source| OutputPathError::Write {
+        to: to.into(),
+        source,
     })
-}
-
-fn folder_of(to: &Path) -> &Path {
-    match to.parent() {
-        Some(folder) if folder.as_os_str().is_empty() => Path::new("."),
-        Some(folder) => folder,
-        None => to,
-    }
 }

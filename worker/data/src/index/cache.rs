@@ -21,8 +21,8 @@ use super::scan::Request;
 use crate::base::cache::Cache;
 use crate::base::mapped::map_file;
 use crate::base::metadata::times_of;
+use crate::base::parallel;
 use crate::base::spread::spread;
-use crate::base::{parallel, temp_file};
 use crate::names::location::Location;
 use crate::storage::place::Framing;
 use crate::storage::volume::Volume;
@@ -136,7 +136,7 @@ impl Cache {
         let folder = path.parent().ok_or_else(none)?;
         fs::create_dir_all(folder)?;
         remove_unused(folder, &path);
-        let mut beside = temp_file::create(folder, PREFIX_HALF_WRITTEN)?;
+        let mut beside = m2t_system::draft_in(folder, PREFIX_HALF_WRITTEN)?;
         beside.write_all(&columns.bytes)?;
         // Mapped before the rename, so that it is this index even if another process replaces the file
         // meanwhile. `parse` verifies what the disk stored.

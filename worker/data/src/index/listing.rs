@@ -24,7 +24,6 @@ use itertools::EitherOrBoth::{Both, Left, Right};
 use itertools::{Itertools, merge_join_by};
 
 use super::{DraftFile, Index, IndexColumns, IndexDraft};
-use crate::base::temp_file;
 
 const HEADER: &str = "m2t data listing 1";
 
@@ -44,11 +43,13 @@ pub enum ListingError {
     },
 }
 
-/// Writes the listing under a temporary name and renames it to `to`, so that no partial listing ever appears.
+/// Writes the listing completely or not at all.
 pub fn write(index: &Index, to: &Path) -> io::Result<()> {
-    let folder = to.parent().filter(|folder| *folder != "").unwrap_or(".".as_ref());
-    let beside = temp_file::create(folder, ".listing-")?;
-    let mut out = GzEncoder::new(BufWriter::new(beside), Compression::fast());
+    m2t_system::replace_file(to, |file| write_to(index, file))
+}
+
+fn write_to(index: &Index, file: impl Write) -> io::Result<()> {
+    let mut out = GzEncoder::new(BufWriter::new(file), Compression::fast());
     writeln!(out, "{HEADER}")?;
     let mut files = index.entries().peekable();
     for (number, class) in (0u32..).zip(index.classes()) {
@@ -57,10 +58,7 @@ pub fn write(index: &Index, to: &Path) -> io::Result<()> {
             writeln!(out, "{} {}", entry.size, escape(entry.below))?;
         }
     }
-    let beside = out.finish()?.into_inner()?;
-    beside.as_file().sync_all()?;
-    beside.persist(to)?;
-    m2t_system::sync_folder(folder)
+    out.finish()?.flush()
 }
 
 /// Describes in one sentence how `index` ("here") differs from a listing ("there"); `None` if they are equal.

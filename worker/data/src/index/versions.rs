@@ -17,7 +17,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use super::Index;
-use crate::base::temp_file;
 
 const HEADER: &str = "m2t data versions 1";
 
@@ -113,19 +112,15 @@ impl Versions {
         if etags.is_empty() {
             return Ok(());
         }
-        let write = || {
-            let folder = self.file.with_file_name(".");
-            let mut out = BufWriter::new(temp_file::create(&folder, ".versions-")?);
+        let written = m2t_system::replace_file(&self.file, |file| {
+            let mut out = BufWriter::new(file);
             writeln!(out, "{HEADER}")?;
             for (object, etag) in etags {
                 writeln!(out, "{etag} {object}")?;
             }
-            let beside = out.into_inner()?;
-            beside.as_file().sync_all()?;
-            beside.persist(&self.file)?;
-            m2t_system::sync_folder(&folder)
-        };
+            out.flush()
+        });
         let path = self.file.clone();
-        write().map_err(|source| VersionsError::Write { path, source })
+        written.map_err(|source| VersionsError::Write { path, source })
     }
 }

@@ -3,6 +3,7 @@
 mod svg;
 
 use std::collections::BTreeSet;
+use std::io::Write;
 use std::path::Path;
 
 use anyhow::Context;
@@ -10,8 +11,8 @@ use itertools::{Itertools, izip};
 use m2t_common::Step;
 use m2t_run_files::kind;
 
+use super::RunReport;
 use super::feature_map::FeatureView;
-use super::{RunReport, replace};
 use svg::{Curve, Plot, Style};
 
 /// Name in `metrics.jsonl` and of the file, title, and factor of the values.
@@ -51,7 +52,8 @@ pub(super) fn write(folder: &Path, runs: &[RunReport], views: &[FeatureView]) ->
     for (name, plot) in &plots {
         let path = folder.join(format!("{name}.svg"));
         let drawing = svg::draw(plot).with_context(|| format!("could not draw {}", path.display()))?;
-        replace(&path, drawing.as_bytes()).with_context(|| format!("could not write {}", path.display()))?;
+        m2t_system::replace_file(&path, |file| file.write_all(drawing.as_bytes()))
+            .with_context(|| format!("could not write {}", path.display()))?;
     }
     Ok(plots.len() as u64)
 }

@@ -1,5 +1,7 @@
 //! Reports on artificial runs.
 
+use std::path::Path;
+
 use std::fmt::Write as _;
 use std::fs;
 

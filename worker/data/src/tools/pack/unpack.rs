@@ -10,7 +10,7 @@ use m2t_common::sampler::Sample;
 
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
-use crate::base::{parallel, temp_file};
+use crate::base::parallel;
 use crate::index::shards::Hash;
 use crate::index::{Index, IndexOrigin};
 use crate::names::layout::LayoutRules;
@@ -115,7 +115,7 @@ fn write_new(there: &Path, bytes: &[u8]) -> io::Result<()> {
     }
     let folder = there.parent().expect("it lies in its class's folder");
     fs::create_dir_all(folder)?;
-    let mut beside = temp_file::create(folder, ".unpacking-")?;
+    let mut beside = m2t_system::draft_in(folder, ".unpacking-")?;
     beside.write_all(bytes)?;
     beside.persist_noclobber(there).map_err(|error| error.error)?;
     Ok(())
