@@ -4,7 +4,6 @@
 //! of them is written first, and then journalled. A run that has the record and no checkpoint imports the same weights
 //! again: at its start, or when the core asks for them.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::path::Path;
 
@@ -13,9 +12,10 @@ use m2t_common::ledger::InitialWeights;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::recipe::EncoderStatistics;
 use m2t_common::report::CheckpointReport;
-use m2t_common::{Recipe, Step, refuse};
+use m2t_common::{Recipe, Step, UsageError, refuse};
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
 use m2t_run_files::{IMPORTED, INIT, InitRecord, if_found, imported_weights};
+use m2t_trainer_client::Trainer;
 
 use crate::Args;
 use crate::checkpoints::found;
@@ -39,7 +39,7 @@ pub(crate) fn source(args: &Args, recipe: &Recipe, folder: &Path) -> anyhow::Res
         return Ok(stored.map(InitSource::Recorded));
     };
     let shown = folder.display();
-    let source = m2t_system::weights_source(typed);
+    let source = m2t_trainer_client::weights_source(typed);
     // The file may be gone by now.
     let is_same = |stored: &str| {
         stored == source || std::path::absolute(typed).is_ok_and(|path| path == Path::new(stored))
@@ -134,16 +134,8 @@ fn import_into(scratch: &Path, source: &str, recipe: &Recipe) -> anyhow::Result<
     let (file, run) = (scratch.join("recipe.json"), scratch.join("run"));
     let written = fs::create_dir(scratch).and_then(|()| fs::write(&file, serde_json::to_vec(recipe)?));
     written.with_context(|| format!("could not write {}", file.display()))?;
-    let word = OsStr::new;
-    let options = [
-        word("--encoder-only"),
-        word("--recipe"),
-        file.as_os_str(),
-        word("--to"),
-        run.as_os_str(),
-    ];
-    m2t_system::call_trainer(&[&[word("import")], &options[..], &[word("--"), word(source)]].concat())?;
-    Ok(())
+    let imported = Trainer::installed()?.import_encoder(source, &file, &run);
+    Ok(imported.map_err(UsageError::of)?)
 }
 
 /// Moves an imported run's first checkpoint into `folder`, in place of a damaged one.

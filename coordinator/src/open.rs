@@ -71,9 +71,9 @@ pub(crate) fn open_with(args: &Args, store: Option<Arc<dyn Store>>) -> anyhow::R
     )?;
     let timeouts = RunTimeouts::of(recipe.run.heartbeat_timeout);
     timeouts.check().map_err(UsageError::of)?;
-    m2t_system::data_paths::refuse_malformed(&recipe.run.evaluate_on)?;
-    let data = m2t_system::data_paths::join_any(&args.data);
-    let data = m2t_system::data_paths::absolute(data.as_deref().unwrap_or(Path::new(USUAL_DATA)))?;
+    m2t_bucket::data_paths::refuse_malformed(&recipe.run.evaluate_on)?;
+    let data = m2t_bucket::data_paths::join_any(&args.data);
+    let data = m2t_bucket::data_paths::absolute(data.as_deref().unwrap_or(Path::new(USUAL_DATA)))?;
     if data.to_str().is_none() {
         bail!(usage!(
             "--data {} is not UTF-8; choose another path",

@@ -15,7 +15,7 @@ mod train;
 use m2t_common::{Rank, Recipe, Step};
 
 pub use control::{Control, Fault, VARIABLE as CONTROL_VARIABLE};
-pub use gpus::gpus;
+pub use gpus::{gpus, gpus_if_any};
 pub use process::run;
 
 /// State after a step. It depends on the recipe and all previous steps, but not on the placement.

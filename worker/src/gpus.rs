@@ -6,18 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use m2t_common::gpu::{Capability, GpuInfo};
 use m2t_common::machine_protocol::DeviceInfo;
 use m2t_common::{DeviceIndex, GpuName};
-use m2t_program::log::{ENV_VAR, LogFormat};
+use m2t_trainer_client::{Trainer, TrainerError};
 
 use crate::devices::Devices;
-
-/// How the trainer says that a machine simply has no GPU.
-const WITHOUT_GPUS: [&str; 2] = ["no NVIDIA driver", "sees no GPU"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AvailableDevices {
@@ -57,53 +53,32 @@ pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<Availa
 /// Returns the devices of a user who names none: all GPUs that the program `trainer` can use or, without any, one
 /// CPU share.
 pub fn default_devices(trainer: &Path) -> Devices {
-    let Ok(answer) = ask(trainer, &[]) else {
-        return Devices::Cpu(1);
-    };
-    let reason = last_words(&answer);
-    if !answer.status.success() && !WITHOUT_GPUS.iter().any(|words| reason.contains(words)) {
-        tracing::warn!("this machine trains on its CPU, because its GPUs cannot be used: {reason}");
-    }
-    let found: Vec<GpuInfo> = serde_json::from_slice(&answer.stdout).unwrap_or_default();
-    if found.is_empty() {
-        Devices::Cpu(1)
-    } else {
-        Devices::Gpus(found.iter().map(|gpu| GpuName::Number(gpu.number)).collect())
+    match Trainer::at(trainer).all_gpus() {
+        Ok(found) if !found.is_empty() => {
+            Devices::Gpus(found.iter().map(|gpu| GpuName::Number(gpu.number)).collect())
+        }
+        Err(TrainerError::Failed(reason)) => {
+            tracing::warn!("this machine trains on its CPU, because its GPUs cannot be used: {reason}");
+            Devices::Cpu(1)
+        }
+        _ => Devices::Cpu(1),
     }
 }
 
 fn query_trainer(devices: &Devices, names: &[GpuName], trainer: &Path) -> anyhow::Result<Vec<GpuInfo>> {
     let program = trainer.display();
-    let answer =
-        ask(trainer, names).with_context(|| format!("cannot ask {program} for this machine's GPUs"))?;
-    if !answer.status.success() {
-        bail!("--devices {devices}: {}", last_words(&answer));
+    match Trainer::at(trainer).gpus(names) {
+        Ok(found) => Ok(found),
+        Err(TrainerError::Start { cause, .. }) => {
+            bail!("cannot ask {program} for this machine's GPUs: {cause}")
+        }
+        Err(TrainerError::Failed(reason)) => bail!("--devices {devices}: {reason}"),
+        Err(TrainerError::Answer { said, .. }) => {
+            bail!(
+                "{program} did not list this machine's GPUs (it printed {said:?}); rebuild it or correct --trainer"
+            )
+        }
     }
-    let said = String::from_utf8_lossy(&answer.stdout);
-    match serde_json::from_str::<Vec<GpuInfo>>(said.trim()) {
-        Ok(found) if found.len() == names.len() => Ok(found),
-        // The program is not `m2t-trainer`, or has another version.
-        _ => bail!(
-            "{program} did not list this machine's GPUs (it printed {:?}); rebuild it or correct --trainer",
-            String::from_iter(said.trim().chars().take(200))
-        ),
-    }
-}
-
-fn ask(trainer: &Path, names: &[GpuName]) -> std::io::Result<Output> {
-    Command::new(trainer)
-        .arg("gpus")
-        .args(names.iter().map(ToString::to_string))
-        // An error is read as a plain sentence.
-        .env(ENV_VAR, LogFormat::Human.name())
-        .stdin(Stdio::null())
-        .output()
-}
-
-fn last_words(answer: &Output) -> String {
-    let said = String::from_utf8_lossy(&answer.stderr);
-    let last = said.lines().last().unwrap_or("it exited without a message");
-    last.trim_start_matches("m2t-trainer: ").to_owned()
 }
 
 #[cfg(test)]

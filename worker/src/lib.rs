@@ -9,6 +9,5 @@ pub mod daemon;
 pub mod devices;
 pub mod endpoint;
 pub mod gpus;
-pub mod libtorch;
 pub mod nccl;
 pub mod supervisor;

@@ -8,6 +8,7 @@ use clap::{CommandFactory, Parser};
 use m2t_common::MachineName;
 use m2t_common::machine_protocol::RunOutcome;
 use m2t_program::log::{Audience, LogOptions};
+use m2t_trainer_client::Trainer;
 use m2t_worker::daemon::{self, DaemonSettings};
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
@@ -99,8 +100,8 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
     let present = probe_devices(&devices, &trainer)?;
     let first_gpu = present.gpus.values().next();
     let network = first_gpu.and_then(|gpu| nccl::network(&trainer, gpu));
-    let data = m2t_system::data_paths::join_any(&options.data)
-        .map(|data| m2t_system::data_paths::absolute(&data))
+    let data = m2t_data::data_paths::join_any(&options.data)
+        .map(|data| m2t_data::data_paths::absolute(&data))
         .transpose();
     let identity = MachineIdentity {
         machine: options.name.map_or_else(host_name, Ok)?,
@@ -108,7 +109,8 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         instance: draw_instance()?,
         instruction_set: m2t_system::instruction_set(),
         n_cores: std::thread::available_parallelism().map_or(1, usize::from),
-        libtorch: m2t_worker::libtorch::build(&trainer),
+        // If the trainer does not answer, its start says why.
+        libtorch: Trainer::at(&trainer).libtorch_build().unwrap_or_default(),
         devices: present.facts,
         network,
         data: data?,

@@ -3,14 +3,12 @@
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use m2t_common::gpu::{GpuName, GpuNetwork};
+use m2t_trainer_client::Trainer;
 use nix::unistd::{Uid, User};
 
 pub(crate) const INTERFACE_VARIABLE: &str = "NCCL_SOCKET_IFNAME";
-/// NCCL tells its choice only in its log, at the level INFO.
-const CHOICE: &str = "NCCL INFO Using network ";
 
 /// Returns the value of [`INTERFACE_VARIABLE`] for trainers, unless the site or NCCL itself knows better. Left alone,
 /// NCCL takes InfiniBand, or else the first interface, which is often a bridge that no other machine reaches.
@@ -64,21 +62,8 @@ fn configuration_files() -> Vec<PathBuf> {
 /// Lets the program `trainer` form a group of one GPU, and returns the network that NCCL chose for it. `None` if NCCL
 /// does not get that far.
 pub fn network(trainer: &Path, gpu: &GpuName) -> Option<GpuNetwork> {
-    let output = Command::new(trainer)
-        .args(["connect", "--gpu", &gpu.to_string()])
-        .envs([
-            ("NCCL_NVLS_ENABLE", "0"),
-            ("NCCL_DEBUG", "INFO"),
-            ("NCCL_DEBUG_SUBSYS", "INIT"),
-            ("NCCL_DEBUG_FILE", "/dev/stdout"),
-        ])
-        .stdin(Stdio::null())
-        .output()
-        .ok()?;
-    let log = String::from_utf8_lossy(&output.stdout);
-    let (_, name) = log.lines().find_map(|line| line.split_once(CHOICE))?;
     Some(GpuNetwork {
-        name: name.trim().to_owned(),
+        name: Trainer::at(trainer).nccl_network(gpu)?,
         rdma_devices: rdma_devices(Path::new("/sys/class/infiniband")),
     })
 }

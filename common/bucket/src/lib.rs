@@ -13,6 +13,7 @@ mod address;
 mod address_checks;
 mod bucket;
 mod condition;
+pub mod data_paths;
 mod error;
 mod list;
 mod object;

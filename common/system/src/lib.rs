@@ -2,7 +2,6 @@
 //! files, and addresses to listen on.
 
 mod clock;
-pub mod data_paths;
 mod disk_error;
 mod file_lock;
 mod instruction_set;
@@ -13,7 +12,6 @@ mod replace_file;
 mod size;
 mod stop_signals;
 mod sync_folder;
-mod trainer_call;
 mod write_back;
 
 pub use clock::Clock;
@@ -29,5 +27,4 @@ pub use replace_file::{draft_in, folder_of, replace_file, replace_own_file};
 pub use size::parse_size;
 pub use stop_signals::{on_stop_request, stop_signals};
 pub use sync_folder::sync_folder;
-pub use trainer_call::{call_trainer, describe_weights, weights_source};
 pub use write_back::WriteBack;

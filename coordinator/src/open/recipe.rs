@@ -8,6 +8,7 @@ use m2t_common::recipe::facts::{ENV_VAR, Weights};
 use m2t_common::recipe::{Base, Facts, Request, ResolvedRecipe, decide, presets};
 use m2t_common::{Recipe, UsageError, usage};
 use m2t_run_files::InitRecord;
+use m2t_trainer_client::Trainer;
 
 use crate::Args;
 use crate::init::{self, InitSource};
@@ -36,7 +37,7 @@ impl Decision {
             Some(InitSource::New(source)) => {
                 let pretrained = match facts.weights {
                     Some(Weights::New(pretrained)) => pretrained,
-                    _ => m2t_system::describe_weights(&source)?,
+                    _ => Trainer::installed()?.describe_weights(&source)?,
                 };
                 facts.weights = Some(Weights::New(pretrained.clone()));
                 Some(InitRecord {

@@ -25,7 +25,11 @@ enum Command {
         gpu: Option<GpuName>,
     },
     /// Print the GPUs that the control folder gives this machine, as `m2t-trainer gpus` does
-    Gpus { names: Vec<GpuName> },
+    Gpus {
+        names: Vec<GpuName>,
+        #[arg(long)]
+        if_any: bool,
+    },
 }
 
 #[expect(clippy::print_stdout, reason = "printing the GPUs is what the command is for")]
@@ -37,7 +41,8 @@ fn main() -> ExitCode {
             }
             testbed::fake::run(&link)
         }
-        Command::Gpus { names } => testbed::fake::gpus(&names).map(|line| println!("{line}")),
+        Command::Gpus { if_any: true, .. } => testbed::fake::gpus_if_any().map(|line| println!("{line}")),
+        Command::Gpus { names, .. } => testbed::fake::gpus(&names).map(|line| println!("{line}")),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -28,6 +28,14 @@ pub fn gpus(names: &[GpuName]) -> anyhow::Result<String> {
     Ok(serde_json::to_string(&found)?)
 }
 
+/// Returns all GPUs as a line of JSON, also if there are none.
+pub fn gpus_if_any() -> anyhow::Result<String> {
+    match Control::from_environment()?.n_gpus() {
+        Some(_) => gpus(&[]),
+        None => Ok("[]".to_owned()),
+    }
+}
+
 fn gpu(number: u32) -> GpuInfo {
     GpuInfo {
         number,

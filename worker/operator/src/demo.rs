@@ -5,14 +5,13 @@
 
 use std::io::Write;
 use std::path::Path;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::ExitCode;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use clap::Parser;
 use m2t_data::synth::{Synth, generate};
-use serde::Deserialize;
+use m2t_trainer_client::{KnnAccuracy, Trainer};
 
-use super::sibling_program;
 use super::train::{TrainOptions, run_programs};
 
 pub const HELP: &str = "\
@@ -25,21 +24,13 @@ and cannot continue; 4 the run was stopped by hand.";
 
 const PHOTOGRAPHS: &str = "photographs";
 const TRAIN: &str = "m2t train -f demo -d cpu:2 --data photographs/train";
-const KNN: &str = "knn outputs/demo --data photographs --features";
+const KNN: &str = "outputs/demo --data photographs --features";
 /// Values of `--features`, with their names in the table.
 const FEATURES: [(&str, &str); 3] = [
     ("pixels", "raw pixels"),
     ("random", "the encoder before training"),
     ("teacher", "the trained encoder"),
 ];
-
-/// Output of `m2t-trainer knn`.
-#[derive(Deserialize)]
-struct KnnResult {
-    top1: f64,
-    standard_error: f64,
-    n: u64,
-}
 
 /// Prints commands to `messages` and the table to `out`.
 pub fn run(messages: &mut impl Write, out: &mut impl Write) -> anyhow::Result<ExitCode> {
@@ -54,8 +45,8 @@ pub fn run(messages: &mut impl Write, out: &mut impl Write) -> anyhow::Result<Ex
     }
     let mut results = Vec::new();
     for (features, _) in FEATURES {
-        writeln!(messages, "$ m2t {KNN} {features}")?;
-        results.push(classify(features)?);
+        writeln!(messages, "$ m2t knn {KNN} {features}")?;
+        results.push(Trainer::installed()?.knn(KNN.split(' ').chain([features]))?);
     }
     write!(out, "{}", table(&results))?;
     Ok(ExitCode::SUCCESS)
@@ -71,17 +62,7 @@ fn make_photographs() -> anyhow::Result<()> {
     std::fs::rename(&partial, PHOTOGRAPHS).with_context(|| format!("cannot rename {partial}"))
 }
 
-fn classify(features: &str) -> anyhow::Result<KnnResult> {
-    let output = Command::new(sibling_program("m2t-trainer")?)
-        .args(KNN.split(' ').chain([features]))
-        .stderr(Stdio::inherit())
-        .output()
-        .context("cannot run m2t-trainer")?;
-    ensure!(output.status.success(), "m2t knn failed ({})", output.status);
-    serde_json::from_slice(&output.stdout).context("m2t-trainer is of another version than this m2t")
-}
-
-fn table(results: &[KnnResult]) -> String {
+fn table(results: &[KnnAccuracy]) -> String {
     let n = results.first().map_or(0, |result| result.n);
     let mut text = format!("\naccuracy of nearest neighbours on {n} held-out photographs\n");
     for ((_, name), result) in FEATURES.iter().zip(results) {
@@ -97,7 +78,7 @@ mod tests {
 
     #[test]
     fn the_table_has_a_row_for_each_kind_of_features() {
-        let result = |top1| KnnResult {
+        let result = |top1| KnnAccuracy {
             top1,
             standard_error: 0.011,
             n: 2000,

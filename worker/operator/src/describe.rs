@@ -10,6 +10,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 use m2t_program::describe::{ASK, with_outline};
+use m2t_trainer_client::Trainer;
 
 const PROGRAMS: [&str; 4] = ["m2t", "m2t-coordinator", "m2t-worker", "m2t-trainer"];
 /// The commands that `m2t` passes on to `m2t-trainer`, with all their arguments.
@@ -79,11 +80,8 @@ pub fn man(options: &ManOptions) -> Result<ExitCode> {
 
 /// Adds the options of the commands that `m2t-trainer` runs. Without a trainer that answers, they stay undescribed.
 pub fn with_trainers_options(command: clap::Command) -> clap::Command {
-    let Ok(trainer) = crate::sibling_program("m2t-trainer") else {
-        return command;
-    };
-    match Command::new(trainer).args([ASK, "outline"]).output() {
-        Ok(answer) => with_outline(command, &PASSED_ON, &answer.stdout),
+    match Trainer::installed().and_then(|trainer| trainer.outline()) {
+        Ok(outline) => with_outline(command, &PASSED_ON, outline.as_bytes()),
         Err(_) => command,
     }
 }

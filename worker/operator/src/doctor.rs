@@ -102,7 +102,7 @@ impl Subject {
         Ok(Self {
             recipe,
             devices: options.devices.clone().unwrap_or(Devices::Cpu(1)),
-            data: m2t_system::data_paths::join_any(&options.data),
+            data: m2t_data::data_paths::join_any(&options.data),
             output: options.output.clone(),
             choice: None,
         })
@@ -135,7 +135,7 @@ impl Subject {
         Ok(Self {
             recipe,
             devices: invocation.devices(stored.begun.as_ref()),
-            data: Some(m2t_system::data_paths::join(&options.images)),
+            data: Some(m2t_data::data_paths::join(&options.images)),
             output: Some(invocation.output),
             choice: Some(choice),
         })

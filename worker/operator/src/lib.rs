@@ -14,7 +14,6 @@ pub mod recipe;
 mod replaced_file;
 pub mod report;
 pub mod status;
-mod step_speed;
 pub mod table;
 pub mod train;
 pub mod watch;
@@ -25,8 +24,10 @@ use std::process::{Command, ExitCode, ExitStatus};
 
 use anyhow::Context;
 use clap::{Args, ValueEnum};
-use m2t_common::UsageError;
+use m2t_common::{Recipe, UsageError};
+use m2t_trainer_client::{Trainer, TrainerError};
 use m2t_worker::child::sibling_program;
+use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
 use tokio::time::Instant;
 
@@ -78,6 +79,15 @@ fn trainer_status(prepare: impl FnOnce(&mut Command) -> &mut Command) -> anyhow:
     let trainer = sibling_program("m2t-trainer")?;
     let (shown, status) = (trainer.display(), prepare(&mut Command::new(&trainer)).status());
     status.with_context(|| format!("cannot run {shown}; {INSTALL_ALL}"))
+}
+
+/// Returns the images per second of one rank on the first of `devices`.
+fn step_speed(recipe: &Recipe, devices: &Devices) -> Result<f64, TrainerError> {
+    let gpu = match devices {
+        Devices::Gpus(gpus) => gpus.first(),
+        Devices::Cpu(_) => None,
+    };
+    Trainer::installed()?.images_per_second(recipe, gpu)
 }
 
 /// Returns the value of an option as it is typed.

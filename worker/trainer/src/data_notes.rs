@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use m2t_data::data_paths;
 use m2t_data::{Cache, Index, IndexError, Note};
-use m2t_system::data_paths;
 
 pub(crate) fn open(data: &[PathBuf]) -> Result<Index, IndexError> {
     let index = Index::open(&data_paths::join(data), &Cache::usual())?;

@@ -150,6 +150,14 @@ fn users(gpu: &GpuInfo) -> Option<String> {
     }))
 }
 
+/// Returns all GPUs, which are none without a driver. Fails if libtorch cannot use those that are there.
+pub fn gpus_if_any() -> Result<Vec<GpuInfo>, CudaError> {
+    match cuda::load().and_then(|driver| cuda::gpus(&driver)) {
+        Err(CudaError::NoDriver(_) | CudaError::NoGpu) => Ok(Vec::new()),
+        found => found,
+    }
+}
+
 /// Returns the named GPUs in their order, or all GPUs. Fails if libtorch cannot use them. Only the named
 /// ones run a kernel.
 pub fn gpus(names: &[GpuName]) -> anyhow::Result<Vec<GpuInfo>> {

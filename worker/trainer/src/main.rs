@@ -82,6 +82,9 @@ enum Command {
     Gpus {
         /// Print only these GPUs, by number or UUID; fails if one is missing
         names: Vec<GpuName>,
+        /// Print an empty list instead of failing if the machine has no NVIDIA driver or no GPU
+        #[arg(long, conflicts_with = "names")]
+        if_any: bool,
     },
     /// Form a group of one GPU and leave it; m2t-worker reads from NCCL's log which network it chooses
     Connect {
@@ -194,7 +197,8 @@ fn run(command: Command) -> anyhow::Result<()> {
             }
             None => by_hand(&start.unwrap_or_default(), gpu.as_ref()),
         },
-        Command::Gpus { names } => print_json(&hardware::gpus(&names)?),
+        Command::Gpus { if_any: true, .. } => print_json(&hardware::gpus_if_any()?),
+        Command::Gpus { names, .. } => print_json(&hardware::gpus(&names)?),
         Command::Connect { gpu } => connect(&gpu),
         Command::CheckGpu { gpu, group } => print_json(&check_gpu(&gpu, &group, announce)?),
         Command::Digest { path } => {

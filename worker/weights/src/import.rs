@@ -190,7 +190,7 @@ pub fn import(
     if recipe.training.linear.is_some() {
         return Err(ImportError::LinearHead { recipe: recipe.name });
     }
-    let n_samples = match m2t_system::data_paths::join_any(&import.data) {
+    let n_samples = match m2t_data::data_paths::join_any(&import.data) {
         Some(data) => Opener::new(&Cache::usual())
             .open_for_run(&data, &recipe, None)?
             .n_samples(),

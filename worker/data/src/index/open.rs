@@ -234,7 +234,7 @@ impl<'a> Opener<'a> {
 impl Index {
     /// Whether `data` may name anything. Buckets are not asked; opening them says what is wrong.
     pub fn exists(data: &Path) -> bool {
-        let paths = m2t_system::data_paths::split(data);
+        let paths = m2t_bucket::data_paths::split(data);
         paths.iter().any(BucketUrl::is_meant) || Location::exists(data, &Cache::none()).unwrap_or(true)
     }
 

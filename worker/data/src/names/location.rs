@@ -7,7 +7,7 @@
 //! shards/train                    the archives shards/train.tar or shards/train-0000.tar, shards/train-0001.tar, …
 //! shards/train-{0000..0145}.tar   a pattern
 //! s3://bucket/shards/train        any of these in a bucket
-//! /a + /b                         several of these; see `m2t_system::data_paths`
+//! /a + /b                         several of these; see `m2t_bucket::data_paths`
 //! ```
 //! A path that exists always stands for itself.
 
@@ -46,7 +46,7 @@ impl Location {
             return Ok(vec![Self::of(&Volume::default(), data)?]);
         }
         let mut locations = Vec::new();
-        for path in m2t_system::data_paths::split(data) {
+        for path in m2t_bucket::data_paths::split(data) {
             locations.extend(Self::of_pattern(&Volume::of(&path, cache)?, &path)?);
         }
         Ok(locations)

@@ -80,7 +80,7 @@ fn hosts_of(line: &str) -> anyhow::Result<Vec<Host>> {
         refuse!("{:?} is not a host name", line.target);
     }
     for data in &line.data {
-        m2t_system::data_paths::refuse_malformed(data)?;
+        m2t_data::data_paths::refuse_malformed(data)?;
     }
     let devices = gpus.or(line.devices);
     let host = |target: String| {

@@ -91,10 +91,13 @@ fn coordinator(options: &LaunchOptions, output: &Path) -> anyhow::Result<Program
     }
     program.path(
         "--data",
-        m2t_system::data_paths::absolute(&m2t_system::data_paths::join(&options.data))?,
+        m2t_data::data_paths::absolute(&m2t_data::data_paths::join(&options.data))?,
     );
     program.path("--output", output);
-    program.option("--init", options.init.as_deref().map(m2t_system::weights_source));
+    program.option(
+        "--init",
+        options.init.as_deref().map(m2t_trainer_client::weights_source),
+    );
     program.option("--listen", [options.listen]);
     program.option("--http", &options.http);
     options.run.pass_to(&mut program);

@@ -37,7 +37,7 @@ pub(super) struct FeatureView {
 
 /// Returns the view of a run, if the options ask for one. Refuses features that do not match the images.
 pub(super) fn view(run: &RunReport, options: &ReportOptions) -> anyhow::Result<Option<FeatureView>> {
-    let data = m2t_system::data_paths::join_any(&options.data);
+    let data = m2t_data::data_paths::join_any(&options.data);
     let data = data.as_deref();
     let features = match (&options.features, data) {
         (Some(file), _) => FeatureTable::read(file)?,

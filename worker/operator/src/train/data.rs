@@ -29,7 +29,7 @@ impl Images {
         stored: &StoredRun,
         output: &Path,
     ) -> Result<Self, UsageError> {
-        let data = m2t_system::data_paths::absolute(data)?;
+        let data = m2t_data::data_paths::absolute(data)?;
         let cache = Cache::usual();
         let listing = announce_if_slow(data.display().to_string());
         let index = with_archive_bar(|progress| {

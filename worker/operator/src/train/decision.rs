@@ -4,6 +4,7 @@
 use m2t_common::recipe::facts::{DeviceFacts, Processor, Situation, Weights};
 use m2t_common::recipe::{Base, Facts, ResolvedRecipe, TrainingPlan, decide};
 use m2t_common::{UsageError, usage};
+use m2t_trainer_client::Trainer;
 use m2t_worker::devices::Devices;
 use m2t_worker::gpus;
 
@@ -40,7 +41,7 @@ impl Decision {
         if let Some(init) = &invocation.options.init
             && stored.begun.is_none()
         {
-            facts.weights = Some(Weights::New(m2t_system::describe_weights(init)?));
+            facts.weights = Some(Weights::New(Trainer::installed()?.describe_weights(init)?));
         }
         let devices = invocation.devices(stored.begun.as_ref());
         facts.devices = Some(probe(&devices, invocation.position)?);

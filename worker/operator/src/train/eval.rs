@@ -253,7 +253,7 @@ impl EvalOptions {
         if let Some(val) = &self.val {
             sets.push(format!(
                 "run.evaluate_on={}",
-                quoted(&m2t_system::data_paths::absolute(val)?)?
+                quoted(&m2t_data::data_paths::absolute(val)?)?
             ));
         }
         sets.extend(self.cache_features.map(|draws| format!("linear.draws={draws}")));

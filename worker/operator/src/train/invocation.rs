@@ -7,7 +7,7 @@ use m2t_common::recipe::presets::{self, USUAL_DATA};
 use m2t_common::recipe::{Base, Facts, Request, decide};
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_data::Index;
-use m2t_system::data_paths;
+use m2t_data::data_paths;
 use m2t_worker::devices::Devices;
 use m2t_worker::gpus;
 

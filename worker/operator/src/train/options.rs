@@ -8,7 +8,7 @@ use clap::{Args, Parser};
 use m2t_common::recipe::presets::{DEFAULT_FILE, USUAL_DATA};
 use m2t_common::recipe::{Base, Request, automatic};
 use m2t_common::{MachineName, UsageError, refuse, usage};
-use m2t_system::data_paths;
+use m2t_data::data_paths;
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress};
 

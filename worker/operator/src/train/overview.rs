@@ -156,7 +156,7 @@ fn duration(
     plan: &TrainingPlan,
 ) -> Option<Duration> {
     let training = &recipe.training;
-    let speed = crate::step_speed::images_per_second(recipe, devices).ok()?;
+    let speed = crate::step_speed(recipe, devices).ok()?;
     let a_rank = f64::from(training.batch_per_rank) / speed;
     let a_step = a_rank * f64::from(training.world.div_ceil(situation.devices.n_devices));
     let n_steps = plan.schedule.total_steps;

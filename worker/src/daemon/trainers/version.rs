@@ -4,10 +4,10 @@
 //! because the answer takes as long as loading libtorch.
 
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
 use m2t_common::trainer_protocol::{VERSION, VersionMismatch, check_versions};
+use m2t_trainer_client::Trainer;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -15,13 +15,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fails if `program` names another version than this daemon's. A program that names none has another fault.
 pub(super) async fn check(program: &Path) -> Result<(), VersionMismatch> {
-    let mut command = Command::new(program);
-    command.arg("-V").stdin(Stdio::null()).kill_on_drop(true);
+    let mut command = Command::from(Trainer::at(program).version_query());
+    command.kill_on_drop(true);
     let Ok(Ok(answer)) = timeout(ANSWER_TIMEOUT, command.output()).await else {
         return Ok(());
     };
     let said = String::from_utf8_lossy(&answer.stdout);
-    match said.trim().strip_prefix("m2t-trainer ") {
+    match Trainer::version_in(&said) {
         Some(version) => check_versions(VERSION, version),
         None => Ok(()),
     }

@@ -59,7 +59,7 @@ const SOURCES: [(&str, Store); 13] = [
             put_all(&folder.join("one"), &first.to_vec()),
             put(folder, "two.tar", &tar(&second.to_vec())),
         ];
-        m2t_system::data_paths::join(&paths)
+        m2t_bucket::data_paths::join(&paths)
     }),
 ];
 

@@ -208,7 +208,7 @@ fn an_archive_beside_its_unpacked_images_is_named_and_not_read() {
         archive,
         dir.path().join("a"),
     ];
-    let all = Index::read(&m2t_system::data_paths::join(&twice)).unwrap();
+    let all = Index::read(&m2t_bucket::data_paths::join(&twice)).unwrap();
     assert!(all.n_samples() == 10 && notes(&all).contains("overlap in 10 images"));
 }
 
@@ -216,7 +216,7 @@ fn an_archive_beside_its_unpacked_images_is_named_and_not_read() {
 fn images_that_are_trained_on_are_not_held_out_by_default() {
     let dir = folder(&["train/a/1.jpg", "train/b/2.jpg", "val/a/3.jpg", "val/b/4.jpg"]);
     let both = ["train", "val"].map(|name| dir.path().join(name));
-    let train = Index::read(&m2t_system::data_paths::join(&both)).unwrap();
+    let train = Index::read(&m2t_bucket::data_paths::join(&both)).unwrap();
     assert_eq!(
         (train.n_samples(), held_out::usual_path(&train).unwrap()),
         (4, None)

@@ -71,7 +71,7 @@ pub(crate) fn data(folder: &Path, recipe: &Recipe) -> Result<DatasetProbe> {
 
 pub(super) fn open(folder: &Path, recipe: &Recipe) -> Result<Index> {
     // The held-out images lie beside the data folder, which may be given as `.`.
-    let folder = m2t_system::data_paths::absolute(folder)?;
+    let folder = m2t_data::data_paths::absolute(folder)?;
     Ok(Opener::new(&Cache::usual()).open_for_run(&folder, recipe, None)?)
 }
 

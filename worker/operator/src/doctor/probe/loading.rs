@@ -25,7 +25,7 @@ pub(crate) struct LoadingProbe {
 
 pub(crate) fn loading(folder: &Path, wanted: &Requirements) -> Result<LoadingProbe> {
     let n_gpus = wanted.devices.count() as u32;
-    let of_one_gpu = crate::step_speed::images_per_second(&wanted.recipe, &wanted.devices)?;
+    let of_one_gpu = crate::step_speed(&wanted.recipe, &wanted.devices)?;
     Ok(LoadingProbe {
         loaded: loaded(folder, &wanted.recipe, n_gpus * wanted.recipe.run.loader_threads)?,
         asked: f64::from(n_gpus) * of_one_gpu,

@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 use m2t_common::gpu::GpuNetwork;
-use m2t_common::torch_info::{COMMAND, TorchInfo};
+use m2t_common::torch_info::TorchInfo;
+use m2t_trainer_client::Trainer;
 use m2t_worker::devices::Devices;
 
 pub(crate) const BESIDE: [&str; 3] = ["m2t-worker", "m2t-trainer", "m2t-coordinator"];
@@ -21,12 +22,11 @@ pub(crate) struct Programs {
 }
 
 pub(crate) fn programs() -> Programs {
-    let other_version = |error| anyhow!("m2t-trainer is of another version than this m2t ({error})");
-    let parse = |line: String| serde_json::from_str(&line).map_err(other_version);
+    let tensor = Trainer::installed().and_then(|trainer| trainer.torch_info());
     Programs {
         own: include_str!(concat!(env!("OUT_DIR"), "/version.txt")),
-        beside: BESIDE.map(|name| output_of(name, "--version")),
-        tensor: output_of("m2t-trainer", COMMAND).and_then(parse),
+        beside: BESIDE.map(version_of),
+        tensor: tensor.map_err(Into::into),
         cpu_flags: flags(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default()),
     }
 }
@@ -39,13 +39,11 @@ pub(crate) fn network(devices: &Devices) -> Option<GpuNetwork> {
     m2t_worker::nccl::network(&crate::sibling_program("m2t-trainer").ok()?, names.first()?)
 }
 
-/// Returns a program's output, or fails with the last line of its error output.
-fn output_of(program: &str, argument: &str) -> Result<String> {
+/// Returns a program's version, or fails with the last line of its error output.
+fn version_of(program: &str) -> Result<String> {
     let path = crate::sibling_program(program)?;
     let output = Command::new(&path)
-        .arg(argument)
-        // `m2t-worker` sets this for its trainers, too.
-        .env("NCCL_NVLS_ENABLE", "0")
+        .arg("--version")
         .output()
         .with_context(|| format!("{} cannot be run", path.display()))?;
     match String::from_utf8_lossy(&output.stderr).trim().lines().last() {

@@ -7,8 +7,9 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use m2t_bucket::BucketUrl;
 use m2t_common::{UsageError, usage};
+
+use crate::address::BucketUrl;
 
 const SEPARATOR: &str = " + ";
 

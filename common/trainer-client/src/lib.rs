@@ -1,0 +1,11 @@
+//! Asks `m2t-trainer` short questions, for programs that do not link libtorch.
+//!
+//! Each question starts a process that loads libtorch, so callers ask once and keep the answer. All questions have one
+//! environment, and fail with the trainer's last line.
+
+mod call;
+mod machine;
+mod weights;
+
+pub use call::{Trainer, TrainerError};
+pub use weights::{KnnAccuracy, weights_source};

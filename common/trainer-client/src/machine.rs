@@ -1,0 +1,99 @@
+//! Questions about the trainer itself, its libtorch, and the machine's devices.
+
+use std::process::Command;
+
+use m2t_common::gpu::{GpuInfo, GpuName};
+use m2t_common::torch_info::{self, TorchInfo};
+use m2t_common::{Recipe, libtorch};
+use m2t_program::describe::ASK;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::call::{PROGRAM, Trainer, TrainerError};
+
+/// NCCL tells its choice only in its log, at the level INFO.
+const NETWORK_CHOICE: &str = "NCCL INFO Using network ";
+
+#[derive(Deserialize)]
+struct Speed {
+    images_per_second: f64,
+}
+
+impl Trainer {
+    /// Returns the question for the version, for a caller that waits in its own way. [`Self::version_in`] reads the
+    /// answer.
+    pub fn version_query(&self) -> Command {
+        self.command(["-V"])
+    }
+
+    pub fn version_in(answer: &str) -> Option<&str> {
+        answer.trim().strip_prefix(PROGRAM)?.strip_prefix(' ')
+    }
+
+    /// Returns the trainer's commands and options, as `m2t_program::describe` writes them.
+    pub fn outline(&self) -> Result<String, TrainerError> {
+        self.text(&mut self.command([ASK, "outline"]))
+    }
+
+    /// Returns the name of the build of its libtorch.
+    pub fn libtorch_build(&self) -> Result<String, TrainerError> {
+        let said = self.text(&mut self.command([libtorch::COMMAND]))?;
+        Ok(said.lines().last().unwrap_or_default().to_owned())
+    }
+
+    pub fn torch_info(&self) -> Result<TorchInfo, TrainerError> {
+        self.json(&mut self.command([torch_info::COMMAND]))
+    }
+
+    /// Returns all GPUs, which are none on a machine without a driver. Fails if there are some that it cannot use.
+    pub fn all_gpus(&self) -> Result<Vec<GpuInfo>, TrainerError> {
+        self.json(&mut self.command(["gpus", "--if-any"]))
+    }
+
+    /// Returns these GPUs in their order. Fails if it cannot train on one of them.
+    pub fn gpus(&self, names: &[GpuName]) -> Result<Vec<GpuInfo>, TrainerError> {
+        let said = self.text(self.command(["gpus"]).args(names.iter().map(ToString::to_string)))?;
+        match serde_json::from_str::<Vec<GpuInfo>>(&said) {
+            Ok(found) if found.len() == names.len() => Ok(found),
+            _ => Err(self.unexpected(&said)),
+        }
+    }
+
+    /// Forms a group of one GPU, and returns the network that NCCL chose for it. `None` if NCCL does not get that far.
+    pub fn nccl_network(&self, gpu: &GpuName) -> Option<String> {
+        let mut command = self.command(["connect", "--gpu", &gpu.to_string()]);
+        command.envs([
+            ("NCCL_DEBUG", "INFO"),
+            ("NCCL_DEBUG_SUBSYS", "INIT"),
+            ("NCCL_DEBUG_FILE", "/dev/stdout"),
+        ]);
+        let output = command.output().ok()?;
+        let log = String::from_utf8_lossy(&output.stdout);
+        let (_, name) = log.lines().find_map(|line| line.split_once(NETWORK_CHOICE))?;
+        Some(name.trim().to_owned())
+    }
+
+    /// Returns the images per second of one rank on a GPU or the CPU, from two steps without a loader.
+    pub fn images_per_second(&self, recipe: &Recipe, gpu: Option<&GpuName>) -> Result<f64, TrainerError> {
+        let training = &recipe.training;
+        let mut command = self.command(["measure", "--steps=2"]);
+        command.arg(format!("--batch={}", training.batch_per_rank));
+        command.args(gpu.map(|gpu| format!("--gpu={gpu}")));
+        let others = json!({
+            "pixels": training.pixels,
+            "dtype": training.dtype,
+            "optimizer": training.optimizer,
+            "reduction": training.reduction,
+            "threads_per_device": training.threads_per_device,
+            "run.deterministic": recipe.run.deterministic,
+            "run.tf32": recipe.run.tf32,
+            "run.fused_norms": recipe.run.fused_norms,
+        });
+        for keys in [json!(recipe.model), others] {
+            let keys = keys.as_object().into_iter().flatten();
+            command.args(keys.map(|(key, value)| format!("--set={key}={value}")));
+        }
+        let speed: Speed = self.json(&mut command)?;
+        Ok(speed.images_per_second)
+    }
+}
