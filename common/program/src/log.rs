@@ -32,6 +32,8 @@ pub use streams::{Messages, Results, write_stderr};
 
 /// The environment variable behind `--log`. A daemon also sets it for its trainers.
 pub const ENV_VAR: &str = "M2T_LOG";
+/// Set for a program whose parent shows its output on a terminal, and keeps none of it.
+pub const TERMINAL_ENV_VAR: &str = "M2T_TERMINAL";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {

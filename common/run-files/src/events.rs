@@ -1,5 +1,5 @@
-//! `events.jsonl`: the events of a run, as sentences for people. Some sentences are parsed here, because the
-//! reason why a generation ended is recorded nowhere else.
+//! `events.jsonl`: the events of a run, as sentences for people and fields for programs. Sentences are parsed only in
+//! the lines of earlier releases, which lack the fields.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,17 +28,43 @@ pub struct LoggedEvent {
     /// Generation that the event is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<Generation>,
+    /// Why the devices stop, or why a generation ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// Whether a generation ended because its drain was complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drained: Option<bool>,
+    /// Digest of the state with which the run finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_digest: Option<String>,
 }
 
 impl LoggedEvent {
-    /// Returns the reason that an event of the kind `draining` gives.
-    pub fn drain_reason(&self) -> Option<String> {
-        self.text.split_once(": ").map(|(_, why)| why.to_owned())
+    /// Returns the reason that an event of the kind `draining` or `generation_ended` gives.
+    pub fn reason(&self) -> Option<String> {
+        self.cause.clone().or_else(|| self.text_after(": "))
     }
 
     /// Whether a generation ended because its drain was complete.
     pub fn completes_drain(&self) -> bool {
-        ended(&self.text).is_some_and(|(_, cause)| cause.starts_with("it drained"))
+        self.drained
+            .unwrap_or_else(|| self.text.contains(" ended: it drained"))
+    }
+
+    fn generation_number(&self) -> Option<u64> {
+        if let Some(generation) = self.generation {
+            return Some(generation.0);
+        }
+        self.text
+            .strip_prefix("generation ")?
+            .split(' ')
+            .next()?
+            .parse()
+            .ok()
+    }
+
+    fn text_after(&self, words: &str) -> Option<String> {
+        self.text.split_once(words).map(|(_, rest)| rest.to_owned())
     }
 }
 
@@ -93,14 +119,16 @@ impl EventSummary {
         let (first, _) = self.span.unwrap_or((at, at));
         self.span = Some((first.min(at), at.max(first)));
         match event.kind.as_str() {
-            "draining" => *draining = event.drain_reason(),
-            "generation_ended" if let Some((generation, cause)) = ended(text) => {
+            "draining" => *draining = event.reason(),
+            "generation_ended"
+                if let Some((generation, cause)) = event.generation_number().zip(event.reason()) =>
+            {
                 let of_drain = draining.take().filter(|_| event.completes_drain());
                 self.ends.insert(generation, of_drain.unwrap_or(cause));
             }
             "generation_training" => {
                 self.ending = None;
-                if let Some(generation) = number_in(text, "generation ") {
+                if let Some(generation) = event.generation_number() {
                     self.training_since.insert(generation, at);
                 }
             }
@@ -112,8 +140,12 @@ impl EventSummary {
                     self.ends.entry(*last).or_insert(why);
                 }
                 self.ending = Some((kind.to_owned(), text.to_owned()));
-                if let Some((_, digest)) = text.split_once("digest is ") {
-                    self.state_digest = Some(digest.to_owned());
+                if let Some(digest) = event
+                    .state_digest
+                    .clone()
+                    .or_else(|| event.text_after("digest is "))
+                {
+                    self.state_digest = Some(digest);
                 }
             }
             _ => {}
@@ -121,15 +153,24 @@ impl EventSummary {
     }
 }
 
-/// Parses "generation 3 ended: the cause".
-fn ended(text: &str) -> Option<(u64, String)> {
-    let (number, cause) = text.strip_prefix("generation ")?.split_once(" ended: ")?;
-    Some((number.parse().ok()?, cause.to_owned()))
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Parses the number after `before`, with which `text` must begin.
-fn number_in(text: &str, before: &str) -> Option<u64> {
-    let rest = text.strip_prefix(before)?;
-    let n_digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-    rest[..n_digits].parse().ok()
+    #[test]
+    fn fields_count_whatever_the_sentences_say() {
+        let mut summary = EventSummary::default();
+        let mut draining = None;
+        for fields in [
+            r#""kind":"draining","cause":"a leaves""#,
+            r#""kind":"generation_ended","generation":1,"cause":"step 9","drained":true"#,
+            r#""kind":"generation_ended","generation":2,"cause":"b is lost","drained":false"#,
+            r#""kind":"run_finished","state_digest":"d""#,
+        ] {
+            let line = format!(r#"{{"at":1,"text":"other: words",{fields}}}"#);
+            summary.add(&serde_json::from_str(&line).unwrap(), &mut draining);
+        }
+        assert_eq!(Vec::from_iter(summary.ends.values()), ["a leaves", "b is lost"]);
+        assert_eq!(summary.state_digest.as_deref(), Some("d"));
+    }
 }

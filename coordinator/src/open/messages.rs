@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use m2t_common::access::Role;
 use m2t_common::recipe::{automatic, presets};
+use m2t_program::log::TERMINAL_ENV_VAR;
 
 use super::recipe::is_brief;
 use super::{OpenedRun, addresses, reachable};
@@ -133,9 +134,10 @@ impl OpenedRun {
         };
         let scheme = if page.ip().is_loopback() { "http" } else { "https" };
         let viewer = security.token_file(Role::Viewer);
+        let is_shown = io::stdout().is_terminal() || std::env::var_os(TERMINAL_ENV_VAR).is_some();
         let token = match std::fs::read_to_string(&viewer) {
             // Logs must not hold credentials.
-            Ok(token) if io::stdout().is_terminal() => format!("#token={}", token.trim()),
+            Ok(token) if is_shown => format!("#token={}", token.trim()),
             _ => String::new(),
         };
         format!(

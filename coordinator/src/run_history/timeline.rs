@@ -53,7 +53,7 @@ impl Timeline {
                 self.formed(generation, event);
             }
             ("generation_training", Some(span)) => span.trains = span.trains.or(Some(event.at)),
-            ("draining", Some(span)) => span.why = event.drain_reason(),
+            ("draining", Some(span)) => span.why = event.reason(),
             ("recovered", Some(span)) => {
                 span.trains.get_or_insert(event.at);
                 span.regroup = Some(RegroupSummary {
@@ -107,6 +107,9 @@ mod tests {
             text: format!("{kind} {generation}"),
             weight: Severity::Trouble,
             generation: (generation > 0).then_some(Generation(generation)),
+            cause: None,
+            drained: None,
+            state_digest: None,
         }
     }
 

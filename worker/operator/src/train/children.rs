@@ -1,6 +1,6 @@
 //! Runs coordinator and daemon as a launch on this machine, with their output above a progress bar.
 
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -32,8 +32,7 @@ pub(super) fn lead(leader: &Leader, live: &LiveOptions, output: &Path) -> anyhow
             let bar = (!live.json).then(|| progress.clone());
             tokio::spawn(watch(plan.reachable(address), access.clone(), bar));
         }
-        let token = line.starts_with("page at ").then(|| page_token(access));
-        progress.println(&format!("{line}{}", token.unwrap_or_default()));
+        progress.println(line);
     };
     let code = event_loop()?.block_on(launch::run(plan, print));
     progress.clear();
@@ -57,15 +56,6 @@ pub(super) fn print_output_folder(output: &Path) {
 fn print_line(line: &serde_json::Value) {
     // The run goes on without a reader.
     let _ = writeln!(Results, "{line}");
-}
-
-/// Returns what the page's address needs to open without a login. Only terminals get it, because logs must not hold
-/// credentials.
-fn page_token(access: &AccessArgs) -> String {
-    let operator = access.token_file.as_ref();
-    let viewer = operator.filter(|_| std::io::stderr().is_terminal());
-    let token = viewer.and_then(|file| std::fs::read_to_string(file.with_file_name("viewer.token")).ok());
-    token.map_or_else(String::new, |token| format!("#token={}", token.trim()))
 }
 
 /// Shows each status in the `bar`, or prints it as JSON if there is none.

@@ -1,5 +1,6 @@
 //! The command lines of this machine's coordinator and daemon. Runs nothing.
 
+use std::io::IsTerminal;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
@@ -7,6 +8,7 @@ use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::recipe::{Facts, facts};
 use m2t_common::{Recipe, UsageError};
 use m2t_data::Index;
+use m2t_program::log::TERMINAL_ENV_VAR;
 use m2t_run_files::begun_recipe;
 use m2t_worker::daemon::SHARED_LOG;
 use m2t_worker::devices::Devices;
@@ -74,6 +76,11 @@ impl Leader {
         coordinator.flag("--insecure", insecure);
         let facts = serde_json::to_string(facts).expect("facts are plain data");
         coordinator.environment.push((facts::ENV_VAR.to_owned(), facts));
+        if std::io::stderr().is_terminal() {
+            coordinator
+                .environment
+                .push((TERMINAL_ENV_VAR.to_owned(), "1".to_owned()));
+        }
         let mut daemon = daemon(invocation, devices);
         daemon.arguments.extend(access("worker.token").to_args());
         daemon.environment.push((SHARED_LOG.to_owned(), "1".to_owned()));
