@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::counted;
 use crate::ids::{Generation, Rank, Step};
+use crate::machine_protocol::ObjectVersions;
 use crate::placement::Placement;
 use crate::report::ReplacedFile;
 use crate::sampler::DistributedSampler;
@@ -108,6 +109,9 @@ pub struct RunLedger {
     /// The weights with which the run began, unless they were random.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub initial_weights: Option<InitialWeights>,
+    /// The versions of the objects that the run reads from buckets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub versions: Vec<ObjectVersions>,
 }
 
 /// Weights that a run was given, by `--init` or by `m2t import`.

@@ -49,6 +49,8 @@ pub enum FromMachine {
         /// The newest generation whose first checkpoint it has fetched; 0 before any.
         fetched: Generation,
     },
+    /// The machine reads objects in buckets. Sent before [`FromMachine::Ready`].
+    Listed { versions: Vec<ObjectVersions> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,6 +135,35 @@ pub struct DatasetInfo {
     /// BLAKE3 over sorted relative paths, sizes and classes, in hex.
     pub fingerprint: String,
 }
+
+/// The versions of the objects in a bucket that hold a run's training images, or its held-out images.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObjectVersions {
+    /// Address of the images, for people.
+    pub address: String,
+    /// BLAKE3 over the sorted addresses of the objects, in hex. A copy in another bucket has another one.
+    pub objects: String,
+    /// BLAKE3 over their ETags in that order, in hex.
+    pub etags: String,
+}
+
+impl ObjectVersions {
+    /// Whether these are other versions of the same objects.
+    pub fn contradicts(&self, other: &Self) -> bool {
+        self.objects == other.objects && self.etags != other.etags
+    }
+
+    /// Returns why a run cannot use these versions.
+    pub fn refusal(&self) -> String {
+        format!(
+            "objects in {} were replaced after the run began; {REPLACED_REMEDY}",
+            self.address
+        )
+    }
+}
+
+/// What to do about objects that were replaced.
+pub const REPLACED_REMEDY: &str = "restore the earlier versions, or begin another run, or, if the images are the same, copy them to another address";
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum ToMachine {

@@ -69,6 +69,24 @@ impl Placement {
         self.devices.first().map(|placed| &placed.device)
     }
 
+    /// Gives `device` the first block. The device that had it takes the block of `device`, or leaves the placement. If it
+    /// is the one that must `stay`, it takes the last block instead; if there is no other, nothing changes.
+    pub fn put_first(&mut self, device: &DeviceId, stay: Option<&DeviceId>) {
+        let Some(before) = self.first().cloned() else {
+            return;
+        };
+        let vacated = match self.index_of(device) {
+            Some(index) => index,
+            None if stay == Some(&before) => self.devices.len() - 1,
+            None => {
+                self.devices[0].device = device.clone();
+                return;
+            }
+        };
+        self.devices[0].device = device.clone();
+        self.devices[vacated].device = before;
+    }
+
     /// Updates `homes`. If every device hosts one rank, it prefers this rank from now on, and no other device
     /// does. Otherwise, only devices without a preference get one: their lowest rank.
     pub fn update_preferred_ranks(&self, homes: &mut PreferredRanks) {
@@ -162,6 +180,20 @@ mod tests {
         placed(4, &["a:1", "b:0"], &mut homes);
         placed(4, &["b:0"], &mut homes);
         assert_eq!(placed(4, &["b:1", "a:0", "b:0", "a:1"], &mut homes), whole);
+    }
+
+    #[test]
+    fn the_first_block_changes_hands_without_losing_the_device_that_must_stay() {
+        let after = |world, first: &str, stay: &str| {
+            let devices = ["a:0", "a:1", "b:0"].map(device);
+            let mut placement = Placement::place(world, &devices, &PreferredRanks::new()).unwrap();
+            placement.put_first(&device(first), Some(&device(stay)));
+            Vec::from_iter(placement.devices.iter().map(|placed| placed.device.to_string())).join(" ")
+        };
+        assert_eq!(after(3, "b:0", "a:0"), "b:0 a:1 a:0");
+        assert_eq!(after(2, "b:0", "a:1"), "b:0 a:1");
+        assert_eq!(after(2, "b:0", "a:0"), "b:0 a:0");
+        assert_eq!(after(1, "b:0", "a:0"), "a:0");
     }
 
     proptest! {

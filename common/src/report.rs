@@ -170,6 +170,10 @@ pub enum DeviceEvent {
         step: Step,
         reason: String,
     },
+    /// The checkpoint is not written, because the disk is still busy with earlier ones.
+    CheckpointLeftOut {
+        step: Step,
+    },
     /// The device waits for files that take long to read. Sent again when the list changes.
     SlowFiles {
         /// Paths below the data folder. Empty once all files were read.

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{DeviceId, Generation, Step};
-use crate::machine_protocol::{DatasetInfo, StateSource, StopRequest};
+use crate::machine_protocol::{DatasetInfo, ObjectVersions, StateSource, StopRequest};
 use crate::placement::Placement;
 use crate::recipe::Recipe;
 use crate::report::{DeviceEvent, Rendezvous};
@@ -115,6 +115,12 @@ pub struct GenerationConfig {
     pub output: PathBuf,
     #[serde(default)]
     pub output_kind: OutputKind,
+    /// Content of `.probe` in a shared output folder. The trainer writes there only while it finds this text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe: Option<String>,
+    /// The versions of objects that the daemon listed, and the coordinator accepted. The trainer refuses others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub versions: Vec<ObjectVersions>,
     pub start_from: StateSource,
     /// Address at which the other machines reach this one.
     pub address: IpAddr,

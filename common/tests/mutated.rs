@@ -123,6 +123,8 @@ fn to_trainer() -> Vec<ToTrainer> {
             n_samples: 1_281_167,
             output: "/outputs/a".into(),
             output_kind: Default::default(),
+            probe: None,
+            versions: Vec::new(),
             start_from,
             address: "10.0.0.1".parse().unwrap(),
         }))

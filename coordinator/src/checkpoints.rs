@@ -5,8 +5,9 @@ use std::path::Path;
 use m2t_common::Recipe;
 use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
 use m2t_common::report::{CheckpointCost, CheckpointReport};
-use m2t_coordinator_core::{DiskState, FoundCheckpoint, ResumeError, check_extension};
+use m2t_coordinator_core::{CoreSettings, DiskState, FoundCheckpoint, Input, ResumeError, check_extension};
 use m2t_run_files::checkpoints::{CheckpointDamage, CheckpointFolder, VerifyDepth};
+use m2t_run_files::probe;
 
 use crate::output::{DiskError, failed};
 
@@ -87,6 +88,24 @@ impl Checkpoints {
         let checkpoint = self.folder.path(&CheckpointName::new(manifest.step));
         let replaced = self.folder.replace_manifest(manifest);
         replaced.map_err(failed("write", &checkpoint.join(MANIFEST_FILE)))
+    }
+}
+
+/// Verifies a checkpoint for the core. One that cannot be read is damaged only if the output folder is there.
+pub(crate) fn verdict(report: CheckpointReport, settings: &CoreSettings) -> Input {
+    let Err(damage) = Checkpoints::of(&settings.output).verify(&report, &settings.recipe) else {
+        return Input::CheckpointVerified(report);
+    };
+    let name = report.name;
+    match probe::require(&settings.output, &settings.probe) {
+        Ok(()) => {
+            let problem = damage.to_string();
+            Input::CheckpointBroken { name, problem }
+        }
+        Err(error) => {
+            let problem = format!("cannot read {}: {error}", settings.output.display());
+            Input::FolderUnreadable { name, problem }
+        }
     }
 }
 

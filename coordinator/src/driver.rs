@@ -20,7 +20,7 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::checkpoints::Checkpoints;
+use crate::checkpoints;
 use crate::disk_writer::{DiskTask, DiskWriter};
 use crate::init;
 use crate::mirror::Feed;
@@ -293,15 +293,8 @@ impl Driver {
 
     /// Verifies a checkpoint on another thread, because every byte of it is read.
     fn verify(&self, report: CheckpointReport) {
-        let checkpoints = Checkpoints::of(&self.settings.output);
-        let (recipe, driver) = (self.settings.recipe.clone(), self.handle.clone());
-        tokio::task::spawn_blocking(move || match checkpoints.verify(&report, &recipe) {
-            Ok(()) => driver.report(Input::CheckpointVerified(report)),
-            Err(damage) => driver.report(Input::CheckpointBroken {
-                name: report.name,
-                problem: damage.to_string(),
-            }),
-        });
+        let (settings, driver) = (self.settings.clone(), self.handle.clone());
+        tokio::task::spawn_blocking(move || driver.report(checkpoints::verdict(report, &settings)));
     }
 
     /// Imports a run's initial weights on another thread, because they may have to be downloaded.

@@ -25,7 +25,6 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     let mut missing = Vec::new();
     if known.generation.is_none() && (end > Step(0) || ledger.begun.is_some()) {
         missing.extend(recipe.clone().map(|recipe| JournalRecord::Run { recipe }));
-        missing.extend(ledger.initial_weights.map(JournalRecord::InitialWeights));
         if !ledger.fingerprint.is_empty() {
             missing.push(JournalRecord::Data(DatasetInfo {
                 n_samples: ledger.n_samples,
@@ -58,6 +57,10 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     ledger.skipped.retain(|step| !known.skipped.contains(step));
     let skipped = ledger.skipped.into_iter();
     missing.extend(skipped.map(|step| JournalRecord::Skipped { step }));
+    if !missing.is_empty() {
+        missing.extend(ledger.initial_weights.map(JournalRecord::InitialWeights));
+        missing.extend(ledger.versions.into_iter().map(JournalRecord::Versions));
+    }
     if !known.is_finished {
         missing.extend(finished(output, end));
     }

@@ -145,7 +145,8 @@ impl OutputFolder {
     /// Writes everything that was added. What could not be written waits for the next call. Tries every file, and
     /// returns the first problem.
     pub(crate) fn write(&mut self) -> Result<(), DiskError> {
-        if self.files().any(|file| file.is_displaced()) {
+        // Trainers write no checkpoint without the probe.
+        if self.files().any(|file| file.is_displaced()) || !self.folder.join(".probe").exists() {
             self.restore()?;
         }
         let written: Vec<Result<(), DiskError>> = self.files().map(AppendFile::write).collect();

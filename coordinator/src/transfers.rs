@@ -30,6 +30,8 @@ type Outgoing = mpsc::Sender<Result<CheckpointPiece, Status>>;
 
 pub(crate) struct Transfers {
     checkpoints: CheckpointFolder,
+    output: PathBuf,
+    probe: String,
     recipe: Recipe,
     driver: DriverHandle,
     incoming: Incoming,
@@ -47,6 +49,8 @@ impl Transfers {
     pub(crate) fn new(settings: &CoreSettings, driver: DriverHandle) -> Self {
         Self {
             checkpoints: CheckpointFolder::of(&settings.output),
+            output: settings.output.clone(),
+            probe: settings.probe.clone(),
             recipe: settings.recipe.clone(),
             driver,
             incoming: Incoming::default(),

@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 use testbed::{Cluster, ClusterSettings};
 
-use crate::{two_daemons_of_two, wait_held_at};
+use crate::{assert_finished, two_daemons_of_two, wait_held_at};
 
 #[test]
 fn a_stop_ends_a_run_whose_folder_was_removed() {
@@ -41,4 +41,29 @@ fn a_signal_ends_a_coordinator_whose_folder_another_run_has_taken() {
         .wait_for_text("ends without its output folder");
     let announced = std::fs::read_to_string(cluster.output().join("coordinator.json"));
     assert_eq!(announced.unwrap(), "of another run");
+}
+
+#[test]
+fn trainers_that_outlive_their_folder_write_nothing_into_the_one_that_takes_its_place() {
+    let mut cluster = two_daemons_of_two();
+    cluster.control.hold(13);
+    wait_held_at(&cluster, 13);
+    cluster.coordinator().kill();
+    std::fs::rename(cluster.output(), cluster.path("removed")).unwrap();
+    std::fs::create_dir(cluster.output()).unwrap();
+    // The trainers pass the checkpoints of steps 16 and 20 before this one ends.
+    cluster.control.fault("a:0", 22, testbed::fake::Fault::Exit(1));
+    cluster.control.release();
+    cluster.daemon("a").wait_for_text("simulated failure");
+    assert_eq!(std::fs::read_dir(cluster.output()).unwrap().count(), 0);
+}
+
+#[test]
+fn a_probe_that_is_removed_is_written_again_and_the_run_finishes() {
+    let mut cluster = two_daemons_of_two();
+    cluster.control.hold(58);
+    wait_held_at(&cluster, 58);
+    std::fs::remove_file(cluster.output().join(".probe")).unwrap();
+    cluster.control.release();
+    assert_finished(&mut cluster);
 }

@@ -5,6 +5,7 @@
 mod access;
 mod audit;
 mod clients;
+mod damaged_checkpoints;
 mod disks;
 mod faults;
 mod introductions;
@@ -23,6 +24,7 @@ mod spools;
 mod stops;
 mod trouble;
 mod watch;
+mod writers;
 
 use m2t_common::status::{PhaseName, Status};
 use m2t_common::{MachineName, Rank, Step};
@@ -106,4 +108,13 @@ fn ranks_of(status: &Status, machine: &str) -> Vec<Vec<Rank>> {
         .iter()
         .map(|device| device.ranks.clone())
         .collect()
+}
+
+fn wait_for_checkpoint(cluster: &Cluster, step: u64) {
+    cluster.wait_for(&format!("the checkpoint of step {step}"), |status| {
+        status
+            .checkpoint
+            .as_ref()
+            .is_some_and(|newest| newest.step.0 == step)
+    });
 }

@@ -1,13 +1,12 @@
 //! Machines that do not share the output folder: their checkpoints travel.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use m2t_common::status::PhaseName;
 use rustix::process::Signal;
 use testbed::{Cluster, ClusterSettings, DiskFault, Sharing, wait_for};
 
-use crate::{assert_finished, wait_held_at};
+use crate::{assert_finished, wait_for_checkpoint, wait_held_at};
 
 fn unshared() -> Cluster {
     let mut cluster = Cluster::new(ClusterSettings::fake());
@@ -19,15 +18,6 @@ fn start(cluster: &mut Cluster) {
     cluster.start_coordinator();
     cluster.start_daemon("a", "cpu:2");
     cluster.start_daemon("b", "cpu:2");
-}
-
-fn wait_for_checkpoint(cluster: &Cluster, step: u64) {
-    cluster.wait_for(&format!("the checkpoint of step {step}"), |status| {
-        status
-            .checkpoint
-            .as_ref()
-            .is_some_and(|newest| newest.step.0 == step)
-    });
 }
 
 fn children(folder: &Path) -> Vec<PathBuf> {
@@ -145,24 +135,23 @@ fn a_stop_waits_for_a_coordinator_whose_disk_is_full() {
 }
 
 #[test]
-fn a_checkpoint_that_is_damaged_at_the_coordinator_starts_no_trainer() {
+fn a_machine_whose_spool_takes_no_checkpoint_gets_the_state_from_a_peer() {
     let mut cluster = unshared();
-    cluster.control.pace(Duration::from_millis(10));
     cluster.control.hold(13);
     start(&mut cluster);
     wait_held_at(&cluster, 13);
-    cluster.order(&["stop"]).unwrap();
-    cluster.expect_exit(4);
-    cluster.start_coordinator();
-    let state = cluster
-        .output()
-        .join("checkpoints/step-000000013/state.safetensors");
-    let mut bytes = std::fs::read(&state).unwrap();
-    *bytes.last_mut().unwrap() ^= 1;
-    std::fs::write(&state, bytes).unwrap();
-    cluster.start_daemon("a", "cpu:4");
-    cluster
-        .coordinator()
-        .wait_for_text("the coordinator's copy is damaged");
-    assert_eq!(cluster.metrics().len(), 13);
+    cluster.order(&["pause"]).unwrap();
+    cluster.coordinator().wait_for_text("paused at step 13");
+    wait_for("empty spools", || spooled(&cluster).is_empty().then_some(()));
+    // Only the first machine has written checkpoints.
+    let spools = children(&cluster.path("spools"));
+    let mut folders = spools.iter().map(|spool| spool.join("spool/checkpoints"));
+    let first = folders.find(|folder| folder.exists()).unwrap();
+    std::fs::remove_dir(&first).unwrap();
+    std::fs::write(&first, "no folder").unwrap();
+    cluster.control.release();
+    cluster.order(&["resume"]).unwrap();
+    assert_finished(&mut cluster);
+    let said = cluster.coordinator().output();
+    assert!(said.contains("from step 13 in memory on 4 devices"), "{said}");
 }

@@ -140,6 +140,42 @@ fn a_run_never_reads_an_object_that_was_replaced() {
 }
 
 #[test]
+fn a_machine_with_a_spool_is_refused_for_replaced_objects_even_after_the_journal_is_lost() {
+    let Some(bench) = Bench::start() else { return };
+    let start = || {
+        let coordinator = bench.begin(
+            "m2t-coordinator --experiment tiny.toml --set steps=900 --data s3://tests/set/train --output out \
+             --listen 127.0.0.1:0 --start-devices 1",
+        );
+        let address = crate::fixture::listening_on(&coordinator);
+        let worker = bench.begin(&format!(
+            "m2t-worker --coordinator {address} --devices cpu:1 --spool spool"
+        ));
+        (coordinator, worker)
+    };
+    let (mut coordinator, mut worker) = start();
+    coordinator.wait_for_text("checkpoint step-000000003 is complete");
+    coordinator.signal(rustix::process::Signal::TERM);
+    coordinator.expect_exit(4);
+    worker.expect_exit(4);
+    let shard = "set/train/shard-00000.m2t";
+    let mut bytes = bench.s3.get(shard);
+    bytes[700] ^= 1;
+    bench.s3.put(shard, &bytes);
+    for _ in ["with the journal", "without it"] {
+        let (mut coordinator, mut worker) = start();
+        coordinator.expect_exit(2);
+        worker.expect_exit(2);
+        let said = coordinator.output();
+        assert!(
+            said.contains("objects in s3://tests/set/train were replaced"),
+            "{said}"
+        );
+        std::fs::remove_file(bench.fixture.path("out/state/journal.redb")).unwrap();
+    }
+}
+
+#[test]
 fn commands_read_buckets_and_refuse_wrong_settings_in_one_sentence() {
     let Some(bench) = Bench::start() else { return };
     let fingerprint = |data: &str| {

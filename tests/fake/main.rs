@@ -133,6 +133,8 @@ fn start(
             n_samples: N_SAMPLES,
             output: folder.to_owned(),
             output_kind: Default::default(),
+            probe: None,
+            versions: Vec::new(),
             start_from: start_from.clone(),
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),
         })));
@@ -253,6 +255,8 @@ fn one_that_waits_for_its_group_leaves_it_and_has_no_state_to_keep() {
         n_samples: N_SAMPLES,
         output: folder.path().to_owned(),
         output_kind: Default::default(),
+        probe: None,
+        versions: Vec::new(),
         start_from: peer(0, 3),
         address: IpAddr::V4(Ipv4Addr::LOCALHOST),
     })));
@@ -274,6 +278,8 @@ fn start_alone_without_state(trainer: &mut Trainer, folder: &Path) {
         n_samples: N_SAMPLES,
         output: folder.to_owned(),
         output_kind: Default::default(),
+        probe: None,
+        versions: Vec::new(),
         start_from: peer(0, 3),
         address: IpAddr::V4(Ipv4Addr::LOCALHOST),
     })));

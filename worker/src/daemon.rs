@@ -207,8 +207,15 @@ impl DaemonShell {
             },
             Effect::ForgetKept(device) => self.kept.forget(device),
             Effect::DeleteCheckpoint(output, name) => {
-                // On a slow disk this takes long. What is left is deleted when the coordinator is back.
+                // On a slow disk this takes long.
                 tokio::task::spawn_blocking(move || CheckpointFolder::of(&output).delete(&name));
+            }
+            Effect::DeleteUnreported { output, probe, name } => {
+                // What is left is deleted when the coordinator is back.
+                tokio::task::spawn_blocking(move || {
+                    m2t_run_files::probe::require(&output, &probe)?;
+                    CheckpointFolder::of(&output).delete_if_superseded(&name)
+                });
             }
             Effect::Probe(Probe { number, peers }) => {
                 let events = self.events.clone();

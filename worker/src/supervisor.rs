@@ -36,7 +36,9 @@ use std::mem::discriminant;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{Assignment, FromMachine, Hello, RunOutcome, ToMachine, Welcome, Work};
+use m2t_common::machine_protocol::{
+    Assignment, FromMachine, Hello, ObjectVersions, RunOutcome, ToMachine, Welcome, Work,
+};
 use m2t_common::timeouts::RunTimeouts;
 use m2t_common::{DeviceIndex, Generation, Timestamp};
 
@@ -286,6 +288,10 @@ impl Supervisor {
             return;
         };
         self.announce_spool();
+        let versions = self.versions();
+        if !versions.is_empty() {
+            self.out.send(FromMachine::Listed { versions });
+        }
         self.out.send(match found {
             Ok(PreflightResult { info, difference, .. }) => match difference {
                 Some(difference) => FromMachine::DatasetMismatch { info, difference },
@@ -298,6 +304,14 @@ impl Supervisor {
         self.deliver_next();
         if matches!(self.lifecycle, Lifecycle::Leaving { .. }) {
             self.request_leave();
+        }
+    }
+
+    /// Returns the versions of objects that the last preflight check found.
+    fn versions(&self) -> Vec<ObjectVersions> {
+        match self.admission.as_ref().and_then(|known| known.found.as_ref()) {
+            Some(Ok(found)) => found.versions.clone(),
+            Some(Err(_)) | None => Vec::new(),
         }
     }
 

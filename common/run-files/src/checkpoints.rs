@@ -109,10 +109,20 @@ impl CheckpointFolder {
         if_found(fs::remove_dir_all(&folder)).map(drop)
     }
 
+    /// Deletes a checkpoint if a newer one is whole.
+    pub fn delete_if_superseded(&self, name: &CheckpointName) -> io::Result<()> {
+        let names = self.names()?;
+        let mut newer = names.iter().rev().take_while(|other| *other > name);
+        if newer.any(|other| self.whole(other, VerifyDepth::Bytes).is_ok()) {
+            self.delete(name)?;
+        }
+        Ok(())
+    }
+
     /// Renames a damaged checkpoint to `NAME.damaged`, which replaces an earlier one.
     pub fn set_aside(&self, name: &CheckpointName) -> io::Result<()> {
         let aside = self.path(name).with_extension("damaged");
-        if aside.exists() {
+        if aside.exists() && self.path(name).exists() {
             fs::remove_dir_all(&aside)?;
         }
         if_found(fs::rename(self.path(name), aside)).map(drop)

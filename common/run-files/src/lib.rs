@@ -18,6 +18,7 @@ pub mod journal;
 mod jsonl;
 mod measure_series;
 mod metrics;
+pub mod probe;
 pub mod quality;
 mod recipe;
 pub mod seal;

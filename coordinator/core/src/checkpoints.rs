@@ -1,5 +1,5 @@
 //! The registry of checkpoints. A checkpoint counts once it is verified. The newest ones are kept, and the
-//! one before replaces a damaged one.
+//! one before replaces a damaged one. An older one is deleted only when a newer one has just been verified.
 
 use std::collections::BTreeSet;
 
@@ -11,6 +11,7 @@ use m2t_common::{DeviceId, Step, verdict};
 
 use crate::input::FoundCheckpoint;
 use crate::journal::{DropReason, Journal};
+use crate::loading::Loading;
 use crate::output::Output;
 use crate::{Core, Effect, JournalRecord, Notice};
 
@@ -20,6 +21,9 @@ pub(crate) struct Checkpoints {
     pub(crate) verifying: BTreeSet<CheckpointName>,
     /// Step and reason of the last failed checkpoint; `None` once a later one succeeds.
     pub(crate) failed: Option<(Step, String)>,
+    /// Step of a checkpoint that was found damaged since the generation formed, unless it was written again.
+    pub(crate) damaged: Option<Step>,
+    pub(crate) loading: Loading,
     /// Size of the data set that the checkpoints on disk were made with. It binds the run even
     /// without a journal.
     pub(crate) n_samples_on_disk: Option<u64>,
@@ -59,7 +63,7 @@ impl CheckpointHandler<'_> {
         // before its steps.
         let start = self.journal.start_step();
         self.journal.count_steps_up_to(start, self.out);
-        self.keep_newest();
+        self.keep_newest(start);
     }
 
     /// Requests verification of a reported checkpoint that is newer than all verified ones. The report of an
@@ -71,25 +75,58 @@ impl CheckpointHandler<'_> {
         }
     }
 
+    /// Requests verification of a checkpoint that counts, because it may have been damaged since.
+    pub(crate) fn verify_again(&mut self, name: &CheckpointName) {
+        if let Some(report) = self.journal.checkpoints.get(name)
+            && self.checkpoints.verifying.insert(name.clone())
+        {
+            self.out.push(Effect::VerifyCheckpoint(report.clone()));
+        }
+    }
+
     pub(crate) fn verified(&mut self, report: CheckpointReport) {
         if !self.checkpoints.verifying.remove(&report.name) {
             return;
         }
-        self.checkpoints.failed = None;
         let (name, cost, upto) = (report.name.clone(), report.cost, report.step);
-        self.journal.persist(JournalRecord::Checkpoint(report), self.out);
-        self.journal.count_steps_up_to(upto, self.out);
-        self.out.notify(Notice::Checkpoint { name, cost });
-        self.keep_newest();
+        if !self.journal.checkpoints.contains_key(&name) {
+            self.checkpoints.failed = None;
+            self.checkpoints.damaged = self.checkpoints.damaged.filter(|step| *step > upto);
+            self.journal.persist(JournalRecord::Checkpoint(report), self.out);
+            self.journal.count_steps_up_to(upto, self.out);
+            self.out.notify(Notice::Checkpoint { name, cost });
+        }
+        self.keep_newest(upto);
     }
 
     pub(crate) fn broken(&mut self, name: CheckpointName, problem: String) {
-        if self.checkpoints.verifying.remove(&name) {
-            self.set_aside(name, problem);
+        if !self.checkpoints.verifying.remove(&name) {
+            return;
+        }
+        let did_count = self.journal.checkpoints.contains_key(&name);
+        self.set_aside(name, problem);
+        if did_count {
+            // Whatever damaged it may have damaged the one that takes its place.
+            self.verify_newest();
+        }
+    }
+
+    /// Handles a verification without a result. The checkpoint counts, or does not, as before.
+    pub(crate) fn not_verified(&mut self, name: &CheckpointName, reason: String) {
+        if self.checkpoints.verifying.remove(name) && !self.journal.checkpoints.contains_key(name) {
+            let step = name.step();
+            self.out.notify(Notice::CheckpointFailed { step, reason });
+        }
+    }
+
+    fn verify_newest(&mut self) {
+        if let Some(name) = self.journal.checkpoints.keys().next_back().cloned() {
+            self.verify_again(&name);
         }
     }
 
     fn set_aside(&mut self, name: CheckpointName, problem: String) {
+        self.checkpoints.damaged = self.checkpoints.damaged.max(Some(name.step()));
         self.unregister(&name, DropReason::Damaged);
         self.out.push(Effect::SetAsideCheckpoint(name.clone()));
         self.out.notify(Notice::Damaged { name, problem });
@@ -107,7 +144,8 @@ impl CheckpointHandler<'_> {
     /// Deletes all checkpoints but the newest `run.keep_checkpoints`. Also keeps the newest one up to the
     /// last agreement of all devices, because it is known to be good (see `desync`), and the best evaluated one.
     /// An evaluation arrives before the next checkpoint does, so the newest is always there to be the best.
-    fn keep_newest(&mut self) {
+    /// `whole` is the step of the checkpoint that was just verified.
+    fn keep_newest(&mut self, whole: Step) {
         let names = || self.journal.checkpoints.keys();
         let n_surplus = names().len().saturating_sub(self.n_kept);
         let is_vouched = |name: &&CheckpointName| name.step() <= self.journal.last_agreed;
@@ -117,6 +155,9 @@ impl CheckpointHandler<'_> {
         let is_spared = |name: &CheckpointName| Some(name) == vouched || Some(name.step()) == best;
         let surplus = names().take(n_surplus).filter(|name| !is_spared(name));
         for name in surplus.cloned().collect::<Vec<_>>() {
+            if name.step() >= whole {
+                return self.verify_newest();
+            }
             self.unregister(&name, DropReason::Superseded);
             self.out.push(Effect::DeleteCheckpoint(name));
         }
@@ -125,6 +166,8 @@ impl CheckpointHandler<'_> {
     /// Journals that no generation can start from a checkpoint any more, if it was registered.
     fn unregister(&mut self, name: &CheckpointName, why: DropReason) {
         if self.journal.checkpoints.contains_key(name) {
+            self.checkpoints.verifying.remove(name);
+            self.checkpoints.loading.excuse(name);
             let name = name.clone();
             self.journal
                 .persist(JournalRecord::CheckpointDropped { name, why }, self.out);
@@ -181,6 +224,13 @@ impl Core {
         } else if report.step <= self.progress.committed && self.phase.outcome().is_none() {
             self.checkpoint_handler().verify(report);
         }
+    }
+
+    /// Handles a checkpoint that the first device left out, because its disk is slow.
+    pub(crate) fn checkpoint_left_out(&mut self, step: Step) {
+        let reason =
+            "the disk is still busy with earlier checkpoints; write them less often (run.checkpoint_every)";
+        self.checkpoint_failed(step, reason.to_owned());
     }
 
     /// Handles a checkpoint that the first device could not write. During a drain the device keeps trying,

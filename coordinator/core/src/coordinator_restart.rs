@@ -79,6 +79,7 @@ impl Core {
         };
         self.progress.resume(group.start(), written);
         let until = self.out.now.after(self.settings.recovery());
+        self.checkpoints.loading.begin(&group);
         self.phase.recover(group, until);
         let generation = self.journal.generation;
         self.notify(Notice::Recovering { generation });

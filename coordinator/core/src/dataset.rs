@@ -42,6 +42,9 @@ impl Core {
             return self.refuse(name, refusal);
         }
         let is_leaving = machine.is_some_and(|machine| machine.state == MachineState::Leaving);
+        if !is_leaving && let Err(reason) = self.bind_versions(name, &info) {
+            return self.machine_cannot_train(name, reason);
+        }
         if !is_leaving && self.members.set_state(name, MachineState::Ready(info)) {
             let machine = name.clone();
             self.notify(Notice::Ready { machine });

@@ -13,6 +13,12 @@ use crate::{Core, DrainReason, EndCause, JournalRecord, Notice};
 
 impl Core {
     pub(crate) fn device_event(&mut self, device: &DeviceId, generation: Generation, event: DeviceEvent) {
+        if matches!(
+            event,
+            DeviceEvent::Ready { .. } | DeviceEvent::Stepped(_) | DeviceEvent::Quiesced { .. }
+        ) {
+            self.checkpoints.loading.end(device, generation);
+        }
         match event {
             DeviceEvent::Standby => self.device_without_state(device, generation),
             DeviceEvent::Quiesced { step, broken } => {
@@ -57,7 +63,11 @@ impl Core {
                 }
             }
             DeviceEvent::Checkpointed(report) => self.checkpointed(device, report),
-            DeviceEvent::CheckpointFailed { step, reason } => self.checkpoint_failed(step, reason),
+            DeviceEvent::CheckpointFailed { step, reason } => {
+                self.checkpoint_failed(step, reason);
+                self.writer_failed(device);
+            }
+            DeviceEvent::CheckpointLeftOut { step } => self.checkpoint_left_out(step),
             DeviceEvent::SlowFiles { files } => self.slow_files(device, files),
             DeviceEvent::DataAway { reason } => {
                 self.data_away(device, reason);
@@ -221,7 +231,7 @@ impl Core {
             Some(member) if member.stage >= MemberStage::Stopped => {}
             Some(_) => {
                 self.members.set_idle(device, IdleTrainer::Failed);
-                self.count_failure(device, &reason);
+                self.judge_failure(device, generation, &reason);
                 let device = device.clone();
                 self.end_generation(EndCause::TrainerFailed { device, reason });
             }

@@ -100,7 +100,9 @@ impl Core {
         if all_stopped && !self.checkpoints.verifying.is_empty() {
             return;
         }
-        let finished = group.members_before(MemberStage::Finished).is_empty();
+        // Without a whole checkpoint of the last step, the run has no result.
+        let is_saved = self.checkpoints.damaged != Some(self.progress.committed);
+        let finished = is_saved && group.members_before(MemberStage::Finished).is_empty();
         let (why, step, digest) = (*why, self.progress.committed, group.final_digest.clone());
         match (finished, digest, why) {
             (true, Some(digest), _) => self.finish(step, digest),

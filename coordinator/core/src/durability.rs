@@ -14,6 +14,8 @@ pub(crate) struct Durability {
     n_durable: u64,
     /// Number of the newest generation's record; 0 if that is an earlier one.
     generation: u64,
+    /// The same for the newest record of a writer that failed.
+    failed_writer: u64,
     /// Replies, each with the number of the record that it waits for.
     replies: Vec<(u64, Effect)>,
 }
@@ -21,9 +23,16 @@ pub(crate) struct Durability {
 impl Durability {
     pub(crate) fn add(&mut self, record: &JournalRecord) {
         self.n_records += 1;
-        if matches!(record, JournalRecord::Generation { .. }) {
-            self.generation = self.n_records;
+        match record {
+            JournalRecord::Generation { .. } => self.generation = self.n_records,
+            JournalRecord::WriterFailed { .. } => self.failed_writer = self.n_records,
+            _ => {}
         }
+    }
+
+    /// Whether the journal has taken the record of a writer that failed, and so would take that of a generation.
+    pub(crate) fn has_failed_writer(&self) -> bool {
+        self.failed_writer <= self.n_durable
     }
 
     /// Whether machines may learn of the newest generation.

@@ -48,7 +48,7 @@ impl Core {
         if enough && self.checkpoints.verifying.is_empty() && !self.must_wait() {
             if let Some((source, step)) = self.newest_kept_state() {
                 if !devices.contains(&source) {
-                    return self.save_state_of(source, step);
+                    return self.save_state_of(&source, step);
                 }
                 // If there are more devices than ranks, the source must take part.
                 devices.sort_by_key(|device| *device != source);
@@ -77,12 +77,12 @@ impl Core {
             .max_by_key(|(_, step)| *step)
     }
 
-    /// Forms a group on one device that writes its state to disk, before the run stops. Returns whether there is
+    /// Forms a group that writes the state of one device to disk, before the run stops. Returns whether there is
     /// such a state.
     pub(crate) fn save_kept_state(&mut self) -> bool {
         let newest = self.newest_kept_state();
         if let Some((source, step)) = &newest {
-            self.start_from_peer(source.clone(), *step, std::slice::from_ref(source));
+            self.start_from_peer(source.clone(), *step, &self.devices_to_save(source));
         }
         newest.is_some()
     }
@@ -165,10 +165,16 @@ impl Core {
     pub(crate) fn form_generation(&mut self, devices: &[DeviceId], start_from: StateSource) {
         self.bind_dataset();
         let world = self.settings.recipe.training.world;
-        let placement = Placement::place(world, devices, &self.journal.preferred_ranks);
-        let (Some(_), Some(placement)) = (&self.progress.plan, placement) else {
+        // Devices with a state come first, and take part even if others are used to their ranks.
+        let n_placed = match start_from {
+            StateSource::Peer { .. } => devices.len().min(world as usize),
+            StateSource::Initial | StateSource::Checkpoint(_) => devices.len(),
+        };
+        let placement = Placement::place(world, &devices[..n_placed], &self.journal.preferred_ranks);
+        let (Some(_), Some(mut placement)) = (&self.progress.plan, placement) else {
             return;
         };
+        self.choose_writer(&mut placement, devices, &start_from);
         let (generation, start) = (self.journal.generation.next(), start_from.step());
         let n_devices = placement.devices.len();
         self.advise_on_speed(&placement);
@@ -189,6 +195,8 @@ impl Core {
             timer.placed = now;
         }
         let group = LiveGroup::of(&self.journal).expect("a run with a plan has data, and now a generation");
+        self.checkpoints.damaged = None;
+        self.checkpoints.loading.begin(&group);
         self.phase.form(group, until);
         self.notify(Notice::Formed {
             generation,

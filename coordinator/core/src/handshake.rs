@@ -43,6 +43,7 @@ impl Core {
             }
             FromMachine::Leaving => self.leaving(&name),
             FromMachine::Spooling { fetched } => self.machine_spools(&name, fetched),
+            FromMachine::Listed { versions } => machine.versions = versions,
             FromMachine::Probed { number, unreachable } => self.links_probed(&name, number, unreachable),
         }
     }

@@ -36,6 +36,11 @@ pub enum Input {
         name: CheckpointName,
         problem: String,
     },
+    /// The shell cannot tell whether the checkpoint is complete, because the output folder is away.
+    FolderUnreadable {
+        name: CheckpointName,
+        problem: String,
+    },
     /// The verified checkpoint of an [`Effect::ImportWeights`](crate::Effect::ImportWeights), or why there is none.
     WeightsImported(Result<CheckpointReport, String>),
     /// A signal asked the coordinator to stop.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
 use m2t_common::ledger::{InitialWeights, Ledger, LedgerSpan};
-use m2t_common::machine_protocol::{DatasetInfo, StateSource};
+use m2t_common::machine_protocol::{DatasetInfo, ObjectVersions, StateSource};
 use m2t_common::manifest::CheckpointName;
 use m2t_common::placement::PreferredRanks;
 use m2t_common::report::{CheckpointReport, ReplacedFile};
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::Effect;
 use crate::durability::Durability;
 use crate::output::Output;
+use crate::writers::FailedWriters;
 
 /// One line of the journal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -32,6 +33,8 @@ pub enum JournalRecord {
     InitialWeights(InitialWeights),
     /// The data set that binds every machine. A later record replaces it if no step was committed between them.
     Data(DatasetInfo),
+    /// The versions that bind every machine which reads these objects.
+    Versions(ObjectVersions),
     /// Vector instructions with which the current generation computes, if another one or none was known.
     InstructionSet {
         name: String,
@@ -51,6 +54,10 @@ pub enum JournalRecord {
     CheckpointDropped {
         name: CheckpointName,
         why: DropReason,
+    },
+    /// The machine could not write or deliver a checkpoint, so another one is to write them.
+    WriterFailed {
+        machine: MachineName,
     },
     /// The current generation did all steps up to this one, and they count.
     Committed {
@@ -170,6 +177,8 @@ pub(crate) struct JournalState {
     /// Whether the run had a checkpoint before its first generation, whoever put it there.
     pub(crate) was_given_a_state: bool,
     pub(crate) data: Option<DatasetInfo>,
+    /// By the digest of their objects.
+    pub(crate) versions: BTreeMap<String, ObjectVersions>,
     /// Vector instructions with which the steps were computed.
     pub(crate) instruction_set: Option<String>,
     /// Build of libtorch with which the newest steps were computed.
@@ -187,6 +196,7 @@ pub(crate) struct JournalState {
     pub(crate) preferred_ranks: PreferredRanks,
     /// Checkpoints from which a generation can start.
     pub(crate) checkpoints: BTreeMap<CheckpointName, CheckpointReport>,
+    pub(crate) writers: FailedWriters,
     pub(crate) set_aside: BTreeMap<MachineName, String>,
     /// The last step at which all devices had the same state.
     pub(crate) last_agreed: Step,
@@ -231,6 +241,9 @@ impl JournalState {
                 self.damaged.clear();
                 self.data = Some(info.clone());
             }
+            JournalRecord::Versions(versions) => {
+                self.versions.insert(versions.objects.clone(), versions.clone());
+            }
             // Earlier versions did not name the vendor, so such a run is bound anew.
             JournalRecord::InstructionSet { name } if name.starts_with("AVX") => {}
             JournalRecord::InstructionSet { name } => self.instruction_set = Some(name.clone()),
@@ -242,6 +255,7 @@ impl JournalState {
             } => {
                 self.generation = self.generation.max(*generation);
                 self.placement = placement.clone();
+                self.writers.is_to_be_replaced = false;
                 // The new generation repeats the steps after its start.
                 self.ledger.truncate_after(start_from.step());
                 self.skipped.retain(|step| *step <= start_from.step());
@@ -271,6 +285,7 @@ impl JournalState {
                     self.finished = None;
                 }
             }
+            JournalRecord::WriterFailed { machine } => self.writers.add(machine),
             JournalRecord::Ended => self.start_from = None,
             JournalRecord::Committed { upto } => self.ledger.extend(self.generation, &self.placement, *upto),
             JournalRecord::Replaced(file) => {

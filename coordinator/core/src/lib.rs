@@ -68,6 +68,7 @@ mod handshake;
 mod input;
 mod journal;
 mod links;
+mod loading;
 mod machine;
 mod members;
 mod membership;
@@ -89,6 +90,8 @@ mod steps;
 mod stop_requests;
 #[cfg(test)]
 mod tests;
+mod versions;
+mod writers;
 
 use std::time::Duration;
 
@@ -192,6 +195,7 @@ impl Core {
             skipped: self.journal.skipped.iter().copied().collect(),
             begun: self.journal.generation_without_steps(),
             initial_weights: self.journal.initial_weights.clone(),
+            versions: self.journal.versions.values().cloned().collect(),
         }
     }
 
@@ -205,9 +209,19 @@ impl Core {
             Input::Started(disk) => self.reconcile_with_disk(disk),
             Input::Message { stream, message } => self.message(stream, message),
             Input::StreamEnded { stream } => self.stream_ended(stream),
-            Input::CheckpointVerified(_) | Input::CheckpointBroken { .. } | Input::WeightsImported(_)
+            Input::CheckpointVerified(_)
+            | Input::CheckpointBroken { .. }
+            | Input::FolderUnreadable { .. }
+            | Input::WeightsImported(_)
                 if self.phase.outcome().is_some() => {}
-            Input::CheckpointVerified(report) => self.checkpoint_handler().verified(report),
+            Input::CheckpointVerified(report) => {
+                self.blame_devices(&report.name);
+                self.checkpoint_handler().verified(report);
+            }
+            Input::FolderUnreadable { name, problem } => {
+                self.blame_devices(&name);
+                self.checkpoint_handler().not_verified(&name, problem);
+            }
             Input::CheckpointBroken { name, problem } => self.checkpoint_handler().broken(name, problem),
             Input::WeightsImported(imported) => self.weights_imported(imported),
             Input::Stop => self.request_stop(RunOutcome::Stopped),
@@ -255,6 +269,7 @@ impl Core {
         // This includes a drain that has just begun: after a coordinator restart every device may
         // have stopped already.
         self.settle_drain();
+        self.settle_writer();
         self.settle_regroup();
         if self.regroup.stopping && self.phase.name() == PhaseName::Gathering && !self.save_kept_state() {
             return self.stopped();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::machine_protocol::{DatasetInfo, Hello};
+use m2t_common::machine_protocol::{DatasetInfo, Hello, ObjectVersions};
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName, Step, Timestamp};
 
 use crate::input::StreamId;
@@ -15,6 +15,8 @@ pub(crate) struct Machine {
     pub(crate) last_heard: Timestamp,
     /// The data set that the last `Welcome` named, with which the machine compares its own.
     pub(crate) compared_with: Option<DatasetInfo>,
+    /// Of the objects that it reads from buckets.
+    pub(crate) versions: Vec<ObjectVersions>,
     /// Trainers that are in no group. A device without an entry is starting its trainer or training.
     pub(crate) idle: BTreeMap<DeviceIndex, IdleTrainer>,
     /// GPUs that failed too often, each with the reason. The machine trains on its others.

@@ -63,6 +63,7 @@ impl Members {
             state: MachineState::Checking,
             last_heard: now,
             compared_with: None,
+            versions: Vec::new(),
             idle: BTreeMap::new(),
             quarantined: BTreeMap::new(),
             fetched: None,

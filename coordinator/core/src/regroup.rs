@@ -43,6 +43,8 @@ pub(crate) struct Regroup {
     pub(crate) n_fruitless: u32,
     /// Earliest start of the next generation.
     pub(crate) not_before: Timestamp,
+    /// When a machine that could not write checkpoints may try again.
+    pub(crate) next_turn: Timestamp,
     /// Members of the last generation that were lost, each with the time until which its state is worth waiting for.
     pub(crate) lost: BTreeMap<MachineName, Timestamp>,
     pub(crate) connect_failures: ConnectFailures,
@@ -59,6 +61,7 @@ impl Core {
         let is_on_disk = match cause {
             EndCause::Drained { .. } => group.members_before(MemberStage::Stopped).is_empty(),
             EndCause::Paused | EndCause::NoMajority { .. } | EndCause::InputRefused { .. } => true,
+            EndCause::CannotWrite { .. } => !self.can_move_state(),
             _ => false,
         };
         let is_unheard_of = !self.journal.durability.has_generation() && !group.starts_from_memory();
@@ -256,31 +259,39 @@ impl Core {
         let is_useful = !is_finished && best >= Some(self.journal.start_step());
         let mut devices = self.available();
         let donors = survivors.into_iter().filter(|(_, step)| *step == best);
-        // Available donors come first.
-        let donor = donors.min_by_key(|(device, _)| !devices.contains(device));
+        // Available donors come first, unless only another one can write a checkpoint.
+        let donor = donors.min_by_key(|(device, _)| {
+            let machine = &device.machine;
+            (
+                self.order_to_save(machine),
+                !devices.contains(device),
+                self.journal.writers.order(machine),
+            )
+        });
         let Some((source, Some(step))) = donor.filter(|_| is_useful) else {
             return self.fall_back_to_checkpoint();
         };
         // The only devices with the newest state are leaving, set aside or cut off from the others. They cannot hand
         // it over, so one of them writes it to the disk, and the others continue from there.
         if !devices.contains(&source) {
-            return self.save_state_of(source, step);
-        }
-        // Devices that did no step together may be unable to connect. One alone needs no connection to save the state.
-        if made_no_step && (self.regroup.stopping || self.journal.paused) && self.awaited().is_none() {
-            return self.start_from_peer(source.clone(), step, &[source]);
+            return self.save_state_of(&source, step);
         }
         // The state of a machine that is leaving may have been needed when it asked.
         self.release_leaving();
+        // Devices that did no step together may be unable to connect. One alone needs no connection to save the state.
+        if made_no_step && (self.regroup.stopping || self.journal.paused) && self.awaited().is_none() {
+            return self.start_from_peer(source.clone(), step, &self.devices_to_save(&source));
+        }
         // If there are more devices than ranks, those with a state come first, because the
         // source must take part.
-        devices.sort_by_key(|device| std::cmp::Reverse(self.survivor_step(device)));
-        devices.truncate(self.settings.n_wanted());
+        devices.sort_by_key(|device| (*device != source, std::cmp::Reverse(self.survivor_step(device))));
         let replaced = now >= since.after(self.settings.replace_wait);
         let enough =
             devices.len() >= self.settings.n_wanted() || (devices.len() >= self.n_needed() && replaced);
         if enough && !self.must_wait() {
             self.start_from_peer(source, step, &devices);
+        } else if devices.len() < self.n_needed() && self.owes_checkpoint() && !self.must_wait() {
+            self.save_state_of(&source, step);
         }
     }
 
@@ -321,9 +332,9 @@ impl Core {
         self.journal.generation == Generation(0) || self.has_other_data()
     }
 
-    /// Lets a device write the newest state to disk alone, because its machine is leaving or cut off from the others.
-    pub(crate) fn save_state_of(&mut self, source: DeviceId, step: Step) {
-        self.start_from_peer(source.clone(), step, &[source]);
+    /// Lets a device write the newest state to disk, because it cannot train on with the others.
+    pub(crate) fn save_state_of(&mut self, source: &DeviceId, step: Step) {
+        self.start_from_peer(source.clone(), step, &self.devices_to_save(source));
         self.begin_drain(DrainReason::SaveState);
     }
 
@@ -367,7 +378,7 @@ impl Core {
         }
     }
 
-    /// Whether a leaving machine has survivors and no staying machine has any.
+    /// Whether a leaving machine has survivors, and no staying machine has any that can save the state as well.
     pub(crate) fn is_needed_to_save(&self, name: &MachineName) -> bool {
         let Some(survivors) = self.phase.survivors() else {
             return self.phase.needs_machine(name);
@@ -377,7 +388,8 @@ impl Core {
             machine
                 .is_some_and(|machine| machine.state != MachineState::Leaving && machine.stream().is_some())
         };
+        let can_save = |device: &&DeviceId| self.order_to_save(&device.machine) <= self.order_to_save(name);
         let has_any = survivors.keys().any(|device| device.machine == *name);
-        has_any && !survivors.keys().any(stays)
+        has_any && !survivors.keys().filter(can_save).any(stays)
     }
 }

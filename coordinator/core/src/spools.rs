@@ -48,6 +48,12 @@ impl Core {
         }
     }
 
+    pub(crate) fn has_spool(&self, name: &MachineName) -> bool {
+        self.members
+            .get(name)
+            .is_some_and(|machine| machine.fetched.is_some())
+    }
+
     /// Returns the machines of `group` that have yet to fetch the checkpoint from which it starts.
     pub(crate) fn fetching(&self, group: &LiveGroup) -> Vec<&MachineName> {
         if !matches!(group.start_from, StateSource::Checkpoint(_)) {

@@ -23,7 +23,7 @@ impl Core {
     pub(crate) fn idle_trainer_failed(&mut self, device: &DeviceId, generation: Generation, reason: String) {
         self.phase.drop_survivors(|gone| gone == device);
         let is_news = self.members.set_idle(device, IdleTrainer::Failed);
-        self.count_failure(device, &reason);
+        self.judge_failure(device, generation, &reason);
         let device = device.clone();
         if self.phase.has_member(&device) {
             let cause = EndCause::TrainerFailed {

@@ -8,6 +8,7 @@ mod evaluations;
 mod first_state;
 mod forming;
 mod links;
+mod loading;
 mod membership;
 mod orders;
 mod pace;
@@ -19,6 +20,8 @@ mod spools;
 mod stop_requests;
 mod text;
 mod training;
+mod versions;
+mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -93,7 +93,9 @@ impl Transfers {
         let turn = Arc::clone(&self.incoming.stored).lock_owned().await;
         let (to_disk, mut of_network) = mpsc::channel(QUEUED_PIECES);
         let (checkpoints, files) = (self.checkpoints.clone(), manifest.clone());
+        let (output, probe) = (self.output.clone(), self.probe.clone());
         let writing = spawn_blocking(move || {
+            m2t_run_files::probe::require(&output, &probe)?;
             let draft = checkpoints.draft("incoming")?;
             let received = Received { draft, turn };
             let pieces = std::iter::from_fn(|| of_network.blocking_recv());

@@ -1,8 +1,8 @@
 //! Converts `machine.proto` to and from `m2t_common::machine_protocol`.
 
 use m2t_common::machine_protocol::{
-    Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, Peer, Probe, RunOutcome, StopRequest,
-    ToMachine, Welcome, Work,
+    Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, ObjectVersions, Peer, Probe,
+    RunOutcome, StopRequest, ToMachine, Welcome, Work,
 };
 use m2t_common::{DeviceIndex, Generation};
 
@@ -22,6 +22,7 @@ one_of!(FromMachine = from_machine::Message {
     Probed { number, unreachable } = Probed: Probed,
     Leaving {} = Leaving: Leaving,
     Spooling { fetched } = Spooling: Spooling,
+    Listed { versions } = Listed: Listed,
 });
 
 message!(
@@ -50,6 +51,14 @@ message!(
     DatasetInfo = DataFacts {
         n_samples,
         fingerprint
+    }
+);
+
+message!(
+    ObjectVersions = ObjectVersions {
+        address,
+        objects,
+        etags
     }
 );
 

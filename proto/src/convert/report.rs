@@ -35,6 +35,7 @@ one_of!(DeviceEvent = news::News {
     Stopped { step } = Stopped: DeviceStopped,
     Finished { step, state_digest } = Finished: DeviceFinished,
     CheckpointFailed { step, reason } = CheckpointFailed: CheckpointFailed,
+    CheckpointLeftOut[step] = CheckpointLeftOut,
     SlowFiles { files } = SlowFiles: SlowFiles,
     DataAway { reason } = DataAway: DataAway,
     NotFinite { step, reason, is_skipped } = NotFinite: NotFinite,

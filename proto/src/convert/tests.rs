@@ -112,6 +112,7 @@ fn all_news() -> Vec<DeviceEvent> {
             reason: Some("no such device".into()),
         },
         DeviceEvent::DataAway { reason: None },
+        DeviceEvent::CheckpointLeftOut { step: Step(8) },
         DeviceEvent::CheckpointFailed {
             step: Step(5),
             reason: "no space".into(),
@@ -190,6 +191,13 @@ fn every_message_of_a_daemon_survives_the_wire() {
         },
         FromMachine::Heartbeat,
         FromMachine::Leaving,
+        FromMachine::Listed {
+            versions: vec![m2t_common::machine_protocol::ObjectVersions {
+                address: "s3://lab/train".into(),
+                objects: "0b".into(),
+                etags: "e7".into(),
+            }],
+        },
         FromMachine::Spooling {
             fetched: Generation(3),
         },

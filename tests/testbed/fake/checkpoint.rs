@@ -22,6 +22,9 @@ pub(super) fn write(
     state: &State,
     n_ballast: usize,
 ) -> anyhow::Result<CheckpointReport> {
+    if let Some(probe) = &config.probe {
+        m2t_run_files::probe::require(&config.output, probe)?;
+    }
     let checkpoints = CheckpointFolder::of(&config.output);
     let name = CheckpointName::new(step);
     let report = CheckpointReport {

@@ -12,6 +12,7 @@
 //! - `corrupt-MACHINE:DEVICE`: a step. Once, at this step or the next one taken, a bit of the device's state
 //!   is flipped.
 //! - `away-MACHINE:DEVICE`: while the file exists, the device cannot read its data.
+//! - `full-MACHINE`: while the file exists, the devices of the machine cannot write checkpoints.
 //! - `ballast`: bytes that are added to each checkpoint.
 //! - `gpus`: number of GPUs of the machine. Without this file, the machine has no driver.
 //! - `pid-MACHINE:DEVICE`: process id, written by the trainer when it enters a generation.
@@ -83,6 +84,17 @@ impl Control {
 
     pub(super) fn ballast(&self) -> usize {
         self.number("ballast").unwrap_or(0)
+    }
+
+    /// Makes all checkpoints of `machine` fail.
+    pub fn fill_disk(&self, machine: &str) {
+        self.write(&format!("full-{machine}"), "");
+    }
+
+    pub(super) fn require_room(&self, device: &DeviceId) -> anyhow::Result<()> {
+        let is_full = self.0.join(format!("full-{}", device.machine)).exists();
+        anyhow::ensure!(!is_full, "the test filled the disk");
+        Ok(())
     }
 
     pub fn pace(&self, step: Duration) {

@@ -240,7 +240,10 @@ impl FakeGroup<'_> {
 
     /// Returns whether the disk took the checkpoint.
     fn write_checkpoint(&mut self, step: Step, state: &State) -> anyhow::Result<bool> {
-        let written = checkpoint::write(self.config, step, state, self.process.control.ballast());
+        let control = &self.process.control;
+        let written = control
+            .require_room(&self.config.device)
+            .and_then(|()| checkpoint::write(self.config, step, state, control.ballast()));
         let is_written = written.is_ok();
         self.process.send(match written {
             Ok(report) => DeviceEvent::Checkpointed(report),

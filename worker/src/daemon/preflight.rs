@@ -47,18 +47,19 @@ pub(super) fn run_preflight(
     }
     let bound = folders.bound.as_ref().filter(|&bound| *bound != info);
     let difference = bound.map(|bound| difference(&index, &folders.output, bound));
+    let versions = Versions::of(&index, held_out.as_ref(), &folders.output);
     if difference.is_none() {
-        let output = spool.as_ref().map_or(&folders.output, |spool| &spool.output);
-        let versions = Versions::of(&index, held_out.as_ref(), output);
-        match folders.bound {
-            None => versions.record()?,
-            Some(_) => versions.verify_and_extend()?,
+        match (&spool, &folders.bound) {
+            (Some(_), _) => {}
+            (None, None) => versions.record()?,
+            (None, Some(_)) => versions.verify_and_extend()?,
         }
         super::survey::report_images(index, folders.recipe.images);
     }
     Ok(PreflightResult {
         info,
         difference,
+        versions: versions.digests().to_vec(),
         spool,
     })
 }

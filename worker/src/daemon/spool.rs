@@ -5,14 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
+use m2t_run_files::probe;
 use parking_lot::Mutex;
 
 use super::courier::Courier;
 use super::leftovers::SocketFolder;
 use crate::supervisor::{RunFolders, SpoolFolders};
-
-/// File in the output folder whose content shows that this machine sees the coordinator's folder.
-const PROBE_FILE: &str = ".probe";
 
 #[derive(Clone)]
 pub(super) struct Spool {
@@ -46,6 +44,10 @@ impl Spool {
         let key = format!("{} {} {}", run.probe, run.output.display(), run.recipe.digest());
         let mut decided = self.decided.lock();
         if let Some(known) = decided.as_ref().filter(|known| known.run == key) {
+            if known.spool.is_none() {
+                let shown = run.output.display();
+                probe::require(&run.output, &run.probe).with_context(|| format!("cannot use {shown}"))?;
+            }
             return Ok(known.spool.clone());
         }
         let spool = if !self.is_chosen && is_shared(&run.output, &run.probe) {
@@ -83,5 +85,5 @@ impl Spool {
 
 /// Whether `output` is the coordinator's folder on this machine, too.
 pub(super) fn is_shared(output: &Path, probe: &str) -> bool {
-    !probe.is_empty() && fs::read_to_string(output.join(PROBE_FILE)).is_ok_and(|found| found == probe)
+    probe::require(output, probe).is_ok()
 }

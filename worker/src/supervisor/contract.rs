@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use m2t_common::gpu::GpuNetwork;
 use m2t_common::machine_protocol::{
-    DatasetInfo, DeviceInfo, FromMachine, Peer, Probe, RunOutcome, ToMachine,
+    DatasetInfo, DeviceInfo, FromMachine, ObjectVersions, Peer, Probe, RunOutcome, ToMachine,
 };
 use m2t_common::manifest::CheckpointName;
 use m2t_common::trainer_protocol::{FromTrainer, ToTrainer};
@@ -52,6 +52,8 @@ pub struct PreflightResult {
     pub info: DatasetInfo,
     /// How this machine's data differ from the run's, as a clause.
     pub difference: Option<String>,
+    /// Empty unless the data are in a bucket.
+    pub versions: Vec<ObjectVersions>,
     /// `None` if the machine shares the output folder.
     pub spool: Option<SpoolFolders>,
 }
@@ -162,8 +164,14 @@ pub enum Effect {
     /// Send the kept reports of a device, oldest first, before anything else.
     SendKept(DeviceIndex),
     ForgetKept(DeviceIndex),
-    /// Delete a checkpoint of this output folder or spool, because it is delivered or a newer one is complete.
+    /// Delete a checkpoint of this spool, because it is delivered or a newer one is complete.
     DeleteCheckpoint(PathBuf, CheckpointName),
+    /// Delete a checkpoint that the coordinator does not know, if `output` is still the run's and has a whole newer one.
+    DeleteUnreported {
+        output: PathBuf,
+        probe: String,
+        name: CheckpointName,
+    },
     /// Begin a transfer in place of any other in this direction, and report on it with [`Input::Transfer`].
     Transfer(Direction, Transfer),
     CancelTransfer(Direction),

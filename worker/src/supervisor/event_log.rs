@@ -40,10 +40,15 @@ impl EventLog {
         // Only the newest of these events describes the current situation.
         match event {
             DeviceEvent::Checkpointed(_) => {
-                self.events
-                    .retain(|event| !matches!(event, DeviceEvent::CheckpointFailed { .. }));
+                self.events.retain(|event| {
+                    !matches!(
+                        event,
+                        DeviceEvent::CheckpointFailed { .. } | DeviceEvent::CheckpointLeftOut { .. }
+                    )
+                });
             }
             DeviceEvent::CheckpointFailed { .. }
+            | DeviceEvent::CheckpointLeftOut { .. }
             | DeviceEvent::Evaluating { .. }
             | DeviceEvent::SlowFiles { .. }
             | DeviceEvent::DataAway { .. } => {

@@ -2,6 +2,9 @@
 //!
 //! The assignment waits meanwhile, as if it were late. The coordinator hands the rendezvous round once every machine
 //! has said that it has the checkpoint.
+//!
+//! If the fetch fails, the assignment waits for that rendezvous. The first device has loaded the checkpoint by then, and
+//! can hand the state to this machine in the next generation.
 
 use std::time::Duration;
 
@@ -58,6 +61,10 @@ impl Supervisor {
             }
         }
         self.cancel_fetch();
+        if self.awaits_first_device(&assignment) {
+            self.fetches.has_deferred = true;
+            return None;
+        }
         let Some(name) = self.missing_checkpoint(&assignment) else {
             return Some(assignment);
         };
@@ -125,6 +132,17 @@ impl Supervisor {
             let fetched = self.fetches.fetched;
             self.out.send(FromMachine::Spooling { fetched });
         }
+    }
+
+    fn awaits_first_device(&self, assignment: &Assignment) -> bool {
+        let Work::Train(group) = &assignment.work else {
+            return false;
+        };
+        let is_elsewhere = group
+            .placement
+            .first()
+            .is_some_and(|first| first.machine != self.identity.machine);
+        is_elsewhere && group.rendezvous.is_none() && self.fetches.failure_in(assignment.generation).is_some()
     }
 
     fn missing_checkpoint(&self, assignment: &Assignment) -> Option<CheckpointName> {

@@ -168,6 +168,7 @@ fn found() -> PreflightResult {
     PreflightResult {
         info: facts(),
         difference: None,
+        versions: Vec::new(),
         spool: None,
     }
 }
@@ -294,6 +295,7 @@ fn acts(effects: &[Effect]) -> Vec<String> {
         | Effect::SendKept(_)
         | Effect::ForgetKept(_)
         | Effect::DeleteCheckpoint(..)
+        | Effect::DeleteUnreported { .. }
         | Effect::Transfer(..)
         | Effect::CancelTransfer(_)
         | Effect::Probe(_)
@@ -346,6 +348,7 @@ fn a_run_bound_to_other_data_has_them_compared_and_is_told_the_difference() {
     assert_eq!(effects, [Effect::Preflight(compare.clone())]);
     let difference = "n01/x.jpg is missing here".to_owned();
     let result = PreflightResult {
+        versions: Vec::new(),
         info: facts(),
         difference: Some(difference.clone()),
         spool: None,

@@ -29,6 +29,7 @@ impl Supervisor {
     /// Returns an event to report, if there is one.
     fn reconcile_slot(&mut self, index: DeviceIndex) -> Option<FromTrainer> {
         let spool = self.spool().cloned();
+        let versions = self.versions();
         let slot = self.slots.get_mut(&index)?;
         if self.work == Work::Idle || matches!(self.lifecycle, Lifecycle::Ending(_)) {
             slot.end(&mut self.out);
@@ -63,6 +64,8 @@ impl Supervisor {
                     n_samples: group.n_samples,
                     output,
                     output_kind,
+                    probe: (output_kind == OutputKind::Shared).then(|| folders.probe.clone()),
+                    versions,
                     start_from: group.start_from.clone(),
                     address: self.address.ip(),
                 };
@@ -166,8 +169,11 @@ impl Supervisor {
             && let Some(before) = slot.log.replace_unreported(&newest.name)
         {
             // Checkpoints that the coordinator does not know would fill the disk while it is away.
-            let output = admission.folders.output.clone();
-            self.out.push(Effect::DeleteCheckpoint(output, before));
+            self.out.push(Effect::DeleteUnreported {
+                output: admission.folders.output.clone(),
+                probe: admission.folders.probe.clone(),
+                name: before,
+            });
         }
     }
 

@@ -36,6 +36,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// The features cached by all processes of a run.
 #[derive(Debug)]
 pub struct FeatureCache {
+    output: PathBuf,
+    /// The text by which a shared output folder is recognised.
+    probe: Option<String>,
     folder: PathBuf,
     /// Number of features per image.
     width: usize,
@@ -84,11 +87,18 @@ impl FeatureCache {
         let (data, version) = (index.facts().fingerprint, env!("CARGO_PKG_VERSION"));
         let name = blake3::hash(format!("{}\n{data}\n{version}\n", recipe.digest()).as_bytes());
         Self {
+            output: output.to_owned(),
+            probe: None,
             folder: output.join(FOLDER).join(&name.to_hex()[..16]),
             width: width.unsigned_abs() as usize,
             kind,
             inner: Mutex::default(),
         }
+    }
+
+    /// Makes the cache create nothing in an output folder that lacks this `probe`.
+    pub fn with_probe(self, probe: Option<String>) -> Self {
+        Self { probe, ..self }
     }
 
     /// Returns the lookup with which a loader skips cached images.
@@ -144,6 +154,9 @@ impl FeatureCache {
 
     fn append(&self, inner: &mut CacheState, records: &[u8]) -> io::Result<()> {
         if matches!(inner.own, OwnFile::NotYet) {
+            if let Some(probe) = &self.probe {
+                m2t_run_files::probe::require(&self.output, probe)?;
+            }
             fs::create_dir_all(&self.folder)?;
             inner.own = OwnFile::Open(u32::try_from(inner.files.len()).unwrap_or(u32::MAX));
             inner.files.push(CacheFile::create(&self.folder)?);

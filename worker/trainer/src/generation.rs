@@ -90,8 +90,9 @@ pub fn open_index(
     membership: &Arc<Membership>,
 ) -> Result<Arc<Index>, GroupExit> {
     let output = config.output.clone();
+    let accepted = config.versions.clone();
     let index = membership
-        .run_detached(move || data.verified_index(&output))?
+        .run_detached(move || data.verified_index(&output, &accepted))?
         .map_err(input_error)?;
     let n_found = index.n_samples();
     if n_found != config.n_samples {

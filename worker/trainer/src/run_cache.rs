@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use m2t_common::Backoff;
-use m2t_common::machine_protocol::DatasetInfo;
+use m2t_common::machine_protocol::{DatasetInfo, ObjectVersions};
 use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest, ValueRanges};
 use m2t_data::{Cache, Index, Opener, Versions, held_out, survey};
 use parking_lot::Mutex;
@@ -62,7 +62,7 @@ pub struct RunData {
     measured: Mutex<Option<ValueRanges>>,
     /// `Some(None)` if the images have no labels.
     held_out: Mutex<Option<Option<Index>>>,
-    verified: Mutex<Option<()>>,
+    versions: Mutex<Option<Arc<Versions>>>,
 }
 
 impl RunData {
@@ -74,7 +74,7 @@ impl RunData {
             index: Mutex::default(),
             measured: Mutex::default(),
             held_out: Mutex::default(),
-            verified: Mutex::default(),
+            versions: Mutex::default(),
         })
     }
 
@@ -86,18 +86,18 @@ impl RunData {
         })
     }
 
-    /// Like [`Self::index`], but fails if this process has listed other versions of a bucket's objects than the run in
-    /// `output` began with.
-    pub fn verified_index(&self, output: &Path) -> anyhow::Result<Arc<Index>> {
+    /// Like [`Self::index`], but fails if this process has listed other versions of a bucket's objects than the `accepted`
+    /// ones, or than the run in `output` began with.
+    pub fn verified_index(&self, output: &Path, accepted: &[ObjectVersions]) -> anyhow::Result<Arc<Index>> {
         let train = self.index()?;
         // Held-out images on a disk are opened only when they are needed.
         if !train.is_in_bucket() && !held_out::is_named_in_bucket(&self.recipe) {
             return Ok(train);
         }
         let held_out = self.held_out(&self.recipe, &train)?;
-        once(&self.verified, || {
-            Ok(Versions::of(&train, held_out.as_ref(), output).verify()?)
-        })?;
+        let list = || Ok(Arc::new(Versions::of(&train, held_out.as_ref(), output)));
+        let versions = once(&self.versions, list)?;
+        patiently(|| Ok(versions.verify_against(accepted)?))?;
         Ok(train)
     }
 
@@ -136,22 +136,26 @@ impl RunData {
     }
 }
 
-/// Returns the value in `slot`, which it reads if nobody has. Waits for other callers that are reading it, and as long
-/// as the storage is away.
+/// Returns the value in `slot`, which it reads if nobody has. Waits for other callers that are reading it.
 fn once<T: Clone>(slot: &Mutex<Option<T>>, read: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let mut known = slot.lock();
+    if let Some(value) = &*known {
+        return Ok(value.clone());
+    }
+    Ok(known.insert(patiently(read)?).clone())
+}
+
+/// Reads again as long as the storage is away.
+fn patiently<T>(read: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let mut backoff = BACKOFF;
     loop {
-        if let Some(value) = &*known {
-            return Ok(value.clone());
-        }
         match read() {
             Err(error) if input_error::is_of_storage(&error) => {
                 let pause = backoff.next_pause();
                 tracing::warn!("{error:#}; trying again in {} s", pause.as_secs());
                 std::thread::sleep(pause);
             }
-            result => *known = Some(result?),
+            result => return result,
         }
     }
 }

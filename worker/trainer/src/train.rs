@@ -12,7 +12,6 @@ use m2t_common::report::{DATA_WAIT_THRESHOLD, DeviceEvent, RankSamples, Replaced
 use m2t_common::trainer_protocol::OutputKind;
 use m2t_common::{Rank, Step};
 use m2t_data::{Batch, Index};
-use m2t_run_files::checkpoints::CHECKPOINTS;
 use m2t_torch::TorchError;
 use m2t_torch::collective::ReduceOp;
 use tch::Tensor;
@@ -147,8 +146,7 @@ impl TrainingLoop<'_> {
         let step = self.step();
         let is_loaded = matches!(&config.start_from, StateSource::Checkpoint(name) if name.step() == step);
         let is_spooled = config.output_kind == OutputKind::Spool;
-        // What an earlier generation wrote to a spool may never be delivered.
-        if !is_loaded && (is_spooled || !self.writer.will_write(step)) {
+        if !is_loaded {
             self.checkpoint(WritePolicy::Required)?;
         }
         self.writer.flush(membership)?;
@@ -171,7 +169,8 @@ impl TrainingLoop<'_> {
         let frozen = state.freeze(world, group, &self.writer.buffers)?;
         let job = CheckpointJob {
             generation: config.generation,
-            folder: config.output.join(CHECKPOINTS),
+            output: config.output.clone(),
+            probe: config.probe.clone(),
             frozen,
             stall: began.elapsed(),
             metadata: CheckpointMetadata {

@@ -118,6 +118,7 @@ impl TrainerProcess {
         membership: &Arc<Membership>,
     ) -> anyhow::Result<GenerationEnd> {
         self.generation = config.generation;
+        self.writer.begin(config.generation);
         self.check_nccl(&config.recipe)?;
         self.configure(&config.recipe)?;
         let _reports = ProgressReports::start(Arc::clone(&self.events), config.generation);

@@ -78,6 +78,8 @@ impl Devices {
             n_samples: 8,
             output: PathBuf::new(),
             output_kind: Default::default(),
+            probe: None,
+            versions: Vec::new(),
             start_from: StateSource::Initial,
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),
         };

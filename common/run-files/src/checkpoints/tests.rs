@@ -85,3 +85,16 @@ fn a_checkpoint_arrives_whole_or_leaves_nothing() {
     draft.commit(&manifest).unwrap();
     assert_eq!(to.whole(&name, VerifyDepth::Bytes).unwrap(), manifest);
 }
+
+#[test]
+fn a_checkpoint_is_not_deleted_in_favour_of_a_damaged_one() {
+    let output = tempfile::tempdir().unwrap();
+    let checkpoints = CheckpointFolder::of(output.path());
+    let [older, newer] = [1, 2].map(|step| CheckpointName::new(write(&checkpoints, step).step));
+    fs::write(checkpoints.path(&newer).join(STATE_FILE), state(3)).unwrap();
+    checkpoints.delete_if_superseded(&older).unwrap();
+    assert_eq!(checkpoints.names().unwrap().len(), 2);
+    write(&checkpoints, 2);
+    checkpoints.delete_if_superseded(&older).unwrap();
+    assert_eq!(checkpoints.names().unwrap(), [newer]);
+}

@@ -181,6 +181,7 @@ fn a_damaged_file_is_told_of_once_and_too_many_end_the_run_with_a_checkpoint() {
 #[test]
 fn a_checkpoint_that_cannot_be_written_ends_nothing_and_a_drain_waits_for_it() {
     let mut story = Story::training(4);
+    story.has_disk = false;
     story.step();
     let failed = DeviceEvent::CheckpointFailed {
         step: m2t_common::Step(1),

@@ -162,6 +162,7 @@ fn a_stop_drains_then_dismisses() {
 #[test]
 fn a_stop_that_waits_for_a_full_disk_says_so_each_time_it_is_asked_for() {
     let mut story = Story::training(4);
+    story.has_disk = false;
     story.step();
     story.input(Input::Stop);
     let failed = DeviceEvent::CheckpointFailed {
@@ -182,6 +183,7 @@ fn a_stop_that_waits_for_a_full_disk_says_so_each_time_it_is_asked_for() {
 #[test]
 fn a_finished_run_waits_for_a_full_disk_however_long() {
     let mut story = Story::training(4);
+    story.has_disk = false;
     for _ in 0..12 {
         story.step();
     }

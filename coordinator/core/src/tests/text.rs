@@ -58,6 +58,8 @@ pub(super) fn show_record(record: &JournalRecord) -> String {
         }
         JournalRecord::Checkpoint(report) => format!("checkpoint {}", report.step),
         JournalRecord::CheckpointDropped { name, why } => format!("dropped {} {why:?}", name.step()),
+        JournalRecord::Versions(versions) => format!("versions {}", versions.etags),
+        JournalRecord::WriterFailed { machine } => format!("writer failed {machine}"),
         JournalRecord::Ended => "ended".into(),
         JournalRecord::Committed { upto } => format!("committed {upto}"),
         JournalRecord::Skipped { step } => format!("skipped {step}"),

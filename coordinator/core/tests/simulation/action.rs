@@ -25,9 +25,17 @@ pub(crate) enum Action {
     ToggleLink(u8),
     /// Takes the data of a device away, or gives them back.
     ToggleData(u8),
+    /// Fills the spool or the disk of a machine, or makes room there.
+    ToggleRoom(u8),
+    /// Damages this many of the newest checkpoints in the output folder.
+    DamageCheckpoints(usize),
+    /// Damages the checkpoint that a machine has fetched, or is to deliver.
+    DamageSpool(u8),
+    /// Replaces the objects of the data by this version, which daemons list when they start.
+    ReplaceObjects(u8),
     /// Delivers all packets in order, and lets every trainer take one action.
     Round,
-    /// Completes the verification of a checkpoint.
+    /// Completes the verification of a checkpoint, or the import of weights.
     Verify,
     /// Completes the fetch and the delivery of a machine without the shared disk.
     Transfer(u8),
@@ -46,7 +54,7 @@ pub(crate) enum Action {
 type Make = fn(u8, &mut RandomStream) -> Action;
 
 /// Actions with their relative frequency.
-const CHAOS: [(u64, Make); 21] = [
+const CHAOS: [(u64, Make); 25] = [
     (12, |_, _| Action::Round),
     (24, |index, _| Action::Deliver(index)),
     (24, |index, _| Action::Work(index)),
@@ -60,6 +68,10 @@ const CHAOS: [(u64, Make); 21] = [
     (1, |index, _| Action::Leave(index)),
     (1, |index, _| Action::ToggleLink(index)),
     (1, |index, _| Action::ToggleData(index)),
+    (1, |index, _| Action::ToggleRoom(index)),
+    (1, |_, draw| Action::DamageCheckpoints(1 + draw.below(3) as usize)),
+    (1, |index, _| Action::DamageSpool(index)),
+    (1, |index, _| Action::ReplaceObjects(index % 2)),
     (4, |_, _| Action::Verify),
     (4, |index, _| Action::Transfer(index)),
     (4, |_, draw| Action::Advance(1 + draw.below(2_000))),
@@ -71,12 +83,13 @@ const CHAOS: [(u64, Make); 21] = [
 ];
 
 /// Faults that a run with one survivor overcomes without losing a step.
-const FAULTS: [(u64, Make); 7] = [
+const FAULTS: [(u64, Make); 8] = [
     (3, |index, _| Action::KillTrainer(index)),
     (3, |index, _| Action::KillDaemon(index)),
     (2, |index, _| Action::Leave(index)),
     (2, |index, _| Action::ToggleLink(index)),
     (2, |index, _| Action::ToggleData(index)),
+    (2, |index, _| Action::ToggleRoom(index)),
     (2, |index, _| Action::BreakStream(index)),
     (2, |_, draw| Action::CrashCoordinator(draw.below(6) as usize)),
 ];

@@ -8,14 +8,17 @@ use m2t_common::random::RandomStream;
 use crate::action::{self, Action};
 use crate::invariants::Violation;
 use crate::mutations::Mutation;
+use crate::seen::Seen;
 use crate::shell::Disk;
-use crate::world::{Seen, World};
+use crate::world::World;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Setting {
     pub(crate) n_machines: usize,
     /// Bit i is set if machine i lacks the shared disk.
     pub(crate) spooling: u8,
+    /// Whether the run begins with `--init`.
+    pub(crate) has_weights: bool,
     pub(crate) min_devices: u32,
     pub(crate) replace_wait: Duration,
     /// Value of `run.restarts` in the recipe.
@@ -49,6 +52,7 @@ impl History {
                 let setting = Setting {
                     n_machines: 2 + draw.below(3) as usize,
                     spooling,
+                    has_weights: seed % 3 == 1,
                     min_devices: 1 + draw.below(4) as u32,
                     replace_wait: Duration::from_secs([0, 0, 2][draw.below(3) as usize]),
                     restarts: [0, 1, 3][draw.below(3) as usize],
@@ -61,6 +65,7 @@ impl History {
                 let setting = Setting {
                     n_machines: 3,
                     spooling,
+                    has_weights: seed % 3 == 1,
                     min_devices: 1,
                     replace_wait: Duration::ZERO,
                     restarts: 3,

@@ -7,12 +7,14 @@
 //! | `checkpoint_verified` | a checkpoint counts only after the shell has verified it |
 //! | `committed` | the committed step is never below the newest checkpoint |
 //! | `cut_off` | a machine that the others cannot reach joins no generation, except to save the only state |
+//! | `damage_blamed` | a checkpoint that cannot be loaded is verified again, and no machine is set aside for it |
 //! | `data_away` | while a group waits for data, the status says so |
 //! | `deadlines` | early ticks do nothing, and a late one leaves no deadline in the past |
 //! | `state_source` | the source of peer recovery takes part, and no survivor is ahead of it |
 //! | `exit` | no effect follows an `Exit` |
 //! | `finished` | a finished run has its last step and a checkpoint of it |
 //! | `generations` | generations increase by one |
+//! | `given_weights` | a run that was given weights never starts from random ones |
 //! | `journalled_first` | a placement is in the journal before it is sent |
 //! | `ledger` | the ledger has no gap and no overlap |
 //! | `metrics` | metrics ascend by step, without duplicates |
@@ -25,19 +27,23 @@
 //! | `run_needed` | no run fails while enough healthy devices are connected |
 //! | `set_aside` | a machine that was set aside joins no generation, except to save the only state |
 //! | `streams` | messages are sent only on open streams |
+//! | `versions` | all steps are computed from the same versions of the objects |
+//! | `whole_kept` | a checkpoint is deleted only when a newer one is found whole |
 //!
-//! `world` also checks `progress` (a repaired run finishes) and `silence` (replies come to an end).
+//! `world` also checks `progress` (a repaired run finishes, even if one machine cannot write) and `silence` (replies come to an end).
 
 mod assignments;
 mod checkpoint_kept;
 mod checkpoint_verified;
 mod committed;
 mod cut_off;
+pub(crate) mod damage_blamed;
 mod data_away;
 mod deadlines;
 mod exit;
 mod finished;
 mod generations;
+mod given_weights;
 mod journalled_first;
 mod ledger;
 mod metrics;
@@ -51,24 +57,28 @@ mod run_needed;
 mod set_aside;
 mod state_source;
 mod streams;
+mod versions;
+mod whole_kept;
 
 use crate::observed::{Event, Observed};
 
 /// Checks an event before it is added to what was observed.
 type Check = fn(&Observed, &Event<'_>) -> Result<(), String>;
 
-pub(crate) const ALL: [(&str, Check); 23] = [
+pub(crate) const ALL: [(&str, Check); 27] = [
     ("assignments", assignments::check),
     ("checkpoint_kept", checkpoint_kept::check),
     ("checkpoint_verified", checkpoint_verified::check),
     ("committed", committed::check),
     ("cut_off", cut_off::check),
+    ("damage_blamed", damage_blamed::check),
     ("data_away", data_away::check),
     ("deadlines", deadlines::check),
     ("state_source", state_source::check),
     ("exit", exit::check),
     ("finished", finished::check),
     ("generations", generations::check),
+    ("given_weights", given_weights::check),
     ("journalled_first", journalled_first::check),
     ("ledger", ledger::check),
     ("metrics", metrics::check),
@@ -81,6 +91,8 @@ pub(crate) const ALL: [(&str, Check); 23] = [
     ("run_needed", run_needed::check),
     ("set_aside", set_aside::check),
     ("streams", streams::check),
+    ("versions", versions::check),
+    ("whole_kept", whole_kept::check),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]

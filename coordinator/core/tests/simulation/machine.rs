@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use m2t_common::machine_protocol::{
-    Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, Peer, Probe, ToMachine, Work,
+    Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, ObjectVersions, Peer, Probe,
+    ToMachine, Work,
 };
 use m2t_common::report::DeviceEvent;
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName};
@@ -35,6 +36,8 @@ pub(crate) struct Daemon {
     slots: Vec<DeviceSlot>,
     /// `None` with the shared disk.
     spool: Option<Spool>,
+    /// What it listed when it was first welcomed.
+    versions: Option<ObjectVersions>,
 }
 
 #[derive(Debug)]
@@ -121,7 +124,13 @@ impl Machine {
                 };
                 let fetched = daemon.spool.iter().map(|spool| spool.fetched);
                 let mut answer = Vec::from_iter(fetched.map(|fetched| FromMachine::Spooling { fetched }));
-                answer.push(FromMachine::Ready(info));
+                let versions = vec![
+                    daemon
+                        .versions
+                        .get_or_insert_with(|| cluster.storage.listing())
+                        .clone(),
+                ];
+                answer.extend([FromMachine::Listed { versions }, FromMachine::Ready(info)]);
                 answer.extend(daemon.repeat_events());
                 answer
             }
@@ -180,6 +189,7 @@ impl Machine {
         };
         let fetched = assignment.generation;
         spool.fetched = fetched;
+        cluster.storage.damaged_spools.remove(&self.name);
         let mut said = vec![FromMachine::Spooling { fetched }];
         said.extend(self.receive(ToMachine::Assign(assignment), cluster));
         said
@@ -189,13 +199,8 @@ impl Machine {
         self.connected_spool()?.parcel.take()
     }
 
-    pub(crate) fn report_delivered(&mut self, parcel: Parcel) -> FromMachine {
-        let Parcel {
-            device,
-            generation,
-            report,
-        } = parcel;
-        let event = DeviceEvent::Checkpointed(report);
+    pub(crate) fn report_delivery(&mut self, parcel: &Parcel, event: DeviceEvent) -> FromMachine {
+        let (device, generation) = (parcel.device, parcel.generation);
         let slot = &mut self.daemon.as_mut().unwrap().slots[device.0 as usize];
         slot.log.extend((slot.of == generation).then(|| event.clone()));
         FromMachine::DeviceEvent {
@@ -250,6 +255,7 @@ impl Daemon {
             work: Work::Idle,
             slots: vec![slot(0), slot(1)],
             spool,
+            versions: None,
         }
     }
 

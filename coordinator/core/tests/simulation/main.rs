@@ -22,13 +22,15 @@ mod machine;
 mod mutations;
 mod network;
 mod observed;
+mod seen;
 mod shell;
 mod spool;
+mod storage;
 mod trainer;
 mod world;
 
 use history::{History, Kind};
-use world::Seen;
+use seen::Seen;
 
 /// Number of chaotic histories in the gate, over all parts.
 const CHAOTIC: u64 = 10_000;
@@ -73,6 +75,10 @@ fn chaos(part: u64) {
     assert!(seen.crashes > n, "{seen:?}");
     assert!(seen.set_aside > n / 100, "{seen:?}");
     assert!(seen.cut_off > n / 100, "{seen:?}");
+    assert!(seen.damaged > n / 20, "{seen:?}");
+    assert!(seen.imported > n / 500, "{seen:?}");
+    assert!(seen.other_writer > n / 20, "{seen:?}");
+    assert!(seen.other_versions > n / 20, "{seen:?}");
 }
 
 #[test]

@@ -1,15 +1,18 @@
 //! Deliberate bugs, which show that each invariant catches one. They change the effects, deadlines and status
 //! that the core returns; the core itself has no test code.
 
+mod storage;
+
 use m2t_common::machine_protocol::{Assignment, StateSource, ToMachine, Work};
 use m2t_common::manifest::CheckpointName;
 use m2t_common::operator_command::{CommandAccepted, CommandReply};
 use m2t_common::status::Status;
 use m2t_common::{Generation, Placement, Step, Timestamp};
-use m2t_coordinator_core::{Effect, JournalRecord, Notice, RunFailure};
+use m2t_coordinator_core::{Effect, Input, JournalRecord, Notice, RunFailure};
 
 use crate::history::{History, Kind};
 use crate::observed::{Observed, is_order};
+use storage::StorageBug;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mutation {
@@ -59,10 +62,11 @@ pub(crate) enum Mutation {
     ClosesTooEarly,
     /// Never sends the rendezvous.
     KeepsTheMeetingPoint,
+    Storage(StorageBug),
 }
 
 /// Every mutation, and the invariant that must catch it.
-const CAUGHT_BY: [(Mutation, &str); 27] = [
+const CAUGHT_BY: [(Mutation, &str); 32] = [
     (Mutation::SendsAnOldGeneration, "assignments"),
     (Mutation::DeletesTooEarly, "checkpoint_kept"),
     (Mutation::BelievesUnverified, "checkpoint_verified"),
@@ -90,6 +94,14 @@ const CAUGHT_BY: [(Mutation, &str); 27] = [
     (Mutation::ForgetsTheReadmission, "set_aside"),
     (Mutation::ClosesTooEarly, "streams"),
     (Mutation::KeepsTheMeetingPoint, "progress"),
+    (Mutation::Storage(StorageBug::StartsAtRandom), "given_weights"),
+    (
+        Mutation::Storage(StorageBug::TrustsTheCheckpoint),
+        "damage_blamed",
+    ),
+    (Mutation::Storage(StorageBug::DeletesTheOlder), "whole_kept"),
+    (Mutation::Storage(StorageBug::IgnoresVersions), "versions"),
+    (Mutation::Storage(StorageBug::KeepsTheWriter), "progress"),
 ];
 
 impl Mutation {
@@ -128,8 +140,14 @@ impl Mutation {
                 effects.iter_mut().for_each(|effect| self.forget(effect));
             }
             Self::LeavesUnanswered => effects.retain(|effect| !matches!(effect, Effect::Reply { .. })),
+            Self::Storage(bug) => bug.tamper(seen, effects),
             Self::ShowsTooFew | Self::HidesAnOutage | Self::TellsDeadlinesLate => {}
         }
+    }
+
+    /// Whether the core never learns of an input.
+    pub(crate) fn hides(self, input: &Input) -> bool {
+        matches!(self, Self::Storage(bug) if bug.hides(input))
     }
 
     pub(crate) fn delay(self, deadline: Option<Timestamp>) -> Option<Timestamp> {
@@ -242,7 +260,9 @@ impl Mutation {
     }
 
     fn change(self, seen: &Observed, effect: &mut Effect) {
-        if let (Self::BelievesUnverified, Effect::VerifyCheckpoint(report)) = (self, &*effect) {
+        if let (Self::BelievesUnverified, Effect::VerifyCheckpoint(report)) = (self, &*effect)
+            && !seen.stored.verified.contains(&report.name)
+        {
             *effect = Effect::Persist(JournalRecord::Checkpoint(report.clone()));
             return;
         }

@@ -46,7 +46,9 @@ impl Packet {
         };
         match self {
             Self::Up(_, message) => {
-                self.is_edge() || matches!(message, FromMachine::Ready(_)) || failed(message)
+                self.is_edge()
+                    || matches!(message, FromMachine::Listed { .. } | FromMachine::Ready(_))
+                    || failed(message)
             }
             Self::Down(_, ToMachine::Assign(assignment)) => assignment.work == Work::Idle,
             Self::Down(_, message) => matches!(message, ToMachine::Welcome(_)),

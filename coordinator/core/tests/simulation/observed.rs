@@ -1,5 +1,7 @@
 //! Observations from inputs and effects, independent of the core, so that the invariants need not trust it.
 
+mod stored;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use m2t_common::ledger::RunLedger;
@@ -12,6 +14,7 @@ use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName, Placement, Step
 use m2t_coordinator_core::{Effect, Input, JournalRecord, Notice, RequestId, StreamId};
 
 use crate::machine::DEVICES;
+use stored::Stored;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Event<'a> {
@@ -74,8 +77,7 @@ pub(crate) struct Observed {
     pub(crate) durable: Generation,
     /// Checkpoints in the journal.
     pub(crate) checkpoints: BTreeSet<CheckpointName>,
-    /// Checkpoints that the shell found complete.
-    pub(crate) verified: BTreeSet<CheckpointName>,
+    pub(crate) stored: Stored,
     /// Last step that counts, according to the journal.
     pub(crate) counted: Step,
     /// Last step in the metrics.
@@ -114,7 +116,7 @@ impl Observed {
             placements: BTreeMap::new(),
             durable: Generation(0),
             checkpoints: BTreeSet::new(),
-            verified: BTreeSet::new(),
+            stored: Stored::default(),
             counted: Step(0),
             metrics: Step(0),
             paused: false,
@@ -152,7 +154,7 @@ impl Observed {
         let machines = self
             .streams
             .values()
-            .filter(|machine| !self.set_aside.contains(*machine));
+            .filter(|machine| !self.set_aside.contains(*machine) && !self.stored.has_other_versions(machine));
         let devices = machines.flat_map(|machine| {
             (0..DEVICES as u32).map(|index| DeviceId {
                 machine: machine.clone(),
@@ -163,11 +165,12 @@ impl Observed {
     }
 
     pub(crate) fn fold(&mut self, event: &Event<'_>) {
+        self.stored.fold(event, &self.streams);
         match event {
             Event::Started { journal, metrics } => {
                 let known = Self::new(self.shards, self.last.0, self.min_devices);
                 *self = Self {
-                    verified: std::mem::take(&mut self.verified),
+                    stored: std::mem::take(&mut self.stored),
                     metrics: *metrics,
                     ..known
                 };
@@ -190,13 +193,6 @@ impl Observed {
 
     fn fold_input(&mut self, input: &Input) {
         match input {
-            Input::Started(disk) => {
-                let found = disk.found.iter().map(|found| found.report.name.clone());
-                self.verified.extend(found);
-            }
-            Input::CheckpointVerified(report) => {
-                self.verified.insert(report.name.clone());
-            }
             Input::StreamEnded { stream } => self.gone(*stream),
             Input::Command { request, .. } => drop(self.asked.insert(*request, 0)),
             Input::Backlog(backlog) => self.is_disk_failing = backlog.is_some(),
@@ -367,6 +363,8 @@ impl Observed {
             JournalRecord::Run { .. }
             | JournalRecord::InitialWeights(_)
             | JournalRecord::Data(_)
+            | JournalRecord::Versions(_)
+            | JournalRecord::WriterFailed { .. }
             | JournalRecord::Replaced(_)
             | JournalRecord::Skipped { .. }
             | JournalRecord::Chained { .. }

@@ -7,17 +7,16 @@ use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::report::CheckpointReport;
 use m2t_common::status::Status;
 use m2t_common::{Step, Timestamp};
-use m2t_coordinator_core::{
-    Core, CoreSettings, DiskState, Effect, FoundCheckpoint, Input, JournalRecord, Notice,
-};
+use m2t_coordinator_core::{Core, CoreSettings, DiskState, Effect, EndCause, Input, JournalRecord, Notice};
 
 use crate::history::Setting;
 use crate::invariants::{Violation, violated};
 use crate::mutations::Mutation;
 use crate::network::{Network, Packet};
 use crate::observed::{Event, Handled, Observed, Over, Settled};
-use crate::trainer::{Cluster, checkpoint};
-use crate::world::Seen;
+use crate::seen::Seen;
+use crate::storage;
+use crate::trainer::Cluster;
 
 /// Images in the data set: three steps per epoch.
 pub(crate) const N_SAMPLES: u64 = 24;
@@ -52,6 +51,8 @@ pub(crate) struct Shell {
     /// Number of effects until the coordinator crashes.
     pub(crate) fuse: Option<usize>,
     pub(crate) verifying: Vec<CheckpointReport>,
+    has_weights: bool,
+    pub(crate) is_importing: bool,
     pub(crate) ended: Option<RunOutcome>,
     pub(crate) crashed: bool,
     /// Violations by the first faulty event.
@@ -92,6 +93,8 @@ impl Shell {
             mutation,
             fuse: None,
             verifying: Vec::new(),
+            has_weights: setting.has_weights,
+            is_importing: false,
             ended: None,
             crashed: false,
             broken: Vec::new(),
@@ -104,6 +107,7 @@ impl Shell {
     /// start before the disk works.
     pub(crate) fn start(&mut self, now: Timestamp, network: &mut Network, cluster: &mut Cluster) {
         self.verifying.clear();
+        self.is_importing = false;
         (self.ended, self.crashed) = (None, false);
         self.unwritten.clear();
         (self.n_durable, self.disk) = (0, Disk::AtOnce);
@@ -115,15 +119,10 @@ impl Shell {
             metrics,
         });
         self.journal = journal;
-        let found = cluster.disk.iter().map(|&step| FoundCheckpoint {
-            report: checkpoint(step),
-            n_samples: N_SAMPLES,
-        });
         let disk = DiskState {
-            found: found.collect(),
             samples: self.metrics,
             metrics: self.metrics,
-            ..DiskState::default()
+            ..cluster.storage.open(self.has_weights.then(storage::weights))
         };
         self.input(now, &Input::Started(disk), network, cluster);
     }
@@ -166,7 +165,9 @@ impl Shell {
         self.look(&Event::Input(input));
         let before = self.core.next_deadline();
         let mut effects = Vec::new();
-        self.core.handle(now, input.clone(), &mut effects);
+        if self.mutation.is_none_or(|mutation| !mutation.hides(input)) {
+            self.core.handle(now, input.clone(), &mut effects);
+        }
         if let Some(mutation) = self.mutation {
             mutation.tamper(&self.observed, &mut effects);
         }
@@ -204,7 +205,7 @@ impl Shell {
         let account = self.core.run_ledger();
         self.look(&Event::Over(Over {
             account: &account,
-            disk: &cluster.disk,
+            disk: &cluster.storage.disk,
         }));
     }
 
@@ -245,7 +246,7 @@ impl Shell {
             status: &status,
             reloaded: &reloaded,
             account: account.as_ref(),
-            disk: &cluster.disk,
+            disk: &cluster.storage.disk,
         }));
     }
 
@@ -267,12 +268,12 @@ impl Shell {
             Effect::Close { stream } => network.send(Packet::DownEnded(stream)),
             Effect::WriteMetrics(_) => self.seen.steps += 1,
             Effect::VerifyCheckpoint(report) => self.verifying.push(report),
+            Effect::ImportWeights(_) => self.is_importing = true,
             Effect::DeleteCheckpoint(name) | Effect::SetAsideCheckpoint(name) => {
-                cluster.disk.remove(&name.step().0);
+                cluster.storage.disk.remove(&name.step().0);
             }
             Effect::Notify { notice, .. } => self.notice(&notice),
             Effect::TruncateAfter { .. }
-            | Effect::ImportWeights(_)
             | Effect::WriteSamples(_)
             | Effect::WriteEvaluation(_)
             | Effect::Reply { .. } => {}
@@ -288,7 +289,13 @@ impl Shell {
                 self.seen.went_on += 1;
             }
             Notice::CutOff { .. } => self.seen.cut_off += 1,
-            Notice::Ended { .. } => self.recovering = false,
+            Notice::Damaged { .. } => self.seen.damaged += 1,
+            Notice::ImportingAgain { .. } => self.seen.imported += 1,
+            Notice::Unable { .. } => self.seen.other_versions += 1,
+            Notice::Ended { cause, .. } => {
+                self.recovering = false;
+                self.seen.other_writer += u64::from(matches!(cause, EndCause::CannotWrite { .. }));
+            }
             _ => {}
         }
     }

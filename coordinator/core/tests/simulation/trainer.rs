@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use m2t_common::machine_protocol::{GroupSpec, StateSource, StopRequest};
-use m2t_common::manifest::CheckpointName;
-use m2t_common::report::{CheckpointCost, CheckpointReport, DeviceEvent, Rendezvous, StepReport};
+use m2t_common::report::{DeviceEvent, Rendezvous, StepReport};
 use m2t_common::{DeviceId, Generation, MachineName, Step};
 
 use crate::machine::members;
+use crate::storage::Storage;
 
 /// The last step is checkpointed as well.
 const CHECKPOINT_EVERY: u64 = 3;
+/// Milliseconds between two attempts to write the last checkpoint of a group.
+const RETRY_DELAY: u64 = 2_000;
 
 /// State shared by the trainers of one generation, in place of Gloo's collectives.
 #[derive(Debug, Default)]
@@ -33,13 +35,9 @@ pub(crate) struct Cluster {
     pub(crate) without_data: BTreeSet<DeviceId>,
     /// Pairs of machines of which the first cannot connect to the second.
     pub(crate) cut: BTreeSet<(MachineName, MachineName)>,
-    /// Steps of the checkpoints on the shared disk.
-    pub(crate) disk: BTreeSet<u64>,
-    /// Machines without the shared disk.
-    pub(crate) spooling: BTreeSet<MachineName>,
-    /// Generation and step of the checkpoints that their trainers have written, and of those that have left a spool.
-    pub(crate) spooled: BTreeSet<(Generation, u64)>,
-    pub(crate) delivered: BTreeSet<(Generation, u64)>,
+    pub(crate) storage: Storage,
+    /// The time in milliseconds.
+    pub(crate) now: u64,
     /// Steps that all devices of a generation have done. A step that was undone and done again counts twice.
     pub(crate) n_done: u64,
 }
@@ -53,6 +51,7 @@ pub(crate) struct Process {
     pub(crate) state: Option<u64>,
     /// Whether it has reported in its generation that it cannot read its data.
     lacks_data: bool,
+    retry_at: u64,
     stage: Stage,
 }
 
@@ -85,6 +84,7 @@ impl Process {
             generation: Generation(0),
             state: None,
             lacks_data: false,
+            retry_at: 0,
             stage: Stage::Preparing,
         }
     }
@@ -111,6 +111,7 @@ impl Process {
     pub(crate) fn start(&mut self, generation: Generation, group: GroupSpec) {
         self.generation = generation;
         self.lacks_data = false;
+        self.retry_at = 0;
         match &group.start_from {
             StateSource::Peer { step, .. } => self.state = self.state.filter(|state| *state == step.0),
             StateSource::Initial | StateSource::Checkpoint(_) => self.state = None,
@@ -214,12 +215,12 @@ impl Process {
     /// Gets the state from the checkpoint or the peer, once all devices have reached the rendezvous.
     fn begin(&mut self, group: GroupSpec, cluster: &mut Cluster) -> Vec<DeviceEvent> {
         if let StateSource::Checkpoint(name) = &group.start_from
-            && !cluster.disk.contains(&name.step().0)
+            && let Some(reason) = cluster.storage.load_failure(&self.device.machine, name.step().0)
         {
             // A late assignment of an old generation may name a checkpoint that was deleted since.
             self.die(cluster);
             cluster.groups.entry(self.generation).or_default().broken = true;
-            let reason = "its checkpoint is gone".to_owned();
+            let reason = reason.to_owned();
             return vec![DeviceEvent::Failed { reason }];
         }
         let step = group.start_from.step();
@@ -313,14 +314,19 @@ impl Process {
         {
             return vec![DeviceEvent::Quiesced { step, broken: None }];
         }
-        let mut event = self.checkpoint(&group, at, cluster);
-        if !self.is_saved(&group, at, cluster) {
+        let mut event = Vec::new();
+        if self.retry_at <= cluster.now {
+            self.retry_at = cluster.now + RETRY_DELAY;
+            event.extend(self.checkpoint(&group, at, cluster));
+        }
+        // A first device with a spool believes its daemon, also if the core did not want the checkpoint.
+        if !cluster.storage.delivered.contains(&(self.generation, at)) {
+            let broken = broken || cluster.storage.undeliverable.contains(&(self.generation, at));
             self.stage = Stage::Stepping { group };
-            return if broken {
-                vec![self.leave(cluster, Some("a peer is gone".to_owned()))]
-            } else {
-                event
-            };
+            if broken {
+                event.push(self.leave(cluster, Some("a peer is gone".to_owned())));
+            }
+            return event;
         }
         self.stage = Stage::Done;
         let state_digest = format!("d{at}");
@@ -332,36 +338,11 @@ impl Process {
         event
     }
 
-    fn checkpoint(&self, group: &GroupSpec, at: u64, cluster: &mut Cluster) -> Vec<DeviceEvent> {
+    fn checkpoint(&self, group: &GroupSpec, at: u64, cluster: &mut Cluster) -> Option<DeviceEvent> {
         if group.placement.first() != Some(&self.device) {
-            return Vec::new();
+            return None;
         }
-        if !cluster.spooling.contains(&self.device.machine) {
-            cluster.disk.insert(at);
-        } else if !cluster.spooled.insert((self.generation, at)) {
-            return Vec::new();
-        }
-        vec![DeviceEvent::Checkpointed(checkpoint(at))]
-    }
-
-    /// A first device with a spool believes its daemon, also if the core did not want the checkpoint.
-    fn is_saved(&self, group: &GroupSpec, at: u64, cluster: &Cluster) -> bool {
-        if cluster
-            .spooling
-            .contains(&group.placement.first().unwrap().machine)
-        {
-            return cluster.delivered.contains(&(self.generation, at));
-        }
-        cluster.disk.contains(&at)
-    }
-}
-
-pub(crate) fn checkpoint(step: u64) -> CheckpointReport {
-    CheckpointReport {
-        name: CheckpointName::new(Step(step)),
-        step: Step(step),
-        state_digest: format!("d{step}"),
-        cost: CheckpointCost::default(),
+        cluster.storage.write(&self.device.machine, self.generation, at)
     }
 }
 

@@ -3,6 +3,8 @@
 use m2t_common::Timestamp;
 use m2t_common::machine_protocol::{FromMachine, RunOutcome};
 use m2t_common::operator_command::OperatorCommand;
+use m2t_common::report::DeviceEvent;
+use m2t_common::status::MachineActivity;
 use m2t_coordinator_core::{Backlog, Input, RequestId, StreamId};
 
 use crate::action::Action;
@@ -11,51 +13,14 @@ use crate::invariants::Violation;
 use crate::machine::{DEVICES, Machine};
 use crate::mutations::Mutation;
 use crate::network::{Network, Packet};
+use crate::seen::Seen;
 use crate::shell::{Disk, Shell};
+use crate::storage::{checkpoint, failure};
 use crate::trainer::Cluster;
-
-/// Counts that show how far the histories get.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Seen {
-    pub(crate) steps: u64,
-    pub(crate) generations: u64,
-    pub(crate) from_checkpoint: u64,
-    pub(crate) from_memory: u64,
-    /// Steps that all devices of a group did, with repetitions.
-    pub(crate) done: u64,
-    /// Restarted coordinators whose generation was still training.
-    pub(crate) went_on: u64,
-    pub(crate) crashes: u64,
-    pub(crate) set_aside: u64,
-    /// Machines that were left out because others could not reach them.
-    pub(crate) cut_off: u64,
-    /// Checkpoints that travelled, or that the core did not want.
-    pub(crate) delivered: u64,
-    pub(crate) fetched: u64,
-    pub(crate) unwanted: u64,
-}
-
-impl Seen {
-    pub(crate) fn add(&mut self, more: Self) {
-        self.steps += more.steps;
-        self.generations += more.generations;
-        self.done += more.done;
-        self.from_checkpoint += more.from_checkpoint;
-        self.from_memory += more.from_memory;
-        self.went_on += more.went_on;
-        self.crashes += more.crashes;
-        self.set_aside += more.set_aside;
-        self.cut_off += more.cut_off;
-        self.delivered += more.delivered;
-        self.fetched += more.fetched;
-        self.unwanted += more.unwanted;
-    }
-}
 
 #[derive(Debug)]
 pub(crate) struct World {
     shell: Shell,
-    now: u64,
     machines: Vec<Machine>,
     network: Network,
     cluster: Cluster,
@@ -67,20 +32,20 @@ impl World {
     pub(crate) fn new(setting: &Setting, mutation: Option<Mutation>) -> Self {
         let mut world = Self {
             shell: Shell::new(setting, mutation),
-            now: 1_000,
             machines: (0..setting.n_machines)
                 .map(|i| Machine::new(i, setting))
                 .collect(),
             network: Network::default(),
             cluster: Cluster {
                 total: setting.total,
+                now: 1_000,
                 ..Cluster::default()
             },
             next_stream: 0,
             next_ticket: 0,
         };
         let spooling = world.machines.iter().filter(|machine| machine.has_spool);
-        world.cluster.spooling = spooling.map(|machine| machine.name.clone()).collect();
+        world.cluster.storage.spooling = spooling.map(|machine| machine.name.clone()).collect();
         world.start();
         world
     }
@@ -126,11 +91,7 @@ impl World {
                 let news = self.machines[pick(index)].kill_trainer(usize::from(index) / n, &mut self.cluster);
                 self.say(pick(index), news);
             }
-            Action::KillDaemon(index) => {
-                if let Some(stream) = self.machines[pick(index)].kill(&mut self.cluster) {
-                    self.network.break_stream(stream);
-                }
-            }
+            Action::KillDaemon(index) => self.kill_daemon(pick(index)),
             Action::Leave(index) => self.say(pick(index), vec![FromMachine::Leaving]),
             Action::ToggleLink(index) => {
                 let [from, to] =
@@ -145,11 +106,18 @@ impl World {
                     self.cluster.without_data.insert(device);
                 }
             }
+            Action::ToggleRoom(index) => self.cluster.storage.toggle_room(&self.machines[pick(index)].name),
+            Action::DamageCheckpoints(n_checkpoints) => self.cluster.storage.damage(n_checkpoints),
+            Action::DamageSpool(index) => self
+                .cluster
+                .storage
+                .damage_spool(&self.machines[pick(index)].name),
+            Action::ReplaceObjects(version) => self.cluster.storage.etags = version.to_string(),
             Action::Round => self.round(),
             Action::Verify => self.verify(),
             Action::Transfer(index) => self.transfer(pick(index)),
             Action::Advance(milliseconds) => {
-                self.now += milliseconds;
+                self.cluster.now += milliseconds;
                 self.input(&Input::Tick);
             }
             Action::CrashCoordinator(after) => self.shell.fuse = Some(after),
@@ -167,12 +135,14 @@ impl World {
         }
     }
 
-    /// Repairs all faults and starts everything that is down. The run must then finish.
+    /// Repairs all faults but one full disk, and starts everything that is down. The run must then finish.
     pub(crate) fn heal_and_finish(&mut self) {
         self.shell.fuse = None;
         self.cluster.without_data.clear();
         self.set_disk(Disk::AtOnce);
         self.cluster.cut.clear();
+        let full = &mut self.cluster.storage.full;
+        *full = full.pop_first().into_iter().collect();
         for _ in 0..2_000 {
             if self.shell.is_broken() {
                 return;
@@ -182,6 +152,7 @@ impl World {
                 Some(_) => self.restart(),
                 None => self.ask(OperatorCommand::Resume),
             }
+            self.restore_objects();
             for machine in 0..self.machines.len() {
                 self.ask(OperatorCommand::Readmit(self.machines[machine].name.clone()));
             }
@@ -189,6 +160,28 @@ impl World {
         }
         let what = format!("{:#?}\n{:#?}", self.shell.status(), self.machines);
         self.shell.fail("progress", what);
+    }
+
+    /// Puts the run's versions back into the bucket, and starts the daemons again that have listed others.
+    fn restore_objects(&mut self) {
+        if let Some(versions) = self.shell.core.run_ledger().versions.pop() {
+            self.cluster.storage.etags = versions.etags;
+        }
+        for shown in self.shell.status().machines {
+            let machine = self
+                .machines
+                .iter()
+                .position(|machine| machine.name == shown.name);
+            if shown.activity == MachineActivity::CannotTrain {
+                self.kill_daemon(machine.unwrap());
+            }
+        }
+    }
+
+    fn kill_daemon(&mut self, machine: usize) {
+        if let Some(stream) = self.machines[machine].kill(&mut self.cluster) {
+            self.network.break_stream(stream);
+        }
     }
 
     fn order(&mut self, choice: u8, machine: usize) {
@@ -219,14 +212,14 @@ impl World {
             }
             self.transfer(machine);
         }
-        while !self.shell.verifying.is_empty() {
+        while !self.shell.verifying.is_empty() || self.shell.is_importing {
             self.verify();
         }
         self.sync();
         idle &= self.network.is_empty();
         self.deliver_all();
         if idle {
-            self.now += 500;
+            self.cluster.now += 500;
             for machine in 0..self.machines.len() {
                 self.say(machine, vec![FromMachine::Heartbeat]);
             }
@@ -299,11 +292,17 @@ impl World {
         seen.fetched += u64::from(!said.is_empty());
         if let Some(parcel) = machine.take_parcel() {
             let step = parcel.report.step;
-            self.cluster.delivered.insert((parcel.generation, step.0));
+            let storage = &mut self.cluster.storage;
+            if storage.damaged_spools.remove(&machine.name) {
+                storage.undeliverable.insert((parcel.generation, step.0));
+                said.push(machine.report_delivery(&parcel, failure(step.0)));
+                return self.say(index, said);
+            }
+            storage.delivered.insert((parcel.generation, step.0));
             if self.shell.core.wants_checkpoint(parcel.generation, step) {
                 seen.delivered += 1;
-                self.cluster.disk.insert(step.0);
-                said.push(machine.report_delivered(parcel));
+                storage.store(step.0);
+                said.push(machine.report_delivery(&parcel, DeviceEvent::Checkpointed(parcel.report.clone())));
             } else {
                 seen.unwanted += 1;
             }
@@ -313,12 +312,15 @@ impl World {
 
     fn verify(&mut self) {
         if let Some(report) = self.shell.verifying.pop() {
-            self.input(&Input::CheckpointVerified(report));
+            self.input(&self.cluster.storage.verify(report));
+        } else if std::mem::take(&mut self.shell.is_importing) {
+            self.cluster.storage.store(0);
+            self.input(&Input::WeightsImported(Ok(checkpoint(0))));
         }
     }
 
     fn input(&mut self, input: &Input) {
-        let now = Timestamp(self.now);
+        let now = Timestamp(self.cluster.now);
         self.shell.input(now, input, &mut self.network, &mut self.cluster);
         if self.shell.crashed {
             self.restart();
@@ -337,7 +339,7 @@ impl World {
     }
 
     fn sync(&mut self) {
-        let now = Timestamp(self.now);
+        let now = Timestamp(self.cluster.now);
         self.shell.sync(now, &mut self.network, &mut self.cluster);
         if self.shell.crashed {
             self.restart();
@@ -355,7 +357,7 @@ impl World {
     }
 
     fn start(&mut self) {
-        let now = Timestamp(self.now);
+        let now = Timestamp(self.cluster.now);
         self.shell.start(now, &mut self.network, &mut self.cluster);
     }
 }

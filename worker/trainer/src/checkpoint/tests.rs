@@ -338,7 +338,8 @@ fn a_checkpoint_outlives_its_generation_and_a_later_one_takes_the_place_of_one_t
     let mut writer = CheckpointWriter::start(Arc::new(RecordedEvents(Mutex::new(sender))));
     let job = |generation, folder: &Path, step| CheckpointJob {
         generation: Generation(generation),
-        folder: folder.to_owned(),
+        output: folder.to_owned(),
+        probe: None,
         frozen: frozen(step),
         stall: Duration::from_millis(3),
         metadata: metadata(),
@@ -346,7 +347,6 @@ fn a_checkpoint_outlives_its_generation_and_a_later_one_takes_the_place_of_one_t
     };
     let first = Arc::new(Membership::new(Generation(1)));
     writer.write(job(1, &file, 7), &first).unwrap();
-    assert!(writer.will_write(Step(7)) && !writer.will_write(Step(8)));
     let (generation, event) = reports.recv().unwrap();
     assert_eq!(generation, Generation(1));
     assert!(
@@ -369,7 +369,7 @@ fn a_checkpoint_outlives_its_generation_and_a_later_one_takes_the_place_of_one_t
     let DeviceEvent::Checkpointed(report) = last else {
         panic!("{last:?}");
     };
-    let file = folder.path().join(report.name.as_str()).join(STATE_FILE);
+    let file = folder.path().join("checkpoints/step-000000009").join(STATE_FILE);
     assert_eq!(
         (report.step, report.cost.stall),
         (Step(9), Duration::from_millis(3))
@@ -406,7 +406,8 @@ fn training_does_not_wait_for_a_disk_that_is_too_slow_for_every_checkpoint() {
     for step in 7..=10 {
         let job = CheckpointJob {
             generation: Generation(1),
-            folder: folder.path().to_owned(),
+            output: folder.path().to_owned(),
+            probe: None,
             frozen: frozen(step),
             stall: Duration::ZERO,
             metadata: metadata(),
@@ -415,12 +416,40 @@ fn training_does_not_wait_for_a_disk_that_is_too_slow_for_every_checkpoint() {
         writer.write(job, &membership).unwrap();
     }
     let (_, left_out) = reports.recv().unwrap();
-    let DeviceEvent::CheckpointFailed { reason, .. } = left_out else {
-        panic!("{left_out:?}");
-    };
-    assert!(reason.contains("busy with earlier checkpoints"), "{reason}");
+    assert!(
+        matches!(left_out, DeviceEvent::CheckpointLeftOut { .. }),
+        "{left_out:?}"
+    );
     drop(slow);
     writer.flush(&membership).unwrap();
-    assert!(folder.path().join("step-000000007").exists());
-    assert!(!folder.path().join("step-000000010").exists());
+    assert!(folder.path().join("checkpoints/step-000000007").exists());
+    assert!(!folder.path().join("checkpoints/step-000000010").exists());
+}
+
+#[test]
+fn nothing_is_written_to_the_folder_of_another_run_and_the_next_generation_ends_the_attempts() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join(".probe"), "of another run").unwrap();
+    let (sender, reports) = channel();
+    let mut writer = CheckpointWriter::start(Arc::new(RecordedEvents(Mutex::new(sender))));
+    let job = CheckpointJob {
+        generation: Generation(1),
+        output: folder.path().to_owned(),
+        probe: Some("of this run".to_owned()),
+        frozen: frozen(7),
+        stall: Duration::ZERO,
+        metadata: metadata(),
+        policy: WritePolicy::Required,
+    };
+    writer
+        .write(job, &Arc::new(Membership::new(Generation(1))))
+        .unwrap();
+    let (_, event) = reports.recv().unwrap();
+    assert!(
+        format!("{event:?}").contains("another has taken its place"),
+        "{event:?}"
+    );
+    writer.begin(Generation(2));
+    writer.flush(&Arc::new(Membership::new(Generation(2)))).unwrap();
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
 }

@@ -3,17 +3,21 @@
 //!
 //! A failed write does not end training. An operator can free a full disk within minutes, and the next
 //! checkpoint has the progress made meanwhile. Only the last checkpoint of a group has no successor. The
-//! writer retries it until it is written, a later one is requested, or the process ends.
+//! writer retries it until it is written, a later one is requested, or the next generation begins, in which another
+//! device may write.
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::time::Duration;
 
+use m2t_common::Generation;
 use m2t_common::report::DeviceEvent;
-use m2t_common::{Generation, Step};
+use m2t_run_files::checkpoints::CHECKPOINTS;
+use m2t_run_files::probe;
 
-use super::{CheckpointMetadata, write};
+use super::{CheckpointError, CheckpointMetadata, write};
 use crate::daemon_link::EventSink;
 use crate::membership::{Membership, Quiesced};
 use crate::state::frozen::{BufferPool, FrozenState};
@@ -32,7 +36,10 @@ pub enum WritePolicy {
 pub struct CheckpointJob {
     /// Generation under which the result is reported.
     pub generation: Generation,
-    pub folder: PathBuf,
+    /// The output folder or spool.
+    pub output: PathBuf,
+    /// The text by which a shared output folder is recognised.
+    pub probe: Option<String>,
     pub frozen: FrozenState,
     /// Time that training waited for the copy of the state.
     pub stall: Duration,
@@ -50,7 +57,8 @@ enum WriterRequest {
 pub struct CheckpointWriter {
     requests: SyncSender<WriterRequest>,
     events: Arc<dyn EventSink>,
-    asked: Option<(Step, WritePolicy)>,
+    /// The newest generation of the process.
+    generation: Arc<AtomicU64>,
     pub buffers: BufferPool,
 }
 
@@ -59,13 +67,20 @@ impl CheckpointWriter {
         // Only one request may wait, so that a slow disk does not fill the memory.
         let (requests, receiver) = sync_channel(1);
         let reports = Arc::clone(&events);
-        std::thread::spawn(move || work(&receiver, &*reports));
+        let generation = Arc::<AtomicU64>::default();
+        let newest = Arc::clone(&generation);
+        std::thread::spawn(move || work(&receiver, &*reports, &newest));
         Self {
             requests,
             events,
-            asked: None,
+            generation,
             buffers: BufferPool::default(),
         }
+    }
+
+    /// Ends the retries of earlier generations.
+    pub fn begin(&self, generation: Generation) {
+        self.generation.store(generation.0, Ordering::Relaxed);
     }
 
     /// Allocates memory for the first copy in the background, while training begins.
@@ -81,12 +96,8 @@ impl CheckpointWriter {
         match self.requests.try_send(WriterRequest::Write(Box::new(job))) {
             Ok(()) => {}
             Err(TrySendError::Full(_)) if policy == WritePolicy::BestEffort => {
-                let reason = "the disk is still busy with earlier checkpoints; write them less often \
-                              (run.checkpoint_every)"
-                    .to_owned();
                 self.events
-                    .send(generation, DeviceEvent::CheckpointFailed { step, reason });
-                return Ok(());
+                    .send(generation, DeviceEvent::CheckpointLeftOut { step });
             }
             Err(TrySendError::Full(request)) => {
                 let requests = self.requests.clone();
@@ -94,13 +105,7 @@ impl CheckpointWriter {
             }
             Err(TrySendError::Disconnected(_)) => panic!("{WORKS}"),
         }
-        self.asked = Some((step, policy));
         Ok(())
-    }
-
-    /// Whether the last request was for this step, with [`WritePolicy::Required`].
-    pub fn will_write(&self, step: Step) -> bool {
-        self.asked == Some((step, WritePolicy::Required))
     }
 
     pub fn flush(&self, membership: &Arc<Membership>) -> Result<(), Quiesced> {
@@ -115,7 +120,7 @@ impl CheckpointWriter {
 
 const WORKS: &str = "the writer's thread lives as long as the process";
 
-fn work(requests: &Receiver<WriterRequest>, events: &dyn EventSink) {
+fn work(requests: &Receiver<WriterRequest>, events: &dyn EventSink, newest: &AtomicU64) {
     let mut unwritten = None;
     let mut waiting = Vec::new();
     loop {
@@ -127,7 +132,7 @@ fn work(requests: &Receiver<WriterRequest>, events: &dyn EventSink) {
             Ok(WriterRequest::Write(job)) => {
                 // Frees the memory of the checkpoint that this one replaces.
                 drop(unwritten.take());
-                unwritten = Some(attempts(*job, events));
+                unwritten = Some(attempts(*job, events, newest));
             }
             Ok(WriterRequest::Flush(done)) => waiting.push(done),
             Err(RecvTimeoutError::Timeout) => {}
@@ -156,10 +161,19 @@ enum AfterAttempt {
 
 /// Brings the tensors into file order, once for all attempts. Each call of the result tries to write the checkpoint,
 /// and reports how that went.
-fn attempts(job: CheckpointJob, events: &dyn EventSink) -> impl Fn() -> AfterAttempt {
+fn attempts(job: CheckpointJob, events: &dyn EventSink, newest: &AtomicU64) -> impl Fn() -> AfterAttempt {
     let step = job.frozen.step;
     let state = job.frozen.into_file_order();
-    move || match write(&job.folder, &state.tensor_refs(), &job.metadata) {
+    let try_to_write = move || {
+        let path = job.output.join(CHECKPOINTS);
+        if let Some(text) = &job.probe
+            && let Err(cause) = probe::require(&job.output, text)
+        {
+            return Err(CheckpointError::Write { path, cause });
+        }
+        write(&path, &state.tensor_refs(), &job.metadata)
+    };
+    move || match try_to_write() {
         Ok(mut report) => {
             report.cost.stall = job.stall;
             events.send(job.generation, DeviceEvent::Checkpointed(report));
@@ -169,8 +183,10 @@ fn attempts(job: CheckpointJob, events: &dyn EventSink) -> impl Fn() -> AfterAtt
             let reason = error.to_string();
             events.send(job.generation, DeviceEvent::CheckpointFailed { step, reason });
             match job.policy {
-                WritePolicy::BestEffort => AfterAttempt::Done,
-                WritePolicy::Required => AfterAttempt::Retry,
+                WritePolicy::Required if job.generation.0 >= newest.load(Ordering::Relaxed) => {
+                    AfterAttempt::Retry
+                }
+                WritePolicy::Required | WritePolicy::BestEffort => AfterAttempt::Done,
             }
         }
     }

@@ -63,7 +63,10 @@ impl LinearProbe {
 impl Objective for LinearProbe {
     fn loading(&self, config: &GenerationConfig, index: &Index) -> Loading {
         let (recipe, (width, kind)) = (&config.recipe, self.encoder.shape());
-        let open = || Arc::new(FeatureCache::of(&config.output, recipe, index, width, kind));
+        let open = || {
+            let cache = FeatureCache::of(&config.output, recipe, index, width, kind);
+            Arc::new(cache.with_probe(config.probe.clone()))
+        };
         let repeats_views = config.recipe.view_cycle() != ViewCycle::default();
         let precomputed = repeats_views.then(|| self.cache.get_or_init(open).precomputed());
         Loading {

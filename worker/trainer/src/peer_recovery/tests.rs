@@ -180,6 +180,8 @@ fn start() -> GenerationConfig {
         n_samples: 100,
         output: "output".into(),
         output_kind: Default::default(),
+        probe: None,
+        versions: Vec::new(),
         start_from: StateSource::Initial,
         address: "127.0.0.1".parse().unwrap(),
     }

@@ -80,6 +80,8 @@ impl Run {
             n_samples: self.n_samples,
             output: self.folder.path().join("output"),
             output_kind: Default::default(),
+            probe: None,
+            versions: Vec::new(),
             start_from: from.clone(),
             address: HERE,
         }

@@ -10,7 +10,7 @@ pub(super) fn check(seen: &Observed, event: &Event<'_>) -> Result<(), String> {
         return Ok(());
     };
     let name = &report.name;
-    holds(seen.verified.contains(name), || {
+    holds(seen.stored.verified.contains(name), || {
         format!("{name} is journalled, but was not verified")
     })
 }

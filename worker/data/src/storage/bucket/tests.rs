@@ -209,6 +209,13 @@ fn an_object_of_the_same_shape_is_never_taken_for_the_listed_one() {
     bench.epoch(&later, &large_files(1));
     let refused = versions(&later).verify_and_extend();
     assert!(matches!(refused, Err(VersionsError::Replaced { object, .. }) if object.ends_with("set.tar")));
+
+    // Without the file, the digests tell.
+    let unrecorded = |index: &Index| Versions::of(index, None, &bench.folder.path().join("spool"));
+    let accepted = unrecorded(&index).digests().to_vec();
+    unrecorded(&index).verify_against(&accepted).unwrap();
+    let refused = unrecorded(&later).verify_against(&accepted);
+    assert!(matches!(refused, Err(VersionsError::Contradicted(own)) if own.address.contains("s3://")));
 }
 
 #[test]

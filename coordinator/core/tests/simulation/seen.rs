@@ -1,0 +1,50 @@
+//! Counts that show how far the histories get.
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Seen {
+    pub(crate) steps: u64,
+    pub(crate) generations: u64,
+    pub(crate) from_checkpoint: u64,
+    pub(crate) from_memory: u64,
+    /// Steps that all devices of a group did, with repetitions.
+    pub(crate) done: u64,
+    /// Restarted coordinators whose generation was still training.
+    pub(crate) went_on: u64,
+    pub(crate) crashes: u64,
+    pub(crate) set_aside: u64,
+    /// Machines that were left out because others could not reach them.
+    pub(crate) cut_off: u64,
+    /// Checkpoints that travelled, or that the core did not want.
+    pub(crate) delivered: u64,
+    pub(crate) fetched: u64,
+    pub(crate) unwanted: u64,
+    /// Checkpoints that were set aside.
+    pub(crate) damaged: u64,
+    /// Initial weights that a running coordinator imported again.
+    pub(crate) imported: u64,
+    /// Generations that ended because their first machine could not write.
+    pub(crate) other_writer: u64,
+    /// Machines that were refused for the versions of their objects.
+    pub(crate) other_versions: u64,
+}
+
+impl Seen {
+    pub(crate) fn add(&mut self, more: Self) {
+        self.steps += more.steps;
+        self.generations += more.generations;
+        self.done += more.done;
+        self.from_checkpoint += more.from_checkpoint;
+        self.from_memory += more.from_memory;
+        self.went_on += more.went_on;
+        self.crashes += more.crashes;
+        self.set_aside += more.set_aside;
+        self.cut_off += more.cut_off;
+        self.delivered += more.delivered;
+        self.fetched += more.fetched;
+        self.unwanted += more.unwanted;
+        self.damaged += more.damaged;
+        self.imported += more.imported;
+        self.other_writer += more.other_writer;
+        self.other_versions += more.other_versions;
+    }
+}

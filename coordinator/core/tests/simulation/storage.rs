@@ -1,0 +1,155 @@
+//! Model of what is stored: the checkpoints in the output folder and in spools, and the objects of the data.
+
+use std::collections::BTreeSet;
+
+use m2t_common::ledger::InitialWeights;
+use m2t_common::machine_protocol::ObjectVersions;
+use m2t_common::manifest::CheckpointName;
+use m2t_common::report::{CheckpointCost, CheckpointReport, DeviceEvent};
+use m2t_common::{Generation, MachineName, Step};
+use m2t_coordinator_core::{DiskState, FoundCheckpoint, Input};
+
+use crate::shell::N_SAMPLES;
+
+/// Why a trainer fails whose checkpoint is damaged or gone in the output folder.
+pub(crate) const UNLOADABLE: &str = "its checkpoint cannot be loaded";
+
+#[derive(Debug, Default)]
+pub(crate) struct Storage {
+    /// Steps of the checkpoints in the output folder, and of the damaged ones among them.
+    pub(crate) disk: BTreeSet<u64>,
+    damaged: BTreeSet<u64>,
+    /// Machines without the shared disk.
+    pub(crate) spooling: BTreeSet<MachineName>,
+    /// Machines that cannot write checkpoints.
+    pub(crate) full: BTreeSet<MachineName>,
+    /// Machines whose spool has lost what it holds now.
+    pub(crate) damaged_spools: BTreeSet<MachineName>,
+    /// Generation and step of the checkpoints that trainers have written, and what their trainers were told of them.
+    written: BTreeSet<(Generation, u64)>,
+    pub(crate) delivered: BTreeSet<(Generation, u64)>,
+    pub(crate) undeliverable: BTreeSet<(Generation, u64)>,
+    /// Version of the objects that a daemon lists when it starts.
+    pub(crate) etags: String,
+}
+
+impl Storage {
+    /// Lets a trainer write a checkpoint, unless it has. Returns its report.
+    pub(crate) fn write(
+        &mut self,
+        machine: &MachineName,
+        generation: Generation,
+        step: u64,
+    ) -> Option<DeviceEvent> {
+        if self.written.contains(&(generation, step)) {
+            return None;
+        }
+        if self.full.contains(machine) {
+            return Some(failure(step));
+        }
+        self.written.insert((generation, step));
+        self.damaged_spools.remove(machine);
+        if !self.spooling.contains(machine) {
+            self.store(step);
+            self.delivered.insert((generation, step));
+        }
+        Some(DeviceEvent::Checkpointed(checkpoint(step)))
+    }
+
+    pub(crate) fn store(&mut self, step: u64) {
+        self.disk.insert(step);
+        self.damaged.remove(&step);
+    }
+
+    /// Damages the newest checkpoints of the output folder.
+    pub(crate) fn damage(&mut self, n_checkpoints: usize) {
+        self.damaged.extend(self.disk.iter().rev().take(n_checkpoints));
+    }
+
+    pub(crate) fn damage_spool(&mut self, machine: &MachineName) {
+        self.damaged_spools.extend(self.spooling.get(machine).cloned());
+    }
+
+    pub(crate) fn toggle_room(&mut self, machine: &MachineName) {
+        if !self.full.remove(machine) {
+            self.full.insert(machine.clone());
+        }
+    }
+
+    fn is_whole(&self, step: u64) -> bool {
+        self.disk.contains(&step) && !self.damaged.contains(&step)
+    }
+
+    /// Returns why a trainer cannot load a checkpoint.
+    pub(crate) fn load_failure(&self, machine: &MachineName, step: u64) -> Option<&'static str> {
+        if !self.is_whole(step) {
+            return Some(UNLOADABLE);
+        }
+        self.damaged_spools
+            .contains(machine)
+            .then_some("its spool is damaged")
+    }
+
+    pub(crate) fn verify(&self, report: CheckpointReport) -> Input {
+        if self.is_whole(report.step.0) {
+            return Input::CheckpointVerified(report);
+        }
+        Input::CheckpointBroken {
+            name: report.name,
+            problem: "a bit differs".to_owned(),
+        }
+    }
+
+    /// Does what a coordinator does at its start: it imports the `weights` unless a checkpoint is whole, and notices
+    /// damage only down to the newest whole checkpoint.
+    pub(crate) fn open(&mut self, weights: Option<InitialWeights>) -> DiskState {
+        if weights.is_some() && !self.disk.iter().any(|step| self.is_whole(*step)) {
+            self.store(0);
+        }
+        let newest = self.disk.iter().rfind(|step| self.is_whole(**step));
+        let (older, damaged): (Vec<u64>, Vec<u64>) = self.disk.iter().partition(|step| Some(*step) <= newest);
+        let found = |step| FoundCheckpoint {
+            report: checkpoint(step),
+            n_samples: N_SAMPLES,
+        };
+        let damage = |step| (checkpoint(step).name, "a bit differs".to_owned());
+        DiskState {
+            found: older.into_iter().map(found).collect(),
+            damaged: damaged.into_iter().map(damage).collect(),
+            initial_weights: weights,
+            ..DiskState::default()
+        }
+    }
+
+    pub(crate) fn listing(&self) -> ObjectVersions {
+        ObjectVersions {
+            address: "s3://lab/train".to_owned(),
+            objects: "o".to_owned(),
+            etags: self.etags.clone(),
+        }
+    }
+}
+
+pub(crate) fn checkpoint(step: u64) -> CheckpointReport {
+    CheckpointReport {
+        name: CheckpointName::new(Step(step)),
+        step: Step(step),
+        state_digest: format!("d{step}"),
+        cost: CheckpointCost::default(),
+    }
+}
+
+pub(crate) fn failure(step: u64) -> DeviceEvent {
+    DeviceEvent::CheckpointFailed {
+        step: Step(step),
+        reason: "the spool failed".to_owned(),
+    }
+}
+
+pub(crate) fn weights() -> InitialWeights {
+    InitialWeights {
+        source: "w.pth".to_owned(),
+        blake3: "b".to_owned(),
+        sets: Some(Vec::new()),
+    }
+}

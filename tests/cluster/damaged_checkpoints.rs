@@ -1,0 +1,63 @@
+//! Checkpoints that are damaged or deleted while their coordinator runs. An older one is taken, and no machine is blamed.
+
+use std::path::Path;
+
+use testbed::{Cluster, ClusterSettings, Sharing};
+
+use crate::{assert_finished, wait_for_checkpoint, wait_held_at};
+
+fn flip_a_bit(checkpoint: &Path) {
+    let state = checkpoint.join("state.safetensors");
+    let mut bytes = std::fs::read(&state).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    std::fs::write(&state, bytes).unwrap();
+}
+
+fn delete(checkpoint: &Path) {
+    std::fs::remove_dir_all(checkpoint).unwrap();
+}
+
+/// Harms the checkpoints of `steps` in a paused run that has those of steps 8 and 13. Returns the coordinator's log.
+fn finish_after(sharing: Sharing, harm: fn(&Path), steps: &[u64]) -> String {
+    let mut settings = ClusterSettings::fake();
+    // One failure that counts sets the only machine aside.
+    settings.experiment += "restarts = 0\n";
+    let mut cluster = Cluster::new(settings);
+    cluster.sharing = sharing;
+    cluster.control.hold(13);
+    cluster.start_coordinator();
+    cluster.start_daemon("a", "cpu:4");
+    wait_for_checkpoint(&cluster, 8);
+    wait_held_at(&cluster, 13);
+    cluster.order(&["pause"]).unwrap();
+    cluster.coordinator().wait_for_text("paused at step 13");
+    testbed::wait_for("the hash chain in the manifest", || {
+        let manifest =
+            std::fs::read_to_string(cluster.output().join("checkpoints/step-000000013/manifest.json"));
+        manifest.ok()?.contains("\"chain\"").then_some(())
+    });
+    for step in steps {
+        harm(&cluster.output().join(format!("checkpoints/step-{step:09}")));
+    }
+    cluster.control.release();
+    cluster.order(&["resume"]).unwrap();
+    assert_finished(&mut cluster);
+    cluster.coordinator().output()
+}
+
+#[test]
+fn the_checkpoint_before_takes_the_place_of_one_that_is_damaged_or_deleted_after_its_verification() {
+    for sharing in [Sharing::Shared, Sharing::Spool] {
+        for harm in [flip_a_bit, delete] {
+            let said = finish_after(sharing, harm, &[13]);
+            assert!(said.contains("step-000000013 is damaged"), "{said}");
+            assert!(said.contains("generation 3 from step 8"), "{said}");
+        }
+    }
+}
+
+#[test]
+fn a_run_whose_checkpoints_are_all_damaged_begins_again() {
+    let said = finish_after(Sharing::Shared, flip_a_bit, &[8, 13]);
+    assert!(said.contains("generation 3 from the beginning"), "{said}");
+}
