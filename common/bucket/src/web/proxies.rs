@@ -32,8 +32,8 @@ impl Proxies {
                     Some((name, value))
                 })
         };
-        let setting = |name: &str| {
-            let (name, value) = find(name).or_else(|| find("all_proxy"))?;
+        let setting = |names: &[&str]| {
+            let (name, value) = names.iter().find_map(|name| find(name))?;
             Some(Proxy::new(value.trim()).map_err(|_| name))
         };
         let (_, exceptions) = find("no_proxy").unwrap_or_default();
@@ -41,8 +41,9 @@ impl Proxies {
             .split([',', ' ', '\t'])
             .filter(|entry| !entry.is_empty());
         Self {
-            https: setting("https_proxy"),
-            http: setting("http_proxy"),
+            // Python and curl do not take the last of these, but release 0.2.0 did.
+            https: setting(&["https_proxy", "all_proxy", "http_proxy"]),
+            http: setting(&["http_proxy", "all_proxy"]),
             exceptions: exceptions.map(str::to_lowercase).collect(),
         }
     }
@@ -146,7 +147,10 @@ mod tests {
         ];
         assert_eq!(proxy_of("https://a.example", &variables).unwrap(), "secure");
         assert_eq!(proxy_of("http://a.example", &variables).unwrap(), "all");
-        assert_eq!(proxy_of("https://a.example", &[("HTTP_PROXY", "plain:1")]), None);
+        assert_eq!(
+            proxy_of("https://a.example", &[("HTTP_PROXY", "plain:1")]).unwrap(),
+            "plain"
+        );
     }
 
     #[test]
