@@ -224,6 +224,8 @@ pub struct GroupSpec {
     pub placement: Placement,
     pub n_samples: u64,
     pub start_from: StateSource,
+    /// Digest of the state in the checkpoint to start from, if the journal has one.
+    pub start_digest: Option<String>,
     /// `None` until the first device has created it.
     pub rendezvous: Option<Rendezvous>,
     pub stop_request: StopRequest,

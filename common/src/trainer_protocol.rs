@@ -122,6 +122,9 @@ pub struct GenerationConfig {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub versions: Vec<ObjectVersions>,
     pub start_from: StateSource,
+    /// The trainer refuses a checkpoint with another state, which somebody may have put there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_digest: Option<String>,
     /// Address at which the other machines reach this one.
     pub address: IpAddr,
 }

@@ -103,6 +103,7 @@ fn to_trainer() -> Vec<ToTrainer> {
     };
     let start = |start_from| {
         ToTrainer::Start(Box::new(GenerationConfig {
+            start_digest: None,
             generation,
             device: device(0),
             bound: None,

@@ -124,6 +124,7 @@ fn start(
     let generation = Generation(generation);
     for index in members {
         trainers[*index as usize].tell(&ToTrainer::Start(Box::new(GenerationConfig {
+            start_digest: None,
             generation,
             device: device(*index),
             placement: placement.clone(),
@@ -246,6 +247,7 @@ fn one_that_waits_for_its_group_leaves_it_and_has_no_state_to_keep() {
     let placement = Placement::place(4, &[device(0), device(1)], &std::collections::BTreeMap::new()).unwrap();
     let generation = Generation(5);
     trainers[1].tell(&ToTrainer::Start(Box::new(GenerationConfig {
+        start_digest: None,
         generation,
         device: device(1),
         placement,
@@ -269,6 +271,7 @@ fn one_that_waits_for_its_group_leaves_it_and_has_no_state_to_keep() {
 fn start_alone_without_state(trainer: &mut Trainer, folder: &Path) {
     let placement = Placement::place(4, &[device(0)], &std::collections::BTreeMap::new()).unwrap();
     trainer.tell(&ToTrainer::Start(Box::new(GenerationConfig {
+        start_digest: None,
         generation: Generation(6),
         device: device(0),
         placement,

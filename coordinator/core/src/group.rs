@@ -17,6 +17,7 @@ pub(crate) struct LiveGroup {
     pub(crate) placement: Placement,
     pub(crate) n_samples: u64,
     pub(crate) start_from: StateSource,
+    start_digest: Option<String>,
     /// `None` until the first device reports it.
     pub(crate) rendezvous: Option<Rendezvous>,
     /// Digest of the run's final state; `None` until a device has done the last step.
@@ -65,6 +66,13 @@ impl LiveGroup {
             }
             other => other,
         };
+        let start_digest = match &start_from {
+            StateSource::Checkpoint(name) => journal
+                .checkpoints
+                .get(name)
+                .map(|report| report.state_digest.clone()),
+            StateSource::Initial | StateSource::Peer { .. } => None,
+        };
         let member = || Member {
             step: start_from.step(),
             ..Member::default()
@@ -76,6 +84,7 @@ impl LiveGroup {
             placement: journal.placement.clone(),
             n_samples: journal.data.as_ref()?.n_samples,
             start_from,
+            start_digest,
             rendezvous: None,
             final_digest: None,
             digests: DigestComparison::default(),
@@ -109,6 +118,7 @@ impl LiveGroup {
             placement: self.placement.clone(),
             n_samples: self.n_samples,
             start_from: self.start_from.clone(),
+            start_digest: self.start_digest.clone(),
             rendezvous: self.rendezvous.clone(),
             stop_request,
         }

@@ -102,6 +102,7 @@ message!(
         n_samples,
         rendezvous,
         stop_request,
+        start_digest,
         start_from
     }
 );

@@ -225,6 +225,7 @@ fn group() -> GroupSpec {
         ranks: ranks.iter().copied().map(Rank).collect(),
     };
     GroupSpec {
+        start_digest: Some("digest".to_owned()),
         placement: Placement {
             devices: vec![placed("a", &[0, 1]), placed("b", &[2])],
         },

@@ -182,6 +182,7 @@ fn to_machine() -> Vec<ToMachine> {
             ranks: ranks.iter().copied().map(Rank).collect(),
         };
         Work::Train(GroupSpec {
+            start_digest: Some("digest".to_owned()),
             placement: Placement {
                 devices: vec![placed(0, &[0, 1]), placed(1, &[2])],
             },

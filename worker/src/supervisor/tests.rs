@@ -193,6 +193,7 @@ fn device(machine: &str, index: u32) -> DeviceId {
 
 fn group(devices: &[DeviceId]) -> GroupSpec {
     GroupSpec {
+        start_digest: None,
         placement: Placement::place(4, devices, &BTreeMap::new()).unwrap(),
         n_samples: 100,
         start_from: StateSource::Checkpoint(CheckpointName::new(Step(5))),

@@ -67,6 +67,7 @@ impl Supervisor {
                     probe: (output_kind == OutputKind::Shared).then(|| folders.probe.clone()),
                     versions,
                     start_from: group.start_from.clone(),
+                    start_digest: group.start_digest.clone(),
                     address: self.address.ip(),
                 };
                 slot.train(start, group, self.timeouts.quiesce(), &mut self.out);

@@ -159,6 +159,14 @@ fn read(config: &GenerationConfig, ranks: &[Rank], name: &CheckpointName) -> any
         "{} was made by another recipe: {differences:?}",
         folder.display()
     );
+    ensure!(
+        config
+            .start_digest
+            .as_ref()
+            .is_none_or(|digest| *digest == manifest.state_digest),
+        "{} holds another state than the run wrote there",
+        folder.display()
+    );
     let blank = State::blank(&config.recipe, ranks, Device::Cpu);
     Ok(checkpoint::load(&folder, &manifest, blank)?)
 }

@@ -69,6 +69,7 @@ impl Devices {
             toml: EXPERIMENT,
         };
         let config = GenerationConfig {
+            start_digest: None,
             generation: Generation(7),
             device: id(0),
             placement: Placement::place(4, &devices, &PreferredRanks::new()).unwrap(),

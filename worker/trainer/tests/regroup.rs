@@ -345,3 +345,22 @@ fn a_donor_without_the_state_fails_and_says_so() {
     assert_eq!(generation, Generation(1));
     assert!(reason.contains("step 7") && reason.contains("none"), "{reason}");
 }
+
+#[test]
+fn a_checkpoint_with_another_state_than_the_journals_is_not_loaded() {
+    let run = Run::new();
+    let mut devices = [Device::warm(&run, 0)];
+    meet(&run, 1, &mut devices, &StateSource::Initial);
+    let [device] = devices;
+    device.hear_finished();
+    let last = StateSource::Checkpoint(m2t_common::manifest::CheckpointName::new(Step(24)));
+    let mut start = run.start(2, &place(&[0]), 0, &last);
+    start.start_digest = Some("of another run".to_owned());
+    let mut device = Device::warm(&run, 0);
+    device.start(start);
+    let (_, event) = device.hear();
+    assert!(
+        matches!(&event, DeviceEvent::Failed { reason } if reason.contains("holds another state")),
+        "{event:?}"
+    );
+}

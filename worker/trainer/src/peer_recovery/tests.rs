@@ -171,6 +171,7 @@ fn device(index: u32) -> DeviceId {
 
 fn start() -> GenerationConfig {
     GenerationConfig {
+        start_digest: None,
         generation: Generation(2),
         device: device(0),
         placement: Placement::place(1, &[device(0)], &PreferredRanks::new()).unwrap(),

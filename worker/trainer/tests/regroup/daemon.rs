@@ -71,6 +71,7 @@ impl Run {
         from: &StateSource,
     ) -> GenerationConfig {
         GenerationConfig {
+            start_digest: None,
             generation: Generation(generation),
             device: id(device),
             placement: placement.clone(),
