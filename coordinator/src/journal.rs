@@ -123,7 +123,7 @@ mod tests {
     use m2t_common::Step;
     use m2t_common::machine_protocol::StateSource;
     use m2t_common::manifest::CheckpointName;
-    use m2t_run_files::journal::JournalDigests;
+    use m2t_run_files::journal::{JournalDigests, read_whole};
 
     use super::*;
 
@@ -192,6 +192,27 @@ mod tests {
         let digests = JournalDigests::read(&folder.path().join(JOURNAL)).unwrap();
         assert_eq!(digests.heads.into_keys().collect::<Vec<_>>(), [Step(5), Step(9)]);
         assert_eq!(digests.seal.as_deref(), Some("s"));
+    }
+
+    #[test]
+    fn the_journal_of_a_killed_coordinator_is_whole_and_one_with_a_changed_record_is_not() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(JOURNAL);
+        let (mut journal, _) = RedbJournal::open(folder.path()).unwrap();
+        let records: Vec<_> = (0..200).map(finished).collect();
+        for n in 1..=records.len() {
+            journal.append(&records[n - 1..n]).unwrap();
+            if n % 40 == 1 {
+                assert_eq!(read_whole::<JournalRecord>(&path).unwrap(), records[..n]);
+            }
+        }
+        drop(journal);
+        let mut bytes = std::fs::read(&path).unwrap();
+        while let Some(at) = bytes.windows(4).position(|text| text == b":77,") {
+            bytes[at + 1] = b'6';
+        }
+        std::fs::write(&path, bytes).unwrap();
+        assert!(read_whole::<JournalRecord>(&path).unwrap_err().is_damage());
     }
 
     #[test]

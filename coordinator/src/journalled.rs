@@ -64,11 +64,18 @@ impl Journalled {
         self.known.contains(&state_of(manifest))
     }
 
-    /// Whether the state of this manifest is suspect, or another one counts for its step.
+    /// Whether the state of this manifest is suspect, or the run computed another one for its step.
     pub(crate) fn rejects(&self, manifest: &Manifest) -> bool {
-        let state = state_of(manifest);
-        let counted = self.checkpoints.get(&state.0);
-        counted.is_some_and(|digest| *digest != state.1) || self.suspect.contains(&state)
+        self.rejects_state(&state_of(manifest))
+    }
+
+    pub(crate) fn rejects_state(&self, state: &State) -> bool {
+        let (name, digest) = state;
+        let is_another = match self.checkpoints.get(name) {
+            Some(counted) => counted != digest,
+            None => !self.known.contains(state) && self.known.iter().any(|(known, _)| known == name),
+        };
+        is_another || self.suspect.contains(state)
     }
 
     fn apply(&mut self, record: &JournalRecord) {
@@ -103,7 +110,12 @@ impl Journalled {
             JournalRecord::Chained { step, head } => {
                 self.heads.entry(*step).or_insert_with(|| head.clone());
             }
-            JournalRecord::Finished { step, .. } => self.finished = Some(*step),
+            JournalRecord::Finished { step, state_digest } => {
+                self.finished = Some(*step);
+                // The report of the last checkpoint may have been lost.
+                self.known
+                    .insert((CheckpointName::new(*step), state_digest.clone()));
+            }
             JournalRecord::Sealed { digest } => self.seal = Some(digest.clone()),
             JournalRecord::Extended { recipe, from } => {
                 self.recipe = Some((**recipe).clone());

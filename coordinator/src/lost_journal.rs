@@ -1,4 +1,4 @@
-//! What the output folder knows of a run whose journal was deleted, or replaced by an older copy. Machines may still
+//! What the output folder knows of a run whose journal was deleted, damaged, or replaced by an older copy. Machines may still
 //! train it, and the folder's metrics and checkpoints are not those of a new run.
 
 use std::collections::BTreeSet;
@@ -8,11 +8,31 @@ use m2t_common::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
 use m2t_common::ledger::{LEDGER_FILE, LedgerSpan, RunLedger};
 use m2t_common::machine_protocol::{DatasetInfo, StateSource};
 use m2t_common::manifest::CheckpointName;
-use m2t_common::{Generation, Recipe, Step};
+use m2t_common::{Generation, Recipe, Step, refuse};
 use m2t_coordinator_core::JournalRecord;
-use m2t_run_files::RECIPE;
 use m2t_run_files::checkpoints::CheckpointFolder;
+use m2t_run_files::journal::{JOURNAL, OUTDATED, read_whole};
+use m2t_run_files::{METRICS, RECIPE};
 use serde::de::DeserializeOwned;
+
+use crate::output::failed;
+
+/// Moves a damaged journal away, so that it counts as lost. Refuses it unless `output` holds a run.
+pub(crate) fn set_damaged_aside(state: &Path, output: &Path) -> anyhow::Result<()> {
+    let path = state.join(JOURNAL);
+    // A crash may leave an empty file, which is a new journal.
+    let has_content = path.metadata().is_ok_and(|file| file.len() > 0);
+    if !has_content || !read_whole::<JournalRecord>(&path).is_err_and(|error| error.is_damage()) {
+        return Ok(());
+    }
+    let shown = path.display();
+    if !output.join(RECIPE).exists() && !output.join(METRICS).metadata().is_ok_and(|file| file.len() > 0) {
+        refuse!("could not open the journal {shown}: it is damaged; choose another folder with --state");
+    }
+    std::fs::rename(&path, state.join(OUTDATED)).map_err(failed("write", &path))?;
+    tracing::warn!("the journal {shown} is damaged, and was renamed to {OUTDATED}");
+    Ok(())
+}
 
 /// Returns the records that are missing after `known`.
 pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<JournalRecord> {

@@ -24,6 +24,8 @@ mod lease;
 mod objects;
 mod restore;
 mod store;
+#[cfg(test)]
+mod tests;
 mod upload;
 
 use std::path::Path;

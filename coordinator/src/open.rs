@@ -22,7 +22,7 @@ use crate::checkpoints::Checkpoints;
 use crate::journal::{Journal, RedbJournal};
 use crate::journalled::Journalled;
 use crate::listeners::PageAddress;
-use crate::lost_journal::missing_records;
+use crate::lost_journal::{missing_records, set_damaged_aside};
 use crate::mirror::{self, Mirror, Store};
 use crate::output::{LockedFolder, OutputFolder};
 use crate::run_history::RunHistory;
@@ -214,6 +214,7 @@ fn open_journal(
     output: &Path,
     mirror: Option<&Mirror>,
 ) -> anyhow::Result<(Box<dyn Journal>, Vec<JournalRecord>)> {
+    set_damaged_aside(state, output)?;
     let (mut journal, mut records) =
         RedbJournal::open(state).map_err(|e| usage!("{e:#}; choose another folder with --state"))?;
     let missing = missing_records(&records, output);

@@ -16,13 +16,14 @@ use m2t_common::ledger::{LEDGER_FILE, RunLedger, SampleLine};
 use m2t_common::recipe::LedgerDetail;
 use m2t_common::{Recipe, Step, UsageError};
 use m2t_coordinator_core::CommittedStep;
+use m2t_run_files::probe::PROBE;
 use m2t_run_files::seal::{SEAL, Seal};
 use m2t_run_files::{EVALUATIONS, EVENTS, LogLine, METRICS, RECIPE, TRAIN_LOG, if_found};
 use m2t_system::disk_advice;
 
 use append_file::AppendFile;
 pub(crate) use events::logged_event;
-pub(crate) use locked::{LockedFolder, PROBE};
+pub(crate) use locked::LockedFolder;
 use samples::SamplesFile;
 pub(crate) use samples::is_retired as is_samples_file_retired;
 

@@ -1,5 +1,7 @@
 //! `--mirror`, with a real S3 server.
 
+mod faults;
+
 use std::path::Path;
 
 use rustix::process::Signal;

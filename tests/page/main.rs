@@ -5,7 +5,7 @@
 use m2t_common::Step;
 use m2t_common::status::PhaseName;
 use rustix::process::{Pid, Signal, kill_process};
-use testbed::{Browser, Cluster, ClusterSettings, chromium};
+use testbed::{Browser, Cluster, ClusterSettings, S3, StoreFault, chromium};
 
 const DESK: (u32, u32) = (1280, 900);
 const PHONE: (u32, u32) = (390, 844);
@@ -307,6 +307,33 @@ fn a_slow_device_is_named_and_its_times_are_shown() {
     browser.click(".machine summary");
     browser.wait_for(".machine table", |text| {
         text.contains("Peers") && text.matches(" ms").count() == 6
+    });
+    assert_eq!(browser.complaints(), Vec::<String>::new());
+}
+
+#[test]
+fn a_mirror_is_shown_with_its_step_its_lag_and_its_problem() {
+    let Some(program) = chromium() else { return };
+    let Some(s3) = S3::start() else { return };
+    let mut cluster = Cluster::new(settings());
+    cluster.coordinator_options = vec!["--mirror".to_owned(), s3.url("run")];
+    cluster.coordinator_variables = s3.environment();
+    let cluster = held(13, cluster);
+    let mut browser = Browser::start(&program, DESK);
+    browser.open(&cluster.page_of_operator());
+    let has = |text: &str, words: &str| {
+        text.split_whitespace()
+            .collect::<String>()
+            .contains(&words.replace(' ', ""))
+    };
+    browser.wait_for("#numbers", |text| has(text, "Mirror step 8 up to date"));
+    s3.proxy.fail(StoreFault::Denied);
+    cluster.control.hold(21);
+    browser.wait_for("#numbers", |text| {
+        has(text, "Mirror step 8 failing; 12 steps and")
+    });
+    browser.wait_for("#verdicts", |text| {
+        text.contains("falls behind") && text.contains("AccessDenied")
     });
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }

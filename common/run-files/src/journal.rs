@@ -1,7 +1,10 @@
 //! `journal.redb`: the coordinator's records, and what other programs read of them.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::panic::{self, UnwindSafe};
 use std::path::Path;
+use std::sync::Once;
 
 use m2t_common::Step;
 use m2t_common::ledger::InitialWeights;
@@ -30,6 +33,13 @@ pub enum JournalError {
     Record { number: u64, source: serde_json::Error },
     #[error("it is damaged")]
     Damaged,
+}
+
+impl JournalError {
+    /// Whether the file is there and can be read, but is no whole journal.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Database(_) | Self::Damaged)
+    }
 }
 
 /// The digests that a journal holds of the output folder.
@@ -112,12 +122,25 @@ fn read_copy(path: &Path) -> Result<Vec<(u64, Record)>, JournalError> {
 /// Reads a copy of the journal, so that a running coordinator keeps its lock and the file stays unchanged.
 fn with_copy<T>(path: &Path, read: fn(&mut Database) -> Result<T, JournalError>) -> Result<T, JournalError> {
     let bytes = std::fs::read(path)?;
-    // redb panics on some damaged files, which is no message for users.
-    let hook = std::panic::take_hook();
-    std::panic::set_hook(Box::new(|_| {}));
-    let read = std::panic::catch_unwind(|| read(&mut open_copy(&bytes)?));
-    std::panic::set_hook(hook);
-    read.map_err(|_| JournalError::Damaged)?
+    without_panic(|| read(&mut open_copy(&bytes)?)).ok_or(JournalError::Damaged)?
+}
+
+/// redb panics on some damaged files, which is no message for users. The panics of other threads are still printed.
+fn without_panic<T>(work: impl FnOnce() -> T + UnwindSafe) -> Option<T> {
+    thread_local!(static IS_QUIET: Cell<bool> = const { Cell::new(false) });
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let print = panic::take_hook();
+        panic::set_hook(Box::new(move |about| {
+            if !IS_QUIET.get() {
+                print(about);
+            }
+        }));
+    });
+    IS_QUIET.set(true);
+    let done = panic::catch_unwind(work);
+    IS_QUIET.set(false);
+    done.ok()
 }
 
 /// Returns all records with their numbers, oldest first.

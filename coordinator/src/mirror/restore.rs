@@ -22,6 +22,8 @@ use super::copy::MirrorCopy;
 use crate::journalled::Journalled;
 pub(super) use changes::Changes;
 pub use command::RestoreCommand;
+#[cfg(test)]
+pub(super) use command::{Restored, restore};
 pub(super) use folder::FolderRun;
 pub(crate) use folder::require_whole;
 pub(super) use lost_head::content_of;

@@ -54,19 +54,15 @@ pub(super) fn reopening(
     Ok(journalled::reopening(step).into())
 }
 
-/// Counts a checkpoint as damaged if the journal knows another state for its step.
+/// Counts a checkpoint as damaged if the journal rejects its state.
 pub(super) fn reject_foreign(disk: &mut DiskState, journalled: &Journalled) {
     for found in std::mem::take(&mut disk.found) {
-        let report = &found.report;
-        match journalled.checkpoints.get(&report.name) {
-            Some(digest) if *digest != report.state_digest => {
-                let problem = format!(
-                    "its state digest is {}, but the run's is {digest}",
-                    report.state_digest
-                );
-                disk.damaged.push((found.report.name, problem));
-            }
-            _ => disk.found.push(found),
+        let state = (found.report.name.clone(), found.report.state_digest.clone());
+        if journalled.rejects_state(&state) {
+            let problem = format!("its state {} is not the one that the journal accepts", state.1);
+            disk.damaged.push((state.0, problem));
+        } else {
+            disk.found.push(found);
         }
     }
 }

@@ -6,13 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use m2t_common::{UsageError, refuse, usage};
+use m2t_run_files::probe::PROBE;
 use m2t_system::LockOutcome;
 
 use super::{DiskError, open, replace};
-
-/// A machine that reads this file's text in its output folder shares the folder. The text survives restarts, so that
-/// machines need not check again.
-pub(crate) const PROBE: &str = ".probe";
 
 /// An output folder in which no other coordinator works.
 pub(crate) struct LockedFolder {

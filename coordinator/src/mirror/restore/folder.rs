@@ -37,7 +37,7 @@ impl<'a> FolderRun<'a> {
         let path = state.join(JOURNAL);
         let records = match read_whole(&path) {
             Ok(records) => records,
-            Err(JournalError::Damaged | JournalError::Database(_)) => Vec::new(),
+            Err(error) if error.is_damage() => Vec::new(),
             Err(JournalError::Read(error)) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
             Err(error) => refuse!(
                 "could not read the journal {}: {error}; choose another folder with --state",

@@ -1,7 +1,7 @@
 //! Whether an output folder holds the mirror's run. Only the run's records tell: its journal, the hash chain over its
 //! metrics, and the digests of its states. Any of them may be lost or damaged in either copy.
 
-use std::fs::{self, File};
+use std::fs;
 
 use m2t_common::{Recipe, Step};
 use m2t_coordinator_core::{JournalRecord, check_extension};
@@ -132,10 +132,9 @@ fn has_newest_steps(folder: &FolderRun<'_>, run: &MirroredRun<'_>) -> anyhow::Re
             .steps()
             .any(|found| found.step == newest.step && found.head == *head));
     }
-    match File::open(folder.output.join(METRICS)) {
-        Ok(file) if run.has_metrics() => run.copy.is_beginning_of(METRICS, &file),
-        _ => Ok(false),
-    }
+    let own = fs::read(folder.output.join(METRICS)).unwrap_or_default();
+    let theirs = run.copy.file(METRICS, &own)?;
+    Ok(theirs.is_some_and(|theirs| !theirs.is_empty() && own.starts_with(&theirs)))
 }
 
 fn knows_all_states(folder: &FolderRun<'_>, run: &MirroredRun<'_>) -> bool {

@@ -8,6 +8,7 @@ use m2t_common::manifest::CheckpointName;
 use m2t_common::{UsageError, refuse, usage};
 use m2t_coordinator_core::JournalRecord;
 use m2t_run_files::checkpoints::CheckpointFolder;
+use m2t_run_files::probe::PROBE;
 use m2t_run_files::seal::SEAL;
 use m2t_run_files::{is_record, record_names};
 
@@ -16,7 +17,7 @@ use super::folder::{FolderRun, RESTORED, RESTORING};
 use super::relation::MirroredRun;
 use crate::journalled::reopening;
 use crate::mirror::checkpoint::OpenCheckpoint;
-use crate::output::{self, PROBE, failed};
+use crate::output::{self, failed};
 
 pub(super) fn replace(run: &MirroredRun<'_>, folder: &FolderRun<'_>) -> anyhow::Result<Changes> {
     let url = run.copy.store.url();
