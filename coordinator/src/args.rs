@@ -76,7 +76,7 @@ pub struct Args {
     /// Output folder. Machines that do not see it send their checkpoints over the network [default: outputs/EXPERIMENT]
     #[arg(long, value_name = "DIR")]
     pub output: Option<PathBuf>,
-    /// Keep a copy of the run in a bucket. With an empty output folder, continue the run that is there
+    /// Keep a copy of the run in a bucket. If the output folder is empty or damaged, continue from that copy
     #[arg(long, value_name = "s3://BUCKET/FOLDER")]
     pub mirror: Option<String>,
     /// Address to listen on; port 0 picks a free one [default: port 7117 on all interfaces, or on 127.0.0.1 with

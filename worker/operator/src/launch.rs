@@ -146,7 +146,7 @@ pub(crate) struct RunArgs {
     /// Smallest number of devices with which a run that has begun continues [default: 1]
     #[arg(long, value_name = "N")]
     pub(crate) min_devices: Option<u32>,
-    /// Keep a copy of the run in a bucket. With an empty output folder, continue the run that is there
+    /// Keep a copy of the run in a bucket. If the output folder is empty or damaged, continue from that copy
     #[arg(long, value_name = "s3://BUCKET/FOLDER")]
     pub(crate) mirror: Option<String>,
     /// Override a recipe key, for example lr256=0.3 or augment.hue=0.05; can be repeated
