@@ -20,7 +20,9 @@ pub(super) fn list(s3: &S3) -> Names {
         std::thread::sleep(std::time::Duration::from_millis(50));
         let (_, metrics) = ask(&folder, &page, "GET /metrics");
         add_metrics(&metrics, &mut names);
-        metrics.contains("\nm2t_mirror_step ").then_some(())
+        // The imported checkpoint may be there before any machine has read the data.
+        let has_trained = folder.path("outputs/run/ledger.json").exists();
+        (has_trained && metrics.contains("\nm2t_mirror_step ")).then_some(())
     });
     names.retain(|name| name.contains("m2t_mirror"));
     folder.run("m2t stop --coordinator outputs/run");
