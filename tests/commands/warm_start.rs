@@ -155,5 +155,5 @@ fn a_warm_start_without_its_record_and_checkpoints_imports_the_same_weights_or_e
 
     std::fs::remove_dir_all(fixture.path("out/checkpoints")).unwrap();
     let said = fixture.run(&format!("{warm} --output out --extend --set steps=9"), 2);
-    assert!(said.contains("was extended at step 8"), "{said}");
+    assert!(said.contains("is missing or damaged"), "{said}");
 }
