@@ -122,7 +122,7 @@ fn follow(invocation: &Invocation<'_>) -> anyhow::Result<Outcome> {
     Err(error).with_context(|| format!("cannot run {}", program.display()))
 }
 
-/// Fills an empty output folder from the mirror, because the run there has its recipe already.
+/// Fills an empty or damaged output folder from the mirror, because the run there has its recipe already.
 fn restore(mirror: &str, output: &Path) -> anyhow::Result<()> {
     let program = sibling_program("m2t-coordinator")?;
     let mut restore = Command::new(&program);
