@@ -14,7 +14,7 @@ use tonic::Code;
 use wire::control_client::ControlClient;
 
 use super::CoordinatorArgs;
-use super::status::{channel, did_not_answer};
+use super::client::{channel, did_not_answer};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum ControlCommand {

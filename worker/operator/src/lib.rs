@@ -1,6 +1,7 @@
 //! The commands of the operator's tool `m2t`. Those that need libtorch run `m2t-trainer SUBCOMMAND`.
 
 pub mod audit;
+mod client;
 pub mod commands;
 pub mod data;
 pub mod demo;

@@ -21,7 +21,7 @@ use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::{commands, status, table};
+use super::{client, commands, table};
 use view::{KeyAction, View};
 
 /// Interval of attempts to reconnect, and of drawing while nothing happens.
@@ -46,9 +46,9 @@ pub fn has_terminal() -> bool {
 
 /// Shows the run until it ends or the user quits. After the end of the run, its last status stays on the terminal.
 pub async fn watch(coordinator: &CoordinatorEndpoint) -> anyhow::Result<ExitCode> {
-    let mut statuses = status::subscribe(coordinator).await?;
+    let mut statuses = client::subscribe(coordinator).await?;
     let mut view = View::new(statuses.next().await?.context("the run has ended")?);
-    for (step, loss) in status::losses(coordinator).await? {
+    for (step, loss) in client::losses(coordinator).await? {
         view.losses.add(step, Some(loss.into()));
     }
     let (events, mut inbox) = mpsc::unbounded_channel();
@@ -91,7 +91,7 @@ pub async fn watch(coordinator: &CoordinatorEndpoint) -> anyhow::Result<ExitCode
 /// Forwards every status, and reconnects, until the view ends.
 async fn follow(
     coordinator: CoordinatorEndpoint,
-    mut statuses: status::StatusStream,
+    mut statuses: client::StatusStream,
     events: Events,
 ) -> Option<()> {
     loop {
@@ -105,7 +105,7 @@ async fn follow(
         events.send(ViewEvent::Lost(reason)).ok()?;
         statuses = loop {
             tokio::time::sleep(INTERVAL).await;
-            match status::subscribe(&coordinator).await {
+            match client::subscribe(&coordinator).await {
                 Ok(again) => break again,
                 Err(error) => events.send(ViewEvent::Lost(format!("{error:#}"))).ok()?,
             }

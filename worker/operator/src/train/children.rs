@@ -13,7 +13,7 @@ use super::programs::Leader;
 use crate::launch::{self, LISTENING};
 use crate::metrics::LiveExport;
 use crate::progress::RunProgressBar;
-use crate::{event_loop, status};
+use crate::{client, event_loop};
 
 pub(super) fn lead(leader: &Leader, live: &LiveOptions, output: &Path) -> anyhow::Result<ExitCode> {
     let Leader { plan, access } = leader;
@@ -60,7 +60,7 @@ fn print_line(line: &serde_json::Value) {
 
 /// Shows each status in the `bar`, or prints it as JSON if there is none.
 async fn watch(address: String, access: AccessArgs, bar: Option<RunProgressBar>) -> anyhow::Result<()> {
-    let mut statuses = status::subscribe(&CoordinatorEndpoint::new(address.parse()?, &access)?).await?;
+    let mut statuses = client::subscribe(&CoordinatorEndpoint::new(address.parse()?, &access)?).await?;
     while let Some(status) = statuses.next().await? {
         match &bar {
             Some(bar) => bar.show(&status),

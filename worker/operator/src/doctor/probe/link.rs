@@ -28,7 +28,7 @@ pub(crate) fn link(coordinator: &CoordinatorEndpoint) -> Result<CoordinatorInfo>
 }
 
 async fn query_coordinator(coordinator: &CoordinatorEndpoint) -> Result<CoordinatorInfo> {
-    let mut client = crate::status::connect(coordinator).await?;
+    let mut client = crate::client::connect(coordinator).await?;
     let mut calls = Vec::new();
     for _ in 0..CALLS {
         let (sent, begin) = (SystemTime::now(), Instant::now());
