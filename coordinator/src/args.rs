@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use m2t_common::recipe::parse_duration;
 use m2t_program::log::LogOptions;
 
-use crate::listeners::PageAddress;
 use crate::mirror::RestoreCommand;
 use crate::security::{TlsArgs, TokenCommand};
 
@@ -137,4 +137,23 @@ pub enum Command {
     #[command(subcommand)]
     Token(TokenCommand),
     Restore(RestoreCommand),
+}
+
+/// Value of `--http`: where the page is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PageAddress {
+    Off,
+    At(SocketAddr),
+}
+
+impl FromStr for PageAddress {
+    type Err = String;
+
+    fn from_str(typed: &str) -> Result<Self, String> {
+        if typed == "off" {
+            return Ok(Self::Off);
+        }
+        let address = m2t_system::listen_address(typed).map(Self::At);
+        address.map_err(|error| format!("{error}; or `off`"))
+    }
 }

@@ -1,30 +1,18 @@
 //! Interceptor in front of each gRPC service: admits only callers with the required permission.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use m2t_common::access::{AccessDenied, Credential, Permission, Role};
 use tonic::service::{Interceptor, interceptor::InterceptedService};
 use tonic::{Request, Status};
 
 use crate::acceptor::Peer;
-use crate::lock;
-use crate::server::ServedRun;
-
-/// Unauthenticated peers must not fill the disk with log messages.
-const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
+use crate::served_run::ServedRun;
 
 #[derive(Clone)]
 pub(crate) struct Authorizer {
     run: Arc<ServedRun>,
     right: Permission,
-}
-
-/// Rate-limited log of refused callers.
-#[derive(Default)]
-pub(crate) struct RefusalLog {
-    quiet_until: Option<Instant>,
-    n_untold: u64,
 }
 
 impl ServedRun {
@@ -36,23 +24,6 @@ impl ServedRun {
     ) -> InterceptedService<S, Authorizer> {
         let run = Arc::clone(self);
         InterceptedService::new(service, Authorizer { run, right })
-    }
-
-    /// Logs a refusal, or counts it for the next message.
-    pub(crate) fn log_refusal(&self, from: impl std::fmt::Display, denied: AccessDenied) {
-        let mut log = lock(&self.refusals);
-        if log.quiet_until.is_some_and(|until| Instant::now() < until) {
-            log.n_untold += 1;
-            return;
-        }
-        log.quiet_until = Some(Instant::now() + REFUSAL_LOG_INTERVAL);
-        let n_untold = std::mem::take(&mut log.n_untold);
-        // Other callers must not wait for a slow log.
-        drop(log);
-        match n_untold {
-            0 => tracing::warn!("refused {from}: {denied}"),
-            n => tracing::warn!("refused {from}: {denied} (and {n} more since the last message)"),
-        }
     }
 }
 

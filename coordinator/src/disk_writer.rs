@@ -18,7 +18,7 @@ use m2t_common::{Backoff, Step};
 use m2t_coordinator_core::{Backlog, Effect, Input, JournalRecord};
 
 use crate::checkpoints::Checkpoints;
-use crate::driver::{DriverCommand, DriverHandle};
+use crate::driver_handle::{DriverCommand, DriverHandle};
 use crate::journal::Journal;
 use crate::mirror::Feed;
 use crate::output::{OutputFolder, logged_event};

@@ -21,6 +21,7 @@ mod checkpoints;
 mod connections;
 mod disk_writer;
 mod driver;
+mod driver_handle;
 mod exposition;
 mod init;
 mod journal;
@@ -33,14 +34,15 @@ mod output;
 mod page;
 mod run_history;
 mod security;
+mod served_run;
 mod server;
 mod service;
 mod transfers;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use args::{Args, Command};
-pub use listeners::{Listeners, PageAddress};
+pub use args::{Args, Command, PageAddress};
+pub use listeners::Listeners;
 pub use mirror::RestoreCommand;
 pub use open::{OpenedRun, open};
 pub use security::{TlsArgs, TokenCommand};

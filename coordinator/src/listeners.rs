@@ -1,35 +1,15 @@
 //! Sockets of the coordinator: gRPC for daemons and operators, HTTP for the page and `/metrics`.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::str::FromStr;
 
 use anyhow::Context;
 use m2t_common::{UsageError, usage};
 use tokio::net::TcpListener;
 
-use crate::Args;
+use crate::args::{Args, PageAddress};
 
 /// Port of the coordinator, which `m2t` uses by default.
 const USUAL_PORT: u16 = 7117;
-
-/// Value of `--http`: where the page is served.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PageAddress {
-    Off,
-    At(SocketAddr),
-}
-
-impl FromStr for PageAddress {
-    type Err = String;
-
-    fn from_str(typed: &str) -> Result<Self, String> {
-        if typed == "off" {
-            return Ok(Self::Off);
-        }
-        let address = m2t_system::listen_address(typed).map(Self::At);
-        address.map_err(|error| format!("{error}; or `off`"))
-    }
-}
 
 #[derive(Debug)]
 pub struct Listeners {

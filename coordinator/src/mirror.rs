@@ -37,7 +37,7 @@ use anyhow::Context;
 use m2t_common::Generation;
 use m2t_coordinator_core::Input;
 
-use crate::driver::DriverHandle;
+use crate::driver_handle::DriverHandle;
 use crate::output::LockedFolder;
 use crate::run_history::{MirrorState, RunHistory};
 use copy::MirrorCopy;

@@ -18,10 +18,10 @@ use m2t_run_files::MetricsLine;
 use m2t_run_files::journal::{JOURNAL, OUTDATED, STATE};
 use m2t_system::{address_of_route, host_name};
 
+use crate::args::PageAddress;
 use crate::checkpoints::Checkpoints;
 use crate::journal::{Journal, RedbJournal};
 use crate::journalled::Journalled;
-use crate::listeners::PageAddress;
 use crate::lost_journal::{missing_records, set_damaged_aside};
 use crate::mirror::{self, Mirror, Store};
 use crate::output::{LockedFolder, OutputFolder};
@@ -137,7 +137,8 @@ fn resume_or_begin(
 ) -> anyhow::Result<OpenedRun> {
     let default = output.folder.join(STATE);
     let state = args.state.clone().unwrap_or_else(|| default.clone());
-    let security = (!args.insecure).then(|| Security::open(&state, args, names_of(args)));
+    let security =
+        (!args.insecure).then(|| Security::open(&state, &args.tls, args.keyring.clone(), names_of(args)));
     let security = security.transpose()?.map(Arc::new);
     let is_elsewhere = || std::fs::canonicalize(&default).ok() != std::fs::canonicalize(&state).ok();
     if security.is_none() || is_elsewhere() {

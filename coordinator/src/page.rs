@@ -36,8 +36,8 @@ use tokio::task::JoinSet;
 
 use crate::acceptor::accept_loop;
 use crate::connections::Connections;
-use crate::driver::ShuttingDown;
-use crate::server::ServedRun;
+use crate::driver_handle::ShuttingDown;
+use crate::served_run::ServedRun;
 use guard::Guard;
 use scrapes::Scrapes;
 

@@ -36,7 +36,6 @@ use tokio_rustls::TlsAcceptor;
 pub use cli::{TlsArgs, TokenCommand};
 pub(crate) use folder::remove_tokens;
 
-use crate::args::Args;
 use client_certificates::ClientCertificates;
 use folder::SecurityFolder;
 use identity::ServerIdentity;
@@ -63,8 +62,12 @@ pub(crate) struct Security {
 
 impl Security {
     /// Opens or creates the files in `state`. Fails if one is malformed or readable by others.
-    pub(crate) fn open(state: &Path, args: &Args, names: Vec<String>) -> anyhow::Result<Self> {
-        let tls = &args.tls;
+    pub(crate) fn open(
+        state: &Path,
+        tls: &TlsArgs,
+        keyring: Option<PathBuf>,
+        names: Vec<String>,
+    ) -> anyhow::Result<Self> {
         let folder = SecurityFolder::open(state)?;
         let certificate: Arc<dyn ServerCertificate> = match (&tls.cert, &tls.key) {
             (Some(cert), Some(key)) => Arc::new(UserCertificate::read(cert, key)?),
@@ -75,7 +78,7 @@ impl Security {
             certificate,
             in_use: TokensInUse::default(),
             clients: tls.client_ca.as_deref().map(read_clients).transpose()?,
-            tokens: TokenStore::open(folder, args.keyring.clone())?,
+            tokens: TokenStore::open(folder, keyring)?,
         };
         security.tokens.renew(security.fingerprint())?;
         Ok(security)

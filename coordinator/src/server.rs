@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::Context;
 use m2t_common::access::Permission::{Control, Join, Watch};
 use m2t_common::machine_protocol::RunOutcome;
-use m2t_common::status::Status;
 use m2t_coordinator_core::Input;
 use m2t_proto::wire::checkpoints_server::CheckpointsServer;
 use m2t_proto::wire::control_server::ControlServer;
@@ -18,12 +17,11 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tonic::transport::Server;
 
-use crate::authorizer::RefusalLog;
-use crate::driver::{Driver, DriverHandle};
+use crate::driver::Driver;
+use crate::driver_handle::DriverHandle;
 use crate::mirror::RunningMirror;
 use crate::page::Page;
-use crate::run_history::RunHistory;
-use crate::security::Security;
+use crate::served_run::ServedRun;
 use crate::transfers::Transfers;
 use crate::{Listeners, OpenedRun, acceptor};
 
@@ -40,17 +38,6 @@ const MAX_STREAMS: u32 = 16;
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(20));
 /// Time limit for sending the last messages.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// What the gRPC services and the page share.
-pub(crate) struct ServedRun {
-    pub(crate) driver: DriverHandle,
-    pub(crate) published: watch::Receiver<Status>,
-    pub(crate) history: RunHistory,
-    /// `None` without access control.
-    pub(crate) security: Option<Arc<Security>>,
-    pub(crate) refusals: Mutex<RefusalLog>,
-    pub(crate) grpc_port: u16,
-}
 
 /// Serves a run until it ends and everything is written. A message on `stop` is a stop request.
 pub async fn serve(

@@ -14,8 +14,8 @@ use tokio_stream::wrappers::{ReceiverStream, WatchStream};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::driver::{DriverCommand, DriverHandle, ShuttingDown};
-use crate::server::ServedRun;
+use crate::driver_handle::{DriverCommand, DriverHandle, ShuttingDown};
+use crate::served_run::ServedRun;
 
 /// Messages that may wait for one daemon. A daemon that falls further behind is disconnected.
 const OUTBOX: usize = 256;

@@ -18,7 +18,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::driver::DriverHandle;
+use crate::driver_handle::DriverHandle;
 use incoming::Incoming;
 
 /// Pieces between the network and the disk.

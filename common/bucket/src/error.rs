@@ -24,7 +24,7 @@ pub enum BucketError {
 
 impl BucketError {
     /// Whether the same call may succeed later without anybody's help.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, Self::Away { .. })
     }
 }
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_overload_and_failures_of_the_store_may_pass() {
+    fn only_overload_and_failures_of_the_store_are_transient() {
         for (status, code) in [(503, "SlowDown"), (500, ""), (429, ""), (400, "RequestTimeout")] {
             assert!(matches!(Failure::of_status(status, code, ""), Failure::Away(_)));
         }

@@ -125,7 +125,7 @@ fn failures_are_told_apart_and_repeat_no_credential() {
     ] {
         s3.proxy.fail(fault);
         let error = hasty.download(&object, 0..1, &mut Vec::new()).unwrap_err();
-        assert!(error.may_pass(), "{fault:?}: {error}");
+        assert!(error.is_transient(), "{fault:?}: {error}");
         s3.proxy.fail_next(2, fault);
         patient.download(&object, 0..1, &mut Vec::new()).unwrap();
     }
@@ -137,7 +137,7 @@ fn failures_are_told_apart_and_repeat_no_credential() {
         text.contains("403 AccessDenied") && !text.contains(S3::SECRET),
         "{text}"
     );
-    assert!(!denied.may_pass());
+    assert!(!denied.is_transient());
     s3.proxy.heal();
     let unknown = open(&s3, "s3://unknown").list("").unwrap_err();
     assert!(

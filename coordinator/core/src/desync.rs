@@ -25,13 +25,6 @@ use m2t_common::{DeviceId, Step};
 use crate::phase::Phase;
 use crate::{Core, EndCause, JournalRecord, Notice};
 
-/// Digests that some members of a group have not reported yet.
-#[derive(Debug, Default)]
-pub(crate) struct DigestComparison {
-    compared: Step,
-    reported: BTreeMap<Step, BTreeMap<DeviceId, String>>,
-}
-
 impl Core {
     /// Compares the digests of a step once all members have reported theirs, and drops those of older steps.
     pub(crate) fn digest_reported(&mut self, device: &DeviceId, step: Step, digest: String) {

@@ -7,7 +7,6 @@ use m2t_common::manifest::CheckpointName;
 use m2t_common::report::{Rendezvous, StepReport};
 use m2t_common::{DeviceId, Generation, MachineName, Placement, Step};
 
-use crate::desync::DigestComparison;
 use crate::journal::JournalState;
 use crate::pace::Pace;
 
@@ -54,6 +53,13 @@ pub(crate) enum MemberStage {
     Stopped,
     /// The trainer did the last step of the run.
     Finished,
+}
+
+/// Digests that some members of a group have not reported yet.
+#[derive(Debug, Default)]
+pub(crate) struct DigestComparison {
+    pub(crate) compared: Step,
+    pub(crate) reported: BTreeMap<Step, BTreeMap<DeviceId, String>>,
 }
 
 impl LiveGroup {

@@ -1,4 +1,4 @@
-//! Journal records, and the state that results from them. The same code applies a record while running
+//! The state that results from the journal's records. The same code applies a record while running
 //! and after a restart.
 //!
 //! Heartbeats, streams and single steps are not journalled. After a restart the machines repeat their reports
@@ -15,121 +15,11 @@ use m2t_common::report::{CheckpointReport, ReplacedFile};
 use m2t_common::sampler::Sample;
 use m2t_common::status::PauseCause;
 use m2t_common::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
-use serde::{Deserialize, Serialize};
 
 use crate::Effect;
 use crate::durability::Durability;
 use crate::output::Output;
-use crate::writers::FailedWriters;
-
-/// One line of the journal.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "record", rename_all = "snake_case")]
-pub enum JournalRecord {
-    Run {
-        recipe: Box<Recipe>,
-    },
-    /// The run begins with these weights, and never with random ones.
-    InitialWeights(InitialWeights),
-    /// The data set that binds every machine. A later record replaces it if no step was committed between them.
-    Data(DatasetInfo),
-    /// The versions that bind every machine which reads these objects.
-    Versions(ObjectVersions),
-    /// Vector instructions with which the current generation computes, if another one or none was known.
-    InstructionSet {
-        name: String,
-    },
-    /// Build of libtorch with which the current generation computes, if another one or none was known.
-    Libtorch {
-        build: String,
-    },
-    Generation {
-        generation: Generation,
-        placement: Placement,
-        start_from: StateSource,
-    },
-    /// The newest generation is over and no device keeps its state. The next one starts from a checkpoint.
-    Ended,
-    Checkpoint(CheckpointReport),
-    CheckpointDropped {
-        name: CheckpointName,
-        why: DropReason,
-    },
-    /// The machine could not write or deliver a checkpoint, so another one is to write them.
-    WriterFailed {
-        machine: MachineName,
-    },
-    /// The current generation did all steps up to this one, and they count.
-    Committed {
-        /// Step of the state after the last of them.
-        upto: Step,
-    },
-    /// Written once for each file that cannot be decoded.
-    Replaced(ReplacedFile),
-    /// The step changed nothing, because it was not finite.
-    Skipped {
-        step: Step,
-    },
-    SetAside {
-        machine: MachineName,
-        reason: String,
-    },
-    Readmitted {
-        machine: MachineName,
-    },
-    /// All devices had the same state.
-    #[serde(rename = "vouched")]
-    StatesAgreed {
-        step: Step,
-    },
-    /// The states of some devices differed from that of the majority.
-    #[serde(rename = "differ")]
-    StatesDiffered {
-        step: Step,
-        /// No generation starts from the states of these devices until all devices agree again.
-        devices: BTreeSet<DeviceId>,
-    },
-    /// The states differed without a majority, so the run is paused.
-    NoMajority {
-        step: Step,
-    },
-    /// A finished run trains on from this step, with the longer schedule of this recipe.
-    Extended {
-        from: Step,
-        recipe: Box<Recipe>,
-    },
-    Paused,
-    /// The run pauses itself.
-    PausedBy {
-        cause: PauseCause,
-    },
-    Resumed,
-    Finished {
-        step: Step,
-        state_digest: String,
-    },
-    /// Head of the hash chain over the metrics up to a checkpoint. The shell writes it, for audits.
-    Chained {
-        step: Step,
-        head: String,
-    },
-    /// Digest of the finished run's seal. The shell writes it, for audits.
-    Sealed {
-        digest: String,
-    },
-}
-
-/// Why no generation can start from a checkpoint any more.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum DropReason {
-    Superseded,
-    /// Its files do not match its manifest.
-    Damaged,
-    Missing,
-    /// It was written after the last step at which all devices had the same state.
-    Suspect,
-}
+use crate::record::JournalRecord;
 
 /// What the run has journalled. It can be read as a [`JournalState`], and only records change it.
 #[derive(Debug, Default)]
@@ -360,5 +250,27 @@ impl JournalState {
     /// Returns the step of the newest checkpoint, or 0 without one.
     pub(crate) fn start_step(&self) -> Step {
         self.newest_checkpoint().map_or(Step(0), |report| report.step)
+    }
+}
+
+/// Machines that could not write a checkpoint.
+#[derive(Debug, Default)]
+pub(crate) struct FailedWriters {
+    /// The one that failed last comes last.
+    machines: Vec<MachineName>,
+    /// Whether the writer of the newest generation has failed.
+    pub(crate) is_to_be_replaced: bool,
+}
+
+impl FailedWriters {
+    pub(crate) fn add(&mut self, machine: &MachineName) {
+        self.machines.retain(|other| other != machine);
+        self.machines.push(machine.clone());
+        self.is_to_be_replaced = true;
+    }
+
+    /// Orders machines by their fitness to write, best first. `None` if it never failed.
+    pub(crate) fn order(&self, name: &MachineName) -> Option<usize> {
+        self.machines.iter().position(|machine| machine == name)
     }
 }

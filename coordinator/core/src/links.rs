@@ -19,6 +19,7 @@ use m2t_common::machine_protocol::{Peer, Probe, ToMachine};
 use m2t_common::{Backoff, MachineName, Timestamp};
 
 use crate::machine::Machine;
+use crate::reason::FailedLink;
 use crate::{Core, Effect, Notice};
 
 /// Machines that each machine probes. Probing all would take too long in a large run.
@@ -53,14 +54,6 @@ struct ProbeRound {
     until: Timestamp,
     awaited: BTreeSet<MachineName>,
     failed: Vec<FailedLink>,
-}
-
-/// The machine `from` cannot connect to `to`.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("machine {from} cannot reach machine {} at {}", to.machine, to.address)]
-pub struct FailedLink {
-    pub from: MachineName,
-    pub to: Peer,
 }
 
 #[derive(Debug)]

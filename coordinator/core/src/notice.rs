@@ -11,8 +11,7 @@ use m2t_common::report::{CheckpointCost, ReplacedFile};
 use m2t_common::verdict::Verdict;
 use m2t_common::{DeviceId, Generation, MachineName, Step, counted};
 
-use crate::links::FailedLink;
-use crate::reason::{DrainReason, EndCause, JoinRefusal, LossCause, RunFailure, list, start_of};
+use crate::reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LossCause, RunFailure, list, start_of};
 use crate::regroup_timing::RegroupTiming;
 
 mod severity;

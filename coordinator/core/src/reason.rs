@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{RunOutcome, StateSource};
+use m2t_common::machine_protocol::{Peer, RunOutcome, StateSource};
 use m2t_common::{DeviceId, Generation, MachineName, Step, some_of};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -102,6 +102,14 @@ impl EndCause {
             Self::Drained { .. } | Self::Paused | Self::MachineRestarted { .. }
         )
     }
+}
+
+/// The machine `from` cannot connect to `to`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("machine {from} cannot reach machine {} at {}", to.machine, to.address)]
+pub struct FailedLink {
+    pub from: MachineName,
+    pub to: Peer,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -22,28 +22,6 @@ use crate::{Core, EndCause, JournalRecord};
 /// Time after a change of the writer before a machine that has failed gets another turn.
 const TURN: Duration = Duration::from_secs(30);
 
-/// Machines that could not write a checkpoint.
-#[derive(Debug, Default)]
-pub(crate) struct FailedWriters {
-    /// The one that failed last comes last.
-    machines: Vec<MachineName>,
-    /// Whether the writer of the newest generation has failed.
-    pub(crate) is_to_be_replaced: bool,
-}
-
-impl FailedWriters {
-    pub(crate) fn add(&mut self, machine: &MachineName) {
-        self.machines.retain(|other| other != machine);
-        self.machines.push(machine.clone());
-        self.is_to_be_replaced = true;
-    }
-
-    /// Orders machines by their fitness to write, best first. `None` if it never failed.
-    pub(crate) fn order(&self, name: &MachineName) -> Option<usize> {
-        self.machines.iter().position(|machine| machine == name)
-    }
-}
-
 impl Core {
     /// Journals that a device could not write or deliver a checkpoint, if another machine can take over.
     pub(crate) fn writer_failed(&mut self, device: &DeviceId) {

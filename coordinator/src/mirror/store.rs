@@ -120,7 +120,7 @@ pub(super) fn patiently<T>(
             Err(error) => error,
         };
         match error.chain().find_map(of_store) {
-            Some(away) if away.may_pass() => tracing::warn!("waiting for the mirror: {away}"),
+            Some(away) if away.is_transient() => tracing::warn!("waiting for the mirror: {away}"),
             Some(BucketError::Local { .. }) | None => return Err(error),
             Some(refusal) => refuse!("--mirror: {}", error_chain(refusal)),
         }
@@ -133,7 +133,7 @@ pub(super) fn is_store_away(error: &anyhow::Error) -> bool {
     error
         .chain()
         .find_map(of_store)
-        .is_some_and(BucketError::may_pass)
+        .is_some_and(BucketError::is_transient)
 }
 
 fn of_store<'a>(cause: &'a (dyn Error + 'static)) -> Option<&'a BucketError> {

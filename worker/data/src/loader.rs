@@ -177,14 +177,14 @@ pub enum LoadError {
 /// system.
 pub fn is_storage_away(error: &io::Error) -> bool {
     match StoreFailure::within(error) {
-        Some(failure) => failure.may_pass(),
-        None => error.raw_os_error().is_some() && files::may_pass(error.kind()),
+        Some(failure) => failure.is_transient(),
+        None => error.raw_os_error().is_some() && files::is_transient(error.kind()),
     }
 }
 
 impl LoadError {
     /// Whether the storage is away, so that the same read may succeed later.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Away { .. } => true,
             Self::Read { source, .. } | Self::Store(source) => is_storage_away(source),

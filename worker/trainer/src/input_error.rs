@@ -18,13 +18,17 @@ impl InputError {
 
     /// Marks the `error` of reading the input, unless it may pass: a file server that is away, a full GPU.
     pub fn mark(error: anyhow::Error) -> anyhow::Error {
-        let may_pass = error.chain().any(|cause| {
+        let is_transient = error.chain().any(|cause| {
             let of_disk = cause.downcast_ref::<std::io::Error>();
             cause.is::<TchError>()
                 || cause.is::<TorchError>()
                 || of_disk.is_some_and(|cause| !is_permanent(cause.kind()))
         });
-        if may_pass { error } else { Self::new(error).into() }
+        if is_transient {
+            error
+        } else {
+            Self::new(error).into()
+        }
     }
 }
 
@@ -75,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_of_the_disk_that_may_pass_is_a_failure() {
+    fn a_transient_error_of_the_disk_is_a_failure() {
         for (code, is_refused) in [(Errno::NOENT, true), (Errno::IO, false), (Errno::STALE, false)] {
             let error = anyhow::Error::new(std::io::Error::from(code)).context("cannot read the data");
             let event = last_event(&InputError::mark(error));

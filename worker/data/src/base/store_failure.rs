@@ -23,7 +23,7 @@ impl StoreFailure {
         error.get_ref()?.downcast_ref()
     }
 
-    pub(crate) fn may_pass(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         !matches!(self, Self::Changed(_))
     }
 }

@@ -106,7 +106,7 @@ impl FileReader {
                 return Err(LoadError::Store(source));
             }
             let path = index.locate(sample);
-            if !may_pass(source.kind()) && index.is_away(sample) {
+            if !is_transient(source.kind()) && index.is_away(sample) {
                 let folder = index.root().to_owned();
                 return Err(LoadError::Away { folder, source });
             }
@@ -118,7 +118,7 @@ impl FileReader {
                 return Err(LoadError::Changed { path, indexed, found });
             }
             match pauses.next() {
-                Some(pause) if may_pass(source.kind()) => std::thread::sleep(*pause),
+                Some(pause) if is_transient(source.kind()) => std::thread::sleep(*pause),
                 _ => return Err(LoadError::Read { path, source }),
             }
         }
@@ -128,7 +128,7 @@ impl FileReader {
 }
 
 /// Whether another read may succeed. Only errors of the path are permanent; EIO has no kind of its own.
-pub(super) fn may_pass(kind: ErrorKind) -> bool {
+pub(super) fn is_transient(kind: ErrorKind) -> bool {
     !matches!(
         kind,
         ErrorKind::NotFound

@@ -79,7 +79,7 @@ fn fill(files: &[RemoteFile], has_ended: &AtomicBool) -> Result<(), Stop> {
         }
         match file.fetch(block) {
             Ok(_) => Ok(()),
-            Err(error) if StoreFailure::within(&error).is_some_and(StoreFailure::may_pass) => {
+            Err(error) if StoreFailure::within(&error).is_some_and(StoreFailure::is_transient) => {
                 Err(Stop::ForNow)
             }
             // The loader reports it when it needs the block.

@@ -201,7 +201,7 @@ fn a_missing_file_is_an_error_that_names_it() {
 }
 
 #[test]
-fn reading_errors_that_may_pass_are_tried_again() {
+fn transient_reading_errors_are_tried_again() {
     let (_dir, index) = data_set(65);
     let expected = all(settings(index.clone()));
     // The first four reads of each file fail with EIO, after half of it. They are counted per thread, because

@@ -201,7 +201,7 @@ impl Window {
         scratch.claim = Some(claim);
         let result = self.reader.find(&settings.index, claim.sample, scratch);
         let (image, mut times) = (&scratch.image, std::mem::take(&mut scratch.times));
-        if let Some(error) = result.as_ref().err().filter(|error| error.may_pass()) {
+        if let Some(error) = result.as_ref().err().filter(|error| error.is_transient()) {
             self.lock().postpone(claim, error_chain(error));
             return None;
         }

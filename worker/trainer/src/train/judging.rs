@@ -133,8 +133,8 @@ impl EvaluationObserver for ProgressReporter<'_> {
             let Err(reason) = &loaded else {
                 break loaded;
             };
-            let may_pass = reason.downcast_ref().is_some_and(LoadError::may_pass);
-            if !may_pass || self.stop_request() != StopRequest::Continue {
+            let is_transient = reason.downcast_ref().is_some_and(LoadError::is_transient);
+            if !is_transient || self.stop_request() != StopRequest::Continue {
                 break loaded;
             }
             if !is_away {

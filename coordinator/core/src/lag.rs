@@ -1,0 +1,62 @@
+//! Compares the devices of a group in each step, to find those that lag. `pace` explains the terms, and counts the lags.
+
+use std::collections::BTreeMap;
+
+use m2t_common::pace::StepTimes;
+use m2t_common::report::StepReport;
+use m2t_common::{DeviceId, Step};
+
+use crate::group::LiveGroup;
+use crate::output::Output;
+use crate::pace::{PacedStep, lower_median};
+
+const LAG_FACTOR: f64 = 1.3;
+/// Smaller differences are the scheduler's.
+const LAG_SECONDS: f64 = 0.002;
+
+impl LiveGroup {
+    /// Compares the devices in each step up to `upto` that all of them have reported and measured.
+    pub(crate) fn compare_paces(&mut self, upto: Step, out: &mut Output) {
+        let of_first = self.members.values().take(1);
+        let steps = of_first.flat_map(|member| member.reports.range(..=upto).map(|(step, _)| *step));
+        for step in steps.collect::<Vec<_>>() {
+            for (device, paced) in self.paced(step).unwrap_or_default() {
+                let member = self.members.get_mut(&device);
+                if let Some(notice) = member.and_then(|member| member.pace.add(&device, paced)) {
+                    out.notify(notice);
+                }
+            }
+        }
+    }
+
+    fn paced(&self, step: Step) -> Option<BTreeMap<DeviceId, PacedStep>> {
+        let mut all = Vec::new();
+        let mut per_rank = Vec::new();
+        for placed in &self.placement.devices {
+            let times = times_of(self.members.get(&placed.device)?.reports.get(&step)?)?;
+            per_rank.push(own_seconds(times) / placed.ranks.len() as f64);
+            all.push((placed.device.clone(), times));
+        }
+        let n_ranks = self.placement.devices.iter().map(|placed| placed.ranks.len());
+        let expected = (lower_median(per_rank)? * n_ranks.max()? as f64).max(f64::EPSILON);
+        let judge = |(device, times)| {
+            let own = own_seconds(times);
+            let lags = own > expected * LAG_FACTOR && own > expected + LAG_SECONDS;
+            let lag = lags.then_some(own / expected);
+            (device, PacedStep { times, lag })
+        };
+        Some(all.into_iter().map(judge).collect())
+    }
+}
+
+fn times_of(report: &StepReport) -> Option<StepTimes> {
+    let peers = report.peer_wait?.min(report.duration);
+    let own = report.duration.saturating_sub(peers);
+    let data = report.data_wait.min(own);
+    let compute = own.saturating_sub(data);
+    Some(StepTimes { compute, data, peers })
+}
+
+fn own_seconds(times: StepTimes) -> f64 {
+    times.compute.as_secs_f64() + times.data.as_secs_f64()
+}

@@ -1,0 +1,120 @@
+//! The records of the journal. Runs store them, so their JSON never changes.
+
+use std::collections::BTreeSet;
+
+use m2t_common::ledger::InitialWeights;
+use m2t_common::machine_protocol::{DatasetInfo, ObjectVersions, StateSource};
+use m2t_common::manifest::CheckpointName;
+use m2t_common::report::{CheckpointReport, ReplacedFile};
+use m2t_common::status::PauseCause;
+use m2t_common::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
+use serde::{Deserialize, Serialize};
+
+/// One line of the journal.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "record", rename_all = "snake_case")]
+pub enum JournalRecord {
+    Run {
+        recipe: Box<Recipe>,
+    },
+    /// The run begins with these weights, and never with random ones.
+    InitialWeights(InitialWeights),
+    /// The data set that binds every machine. A later record replaces it if no step was committed between them.
+    Data(DatasetInfo),
+    /// The versions that bind every machine which reads these objects.
+    Versions(ObjectVersions),
+    /// Vector instructions with which the current generation computes, if another one or none was known.
+    InstructionSet {
+        name: String,
+    },
+    /// Build of libtorch with which the current generation computes, if another one or none was known.
+    Libtorch {
+        build: String,
+    },
+    Generation {
+        generation: Generation,
+        placement: Placement,
+        start_from: StateSource,
+    },
+    /// The newest generation is over and no device keeps its state. The next one starts from a checkpoint.
+    Ended,
+    Checkpoint(CheckpointReport),
+    CheckpointDropped {
+        name: CheckpointName,
+        why: DropReason,
+    },
+    /// The machine could not write or deliver a checkpoint, so another one is to write them.
+    WriterFailed {
+        machine: MachineName,
+    },
+    /// The current generation did all steps up to this one, and they count.
+    Committed {
+        /// Step of the state after the last of them.
+        upto: Step,
+    },
+    /// Written once for each file that cannot be decoded.
+    Replaced(ReplacedFile),
+    /// The step changed nothing, because it was not finite.
+    Skipped {
+        step: Step,
+    },
+    SetAside {
+        machine: MachineName,
+        reason: String,
+    },
+    Readmitted {
+        machine: MachineName,
+    },
+    /// All devices had the same state.
+    #[serde(rename = "vouched")]
+    StatesAgreed {
+        step: Step,
+    },
+    /// The states of some devices differed from that of the majority.
+    #[serde(rename = "differ")]
+    StatesDiffered {
+        step: Step,
+        /// No generation starts from the states of these devices until all devices agree again.
+        devices: BTreeSet<DeviceId>,
+    },
+    /// The states differed without a majority, so the run is paused.
+    NoMajority {
+        step: Step,
+    },
+    /// A finished run trains on from this step, with the longer schedule of this recipe.
+    Extended {
+        from: Step,
+        recipe: Box<Recipe>,
+    },
+    Paused,
+    /// The run pauses itself.
+    PausedBy {
+        cause: PauseCause,
+    },
+    Resumed,
+    Finished {
+        step: Step,
+        state_digest: String,
+    },
+    /// Head of the hash chain over the metrics up to a checkpoint. The shell writes it, for audits.
+    Chained {
+        step: Step,
+        head: String,
+    },
+    /// Digest of the finished run's seal. The shell writes it, for audits.
+    Sealed {
+        digest: String,
+    },
+}
+
+/// Why no generation can start from a checkpoint any more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DropReason {
+    Superseded,
+    /// Its files do not match its manifest.
+    Damaged,
+    Missing,
+    /// It was written after the last step at which all devices had the same state.
+    Suspect,
+}

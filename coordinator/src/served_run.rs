@@ -1,0 +1,53 @@
+//! A run as its clients reach it.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use m2t_common::access::AccessDenied;
+use m2t_common::status::Status;
+use tokio::sync::watch;
+
+use crate::driver_handle::DriverHandle;
+use crate::lock;
+use crate::run_history::RunHistory;
+use crate::security::Security;
+
+/// Unauthenticated peers must not fill the disk with log messages.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What the gRPC services and the page share.
+pub(crate) struct ServedRun {
+    pub(crate) driver: DriverHandle,
+    pub(crate) published: watch::Receiver<Status>,
+    pub(crate) history: RunHistory,
+    /// `None` without access control.
+    pub(crate) security: Option<Arc<Security>>,
+    pub(crate) refusals: Mutex<RefusalLog>,
+    pub(crate) grpc_port: u16,
+}
+
+/// Rate-limited log of refused callers.
+#[derive(Default)]
+pub(crate) struct RefusalLog {
+    quiet_until: Option<Instant>,
+    n_untold: u64,
+}
+
+impl ServedRun {
+    /// Logs a refusal, or counts it for the next message.
+    pub(crate) fn log_refusal(&self, from: impl std::fmt::Display, denied: AccessDenied) {
+        let mut log = lock(&self.refusals);
+        if log.quiet_until.is_some_and(|until| Instant::now() < until) {
+            log.n_untold += 1;
+            return;
+        }
+        log.quiet_until = Some(Instant::now() + REFUSAL_LOG_INTERVAL);
+        let n_untold = std::mem::take(&mut log.n_untold);
+        // Other callers must not wait for a slow log.
+        drop(log);
+        match n_untold {
+            0 => tracing::warn!("refused {from}: {denied}"),
+            n => tracing::warn!("refused {from}: {denied} (and {n} more since the last message)"),
+        }
+    }
+}
