@@ -1,17 +1,14 @@
-//! Rules for the modules of the trainer, checked on their syntax: what changes a state while training, no
-//! parameters that are tuples, and no circles of imports.
+//! Rules for the modules of the trainer, checked on their syntax: what changes a state while training, and no
+//! parameters that are tuples.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use syn::visit::{self, Visit};
-use syn::{
-    Attribute, BinOp, Expr, FnArg, ItemMod, ItemUse, Pat, Path, Signature, Type, TypeReference, UseTree,
-};
+use syn::{Attribute, BinOp, Expr, FnArg, ItemMod, Pat, Path, Signature, Type, TypeReference};
 
 use crate::sources::{assert_none, relative, sources};
 
 const TRAINER: &str = "worker/trainer/src/";
-const WEIGHTS: &str = "worker/weights/src/";
 
 /// The module that changes a state while training, and one that it calls for that.
 const COMMIT: [&str; 2] = ["step.rs", "objective/batch_statistics.rs"];
@@ -29,7 +26,7 @@ const BEFORE_TRAINING: [&str; 7] = [
 const STATE_TYPES: [&str; 4] = ["State", "Parameters", "RunningStatistics", "StatisticsSet"];
 
 /// Returns the production files of a crate by their names below its folder.
-fn files(of: &str) -> BTreeMap<String, syn::File> {
+pub(crate) fn files(of: &str) -> BTreeMap<String, syn::File> {
     let mut files = BTreeMap::new();
     for path in sources() {
         let name = relative(&path);
@@ -40,11 +37,11 @@ fn files(of: &str) -> BTreeMap<String, syn::File> {
             files.insert(name.to_owned(), syn::parse_file(&text).unwrap());
         }
     }
-    assert!(files.len() > 20, "only {} files found", files.len());
+    assert!(!files.is_empty(), "{of} has no files");
     files
 }
 
-fn is_test(attributes: &[Attribute]) -> bool {
+pub(crate) fn is_test(attributes: &[Attribute]) -> bool {
     let mut of_test = attributes
         .iter()
         .filter_map(|attribute| attribute.parse_args::<Path>().ok());
@@ -235,143 +232,4 @@ fn one_module_changes_a_state_while_training() {
         let file = syn::parse_file(&format!("fn f() {{ {code}; }}")).unwrap();
         assert_eq!(!faults_of(&file).is_empty(), is_fault, "{code}");
     }
-}
-
-/// Paths of modules, such as `state::frozen`, with those that each imports from the same folder. A module stands
-/// for all files below it.
-type Imports = BTreeMap<String, BTreeSet<String>>;
-
-/// Collects the paths that a file names, from the crate's root.
-struct NamedPaths {
-    module: Vec<String>,
-    found: Vec<Vec<String>>,
-}
-
-impl NamedPaths {
-    fn add(&mut self, names: &[String]) {
-        let n_up = names.iter().take_while(|name| *name == "super").count();
-        let root = match names.first().map(String::as_str) {
-            Some("crate") => &[],
-            Some("super") => &self.module[..self.module.len() - n_up],
-            _ => return,
-        };
-        self.found.push([root, &names[n_up.max(1)..]].concat());
-    }
-
-    fn add_tree(&mut self, before: &[String], tree: &UseTree) {
-        let with = |name: &syn::Ident| [before, &[name.to_string()]].concat();
-        match tree {
-            UseTree::Path(path) => self.add_tree(&with(&path.ident), &path.tree),
-            UseTree::Group(group) => group.items.iter().for_each(|tree| self.add_tree(before, tree)),
-            UseTree::Name(name) => self.add(&with(&name.ident)),
-            UseTree::Rename(name) => self.add(&with(&name.ident)),
-            UseTree::Glob(_) => self.add(before),
-        }
-    }
-}
-
-impl<'a> Visit<'a> for NamedPaths {
-    fn visit_item_use(&mut self, item: &'a ItemUse) {
-        self.add_tree(&[], &item.tree);
-    }
-
-    fn visit_path(&mut self, path: &'a Path) {
-        let names = path.segments.iter().map(|segment| segment.ident.to_string());
-        self.add(&names.collect::<Vec<_>>());
-        visit::visit_path(self, path);
-    }
-
-    fn visit_item_mod(&mut self, module: &'a ItemMod) {
-        if !is_test(&module.attrs) {
-            visit::visit_item_mod(self, module);
-        }
-    }
-}
-
-fn imports(files: &BTreeMap<String, syn::File>) -> Imports {
-    let path = |name: &str| -> Vec<String> {
-        let name = name.trim_end_matches(".rs");
-        name.split('/').map(str::to_owned).collect()
-    };
-    let mut imports: Imports = files
-        .keys()
-        .map(|name| (path(name).join("::"), BTreeSet::new()))
-        .collect();
-    for (name, file) in files {
-        let module = path(name);
-        let mut named = NamedPaths {
-            module: module.clone(),
-            found: Vec::new(),
-        };
-        named.visit_file(file);
-        for other in named.found {
-            let n_common = module
-                .iter()
-                .zip(&other)
-                .take_while(|(one, other)| one == other)
-                .count();
-            let beside = |path: &[String]| path.get(..=n_common).map(|path| path.join("::"));
-            if let (Some(own), Some(other)) = (beside(&module), beside(&other))
-                && imports.contains_key(&other)
-            {
-                imports.entry(own).or_default().insert(other);
-            }
-        }
-    }
-    imports
-}
-
-/// Returns a circle, with its first module at both ends.
-fn circle(mut imports: Imports) -> Option<Vec<String>> {
-    // Removes modules that import no other, until each that remains leads into a circle.
-    while let Some(last) = imports
-        .iter()
-        .find_map(|(module, of)| of.is_empty().then(|| module.clone()))
-    {
-        imports.remove(&last);
-        imports.values_mut().for_each(|of| {
-            of.remove(&last);
-        });
-    }
-    let mut way = vec![imports.keys().next()?.clone()];
-    loop {
-        let next = imports[&way[way.len() - 1]].first()?.clone();
-        let seen = way.iter().position(|module| *module == next);
-        way.push(next);
-        if let Some(begin) = seen {
-            return Some(way.split_off(begin));
-        }
-    }
-}
-
-#[test]
-fn the_modules_of_the_trainer_import_each_other_in_no_circle() {
-    for folder in [TRAINER, WEIGHTS] {
-        let found = circle(imports(&files(folder)));
-        let way = found.unwrap_or_default().join(" → ");
-        assert!(
-            way.is_empty(),
-            "modules of {folder} import each other: {way}; move what they share into a module below both"
-        );
-    }
-    // Checks the search itself.
-    let files = |last: &str| {
-        let files = [
-            ("a.rs", "use crate::{b::X, c};"),
-            ("b.rs", "mod d;"),
-            ("b/d.rs", "use super::X; fn f() { crate::c::g() }"),
-            ("c.rs", last),
-        ];
-        files
-            .map(|(name, text)| (name.to_owned(), syn::parse_file(text).unwrap()))
-            .into()
-    };
-    assert_eq!(
-        circle(imports(&files("#[cfg(test)] mod tests { use crate::a; }"))),
-        None
-    );
-    assert_eq!(
-        circle(imports(&files("use crate::b::Y;"))).unwrap(),
-        ["b", "c", "b"]
-    );
 }
