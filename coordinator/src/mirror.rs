@@ -35,6 +35,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use m2t_common::Generation;
+use m2t_common::manifest::CheckpointName;
 use m2t_coordinator_core::Input;
 
 use crate::driver_handle::DriverHandle;
@@ -186,7 +187,7 @@ impl Mirror {
         let failure = error.map(|error| format!("{error:#}"));
         MirrorState {
             url: self.store.url().to_string(),
-            step: self.uploader.newest.as_ref().map(|name| name.step()),
+            step: self.uploader.newest.as_ref().map(CheckpointName::step),
             problem: failure.or_else(|| self.uploader.obstacle.clone()),
         }
     }

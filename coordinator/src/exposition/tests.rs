@@ -93,6 +93,11 @@ fn history(folder: &std::path::Path) -> RunHistory {
         ..RegroupTiming::default()
     };
     let generation = Generation(3);
+    history.set_mirror(crate::run_history::MirrorState {
+        url: "s3://runs/a".to_owned(),
+        step: Some(Step(4)),
+        problem: None,
+    });
     history.observe(&Effect::Persist(JournalRecord::Checkpoint(report)));
     for notice in [
         Notice::Checkpoint { name, cost },
@@ -136,6 +141,8 @@ fn a_run_in_training_is_told_in_base_units() {
         "m2t_recovery_seconds_sum 0.75",
         "m2t_checkpoints_total 1",
         "m2t_checkpoint_last_step 8",
+        "m2t_mirror_step 4",
+        "m2t_mirror_lag_steps 4",
         "m2t_checkpoint_last_seconds 2",
         "m2t_checkpoint_last_stall_seconds 0.005",
         "m2t_checkpoint_last_bytes 700",

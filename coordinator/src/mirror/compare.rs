@@ -14,7 +14,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use m2t_common::ledger::{LEDGER_FILE, RunLedger, SAMPLES_FILE};
-use m2t_common::manifest::MANIFEST_FILE;
+use m2t_common::manifest::{CheckpointName, MANIFEST_FILE};
 use m2t_common::recipe::automatic;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::{Generation, Recipe, Step};
@@ -122,7 +122,7 @@ impl<'a> Comparison<'a> {
     }
 
     fn is_right(&self, name: &str, own: &[u8], theirs: &[u8]) -> bool {
-        let newest = self.copy.snapshot.checkpoints.last().map(|name| name.step());
+        let newest = self.copy.snapshot.checkpoints.last().map(CheckpointName::step);
         match name {
             SEAL => own == theirs,
             RECIPE => self.is_as_sealed(name, own) && self.is_recipe_of_run(own),

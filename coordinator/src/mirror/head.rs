@@ -28,7 +28,7 @@ pub(super) const SEGMENT_BYTES: u64 = 4 << 20;
 pub(super) struct Head {
     format: u32,
     /// `None` if no coordinator works on the mirror.
-    pub(super) holder: Option<Holder>,
+    holder: Option<Holder>,
     /// `None` before the first copy.
     #[serde(deserialize_with = "Option::deserialize")]
     snapshot: Option<Snapshot>,
@@ -51,7 +51,7 @@ pub(super) struct Content {
 pub(super) enum StoredHead {
     Missing,
     Damaged(ETag),
-    Whole(Head, ETag),
+    Whole(Box<Head>, ETag),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -86,10 +86,10 @@ impl Head {
         }
     }
 
-    pub(super) fn content(self) -> Content {
+    pub(super) fn content(&self) -> Content {
         Content {
-            snapshot: self.snapshot,
-            claimed: self.claimed,
+            snapshot: self.snapshot.clone(),
+            claimed: self.claimed.clone(),
         }
     }
 
@@ -119,9 +119,16 @@ impl StoredHead {
             );
         }
         Ok(match serde_json::from_slice::<Head>(&json) {
-            Ok(head) if head.is_whole() => Self::Whole(head, etag),
+            Ok(head) if head.is_whole() => Self::Whole(Box::new(head), etag),
             _ => Self::Damaged(etag),
         })
+    }
+
+    pub(super) fn holder(&self) -> Option<&Holder> {
+        match self {
+            Self::Whole(head, _) => head.holder.as_ref(),
+            Self::Missing | Self::Damaged(_) => None,
+        }
     }
 
     pub(super) fn etag(&self) -> Option<&ETag> {

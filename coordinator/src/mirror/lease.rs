@@ -174,8 +174,11 @@ impl Held {
     /// The head has changed. A write that seemed to fail may have succeeded, or the head was deleted or damaged.
     fn replace_unless_taken(&mut self, head: &[u8]) -> anyhow::Result<ETag> {
         let found = StoredHead::read(&*self.store)?;
-        if let StoredHead::Whole(Head { holder, .. }, _) = &found {
-            if holder.as_ref().map(|holder| &holder.instance) != Some(&self.holder.instance) {
+        if matches!(found, StoredHead::Whole(..)) {
+            if found
+                .holder()
+                .is_none_or(|holder| holder.instance != self.holder.instance)
+            {
                 self.standing = Standing::Ended;
                 return Err(Taken(self.store.url().clone()).into());
             }
@@ -191,13 +194,7 @@ impl Held {
 pub(super) fn vacant_head(store: &dyn Store, folder: &str) -> anyhow::Result<StoredHead> {
     let url = store.url();
     let found = StoredHead::read(store)?;
-    let StoredHead::Whole(
-        Head {
-            holder: Some(other), ..
-        },
-        etag,
-    ) = &found
-    else {
+    let Some(other) = found.holder() else {
         return Ok(found);
     };
     // Two processes cannot hold one lock, so the other one is dead.
@@ -210,13 +207,14 @@ pub(super) fn vacant_head(store: &dyn Store, folder: &str) -> anyhow::Result<Sto
     tracing::info!("a coordinator on {host} has not released {url}; waiting {patience:?} for a sign of it");
     for _ in 0..2 * N_MISSED_BEATS {
         store.wait(beat / 2);
-        match StoredHead::read(store)? {
-            now if now.etag() == Some(etag) => {}
-            StoredHead::Whole(Head { holder: Some(_), .. }, _) => {
-                return Err(in_use(url, &format!("on {host}")).into());
-            }
-            released => return Ok(released),
+        let now = StoredHead::read(store)?;
+        if now.etag() == found.etag() {
+            continue;
         }
+        if now.holder().is_some() {
+            return Err(in_use(url, &format!("on {host}")).into());
+        }
+        return Ok(now);
     }
     Ok(found)
 }

@@ -156,7 +156,7 @@ impl Uploader {
         }
         if snapshot.checkpoints.last() >= self.newest.as_ref() {
             self.generation = journalled.generation();
-            self.commit(snapshot, &before, lease)?;
+            self.commit(&snapshot, &before, lease)?;
         }
         Ok(progress)
     }
@@ -289,18 +289,24 @@ impl Uploader {
         if is_listed || content.claimed.contains(&name) {
             return Ok(true);
         }
-        let state = self.objects.hash_of(&in_checkpoint(&name, STATE_FILE))?;
-        let has_other_state = state.is_some_and(|found| found != file.state_hash());
-        let manifest = if_stored(self.store.get(&in_checkpoint(&name, MANIFEST_FILE)))?;
-        let is_equal = |json| {
-            ManifestFile::parse(&name, json).is_some_and(|found| found.state_hash() == file.state_hash())
-        };
-        if has_other_state || manifest.is_some_and(|(json, _)| !is_equal(json)) {
+        if !self.is_free_for(file)? {
             return Ok(false);
         }
         content.claimed.insert(name);
         lease.commit(content)?;
         Ok(true)
+    }
+
+    /// Whether the bucket has nothing under a checkpoint's name, or only this very state.
+    fn is_free_for(&mut self, file: &ManifestFile) -> Result<bool, BucketError> {
+        let name = file.name();
+        if let Some(found) = self.objects.hash_of(&in_checkpoint(&name, STATE_FILE))? {
+            return Ok(found == file.state_hash());
+        }
+        let Some((json, _)) = if_stored(self.store.get(&in_checkpoint(&name, MANIFEST_FILE)))? else {
+            return Ok(true);
+        };
+        Ok(ManifestFile::parse(&name, json).is_some_and(|found| found.state_hash() == file.state_hash()))
     }
 
     fn put_manifest(&mut self, file: &ManifestFile, snapshot: &mut Snapshot) -> anyhow::Result<()> {
@@ -313,7 +319,7 @@ impl Uploader {
     }
 
     /// Makes `snapshot` the mirror's, and deletes what it replaces.
-    fn commit(&mut self, snapshot: Snapshot, before: &Snapshot, lease: &Lease) -> anyhow::Result<()> {
+    fn commit(&mut self, snapshot: &Snapshot, before: &Snapshot, lease: &Lease) -> anyhow::Result<()> {
         let claimed = &lease.content().claimed | &before.checkpoints;
         let mut content = Content {
             claimed: &claimed - &snapshot.checkpoints,

@@ -45,12 +45,19 @@ pub(super) fn reopening(
     if let Some(then) = &journalled.recipe {
         ResumeError::check(recipe, then).map_err(UsageError::of)?;
     }
-    let Some(older) = folder.names()?.into_iter().rev().find(is_whole) else {
-        // Its owner may have deleted them to make room.
-        tracing::warn!("{lost}, and so are all others; restore it, or train again in another output folder");
-        return Ok(Vec::new());
-    };
-    tracing::warn!("{lost}, so the steps after {older} are repeated");
+    match folder.names()?.into_iter().rev().find(is_whole) {
+        Some(older) => tracing::warn!("{lost}, so the steps after {older} are repeated"),
+        None if args.mirror.is_some() => {
+            tracing::warn!("{lost}, and so are all others, so all steps are repeated")
+        }
+        None => {
+            // Its owner may have deleted them to make room.
+            tracing::warn!(
+                "{lost}, and so are all others; restore it, or train again in another output folder"
+            );
+            return Ok(Vec::new());
+        }
+    }
     Ok(journalled::reopening(step).into())
 }
 

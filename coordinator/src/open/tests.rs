@@ -4,8 +4,9 @@ use clap::Parser;
 use m2t_common::coordinator_file::COORDINATOR_FILE;
 use m2t_common::ledger::{LEDGER_FILE, Ledger, RunLedger};
 use m2t_common::machine_protocol::{DatasetInfo, StateSource};
-use m2t_common::manifest::{CheckpointName, FORMAT, MANIFEST_FILE, Manifest};
+use m2t_common::manifest::{FORMAT, Manifest, STATE_FILE};
 use m2t_common::{Generation, Placement};
+use m2t_run_files::checkpoints::CheckpointFolder;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -63,6 +64,7 @@ fn an_extended_run_is_no_longer_announced_as_finished() {
         step: Step(125_100),
         state_digest: "d".to_owned(),
     }]);
+    write_checkpoint(output.path(), Step(125_100));
     let announced = output.path().join("coordinator.json");
     let finished = open(&args(output.path(), &[])).unwrap();
     finished.finished_message().unwrap();
@@ -88,25 +90,31 @@ fn leave_finished(output: &Path, step: Step) {
         ledger,
         ..RunLedger::default()
     };
+    write("recipe.json", json!(recipe));
+    write(LEDGER_FILE, json!(ledger));
+    write(COORDINATOR_FILE, json!(CoordinatorFile::Finished));
+    write_checkpoint(output, step);
+}
+
+fn write_checkpoint(output: &Path, step: Step) {
+    let recipe = recipe_of(&args(output, &[]));
     let manifest = Manifest {
         format: FORMAT,
         step,
-        n_samples: ledger.n_samples,
+        n_samples: 1_281_167,
         recipe_digest: recipe.digest(),
         recipe: recipe.clone(),
         state_digest: "d".to_owned(),
         files: vec![m2t_common::manifest::FileEntry {
-            name: m2t_common::manifest::STATE_FILE.to_owned(),
+            name: STATE_FILE.to_owned(),
             size: 0,
-            blake3: String::new(),
+            blake3: blake3::hash(&[]).to_hex().to_string(),
         }],
         chain: None,
     };
-    let name = format!("checkpoints/{}/{MANIFEST_FILE}", CheckpointName::new(step));
-    write("recipe.json", json!(recipe));
-    write(LEDGER_FILE, json!(ledger));
-    write(COORDINATOR_FILE, json!(CoordinatorFile::Finished));
-    write(&name, json!(manifest));
+    let draft = CheckpointFolder::of(output).draft("test").unwrap();
+    std::fs::write(draft.path().join(STATE_FILE), []).unwrap();
+    draft.commit(&manifest).unwrap();
 }
 
 #[test]

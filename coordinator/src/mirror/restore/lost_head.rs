@@ -19,7 +19,7 @@ pub(in crate::mirror) fn content_of(
     folder: &FolderRun<'_>,
 ) -> anyhow::Result<Content> {
     if let StoredHead::Whole(head, _) = head {
-        return Ok(head.clone().content());
+        return Ok(head.content());
     }
     let segments = store.list(RECORDS)?;
     let checkpoints = store.list(CHECKPOINTS)?;

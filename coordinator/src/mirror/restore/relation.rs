@@ -77,6 +77,10 @@ pub(super) fn of(folder: &FolderRun<'_>, run: &MirroredRun<'_>) -> anyhow::Resul
             Relation::Continued
         });
     }
+    if theirs.is_none() && run.copy.snapshot.checkpoints.is_empty() && !run.has_metrics() {
+        // Nothing of the mirror is left that a run could lose.
+        return Ok(Relation::Continued);
+    }
     let is_continued_by_mirror = |own| theirs.is_some_and(|theirs| theirs.starts_with(own));
     if folder.restored_records().is_some_and(is_continued_by_mirror) {
         return Ok(Relation::Remains);

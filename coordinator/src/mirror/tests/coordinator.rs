@@ -144,7 +144,7 @@ impl Coordinator {
             match effect {
                 Effect::Send { message, .. } => self.machine.receive(message),
                 Effect::VerifyCheckpoint(report) => {
-                    verdicts.push(checkpoints::verdict(report, &self.settings))
+                    verdicts.push(checkpoints::verdict(report, &self.settings));
                 }
                 for_disk => self.tasks.push_back(DiskTask::Effect(for_disk)),
             }

@@ -101,7 +101,7 @@ impl World<'_> {
         self.harmed.records |= matches!(fault, Fault::Record(_) | Fault::Journal(_));
         match fault {
             Fault::Spool | Fault::SlowDisk | Fault::StoreAway | Fault::LostAnswer => {
-                self.strike_process(fault)
+                self.strike_process(fault);
             }
             Fault::ForeignFile | Fault::ForeignObject => self.write_foreign(fault),
             _ if fault.harms_folder() => self.strike_folder(fault),

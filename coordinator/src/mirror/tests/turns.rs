@@ -5,6 +5,7 @@ use m2t_coordinator_core::Input;
 
 use super::store::Trouble;
 use super::world::{Opened, World};
+use crate::mirror::Mirror;
 use crate::mirror::upload::Pass;
 
 impl World<'_> {
@@ -54,7 +55,7 @@ impl World<'_> {
             8..10 => coordinator.step(),
             10..12 => coordinator.deliver(),
             12..14 => coordinator.write(n_tasks),
-            14..17 => drop(coordinator.mirror.as_mut().map(|mirror| mirror.pass())),
+            14..17 => drop(coordinator.mirror.as_mut().map(Mirror::pass)),
             _ => self.catch_up()?,
         }
         self.story.push(format!(

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use anyhow::{Result, bail, ensure};
 use clap::Parser;
 use m2t_common::machine_protocol::RunOutcome;
+use m2t_common::manifest::CheckpointName;
 use m2t_common::random::RandomStream;
 use m2t_common::{Step, UsageError};
 use tempfile::TempDir;
@@ -147,7 +148,7 @@ impl<'a> World<'a> {
 
     /// Returns the newest checkpoint that the mirror's head lists.
     pub(super) fn mirrored_step(&self) -> Option<Step> {
-        self.snapshot()?.checkpoints.last().map(|name| name.step())
+        self.snapshot()?.checkpoints.last().map(CheckpointName::step)
     }
 
     fn snapshot(&self) -> Option<Snapshot> {
@@ -172,8 +173,9 @@ impl<'a> World<'a> {
     fn open(&mut self, data: &'static str, trouble: Option<Trouble>) -> Opened {
         let (output, n_steps, n_kept) = (self.output.display(), self.n_steps, self.n_kept);
         let extend = if n_steps > N_STEPS { "--extend" } else { "" };
+        let mirror = trouble.map_or("", |_| "--mirror s3://runs/a");
         let line = format!(
-            "m2t-coordinator --world 1 --insecure --output {output} {extend} --set batch=2 --set steps={n_steps} \
+            "m2t-coordinator --world 1 --insecure --output {output} {extend} {mirror} --set batch=2 --set steps={n_steps} \
              --set warmup_epochs=0 --set run.keep_checkpoints={n_kept} --set run.heartbeat_timeout=10s"
         );
         let connection = self.bucket.connect();
