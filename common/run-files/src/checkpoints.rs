@@ -14,7 +14,7 @@ use std::time::SystemTime;
 use std::{fs, io};
 
 use m2t_common::Recipe;
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
+use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest, STATE_FILE};
 
 use crate::if_found;
 pub use draft::Draft;
@@ -102,11 +102,24 @@ impl CheckpointFolder {
         m2t_system::replace_own_file(&path, |file| io::Write::write_all(file, &json))
     }
 
-    /// Deletes a checkpoint, manifest first, so that a half-deleted folder does not count as complete.
+    /// Deletes a checkpoint, manifest first, so that a half-deleted folder does not count as complete. If a user has
+    /// put files into its folder, they stay, in `NAME.kept`.
     pub fn delete(&self, name: &CheckpointName) -> io::Result<()> {
         let folder = self.path(name);
-        if_found(fs::remove_file(folder.join(MANIFEST_FILE)))?;
-        if_found(fs::remove_dir_all(&folder)).map(drop)
+        let manifest = folder.join(MANIFEST_FILE);
+        for file in [
+            &manifest,
+            &manifest.with_extension("new"),
+            &folder.join(STATE_FILE),
+        ] {
+            if_found(fs::remove_file(file))?;
+        }
+        match if_found(fs::remove_dir(&folder)) {
+            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
+                fs::rename(&folder, folder.with_extension("kept"))
+            }
+            removed => removed.map(drop),
+        }
     }
 
     /// Deletes a checkpoint if a newer one is whole.

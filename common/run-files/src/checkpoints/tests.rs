@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 
 use m2t_common::Step;
-use m2t_common::manifest::{FORMAT, FileEntry, STATE_FILE};
+use m2t_common::manifest::{FORMAT, FileEntry};
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 
 use super::*;
@@ -97,4 +97,19 @@ fn a_checkpoint_is_not_deleted_in_favour_of_a_damaged_one() {
     write(&checkpoints, 2);
     checkpoints.delete_if_superseded(&older).unwrap();
     assert_eq!(checkpoints.names().unwrap(), [newer]);
+}
+
+#[test]
+fn a_users_file_outlives_the_checkpoint_in_whose_folder_it_lies() {
+    let run = tempfile::tempdir().unwrap();
+    let checkpoints = CheckpointFolder::of(run.path());
+    let names = [1, 2].map(|step| CheckpointName::new(write(&checkpoints, step).step));
+    fs::write(checkpoints.path(&names[0]).join("encoder.pth"), "mine").unwrap();
+    for name in &names {
+        checkpoints.delete(name).unwrap();
+    }
+    let kept = checkpoints.folder().join("step-000000001.kept");
+    assert_eq!(fs::read(kept.join("encoder.pth")).unwrap(), b"mine");
+    assert_eq!(fs::read_dir(kept).unwrap().count(), 1);
+    assert_eq!(fs::read_dir(checkpoints.folder()).unwrap().count(), 1);
 }
