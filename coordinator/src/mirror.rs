@@ -96,7 +96,7 @@ impl Mirror {
             folder.renew_probe()?;
         }
         Ok(Self {
-            uploader: Uploader::new(&store, &folder.path, generation),
+            uploader: Uploader::new(&store, folder, generation),
             feed: Arc::new(Feed::of(&folder.path)),
             store,
             lease,

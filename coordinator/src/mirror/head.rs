@@ -70,6 +70,8 @@ pub(super) struct Holder {
 /// The run at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Snapshot {
+    /// Hash of the probe of the folder that was copied. It does not identify the run, because `cp` carries it.
+    pub(super) folder: String,
     /// The hashes of each file's segments, by its path in the output folder. Manifests are among the files.
     pub(super) files: BTreeMap<String, Vec<String>>,
     pub(super) checkpoints: BTreeSet<CheckpointName>,

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -22,15 +22,18 @@ use super::checkpoint::{ManifestFile, OpenCheckpoint};
 use super::compare::Comparison;
 use super::copy::MirrorCopy;
 use super::feed::{Feed, View};
-use super::head::{Content, JOURNAL, Snapshot, in_checkpoint, segment};
+use super::head::{Content, JOURNAL, Snapshot, hash, in_checkpoint, segment};
 use super::lease::Lease;
 use super::objects::Objects;
 use super::store::{Store, if_stored};
 use crate::journalled::Journalled;
+use crate::output::LockedFolder;
 
 pub(super) struct Uploader {
     store: Arc<dyn Store>,
     output: PathBuf,
+    /// See [`Snapshot::folder`].
+    folder: String,
     objects: Objects,
     /// The newest generation in the mirror's journal.
     generation: Generation,
@@ -71,10 +74,11 @@ struct PassState<'a> {
 }
 
 impl Uploader {
-    pub(super) fn new(store: &Arc<dyn Store>, output: &Path, generation: Generation) -> Self {
+    pub(super) fn new(store: &Arc<dyn Store>, folder: &LockedFolder, generation: Generation) -> Self {
         Self {
             store: Arc::clone(store),
-            output: output.to_owned(),
+            output: folder.path.clone(),
+            folder: hash(folder.probe.as_bytes()),
             objects: Objects::new(Arc::clone(store)),
             generation,
             copied: None,
@@ -213,7 +217,10 @@ impl Uploader {
             serde_json::to_writer(&mut journal, record)?;
             journal.push(b'\n');
         }
-        let mut snapshot = Snapshot::default();
+        let mut snapshot = Snapshot {
+            folder: self.folder.clone(),
+            ..Snapshot::default()
+        };
         snapshot
             .files
             .insert(JOURNAL.to_owned(), self.objects.provide_segments(&journal[..])?);
@@ -334,7 +341,7 @@ impl Uploader {
         }
         self.newest = newest.cloned();
         // What cannot be deleted now is tried again in the next pass.
-        let _ = self.delete_segments(&snapshot, before);
+        let _ = self.delete_segments(snapshot, before);
         for name in content.claimed.clone() {
             if Some(&name) < newest && self.delete_checkpoint(&name).is_ok() {
                 content.claimed.remove(&name);

@@ -48,7 +48,7 @@ pub(super) fn reopening(
     match folder.names()?.into_iter().rev().find(is_whole) {
         Some(older) => tracing::warn!("{lost}, so the steps after {older} are repeated"),
         None if args.mirror.is_some() => {
-            tracing::warn!("{lost}, and so are all others, so all steps are repeated")
+            tracing::warn!("{lost}, and so are all others, so all steps are repeated");
         }
         None => {
             // Its owner may have deleted them to make room.
