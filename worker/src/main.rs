@@ -151,7 +151,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
 }
 
 fn host_name() -> anyhow::Result<MachineName> {
-    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let name = m2t_system::host_name();
     Ok(MachineName::try_from(name)?)
 }
 

@@ -142,7 +142,7 @@ fn daemon(invocation: &Invocation<'_>, devices: &Devices) -> Program {
     daemon.option("--name", name);
     if name.is_none() && invocation.position.of > 1 {
         // Cloned machines share a host name, so the machine's number is appended.
-        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let host = m2t_system::host_name();
         daemon.option("--name", [format!("{host}-{}", invocation.position.machine)]);
     }
     daemon
