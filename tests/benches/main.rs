@@ -5,6 +5,7 @@
 #![expect(clippy::print_stdout, reason = "the results go to standard output")]
 
 mod accuracy;
+mod bucket;
 mod claim;
 mod data_sets;
 mod distill;
@@ -58,6 +59,8 @@ enum Benchmark {
     Loader(speed::LoaderOptions),
     /// Indexing a tar of tars
     Index,
+    /// Fetching and listing data in a distant bucket
+    Bucket,
     /// Training step
     Step(step::Options),
     /// Saving and loading the training state
@@ -110,6 +113,7 @@ fn run(options: Options) -> Result<()> {
         }
         Benchmark::Loader(options) => speed::loader(folder, runs, &options),
         Benchmark::Index => index::run(folder, runs),
+        Benchmark::Bucket => bucket::run(folder, runs),
         Benchmark::Step(options) => step::run(runs, &options),
         Benchmark::Checkpoint { against } => speed::checkpoint(folder, runs, against.as_deref()),
         Benchmark::Transfer(options) => transfer::run(runs, &options),

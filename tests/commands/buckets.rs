@@ -119,6 +119,23 @@ fn a_bucket_gives_the_folders_digest_through_cuts_503_and_short_bodies() {
 }
 
 #[test]
+fn a_machine_lists_its_data_once_for_each_command() {
+    let Some(bench) = Bench::start() else { return };
+    for (n_commands, name) in [(1, "first"), (2, "second")] {
+        let train = "m2t train -d cpu:2 -f tiny.toml --set steps=2 --data s3://tests/set/train";
+        bench.run(&format!("{train} -expn {name}"), 0);
+        let listings = bench.s3.proxy.listings();
+        let is_of_tree =
+            |line: &&String| line.contains("prefix=set%2Ftrain%2F ") && !line.contains("delimiter=");
+        assert_eq!(
+            listings.iter().filter(is_of_tree).count(),
+            n_commands,
+            "{listings:#?}"
+        );
+    }
+}
+
+#[test]
 fn a_run_never_reads_an_object_that_was_replaced() {
     let Some(bench) = Bench::start() else { return };
     let line = "M2T_CACHE_SIZE=0 m2t train -d cpu:1 -f tiny.toml --set steps=900 --data s3://tests/set/train -expn x";

@@ -88,6 +88,15 @@ impl S3 {
         self.direct.put(name, bytes).expect("the server stores an object");
     }
 
+    /// Stores many objects with the same content, several at a time.
+    pub fn put_many(&self, names: &[String], bytes: &[u8]) {
+        std::thread::scope(|scope| {
+            for share in names.chunks(names.len().div_ceil(8).max(1)) {
+                scope.spawn(move || share.iter().for_each(|name| self.put(name, bytes)));
+            }
+        });
+    }
+
     /// Like [`Self::put`], for a key with characters that m2t never writes. Without curl, the test is skipped.
     #[expect(clippy::print_stdout, reason = "a skipped test says so")]
     pub fn put_under_any_key(&self, key: &str, bytes: &[u8]) -> Option<()> {

@@ -3,7 +3,7 @@
 //! ```text
 //!  Bucket ─┬─► request: reads and lists ─┬─► transport ──► WebClient: proxies and certificates
 //!          └─► object_store: writes ─────┘
-//!  repeats what may pass                     says what a failure means
+//!  repeats what may pass                     says what a failure means, and obeys throttling
 //! ```
 //! Every call works on the calling thread, and any number of threads may share a [`Bucket`]. Credentials stay in
 //! [`Access`]: no error and no `Debug` output contains them, or text of the store that could repeat them.
@@ -20,6 +20,7 @@ mod object;
 mod read;
 mod request;
 mod signer;
+mod throttle;
 mod transport;
 mod web;
 mod write;

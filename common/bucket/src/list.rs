@@ -1,6 +1,12 @@
 //! Lists objects, whatever their keys are.
+//!
+//! Each page of a listing names the next, so one listing takes a round trip for every 1,000 objects. A tree with
+//! large folders is therefore listed folder by folder, many at once. That relies on no order of the keys.
 
+use std::collections::HashSet;
 use std::io::Read;
+use std::sync::Mutex;
+use std::{panic, thread};
 
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
@@ -12,6 +18,26 @@ use crate::{Bucket, BucketError, ETag, Folder, Object};
 
 /// A page has at most 1,000 keys of 1,024 bytes.
 const MAX_PAGE: u64 = 64 << 20;
+const LISTINGS_AT_ONCE: usize = 64;
+/// With more folders in a page, a request for each costs more than it saves.
+const MOST_FOLDERS_IN_PAGE: usize = 25;
+/// Pages of folders that are read before a tree is listed as a whole after all.
+const MOST_PAGES_OF_FOLDERS: usize = 32;
+
+/// One series of pages.
+struct Listing<'a> {
+    bucket: &'a Bucket,
+    /// The folder that the caller has named.
+    folder: &'a str,
+    /// Leads from there to the keys that are listed; empty, or with a slash at its end.
+    below: &'a str,
+    delimiter: Option<&'a str>,
+    objects: Vec<Object>,
+    /// Like `below`, for each folder that was found.
+    folders: Vec<String>,
+    /// Names the next page, if there is one.
+    token: Option<String>,
+}
 
 /// The answer to `ListObjectsV2`.
 #[derive(Default, Deserialize)]
@@ -41,35 +67,56 @@ struct PageFolder {
 impl Bucket {
     /// Returns all objects below `folder` at any depth, sorted by name. The empty name is the bucket's own address.
     pub fn list(&self, folder: &str) -> Result<Vec<Object>, BucketError> {
-        Ok(self.list_pages(folder, None)?.objects)
+        let mut objects = Vec::new();
+        let mut level = vec![String::new()];
+        while !level.is_empty() {
+            let listings = in_parallel(&level, |below| self.list_or_split(folder, below))?;
+            let mut next = Vec::new();
+            for listing in listings {
+                objects.extend(listing.objects);
+                next.extend(listing.folders);
+            }
+            level = next;
+        }
+        objects.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(objects)
     }
 
     /// Returns what lies directly in `folder`, except folders that are named `.`, `..` or nothing.
     pub fn list_folder(&self, folder: &str) -> Result<Folder, BucketError> {
-        self.list_pages(folder, Some("/"))
+        let mut listing = Listing::begin(self, folder, "", Some("/"))?;
+        listing.read_on(usize::MAX)?;
+        let top = self.url().join(folder);
+        let name = |below: &String| self.name_of(&(prefix_of(top.prefix()) + below));
+        let folders = listing.folders.iter().map(name).filter(|name| is_path(name));
+        let mut found = Folder {
+            folders: folders.collect(),
+            objects: listing.objects,
+        };
+        found.objects.sort_by(|a, b| a.name.cmp(&b.name));
+        found.folders.sort();
+        Ok(found)
     }
 
-    fn list_pages(&self, folder: &str, delimiter: Option<&str>) -> Result<Folder, BucketError> {
-        let mut found = Folder::default();
-        let mut token = None;
-        loop {
-            token = self.repeat_read(folder, |key| {
-                let prefix = if key.is_empty() {
-                    String::new()
-                } else {
-                    format!("{key}/")
-                };
-                let page = self.page(&prefix, delimiter, token.as_deref())?;
-                self.add_page(&page, &prefix, &mut found)?;
-                Ok(page.next_continuation_token.filter(|token| !token.is_empty()))
-            })?;
-            if token.is_none() {
-                found.objects.sort_by(|a, b| a.name.cmp(&b.name));
-                found.folders.retain(|name| is_path(name));
-                found.folders.sort();
-                return Ok(found);
+    /// Lists a whole tree, or only its top if its folders are better listed one by one.
+    fn list_or_split<'a>(&'a self, folder: &'a str, below: &'a str) -> Result<Listing<'a>, BucketError> {
+        let mut whole = Listing::begin(self, folder, below, None)?;
+        if whole.token.is_some() && (1..=MOST_FOLDERS_IN_PAGE).contains(&whole.n_folders_seen()) {
+            let mut top = Listing::begin(self, folder, below, Some("/"))?;
+            top.read_on(MOST_PAGES_OF_FOLDERS)?;
+            // Not every store takes a prefix that is no path.
+            let is_deeper_path =
+                |found: &String| found.len() > below.len() && found.strip_suffix('/').is_some_and(is_path);
+            if top.token.is_none() && !top.folders.is_empty() && top.folders.iter().all(is_deeper_path) {
+                // A folder may end one page and begin the next.
+                top.folders.sort();
+                top.folders.dedup();
+                return Ok(top);
             }
         }
+        whole.read_on(usize::MAX)?;
+        whole.folders.clear();
+        Ok(whole)
     }
 
     fn page(&self, prefix: &str, delimiter: Option<&str>, token: Option<&str>) -> Result<Page, Failure> {
@@ -92,24 +139,6 @@ impl Bucket {
         quick_xml::de::from_reader(&text[..]).map_err(|_| Failure::not_s3())
     }
 
-    fn add_page(&self, page: &Page, prefix: &str, found: &mut Folder) -> Result<(), Failure> {
-        for object in &page.contents {
-            let key = page.decode(&object.key);
-            // Consoles mark a folder with an empty object of its name.
-            if key != prefix {
-                found.objects.push(Object {
-                    name: self.name_of(&key),
-                    size: object.size,
-                    etag: ETag::of(object.e_tag.as_deref())?,
-                });
-            }
-        }
-        for folder in &page.common_prefixes {
-            found.folders.push(self.name_of(&page.decode(&folder.prefix)));
-        }
-        Ok(())
-    }
-
     /// Leaves out the slash that ends the key of a folder.
     pub(crate) fn name_of(&self, key: &str) -> String {
         let name = match self.url().prefix() {
@@ -126,6 +155,80 @@ impl Bucket {
     }
 }
 
+impl<'a> Listing<'a> {
+    /// Reads the first page.
+    fn begin(
+        bucket: &'a Bucket,
+        folder: &'a str,
+        below: &'a str,
+        delimiter: Option<&'a str>,
+    ) -> Result<Self, BucketError> {
+        let mut listing = Self {
+            bucket,
+            folder,
+            below,
+            delimiter,
+            objects: Vec::new(),
+            folders: Vec::new(),
+            token: None,
+        };
+        listing.read_page()?;
+        Ok(listing)
+    }
+
+    fn read_on(&mut self, most_pages: usize) -> Result<(), BucketError> {
+        for _ in 0..most_pages {
+            if self.token.is_none() {
+                break;
+            }
+            self.read_page()?;
+        }
+        Ok(())
+    }
+
+    fn read_page(&mut self) -> Result<(), BucketError> {
+        let bucket = self.bucket;
+        bucket.repeat_read(self.folder, |key| {
+            let top = prefix_of(key);
+            let prefix = format!("{top}{}", self.below);
+            let page = bucket.page(&prefix, self.delimiter, self.token.as_deref())?;
+            self.add(page, &top)
+        })
+    }
+
+    fn add(&mut self, page: Page, top: &str) -> Result<(), Failure> {
+        for object in &page.contents {
+            let key = page.decode(&object.key);
+            // Consoles mark a folder with an empty object of its name.
+            if key != top {
+                self.objects.push(Object {
+                    name: self.bucket.name_of(&key),
+                    size: object.size,
+                    etag: ETag::of(object.e_tag.as_deref())?,
+                });
+            }
+        }
+        for folder in &page.common_prefixes {
+            let key = page.decode(&folder.prefix);
+            let below = key.strip_prefix(top).ok_or_else(Failure::not_s3)?;
+            self.folders.push(below.to_owned());
+        }
+        self.token = page.next_continuation_token.filter(|token| !token.is_empty());
+        Ok(())
+    }
+
+    /// Counts the folders at the top of the listing in which its objects lie.
+    fn n_folders_seen(&self) -> usize {
+        let top = prefix_of(self.folder.trim_matches('/')) + self.below;
+        let names = self
+            .objects
+            .iter()
+            .filter_map(|object| object.name.strip_prefix(&top));
+        let folders = names.filter_map(|name| Some(name.split_once('/')?.0));
+        folders.collect::<HashSet<_>>().len()
+    }
+}
+
 impl Page {
     fn decode(&self, key: &str) -> String {
         if self.encoding_type.as_deref() != Some("url") {
@@ -135,4 +238,35 @@ impl Page {
             .decode_utf8_lossy()
             .into_owned()
     }
+}
+
+fn prefix_of(key: &str) -> String {
+    match key {
+        "" => String::new(),
+        key => format!("{key}/"),
+    }
+}
+
+/// Returns the results in any order. Begins no more work after an error.
+fn in_parallel<'a, T: Send>(
+    items: &'a [String],
+    work: impl Fn(&'a str) -> Result<T, BucketError> + Sync,
+) -> Result<Vec<T>, BucketError> {
+    let left = Mutex::new(items.iter());
+    let left = || left.lock().expect("no holder panics");
+    let run = || {
+        let taken = std::iter::from_fn(|| left().next());
+        let made: Result<Vec<T>, _> = taken.map(|item| work(item)).collect();
+        made.inspect_err(|_| *left() = [].iter())
+    };
+    thread::scope(|scope| {
+        let others = 1..items.len().min(LISTINGS_AT_ONCE);
+        let others =
+            Vec::from_iter(others.filter_map(|_| thread::Builder::new().spawn_scoped(scope, run).ok()));
+        let mut made = run()?;
+        for other in others {
+            made.extend(other.join().unwrap_or_else(|cause| panic::resume_unwind(cause))?);
+        }
+        Ok(made)
+    })
 }

@@ -24,6 +24,7 @@ use ureq::http::{Method, Request, Response};
 use ureq::{AsSendBody, Body, BodyReader};
 
 use crate::error::Failure;
+use crate::throttle::Throttle;
 use crate::{Proxies, WebClient, WebError, WebTimeouts};
 
 const TIMEOUTS: WebTimeouts = WebTimeouts {
@@ -36,7 +37,10 @@ pub(crate) const FRAME: usize = 128 << 10;
 const MAX_ERROR: u64 = 16 << 10;
 
 #[derive(Clone)]
-pub(crate) struct Transport(WebClient);
+pub(crate) struct Transport {
+    client: WebClient,
+    throttle: Arc<Throttle>,
+}
 
 struct Frames(BodyReader<'static>);
 
@@ -61,14 +65,19 @@ pub(crate) fn failure_of_body(error: io::Error) -> Failure {
 
 impl Transport {
     pub(crate) fn new(proxies: &Proxies) -> Self {
-        Self(WebClient::new(proxies, TIMEOUTS))
+        Self {
+            client: WebClient::new(proxies, TIMEOUTS),
+            throttle: Arc::default(),
+        }
     }
 
     pub(crate) fn send(&self, request: Request<impl AsSendBody>) -> Result<Response<Body>, Failure> {
-        let response = self.0.run(request).map_err(|error| match error {
+        let turn = self.throttle.turn();
+        let response = self.client.run(request).map_err(|error| match error {
             WebError::Request(error) => failure_of_client(&error),
             setting => Failure::Unreachable(setting.to_string()),
         })?;
+        turn.end_with(response.status().as_u16());
         if !response.status().is_success() {
             return Err(failure_of_answer(response));
         }

@@ -1,17 +1,20 @@
 //! The HTTP client for stores and model hubs, with its proxies and the certificates that it trusts.
 
 mod proxies;
+mod resolver;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use ureq::http::{Request, Response};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use ureq::unversioned::transport::DefaultConnector;
 use ureq::{Agent, AsSendBody, Body, Proxy};
 
 pub use proxies::Proxies;
+use resolver::CachingResolver;
 
-const IDLE_CONNECTIONS: usize = 64;
+const IDLE_CONNECTIONS: usize = 128;
 
 /// Follows no redirect, and takes no status for an error. Clones share the connections.
 #[derive(Clone)]
@@ -77,7 +80,7 @@ impl WebClient {
 }
 
 fn agent(proxy: Option<&Proxy>, tls: &TlsConfig, timeouts: WebTimeouts) -> Agent {
-    Agent::config_builder()
+    let config = Agent::config_builder()
         .http_status_as_error(false)
         .max_redirects(0)
         .proxy(proxy.cloned())
@@ -89,6 +92,6 @@ fn agent(proxy: Option<&Proxy>, tls: &TlsConfig, timeouts: WebTimeouts) -> Agent
         .timeout_connect(Some(timeouts.connect))
         .timeout_per_read(Some(timeouts.silence))
         .timeout_per_write(Some(timeouts.silence))
-        .build()
-        .new_agent()
+        .build();
+    Agent::with_parts(config, DefaultConnector::default(), CachingResolver::default())
 }

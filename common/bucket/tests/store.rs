@@ -148,3 +148,44 @@ fn failures_are_told_apart_and_repeat_no_credential() {
     let replaced = patient.download(&object, 0..1, &mut Vec::new());
     assert!(matches!(replaced, Err(BucketError::ConditionFailed(_))));
 }
+
+#[test]
+fn large_folders_are_listed_apart_with_the_same_result() {
+    let Some(s3) = S3::start() else { return };
+    let name = |number: usize| format!("set/train/class +{}/{number}.jpg", number % 11);
+    let mut names: Vec<String> = (0..1_010).map(name).collect();
+    names.extend(["set/train.txt", "set/train/class +1.txt", "set/val/a/1.jpg"].map(String::from));
+    s3.put_many(&names, b"image");
+    s3.put("set-2/other", b"beside");
+    names.sort();
+    let listed = open(&s3, &s3.url("")).list("set").unwrap();
+    assert!(listed.iter().map(|object| &object.name).eq(&names));
+    // Two for each of the two levels that are split, and one for each other folder.
+    assert_eq!(s3.proxy.n_requests(), 2 * 2 + 11 + 1);
+    let within = open(&s3, &s3.url("set")).list("").unwrap();
+    assert!(
+        within
+            .iter()
+            .map(|object| format!("set/{}", object.name))
+            .eq(names)
+    );
+}
+
+#[test]
+fn fewer_requests_are_made_at_once_when_the_store_throttles() {
+    const N_THREADS: u64 = 32;
+    const N_EACH: u64 = 5;
+    let Some(s3) = S3::start() else { return };
+    s3.put("a", b"content");
+    let bucket = open(&s3, &s3.url("")).with_patience(Duration::from_secs(120));
+    s3.proxy.delay_answers(Duration::from_millis(50));
+    s3.proxy.fail(StoreFault::Throttles(4));
+    std::thread::scope(|scope| {
+        for _ in 0..N_THREADS {
+            scope.spawn(|| (0..N_EACH).for_each(|_| assert_eq!(bucket.get("a").unwrap().0, b"content")));
+        }
+    });
+    // The first rounds, and one in about ten while the limit probes for more. Pauses alone cost more than 130.
+    let n_refused = s3.proxy.n_faults();
+    assert!((1..100).contains(&n_refused), "{n_refused}");
+}

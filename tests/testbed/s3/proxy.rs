@@ -1,5 +1,5 @@
-//! A TCP proxy that makes a store fail. It has the server close each connection after one request, so a connection is
-//! a request.
+//! A TCP proxy that makes a store fail, or seem far away. It has the server close each connection after one request,
+//! so a connection is a request.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -14,6 +14,8 @@ pub enum StoreFault {
     Silent,
     /// Answers 503.
     Unavailable,
+    /// Answers 503 to a request if so many others wait for their answers.
+    Throttles(u64),
     /// Answers 403, and repeats the request's headers as S3 does.
     Denied,
     /// Ends the body of each range after so many bytes.
@@ -44,8 +46,16 @@ struct State {
     n_faults: u64,
     n_requests: u64,
     n_range_bytes: u64,
+    delay: Duration,
+    /// Requests whose answers have not begun.
+    n_waiting: u64,
+    /// The first line of each request for a listing.
+    listings: Vec<String>,
     has_ended: bool,
 }
+
+/// Counts a request as waiting, until it is dropped.
+struct Waiting<'a>(&'a Shared);
 
 impl StoreProxy {
     pub fn start(listener: TcpListener, server: SocketAddr) -> Self {
@@ -99,6 +109,21 @@ impl StoreProxy {
         self.state.lock().added_keys = keys.iter().map(|key| (*key).to_owned()).collect();
     }
 
+    /// Holds each answer back, as a distant store does. Its bytes then flow at full speed.
+    pub fn delay_answers(&self, delay: Duration) {
+        self.state.lock().delay = delay;
+    }
+
+    /// Number of requests whose answers have not begun.
+    pub fn n_waiting(&self) -> u64 {
+        self.state.lock().n_waiting
+    }
+
+    /// The first line of each request for a page of a listing.
+    pub fn listings(&self) -> Vec<String> {
+        self.state.lock().listings.clone()
+    }
+
     /// Number of requests that met a fault.
     pub fn n_faults(&self) -> u64 {
         self.state.lock().n_faults
@@ -123,6 +148,12 @@ impl Drop for StoreProxy {
     }
 }
 
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.lock().n_waiting -= 1;
+    }
+}
+
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("no thread of the proxy panics")
@@ -136,10 +167,15 @@ impl Shared {
         request.read_exact(&mut body)?;
         let is_range = header(&head, "range").is_some();
         let mut limit = u64::MAX;
-        let fault = self.next_fault(&head);
+        let (waiting, fault) = self.admit(&head);
+        let delay = self.lock().delay;
+        std::thread::sleep(delay);
         match fault {
             Some(StoreFault::Cut) => return Ok(()),
-            Some(StoreFault::Unavailable) => return refuse(client, 503, "<Code>SlowDown</Code>"),
+            Some(StoreFault::Unavailable | StoreFault::Throttles(_)) => {
+                drop(waiting);
+                return refuse(client, 503, "<Code>SlowDown</Code>");
+            }
             Some(StoreFault::Denied) => {
                 let description = format!("<Code>AccessDenied</Code><Request>{head}</Request>");
                 return refuse(client, 403, &description);
@@ -162,9 +198,14 @@ impl Shared {
         if is_range && length.is_some() {
             self.lock().n_range_bytes += limit;
         }
+        drop(waiting);
         client.set_nodelay(true)?;
         client.write_all(head.as_bytes())?;
-        io::copy(&mut answer.take(limit), &mut client).map(drop)
+        io::copy(
+            &mut BufReader::with_capacity(256 << 10, answer.take(limit)),
+            &mut client,
+        )
+        .map(drop)
     }
 
     /// Returns the answer of a store with the present quirk.
@@ -188,20 +229,31 @@ impl Shared {
         Ok(Box::new(io::Cursor::new(own)))
     }
 
-    fn next_fault(&self, head: &str) -> Option<StoreFault> {
+    fn admit(&self, head: &str) -> (Waiting<'_>, Option<StoreFault>) {
         let mut state = self.lock();
         state.n_requests += 1;
-        let (fault, n_left) = state.fault.filter(|(_, n_left)| *n_left > 0)?;
+        let line = head.lines().next().filter(|line| line.contains("list-type="));
+        state.listings.extend(line.map(str::to_owned));
+        let fault = state.next_fault(head);
+        state.n_waiting += 1;
+        (Waiting(self), fault)
+    }
+}
+
+impl State {
+    fn next_fault(&mut self, head: &str) -> Option<StoreFault> {
+        let (fault, n_left) = self.fault.filter(|(_, n_left)| *n_left > 0)?;
         let is_spared = match fault {
             StoreFault::ShortBodies(_) => header(head, "range").is_none(),
             StoreFault::LostAnswer => head.starts_with("HEAD "),
+            StoreFault::Throttles(most) => self.n_waiting < most,
             _ => false,
         };
         if is_spared {
             return None;
         }
-        state.fault = Some((fault, n_left - 1));
-        state.n_faults += 1;
+        self.fault = Some((fault, n_left - 1));
+        self.n_faults += 1;
         Some(fault)
     }
 }

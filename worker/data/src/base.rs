@@ -8,5 +8,6 @@ pub(crate) mod mapped;
 pub(crate) mod metadata;
 pub(crate) mod note;
 pub(crate) mod parallel;
+pub(crate) mod shared_listings;
 pub(crate) mod spread;
 pub(crate) mod store_failure;

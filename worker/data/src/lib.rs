@@ -53,6 +53,7 @@ pub use base::cache::Cache;
 pub use base::error::IndexError;
 pub use base::file_names;
 pub use base::note::Note;
+pub use base::shared_listings::SharedListings;
 pub use index::versions::{Versions, VersionsError};
 pub use index::{EntryRef, Index, Opener, held_out, listing};
 pub use loader::{Batch, ElementType, LoadError, Loader, LoaderSettings, Stopper, is_storage_away};

@@ -34,6 +34,7 @@ use crate::pictures::decode::DecodeRules;
 pub use evaluate::{CenterCrop, CenterViews, center_views};
 use files::FileReader;
 use filler::Filler;
+pub use filler::fill_cache;
 pub use read_watchdog::SlowFile;
 pub use stages::StageTimes;
 pub use unreadable::Outage;

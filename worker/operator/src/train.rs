@@ -83,6 +83,7 @@ pub(crate) fn run_programs(options: &TrainOptions) -> anyhow::Result<Outcome> {
     if let Some(mirror) = &options.shared.run.mirror {
         restore(mirror, &invocation.output)?;
     }
+    let _listings = m2t_data::SharedListings::begin();
     let stored = StoredRun::read(&invocation.output)?;
     let decision = Decision::make(&invocation, &stored)?;
     let plan = decision.check(&invocation, &stored)?;

@@ -5,28 +5,30 @@
 //! listed only once.
 
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use m2t_common::error_chain;
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::EvaluationMode;
 use m2t_data::index::IndexOrigin;
-use m2t_data::{Cache, Index, Note, Opener, Versions, held_out, listing};
+use m2t_data::{Cache, Index, Note, Opener, SharedListings, Versions, held_out, listing};
 
 use crate::supervisor::{PreflightResult, RunFolders, SpoolFolders};
+
+/// What the last check has listed in buckets. Trainers use it, and do not list them again.
+static LISTINGS: Mutex<Option<SharedListings>> = Mutex::new(None);
 
 /// Returns what the data folder contains. `spool` is `None` if this machine shares the output folder.
 pub(super) fn run_preflight(
     folders: &RunFolders,
     spool: Option<SpoolFolders>,
 ) -> anyhow::Result<PreflightResult> {
+    *LISTINGS.lock().unwrap_or_else(PoisonError::into_inner) = Some(SharedListings::begin());
     let cache = Cache::usual();
-    // A new run uses what is in the folder now. The cached index may not notice files that were overwritten.
-    let opener = match folders.bound {
-        None => Opener::new(&cache).anew(),
-        Some(_) => Opener::new(&cache),
-    };
-    let index = opener.open_for_run(&folders.data, &folders.recipe, folders.bound.as_ref())?;
-    let held_out = held_out::of_run(&folders.recipe, &index, &cache)?;
+    let opened = open(folders, &cache);
+    // Those of `m2t train` serve one check. Any later one, also after a restart, must see what the store has then.
+    cache.discard_inherited_listings();
+    let (index, held_out) = opened?;
     report_index(&index, &folders.data);
     if let Some(held_out) = &held_out {
         report_index(held_out, held_out.root());
@@ -62,6 +64,18 @@ pub(super) fn run_preflight(
         versions: versions.digests().to_vec(),
         spool,
     })
+}
+
+/// Returns the training images and the held-out ones.
+fn open(folders: &RunFolders, cache: &Cache) -> anyhow::Result<(Index, Option<Index>)> {
+    // A new run uses what is in the folder now. The cached index may not notice files that were overwritten.
+    let opener = match folders.bound {
+        None => Opener::new(cache).anew(),
+        Some(_) => Opener::new(cache),
+    };
+    let index = opener.open_for_run(&folders.data, &folders.recipe, folders.bound.as_ref())?;
+    let held_out = held_out::of_run(&folders.recipe, &index, cache)?;
+    Ok((index, held_out))
 }
 
 /// Logs what people should know about the data folder.

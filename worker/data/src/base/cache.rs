@@ -7,6 +7,7 @@ use m2t_bucket::Access;
 use m2t_system::parse_size;
 
 use super::error::IndexError;
+use super::shared_listings::Listings;
 
 /// Coarsest resolution of file times. A later change within this period may leave a folder's times unchanged.
 const COARSEST_TIMES: Duration = Duration::from_secs(2);
@@ -18,6 +19,7 @@ pub struct Cache {
     pub(crate) coarsest: Duration,
     /// Whether people are told what it costs if the data of a bucket do not fit.
     pub(crate) is_wanted: bool,
+    pub(crate) listings: Listings,
     /// These two take the place of the environment.
     size: Option<u64>,
     access: Option<Access>,
@@ -27,14 +29,18 @@ impl Cache {
     /// Uses `M2T_CACHE`, or else `m2t` in `XDG_CACHE_HOME` or `~/.cache`. No cache if `M2T_CACHE` is empty.
     pub fn usual() -> Self {
         let named = |name: &str| std::env::var_os(name).map(PathBuf::from);
-        Self::new(match named("M2T_CACHE") {
+        let folder = match named("M2T_CACHE") {
             Some(folder) => Some(folder).filter(|folder| !folder.as_os_str().is_empty()),
             // The XDG specification requires a relative path to be ignored.
             None => named("XDG_CACHE_HOME")
                 .filter(|folder| folder.is_absolute())
                 .or_else(|| named("HOME").map(|home| home.join(".cache")))
                 .map(|folder| folder.join("m2t")),
-        })
+        };
+        Self {
+            listings: folder.as_deref().map(Listings::of_process).unwrap_or_default(),
+            ..Self::new(folder)
+        }
     }
 
     /// For work that reads its data once.
@@ -66,11 +72,17 @@ impl Cache {
         }
     }
 
+    /// Removes the listings that this process was given, so that the next one that needs them asks the store.
+    pub fn discard_inherited_listings(&self) {
+        self.listings.discard_inherited();
+    }
+
     fn new(folder: Option<PathBuf>) -> Self {
         Self {
             folder,
             coarsest: COARSEST_TIMES,
             is_wanted: true,
+            listings: Listings::default(),
             size: None,
             access: None,
         }

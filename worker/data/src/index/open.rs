@@ -108,6 +108,7 @@ impl<'a> Opener<'a> {
         }
         for Location { volume, folder, .. } in &index.about.locations {
             if let Some(remote) = volume.remote(folder) {
+                remote.forget_downloads();
                 remote.publish_claim();
             }
         }

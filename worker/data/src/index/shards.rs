@@ -43,9 +43,7 @@ pub(crate) fn open(volume: &Volume, dir: &Path) -> Result<(IndexColumns, Vec<Sha
         return Err(IndexError::UnfinishedPack(dir.to_owned()));
     }
     let path = dir.join(PACK_INDEX);
-    let bytes = volume
-        .open(&path, Reading::Scattered)
-        .and_then(|file| load(&file));
+    let bytes = volume.open(&path, Reading::InOrder).and_then(|file| load(&file));
     let bytes = bytes.map_err(|source| unreadable(&path, source))?;
     let columns = IndexColumns::parse(bytes).map_err(|what| damaged(&path, what))?;
     if columns.n_shards() == 0 {

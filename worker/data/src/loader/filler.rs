@@ -15,10 +15,12 @@ use crate::index::Index;
 use crate::storage::bucket::RemoteFile;
 
 const LOCK: &str = "filling";
-const THREADS: usize = 4;
+/// A distant store takes long to answer, but answers many at once. Each request holds one block in memory.
+pub(crate) const REQUESTS_AT_ONCE: usize = 64;
+pub(crate) const BLOCKS_PER_REQUEST: u64 = 8;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Dropping it ends the downloads after the present ones, without waiting for them.
+/// Dropping it ends the downloads after their present blocks, without waiting for them.
 pub(crate) struct Filler {
     has_ended: Arc<AtomicBool>,
 }
@@ -62,29 +64,27 @@ impl Drop for Filler {
     }
 }
 
+/// Does once, and on this thread, what a loader does in the background. Returns whether nothing was left out.
+pub fn fill_cache(index: &Index) -> bool {
+    fill(&index.objects(), &AtomicBool::new(false)).is_ok()
+}
+
 fn fill(files: &[RemoteFile], has_ended: &AtomicBool) -> Result<(), Stop> {
     let cache = files.first().and_then(RemoteFile::cache).ok_or(Stop::ForGood)?;
     let turn = File::create(cache.folder.join(LOCK)).map_err(|_| Stop::ForNow)?;
     turn.try_lock().map_err(|_| Stop::ForNow)?;
-    let blocks = files
-        .iter()
-        .flat_map(|file| file.blocks().map(move |block| (file, block)));
-    let fetch = |(): &mut (), (file, block): (&RemoteFile, _)| {
-        let cache = file.cache().ok_or(Stop::ForGood)?;
-        if cache.has(block) {
-            return Ok(());
+    let spans = files.iter().flat_map(|file| {
+        let starts = (0..file.n_blocks()).step_by(BLOCKS_PER_REQUEST as usize);
+        starts.map(move |start| (file, start..file.n_blocks().min(start + BLOCKS_PER_REQUEST)))
+    });
+    let is_wanted = || !has_ended.load(Ordering::Relaxed);
+    let fetch = |(): &mut (), (file, numbers): (&RemoteFile, _)| match file.fill(numbers, is_wanted) {
+        Ok(true) => Ok(()),
+        Err(error) if StoreFailure::within(&error).is_some_and(StoreFailure::is_transient) => {
+            Err(Stop::ForNow)
         }
-        if has_ended.load(Ordering::Relaxed) || !cache.has_room(block) {
-            return Err(Stop::ForGood);
-        }
-        match file.fetch(block) {
-            Ok(_) => Ok(()),
-            Err(error) if StoreFailure::within(&error).is_some_and(StoreFailure::is_transient) => {
-                Err(Stop::ForNow)
-            }
-            // The loader reports it when it needs the block.
-            Err(_) => Err(Stop::ForGood),
-        }
+        // The loader reports an error when it needs the block.
+        Ok(false) | Err(_) => Err(Stop::ForGood),
     };
-    parallel::try_map(THREADS, blocks, || (), fetch).map(drop)
+    parallel::try_map(REQUESTS_AT_ONCE, spans, || (), fetch).map(drop)
 }

@@ -129,11 +129,12 @@ impl Tree {
     /// Reads a file whose size is at most `limit`.
     pub(crate) fn read_small(&self, entry: &Entry, limit: u64) -> Result<Vec<u8>, IndexError> {
         let read = || {
-            let file = self.volume.open(&self.file_of(entry), Reading::InOrder)?;
+            let mut file = self.volume.open(&self.file_of(entry), Reading::InOrder)?;
             let mut bytes = Vec::new();
             if entry.place.framing == Framing::File {
                 file.read_up_to(limit + 1, &mut bytes)?;
             } else if entry.size <= limit {
+                file.end_at(entry.place.span().end);
                 entry.place.read(&file, entry.size, &mut bytes)?;
             }
             Ok(bytes)

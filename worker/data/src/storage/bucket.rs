@@ -8,11 +8,14 @@
 //! Every request names the listed ETag, and so does every block's name. A read therefore returns the listed version
 //! or an error. [`Versions`](crate::Versions) carries that over to processes that list the bucket later.
 
+mod ahead;
 mod blocks;
 mod claim;
 mod file;
 mod key;
 mod room;
+mod span;
+mod version;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsString;
@@ -22,18 +25,21 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Once};
 
 use bytes::Buf;
-use m2t_bucket::{Bucket, BucketError, BucketUrl, Object};
+use m2t_bucket::{Bucket, BucketError, BucketUrl, Folder, Object};
 
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
 use crate::base::metadata::{FileKind, Times};
 use crate::base::parallel::lock;
+use crate::base::shared_listings::Listings;
 use crate::base::store_failure::to_io;
+use ahead::Budget;
 pub(crate) use blocks::Block;
 use blocks::BlockCache;
 use file::Downloads;
 pub(crate) use file::{Reading, RemoteFile};
 use key::ObjectKey;
+use version::Version;
 
 /// A whole bucket, as far as it was listed.
 pub(crate) struct Remote {
@@ -42,6 +48,8 @@ pub(crate) struct Remote {
     /// The error is a clause that says why there is no cache.
     blocks: Result<BlockCache, String>,
     downloads: Downloads,
+    ahead: Budget,
+    shared: Listings,
     listed: Mutex<Listed>,
 }
 
@@ -58,12 +66,6 @@ struct Listed {
 
 type Names = BTreeMap<String, FileKind>;
 
-struct Version {
-    object: Object,
-    key: ObjectKey,
-    claimed: Once,
-}
-
 impl Remote {
     pub(crate) fn open(path: &Path, cache: &Cache) -> Result<Self, IndexError> {
         let url: BucketUrl = path.to_string_lossy().parse()?;
@@ -73,6 +75,8 @@ impl Remote {
             endpoint: access.endpoint().unwrap_or_default().to_owned(),
             blocks: BlockCache::open(cache.folder(), cache.size()?),
             downloads: Downloads::default(),
+            ahead: Budget::default(),
+            shared: cache.listings.clone(),
             listed: Mutex::default(),
         })
     }
@@ -119,7 +123,13 @@ impl Remote {
         if lock(&self.listed).is_complete(&top) {
             return Ok(());
         }
-        let objects = self.bucket.list(&top)?;
+        let list = || {
+            Ok(Folder {
+                objects: self.bucket.list(&top)?,
+                folders: Vec::new(),
+            })
+        };
+        let objects = self.shared.get(&self.identity("tree", &top), list)?.objects;
         let mut folders: HashMap<String, Names> = HashMap::new();
         for object in &objects {
             let (mut name, mut kind) = match object.misnamed_in() {
@@ -189,6 +199,11 @@ impl Remote {
         self.downloads.clear();
     }
 
+    /// Tells a listing from all others.
+    fn identity(&self, extent: &str, name: &str) -> String {
+        format!("{extent}\0{}\0{}\0{name}", self.endpoint, self.bucket.url())
+    }
+
     fn key_of(&self, name: &str) -> ObjectKey {
         let listed = lock(&self.listed);
         listed
@@ -202,7 +217,8 @@ impl Remote {
         if let Some(names) = lock(&self.listed).folder(name) {
             return Ok(names);
         }
-        let found = self.bucket.list_folder(name)?;
+        let list = || self.bucket.list_folder(name);
+        let found = self.shared.get(&self.identity("folder", name), list)?;
         let files = found
             .objects
             .iter()

@@ -121,6 +121,13 @@ impl DataFile {
         }
     }
 
+    /// Announces that nothing from `offset` on will be read, so that a bucket does not download it ahead.
+    pub(crate) fn end_at(&mut self, offset: u64) {
+        if let Self::Bucket(file) = self {
+            file.end_at(offset);
+        }
+    }
+
     pub(crate) fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         match self {
             Self::Disk(file) => file.read_at(buffer, offset),

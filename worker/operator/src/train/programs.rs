@@ -7,7 +7,7 @@ use std::path::Path;
 use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::recipe::{Facts, facts};
 use m2t_common::{Recipe, UsageError};
-use m2t_data::Index;
+use m2t_data::{Index, SharedListings};
 use m2t_program::log::TERMINAL_ENV_VAR;
 use m2t_run_files::begun_recipe;
 use m2t_worker::daemon::SHARED_LOG;
@@ -85,6 +85,7 @@ impl Leader {
         let mut daemon = daemon(invocation, devices);
         daemon.arguments.extend(access("worker.token").to_args());
         daemon.environment.push((SHARED_LOG.to_owned(), "1".to_owned()));
+        daemon.environment.push(SharedListings::variable());
 
         let mut plan = LaunchPlan::default();
         plan.programs.extend([coordinator, daemon]);

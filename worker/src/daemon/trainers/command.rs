@@ -54,6 +54,7 @@ pub(super) fn command(
     }
     // Trainers do not need the daemon's credential.
     command.env_remove("M2T_TOKEN");
+    command.envs([m2t_data::SharedListings::variable()]);
     // The trainer reports a broken group in one sentence; c10d would also print a C++ backtrace for each
     // connection.
     if std::env::var_os("TORCH_CPP_LOG_LEVEL").is_none() {

@@ -86,7 +86,11 @@ impl Tree {
                 let problem = format!("it lies deeper than the limit of {MAX_NESTING} levels of archives");
                 return Err(Flaw::Unsupported(problem));
             }
-            let mut range = FileRange::whole(self.volume.open(&self.file_of(entry), Reading::InOrder)?)?;
+            let mut file = self.volume.open(&self.file_of(entry), Reading::InOrder)?;
+            if entry.place.framing != Framing::File {
+                file.end_at(entry.place.span().end);
+            }
+            let mut range = FileRange::whole(file)?;
             if entry.place.framing != Framing::File {
                 range.start = entry.place.start(&range.file)?;
                 range.size = entry.place.stored;

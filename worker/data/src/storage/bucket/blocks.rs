@@ -5,6 +5,7 @@
 //! buckets/used                 the bytes that all blocks take, and the lock of writers; see `room`
 //! buckets/claims/              the objects that living processes have open; see `claim`
 //! buckets/filling              the lock of the one process that downloads ahead; see `filler`
+//! buckets/listings/            what a process has listed for its children; see `shared_listings`
 //! ```
 //! Every read verifies the pages that it touches. The checksum also covers the object's version and the page's
 //! position, so bytes in a wrong place count as damage. Nothing is synced, and no failure of the cache is an error:
@@ -21,7 +22,7 @@ use super::claim::Claim;
 use super::key::{ObjectKey, file_of};
 use super::room::Room;
 
-/// Large enough that a request's time goes into its bytes, and small enough that a first step needs few of them.
+/// Small enough that a first step downloads little. Those who want more ask for several blocks in one request.
 pub(super) const BLOCK: u64 = 1 << 20;
 const PAGE: usize = 8 << 10;
 const CHECKSUM: usize = 4;

@@ -9,8 +9,10 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use m2t_bucket::{BucketUrl, ETag};
 
+use super::ahead::{ReadAhead, Supply};
 use super::blocks::{BLOCK, Block, BlockCache};
-use super::{Remote, Version};
+use super::version::Version;
+use super::{Remote, span};
 use crate::base::parallel::lock;
 use crate::base::store_failure::to_io;
 
@@ -20,7 +22,7 @@ const MAX_DOWNLOADS: usize = 48;
 /// What the next reads will be, which decides how much is downloaded when the cache has no room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reading {
-    /// Near this one, as the headers of an archive: a whole block.
+    /// Near this one, as the headers of an archive: a whole block, and [those after it](super::ahead).
     InOrder,
     /// Anywhere, as samples: only what is read.
     Scattered,
@@ -30,7 +32,10 @@ pub(crate) enum Reading {
 pub(crate) struct RemoteFile {
     remote: Arc<Remote>,
     version: Arc<Version>,
-    reading: Reading,
+    /// `None` for scattered reads.
+    in_order: Option<Arc<Mutex<ReadAhead>>>,
+    /// The block after the last one that will be read.
+    end: u64,
     /// The position and the bytes of [`Self::read_ahead`].
     ahead: (u64, Bytes),
 }
@@ -44,15 +49,21 @@ type Download = Arc<Mutex<Option<Bytes>>>;
 impl RemoteFile {
     pub(super) fn new(remote: Arc<Remote>, version: Arc<Version>, reading: Reading) -> Self {
         Self {
+            end: version.n_blocks(),
             remote,
             version,
-            reading,
+            in_order: (reading == Reading::InOrder).then(Arc::default),
             ahead: Default::default(),
         }
     }
 
     pub(crate) fn size(&self) -> u64 {
         self.version.object.size
+    }
+
+    /// Announces that nothing from `offset` on will be read.
+    pub(crate) fn end_at(&mut self, offset: u64) {
+        self.end = self.end.min(offset.div_ceil(BLOCK));
     }
 
     /// Keeps the part of `range` that exists in memory.
@@ -77,16 +88,14 @@ impl RemoteFile {
             return Ok(());
         }
         while !buffer.is_empty() {
-            let block = self.block(offset / BLOCK);
+            let block = self.version.block(offset / BLOCK);
             let within = (offset % BLOCK) as usize;
             let length = buffer.len().min(block.size - within);
             if !self
                 .cache()
                 .is_some_and(|cache| cache.read(block, within, &mut buffer[..length]))
             {
-                if self.reading == Reading::Scattered
-                    && !self.cache().is_some_and(|cache| cache.has_room(block))
-                {
+                if self.in_order.is_none() && !self.cache().is_some_and(|cache| cache.has_room(block)) {
                     return self.download(offset, buffer);
                 }
                 buffer[..length].copy_from_slice(&self.fetch(block)?[within..][..length]);
@@ -114,37 +123,83 @@ impl RemoteFile {
         self.cache_or_reason().ok()
     }
 
+    pub(crate) fn n_blocks(&self) -> u64 {
+        self.version.n_blocks()
+    }
+
     pub(crate) fn blocks(&self) -> impl Iterator<Item = Block> {
-        (0..self.size().div_ceil(BLOCK)).map(|number| self.block(number))
+        (0..self.n_blocks()).map(|number| self.version.block(number))
+    }
+
+    /// Downloads those of these blocks that the cache lacks, with one request for all in a row. Returns `false` if it
+    /// gave up, because the cache is full or they are no longer wanted.
+    pub(crate) fn fill(&self, mut numbers: Range<u64>, is_wanted: impl Fn() -> bool) -> io::Result<bool> {
+        let Some(cache) = self.cache() else {
+            return Ok(false);
+        };
+        let is_missing = |number| !cache.has(self.version.block(number));
+        let may_fetch = |number| is_wanted() && cache.has_room(self.version.block(number));
+        while let Some(missing) = span::first_missing(numbers.clone(), is_missing) {
+            numbers.start = missing.end;
+            if !may_fetch(missing.start) {
+                return Ok(false);
+            }
+            if missing.end == missing.start + 1 {
+                self.fetch(self.version.block(missing.start))?;
+                continue;
+            }
+            let mut has_given_up = false;
+            let keep = |block: Block, bytes: Vec<u8>| {
+                cache.keep(block, &bytes);
+                has_given_up = block.number + 1 < missing.end && !may_fetch(block.number + 1);
+                match has_given_up {
+                    true => Err(io::ErrorKind::Other.into()),
+                    false => Ok(()),
+                }
+            };
+            let downloaded = span::download(&self.remote.bucket, &self.version, missing.clone(), keep);
+            if has_given_up {
+                return Ok(false);
+            }
+            downloaded?;
+        }
+        Ok(true)
     }
 
     /// Downloads a block, and offers it to the cache.
-    pub(crate) fn fetch(&self, block: Block) -> io::Result<Bytes> {
+    fn fetch(&self, block: Block) -> io::Result<Bytes> {
         let download = self.remote.downloads.of(block);
         let mut content = lock(&download);
         if let Some(bytes) = &*content {
             return Ok(bytes.clone());
         }
-        let mut bytes = vec![0; block.size];
+        let arrived = self.take_from_ahead(block);
+        let has_arrived = arrived.is_some();
+        let mut bytes = arrived.unwrap_or_else(|| vec![0; block.size]);
         // Another thread may have finished it since the caller looked.
-        if !self.cache().is_some_and(|cache| cache.read(block, 0, &mut bytes)) {
-            self.download(block.number * BLOCK, &mut bytes)?;
+        if has_arrived || !self.cache().is_some_and(|cache| cache.read(block, 0, &mut bytes)) {
+            if !has_arrived {
+                self.download(block.number * BLOCK, &mut bytes)?;
+            }
             if let Some(cache) = self.cache() {
                 cache.keep(block, &bytes);
             }
         }
-        if self.reading == Reading::Scattered {
+        if self.in_order.is_none() {
             self.remote.downloads.remove(block);
         }
         Ok(content.insert(bytes.into()).clone())
     }
 
-    fn block(&self, number: u64) -> Block {
-        Block {
-            object: self.version.key,
-            number,
-            size: (self.size() - number * BLOCK).min(BLOCK) as usize,
-        }
+    fn take_from_ahead(&self, block: Block) -> Option<Vec<u8>> {
+        let supply = Supply {
+            bucket: &self.remote.bucket,
+            version: &self.version,
+            cache: self.cache(),
+            budget: &self.remote.ahead,
+            end: self.end,
+        };
+        lock(self.in_order.as_ref()?).take(block.number, &supply)
     }
 
     fn download(&self, offset: u64, mut buffer: &mut [u8]) -> io::Result<()> {

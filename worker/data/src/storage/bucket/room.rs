@@ -36,6 +36,8 @@ pub(super) struct Room {
     folder: PathBuf,
     pub(super) limit: u64,
     pub(super) claim: Claim,
+    /// The threads of a process queue here, so that only one of them polls the lock of the file.
+    turn: Mutex<()>,
     next_sweep: Mutex<Instant>,
     next_attempt: Mutex<Instant>,
 }
@@ -47,6 +49,7 @@ impl Room {
             folder: folder.to_owned(),
             limit: u64::MAX,
             claim: Claim::new(folder),
+            turn: Mutex::default(),
             next_sweep: Mutex::new(Instant::now()),
             next_attempt: Mutex::new(Instant::now()),
         };
@@ -61,7 +64,7 @@ impl Room {
 
     /// Whether a file of `size` bytes can be added now. Makes room if it can.
     pub(super) fn has(&self, size: u64) -> bool {
-        if Instant::now() < *lock(&self.next_attempt) {
+        if self.is_pausing() {
             return false;
         }
         let used = File::open(self.folder.join(USED))
@@ -104,6 +107,10 @@ impl Room {
 
     /// Returns `false` after an error.
     fn under_lock(&self, work: impl FnOnce(&File) -> io::Result<bool>) -> bool {
+        let _turn = lock(&self.turn);
+        if self.is_pausing() {
+            return false;
+        }
         self.lock_count()
             .and_then(|count| work(&count))
             .unwrap_or_else(|_| {
@@ -136,6 +143,10 @@ impl Room {
                 Err(error) => return Err(error.into()),
             }
         }
+    }
+
+    fn is_pausing(&self) -> bool {
+        Instant::now() < *lock(&self.next_attempt)
     }
 
     fn is_sweep_due(&self) -> bool {

@@ -1,5 +1,7 @@
 //! Data in a real bucket: the cache, changed objects, and what lies beside the data.
 
+mod distant;
+
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

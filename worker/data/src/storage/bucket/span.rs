@@ -1,0 +1,63 @@
+//! Downloads several blocks in a row with one request, and holds only one of them at a time.
+
+use std::io::{self, Write};
+use std::ops::Range;
+
+use m2t_bucket::Bucket;
+
+use super::blocks::{BLOCK, Block};
+use super::version::Version;
+use crate::base::store_failure::to_io;
+
+/// Cuts the body of an answer into blocks.
+struct Cutter<'a, F> {
+    version: &'a Version,
+    number: u64,
+    bytes: Vec<u8>,
+    take: F,
+}
+
+/// Gives each block to `take` as soon as it is complete. An error of `take` ends the download.
+pub(super) fn download(
+    bucket: &Bucket,
+    version: &Version,
+    numbers: Range<u64>,
+    take: impl FnMut(Block, Vec<u8>) -> io::Result<()>,
+) -> io::Result<()> {
+    let range = numbers.start * BLOCK..version.object.size.min(numbers.end * BLOCK);
+    let mut cutter = Cutter {
+        version,
+        number: numbers.start,
+        bytes: Vec::new(),
+        take,
+    };
+    bucket
+        .download(&version.object, range, &mut cutter)
+        .map_err(to_io)
+}
+
+/// Returns the first blocks in a row among `numbers` that are missing.
+pub(super) fn first_missing(mut numbers: Range<u64>, is_missing: impl Fn(u64) -> bool) -> Option<Range<u64>> {
+    let start = numbers.find(|number| is_missing(*number))?;
+    let end = numbers.end;
+    Some(start..numbers.find(|number| !is_missing(*number)).unwrap_or(end))
+}
+
+impl<F: FnMut(Block, Vec<u8>) -> io::Result<()>> Write for Cutter<'_, F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let block = self.version.block(self.number);
+        let n_lacking = block.size - self.bytes.len();
+        let n_taken = bytes.len().min(n_lacking);
+        self.bytes.reserve_exact(n_lacking);
+        self.bytes.extend_from_slice(&bytes[..n_taken]);
+        if n_taken == n_lacking {
+            self.number += 1;
+            (self.take)(block, std::mem::take(&mut self.bytes))?;
+        }
+        Ok(n_taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
