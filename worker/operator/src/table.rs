@@ -1,5 +1,7 @@
 //! The status as lines of text. `m2t status` prints them, and the live view scrolls them.
 
+mod large;
+
 use std::time::Duration;
 
 use itertools::Itertools;
@@ -10,6 +12,7 @@ use m2t_common::status::{
 use m2t_common::{DeviceId, Rank, counted, measures};
 
 const SHOWN_EVENTS: usize = 8;
+const SHOWN_SLOW_DEVICES: usize = 4;
 const BAR: usize = 30;
 /// Share of a step above which waiting for data is marked.
 const LONG_WAIT: f64 = 0.2;
@@ -22,11 +25,23 @@ const IDLE: char = '○';
 /// Returns several lines without a trailing line feed.
 pub fn render(status: &Status) -> String {
     let mut lines = summary(status);
-    lines.extend(status.machines.iter().flat_map(machine));
+    if large::is_large(status) {
+        lines.extend(large::first_machines(status));
+    } else {
+        lines.extend(status.machines.iter().flat_map(machine));
+    }
     lines.push(String::new());
     lines.extend(status.events.iter().tail(SHOWN_EVENTS).map(event));
     let text = lines.iter().map(|line| printable(line)).join("\n");
     text.trim_end().to_owned()
+}
+
+/// Returns all machines with their lines, in the order in which they are shown.
+pub(super) fn machines(status: &Status) -> Vec<(&MachineStatus, Vec<String>)> {
+    if large::is_large(status) {
+        return large::machines(status);
+    }
+    status.machines.iter().map(|own| (own, machine(own))).collect()
 }
 
 /// Returns the lines above the machines.
@@ -69,7 +84,7 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
             .iter()
             .map(|verdict| ("warning", format!("{BAD} {verdict}"))),
     );
-    rows.extend(status.machines.iter().flat_map(slow_devices));
+    rows.extend(slow_warnings(status));
     let timeout = |(name, wait): &(String, Duration)| format!("{name} {}", span(*wait));
     rows.push(("timeouts", status.changed_timeouts().map(timeout).join(", ")));
     rows.retain(|(_, text)| !text.is_empty());
@@ -120,6 +135,18 @@ fn mirror(mirror: &MirrorStatus) -> String {
         Some(problem) => format!("{}  {step}, {lag}  {BAD} {problem}", mirror.url),
         None => format!("{}  {step}, {lag}", mirror.url),
     }
+}
+
+fn slow_warnings(status: &Status) -> Vec<(&'static str, String)> {
+    let mut slow = status.machines.iter().flat_map(slow_devices);
+    let mut rows = Vec::from_iter(slow.by_ref().take(SHOWN_SLOW_DEVICES));
+    if let n_more @ 1.. = slow.count() {
+        rows.push((
+            "warning",
+            format!("{PENDING} and {}", counted(n_more as u64, "more slow device")),
+        ));
+    }
+    rows
 }
 
 fn slow_devices(machine: &MachineStatus) -> impl Iterator<Item = (&'static str, String)> {
@@ -174,26 +201,37 @@ fn progress(at: &RunProgress) -> Vec<(&'static str, String)> {
 }
 
 /// Returns a line for the machine, and one for each device and slow file.
-pub(super) fn machine(machine: &MachineStatus) -> Vec<String> {
-    let MachineStatus {
-        name, address, state, ..
-    } = machine;
+fn machine(machine: &MachineStatus) -> Vec<String> {
     let sign = sign_of(machine.activity);
-    let seen = span(machine.silent_for);
-    let mut lines = vec![format!(
-        "{sign} {name}  {address}  {state} (last seen {seen} ago)"
-    )];
+    let mut lines = vec![heading(machine, sign)];
     if let Some(network) = &machine.network {
         let sign = network.warning().map_or(IDLE, |_| PENDING);
         lines.push(format!("  {sign} {network}"));
     }
-    for own in &machine.devices {
-        lines.push(device(own, sign));
-        let id = format!("{name}/{}", own.index);
-        let slow = |file| format!("  {PENDING} slow file {file}, read by device {id}");
-        lines.extend(own.slow_files.iter().map(slow));
-    }
+    lines.extend(machine.devices.iter().flat_map(|own| device_lines(machine, own)));
     lines
+}
+
+fn heading(machine: &MachineStatus, sign: char) -> String {
+    let MachineStatus {
+        name, address, state, ..
+    } = machine;
+    let seen = span(machine.silent_for);
+    format!("{sign} {name}  {address}  {state} (last seen {seen} ago)")
+}
+
+fn device_lines(machine: &MachineStatus, own: &DeviceStatus) -> Vec<String> {
+    let id = format!("{}/{}", machine.name, own.index);
+    let slow = |file| format!("  {PENDING} slow file {file}, read by device {id}");
+    let first = device(own, sign_of(machine.activity));
+    [first]
+        .into_iter()
+        .chain(own.slow_files.iter().map(slow))
+        .collect()
+}
+
+fn is_behind(device: &DeviceStatus) -> bool {
+    device.data_wait > LONG_WAIT || device.slowdown.is_some()
 }
 
 /// The web page has the same colours.
@@ -218,7 +256,7 @@ fn device(device: &DeviceStatus, sign: char) -> String {
         }
         all => all.iter().join(","),
     };
-    let sign = if sign == GOOD && (device.data_wait > LONG_WAIT || device.slowdown.is_some()) {
+    let sign = if sign == GOOD && is_behind(device) {
         PENDING
     } else {
         sign

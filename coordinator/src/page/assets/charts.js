@@ -13,6 +13,7 @@ const rate = new Chart({ title: "Learning rate", floor: 0 });
 const speed = new Chart({ title: "Images per second", floor: 0, format: (value) => (value >= 100 ? whole(Math.round(value)) : short(value)) });
 const wait = new Chart({ title: "Waiting for data", floor: 0, ceiling: 0.05, format: percent });
 const evaluation = new Chart({ title: "Top-1 accuracy", format: percent });
+evaluation.figure.classList.add("wide");
 const measures = new Map();
 
 byId("charts").append(...[loss, rate, speed, wait].map((chart) => chart.figure));

@@ -7,6 +7,11 @@ import { brief, health, percent, ranges, span, whole } from "./words.js";
 /** Share of the time spent waiting for data above which a device is marked. */
 const WAITS = 0.2;
 
+/** Most devices whose cells show their ranks while the card is closed. */
+const MAX_NUMBERED = 128;
+/** Most slow devices that the summary names. */
+const MAX_NAMED = 4;
+
 const cards = new Map();
 
 function cellOf(machine, device) {
@@ -70,7 +75,8 @@ function fillCard({ root, table, machine }) {
 function fill(card, machine) {
   card.machine = machine;
   const ofMachine = health(machine);
-  card.root.className = `machine ${ofMachine}`;
+  const isTroubled = machine.state.includes(";") || machine.devices.some((device) => cellOf(machine, device) === "warn");
+  card.root.className = `machine ${ofMachine}${isTroubled ? " troubled" : ""}`;
   const silent = machine.silent_for;
   const since = silent > 2 ? `, silent for ${span(silent)}` : "";
   say(card.state, `${machine.state}${since}`);
@@ -104,11 +110,13 @@ export function showFleet(status) {
     fill(card, machine);
   });
   const devices = status.machines.flatMap((machine) => machine.devices);
+  fleet.classList.toggle("dense", devices.length > MAX_NUMBERED);
   const hosting = devices.filter((device) => device.ranks.length > 0).length;
   const several = devices.some((device) => device.ranks.length > 1) ? "; some host several ranks" : "";
   const slow = status.machines.flatMap((machine) => machine.devices
     .filter((device) => device.slowdown)
     .map((device) => `; device ${machine.name}:${device.index} ${holdsBack(device)}`));
+  if (slow.length > MAX_NAMED) slow.splice(MAX_NAMED, Infinity, `; and ${slow.length - MAX_NAMED} more`);
   say(byId("fleet-summary"), devices.length === 0
     ? "No machine is attached. Start m2t-worker on each machine."
     : `${status.machines.length} ${status.machines.length === 1 ? "machine" : "machines"}, ${hosting} of ${devices.length} devices host the ${status.world} ranks${several}${slow.join("")}`);

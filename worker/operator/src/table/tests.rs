@@ -215,3 +215,42 @@ fn the_sign_of_a_machine_follows_its_activity_and_not_its_words() {
         assert!(lines[0].starts_with(sign), "{activity:?}: {lines:?}");
     }
 }
+
+#[test]
+fn a_large_run_fits_a_screen_and_names_its_trouble_first() {
+    let node = |m: u32| {
+        let devices = (0..8).map(|d| DeviceStatus {
+            data_wait: 0.0,
+            ..device(d, &[m * 8 + d], 0..1)
+        });
+        machine(
+            &format!("node-{m:03}"),
+            MachineActivity::Training,
+            "training",
+            devices.collect(),
+        )
+    };
+    let mut status = Status {
+        machines: (0..128).map(node).collect(),
+        ..status()
+    };
+    status.machines[99].devices[3].slowdown = Some(2.0);
+    status.machines[120].activity = MachineActivity::ConnectionLost;
+    let text = render(&status);
+    let machines = Vec::from_iter(
+        text.lines()
+            .skip_while(|line| !line.starts_with("128 machines"))
+            .skip(1),
+    );
+    for (line, start) in machines
+        .iter()
+        .zip(["✗ node-120", "◐ node-099", "  ◐ 3 ", "● node-000"])
+    {
+        assert!(line.starts_with(start), "{text}");
+    }
+    assert!(
+        machines[16].starts_with("and 113 more machines (113 ●)"),
+        "{text}"
+    );
+    assert_eq!(super::machines(&status).len(), 128);
+}

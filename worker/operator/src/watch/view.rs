@@ -203,9 +203,12 @@ impl View {
             let end_of_facts = summary.iter().take_while(|line| !line.is_empty()).count();
             summary.splice(end_of_facts..end_of_facts, chart);
             lines.extend(summary.into_iter().map(|line| (line, None)));
-            for machine in &self.status.machines {
-                let described = table::machine(machine).into_iter();
-                lines.extend(described.map(|line| (line, Some(machine.name.clone()))));
+            for (machine, described) in table::machines(&self.status) {
+                lines.extend(
+                    described
+                        .into_iter()
+                        .map(|line| (line, Some(machine.name.clone()))),
+                );
             }
             lines.push((String::new(), None));
         }
