@@ -25,12 +25,15 @@ use crate::driver_handle::{DriverCommand, DriverHandle, Outbox};
 use crate::init;
 use crate::mirror::Feed;
 use crate::open::OpenedRun;
+use crate::publisher::Publisher;
 use crate::run_history::RunHistory;
 
 /// Commands handled before the clock is read again, so that a flood of messages cannot delay timeouts.
 const BATCH: usize = 256;
 /// Time after which a wait for devices is logged, and between two such lines.
 const LOGGED_WAIT: Duration = Duration::from_secs(10);
+/// Time between two looks at a wait whose reason has not changed.
+const WAIT_POLL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Driver {
     core: Core,
@@ -41,8 +44,8 @@ pub(crate) struct Driver {
     outboxes: BTreeMap<StreamId, Outbox>,
     answers: BTreeMap<RequestId, oneshot::Sender<CommandReply>>,
     next_ticket: u64,
-    status: watch::Sender<Status>,
-    /// Since when the run gathers devices, or what was logged of it then.
+    publisher: Publisher,
+    /// When to look at a wait for devices again, and what was logged of it.
     logged_wait: Option<(Instant, String)>,
     /// For results of threads that the driver starts.
     handle: DriverHandle,
@@ -70,7 +73,7 @@ impl Driver {
             outboxes: BTreeMap::new(),
             answers: BTreeMap::new(),
             next_ticket: 0,
-            status,
+            publisher: Publisher::new(status),
             logged_wait: None,
             handle,
         };
@@ -86,11 +89,11 @@ impl Driver {
     async fn run(mut self, mut queue: mpsc::Receiver<DriverCommand>) -> anyhow::Result<RunOutcome> {
         let mut batch = Vec::with_capacity(BATCH);
         loop {
-            let status = self.status();
             self.history.log_mirror_lag();
-            self.log_wait(&status);
-            self.status.send_replace(status);
-            let wait = self.core.next_deadline().map(|due| self.clock.until(due));
+            self.log_wait();
+            let unpublished = self.publish_if_due();
+            let deadline = self.core.next_deadline().map(|due| self.clock.until(due));
+            let wait = deadline.into_iter().chain(unpublished).min();
             // Wakes up regularly, to notice when this process stood still.
             let wait = (self.settings.heartbeat_timeout() / 4).min(wait.unwrap_or(Duration::MAX));
             let awake = Instant::now();
@@ -102,7 +105,7 @@ impl Driver {
             self.forgive_standstill(awake.elapsed());
             for command in batch.drain(..).chain([Input::Tick.into()]) {
                 if let Some(outcome) = self.handle_command(command) {
-                    self.status.send_replace(self.status());
+                    self.publisher.publish(self.status());
                     return Ok(outcome);
                 }
             }
@@ -116,17 +119,34 @@ impl Driver {
         }
     }
 
+    /// Returns how long the status has to wait, if somebody watches and it is too early for another one.
+    fn publish_if_due(&mut self) -> Option<Duration> {
+        let delay = self.publisher.delay()?;
+        if !delay.is_zero() {
+            return Some(delay);
+        }
+        self.publisher.publish(self.status());
+        None
+    }
+
     /// Logs what the run waits for before it begins or continues, unless the wait is short.
-    fn log_wait(&mut self, status: &Status) {
-        if status.phase != PhaseName::Gathering {
+    fn log_wait(&mut self) {
+        if self.core.phase() != PhaseName::Gathering {
             self.logged_wait = None;
             return;
         }
-        let (since, logged) = self.logged_wait.get_or_insert((Instant::now(), String::new()));
-        if since.elapsed() > LOGGED_WAIT && *logged != status.reason {
-            tracing::info!("the run waits: {}", status.reason);
-            (*since, *logged) = (Instant::now(), status.reason.clone());
+        let now = Instant::now();
+        let (due, logged) = self.logged_wait.get_or_insert((now + LOGGED_WAIT, String::new()));
+        if now < *due {
+            return;
         }
+        let reason = self.core.reason();
+        if *logged == reason {
+            *due = now + WAIT_POLL;
+            return;
+        }
+        tracing::info!("the run waits: {reason}");
+        (*due, *logged) = (now + LOGGED_WAIT, reason);
     }
 
     /// Stops the core's clock for the time in which this process was suspended or starved of CPU time. Messages
@@ -169,8 +189,13 @@ impl Driver {
             }
             DriverCommand::Status(answer) => {
                 self.handle_input(Input::Tick);
+                let status = self.status();
+                // A new watcher begins with this one.
+                if self.publisher.delay().is_some() {
+                    self.publisher.publish(status.clone());
+                }
                 // The requester may be gone.
-                let _ = answer.send(self.status());
+                let _ = answer.send(status);
             }
             DriverCommand::Ask(look) => look(&self.core),
             DriverCommand::Written(outcome) => return Some(outcome),

@@ -18,6 +18,7 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// What the gRPC services and the page share.
 pub(crate) struct ServedRun {
     pub(crate) driver: DriverHandle,
+    /// Out of date until the run ends, unless somebody has [subscribed](Self::subscribe).
     pub(crate) published: watch::Receiver<Status>,
     pub(crate) history: RunHistory,
     /// `None` without access control.
@@ -34,6 +35,14 @@ pub(crate) struct RefusalLog {
 }
 
 impl ServedRun {
+    /// Returns a receiver that has the current status, and gets later ones.
+    pub(crate) async fn subscribe(&self) -> watch::Receiver<Status> {
+        let published = self.published.clone();
+        // A driver that has ended has published its last status.
+        let _ = self.driver.status().await;
+        published
+    }
+
     /// Logs a refusal, or counts it for the next message.
     pub(crate) fn log_refusal(&self, from: impl std::fmt::Display, denied: AccessDenied) {
         let mut log = lock(&self.refusals);

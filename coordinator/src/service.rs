@@ -7,7 +7,7 @@ use m2t_common::machine_protocol::FromMachine;
 use m2t_common::operator_command::{CommandReply, OperatorCommand};
 use m2t_common::{MachineName, Step};
 use m2t_coordinator_core::{Input, StreamId};
-use m2t_proto::wire;
+use m2t_proto::{placements, wire};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::{ReceiverStream, WatchStream};
@@ -36,6 +36,9 @@ impl wire::coordinator_server::Coordinator for ServedRun {
         let (alive, gone) = oneshot::channel();
         let driver = self.driver.clone();
         driver.send(DriverCommand::Attached { stream, outbox }).await?;
+        if placements::are_kept(&request) {
+            driver.send(Input::KeepsPlacement { stream }).await?;
+        }
         tokio::spawn(receive_messages(stream, request.into_inner(), driver, gone));
         let outgoing = ReceiverStream::new(messages).map(move |message| {
             // Dropped with the stream, which signals that the daemon or its connection is gone.
@@ -58,7 +61,7 @@ impl wire::status_server::Status for ServedRun {
 
     /// Sends the status now, on each change, and once more at the end of the run.
     async fn watch(&self, _: Request<wire::WatchRequest>) -> Answer<Self::WatchStream> {
-        let statuses = WatchStream::new(self.published.clone()).throttle(MIN_SEND_INTERVAL);
+        let statuses = WatchStream::new(self.subscribe().await).throttle(MIN_SEND_INTERVAL);
         Ok(Response::new(Box::pin(statuses.map(|status| Ok(status.into())))))
     }
 

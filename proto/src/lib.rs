@@ -7,6 +7,7 @@
 mod convert;
 mod error;
 mod pieces;
+pub mod placements;
 
 pub use error::WireError;
 pub use pieces::{TRANSFER_FRAME_BYTES, TRANSFER_WINDOW_BYTES};

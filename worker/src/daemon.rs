@@ -8,7 +8,7 @@
 //! parent. Every trainer must therefore be started from a thread that lives as long as the daemon: the main
 //! thread, which runs this loop.
 
-mod coordinator_stream;
+pub mod coordinator_stream;
 mod courier;
 mod kept_steps;
 mod leftovers;
@@ -65,7 +65,7 @@ pub struct DaemonSettings {
     clippy::large_enum_variant,
     reason = "nearly all events are of the large variant"
 )]
-enum DaemonEvent {
+pub enum DaemonEvent {
     /// A stream to the coordinator is open. `outbox` takes the messages for this stream only.
     Up {
         address: std::net::IpAddr,
@@ -75,17 +75,17 @@ enum DaemonEvent {
 }
 
 /// Messages for a stream. Kept reports are read from the disk only as the stream takes them.
-type Outgoing = Box<dyn Iterator<Item = FromMachine> + Send>;
+pub type Outgoing = Box<dyn Iterator<Item = FromMachine> + Send>;
 
 /// Environment variable that `m2t train` sets for a daemon whose coordinator logs to the same terminal.
 pub const SHARED_LOG: &str = "M2T_SHARED_LOG";
 
 /// The way into the task that owns the supervisor. Sending fails only if the daemon is exiting.
 #[derive(Clone)]
-struct Events(mpsc::UnboundedSender<DaemonEvent>);
+pub struct Events(pub mpsc::UnboundedSender<DaemonEvent>);
 
 impl Events {
-    fn send(&self, input: Input) {
+    pub fn send(&self, input: Input) {
         let _ = self.0.send(DaemonEvent::Input(input));
     }
 }

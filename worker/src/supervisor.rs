@@ -26,6 +26,7 @@ mod event_log;
 mod fetches;
 mod lifecycle;
 mod output;
+mod places;
 mod process_state;
 mod restarts;
 mod spool;
@@ -50,6 +51,8 @@ use deliveries::Deliveries;
 use device_slot::DeviceSlot;
 use fetches::Fetches;
 use output::Output;
+pub use places::N_WITNESSES;
+use places::Places;
 use spool::Storage;
 pub(crate) use trainers::forwarded;
 
@@ -71,6 +74,7 @@ pub struct Supervisor {
     /// Generation of the newest assignment, to which `work` belongs.
     generation: Generation,
     work: Work,
+    places: Places,
     slots: BTreeMap<DeviceIndex, DeviceSlot>,
     /// The last reason why this machine cannot train.
     problem: Option<String>,
@@ -121,6 +125,7 @@ impl Supervisor {
             was_signalled: false,
             generation: Generation(0),
             work: Work::Idle,
+            places: Places::default(),
             problem: None,
             recheck: None,
             last_heard: Timestamp(0),
@@ -328,13 +333,14 @@ impl Supervisor {
             );
             return self.out.log(Level::Error, text);
         }
-        let Some(Assignment { work, .. }) = self.unless_fetching(assignment) else {
+        let Some(assignment) = self.unless_fetching(assignment) else {
             return;
         };
-        if let Some(text) = self.describe_change(generation, &work) {
+        if let Some(text) = self.describe_change(generation, &assignment.work) {
             self.out.log(Level::Info, text);
         }
-        (self.generation, self.work) = (generation, work);
+        self.places = Places::of(&self.identity.machine, &assignment);
+        (self.generation, self.work) = (generation, assignment.work);
         self.reconcile();
         self.repeat_standby();
     }

@@ -19,6 +19,12 @@ const UNRECORDED_RELEASE: &str = "2.11";
 impl Core {
     /// Returns the instruction set of the run; `None` if it does not matter, or is not known yet.
     pub(crate) fn instruction_set(&self) -> Option<String> {
+        self.majority
+            .instruction_set
+            .get(self.basis(), || self.find_instruction_set())
+    }
+
+    fn find_instruction_set(&self) -> Option<String> {
         if self.may_mix() {
             return None;
         }
@@ -135,16 +141,23 @@ impl Core {
         if theirs.is_empty() || is_usual || self.may_mix() || !self.repeats_bits(machine) {
             return None;
         }
+        let ours = self
+            .majority
+            .libtorch
+            .get(self.basis(), || self.find_libtorch())?;
+        (theirs != ours).then(|| JoinRefusal::MixedArithmetic {
+            theirs: format!("libtorch {theirs}"),
+            ours: format!("libtorch {ours}"),
+        })
+    }
+
+    fn find_libtorch(&self) -> Option<String> {
         // Machines that cannot train must not keep the others out.
         let set = self.instruction_set();
         let able = self.members.with_data().filter(|other| {
             let is_set_aside = self.journal.set_aside.contains_key(other.name());
             !is_set_aside && other.data() == self.data() && self.of_machine(other) == set
         });
-        let ours = self.libtorch_among(able)?;
-        (theirs != ours).then(|| JoinRefusal::MixedArithmetic {
-            theirs: format!("libtorch {theirs}"),
-            ours: format!("libtorch {ours}"),
-        })
+        self.libtorch_among(able).map(str::to_owned)
     }
 }

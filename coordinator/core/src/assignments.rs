@@ -1,11 +1,43 @@
 //! Assignments: what each machine is to do. Each message carries the whole assignment.
+//!
+//! Only the placement grows with the run. It never changes within a generation, so a stream whose daemon keeps it
+//! gets it once.
 
-use m2t_common::MachineName;
+use std::collections::BTreeMap;
+
 use m2t_common::machine_protocol::{Assignment, StopRequest, ToMachine, Work};
+use m2t_common::{Generation, MachineName, Placement};
 
-use crate::machine::Machine;
+use crate::group::LiveGroup;
+use crate::input::StreamId;
 use crate::phase::{GroupPhase, Phase, Survivors};
 use crate::{Core, Effect};
+
+/// The generation of the last placement on each stream whose daemon keeps it.
+#[derive(Debug, Default)]
+pub(crate) struct SentPlacements(BTreeMap<StreamId, Option<Generation>>);
+
+impl SentPlacements {
+    pub(crate) fn follow(&mut self, stream: StreamId) {
+        self.0.insert(stream, None);
+    }
+
+    pub(crate) fn forget(&mut self, stream: StreamId) {
+        self.0.remove(&stream);
+    }
+
+    /// Returns the placement to send now; an empty one if the daemon has it.
+    fn next(&mut self, stream: StreamId, group: &LiveGroup) -> Placement {
+        let before = self
+            .0
+            .get_mut(&stream)
+            .and_then(|sent| sent.replace(group.generation));
+        if before == Some(group.generation) {
+            return Placement::default();
+        }
+        group.placement.clone()
+    }
+}
 
 impl Core {
     /// Sends a machine its work, unless the record of the newest generation is not durable yet. All machines get
@@ -15,10 +47,11 @@ impl Core {
             && let Some(machine) = self.members.get(name)
             && let Some(stream) = machine.stream()
         {
-            let (generation, work) = (self.journal.generation, self.work_of(machine));
+            let generation = self.journal.generation;
+            let work = self.work_of(name, stream);
             // An idle machine ends its trainers.
-            if let (Work::Idle, Some(machine)) = (&work, self.members.get_mut(name)) {
-                machine.idle.clear();
+            if work == Work::Idle {
+                self.members.update(name, |machine| machine.idle.clear());
             }
             let message = ToMachine::Assign(Assignment { generation, work });
             self.out.push(Effect::Send { stream, message });
@@ -31,23 +64,30 @@ impl Core {
         }
     }
 
-    fn work_of(&self, machine: &Machine) -> Work {
+    fn work_of(&mut self, name: &MachineName, stream: StreamId) -> Work {
         match &self.phase {
             &Phase::Generation(_, GroupPhase::Regrouping(Survivors { within, .. })) => {
                 Work::Quiesce { within }
             }
-            Phase::Generation(group, phase) if group.has_machine(machine.name()) => {
-                let mut spec = group.to_spec(match phase {
+            Phase::Generation(group, phase) if group.has_machine(name) => {
+                let stop_request = match phase {
                     GroupPhase::Draining { stop_request, .. } => *stop_request,
                     _ => StopRequest::Continue,
-                });
-                if !self.fetching(group).is_empty() {
+                };
+                let mut spec = group.to_spec(self.sent.next(stream, group), stop_request);
+                if self.fetching(group).next().is_some() {
                     spec.rendezvous = None;
                 }
                 Work::Train(spec)
             }
             Phase::Paused => Work::Idle,
-            _ if self.may_train(machine) => Work::StandBy,
+            _ if self
+                .members
+                .get(name)
+                .is_some_and(|machine| self.may_train(machine)) =>
+            {
+                Work::StandBy
+            }
             _ => Work::Idle,
         }
     }

@@ -131,20 +131,40 @@ impl Core {
         if let Some(bound) = self.bound() {
             return Some(bound);
         }
+        let first = self
+            .majority
+            .data
+            .get(self.basis(), || self.first_with_common_data())?;
+        self.members.get(&first)?.data()
+    }
+
+    fn first_with_common_data(&self) -> Option<MachineName> {
         let mut n_devices: BTreeMap<&str, usize> = BTreeMap::new();
         for machine in self.members.with_data() {
             *n_devices.entry(&machine.data()?.fingerprint).or_default() += machine.n_devices();
         }
-        let found = self.members.machines().filter_map(Machine::data);
-        found.min_by_key(|info| std::cmp::Reverse(n_devices.get(info.fingerprint.as_str())))
+        let n_alike = |machine: &Machine| n_devices.get(machine.data()?.fingerprint.as_str()).copied();
+        let first = self
+            .members
+            .with_data()
+            .min_by_key(|machine| std::cmp::Reverse(n_alike(machine)))?;
+        Some(first.name().clone())
     }
 
     pub(crate) fn available(&self) -> Vec<DeviceId> {
-        self.members
-            .machines()
-            .filter(|machine| self.may_join(machine))
-            .flat_map(Machine::standby_devices)
-            .collect()
+        self.available_devices().collect()
+    }
+
+    pub(crate) fn available_devices(&self) -> impl Iterator<Item = DeviceId> {
+        self.joining_machines().flat_map(Machine::standby_devices)
+    }
+
+    pub(crate) fn n_available(&self) -> usize {
+        self.joining_machines().map(Machine::n_on_standby).sum()
+    }
+
+    fn joining_machines(&self) -> impl Iterator<Item = &Machine> {
+        self.members.with_idle().filter(|machine| self.may_join(machine))
     }
 
     /// Whether a machine may train and reaches the others.
@@ -196,11 +216,12 @@ impl Core {
 
     /// Handles a device that cannot read its data, or can read them again. Reports it once for each machine.
     pub(crate) fn data_away(&mut self, device: &DeviceId, reason: Option<String>) {
-        let (now, machine) = (self.out.now, device.machine.clone());
-        let outage = |members: &Members| {
-            let found = members.outage(|device| device.machine == machine);
-            found.map(|(_, outage)| outage.clone())
-        };
+        if reason.is_none() && !self.members.outages.contains_key(device) {
+            return;
+        }
+        let now = self.out.now;
+        let machine = device.machine.clone();
+        let outage = |members: &Members| members.outage_of(&device.machine).cloned();
         let before = outage(&self.members);
         self.members.set_outage(device, reason, now);
         match (before, outage(&self.members)) {

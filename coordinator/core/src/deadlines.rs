@@ -47,23 +47,18 @@ impl Core {
             Phase::Paused | Phase::Finished { .. } | Phase::Stopped { .. } | Phase::Failed(_) => None,
         };
         let timeout = self.settings.heartbeat_timeout();
-        let machines = self.members.machines().map(|machine| loss(machine, timeout).0);
+        let loss = self.members.next_loss(timeout);
         let pause = Some(self.regroup.not_before).filter(is_ahead);
         let goes_on = self.phase.outcome().is_none();
         let probes = self.links.next_deadline().filter(|_| goes_on);
         let awaited = self.awaited().map(|(_, until)| until);
-        let others = [phase, pause, probes, awaited].into_iter().flatten();
-        Some(self.out.wall_time(machines.chain(others).min()?))
+        let all = [loss, phase, pause, probes, awaited].into_iter().flatten();
+        Some(self.out.wall_time(all.min()?))
     }
 
     pub(crate) fn tick(&mut self) {
-        let (now, timeout) = (self.out.now, self.settings.heartbeat_timeout());
-        for name in self.members.names() {
-            let loss = self.members.get(&name).map(|machine| loss(machine, timeout));
-            if let Some((_, by)) = loss.filter(|(at, _)| *at <= now) {
-                self.lose_machine(&name, by);
-            }
-        }
+        let now = self.out.now;
+        self.lose_overdue_machines();
         let Phase::Generation(group, phase) = &self.phase else {
             return;
         };
@@ -88,6 +83,20 @@ impl Core {
             }
             _ if self.probe_deadline().is_some_and(|at| at <= now) => self.probe_links(ProbeReason::Hang),
             _ => {}
+        }
+    }
+
+    fn lose_overdue_machines(&mut self) {
+        let now = self.out.now;
+        let timeout = self.settings.heartbeat_timeout();
+        if self.members.next_loss(timeout).is_none_or(|at| at > now) {
+            return;
+        }
+        for name in self.members.names() {
+            let loss = self.members.get(&name).map(|machine| loss(machine, timeout));
+            if let Some((_, by)) = loss.filter(|(at, _)| *at <= now) {
+                self.lose_machine(&name, by);
+            }
         }
     }
 

@@ -167,9 +167,8 @@ impl Core {
             let generation = self.journal.generation;
             return self.device_failed(device, generation, reason);
         }
-        let group = self.phase.reporting_group_mut();
-        if let Some(member) = group.and_then(|group| group.members.get_mut(device)) {
-            member.stage = member.stage.max(MemberStage::Running);
+        if let Some(group) = self.phase.reporting_group_mut() {
+            group.reach_stage(device, MemberStage::Running);
         }
         if self.journal.placement.devices.len() > 1 {
             self.regroup.connect_failures.connected(device);
@@ -233,7 +232,7 @@ impl Core {
             |group: &&LiveGroup| group.generation == generation || group.needs_state_of(device, generation);
         let group = self.phase.group().filter(is_affected);
         match group.and_then(|group| group.members.get(device)) {
-            Some(member) if member.stage >= MemberStage::Stopped => {}
+            Some(member) if member.stage() >= MemberStage::Stopped => {}
             Some(_) => {
                 self.members.set_idle(device, IdleTrainer::Failed);
                 self.judge_failure(device, generation, &reason);

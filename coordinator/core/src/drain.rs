@@ -1,11 +1,10 @@
 //! Drains, and the ways in which a run ends. In a drain all devices stop after the same step, with a
 //! checkpoint or with their state in memory.
 
-use m2t_common::Step;
 use m2t_common::machine_protocol::{RunOutcome, StopRequest, ToMachine};
+use m2t_common::{MachineName, Step};
 
 use crate::group::MemberStage;
-use crate::machine::{Machine, MachineState};
 use crate::phase::{GroupPhase, Phase};
 use crate::{Core, DrainReason, Effect, EndCause, JournalRecord, Notice, RunFailure};
 
@@ -65,12 +64,10 @@ impl Core {
     /// Starts a drain if the run is to stop or pause, or if a machine of the group leaves. Otherwise
     /// lets the group grow.
     pub(crate) fn settle_training(&mut self) {
-        let goes = |machine: &Machine| match machine.state {
-            _ if !self.phase.needs_machine(machine.name()) => None,
-            MachineState::Leaving => Some(DrainReason::Leaving),
-            _ if self.journal.set_aside.contains_key(machine.name()) => Some(DrainReason::SetAside),
-            _ => None,
-        };
+        let leaving = self.members.leaving();
+        let going = leaving.iter().chain(self.journal.set_aside.keys());
+        let is_needed =
+            |name: &&MachineName| self.members.get(name).is_some() && self.phase.needs_machine(name);
         let last = self.progress.last_step();
         let why = if last.is_some_and(|last| self.progress.committed >= last) {
             DrainReason::LastStep
@@ -80,8 +77,12 @@ impl Core {
             DrainReason::TooDamaged
         } else if self.journal.paused {
             DrainReason::Pause
-        } else if let Some(why) = self.members.machines().find_map(goes) {
-            why
+        } else if let Some(first) = going.filter(is_needed).min() {
+            if leaving.contains(first) {
+                DrainReason::Leaving
+            } else {
+                DrainReason::SetAside
+            }
         } else {
             return self.settle_growth();
         };
@@ -93,16 +94,16 @@ impl Core {
         let Phase::Generation(group, GroupPhase::Draining { why, .. }) = &self.phase else {
             return;
         };
-        if !group.members_before(MemberStage::Quiesced).is_empty() {
+        if !group.have_all_reached(MemberStage::Quiesced) {
             return;
         }
-        let all_stopped = group.members_before(MemberStage::Stopped).is_empty();
+        let all_stopped = group.have_all_reached(MemberStage::Stopped);
         if all_stopped && !self.checkpoints.verifying.is_empty() {
             return;
         }
         // Without a whole checkpoint of the last step, the run has no result.
         let is_saved = self.checkpoints.damaged != Some(self.progress.committed);
-        let finished = is_saved && group.members_before(MemberStage::Finished).is_empty();
+        let finished = is_saved && group.have_all_reached(MemberStage::Finished);
         let (why, step, digest) = (*why, self.progress.committed, group.final_digest.clone());
         match (finished, digest, why) {
             (true, Some(digest), _) => self.finish(step, digest),

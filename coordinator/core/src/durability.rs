@@ -30,6 +30,10 @@ impl Durability {
         }
     }
 
+    pub(crate) fn n_records(&self) -> u64 {
+        self.n_records
+    }
+
     /// Whether the journal has taken the record of a writer that failed, and so would take that of a generation.
     pub(crate) fn has_failed_writer(&self) -> bool {
         self.failed_writer <= self.n_durable
@@ -64,9 +68,8 @@ impl Core {
     /// Tells the machines of the newest generation, which may have ended meanwhile.
     fn begin_generation(&mut self) {
         for device in self.phase.group().iter().flat_map(|group| group.members.keys()) {
-            if let Some(machine) = self.members.get_mut(&device.machine) {
-                machine.idle.remove(&device.index);
-            }
+            self.members
+                .update(&device.machine, |machine| machine.idle.remove(&device.index));
         }
         self.assign_all();
     }

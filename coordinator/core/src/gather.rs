@@ -9,6 +9,9 @@ use crate::phase::Phase;
 use crate::reason::list;
 use crate::{Core, Effect, JournalRecord, Notice};
 
+/// Machines that the description of a wait names.
+const N_OBSTACLES: usize = 8;
+
 impl Core {
     /// Forms a generation once there are enough devices. If all wanted devices are available, it forms at
     /// once. If only the minimum is available, it forms after a grace period in which no device came or went
@@ -27,13 +30,14 @@ impl Core {
         if is_all_known && self.journal.state_on_disk().is_none() {
             return self.replace_lost_state();
         }
-        let (mut devices, n_needed) = (self.available(), self.n_needed());
+        let n_devices = self.n_available();
+        let n_needed = self.n_needed();
         let now = self.out.now;
         let Phase::Gathering { n_available, since } = &mut self.phase else {
             return;
         };
-        if *n_available != devices.len() {
-            (*n_available, *since) = (devices.len(), now);
+        if *n_available != n_devices {
+            (*n_available, *since) = (n_devices, now);
         }
         let since = *since;
         let grace_over = now >= since.after(self.settings.grace());
@@ -42,10 +46,11 @@ impl Core {
         if nobody_comes && let Some(failure) = self.all_set_aside() {
             return self.fail(failure);
         }
-        let enough = devices.len() >= self.settings.n_wanted()
-            || (devices.len() >= n_needed && (nobody_comes || patience_over));
+        let enough = n_devices >= self.settings.n_wanted()
+            || (n_devices >= n_needed && (nobody_comes || patience_over));
         // The generation may have to start from a checkpoint that is still being verified.
         if enough && self.checkpoints.verifying.is_empty() && !self.must_wait() {
+            let mut devices = self.available();
             if let Some((source, step)) = self.newest_kept_state() {
                 if !devices.contains(&source) {
                     return self.save_state_of(&source, step);
@@ -108,7 +113,7 @@ impl Core {
 
     /// Describes what the next generation waits for.
     pub(crate) fn gather_progress(&self) -> String {
-        let (have, needed, wanted) = (self.available().len(), self.n_needed(), self.settings.n_wanted());
+        let (have, needed, wanted) = (self.n_available(), self.n_needed(), self.settings.n_wanted());
         let next = match wanted.saturating_sub(have) {
             0 => "about to form a generation".to_owned(),
             missing if have >= needed => format!("enough to begin, waiting a moment for {missing} more"),
@@ -116,7 +121,11 @@ impl Core {
             missing => format!("waiting for {missing}"),
         };
         let machines = self.members.machines();
-        let mut pending: Vec<String> = machines.filter_map(|machine| self.obstacle(machine)).collect();
+        let mut obstacles = machines.filter_map(|machine| self.obstacle(machine));
+        let mut pending: Vec<String> = obstacles.by_ref().take(N_OBSTACLES).collect();
+        if let n_more @ 1.. = obstacles.count() {
+            pending.push(format!("and {n_more} more"));
+        }
         let verifying = self.checkpoints.verifying.iter();
         pending.extend(verifying.map(|name| format!("verifying checkpoint {name}")));
         let pause = self.regroup.not_before.since(self.out.now);

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use m2t_common::machine_protocol::{GroupSpec, StateSource, StopRequest};
 use m2t_common::manifest::CheckpointName;
-use m2t_common::report::{Rendezvous, StepReport};
+use m2t_common::report::{LoaderStage, Rendezvous, StepReport};
 use m2t_common::{DeviceId, Generation, MachineName, Placement, Step};
 
 use crate::journal::JournalState;
+use crate::machine::devices_of;
 use crate::pace::Pace;
+use crate::tally::Tally;
 
 #[derive(Debug)]
 pub(crate) struct LiveGroup {
@@ -23,15 +25,20 @@ pub(crate) struct LiveGroup {
     pub(crate) final_digest: Option<String>,
     pub(crate) digests: DigestComparison,
     pub(crate) members: BTreeMap<DeviceId, Member>,
+    stages: Tally<MemberStage>,
+    steps: Tally<Step>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Member {
-    pub(crate) stage: MemberStage,
+    /// Its position in the placement.
+    pub(crate) position: usize,
+    stage: MemberStage,
     /// The last step it reported. Initially, the step at which the generation starts.
-    pub(crate) step: Step,
-    /// Its newest report. Empty before the first step.
-    pub(crate) newest: StepReport,
+    step: Step,
+    /// Share of its newest step in which it waited for data.
+    pub(crate) data_wait: f64,
+    pub(crate) bottleneck: Option<LoaderStage>,
     pub(crate) pace: Pace,
     /// Files it is waiting for that take long to read.
     pub(crate) slow_files: Vec<String>,
@@ -62,6 +69,16 @@ pub(crate) struct DigestComparison {
     pub(crate) reported: BTreeMap<Step, BTreeMap<DeviceId, String>>,
 }
 
+impl Member {
+    pub(crate) fn stage(&self) -> MemberStage {
+        self.stage
+    }
+
+    pub(crate) fn step(&self) -> Step {
+        self.step
+    }
+}
+
 impl LiveGroup {
     /// Returns the newest generation of the journal, as it starts; `None` if it is over.
     pub(crate) fn of(journal: &JournalState) -> Option<Self> {
@@ -79,13 +96,19 @@ impl LiveGroup {
                 .map(|report| report.state_digest.clone()),
             StateSource::Initial | StateSource::Peer { .. } => None,
         };
-        let member = || Member {
+        let member = |position| Member {
+            position,
             step: start_from.step(),
             ..Member::default()
         };
-        let devices = journal.placement.devices.iter();
+        let devices = journal.placement.devices.iter().enumerate();
+        let members: BTreeMap<_, _> = devices
+            .map(|(i, placed)| (placed.device.clone(), member(i)))
+            .collect();
         Some(Self {
-            members: devices.map(|placed| (placed.device.clone(), member())).collect(),
+            stages: members.values().map(Member::stage).collect(),
+            steps: members.values().map(Member::step).collect(),
+            members,
             generation: journal.generation,
             placement: journal.placement.clone(),
             n_samples: journal.data.as_ref()?.n_samples,
@@ -106,6 +129,31 @@ impl LiveGroup {
         matches!(self.start_from, StateSource::Peer { .. })
     }
 
+    /// Records that a device has reached `stage`, unless it is further.
+    pub(crate) fn reach_stage(&mut self, device: &DeviceId, stage: MemberStage) {
+        if let Some(member) = self.members.get_mut(device).filter(|member| member.stage < stage) {
+            self.stages.replace(member.stage, stage);
+            member.stage = stage;
+        }
+    }
+
+    /// Records that a device has reached `step`, unless it is further.
+    pub(crate) fn reach_step(&mut self, device: &DeviceId, step: Step) {
+        if let Some(member) = self.members.get_mut(device).filter(|member| member.step < step) {
+            self.steps.replace(member.step, step);
+            member.step = step;
+        }
+    }
+
+    pub(crate) fn have_all_reached(&self, stage: MemberStage) -> bool {
+        self.stages.least().is_none_or(|least| least >= stage)
+    }
+
+    /// Returns the newest step that every member has reached.
+    pub(crate) fn common_step(&self) -> Step {
+        self.steps.least().unwrap_or_default()
+    }
+
     /// Removes the reports of all steps up to `upto`. The reports of a step come in the order of the ranks.
     pub(crate) fn take_reports(&mut self, upto: Step) -> BTreeMap<Step, Vec<StepReport>> {
         let mut steps: BTreeMap<Step, Vec<StepReport>> = BTreeMap::new();
@@ -119,9 +167,9 @@ impl LiveGroup {
         steps
     }
 
-    pub(crate) fn to_spec(&self, stop_request: StopRequest) -> GroupSpec {
+    pub(crate) fn to_spec(&self, placement: Placement, stop_request: StopRequest) -> GroupSpec {
         GroupSpec {
-            placement: self.placement.clone(),
+            placement,
             n_samples: self.n_samples,
             start_from: self.start_from.clone(),
             start_digest: self.start_digest.clone(),
@@ -140,7 +188,11 @@ impl LiveGroup {
     }
 
     pub(crate) fn has_machine(&self, machine: &MachineName) -> bool {
-        self.placement.of_machine(machine).next().is_some()
+        self.members_of(machine).next().is_some()
+    }
+
+    pub(crate) fn members_of(&self, machine: &MachineName) -> impl Iterator<Item = &Member> {
+        self.members.range(devices_of(machine)).map(|(_, member)| member)
     }
 
     /// Returns the devices that have not reached `stage`.

@@ -13,7 +13,7 @@ impl Core {
     pub(crate) fn settle_growth(&mut self) {
         let can_grow = self.can_grow();
         let (now, deadline) = (self.out.now, self.growth_deadline());
-        let is_alone = !self.is_anyone_joining();
+        let is_alone = can_grow && !self.is_anyone_joining();
         let Phase::Generation(_, GroupPhase::Training { spare_since, .. }) = &mut self.phase else {
             return;
         };
@@ -42,6 +42,6 @@ impl Core {
             return false;
         };
         let has_room = group.members.len() < self.settings.n_wanted();
-        has_room && self.progress.committed > group.start() && !self.available().is_empty()
+        has_room && self.progress.committed > group.start() && self.available_devices().next().is_some()
     }
 }

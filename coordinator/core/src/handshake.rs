@@ -20,10 +20,9 @@ impl Core {
         if let FromMachine::Hello(hello) = message {
             return self.hello(stream, hello);
         }
-        let Some(machine) = self.members.of_stream(stream) else {
+        let Some(machine) = self.members.hear(stream, self.out.now) else {
             return self.out.push(Effect::Close { stream });
         };
-        machine.last_heard = self.out.now;
         let name = machine.name().clone();
         match message {
             FromMachine::Hello(_) => {}
@@ -43,7 +42,9 @@ impl Core {
             }
             FromMachine::Leaving => self.leaving(&name),
             FromMachine::Spooling { fetched } => self.machine_spools(&name, fetched),
-            FromMachine::Listed { versions } => machine.versions = versions,
+            FromMachine::Listed { versions } => {
+                self.members.update(&name, |machine| machine.versions = versions);
+            }
             FromMachine::Probed { number, unreachable } => self.links_probed(&name, number, unreachable),
         }
     }
@@ -58,11 +59,13 @@ impl Core {
         }
         let trainers = hello.trainers.clone();
         let (machine, n_devices) = (name.clone(), hello.devices.len());
-        let known = self.members.get_mut(&name);
+        let known = self.members.get(&name);
         if let Some(known) = known.filter(|known| known.hello.instance == hello.instance) {
             // The daemon reconnects on a new stream, or repeats its `Hello`.
-            known.last_heard = self.out.now;
-            match std::mem::replace(&mut known.connection, Connection::Up(stream)) {
+            let before = known.connection;
+            self.members.set_connection(&name, Connection::Up(stream));
+            self.members.hear(stream, self.out.now);
+            match before {
                 Connection::Up(old) if old == stream => {}
                 Connection::Up(old) => self.out.push(Effect::Close { stream: old }),
                 Connection::Down { .. } => self.notify(Notice::Reconnected { machine }),
@@ -100,7 +103,7 @@ impl Core {
         if indices.len() < hello.devices.len() {
             return Err(JoinRefusal::DuplicateDevices { name: name.clone() });
         }
-        let owner = self.members.of_stream(stream).map(|machine| machine.name());
+        let owner = self.members.of_stream(stream);
         if let Some(owner) = owner.filter(|owner| *owner != name) {
             return Err(JoinRefusal::StreamTaken { name: owner.clone() });
         }
@@ -115,11 +118,9 @@ impl Core {
     /// Sends a machine the recipe and the folders to check. The machine answers with what it found, and how that
     /// differs from `data`.
     pub(crate) fn welcome(&mut self, name: &MachineName, data: Option<DatasetInfo>) {
-        let Some(machine) = self.members.get_mut(name) else {
-            return;
-        };
-        machine.compared_with = data.clone();
-        if let Some(stream) = machine.stream() {
+        self.members
+            .update(name, |machine| machine.compared_with = data.clone());
+        if let Some(stream) = self.members.get(name).and_then(Machine::stream) {
             let message = ToMachine::Welcome(Box::new(Welcome {
                 recipe: self.settings.recipe.clone(),
                 data: self.settings.data.clone(),

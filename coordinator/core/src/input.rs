@@ -25,6 +25,11 @@ pub enum Input {
         stream: StreamId,
         message: FromMachine,
     },
+    /// The daemon at this stream keeps the last placement that it received there. The stream must lose no message and
+    /// keep their order, because it gets each placement once: later assignments of the generation have an empty one.
+    KeepsPlacement {
+        stream: StreamId,
+    },
     StreamEnded {
         stream: StreamId,
     },

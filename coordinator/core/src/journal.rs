@@ -233,9 +233,9 @@ impl JournalState {
 
     /// Records that the states of the newest generation are equal. A device outside may still keep another one.
     fn trust_members(&mut self) {
-        let placement = &self.placement;
-        self.desynced
-            .retain(|device| placement.index_of(device).is_none());
+        for placed in &self.placement.devices {
+            self.desynced.remove(&placed.device);
+        }
     }
 
     /// Whether the newest generation is over and its state is no longer in memory.

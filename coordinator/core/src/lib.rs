@@ -45,6 +45,10 @@
 //! Every answer to a machine carries its whole current assignment, and a heartbeat is answered by nothing
 //! else. A lost or repeated message therefore needs no special case. Progress reports of other
 //! generations are dropped.
+//!
+//! # Cost
+//! A report, a heartbeat, a tick and [`Core::next_deadline`] take no pass over all machines or devices while a
+//! group trains. `members` and `group` keep indexes for that. Passes happen once per step, or per phase.
 
 mod arithmetic;
 mod assignments;
@@ -71,6 +75,7 @@ mod lag;
 mod links;
 mod loading;
 mod machine;
+mod majority;
 mod members;
 mod membership;
 mod notice;
@@ -90,6 +95,8 @@ mod standby;
 mod status;
 mod steps;
 mod stop_requests;
+mod survivors;
+mod tally;
 #[cfg(test)]
 mod tests;
 mod versions;
@@ -111,10 +118,12 @@ pub use regroup_timing::RegroupTiming;
 pub use resume::{ResumeError, check_extension, extend};
 pub use settings::CoreSettings;
 
+use assignments::SentPlacements;
 use checkpoints::Checkpoints;
 use evaluations::Evaluations;
 use journal::Journal;
 use links::Links;
+use majority::Majority;
 use members::Members;
 use output::Output;
 use phase::Phase;
@@ -133,6 +142,8 @@ pub struct Core {
     journal: Journal,
     phase: Phase,
     members: Members,
+    majority: Majority,
+    sent: SentPlacements,
     progress: Progress,
     checkpoints: Checkpoints,
     regroup: Regroup,
@@ -161,6 +172,8 @@ impl Core {
             journal,
             phase: Phase::gathering(Timestamp(0)),
             members: Members::default(),
+            majority: Majority::default(),
+            sent: SentPlacements::default(),
             progress: Progress::default(),
             checkpoints: Checkpoints::default(),
             regroup: Regroup::default(),
@@ -209,6 +222,7 @@ impl Core {
         match input {
             Input::Started(disk) => self.reconcile_with_disk(disk),
             Input::Message { stream, message } => self.message(stream, message),
+            Input::KeepsPlacement { stream } => self.sent.follow(stream),
             Input::StreamEnded { stream } => self.stream_ended(stream),
             Input::CheckpointVerified(_)
             | Input::CheckpointBroken { .. }

@@ -95,10 +95,14 @@ fn find_cut_off(
 ) -> BTreeMap<MachineName, FailedLink> {
     let mut found = BTreeMap::new();
     loop {
-        let n_failed = |machine: &MachineName| failed.iter().filter(|link| link.is_of(machine)).count();
-        let ends = failed.iter().flat_map(|link| [&link.from, &link.to.machine]);
-        let worst = ends.max_by_key(|end| (n_failed(end), Reverse(n_devices(end)), *end));
-        let Some(worst) = worst.cloned() else {
+        let mut n_failed: BTreeMap<&MachineName, usize> = BTreeMap::new();
+        for end in failed.iter().flat_map(|link| [&link.from, &link.to.machine]) {
+            *n_failed.entry(end).or_default() += 1;
+        }
+        let worst = n_failed
+            .into_iter()
+            .max_by_key(|(end, n)| (*n, Reverse(n_devices(end)), *end));
+        let Some(worst) = worst.map(|(end, _)| end.clone()) else {
             return found;
         };
         let own: Vec<_> = failed.extract_if(.., |link| link.is_of(&worst)).collect();

@@ -1,6 +1,7 @@
 //! What the core knows about one machine.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use m2t_common::machine_protocol::{DatasetInfo, Hello, ObjectVersions};
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName, Step, Timestamp};
@@ -86,8 +87,17 @@ impl Machine {
     }
 
     pub(crate) fn standby_devices(&self) -> impl Iterator<Item = DeviceId> {
-        self.devices()
-            .filter(|device| matches!(self.idle.get(&device.index), Some(IdleTrainer::Standby { .. })))
+        self.on_standby().map(|index| self.device(index))
+    }
+
+    pub(crate) fn n_on_standby(&self) -> usize {
+        self.on_standby().count()
+    }
+
+    fn on_standby(&self) -> impl Iterator<Item = DeviceIndex> {
+        let all = self.hello.devices.iter().map(|device| device.index);
+        all.filter(|index| !self.quarantined.contains_key(index))
+            .filter(|index| matches!(self.idle.get(index), Some(IdleTrainer::Standby { .. })))
     }
 
     /// Returns the idle devices that keep a state, each with its step.
@@ -112,4 +122,13 @@ impl Machine {
     pub(crate) fn name(&self) -> &MachineName {
         &self.hello.machine
     }
+}
+
+/// Returns the range in which all devices of a machine lie.
+pub(crate) fn devices_of(machine: &MachineName) -> RangeInclusive<DeviceId> {
+    let device = |index| DeviceId {
+        machine: machine.clone(),
+        index: DeviceIndex(index),
+    };
+    device(0)..=device(u32::MAX)
 }

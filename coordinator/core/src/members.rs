@@ -1,21 +1,38 @@
 //! The attached machines and their streams.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use m2t_common::machine_protocol::Hello;
-use m2t_common::{DeviceId, MachineName, Timestamp};
+use m2t_common::{DeviceId, Generation, MachineName, Timestamp};
 
 use crate::input::StreamId;
-use crate::machine::{Connection, DataOutage, IdleTrainer, Machine, MachineState};
+use crate::machine::{Connection, DataOutage, IdleTrainer, Machine, MachineState, devices_of};
+use crate::tally::Tally;
 
 #[derive(Debug, Default)]
 pub(crate) struct Members {
     machines: BTreeMap<MachineName, Machine>,
+    index: Index,
+    /// Counts changes of who is attached, connected and ready.
+    n_changes: u64,
     /// Recent failures of each device's trainers, counted against the restart budget.
     failures: BTreeMap<DeviceId, Vec<Timestamp>>,
     /// Devices that cannot read their data.
     pub(crate) outages: BTreeMap<DeviceId, DataOutage>,
+}
+
+/// What would otherwise take a pass over all machines. A machine is taken out before it changes, and put back after.
+#[derive(Debug, Default)]
+struct Index {
+    by_stream: BTreeMap<StreamId, MachineName>,
+    /// Of connected machines.
+    last_heard: Tally<Timestamp>,
+    /// Of the others.
+    reconnect_by: Tally<Timestamp>,
+    fetched: Tally<Generation>,
+    leaving: BTreeSet<MachineName>,
+    with_idle: BTreeSet<MachineName>,
 }
 
 impl Members {
@@ -23,8 +40,21 @@ impl Members {
         self.machines.get(name)
     }
 
-    pub(crate) fn get_mut(&mut self, name: &MachineName) -> Option<&mut Machine> {
-        self.machines.get_mut(name)
+    /// Changes a machine, if it is attached. Its state and connection have their own setters.
+    pub(crate) fn update<T>(
+        &mut self,
+        name: &MachineName,
+        change: impl FnOnce(&mut Machine) -> T,
+    ) -> Option<T> {
+        let machine = self.machines.get_mut(name)?;
+        self.index.remove(machine);
+        let result = change(machine);
+        self.index.add(machine);
+        Some(result)
+    }
+
+    pub(crate) fn n_changes(&self) -> u64 {
+        self.n_changes
     }
 
     pub(crate) fn is_connected(&self, name: &MachineName) -> bool {
@@ -49,12 +79,45 @@ impl Members {
         self.machines.keys().cloned().collect()
     }
 
-    /// Returns the machine at the other end of a stream.
-    pub(crate) fn of_stream(&mut self, stream: StreamId) -> Option<&mut Machine> {
-        let mut machines = self.machines.values_mut();
-        machines.find(|machine| machine.stream() == Some(stream))
+    /// Returns the machines that have a trainer in no group, ordered by name.
+    pub(crate) fn with_idle(&self) -> impl Iterator<Item = &Machine> {
+        self.index.with_idle.iter().filter_map(|name| self.get(name))
     }
 
+    pub(crate) fn leaving(&self) -> &BTreeSet<MachineName> {
+        &self.index.leaving
+    }
+
+    /// Whether a machine with a spool has not fetched the checkpoint of `generation`.
+    pub(crate) fn has_any_behind(&self, generation: Generation) -> bool {
+        self.index.fetched.least().is_some_and(|least| least < generation)
+    }
+
+    /// Returns when the next machine counts as lost if nothing more is heard of it.
+    pub(crate) fn next_loss(&self, timeout: Duration) -> Option<Timestamp> {
+        let silent = self.index.last_heard.least().map(|at| at.after(timeout));
+        silent.into_iter().chain(self.index.reconnect_by.least()).min()
+    }
+
+    /// Returns the machine at the other end of a stream.
+    pub(crate) fn of_stream(&self, stream: StreamId) -> Option<&MachineName> {
+        self.index.by_stream.get(&stream)
+    }
+
+    /// Records that a message came on a stream, and returns its machine.
+    pub(crate) fn hear(&mut self, stream: StreamId, now: Timestamp) -> Option<&Machine> {
+        let machine = self.machines.get_mut(self.index.by_stream.get(&stream)?)?;
+        self.index.last_heard.replace(machine.last_heard, now);
+        machine.last_heard = now;
+        Some(machine)
+    }
+
+    pub(crate) fn set_connection(&mut self, name: &MachineName, connection: Connection) {
+        self.n_changes += 1;
+        self.update(name, |machine| machine.connection = connection);
+    }
+
+    /// No machine of this name may be attached.
     pub(crate) fn attach(&mut self, stream: StreamId, hello: Hello, now: Timestamp) {
         let name = hello.machine.clone();
         let machine = Machine {
@@ -68,28 +131,33 @@ impl Members {
             quarantined: BTreeMap::new(),
             fetched: None,
         };
+        self.n_changes += 1;
+        self.index.add(&machine);
         self.machines.insert(name, machine);
     }
 
     pub(crate) fn remove(&mut self, name: &MachineName) -> Option<Machine> {
         self.outages.retain(|device, _| device.machine != *name);
-        self.machines.remove(name)
+        let machine = self.machines.remove(name)?;
+        self.n_changes += 1;
+        self.index.remove(&machine);
+        Some(machine)
     }
 
     /// Returns whether the state changed.
     pub(crate) fn set_state(&mut self, name: &MachineName, state: MachineState) -> bool {
-        let machine = self.machines.get_mut(name);
-        let Some(machine) = machine.filter(|machine| machine.state != state) else {
+        if self.get(name).is_none_or(|machine| machine.state == state) {
             return false;
-        };
-        machine.state = state;
+        }
+        self.n_changes += 1;
+        self.update(name, |machine| machine.state = state);
         true
     }
 
     /// Records what an idle trainer does. Returns whether that changed.
     pub(crate) fn set_idle(&mut self, device: &DeviceId, idle: IdleTrainer) -> bool {
-        let machine = self.machines.get_mut(&device.machine);
-        machine.is_some_and(|machine| machine.idle.insert(device.index, idle) != Some(idle))
+        let before = self.update(&device.machine, |machine| machine.idle.insert(device.index, idle));
+        before.is_some_and(|before| before != Some(idle))
     }
 
     /// Records why a device cannot read its data; `None` if it can.
@@ -101,6 +169,12 @@ impl Members {
             }
             None => drop(self.outages.remove(device)),
         }
+    }
+
+    /// Returns the longest outage on a machine.
+    pub(crate) fn outage_of(&self, machine: &MachineName) -> Option<&DataOutage> {
+        let own = self.outages.range(devices_of(machine)).map(|(_, outage)| outage);
+        own.min_by_key(|outage| outage.since)
     }
 
     /// Returns the longest outage among the devices that `is_asked` selects.
@@ -128,5 +202,42 @@ impl Members {
             machine.quarantined.clear();
         }
         self.failures.retain(|device, _| device.machine != *machine);
+    }
+}
+
+impl Index {
+    fn add(&mut self, machine: &Machine) {
+        let name = machine.name();
+        match machine.connection {
+            Connection::Up(stream) => {
+                self.by_stream.insert(stream, name.clone());
+                self.last_heard.add(machine.last_heard);
+            }
+            Connection::Down { until } => self.reconnect_by.add(until),
+        }
+        if let Some(fetched) = machine.fetched {
+            self.fetched.add(fetched);
+        }
+        if machine.state == MachineState::Leaving {
+            self.leaving.insert(name.clone());
+        }
+        if !machine.idle.is_empty() {
+            self.with_idle.insert(name.clone());
+        }
+    }
+
+    fn remove(&mut self, machine: &Machine) {
+        match machine.connection {
+            Connection::Up(stream) => {
+                self.by_stream.remove(&stream);
+                self.last_heard.remove(machine.last_heard);
+            }
+            Connection::Down { until } => self.reconnect_by.remove(until),
+        }
+        if let Some(fetched) = machine.fetched {
+            self.fetched.remove(fetched);
+        }
+        self.leaving.remove(machine.name());
+        self.with_idle.remove(machine.name());
     }
 }

@@ -105,9 +105,9 @@ impl Core {
     /// Marks a machine as disconnected. It may reconnect, and its trainers continue meanwhile.
     pub(crate) fn stream_ended(&mut self, stream: StreamId) {
         let until = self.out.now.after(self.settings.heartbeat_timeout());
-        if let Some(machine) = self.members.of_stream(stream) {
-            machine.connection = Connection::Down { until };
-            let machine = machine.name().clone();
+        self.sent.forget(stream);
+        if let Some(machine) = self.members.of_stream(stream).cloned() {
+            self.members.set_connection(&machine, Connection::Down { until });
             self.phase.drop_survivors(|device| device.machine == machine);
             self.notify(Notice::Disconnected { machine });
         }

@@ -1,7 +1,6 @@
 //! Phases of a run and the transitions between them. Each phase carries the data that is meaningful in it, and
 //! nothing else. Other files may change data within a phase, but only this file assigns a phase.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use m2t_common::machine_protocol::{RunOutcome, StopRequest};
@@ -10,6 +9,7 @@ use m2t_common::{DeviceId, Generation, MachineName, Step, Timestamp};
 
 use crate::group::{LiveGroup, MemberStage};
 use crate::reason::{DrainReason, EndCause, RunFailure};
+use crate::survivors::SurvivorSteps;
 
 #[derive(Debug)]
 pub(crate) enum Phase {
@@ -60,8 +60,7 @@ pub(crate) enum GroupPhase {
 /// What is left of a generation that ended.
 #[derive(Debug)]
 pub(crate) struct Survivors {
-    /// Members that may have a state, with its step once they have reported it.
-    pub(crate) steps: BTreeMap<DeviceId, Option<Step>>,
+    pub(crate) steps: SurvivorSteps,
     /// When the generation ended.
     pub(crate) since: Timestamp,
     /// How long a trainer may take to quiesce.
@@ -109,7 +108,7 @@ impl Phase {
     pub(crate) fn train_when_ready(&mut self, now: Timestamp) -> Option<Generation> {
         match self {
             Self::Generation(group, phase @ (GroupPhase::Forming { .. } | GroupPhase::Recovering { .. }))
-                if group.members_before(MemberStage::Running).is_empty() =>
+                if group.have_all_reached(MemberStage::Running) =>
             {
                 *phase = GroupPhase::Training {
                     progressed: now,
@@ -196,8 +195,11 @@ impl Phase {
 
     /// Whether a machine hosts a device that has not left the active generation yet.
     pub(crate) fn needs_machine(&self, machine: &MachineName) -> bool {
-        let mut members = self.group().into_iter().flat_map(|group| &group.members);
-        members.any(|(device, member)| device.machine == *machine && member.stage < MemberStage::Quiesced)
+        let mut members = self
+            .group()
+            .into_iter()
+            .flat_map(|group| group.members_of(machine));
+        members.any(|member| member.stage() < MemberStage::Quiesced)
     }
 
     pub(crate) fn drains_for(&self, reason: DrainReason) -> bool {
@@ -205,7 +207,7 @@ impl Phase {
     }
 
     /// Returns the members that may have a state during a regroup; `None` at any other time.
-    pub(crate) fn survivors(&self) -> Option<&BTreeMap<DeviceId, Option<Step>>> {
+    pub(crate) fn survivors(&self) -> Option<&SurvivorSteps> {
         match self {
             Self::Generation(_, GroupPhase::Regrouping(survivors)) => Some(&survivors.steps),
             _ => None,
@@ -219,11 +221,17 @@ impl Phase {
         }
     }
 
+    pub(crate) fn drop_survivor(&mut self, device: &DeviceId) {
+        if let Self::Generation(_, GroupPhase::Regrouping(survivors)) = self {
+            survivors.steps.remove(device);
+        }
+    }
+
     /// Waits for the answers of members that have returned, at least until `until`.
     pub(crate) fn await_survivors(&mut self, until: Timestamp, is_back: impl Fn(&DeviceId) -> bool) {
         if let Self::Generation(group, GroupPhase::Regrouping(survivors)) = self {
             for device in group.members.keys().filter(|device| is_back(device)) {
-                survivors.steps.entry(device.clone()).or_default();
+                survivors.steps.expect(device);
                 survivors.until = survivors.until.max(until);
             }
         }

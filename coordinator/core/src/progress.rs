@@ -90,7 +90,14 @@ impl Progress {
         let (data_wait, bottleneck) = worst.unwrap_or_default();
         let slowest = reports.iter().map(|report| report.duration).max()?;
         let waited = reports.iter().map(|report| report.data_wait).max()?;
-        let (report, plan) = (reports.into_iter().next()?, self.plan.as_ref()?);
+        let plan = self.plan.as_ref()?;
+        let mut reports = reports.into_iter();
+        let mut report = reports.next()?;
+        // In a large group only some devices send the losses of all ranks.
+        if report.loss_by_rank.is_empty() {
+            let mut losses = reports.map(|other| other.loss_by_rank);
+            report.loss_by_rank = losses.find(|losses| !losses.is_empty()).unwrap_or_default();
+        }
         self.speed.add(StepDuration {
             whole: slowest,
             busy: slowest.saturating_sub(waited),

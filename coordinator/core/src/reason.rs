@@ -187,14 +187,14 @@ impl RunFailure {
     }
 }
 
-/// Formats devices as text. Names the first eight and counts the rest.
-pub(crate) fn list(devices: &[DeviceId]) -> String {
-    some_of(devices.iter())
+/// Formats devices or machines as text. Names the first eight and counts the rest.
+pub(crate) fn list(items: &[impl std::fmt::Display]) -> String {
+    some_of(items.iter())
 }
 
 fn list_machines(machines: &BTreeSet<MachineName>) -> String {
     let names: Vec<String> = machines.iter().map(|name| format!("machine {name}")).collect();
-    names.join(", ")
+    list(&names)
 }
 
 /// Describes a generation and the state it starts from.

@@ -13,6 +13,7 @@
 //! With `teacher_statistics = "local"` each rank has its own teacher statistics, which are lost with its
 //! device. The next generation then starts from a checkpoint.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ use crate::links::ProbeReason;
 use crate::machine::{Connection, Machine, MachineState};
 use crate::phase::{GroupPhase, Phase, Survivors};
 use crate::regroup_timing::RegroupTimer;
+use crate::survivors::SurvivorSteps;
 use crate::{Core, DrainReason, EndCause, JournalRecord, Notice};
 
 /// Pauses before another generation is tried.
@@ -59,7 +61,7 @@ impl Core {
         // The state is on disk before the first step, and after a drain with a checkpoint. Without a
         // majority, no state in memory can be trusted.
         let is_on_disk = match cause {
-            EndCause::Drained { .. } => group.members_before(MemberStage::Stopped).is_empty(),
+            EndCause::Drained { .. } => group.have_all_reached(MemberStage::Stopped),
             EndCause::Paused | EndCause::NoMajority { .. } | EndCause::InputRefused { .. } => true,
             EndCause::CannotWrite { .. } => !self.can_move_state(),
             _ => false,
@@ -135,14 +137,14 @@ impl Core {
         let mut steps: BTreeMap<_, _> = kept.map(|(device, step)| (device, Some(step))).collect();
         if self.journal.durability.has_generation() {
             for (device, member) in &group.members {
-                let step = (member.stage == MemberStage::Quiesced).then_some(member.step);
+                let step = (member.stage() == MemberStage::Quiesced).then_some(member.step());
                 steps.insert(device.clone(), step);
             }
         }
         steps.retain(|device, _| !is_failed(device) && !self.is_desynced(device) && may_answer(device));
         let within = self.quiesce_timeout();
         Survivors {
-            steps,
+            steps: SurvivorSteps::new(steps),
             since: self.out.now,
             within,
             until: self.out.now.after(within + self.settings.heartbeat_timeout()),
@@ -210,7 +212,7 @@ impl Core {
         let mut away = self.regroup.lost.iter().filter(|(name, _)| !is_back(name));
         let (name, until) = away.find(|(_, until)| **until > self.out.now)?;
         let in_memory = match self.phase.survivors() {
-            Some(survivors) => survivors.values().max().copied().flatten(),
+            Some(survivors) => survivors.newest(),
             None => self.newest_kept_state().map(|(_, step)| step),
         };
         let newest = in_memory.unwrap_or_default().max(self.journal.start_step());
@@ -222,14 +224,14 @@ impl Core {
     pub(crate) fn survivor_quiesced(&mut self, device: &DeviceId, step: Step) {
         let is_trusted = !self.is_desynced(device);
         if let Phase::Generation(group, GroupPhase::Regrouping(survivors)) = &mut self.phase {
-            if let Some(member) = group.members.get_mut(device) {
-                member.step = member.step.max(step);
-                if let Some(timer) = &mut self.regroup.timer {
-                    timer.aborted = self.out.now;
-                }
+            group.reach_step(device, step);
+            if let Some(timer) = &mut self.regroup.timer
+                && group.members.contains_key(device)
+            {
+                timer.aborted = self.out.now;
             }
             if is_trusted {
-                survivors.steps.insert(device.clone(), Some(step));
+                survivors.steps.set(device, Some(step));
             }
         }
     }
@@ -244,12 +246,12 @@ impl Core {
         if survivors.until <= now {
             survivors.steps.retain(|_, step| step.is_some());
         }
-        if survivors.steps.values().any(Option::is_none) {
+        if !survivors.steps.have_all_answered() {
             return;
         }
-        let (survivors, since) = (survivors.steps.clone(), survivors.since);
+        let best = survivors.steps.newest();
+        let since = survivors.since;
         self.announce_end(None);
-        let best = survivors.values().max().copied().flatten();
         let mut verifying = self.checkpoints.verifying.iter();
         if verifying.any(|name| Some(name.step()) > best) || self.may_return_with_newer(best) {
             return;
@@ -258,16 +260,20 @@ impl Core {
         // The newest checkpoint is ahead of all survivors if the device that wrote it is gone.
         let is_useful = !is_finished && best >= Some(self.journal.start_step());
         let mut devices = self.available();
-        let donors = survivors.into_iter().filter(|(_, step)| *step == best);
+        let sorted = BTreeSet::from_iter(&devices);
+        let survivors = self.phase.survivors().into_iter().flat_map(|steps| steps.iter());
+        let donors = survivors.filter(|(_, step)| **step == best);
         // Available donors come first, unless only another one can write a checkpoint.
         let donor = donors.min_by_key(|(device, _)| {
             let machine = &device.machine;
+            let is_away = !sorted.contains(device);
             (
                 self.order_to_save(machine),
-                !devices.contains(device),
+                is_away,
                 self.journal.writers.order(machine),
             )
         });
+        let donor = donor.map(|(device, step)| (device.clone(), *step));
         let Some((source, Some(step))) = donor.filter(|_| is_useful) else {
             return self.fall_back_to_checkpoint();
         };
@@ -284,7 +290,7 @@ impl Core {
         }
         // If there are more devices than ranks, those with a state come first, because the
         // source must take part.
-        devices.sort_by_key(|device| (*device != source, std::cmp::Reverse(self.survivor_step(device))));
+        devices.sort_by_cached_key(|device| (*device != source, Reverse(self.survivor_step(device))));
         let replaced = now >= since.after(self.settings.replace_wait);
         let enough =
             devices.len() >= self.settings.n_wanted() || (devices.len() >= self.n_needed() && replaced);
@@ -370,9 +376,8 @@ impl Core {
 
     /// Dismisses every machine that is leaving, except one that has the only remaining state.
     pub(crate) fn release_leaving(&mut self) {
-        for name in self.members.names() {
-            let state = self.members.get(&name).map(|machine| &machine.state);
-            if state == Some(&MachineState::Leaving) && !self.is_needed_to_save(&name) {
+        for name in self.members.leaving().clone() {
+            if !self.is_needed_to_save(&name) {
                 self.release_machine(&name);
             }
         }

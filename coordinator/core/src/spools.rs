@@ -37,13 +37,22 @@ impl Core {
     }
 
     pub(crate) fn machine_spools(&mut self, name: &MachineName, fetched: Generation) {
-        let Some(machine) = self.members.get_mut(name) else {
+        let Some(machine) = self.members.get(name) else {
             return;
         };
         let before = machine.fetched.unwrap_or_default();
-        machine.fetched = Some(before.max(fetched));
+        self.members
+            .update(name, |machine| machine.fetched = Some(before.max(fetched)));
         if before < fetched && fetched == self.journal.generation {
             self.postpone_deadline();
+            // The others' work changes only with the last fetch.
+            if self
+                .phase
+                .group()
+                .is_some_and(|group| self.fetching(group).next().is_some())
+            {
+                return self.assign(name);
+            }
             self.assign_all();
         }
     }
@@ -55,16 +64,13 @@ impl Core {
     }
 
     /// Returns the machines of `group` that have yet to fetch the checkpoint from which it starts.
-    pub(crate) fn fetching(&self, group: &LiveGroup) -> Vec<&MachineName> {
-        if !matches!(group.start_from, StateSource::Checkpoint(_)) {
-            return Vec::new();
-        }
-        let machines = self.members.machines();
-        let behind =
-            machines.filter(|machine| machine.fetched.is_some_and(|fetched| fetched < group.generation));
-        behind
+    pub(crate) fn fetching<'a>(&'a self, group: &'a LiveGroup) -> impl Iterator<Item = &'a MachineName> {
+        let may_be_any = matches!(group.start_from, StateSource::Checkpoint(_))
+            && self.members.has_any_behind(group.generation);
+        let machines = self.members.machines().take_while(move |_| may_be_any);
+        machines
+            .filter(|machine| machine.fetched.is_some_and(|fetched| fetched < group.generation))
             .map(Machine::name)
             .filter(|name| group.has_machine(name))
-            .collect()
     }
 }

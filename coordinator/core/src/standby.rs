@@ -13,7 +13,7 @@ impl Core {
     /// Handles a trainer that is running and in no group.
     pub(crate) fn trainer_on_standby(&mut self, device: &DeviceId) {
         // A trainer that answers a request to quiesce in this way has no complete state.
-        self.phase.drop_survivors(|gone| gone == device);
+        self.phase.drop_survivor(device);
         self.members
             .set_idle(device, IdleTrainer::Standby { state: None });
     }
@@ -21,7 +21,7 @@ impl Core {
     /// Handles the failure of a trainer outside the current generation. If its generation has just ended, the
     /// late report may name the cause.
     pub(crate) fn idle_trainer_failed(&mut self, device: &DeviceId, generation: Generation, reason: String) {
-        self.phase.drop_survivors(|gone| gone == device);
+        self.phase.drop_survivor(device);
         let is_news = self.members.set_idle(device, IdleTrainer::Failed);
         self.judge_failure(device, generation, &reason);
         let device = device.clone();
@@ -60,7 +60,7 @@ impl Core {
 
     /// Stops using a device: a GPU alone while its machine has others, or else the whole machine.
     pub(crate) fn set_aside(&mut self, device: &DeviceId, reason: String) {
-        let Some(machine) = self.members.get_mut(&device.machine) else {
+        let Some(machine) = self.members.get(&device.machine) else {
             return;
         };
         if machine.quarantined.contains_key(&device.index)
@@ -69,7 +69,8 @@ impl Core {
             return;
         }
         if machine.hello.has_gpus() && machine.devices().count() > 1 {
-            machine.quarantined.insert(device.index, reason.clone());
+            let quarantine = |machine: &mut Machine| machine.quarantined.insert(device.index, reason.clone());
+            self.members.update(&device.machine, quarantine);
             let device = device.clone();
             return self.notify(Notice::Quarantined { device, reason });
         }

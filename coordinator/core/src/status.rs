@@ -10,10 +10,9 @@ use m2t_common::{DeviceId, Rank, counted};
 
 use crate::Core;
 use crate::evaluations::EvaluationProgress;
-use crate::group::{LiveGroup, MemberStage};
+use crate::group::{LiveGroup, Member, MemberStage};
 use crate::machine::{Connection, Machine, MachineState};
 use crate::phase::{GroupPhase, Phase};
-use crate::progress::data_wait_share;
 use crate::reason::{list, start_of};
 
 impl Core {
@@ -48,6 +47,10 @@ impl Core {
         }
     }
 
+    pub fn phase(&self) -> PhaseName {
+        self.phase.name()
+    }
+
     /// Returns all timeouts. That of a step follows the steps measured so far.
     fn timeouts(&self) -> Vec<(String, Duration)> {
         let now = |(name, wait): (&str, Duration)| match name {
@@ -59,7 +62,7 @@ impl Core {
 
     /// Returns why the run is in its phase. Adds the last failed checkpoint until a later one succeeds, and what
     /// waits for the disk.
-    fn reason(&self) -> String {
+    pub fn reason(&self) -> String {
         let mut reason = self.phase_reason();
         if let Some((machine, outage)) = self.outage_of_group() {
             let seconds = self.out.now.since(outage.since).as_secs();
@@ -109,9 +112,10 @@ impl Core {
             _ if !self.journal.durability.has_generation() => {
                 format!("{start} begins once the journal has it")
             }
-            GroupPhase::Forming { .. } if let fetching @ [_, ..] = &self.fetching(group)[..] => {
-                let names: Vec<&str> = fetching.iter().map(|name| name.as_str()).collect();
-                format!("{start}: sending the checkpoint to {}", names.join(", "))
+            GroupPhase::Forming { .. }
+                if let fetching @ [_, ..] = &Vec::from_iter(self.fetching(group))[..] =>
+            {
+                format!("{start}: sending the checkpoint to {}", list(fetching))
             }
             GroupPhase::Forming { .. } => {
                 let behind = group.members_before(MemberStage::Running);
@@ -204,7 +208,7 @@ impl Core {
     fn machine_state(&self, machine: &Machine) -> (MachineActivity, String) {
         let (name, now) = (machine.name(), self.out.now);
         let is_member = self.phase.has_machine(name);
-        let outage = self.members.outage(|device| device.machine == *name);
+        let outage = self.members.outage_of(name);
         match (&machine.state, self.phase.name()) {
             _ if let Connection::Down { until } = machine.connection => {
                 let left = until.since(now).as_secs_f64();
@@ -234,7 +238,7 @@ impl Core {
             _ if !is_member => (MachineActivity::Spare, "spare".to_owned()),
             (_, PhaseName::Forming) => (MachineActivity::Starting, "starting".to_owned()),
             (_, PhaseName::Draining) => (MachineActivity::Draining, "draining".to_owned()),
-            (_, PhaseName::Training) if let Some((_, outage)) = outage => {
+            (_, PhaseName::Training) if let Some(outage) = outage => {
                 let seconds = now.since(outage.since).as_secs();
                 (
                     MachineActivity::WaitingForData,
@@ -248,18 +252,17 @@ impl Core {
     fn device_status(&self, device: &DeviceId, kind: &str) -> DeviceStatus {
         let group = self.phase.group();
         let member = group.and_then(|group| group.members.get(device));
-        let newest = member.map(|member| &member.newest);
         let kept = self.survivor_step(device);
-        let placed = group.and_then(|group| group.placement.devices.get(group.placement.index_of(device)?));
+        let placed = group.and_then(|group| group.placement.devices.get(member?.position));
         let ranks = placed.map(|placed| placed.ranks.clone()).unwrap_or_default();
         DeviceStatus {
             index: device.index,
             kind: kind.to_owned(),
             shard: self.shard_of(&ranks),
             ranks,
-            step: member.map(|member| member.step).or(kept).unwrap_or_default(),
-            data_wait: newest.map_or(0.0, data_wait_share),
-            bottleneck: newest.and_then(|report| report.bottleneck),
+            step: member.map(Member::step).or(kept).unwrap_or_default(),
+            data_wait: member.map_or(0.0, |member| member.data_wait),
+            bottleneck: member.and_then(|member| member.bottleneck),
             slow_files: member.map(|member| member.slow_files.clone()).unwrap_or_default(),
             times: member.and_then(|member| member.pace.times()),
             slowdown: member.and_then(|member| member.pace.slowdown()),

@@ -10,7 +10,7 @@ use crate::group::{LiveGroup, MemberStage};
 use crate::journal::Journal;
 use crate::output::Output;
 use crate::phase::{GroupPhase, Phase};
-use crate::progress::Progress;
+use crate::progress::{Progress, data_wait_share};
 use crate::regroup::Regroup;
 use crate::{Core, Effect, JournalRecord, Notice, RegroupTiming};
 
@@ -49,22 +49,22 @@ impl Core {
 impl StepHandler<'_> {
     /// Handles a step that a device reports. Ignores repeated reports and steps beyond the end of the run.
     pub(crate) fn report(&mut self, device: &DeviceId, report: StepReport) {
+        self.group.reach_stage(device, MemberStage::Running);
         let Some(member) = self.group.members.get_mut(device) else {
             return;
         };
-        member.stage = member.stage.max(MemberStage::Running);
         let step = report.step;
         if Some(step) > self.progress.last_step() || member.reports.contains_key(&step) {
             return;
         }
         if step <= self.progress.published {
-            member.step = member.step.max(step);
-            return;
+            return self.group.reach_step(device, step);
         }
-        member.newest = report.clone();
+        member.data_wait = data_wait_share(&report);
+        member.bottleneck = report.bottleneck;
         // A checkpoint may commit a step before any device has reported its metrics.
         if step <= self.progress.committed {
-            member.step = member.step.max(step);
+            self.group.reach_step(device, step);
             return self.publish(vec![report]);
         }
         let files = report.replaced.clone();
@@ -75,12 +75,9 @@ impl StepHandler<'_> {
 
     /// Records that a device is at `stage` and `step`, and commits the steps that all devices have completed.
     pub(crate) fn reach(&mut self, device: &DeviceId, stage: MemberStage, step: Step) {
-        if let Some(member) = self.group.members.get_mut(device) {
-            member.stage = member.stage.max(stage);
-            member.step = member.step.max(step);
-        }
-        let lowest = self.group.members.values().map(|member| member.step).min();
-        self.commit(lowest.unwrap_or_default());
+        self.group.reach_stage(device, stage);
+        self.group.reach_step(device, step);
+        self.commit(self.group.common_step());
     }
 
     /// Commits every step up to `upto`. Metrics come from the device of rank 0, or from the next device that

@@ -12,6 +12,7 @@ mod loading;
 mod membership;
 mod orders;
 mod pace;
+mod placements;
 mod replicas;
 mod resume;
 mod samples;

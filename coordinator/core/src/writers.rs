@@ -93,12 +93,9 @@ impl Core {
 
     /// Whether the generation that ended could not write a checkpoint, and a survivor has a state that is not on disk.
     pub(crate) fn owes_checkpoint(&self) -> bool {
-        let mut steps = self
-            .phase
-            .survivors()
-            .into_iter()
-            .flat_map(|survivors| survivors.values());
-        let is_unsaved = steps.any(|step| step.is_none_or(|step| step > self.journal.start_step()));
+        let is_unsaved = self.phase.survivors().is_some_and(|survivors| {
+            !survivors.have_all_answered() || survivors.newest() > Some(self.journal.start_step())
+        });
         self.journal.writers.is_to_be_replaced && is_unsaved
     }
 
@@ -125,7 +122,7 @@ impl Core {
             GroupPhase::Recovering { .. } | GroupPhase::Forming { .. } | GroupPhase::Regrouping(_) => false,
         };
         let first = group.placement.first()?;
-        let has_work = group.members.get(first)?.stage < MemberStage::Quiesced;
+        let has_work = group.members.get(first)?.stage() < MemberStage::Quiesced;
         (may_end && has_work).then(|| first.machine.clone())
     }
 

@@ -17,6 +17,8 @@ use super::{Answer, App, refuse};
 use crate::connections::ActiveRequest;
 
 const MIN_SEND_INTERVAL: Duration = Duration::from_millis(250);
+/// Below the time that watchers get for the last status.
+const LARGE_RUN_INTERVAL: Duration = Duration::from_millis(750);
 /// After a longer silence, the page reports that the coordinator is gone.
 const MAX_SEND_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -40,12 +42,13 @@ async fn send_statuses(
     headers: HeaderMap,
     watcher: mpsc::Sender<Event>,
 ) -> Result<(), SendError<Event>> {
-    let mut published = app.run.published.clone();
+    let mut published = app.run.subscribe().await;
     // A stream must not outlive the session that opened it.
     while app.guard.role(&headers, Permission::Watch).is_ok() {
         let status = event(&published.borrow_and_update());
+        let pause = pause_after(&published.borrow());
         watcher.send(status).await?;
-        tokio::time::sleep(MIN_SEND_INTERVAL).await;
+        tokio::time::sleep(pause).await;
         let is_over = tokio::select! {
             changed = published.changed() => changed.is_err(),
             () = tokio::time::sleep(MAX_SEND_INTERVAL) => false,
@@ -60,6 +63,12 @@ async fn send_statuses(
         }
     }
     Ok(())
+}
+
+/// The status of a large run is long, and the page may be at the end of a slow tunnel.
+fn pause_after(status: &Status) -> Duration {
+    let n_devices: usize = status.machines.iter().map(|machine| machine.devices.len()).sum();
+    Duration::from_millis(n_devices as u64).clamp(MIN_SEND_INTERVAL, LARGE_RUN_INTERVAL)
 }
 
 fn event(status: &Status) -> Event {

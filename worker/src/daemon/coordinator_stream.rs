@@ -9,6 +9,7 @@ use m2t_common::access::Role;
 use m2t_common::machine_protocol::{FromMachine, RunOutcome, ToMachine};
 use m2t_common::random::RandomStream;
 use m2t_common::{Backoff, error_chain};
+use m2t_proto::placements::KeptPlacement;
 use m2t_proto::{WireError, wire};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -73,7 +74,7 @@ enum StreamProgress {
 /// If the daemon is rejected before the coordinator has ever admitted it, its token is wrong and the daemon
 /// exits with the reason. After that, the daemon keeps retrying, because its machine may be training and the
 /// token file may be renewed.
-pub(super) async fn maintain(coordinator: CoordinatorEndpoint, seed: u64, events: Events) {
+pub async fn maintain(coordinator: CoordinatorEndpoint, seed: u64, events: Events) {
     let mut jitter = RandomStream::new("reconnection jitter", &[seed]);
     let mut backoff = BACKOFF;
     let mut said: Option<(String, Instant)> = None;
@@ -180,9 +181,11 @@ async fn attach(
     // Must precede the call: the coordinator may wait for the first message before it answers.
     let _ = events.0.send(DaemonEvent::Up { address, outbox });
     let messages = in_order(messages).map(wire::FromMachine::from);
-    let mut said = client.attach(messages).await?.into_inner();
+    let mut said = client.attach(KeptPlacement::offer(messages)).await?.into_inner();
+    let mut placement = KeptPlacement::default();
     while let Some(message) = said.message().await? {
-        let message = ToMachine::try_from(message).map_err(LinkError::Malformed)?;
+        let mut message = ToMachine::try_from(message).map_err(LinkError::Malformed)?;
+        placement.complete(&mut message).map_err(LinkError::Malformed)?;
         if let ToMachine::Welcome(welcome) = &message {
             run.output.clone_from(&welcome.output);
             run.probe.clone_from(&welcome.probe);

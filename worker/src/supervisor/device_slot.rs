@@ -140,28 +140,39 @@ impl DeviceSlot {
         }
     }
 
+    /// Whether the device can begin `generation` now. A preparing process reports `Standby` soon, and can then.
+    pub(super) fn can_start(&self, generation: Generation) -> bool {
+        let is_free = |stage| matches!(stage, Stage::Standby | Stage::Quiesced { .. });
+        self.started < generation && self.stage().is_none_or(is_free)
+    }
+
     /// Keeps a process in `group`. One that is in an older group is killed unless it leaves `within` this time.
-    pub(super) fn train(
+    pub(super) fn follow(
         &mut self,
-        start: GenerationConfig,
+        generation: Generation,
         group: &GroupSpec,
         within: Duration,
         out: &mut Output,
     ) {
         self.start_at = None;
+        match &mut self.process {
+            Some(process) if process.generation < generation => process.vacate(within, out),
+            Some(process) => process.catch_up(group, out),
+            None => {}
+        }
+    }
+
+    /// Begins a generation that the device [can start](Self::can_start).
+    pub(super) fn start(&mut self, start: GenerationConfig, group: &GroupSpec, out: &mut Output) {
+        self.start_at = None;
         let generation = start.generation;
-        let is_new = self.started < generation;
         let start = ToTrainer::Start(Box::new(start));
-        let key = match &mut self.process {
-            None if is_new => self.spawn(start, out),
-            None => return,
-            // A preparing process reports `Standby` soon, and is started then.
-            Some(process) if is_new && matches!(process.stage, Stage::Standby | Stage::Quiesced { .. }) => {
-                out.push(Effect::SendToTrainer(process.key, start));
-                process.key
+        let key = match self.key() {
+            None => self.spawn(start, out),
+            Some(key) => {
+                out.push(Effect::SendToTrainer(key, start));
+                key
             }
-            Some(process) if process.generation < generation => return process.vacate(within, out),
-            Some(process) => return process.catch_up(group, out),
         };
         let process = Process::new(key, generation, Stage::InGroup(Requests::default()));
         self.process.insert(process).catch_up(group, out);

@@ -28,14 +28,22 @@ impl Supervisor {
 
     /// Returns an event to report, if there is one.
     fn reconcile_slot(&mut self, index: DeviceIndex) -> Option<FromTrainer> {
-        let spool = self.spool().cloned();
-        let versions = self.versions();
         let slot = self.slots.get_mut(&index)?;
         if self.work == Work::Idle || matches!(self.lifecycle, Lifecycle::Ending(_)) {
             slot.end(&mut self.out);
             return None;
         }
         let folders = &self.admission.as_ref()?.folders;
+        if let Work::Train(group) = &self.work
+            && self.places.has(index)
+            && !slot.can_start(self.generation)
+        {
+            slot.follow(self.generation, group, self.timeouts.quiesce(), &mut self.out);
+            return None;
+        }
+        let spool = self.spool().cloned();
+        let versions = self.versions();
+        let slot = self.slots.get_mut(&index)?;
         let (mut recipe, data) = ((*folders.recipe).clone(), folders.data.clone());
         let (output, output_kind) = match spool {
             None => (folders.output.clone(), OutputKind::Shared),
@@ -53,7 +61,7 @@ impl Supervisor {
         let machine = self.identity.machine.clone();
         let device = DeviceId { machine, index };
         let within = match &self.work {
-            Work::Train(group) if group.placement.index_of(&device).is_some() => {
+            Work::Train(group) if self.places.has(index) => {
                 let start = GenerationConfig {
                     generation: self.generation,
                     device,
@@ -70,7 +78,7 @@ impl Supervisor {
                     start_digest: group.start_digest.clone(),
                     address: self.address.ip(),
                 };
-                slot.train(start, group, self.timeouts.quiesce(), &mut self.out);
+                slot.start(start, group, &mut self.out);
                 return None;
             }
             Work::Quiesce { within } => *within,
@@ -115,7 +123,9 @@ impl Supervisor {
                     }
                     return;
                 }
-                _ if said.generation <= process.generation => slot.receive(said, &mut self.out),
+                _ if said.generation <= process.generation => {
+                    slot.receive(self.places.to_keep(device, said), &mut self.out)
+                }
                 _ => {
                     let reason = format!(
                         "the trainer of device {device} broke the protocol: it reported an event of generation {}, in which it was never started",
@@ -163,7 +173,8 @@ impl Supervisor {
             _ => {}
         }
         if self.link == CoordinatorLink::Admitted {
-            self.out.send(forwarded(device, said));
+            self.out
+                .send(forwarded(device, self.places.to_send(device, said)));
         } else if let DeviceEvent::Checkpointed(newest) = &said.event
             && self.storage == Storage::Shared
             && let (Some(admission), Some(slot)) = (&self.admission, self.slots.get_mut(&device))

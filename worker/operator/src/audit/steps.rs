@@ -131,6 +131,10 @@ impl RunAudit<'_> {
         check("parameter_momentum", line.parameter_momentum, parameters, 1.0)?;
         check("statistics_momentum", line.statistics_momentum, statistics, 1.0)?;
         let world = self.recipe.training.world;
+        // A large group lacks them for a step after which it lost all devices that send them.
+        if line.loss_by_rank.is_empty() && world as usize > m2t_worker::supervisor::N_WITNESSES {
+            return Ok(());
+        }
         let mean = line.loss_by_rank.iter().flatten().sum::<f64>() / f64::from(world);
         let is_whole = line.loss_by_rank.len() == world as usize;
         let is_mean = is_whole && line.loss.is_some_and(|loss| is_near(loss, mean, mean.abs()));
