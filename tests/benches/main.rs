@@ -14,6 +14,7 @@ mod index;
 mod plot;
 mod programs;
 mod recovery;
+mod scale;
 mod speed;
 mod step;
 mod transfer;
@@ -55,6 +56,8 @@ enum Benchmark {
         #[arg(long, value_delimiter = ',', value_parser = recovery::PEERS)]
         against: Vec<String>,
     },
+    /// Cost of the coordinator for 128 to 1,024 simulated devices
+    Scale(scale::Options),
     /// Decoding an image and making its two views
     Loader(speed::LoaderOptions),
     /// Indexing a tar of tars
@@ -111,6 +114,7 @@ fn run(options: Options) -> Result<()> {
             recovery::launch(folder, runs, &peers);
             Ok(())
         }
+        Benchmark::Scale(options) => scale::run(runs, &options),
         Benchmark::Loader(options) => speed::loader(folder, runs, &options),
         Benchmark::Index => index::run(folder, runs),
         Benchmark::Bucket => bucket::run(folder, runs),

@@ -115,7 +115,7 @@ fn seconds_of(daemon: &Process, verb: &str) -> f64 {
 }
 
 /// Returns a field of the process's status in MB.
-fn memory(process: &Process, field: &str) -> Result<f64> {
+pub(crate) fn memory(process: &Process, field: &str) -> Result<f64> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", process.pid()))?;
     let line = status.lines().find(|line| line.starts_with(field));
     let kibibytes: f64 = line

@@ -19,6 +19,7 @@ mod refusals;
 mod replicas;
 mod runs;
 mod samples;
+mod scale;
 mod services;
 mod spools;
 mod stops;

@@ -83,7 +83,11 @@ const WITHIN: &[(&str, &[&str])] = &[
             "m2t-worker",
         ],
     ),
-    ("m2t-tests", &["m2t-bucket", "m2t-common", "m2t-run-files"]),
+    // Simulated machines run the daemon's supervisor and stream.
+    (
+        "m2t-tests",
+        &["m2t-bucket", "m2t-common", "m2t-run-files", "m2t-worker"],
+    ),
     ("xtask", &[]),
 ];
 
@@ -111,7 +115,7 @@ const PURE: &[(&str, &[&str])] = &[
 /// Dependencies that only the listed crates may use.
 const RESERVED: &[(&str, &[&str])] = &[
     ("tch", &["m2t-torch", "m2t-trainer"]),
-    ("tokio", &["m2t", "m2t-coordinator", "m2t-worker"]),
+    ("tokio", &["m2t", "m2t-coordinator", "m2t-tests", "m2t-worker"]),
     ("tokio-stream", &["m2t-coordinator", "m2t-worker"]),
     ("tonic", &["m2t", "m2t-coordinator", "m2t-proto", "m2t-worker"]),
     ("tonic-health", &["m2t-coordinator"]),

@@ -3,7 +3,7 @@
 //! It speaks the trainer protocol and writes valid checkpoints. Its state has only 32 bytes, and a step only
 //! hashes it. The final state still shows lost or repeated steps, and a wrong checkpoint.
 
-mod checkpoint;
+pub(crate) mod checkpoint;
 mod control;
 mod gpus;
 mod inbox;

@@ -16,7 +16,7 @@ use super::State;
 
 const TENSOR: &str = "student.state";
 
-pub(super) fn write(
+pub(crate) fn write(
     config: &GenerationConfig,
     step: Step,
     state: &State,
@@ -62,7 +62,7 @@ pub(super) fn write(
 }
 
 /// Returns the step and state to start from; `None` in a peer recovery.
-pub(super) fn start_state(config: &GenerationConfig) -> anyhow::Result<Option<(Step, State)>> {
+pub(crate) fn start_state(config: &GenerationConfig) -> anyhow::Result<Option<(Step, State)>> {
     match &config.start_from {
         StateSource::Initial => Ok(Some((Step(0), State::initial(&config.recipe)))),
         StateSource::Checkpoint(name) => {
