@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -80,7 +81,10 @@ impl Run {
             world: n_devices,
             min_devices: None,
             experiment: format!("batch = {}\nsteps = 1000000\nwarmup_epochs = 0\n", n_devices * 4),
-            ..ClusterSettings::fake()
+            data: None,
+            // No daemon starts one.
+            trainer: PathBuf::new(),
+            log: None,
         });
         let options = ["--start-devices", &n_devices.to_string(), "--min-devices", "2"];
         cluster.coordinator_options = options.map(String::from).into();
