@@ -9,6 +9,7 @@ pub mod describe;
 pub mod doctor;
 pub mod help;
 pub mod launch;
+mod loader_speed;
 pub mod metrics;
 pub mod progress;
 pub mod recipe;

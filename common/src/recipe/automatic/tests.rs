@@ -140,6 +140,21 @@ fn the_choices_follow_data_and_devices() {
 }
 
 #[test]
+fn a_day_on_a_gpu_without_bfloat16_needs_less_than_half_of_the_peak_of_a_t4() {
+    // NVIDIA states 8.1 TFLOP/s in float32.
+    const PEAK_MULTIPLY_ADDS: f64 = 8.1e12 / 2.0;
+    let t4 = Situation {
+        processor: Processor::Gpu,
+        ..laptop(1_281_167)
+    };
+    let recipe = chosen(&t4, "");
+    let n_images = recipe.plan(t4.n_samples).unwrap().schedule.total_steps * recipe.global_batch();
+    let an_image = passes_an_image(false) * recipe.model.multiply_adds(recipe.training.pixels);
+    let share = n_images as f64 * an_image / (24.0 * 3600.0 * PEAK_MULTIPLY_ADDS);
+    assert!((0.25..0.5).contains(&share), "{share}");
+}
+
+#[test]
 fn a_key_of_the_user_stays_and_the_others_follow_it() {
     let four = Situation {
         n_devices: 4,

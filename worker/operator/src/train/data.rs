@@ -56,6 +56,10 @@ impl Images {
         })
     }
 
+    pub(super) fn index(&self) -> &Index {
+        &self.index
+    }
+
     /// Returns the facts that a named recipe needs.
     pub(super) fn count(&mut self, recipe: &Recipe) -> Result<DataFacts, UsageError> {
         Ok(DataFacts {

@@ -14,6 +14,7 @@ use super::data::Images;
 use super::invocation::{Invocation, n_cores};
 use super::position::MachinePosition;
 use super::stored::StoredRun;
+use crate::loader_speed::loader_speed;
 
 pub(crate) struct Decision {
     pub(crate) resolved: ResolvedRecipe,
@@ -69,6 +70,18 @@ impl Decision {
         let plan = self.images.plan(recipe)?;
         self.images.check_held_out(recipe, stored, &invocation.output)?;
         Ok(plan)
+    }
+
+    /// Measures the images per second that this machine loads for each of its devices. Returns `None` for a bucket,
+    /// whose speed before its images are cached says little about a run.
+    pub(super) fn loader_speed(&self) -> Option<f64> {
+        let index = Some(self.images.index()).filter(|index| !index.is_in_bucket())?;
+        let mut recipe = self.resolved.recipe.clone();
+        if let Devices::Gpus(gpus) = &self.devices {
+            recipe.run.fit_to_gpus(gpus.len(), n_cores() as usize);
+        }
+        let n_devices = recipe.training.world.min(self.devices.count() as u32);
+        Some(loader_speed(index, &recipe, n_devices).ok()? / f64::from(n_devices))
     }
 
     pub(super) fn doubt_about_classes(&self) -> Option<String> {

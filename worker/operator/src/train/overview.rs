@@ -29,11 +29,11 @@ pub(crate) struct Overview {
 }
 
 impl Overview {
-    /// Returns `None` unless m2t has just chosen the recipe. Times two steps on the first device.
+    /// Returns `None` unless m2t has just chosen the recipe. Times two steps on the first device, and the loader.
     pub(crate) fn of(invocation: &Invocation<'_>, decision: &Decision, plan: &TrainingPlan) -> Option<Self> {
         let situation = &decision.situation()?;
         let recipe = &decision.resolved.recipe;
-        let duration = duration(&decision.devices, situation, recipe, plan);
+        let duration = duration(decision, situation, plan);
         let data = format!(
             "{} images of about {} pixels",
             situation.data.n_samples, situation.side
@@ -199,15 +199,12 @@ fn outlook(situation: &Situation, recipe: &Recipe, plan: &TrainingPlan) -> Optio
     }
 }
 
-/// Estimates the duration of the run from two steps of one rank on the first device. It does not count a wait for data.
-fn duration(
-    devices: &Devices,
-    situation: &Situation,
-    recipe: &Recipe,
-    plan: &TrainingPlan,
-) -> Option<Duration> {
+/// Estimates the duration of the run from the slower of step and loader. The step is that of one rank on the first device.
+fn duration(decision: &Decision, situation: &Situation, plan: &TrainingPlan) -> Option<Duration> {
+    let recipe = &decision.resolved.recipe;
     let training = &recipe.training;
-    let speed = crate::step_speed(recipe, devices).ok()?;
+    let of_step = crate::step_speed(recipe, &decision.devices).ok()?;
+    let speed = of_step.min(decision.loader_speed().unwrap_or(f64::INFINITY));
     let a_rank = f64::from(training.batch_per_rank) / speed;
     let a_step = a_rank * f64::from(training.world.div_ceil(situation.devices.n_devices));
     let n_steps = plan.schedule.total_steps;
