@@ -76,7 +76,8 @@ class Pass {
   void launch(Kernel kernel) {
     const auto& cuda = *c10::impl::getDeviceGuardImpl(c10::kCUDA);
     const Grid& grid = arguments.grid;
-    const Launch launch{kernel,   grid.width > 1, static_cast<uint32_t>(grid.n_tiles), static_cast<uint32_t>(grid.n_slabs),
+    const auto n_slabs = static_cast<uint32_t>(n_slabs_of(kernel, grid));
+    const Launch launch{kernel,   grid.width > 1, static_cast<uint32_t>(grid.n_tiles), n_slabs,
                         kThreads, &arguments,     cuda.getStreamNativeHandle(cuda.getStream(x_.device()))};
     const Module& module = *module_of(x_.scalar_type());
     char text[256] = "";

@@ -43,6 +43,12 @@ const TESTS: [(&str, Build, fn()); 4] = [
     ),
 ];
 
+/// Tests that are programs in `tests/kernels/`, with their compiler's flags.
+const PROGRAMS: [(&str, &str, &str); 2] = [
+    ("indices_beyond_32_bits_are_right", "huge", "-fsanitize=undefined"),
+    ("results_keep_their_released_bits", "bits", "-ffp-contract=off"),
+];
+
 fn main() {
     if let Ok(name) = std::env::var(ROLE) {
         let context = Context::retain(&cuda::load().unwrap(), 0).unwrap();
@@ -60,14 +66,12 @@ fn main() {
             Ok(())
         })
     }));
-    trials.push(Trial::test("indices_beyond_32_bits_are_right", || {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kernels/huge.cpp");
-        succeed(&mut Command::new(compile(
-            &source,
-            "huge",
-            "-fsanitize=undefined",
-        )));
-        Ok(())
+    trials.extend(PROGRAMS.map(|(name, program, flags)| {
+        Trial::test(name, move || {
+            let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/kernels/{program}.cpp"));
+            succeed(&mut Command::new(compile(&source, program, flags)));
+            Ok(())
+        })
     }));
     libtest_mimic::run(&Arguments::from_args(), trials).exit();
 }

@@ -5,14 +5,13 @@
 #ifdef __CUDACC_RTC__
 #define M2T_DEVICE __device__ __forceinline__
 #define M2T_UNROLL _Pragma("unroll")
-// Lets the loads of several rows be on their way at once.
-#define M2T_OVERLAP _Pragma("unroll 2")
+#define M2T_NO_UNROLL _Pragma("unroll 1")
 #else
 #include <cmath>
 #include <cstring>
 #define M2T_DEVICE inline
 #define M2T_UNROLL
-#define M2T_OVERLAP
+#define M2T_NO_UNROLL
 #endif
 
 namespace m2t::gpu {
@@ -71,8 +70,12 @@ struct alignas(sizeof(T) * W) Packed {
 };
 
 template <typename T, int W>
-M2T_DEVICE Values<W> load(const void* activation, long long at) {
-  const Packed<T, W> packed = *reinterpret_cast<const Packed<T, W>*>(static_cast<const T*>(activation) + at);
+M2T_DEVICE Packed<T, W> load(const void* activation, long long at) {
+  return *reinterpret_cast<const Packed<T, W>*>(static_cast<const T*>(activation) + at);
+}
+
+template <typename T, int W>
+M2T_DEVICE Values<W> widened(const Packed<T, W>& packed) {
   Values<W> values;
   M2T_UNROLL for (int k = 0; k < W; ++k) values[k] = widened(packed.of[k]);
   return values;
@@ -82,7 +85,16 @@ template <typename T, int W>
 M2T_DEVICE void store(void* activation, long long at, const Values<W>& values) {
   Packed<T, W> packed;
   M2T_UNROLL for (int k = 0; k < W; ++k) round_into(packed.of[k], values[k]);
-  *reinterpret_cast<Packed<T, W>*>(static_cast<T*>(activation) + at) = packed;
+  T* const to = static_cast<T*>(activation) + at;
+#ifdef __CUDACC_RTC__
+  // In an unrolled loop, the compiler would split some assignments into four stores.
+  if constexpr (sizeof packed == sizeof(uint4)) {
+    uint4 words;
+    memcpy(&words, &packed, sizeof words);
+    return __stwb(reinterpret_cast<uint4*>(to), words);
+  }
+#endif
+  *reinterpret_cast<Packed<T, W>*>(to) = packed;
 }
 
 template <int W>

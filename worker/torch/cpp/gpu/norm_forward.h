@@ -25,6 +25,7 @@ struct Scaling {
 template <typename T, int W>
 struct Moments {
   static constexpr int kPhases = 2;
+  static constexpr int kResidentBlocks = 2;
   ThreadSums<W> sums;
 
   M2T_DEVICE void run(int phase, const Arguments& a, const Thread& thread) {
@@ -33,18 +34,17 @@ struct Moments {
   }
 
   M2T_DEVICE void add(const Arguments& a, const Thread& thread) {
-    const Walk walk(a.grid, thread);
+    const Walk walk(a.grid, a.grid.n_slabs, thread);
     if (walk.is_idle(a.grid)) return;
     const Values<W> centre = centre_of(a, walk.channel);
     Values<W> sum{}, squares{};
-    M2T_OVERLAP for (long long at = walk.begin; at < walk.end; at += walk.stride) {
-      const Values<W> x = load<T, W>(a.x, at);
+    walk.pass<T, W, kResidentBlocks>({a.x}, [&](long long, const Values<W>* x) {
       M2T_UNROLL for (int k = 0; k < W; ++k) {
-        const float difference = x[k] - centre[k];
+        const float difference = (*x)[k] - centre[k];
         sum[k] += difference;
         squares[k] = fmaf(difference, difference, squares[k]);
       }
-    }
+    });
     sums.put(thread, sum, squares);
     if (walk.begin == walk.channel) {
       M2T_UNROLL for (int k = 0; k < W; ++k) a.centre[walk.channel + k] = centre[k];
@@ -53,9 +53,9 @@ struct Moments {
 
   // Returns the median of three rows, which one outlier cannot draw away from the mean.
   static M2T_DEVICE Values<W> centre_of(const Arguments& a, int channel) {
-    const Values<W> p = load<T, W>(a.x, a.grid.rows * 2 / 11 * a.grid.channels + channel);
-    const Values<W> q = load<T, W>(a.x, a.grid.rows * 6 / 13 * a.grid.channels + channel);
-    const Values<W> r = load<T, W>(a.x, a.grid.rows * 14 / 17 * a.grid.channels + channel);
+    const Values<W> p = widened(load<T, W>(a.x, a.grid.rows * 2 / 11 * a.grid.channels + channel));
+    const Values<W> q = widened(load<T, W>(a.x, a.grid.rows * 6 / 13 * a.grid.channels + channel));
+    const Values<W> r = widened(load<T, W>(a.x, a.grid.rows * 14 / 17 * a.grid.channels + channel));
     Values<W> median;
     M2T_UNROLL for (int k = 0; k < W; ++k) median[k] = fmaxf(fminf(p[k], q[k]), fminf(fmaxf(p[k], q[k]), r[k]));
     return median;
@@ -66,6 +66,7 @@ struct Moments {
 template <typename T, int W>
 struct Normalise {
   static constexpr int kPhases = 3;
+  static constexpr int kResidentBlocks = 2;
   SlabSums sums;
   float used[kUsedRows * kMaxTile];
 
@@ -115,17 +116,20 @@ struct Normalise {
   }
 
   M2T_DEVICE void apply(const Arguments& a, const Thread& thread) const {
-    const Walk walk(a.grid, thread);
+    const Walk walk(a.grid, a.grid.n_output_slabs, thread);
     if (walk.is_idle(a.grid)) return;
     const Scaling<W> scaling(used, kMaxTile, walk.in_tile);
-    for (long long at = walk.begin; at < walk.end; at += walk.stride) {
-      const Values<W> x = load<T, W>(a.x, at);
-      Values<W> y = a.residual ? load<T, W>(a.residual, at) : Values<W>{};
+    const auto write = [&](long long at, const Values<W>& x, Values<W> y) {
       M2T_UNROLL for (int k = 0; k < W; ++k) {
         y[k] += scaling.of(x, k);
         if (a.is_rectified && y[k] < 0) y[k] = 0;
       }
       store<T, W>(a.y, at, y);
+    };
+    if (a.residual) {
+      walk.pass<T, W, kResidentBlocks>({a.x, a.residual}, [&](long long at, const Values<W>* row) { write(at, row[0], row[1]); });
+    } else {
+      walk.pass<T, W, kResidentBlocks>({a.x}, [&](long long at, const Values<W>* row) { write(at, row[0], Values<W>{}); });
     }
   }
 };

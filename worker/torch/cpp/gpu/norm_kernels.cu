@@ -36,9 +36,11 @@ M2T_DEVICE void run_block(const m2t::gpu::Arguments& arguments) {
   }
 }
 
-#define M2T_ENTRY(name, ...)                                                                                   \
-  extern "C" __global__ void __launch_bounds__(m2t::gpu::kThreads) name(const m2t::gpu::Arguments arguments) { \
-    run_block<__VA_ARGS__>(arguments);                                                                         \
+// A multiprocessor must hold kResidentBlocks at once. Two leave a thread 64 registers, and one leaves it 128.
+#define M2T_ENTRY(name, ...)                                                                     \
+  extern "C" __global__ void __launch_bounds__(m2t::gpu::kThreads, __VA_ARGS__::kResidentBlocks) \
+      name(const m2t::gpu::Arguments arguments) {                                                \
+    run_block<__VA_ARGS__>(arguments);                                                           \
   }
 // The compiler's command line defines M2T_ELEMENT.
 M2T_NORM_KERNELS(M2T_ENTRY, M2T_ELEMENT)

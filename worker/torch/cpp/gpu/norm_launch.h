@@ -7,13 +7,16 @@ namespace m2t::gpu {
 
 // Threads of a block.
 constexpr int kThreads = 512;
+// Loads that a thread of each block on a multiprocessor has in flight, added over these blocks: 64 KiB with wide kernels.
+// CUB's transform aims for 16 KiB a multiprocessor on an A100, 32 on an H100 and 64 on a B200 (tuning_transform.cuh).
+constexpr int kLoadsInFlight = 8;
 // Bytes that a thread of a wide kernel moves at once. A narrow kernel moves one element.
 constexpr int kWideBytes = 16;
 // Most channels of a block.
 constexpr int kMaxTile = 64;
 // Each block adds up the sums of all slabs again, so more slabs would cost more than they gain.
 constexpr int kMaxSlabs = 128;
-// Enough blocks for the largest GPUs.
+// About two for each of the 132 multiprocessors of an H100.
 constexpr int kBlocks = 256;
 // A thread should get this many rows before a further slab is made.
 constexpr int kRowsAThread = 4;
@@ -21,10 +24,11 @@ constexpr int kRowsAThread = 4;
 // An activation, [rows, channels] in memory, and the grid of blocks that covers it: n_tiles × n_slabs.
 //
 // A tile is a range of channels. A block's threads form rows of `lanes` threads, each of which has `width` channels of
-// the tile. The slabs take turns with the activation's rows.
+// the tile. The slabs take turns with the activation's rows. The kernels that write the results are not bound by kMaxSlabs:
+// they cut the rows into n_output_slabs.
 struct Grid {
   long long rows;
-  int channels, width, lanes, n_tiles, n_slabs;
+  int channels, width, lanes, n_tiles, n_slabs, n_output_slabs;
 };
 
 // The middle index of `Arguments::sums`.
@@ -82,8 +86,13 @@ inline Grid grid_of(long long rows, int channels, int width) {
   const long long n_tiles = divided_up(channels, lanes * width);
   long long n_slabs = divided_up(rows, kRowsAThread * (kThreads / lanes));
   if (n_slabs > divided_up(kBlocks, n_tiles)) n_slabs = divided_up(kBlocks, n_tiles);
+  const int n_output_slabs = static_cast<int>(n_slabs);
   if (n_slabs > kMaxSlabs) n_slabs = kMaxSlabs;
-  return {rows, channels, width, lanes, static_cast<int>(n_tiles), static_cast<int>(n_slabs)};
+  return {rows, channels, width, lanes, static_cast<int>(n_tiles), static_cast<int>(n_slabs), n_output_slabs};
+}
+
+inline int n_slabs_of(Kernel kernel, const Grid& grid) {
+  return kernel == kNormalise || kernel == kInputGradient ? grid.n_output_slabs : grid.n_slabs;
 }
 #endif
 

@@ -28,14 +28,15 @@ BFloat16* reserve(long long n) {
 
 // Runs the phases of the block that has the last element. Of its pass over the rows, only one thread takes part: the
 // one with that element.
-template <typename Kernel>
-void run_last(const Arguments& a, int pass) {
+template <typename Shared>
+void run_last(Kernel name, const Arguments& a) {
+  const int pass = name == kMoments || name == kGradientSums ? 0 : 2;
   const Grid& grid = a.grid;
   const int n_rows = kThreads / grid.lanes;
-  const int slab = (grid.rows - 1) / n_rows % grid.n_slabs;
+  const int slab = (grid.rows - 1) / n_rows % n_slabs_of(name, grid);
   const int owner = (grid.rows - 1) % n_rows * grid.lanes + (grid.channels - 1) / grid.width % grid.lanes;
-  const auto kernel = std::make_unique<Kernel>();
-  for (int phase = 0; phase < Kernel::kPhases; ++phase) {
+  const auto kernel = std::make_unique<Shared>();
+  for (int phase = 0; phase < Shared::kPhases; ++phase) {
     for (int thread = 0; thread < kThreads; ++thread) {
       if (phase != pass || thread == owner) kernel->run(phase, a, {grid.n_tiles - 1, slab, thread});
     }
@@ -62,25 +63,25 @@ void check(long long rows, int channels) {
   a.x = x;
   a.centre = centre.data();
   a.sums = sums.data();
-  run_last<Moments<BFloat16, W>>(a, 0);
+  run_last<Moments<BFloat16, W>>(kMoments, a);
   expect(total(kFirst) == 3 && total(kSecond) == 9, "the moments");
 
   a.y = y;
   a.weight = a.bias = a.base_variance = ones.data();
   a.base_mean = zeros.data();
-  run_last<Normalise<BFloat16, W>>(a, 2);
+  run_last<Normalise<BFloat16, W>>(kNormalise, a);
   expect(widened(y[last]) == 4, "the output");
 
   used[kScale * channels + c] = 2;
   a.used = used.data();
   a.dy = dy;
-  run_last<GradientSums<BFloat16, W>>(a, 0);
+  run_last<GradientSums<BFloat16, W>>(kGradientSums, a);
   expect(total(kFirst) == 5 && total(kSecond) == 15, "the sums of the gradient");
 
   a.dx = dy;
   a.dweight = dweight.data();
   a.dbias = dbias.data();
-  run_last<InputGradient<BFloat16, W>>(a, 2);
+  run_last<InputGradient<BFloat16, W>>(kInputGradient, a);
   expect(widened(dy[last]) == 10, "the gradient of the input");
   for (BFloat16* memory : {x, y, dy}) munmap(memory, (last + 1) * sizeof(BFloat16));
 }
