@@ -38,7 +38,10 @@ pub enum CudaError {
         "libtorch was set up without CUDA: {0}; install the CUDA libraries that torch requires beside it (cargo xtask set-up --cuda), or set LIBTORCH to a libtorch that has them"
     )]
     NoLibtorchCuda(LibraryError),
-    #[error("the NVIDIA driver supports CUDA {driver} and libtorch needs {needed}; update the driver")]
+    #[error(
+        "the NVIDIA driver supports CUDA {driver} and libtorch needs {needed}; update the driver{}",
+        if driver.major() == 12 { ", or install torch's build for CUDA 12.6 (torch==2.11.0+cu126)" } else { "" }
+    )]
     DriverTooOld {
         driver: CudaRelease,
         needed: CudaRelease,
@@ -131,7 +134,7 @@ impl std::fmt::Display for CudaRelease {
 pub fn load() -> Result<Arc<Driver>, CudaError> {
     let driver = load_from(&["libcuda.so.1".into()], &places_of_libtorch())?;
     if let Some(libtorch) = folder_of_libtorch() {
-        nvrtc::preload(&libtorch);
+        nvrtc::preload(&libtorch, driver.runtime);
     }
     Ok(driver)
 }
@@ -154,9 +157,10 @@ fn places_of_libtorch() -> Vec<PathBuf> {
 
 /// Opens the driver and libtorch's CUDA library from explicit paths.
 pub fn load_from(driver: &[PathBuf], libtorch_cuda: &[PathBuf]) -> Result<Arc<Driver>, CudaError> {
-    let driver = Driver::open(driver)?;
+    let mut driver = Driver::open(driver)?;
     let libtorch = OpenLibrary::open(libtorch_cuda, Scope::Process).map_err(CudaError::NoLibtorchCuda)?;
-    if let Some(needed) = release_of_runtime(&libtorch)
+    driver.runtime = release_of_runtime(&libtorch);
+    if let Some(needed) = driver.runtime
         && driver.release().major() < needed.major()
     {
         return Err(CudaError::DriverTooOld {

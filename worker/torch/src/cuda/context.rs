@@ -6,7 +6,7 @@ use std::sync::Arc;
 use m2t_common::gpu::GpuInfo;
 
 use super::driver::RawContext;
-use super::{CudaError, Driver, GpuMemory};
+use super::{CudaError, CudaRelease, Driver, GpuMemory};
 
 /// Environment variable with the MiB that may be in use, for a GPU that also drives a desktop.
 pub const MAX_USED_VARIABLE: &str = "M2T_GPU_MAX_USED_MIB";
@@ -41,6 +41,11 @@ impl Context {
 
     pub fn device(&self) -> tch::Device {
         tch::Device::Cuda(self.gpu.number as usize)
+    }
+
+    /// Release of libtorch's CUDA runtime, if it is known.
+    pub(crate) fn runtime(&self) -> Option<CudaRelease> {
+        self.driver.runtime
     }
 
     /// Makes this the thread's current context, for the driver and for NCCL.

@@ -70,6 +70,8 @@ functions! {
 pub struct Driver {
     functions: Functions,
     release: CudaRelease,
+    /// Release of the CUDA runtime through which libtorch uses this driver, if it is known.
+    pub(super) runtime: Option<CudaRelease>,
 }
 
 impl Driver {
@@ -78,7 +80,11 @@ impl Driver {
         // SAFETY: the declared types are those of cuda.h.
         let functions = unsafe { Functions::of(&library) }.map_err(CudaError::NoDriver)?;
         let mut release = CudaRelease(0);
-        let driver = Self { functions, release };
+        let driver = Self {
+            functions,
+            release,
+            runtime: None,
+        };
         // SAFETY: cuInit takes no pointers and may be repeated.
         unsafe { driver.init(0) }?;
         // SAFETY: the out-pointer refers to a live local.

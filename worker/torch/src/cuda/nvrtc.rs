@@ -2,6 +2,9 @@
 //!
 //! NVRTC opens `libnvrtc-builtins` by its bare name. pip installs both where the loader does not look, so every
 //! compilation fails unless that library is already open.
+//!
+//! pip leaves NVRTC 13 in place when torch's build for CUDA 12.6 replaces that for CUDA 13. NVRTC 13 does not know Volta,
+//! and its code needs a newer driver. So only an NVRTC with the major release of libtorch's CUDA runtime counts.
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::path::{Path, PathBuf};
@@ -9,12 +12,15 @@ use std::ptr;
 
 use m2t_common::gpu::Capability;
 
+use super::CudaRelease;
 use crate::library::{LibraryError, OpenLibrary, Scope, folder_of_libtorch, functions};
 
 /// Where pip puts NVRTC for CUDA 13 and for CUDA 12, and where an archive of libtorch has it.
 const FOLDERS: [&str; 3] = ["../../nvidia/cu13/lib", "../../nvidia/cuda_nvrtc/lib", "."];
-const LIBRARIES: [&str; 2] = ["libnvrtc-builtins.so.", "libnvrtc.so."];
-const OF_SYSTEM: [&str; 2] = ["libnvrtc.so.13", "libnvrtc.so.12"];
+const BUILTINS: &str = "libnvrtc-builtins.so";
+const COMPILER: &str = "libnvrtc.so";
+/// The major releases to try if libtorch does not tell its own.
+const MAJOR_RELEASES: [i32; 2] = [13, 12];
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NvrtcError {
@@ -82,23 +88,21 @@ pub struct Nvrtc {
 }
 
 impl Nvrtc {
-    /// Opens the NVRTC beside libtorch, or else the system's. `M2T_NVRTC` names another one.
-    pub fn load() -> Result<Self, NvrtcError> {
+    /// Opens the NVRTC for libtorch's CUDA runtime: that beside libtorch, or else the system's. `M2T_NVRTC` names
+    /// another one.
+    pub fn load(runtime: Option<CudaRelease>) -> Result<Self, NvrtcError> {
         if let Some(named) = std::env::var_os("M2T_NVRTC") {
             return Self::open(&[named.into()]);
         }
         folder_of_libtorch().map_or_else(
-            || Self::open(&OF_SYSTEM.map(PathBuf::from)),
-            |folder| Self::beside(&folder),
+            || Self::open(&of_system(runtime)),
+            |folder| Self::beside(&folder, runtime),
         )
     }
 
-    /// Opens the NVRTC that belongs to the libtorch in this folder, or else the system's.
-    pub fn beside(libtorch: &Path) -> Result<Self, NvrtcError> {
-        preload(libtorch);
-        let mut found = places(libtorch, LIBRARIES[1]);
-        found.extend(OF_SYSTEM.map(PathBuf::from));
-        Self::open(&found)
+    fn beside(libtorch: &Path, runtime: Option<CudaRelease>) -> Result<Self, NvrtcError> {
+        preload(libtorch, runtime);
+        Self::open(&[places(libtorch, COMPILER, runtime), of_system(runtime)].concat())
     }
 
     fn open(places: &[PathBuf]) -> Result<Self, NvrtcError> {
@@ -194,18 +198,34 @@ fn terminated(text: &str) -> CString {
 }
 
 /// Opens the NVRTC beside the folder of libtorch. Without one, the loader looks for the system's when it is needed.
-pub(super) fn preload(libtorch: &Path) {
-    for name in LIBRARIES {
-        let _ = OpenLibrary::open(&places(libtorch, name), Scope::Process);
+pub(super) fn preload(libtorch: &Path, runtime: Option<CudaRelease>) {
+    for name in [BUILTINS, COMPILER] {
+        let _ = OpenLibrary::open(&places(libtorch, name, runtime), Scope::Process);
     }
 }
 
-/// Returns the files whose names consist of `name` and a release.
-fn places(libtorch: &Path, name: &str) -> Vec<PathBuf> {
+/// Returns the files whose names consist of `name` and a release that suits the runtime.
+fn places(libtorch: &Path, name: &str, runtime: Option<CudaRelease>) -> Vec<PathBuf> {
     let listings = FOLDERS.map(|folder| std::fs::read_dir(libtorch.join(folder)));
     let files = listings.into_iter().flatten().flatten().flatten();
-    let named = files.filter(|file| file.file_name().as_encoded_bytes().starts_with(name.as_bytes()));
+    let beginnings = with_releases(name, runtime);
+    let named = files.filter(|file| {
+        let found = file.file_name();
+        let mut beginnings = beginnings.iter();
+        beginnings.any(|beginning| found.as_encoded_bytes().starts_with(beginning.as_bytes()))
+    });
     named.map(|file| file.path()).collect()
+}
+
+/// Returns the bare names, for which the loader searches.
+fn of_system(runtime: Option<CudaRelease>) -> Vec<PathBuf> {
+    let names = with_releases(COMPILER, runtime);
+    names.into_iter().map(PathBuf::from).collect()
+}
+
+fn with_releases(name: &str, runtime: Option<CudaRelease>) -> Vec<String> {
+    let majors = runtime.map_or(MAJOR_RELEASES.to_vec(), |runtime| vec![runtime.major()]);
+    majors.iter().map(|major| format!("{name}.{major}")).collect()
 }
 
 #[cfg(test)]

@@ -126,7 +126,7 @@ impl fmt::Display for Operation {
 impl NormKernels {
     /// Compiles and loads the kernels. No operation uses them yet.
     pub fn load(context: &Context, element: Element) -> Result<&'static Self, KernelError> {
-        let compiled = Nvrtc::load()?.compile(element.source(), context.gpu.capability)?;
+        let compiled = Nvrtc::load(context.runtime())?.compile(element.source(), context.gpu.capability)?;
         let module = Module::load(context, &compiled)?;
         let kernels = kernel_names().map(|name| module.kernel(&name));
         Ok(Box::leak(Box::new(Self {

@@ -80,7 +80,15 @@ fn a_driver_of_an_older_major_release_than_libtorch_needs_is_refused() {
         (
             12_080,
             13_000,
-            Some("the NVIDIA driver supports CUDA 12.8 and libtorch needs 13.0; update the driver"),
+            Some(
+                "the NVIDIA driver supports CUDA 12.8 and libtorch needs 13.0; update the driver, or install torch's \
+                 build for CUDA 12.6 (torch==2.11.0+cu126)",
+            ),
+        ),
+        (
+            11_080,
+            12_060,
+            Some("the NVIDIA driver supports CUDA 11.8 and libtorch needs 12.6; update the driver"),
         ),
         (13_000, 13_020, None),
         (13_020, 12_060, None),

@@ -5,17 +5,23 @@ use crate::norm::kernels::{Element, kernel_names};
 
 /// Turing to Blackwell.
 const ARCHITECTURES: [u32; 7] = [75, 80, 86, 89, 90, 100, 120];
+/// The 65,536 registers of a multiprocessor, shared by the 512 threads of a block.
+const REGISTERS: u32 = 128;
+/// In bfloat16 these have a multiprocessor to themselves. Of all others it must hold two blocks.
+const LARGE: [&str; 2] = ["gradient_sums_wide", "input_gradient_wide"];
+const CUDA_12: Option<CudaRelease> = Some(CudaRelease(12_060));
+const CUDA_13: Option<CudaRelease> = Some(CudaRelease(13_000));
 
 fn real() -> Option<Nvrtc> {
     let libtorch = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.python/torch/lib");
-    if places(&libtorch, "libnvrtc.so.").is_empty() {
+    if places(&libtorch, COMPILER, CUDA_13).is_empty() {
         println!("skipped: no NVRTC beside {}", libtorch.display());
         return None;
     }
-    Some(Nvrtc::beside(&libtorch).unwrap())
+    Some(Nvrtc::beside(&libtorch, CUDA_13).unwrap())
 }
 
-fn compiles_without_spills(element: Element) {
+fn fits_the_registers(element: Element) {
     let Some(nvrtc) = real() else { return };
     for architecture in ARCHITECTURES {
         let Compiled { image, log } = nvrtc.compile(element.source(), Capability(architecture)).unwrap();
@@ -29,19 +35,27 @@ fn compiles_without_spills(element: Element) {
                 memory.ends_with(" 0 bytes stack frame, 0 bytes spill stores, 0 bytes spill loads"),
                 "{name} for sm_{architecture}: {memory}"
             );
+            let is_large = element == Element::Bfloat16 && LARGE.contains(&name.as_str());
+            let n_blocks = if is_large { 1 } else { 2 };
+            let (_, used) = about.split_once("Used ").expect(about);
+            let (n_registers, _) = used.split_once(" registers").expect(used);
+            assert!(
+                n_blocks * n_registers.parse::<u32>().unwrap() <= REGISTERS,
+                "{name} for sm_{architecture}: {n_registers} registers"
+            );
         }
         assert!(!log.contains("warning"), "{log}");
     }
 }
 
 #[test]
-fn the_kernels_for_bfloat16_compile_for_every_architecture_without_spills() {
-    compiles_without_spills(Element::Bfloat16);
+fn the_kernels_for_bfloat16_fit_the_registers_of_every_architecture_without_spills() {
+    fits_the_registers(Element::Bfloat16);
 }
 
 #[test]
-fn the_kernels_for_float32_compile_for_every_architecture_without_spills() {
-    compiles_without_spills(Element::Float32);
+fn the_kernels_for_float32_fit_the_registers_of_every_architecture_without_spills() {
+    fits_the_registers(Element::Float32);
 }
 
 #[test]
@@ -55,4 +69,55 @@ fn an_unknown_architecture_and_a_wrong_source_are_errors_in_the_compilers_words(
         .compile(Source { text, ..source }, Capability(80))
         .unwrap_err();
     assert!(error.to_string().contains("norm_kernels.cu(1): error"), "{error}");
+}
+
+/// Compiles a library that refuses all work, and gives its own path as the reason.
+fn refusing_library(path: &Path) {
+    let refusing =
+        "CreateProgram CompileProgram GetProgramLogSize GetProgramLog GetCUBINSize GetCUBIN DestroyProgram";
+    let mut text = format!("const char* nvrtcGetErrorString() {{ return {path:?}; }}");
+    for name in refusing.split(' ') {
+        text += &format!("int nvrtc{name}() {{ return 1; }}");
+    }
+    let source = path.with_file_name("source.cpp");
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    std::fs::write(&source, format!("extern \"C\" {{ {text} }}")).unwrap();
+    let mut compiler = std::process::Command::new("sh");
+    compiler.args(["-c", "exec ${CXX:-c++} -shared -fPIC \"$0\" -o \"$1\""]);
+    assert!(compiler.arg(source).arg(path).status().unwrap().success());
+}
+
+#[test]
+fn of_two_installed_releases_that_of_libtorch_is_used() {
+    let packages = std::env::temp_dir().join(format!("m2t-nvrtc-{}", std::process::id()));
+    let libtorch = packages.join("torch/lib");
+    std::fs::create_dir_all(&libtorch).unwrap();
+    let releases = [
+        (
+            CUDA_12,
+            "cuda_nvrtc/lib/libnvrtc.so.12",
+            "cuda_nvrtc/lib/libnvrtc-builtins.so.12.6",
+        ),
+        (
+            CUDA_13,
+            "cu13/lib/libnvrtc.so.13",
+            "cu13/lib/libnvrtc-builtins.so.13.0",
+        ),
+    ];
+    let path = |file: &str| libtorch.join("../../nvidia").join(file);
+    for (_, compiler, builtins) in releases {
+        refusing_library(&path(compiler));
+        std::fs::copy(path(compiler), path(builtins)).unwrap();
+    }
+    // Nothing is preloaded here, because it would replace parts of the real NVRTC in the other tests.
+    for (runtime, compiler, builtins) in releases {
+        assert_eq!(places(&libtorch, BUILTINS, runtime), [path(builtins)]);
+        let nvrtc = Nvrtc::open(&places(&libtorch, COMPILER, runtime)).unwrap();
+        let refusal = nvrtc.compile(Element::Float32.source(), Capability(70));
+        let refusal = refusal.unwrap_err().to_string();
+        assert!(refusal.ends_with(compiler), "{refusal}");
+    }
+    assert_eq!(places(&libtorch, COMPILER, None).len(), 2);
+    assert_eq!(of_system(CUDA_12), [PathBuf::from("libnvrtc.so.12")]);
+    std::fs::remove_dir_all(packages).unwrap();
 }
