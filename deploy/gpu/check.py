@@ -1,8 +1,8 @@
 """Checks m2t on one GPU, the most valuable results first.
 
 Prints a line of JSON for each result as soon as it is known, and appends it to a file in results/. At the end, standard
-error gets a table of the speeds in Markdown. Run it in the
-folder that pack.sh makes, or in a clone after `cargo build --release`.
+error gets a table of the speeds in Markdown. Precision, batch and steps follow the card. Run it in the folder that
+pack.sh makes, or beside an installed m2t, or set M2T_BINARIES to the folder of the programs.
 
 Exit codes: 0 no check failed; 1 a check failed, or there is no GPU; 2 wrong arguments.
 """
@@ -13,25 +13,35 @@ import importlib.util
 import json
 import os
 import re
+import shutil
 import signal
 import statistics
 import subprocess
 import sys
+import sysconfig
 import tempfile
 import time
 from pathlib import Path
 
+import sizing
+from sizing import MEASUREMENT_SECONDS
 from speed_table import speed_table
 
 HERE = Path(__file__).resolve().parent
 IS_PACKED = (HERE / "bin").is_dir()
-PROGRAMS = Path(os.environ.get("M2T_BINARIES") or HERE / ("bin" if IS_PACKED else "../../target/release"))
+# The programs are in the first of these that has them.
+PLACES = [HERE / "bin", HERE / "../../target/release", HERE / "../../target/dist", *map(Path, os.get_exec_path())]
+PROGRAMS = Path(os.environ.get("M2T_BINARIES") or next((place for place in PLACES if (place / "m2t-trainer").exists()), PLACES[0]))
 BASELINE = HERE / ("pytorch_step.py" if IS_PACKED else "../baselines/pytorch_step.py")
 
 # The checks in their order, each with its time limit in seconds.
-LIMITS = {"nccl": 40, "step": 60, "published": 60, "pytorch": 60, "ours": 100, "defaults": 120, "pytorch_default": 60,
-          "two_processes": 60, "kill": 90, "train": 120, "kernels": 40, "parity": 150, "compiled": 600}
-# Largest relative difference between losses in bfloat16 and float32.
+LIMITS = {"nccl": 60, "step": 2 * MEASUREMENT_SECONDS, "published": MEASUREMENT_SECONDS, "pytorch": MEASUREMENT_SECONDS,
+          "ours": 4 * MEASUREMENT_SECONDS, "defaults": 2 * MEASUREMENT_SECONDS, "pytorch_default": MEASUREMENT_SECONDS,
+          "two_processes": 2 * MEASUREMENT_SECONDS, "kill": 90, "train": 240, "kernels": MEASUREMENT_SECONDS, "parity": 300,
+          "compiled": 900}
+# These time several steps.
+TIMED = {"published", "pytorch", "ours", "defaults", "pytorch_default", "compiled"}
+# Largest relative difference between the losses of the check `step`.
 TOLERANCE = 3e-2
 
 
@@ -51,41 +61,49 @@ class Check:
         self.until = time.monotonic() + seconds
         self.cleanup = cleanup
         self.folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
-        self.small_batch = max(2, given.batch // 8)
+
+    @property
+    def small_batch(self) -> int:
+        return max(2, self.given.batch // 8)
 
     def nccl(self):
         """Creates, uses, aborts and recreates a group of one device."""
         return self.answer(self.start("m2t-trainer", "check-gpu", "--gpu", self.given.gpu))
 
     def step(self):
-        """Compares the first loss in bfloat16 and in float32."""
-        losses = {
-            dtype: self.answer(self.measure(self.small_batch, 1, f"--set=dtype={dtype}"))["losses"][0]
-            for dtype in ("float32", "bfloat16")
-        }
-        if not abs(losses["bfloat16"] / losses["float32"] - 1) < TOLERANCE:
+        """Compares the first loss in float32 with that in bfloat16; on a card without it, with that of libtorch's norms."""
+        other, key = ("bfloat16", "dtype=bfloat16") if self.given.dtype == "bfloat16" else ("unfused", "run.fused_norms=false")
+        cases = {"float32": "dtype=float32", other: key}
+        losses = {case: self.answer(self.measure(self.small_batch, 1, f"--set={key}"))["losses"][0] for case, key in cases.items()}
+        if not abs(losses[other] / losses["float32"] - 1) < TOLERANCE:
             raise Failed(f"the losses differ by more than {TOLERANCE}: {losses}")
         return losses
 
     def published(self):
-        return self.baseline("bfloat16_channels_last")
+        return self.baseline(f"{self.given.dtype}_channels_last")
 
     def pytorch(self):
-        return self.baseline("best")
+        return self.baseline("best" if self.given.dtype == "bfloat16" else "best_float32")
 
     def pytorch_default(self):
         return self.baseline("default")
 
     def compiled(self):
-        return self.baseline("compiled")
+        if self.given.capability < 70:
+            raise Skipped("torch.compile needs compute capability 7.0")
+        # Triton compiles its launchers as modules of Python.
+        if not (os.environ.get("CC") or shutil.which("gcc") or shutil.which("clang")):
+            raise Skipped("torch.compile needs a C compiler; install gcc")
+        if not Path(sysconfig.get_config_var("INCLUDEPY"), "Python.h").exists():
+            raise Skipped("torch.compile needs Python's headers; install python3-dev")
+        return self.baseline("compiled" if self.given.dtype == "bfloat16" else "compiled_float32")
 
     def defaults(self):
         """Measures a published preset as it is, and what the automatic recipe chooses for this GPU."""
-        dtype = "bfloat16" if self.given.capability >= 80 else "float32"
-        cases = {"preset": ["--set=dtype=float32"], "automatic": [f"--set=dtype={dtype}", "--set=reduction=float"]}
+        cases = {"preset": ["--set=dtype=float32"], "automatic": ["--set=reduction=float"]}
         results = {case: self.answer(self.measure(self.given.batch, self.given.steps, *keys)) for case, keys in cases.items()}
         speeds = {case: result["images_per_second"] for case, result in results.items()}
-        return {"images_per_second": speeds, "fused_norms": results["automatic"].get("fused_norms", []), "batch": self.given.batch}
+        return {"images_per_second": speeds, "fused_norms": results["automatic"].get("fused_norms", []), **self.size()}
 
     def ours(self):
         """Measures the step with its images on the GPU, and what exact sums, repeatable bits and libtorch's norms cost."""
@@ -93,7 +111,7 @@ class Check:
                  "unfused": "run.fused_norms=false"}
         results = {case: self.answer(self.measure(self.given.batch, self.given.steps, f"--set={key}")) for case, key in cases.items()}
         speeds = {case: result["images_per_second"] for case, result in results.items()}
-        return {"images_per_second": speeds, "gpu_peak_mib": results["exact"]["gpu_peak_mib"], "batch": self.given.batch}
+        return {"images_per_second": speeds, "gpu_peak_mib": results["exact"]["gpu_peak_mib"], **self.size()}
 
     def two_processes(self):
         first, second = map(self.answer, self.group(lambda *more, **env: self.measure(self.small_batch, 3, *more, **env)))
@@ -111,11 +129,11 @@ class Check:
 
     def train(self):
         """Measures `m2t train` with its loader, on generated photographs."""
-        size = ("--classes", 4, "--train-per-class", 2 * self.given.batch, "--val-per-class", 1, "--pixels", 256)
+        size = ("--classes", 4, "--train-per-class", 8, "--val-per-class", 1, "--pixels", 256)
         self.output(self.start("m2t", "data", "synth", "data", *size))
         # Links make epochs long, so that checkpoints stay out of the measurement.
         for image in list(self.folder.glob("data/train/*/*")):
-            for copy in range(50):
+            for copy in range(12 * self.given.batch):
                 os.link(image, image.with_name(f"{copy}-{image.name}"))
         run = self.start(
             "m2t", "train", "-f", "8x_v100_100e", "-d", f"gpu:{self.given.uuid}", "--world", 1, "-b", self.given.batch,
@@ -124,7 +142,7 @@ class Check:
         )
         metrics = self.folder / "outputs/check/metrics.jsonl"
         self.wait(run, lambda: metrics.exists() and metrics.stat().st_size)
-        time.sleep(max(0, min(self.given.train_seconds, self.until - time.monotonic() - 10)))
+        time.sleep(max(0, min(self.given.train_seconds, self.until - time.monotonic() - 30)))
         run.terminate()
         self.output(run, code=4)
         self.output(self.start("m2t", "audit", "outputs/check"))
@@ -148,12 +166,15 @@ class Check:
     def baseline(self, case):
         if "M2T_TORCH_CUDA" in os.environ or not importlib.util.find_spec("torch"):
             raise Skipped("the baseline needs Python's torch and a real GPU")
-        options = ("--device", f"cuda:{self.given.gpu}", "--case", case, "--steps", self.given.steps)
+        options = ("--device", f"cuda:{self.given.gpu}", "--case", case, "--steps", self.given.steps, "--backward-per-view")
         line = self.answer(self.start(sys.executable, BASELINE, self.given.batch, *options))
-        return {"images_per_second": line["median"], "gpu_peak_mib": line["gpu_peak_mib"], "batch": self.given.batch}
+        return {"images_per_second": line["median"], "gpu_peak_mib": line["gpu_peak_mib"], **self.size()}
+
+    def size(self) -> dict[str, int]:
+        return {"batch": self.given.batch, "steps": self.given.steps}
 
     def settings(self):
-        return [f"--set={setting}" for setting in ("dtype=bfloat16", *self.given.set)]
+        return [f"--set={setting}" for setting in (f"dtype={self.given.dtype}", *self.given.set)]
 
     def measure(self, batch, n_steps, *more, **env):
         options = ("--gpu", self.given.gpu, "--batch", batch, "--steps", n_steps)
@@ -200,10 +221,10 @@ def arguments():
     parser = argparse.ArgumentParser("check.sh", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("gpu", nargs="?", default="0", help="number of the GPU [default: 0]")
     parser.add_argument("--only", type=lambda text: text.split(","), default=LIMITS, help=f"some of {','.join(LIMITS)}")
-    parser.add_argument("--seconds", type=float, default=1200, help="time limit of all checks [default: 1200]")
+    parser.add_argument("--seconds", type=float, default=1800, help="time limit of all checks [default: 1800]")
     parser.add_argument("--train-seconds", type=float, default=60, help="duration of m2t train [default: 60]")
-    parser.add_argument("--batch", type=int, default=128, help="images per step [default: 128]")
-    parser.add_argument("--steps", type=int, default=20, help="steps per measurement [default: 20]")
+    parser.add_argument("--batch", type=int, help="images per step [default: 128, or fewer to fit the GPU's memory]")
+    parser.add_argument("--steps", type=int, help="steps per measurement [default: 20, or fewer on a slow GPU]")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="change a key of m2t's recipe")
     parser.add_argument("--results", type=Path, default=HERE / "results", help="folder of the results")
     given = parser.parse_args()
@@ -222,6 +243,26 @@ def driver():
         return subprocess.run(question, capture_output=True, text=True, timeout=10, check=True).stdout.split()[0]
     except (OSError, subprocess.SubprocessError, IndexError):
         return "unknown"
+
+
+def find_gpu(given: argparse.Namespace) -> dict:
+    """Returns what the trainer says about the GPU, with its memory in bytes."""
+    with contextlib.ExitStack() as cleanup:
+        check = Check(given, 2 * MEASUREMENT_SECONDS, cleanup)
+        [gpu] = check.answer(check.start("m2t-trainer", "gpus", given.gpu))
+        facts = check.answer(check.start("m2t-trainer", "doctor", CUDA_VISIBLE_DEVICES=gpu["uuid"]))
+    return gpu | {"memory": facts["cuda"]["usable"]["gpus"][0]["memory"]}
+
+
+def affordable_steps(given: argparse.Namespace, seconds: float) -> int:
+    """Times a step in float32, the slowest that any check measures."""
+    with contextlib.ExitStack() as cleanup:
+        check = Check(given, min(MEASUREMENT_SECONDS, seconds), cleanup)
+        try:
+            return sizing.steps_for(check.answer(check.measure(given.batch, 1, "--set=dtype=float32"))["seconds"][0])
+        except Failed:
+            # The checks will meet the same failure, and report it.
+            return sizing.LEAST_STEPS
 
 
 def result(given, name, seconds):
@@ -248,19 +289,22 @@ def main():
     if torch := importlib.util.find_spec("torch"):
         folders = (os.environ.get("LD_LIBRARY_PATH"), str(Path(torch.origin).with_name("lib")))
         os.environ["LD_LIBRARY_PATH"] = ":".join(filter(None, folders))
-    with contextlib.ExitStack() as cleanup:
-        check = Check(given, 60, cleanup)
-        try:
-            [gpu] = check.answer(check.start("m2t-trainer", "gpus", given.gpu))
-        except Failed as failed:
-            sys.exit(str(failed))
-    given.uuid, card = gpu["uuid"], {"gpu": gpu["name"], "driver": driver()}
+    try:
+        gpu = find_gpu(given)
+    except Failed as failed:
+        sys.exit(str(failed))
+    given.uuid = gpu["uuid"]
     given.capability = gpu["capability"]
+    given.dtype = "bfloat16" if sizing.has_bfloat16(given.capability) else "float32"
+    given.batch = given.batch or sizing.batch_for(gpu["memory"])
+    card = {"gpu": gpu["name"], "driver": driver(), "dtype": given.dtype}
     given.results.mkdir(parents=True, exist_ok=True)
     has_failed = False
     lines = []
     with open(given.results / (re.sub(r"\W+", "-", gpu["name"].lower()) + ".jsonl"), "a") as file:
         for name in (name for name in LIMITS if name in given.only):
+            if name in TIMED and not given.steps:
+                given.steps = affordable_steps(given, until - time.monotonic())
             began = time.monotonic()
             line = {"check": name, **card, **result(given, name, min(LIMITS[name], until - began))}
             line["seconds"] = round(time.monotonic() - began, 1)

@@ -7,14 +7,19 @@ Line = Mapping[str, Any]
 
 # Name of the row, the check that measures it, and its cases of which the fastest counts.
 ROWS: list[tuple[str, str, list[str]]] = [
-    ("PyTorch, default: float32 with TF32", "pytorch_default", []),
-    ("PyTorch, eager with AMP", "pytorch", []),
-    ("PyTorch, `torch.compile` with AMP", "compiled", []),
-    ("m2t, published preset: float32 with TF32", "defaults", ["preset"]),
+    ("PyTorch, default: {plain}", "pytorch_default", []),
+    ("PyTorch, eager {tuned}", "pytorch", []),
+    ("PyTorch, `torch.compile` {tuned}", "compiled", []),
+    ("m2t, published preset: {plain}", "defaults", ["preset"]),
     ("m2t, automatic recipe", "defaults", ["automatic"]),
-    ("m2t, best in bfloat16", "ours", ["exact", "float", "deterministic", "unfused"]),
+    ("m2t, best in {dtype}", "ours", ["exact", "float", "deterministic", "unfused"]),
 ]
-BASELINES = {"default": "pytorch_default", "eager AMP": "pytorch", "`torch.compile`": "compiled"}
+BASELINES = {"default": "pytorch_default", "{eager}": "pytorch", "`torch.compile`": "compiled"}
+# The words for the fields above, by the precision of the card. Cards without bfloat16 have no TF32 either.
+WORDS = {
+    "bfloat16": {"dtype": "bfloat16", "plain": "float32 with TF32", "tuned": "with AMP", "eager": "eager AMP"},
+    "float32": {"dtype": "float32", "plain": "float32", "tuned": "in float32", "eager": "eager"},
+}
 
 
 def speed_of(line: Line, cases: Sequence[str] = ()) -> float | None:
@@ -42,4 +47,4 @@ def speed_table(lines: Sequence[Line]) -> str:
     if (fused := checks.get("defaults", {}).get("fused_norms")) is not None:
         caption += f" Fused norms: {', '.join(fused) or 'none'}."
     rows = "".join(f"| {' | '.join(row)} |\n" for row in table)
-    return f"\n{caption}\n\n{rows}"
+    return f"\n{caption}\n\n{rows.format_map(WORDS[first['dtype']])}"

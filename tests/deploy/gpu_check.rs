@@ -6,18 +6,42 @@ use serde_json::Value;
 use testbed::{Binaries, FakeGpus};
 
 const CHECK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/gpu/check.sh");
-const SMALL: &str = "--batch 4 --steps 1 --train-seconds 0 --set arch=resnet18 --set channels=8 --set hidden_dim=32 \
-                     --set pixels=16 --set stem=small";
+const SMALL: &str =
+    "--train-seconds 0 --set arch=resnet18 --set channels=8 --set hidden_dim=32 --set pixels=16";
+
+/// A card, as the stand-in plays it.
+struct Card {
+    capability: &'static str,
+    mib: &'static str,
+    fault: &'static str,
+}
+
+const A100: Card = Card {
+    capability: "80",
+    mib: "40960",
+    fault: "",
+};
+const T4: Card = Card {
+    capability: "75",
+    mib: "15360",
+    fault: "no-bfloat16",
+};
 
 fn check(options: &str) -> (Option<i32>, Vec<Value>) {
-    let (code, lines, _) = check_with_table(options);
+    let (code, lines, _) = check_with_table(&A100, options);
     (code, lines)
 }
 
 /// Returns the exit code, the printed lines, and standard error.
-fn check_with_table(options: &str) -> (Option<i32>, Vec<Value>, String) {
+fn check_with_table(card: &Card, options: &str) -> (Option<i32>, Vec<Value>, String) {
     let folder = tempfile::tempdir().unwrap();
-    let mut command = FakeGpus::new(folder.path().to_owned()).command(CHECK.as_ref());
+    let gpus = FakeGpus::new(folder.path().to_owned());
+    gpus.fail(0, card.fault);
+    let mut command = gpus.command(CHECK.as_ref());
+    command.envs([
+        ("FAKE_GPU_CAPABILITY", card.capability),
+        ("FAKE_GPU_MIB", card.mib),
+    ]);
     command.env("M2T_BINARIES", Binaries::get().path("m2t").parent().unwrap());
     let output = command
         .args(options.split_whitespace())
@@ -36,7 +60,8 @@ fn check_with_table(options: &str) -> (Option<i32>, Vec<Value>, String) {
 
 #[test]
 fn each_check_gives_a_line_with_the_card() {
-    let (code, lines, table) = check_with_table(SMALL);
+    let (code, lines, table) =
+        check_with_table(&A100, &format!("{SMALL} --set stem=small --batch 4 --steps 1"));
     assert_eq!((code, lines.len()), (Some(0), 13), "{lines:#?}");
     assert!(
         table.contains("4 images a step. Fused norms: evaluation, teacher, student, warm start."),
@@ -64,6 +89,37 @@ fn each_check_gives_a_line_with_the_card() {
             "{line}"
         );
     }
+}
+
+#[test]
+fn a_t4_passes_in_float32_with_a_batch_that_suits_its_memory() {
+    let (code, lines, table) = check_with_table(&T4, &format!("{SMALL} --steps 1"));
+    assert_eq!((code, lines.len()), (Some(0), 13), "{lines:#?}");
+    assert!(lines.iter().all(|line| line["dtype"] == "float32"), "{lines:#?}");
+    assert!(lines[1]["unfused"].is_f64(), "{}", lines[1]);
+    for text in [
+        "64 images a step. Fused norms: evaluation",
+        "| m2t, best in float32 |",
+    ] {
+        assert!(table.contains(text), "{table}");
+    }
+    assert!(!table.contains("AMP") && !table.contains("TF32"), "{table}");
+}
+
+#[test]
+fn batch_and_steps_follow_the_memory_and_the_speed_of_the_card() {
+    // At 1.5e12 multiply-adds a second, a T4 takes 1.4 seconds for 64 images.
+    let said = python(
+        "from sizing import *
+print([batch_for(gib << 30) for gib in (2, 8, 15, 24, 80)], [steps_for(seconds) for seconds in (0.1, 1.4, 9)])",
+    );
+    assert_eq!(said, "[8, 32, 64, 128, 128] [20, 7, 3]\n");
+    let (code, lines) = check(&format!("{SMALL} --only defaults --batch 2"));
+    let n_steps = lines[0]["steps"].as_u64();
+    assert!(
+        code == Some(0) && n_steps.is_some_and(|n| (3..=20).contains(&n)),
+        "{lines:#?}"
+    );
 }
 
 #[test]
@@ -114,20 +170,14 @@ fn without_a_gpu_everything_says_so_in_a_sentence() {
 fn the_table_has_the_ratios_to_each_baseline_that_ran() {
     let script = r#"
 from speed_table import speed_table
-card = {"gpu": "G", "driver": "1", "batch": 8}
+card = {"gpu": "G", "driver": "1", "batch": 8, "dtype": "bfloat16"}
 print(speed_table([
     {"check": "pytorch_default", "images_per_second": 100, **card},
     {"check": "pytorch", "images_per_second": 200, **card},
     {"check": "compiled", "failed": "out of time", **card},
     {"check": "ours", "images_per_second": {"exact": 250, "float": 300, "deterministic": 1, "unfused": 2}, **card},
 ]))"#;
-    let folder = std::path::Path::new(CHECK).parent().unwrap();
-    let output = Command::new("python3")
-        .args(["-B", "-c", script])
-        .current_dir(folder)
-        .output()
-        .unwrap();
-    let table = String::from_utf8(output.stdout).unwrap();
+    let table = python(script);
     assert!(
         table.contains("| m2t, best in bfloat16 | 300 | 3.00 | 1.50 |  |"),
         "{table}"
@@ -136,4 +186,15 @@ print(speed_table([
         table.contains("| PyTorch, `torch.compile` with AMP | not measured |"),
         "{table}"
     );
+}
+
+/// Runs a script beside `check.py`, and returns what it prints.
+fn python(script: &str) -> String {
+    let folder = std::path::Path::new(CHECK).parent().unwrap();
+    let output = Command::new("python3")
+        .args(["-B", "-c", script])
+        .current_dir(folder)
+        .output()
+        .unwrap();
+    String::from_utf8(output.stdout).unwrap()
 }

@@ -225,6 +225,7 @@ void check_kernel(const std::string& name, const c10::IValue& first) {
     const std::string fault = fake::injected(fake::selected());
     const bool lacks_workspace = fault == "no-workspace" && first.toTensor().size(0) > 4;
     TORCH_CHECK(fault != "no-engine" && !lacks_workspace, "FIND was unable to find an engine to execute this computation");
+    TORCH_CHECK(fault != "no-bfloat16" || first.toTensor().scalar_type() != at::kBFloat16, "a convolution in bfloat16");
   }
 }
 
