@@ -93,6 +93,7 @@ fn stop_on_signal(args: &Args) -> anyhow::Result<mpsc::Receiver<()>> {
         }
         is_stopping = true;
         tracing::info!(
+            kind = "stopping",
             "stopping: the devices finish their step and write a checkpoint; a second signal ends this process at once"
         );
         // The receiver is gone if the run has ended.

@@ -270,6 +270,11 @@ impl OpenedRun {
     pub fn finished_message(&self) -> Option<String> {
         let (step, digest) = self.core.finished()?;
         self.output.announce(Some(&CoordinatorFile::Finished));
+        if messages::is_among_rows() {
+            return Some(format!(
+                "finished  already, at step {step}; to train longer, add --extend and more --epochs"
+            ));
+        }
         Some(format!(
             "the run in {} finished at step {step}; the state's digest is {digest}\nto train it longer, repeat the command with --extend and more epochs",
             self.settings.output.display()

@@ -25,6 +25,7 @@ mod reference;
 mod report;
 mod spools;
 mod stops;
+mod terminal;
 mod waits;
 mod warm_start;
 mod warm_start_sources;

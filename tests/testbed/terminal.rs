@@ -135,6 +135,13 @@ impl Terminal {
         });
     }
 
+    /// Returns the rows down to the last one with text.
+    pub fn rows(&self) -> Vec<String> {
+        let mut rows = self.seen.screen.lock().expect("no reader panics").rows();
+        while rows.pop_if(|row| row.trim().is_empty()).is_some() {}
+        rows
+    }
+
     pub fn press(&mut self, keys: &str) {
         self.master
             .write_all(keys.as_bytes())

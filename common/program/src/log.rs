@@ -34,6 +34,10 @@ pub use streams::{Messages, Results, write_stderr};
 pub const ENV_VAR: &str = "M2T_LOG";
 /// Set for a program whose parent shows its output on a terminal, and keeps none of it.
 pub const TERMINAL_ENV_VAR: &str = "M2T_TERMINAL";
+/// The value of [`TERMINAL_ENV_VAR`] if the parent shows only what its user has to know.
+pub const BRIEF: &str = "brief";
+/// The `kind` of a relayed line that was no line of a log, such as the output of a library.
+pub const UNFORMATTED: &str = "unformatted";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {

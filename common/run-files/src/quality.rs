@@ -8,11 +8,23 @@ use m2t_common::evaluation::{EvaluationLine, Method, context_clause};
 use m2t_common::manifest::CheckpointName;
 use m2t_common::measures::{Measures, shown};
 use m2t_common::recipe::EvaluationMode;
-use m2t_common::verdict::{self, Comparison, Course, Stage, Verdict};
+use m2t_common::verdict::{self, Comparison, Course, Stage, Verdict, VerdictKind};
 use m2t_common::{Recipe, Step};
 
 use crate::checkpoints::CheckpointFolder;
-use crate::{MeasureCurve, MeasureSeries, MetricsLine, Warnings};
+use crate::{InitRecord, MeasureCurve, MeasureSeries, MetricsLine, Warnings};
+
+/// Name of the row that holds the command to export the encoder.
+pub const EXPORT: &str = "export";
+
+/// What a finished run says about its encoder.
+#[derive(Clone, Debug)]
+pub struct Ending {
+    /// Names and texts.
+    pub rows: Vec<(&'static str, String)>,
+    /// Names of the rows that add little to the comparison.
+    details: Vec<&'static str>,
+}
 
 /// The evaluations and measures of a run.
 #[derive(Clone, Copy, Debug)]
@@ -127,53 +139,100 @@ pub fn best_checkpoint(folder: &Path) -> io::Result<Option<(CheckpointName, Eval
 
 /// Returns the lines with which the finished run in `folder` ends. `typed` is the folder as a word of a command.
 pub fn ending(folder: &Path, typed: &str) -> io::Result<String> {
-    let mut warnings = Warnings::default();
-    let mut measures = MeasureSeries::default();
-    let mut last_step = 0;
-    MetricsLine::each(folder, &mut warnings, |line| {
-        measures.add(line);
-        last_step = line.step;
-    })?;
-    let recorded = crate::recipe(folder, &mut warnings).and_then(|record| record.recipe);
-    let recipe = recorded.or_else(|| crate::checkpoint_recipe(folder));
-    let quality = Quality {
-        evaluations: &crate::evaluations(folder, &mut warnings)?,
-        measures: &measures,
-        recipe: recipe.as_ref(),
-    };
-    let mut rows = vec![
-        (
-            "k-NN",
-            quality.accuracy(Method::Knn).or(Some("unknown".to_owned())),
-        ),
-        ("probe", quality.accuracy(Method::Probe)),
-        ("held out", quality.context()),
-        ("features", quality.features()),
-    ];
-    let figures = quality
-        .comparison(Stage::Ended)
-        .into_iter()
-        .flat_map(|comparison| comparison.rows());
-    rows.extend(figures.map(|(name, text)| (name, Some(text))));
-    let verdicts = quality.verdicts(Stage::Ended);
-    let is_no_warning = |text: &String| verdicts.iter().all(|verdict| verdict.text != *text);
-    rows.push(("verdict", quality.worth(Stage::Ended).filter(is_no_warning)));
-    rows.extend(
-        verdicts
-            .into_iter()
-            .map(|verdict| ("warning", Some(verdict.text))),
-    );
-    rows.push(("warning", quality.copies()));
-    rows.push(("warning", quality.unmeasured(last_step)));
-    let best = if best_checkpoint(folder)?.is_some() {
-        " --best"
-    } else {
-        ""
-    };
-    rows.push((
-        "export",
-        Some(format!("m2t export {typed}{best} --to encoder.safetensors")),
-    ));
-    let line = |(name, text): (&str, Option<String>)| Some(format!("{name:<10}{}", text?));
-    Ok(rows.into_iter().filter_map(line).collect::<Vec<_>>().join("\n"))
+    let rows = Ending::read(folder, typed)?.rows;
+    let lines = Vec::from_iter(rows.iter().map(|(name, text)| format!("{name:<10}{text}")));
+    Ok(lines.join("\n"))
+}
+
+impl Ending {
+    /// Reads the finished run in `folder`. `typed` is the folder as a word of a command.
+    pub fn read(folder: &Path, typed: &str) -> io::Result<Self> {
+        let mut warnings = Warnings::default();
+        let mut measures = MeasureSeries::default();
+        let mut last_step = 0;
+        MetricsLine::each(folder, &mut warnings, |line| {
+            measures.add(line);
+            last_step = line.step;
+        })?;
+        let recorded = crate::recipe(folder, &mut warnings).and_then(|record| record.recipe);
+        let recipe = recorded.or_else(|| crate::checkpoint_recipe(folder));
+        let quality = Quality {
+            evaluations: &crate::evaluations(folder, &mut warnings)?,
+            measures: &measures,
+            recipe: recipe.as_ref(),
+        };
+        let mut rows = vec![
+            (
+                "k-NN",
+                quality.accuracy(Method::Knn).or(Some("unknown".to_owned())),
+            ),
+            ("probe", quality.accuracy(Method::Probe)),
+            ("held out", quality.context()),
+            ("features", quality.features()),
+        ];
+        let mut details = Vec::new();
+        if let Some(comparison) = quality.comparison(Stage::Ended) {
+            rows.extend(
+                comparison
+                    .rows()
+                    .into_iter()
+                    .map(|(name, text)| (name, Some(text))),
+            );
+            details.extend(["probe", "held out", "features"]);
+            let course = Course::of(quality.evaluations, Method::Knn);
+            if course.is_some_and(|course| course.best == course.end || course.best.step == Step(0)) {
+                details.push("k-NN");
+            }
+        }
+        let verdicts = quality.verdicts(Stage::Ended);
+        let is_no_warning = |text: &String| verdicts.iter().all(|verdict| verdict.text != *text);
+        rows.push(("verdict", quality.worth(Stage::Ended).filter(is_no_warning)));
+        rows.extend(
+            verdicts
+                .into_iter()
+                .map(|verdict| ("warning", Some(verdict.text))),
+        );
+        rows.push(("warning", quality.copies()));
+        rows.push(("warning", quality.unmeasured(last_step)));
+        let mut rows = Vec::from_iter(rows.into_iter().filter_map(|(name, text)| Some((name, text?))));
+        rows.push(what_to_use(&quality, folder, typed)?);
+        Ok(Self { rows, details })
+    }
+
+    /// Returns the rows for a reader who has seen each evaluation.
+    pub fn essentials(&self) -> Vec<(&'static str, String)> {
+        let mut rows = self.rows.clone();
+        rows.retain(|(name, _)| !self.details.contains(name));
+        rows
+    }
+}
+
+/// Returns the command that exports the encoder or, if no state of the run is worth it, what to use instead.
+fn what_to_use(quality: &Quality<'_>, folder: &Path, typed: &str) -> io::Result<(&'static str, String)> {
+    let best = best_checkpoint(folder)?.map(|(_, line)| line);
+    let is_worse = |verdict: &Verdict| verdict.kind == VerdictKind::BelowStart;
+    if quality.verdicts(Stage::Ended).iter().any(is_worse)
+        && let Some(Comparison {
+            result, baselines, ..
+        }) = quality.comparison(Stage::Ended)
+        && let Some(baseline) = baselines.first()
+        && !best
+            .as_ref()
+            .is_some_and(|best| best.step < result.step && best.top1 > baseline.top1)
+    {
+        let pixels = baseline.pixels;
+        let instead = match InitRecord::of(folder).ok().flatten() {
+            Some(init) => format!("use {} as it is, at {pixels} pixels", init.source),
+            None if quality.recipe.is_some_and(Recipe::is_from_weights) => {
+                format!("use the weights that the run began with, at {pixels} pixels")
+            }
+            None => "use pretrained weights, such as timm/resnet50.a1_in1k".to_owned(),
+        };
+        return Ok(("instead", instead));
+    }
+    let best = if best.is_some() { " --best" } else { "" };
+    Ok((
+        EXPORT,
+        format!("m2t export {typed}{best} --to encoder.safetensors"),
+    ))
 }

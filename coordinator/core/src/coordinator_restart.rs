@@ -52,7 +52,8 @@ impl Core {
         }
         self.phase.gather(self.out.now);
         self.await_generation(disk.metrics);
-        if fresh && self.journal.checkpoints.is_empty() {
+        // Pretrained weights are a checkpoint of step 0.
+        if fresh && self.progress.committed.0 == 0 {
             return self.notify(Notice::Begun);
         }
         let (generation, step) = (self.journal.generation, self.progress.committed);

@@ -204,7 +204,10 @@ pub(super) fn vacant_head(store: &dyn Store, folder: &str) -> anyhow::Result<Sto
     let beat = other.beat.min(LONGEST_BEAT);
     let host = other.host.escape_debug();
     let patience = beat * N_MISSED_BEATS;
-    tracing::info!("a coordinator on {host} has not released {url}; waiting {patience:?} for a sign of it");
+    tracing::info!(
+        kind = "waiting",
+        "a coordinator on {host} has not released {url}; waiting {patience:?} for a sign of it"
+    );
     for _ in 0..2 * N_MISSED_BEATS {
         store.wait(beat / 2);
         let now = StoredHead::read(store)?;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use m2t_common::access::Role;
 use m2t_common::recipe::{automatic, presets};
-use m2t_program::log::TERMINAL_ENV_VAR;
+use m2t_program::log::{BRIEF, TERMINAL_ENV_VAR};
 
 use super::recipe::is_brief;
 use super::{OpenedRun, addresses, reachable};
@@ -25,6 +25,11 @@ impl Ending {
             .inspect_err(|error| tracing::warn!("could not read the run's results: {error}"))
             .ok()
     }
+}
+
+/// Whether `m2t train` shows these lines among the few rows that a terminal gets.
+pub(super) fn is_among_rows() -> bool {
+    std::env::var_os(TERMINAL_ENV_VAR).is_some_and(|value| value == BRIEF)
 }
 
 fn quoted(word: &str) -> String {
@@ -97,6 +102,15 @@ impl OpenedRun {
 
     /// Leaves out how to join, because no other machine can.
     fn brief_message(&self, address: SocketAddr, listeners: &Listeners) -> io::Result<String> {
+        if is_among_rows() {
+            let page = listeners
+                .page
+                .as_ref()
+                .map(|page| page.local_addr())
+                .transpose()?;
+            let row = page.map(|page| format!("page      {}\n", self.page_address(page)));
+            return Ok(format!("{}listening on {address}", row.unwrap_or_default()));
+        }
         let output = quoted(&self.settings.output.display().to_string());
         let access = if self.security.is_some() {
             ""
@@ -108,12 +122,7 @@ impl OpenedRun {
             Vec::from_iter((self.settings.recipe.name != automatic::NAME).then(|| self.describe_world()));
         lines.push(format!("watch with: m2t status {output}{access} --watch"));
         if let Some(page) = &listeners.page {
-            lines.extend(
-                self.describe_page(page.local_addr()?)
-                    .lines()
-                    .take(1)
-                    .map(str::to_owned),
-            );
+            lines.push(format!("page at {}", self.page_address(page.local_addr()?)));
         }
         Ok(format!("{}\nlistening on {address}", lines.join("\n")))
     }
@@ -128,9 +137,20 @@ impl OpenedRun {
     }
 
     fn describe_page(&self, page: SocketAddr) -> String {
+        let line = format!("page at {}", self.page_address(page));
+        let Some(security) = &self.security else {
+            return line;
+        };
+        format!(
+            "{line}\nthe page asks for the token in {}, or for the operator's to control the run",
+            security.token_file(Role::Viewer).display()
+        )
+    }
+
+    fn page_address(&self, page: SocketAddr) -> String {
         let host = reachable(page);
         let Some(security) = &self.security else {
-            return format!("page at http://{host}/");
+            return format!("http://{host}/");
         };
         let scheme = if page.ip().is_loopback() { "http" } else { "https" };
         let viewer = security.token_file(Role::Viewer);
@@ -140,9 +160,6 @@ impl OpenedRun {
             Ok(token) if is_shown => format!("#token={}", token.trim()),
             _ => String::new(),
         };
-        format!(
-            "page at {scheme}://{host}/{token}\nthe page asks for the token in {}, or for the operator's to control the run",
-            viewer.display()
-        )
+        format!("{scheme}://{host}/{token}")
     }
 }

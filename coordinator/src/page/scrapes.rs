@@ -84,7 +84,10 @@ impl Scrapes {
             return;
         };
         let seconds = until.duration_since(Instant::now()).as_secs() + 1;
-        tracing::info!("waiting up to {seconds} s for Prometheus to fetch the last status");
+        tracing::info!(
+            kind = "waiting",
+            "waiting up to {seconds} s for Prometheus to fetch the last status"
+        );
         let mut state = self.0.subscribe();
         let all_saw = state.wait_for(|state| state.awaited_until(Instant::now()).is_none());
         if timeout_at(until, all_saw).await.is_ok() {

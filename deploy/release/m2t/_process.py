@@ -127,6 +127,10 @@ class TrainProcess:
             )
         is_training = self.status["phase"] == "training" and progress["loss"] is not None
         note = f"loss {progress['loss']:.3f}" if is_training else self.status["phase"]
+        if teacher := self.status.get("teacher_pass"):
+            note = f"the teacher has seen {teacher['done']} of {teacher['of']} images"
+        elif self.status.get("is_evaluating"):
+            note = "evaluating"
         self._bar.set_postfix_str(note, refresh=False)
         self._bar.update(progress["step"] - self._bar.n)
 

@@ -39,7 +39,7 @@ object. The daemon's log includes the lines of its trainers.
 | `machine` | text; may be absent | Name of the machine, in lines of daemons and trainers. |
 | `device` | whole number; may be absent | Index of the device, in lines of trainers. |
 | `ranks` | array of whole number; may be absent | Ranks that the device hosts, in lines of trainers. |
-| `kind` | text; may be absent | Kind of the event, as in `events.jsonl`, in lines of the coordinator. |
+| `kind` | text; may be absent | Kind of the event, as in `events.jsonl`, in lines of the coordinator; also `stopping` and `waiting`. `unformatted` marks what a trainer printed outside its log. |
 ";
 
 /// A section of the page: title, introduction, and types (source file and name), outermost first.

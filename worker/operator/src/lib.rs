@@ -15,6 +15,7 @@ pub mod progress;
 pub mod recipe;
 mod replaced_file;
 pub mod report;
+mod rows;
 pub mod status;
 pub mod table;
 pub mod train;

@@ -47,7 +47,11 @@ impl RunProgressBar {
         }
         shown.at = Instant::now();
         shown.bar = None;
-        let message = headline(status);
+        let message = if is_hidden {
+            format!("{}: {}", status.title(), headline(status))
+        } else {
+            headline(status)
+        };
         let bar = match &status.progress {
             _ if let Some(TeacherPass { done, of }) = status.teacher_pass => {
                 if is_hidden {
@@ -107,8 +111,14 @@ fn headline(status: &Status) -> String {
         .filter(|_| status.phase == PhaseName::Training);
     let Some(progress) = progress else {
         let phase = phase_name(status.phase);
-        return format!("{}: {phase}: {}", status.title(), status.reason);
+        return format!("{phase}: {}", status.reason);
     };
+    if status.is_evaluating {
+        return "evaluating the encoder".to_owned();
+    }
+    if progress.loss.is_none() {
+        return "computing the first step".to_owned();
+    }
     let loss = progress
         .loss
         .map_or_else(String::new, |loss| format!("loss {loss:.3}, "));
@@ -118,8 +128,7 @@ fn headline(status: &Status) -> String {
         (None, None) => String::new(),
     };
     format!(
-        "{}: epoch {} · {quality}{loss}{:.1} images/s, {:.0} % waiting for data",
-        status.title(),
+        "epoch {} · {quality}{loss}{:.1} images/s, {:.0} % waiting for data",
         progress.epoch + 1,
         progress.images_per_second,
         100.0 * progress.data_wait

@@ -14,10 +14,11 @@ mod options;
 mod overview;
 mod position;
 mod programs;
+mod screen;
 mod stored;
 
 use std::ffi::OsString;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -26,7 +27,9 @@ use anyhow::Context;
 use m2t_common::recipe::{TrainingPlan, automatic};
 use m2t_common::{UsageError, refuse, usage};
 use m2t_program::log::write_stderr;
+use m2t_run_files::quality::Ending;
 
+use super::rows::{self, Row, fitted};
 use super::sibling_program;
 pub(crate) use decision::Decision;
 pub(crate) use invocation::{Invocation, tell_assumption};
@@ -34,6 +37,7 @@ pub use options::{SharedTrainOptions, TrainOptions};
 pub(crate) use overview::Overview;
 pub(super) use position::MachinePosition;
 use programs::{Follower, Leader};
+use screen::Detail;
 pub(crate) use stored::StoredRun;
 
 /// How the programs of machine 0 ended.
@@ -59,9 +63,14 @@ pub fn train(options: &TrainOptions, out: &mut impl Write) -> anyhow::Result<Exi
     let outcome = run_programs(options)?;
     if outcome.code == ExitCode::SUCCESS && outcome.decision.resolved.recipe.training.linear.is_none() {
         let shown = outcome.output.to_string_lossy();
-        let ending = m2t_run_files::quality::ending(&outcome.output, &shlex::try_quote(&shown)?);
+        let ending = Ending::read(&outcome.output, &shlex::try_quote(&shown)?);
         let ending = ending.with_context(|| format!("cannot read the run in {shown}"))?;
-        let ending = outcome.decision.rows_on_data(&outcome.output) + &ending;
+        let on_data = outcome.decision.rows_on_data(&outcome.output);
+        let ending = if Detail::of(options) == Detail::Brief && std::io::stdout().is_terminal() {
+            for_terminal(&[on_data, ending.essentials()].concat())
+        } else {
+            rows::lines(&[on_data, ending.rows].concat())
+        };
         if options.live.json {
             write_stderr(&ending);
         } else {
@@ -88,7 +97,10 @@ pub(crate) fn run_programs(options: &TrainOptions) -> anyhow::Result<Outcome> {
     let decision = Decision::make(&invocation, &stored)?;
     let plan = decision.check(&invocation, &stored)?;
     record(&invocation, &decision)?;
-    announce(&invocation, &decision, &plan);
+    match Detail::of(options) {
+        Detail::Brief => write_stderr(&for_terminal(&overview::brief(&invocation, &decision, &plan))),
+        Detail::Full => announce(&invocation, &decision, &plan),
+    }
     let recipe = &decision.resolved.recipe;
     let leader = Leader::new(&invocation, recipe, &decision.devices, &decision.facts);
     Ok(Outcome {
@@ -158,6 +170,11 @@ fn record(invocation: &Invocation<'_>, decision: &Decision) -> Result<(), UsageE
             file.display()
         )
     })
+}
+
+fn for_terminal(rows: &[Row]) -> String {
+    let lines = Vec::from_iter(rows.iter().map(|(name, text)| fitted(name, text)));
+    lines.join("\n")
 }
 
 /// Tells the user what m2t has decided for them.

@@ -34,7 +34,10 @@ pub fn set_context(name: &'static str, value: impl Into<Value>) {
 /// override none.
 pub fn relay_line(text: &str, program: &str, more: &[(&str, Value)]) -> RelayedLine {
     let is_log = |fields: &Map<String, Value>| text.starts_with('{') && fields.contains_key("message");
-    let mut fields = serde_json::from_str(text).ok().filter(is_log).unwrap_or_default();
+    let mut fields = serde_json::from_str(text)
+        .ok()
+        .filter(is_log)
+        .unwrap_or_else(|| Map::from_iter([("kind".to_owned(), json!(super::UNFORMATTED))]));
     let head = head("info", program, text).map(|(name, default)| match fields.remove(name) {
         Some(Value::String(own)) => (name, own),
         _ => (name, default),

@@ -15,6 +15,7 @@ use m2t_worker::daemon::preflight;
 
 use super::stored::StoredRun;
 use crate::data::with_archive_bar;
+use crate::rows::Row;
 
 pub(super) struct Images {
     index: Index,
@@ -132,7 +133,7 @@ impl Images {
     }
 
     /// Returns the lines that name the classes and repeat the warnings, which the log of a long run has buried.
-    pub(super) fn rows(&self, recipe: &Recipe) -> String {
+    pub(super) fn rows(&self, recipe: &Recipe) -> Vec<Row> {
         let mut warnings = Vec::from_iter(self.doubt_about_classes(recipe));
         warnings.extend(self.unused.clone());
         warnings.extend(warnings_about(&self.index, recipe));
@@ -146,7 +147,7 @@ impl Images {
         let rows = classes
             .into_iter()
             .chain(warnings.into_iter().map(|text| ("warning", text)));
-        rows.map(|(name, text)| format!("{name:<10}{text}\n")).collect()
+        rows.collect()
     }
 
     fn judged(&self, recipe: &Recipe) -> Option<&Index> {

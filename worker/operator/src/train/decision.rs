@@ -15,6 +15,7 @@ use super::invocation::{Invocation, n_cores};
 use super::position::MachinePosition;
 use super::stored::StoredRun;
 use crate::loader_speed::loader_speed;
+use crate::rows::Row;
 
 pub(crate) struct Decision {
     pub(crate) resolved: ResolvedRecipe,
@@ -89,7 +90,7 @@ impl Decision {
     }
 
     /// Returns the lines on the data with which the ending of the run in `output` begins.
-    pub(super) fn rows_on_data(&self, output: &Path) -> String {
+    pub(super) fn rows_on_data(&self, output: &Path) -> Vec<Row> {
         let mut recipe = self.resolved.recipe.clone();
         if let Some(stored) = m2t_run_files::checkpoint_recipe(output) {
             recipe.measured = stored.measured;

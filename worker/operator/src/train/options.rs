@@ -126,6 +126,9 @@ pub struct SharedTrainOptions {
     /// Name of this machine in the run [default: its host name]
     #[arg(long)]
     pub(super) name: Option<MachineName>,
+    /// Show the whole log in a terminal too, as a pipe or a file gets it
+    #[arg(short, long)]
+    pub(super) verbose: bool,
 }
 
 impl TrainOptions {

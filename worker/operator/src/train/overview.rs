@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use itertools::Itertools;
 use m2t_common::recipe::facts::{HeldOut, Situation};
+use m2t_common::recipe::presets::DEFAULT_FILE;
 use m2t_common::recipe::{EncoderStatistics, EvaluationMode, TrainingPlan, suited_pixels};
 use m2t_common::verdict::LABELS_NEEDED;
 use m2t_common::{Recipe, counted};
@@ -13,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::decision::Decision;
 use super::invocation::Invocation;
+use crate::rows::{self, Row};
 use crate::table::span;
 
 /// Pretrained weights gain too little to measure in fewer steps.
@@ -22,8 +24,7 @@ const LESS_HUE: &str = "--set augment.hue=0.1";
 const NO_SOLARISATION: &str = "--set 'augment.solarize_p=[0,0]'";
 
 pub(crate) struct Overview {
-    /// Names and texts.
-    rows: Vec<(&'static str, String)>,
+    rows: Vec<Row>,
     /// `None` if the trainer could not time a step.
     pub(crate) duration: Option<Duration>,
 }
@@ -59,10 +60,53 @@ impl Overview {
 
 impl fmt::Display for Overview {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.rows
-            .iter()
-            .try_for_each(|(name, text)| writeln!(f, "{name:<10}{text}"))
+        writeln!(f, "{}", rows::lines(&self.rows))
     }
+}
+
+/// Returns the plan as a terminal shows it, for any recipe. Its first row says which recipe is taken.
+pub(super) fn brief(invocation: &Invocation<'_>, decision: &Decision, plan: &TrainingPlan) -> Vec<Row> {
+    let recipe = &decision.resolved.recipe;
+    let file = &invocation.experiment;
+    let mut rows = Vec::new();
+    if let Some(overview) = Overview::of(invocation, decision, plan) {
+        rows.push(("recipe", format!("automatic, saved in {file}")));
+        for (name, text) in overview.rows {
+            match name {
+                "rates" => rows.push(("optimizer", optimizer(recipe))),
+                "views" if colour_cure(recipe).is_empty() => {}
+                _ => rows.push((name, text)),
+            }
+        }
+    } else if invocation.is_automatic() {
+        rows.push(("recipe", format!("as the run began with it, from {file}")));
+    } else {
+        let options = invocation.options;
+        let origin = if options.experiment == DEFAULT_FILE && options.images.is_empty() {
+            ", the published default; for one that suits your images, run m2t train DATA"
+        } else {
+            ""
+        };
+        rows.push(("recipe", format!("{}{origin}", recipe.name)));
+        let followed = decision
+            .resolved
+            .followed()
+            .filter(|_| decision.facts.begun.is_none());
+        rows.extend(followed.map(|choice| ("note", choice.to_string())));
+        let pixels = recipe.training.pixels;
+        rows.push(("encoder", format!("{} at {pixels} pixels", recipe.model.arch)));
+        let steps = counted(plan.schedule.total_steps, "step");
+        rows.push(("length", format!("{steps} of {} images", recipe.global_batch())));
+        rows.push(("optimizer", optimizer(recipe)));
+        rows.push(("output", invocation.output.display().to_string()));
+    }
+    rows.extend(decision.doubt_about_classes().map(|doubt| ("warning", doubt)));
+    rows
+}
+
+fn optimizer(recipe: &Recipe) -> String {
+    let name = word(json!(recipe.training.optimizer)).to_uppercase();
+    format!("{name}, peak learning rate {:.3}", recipe.peak_learning_rate())
 }
 
 fn teacher(recipe: &Recipe) -> Option<String> {
@@ -103,26 +147,34 @@ fn length(plan: &TrainingPlan, duration: Option<Duration>) -> String {
 fn views(recipe: &Recipe) -> String {
     let [least, most] = recipe.augment.crop_area.map(|share| 100.0 * share);
     let crops = format!("{least:.0} to {most:.0} % of an image");
-    let is_grey = recipe.augment.grayscale_p > 0.5;
-    // A quarter of the circle of hues turns red into green or violet.
-    let has_any_hue = recipe.augment.hue >= 0.25;
-    // The published recipe solarises one view of ten.
-    let is_often_solarised = recipe.augment.solarize_p.iter().sum::<f64>() > 0.5;
-    let cures = [
-        is_grey.then_some(LESS_GREY),
-        has_any_hue.then_some(LESS_HUE),
-        is_often_solarised.then_some(NO_SOLARISATION),
-    ];
-    let cure = cures.into_iter().flatten().join(" ");
+    let cure = colour_cure(recipe);
     if cure.is_empty() {
         return crops;
     }
-    let loss = if is_grey {
+    let loss = if is_grey(recipe) {
         "mostly grey"
     } else {
         "in other colours"
     };
     format!("{crops}, {loss}; if colour matters, {cure}")
+}
+
+fn is_grey(recipe: &Recipe) -> bool {
+    recipe.augment.grayscale_p > 0.5
+}
+
+/// Returns the options with which the views keep their colours; none if they do.
+fn colour_cure(recipe: &Recipe) -> String {
+    // A quarter of the circle of hues turns red into green or violet.
+    let has_any_hue = recipe.augment.hue >= 0.25;
+    // The published recipe solarises one view of ten.
+    let is_often_solarised = recipe.augment.solarize_p.iter().sum::<f64>() > 0.5;
+    let cures = [
+        is_grey(recipe).then_some(LESS_GREY),
+        has_any_hue.then_some(LESS_HUE),
+        is_often_solarised.then_some(NO_SOLARISATION),
+    ];
+    cures.into_iter().flatten().join(" ")
 }
 
 fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {

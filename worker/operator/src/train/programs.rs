@@ -8,7 +8,7 @@ use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::recipe::{Facts, facts};
 use m2t_common::{Recipe, UsageError};
 use m2t_data::{Index, SharedListings};
-use m2t_program::log::TERMINAL_ENV_VAR;
+use m2t_program::log::{self, BRIEF, LogFormat, TERMINAL_ENV_VAR};
 use m2t_run_files::begun_recipe;
 use m2t_worker::daemon::SHARED_LOG;
 use m2t_worker::devices::Devices;
@@ -16,6 +16,7 @@ use m2t_worker::endpoint::{AccessArgs, SECURITY};
 
 use super::extension::RunExtension;
 use super::invocation::Invocation;
+use super::screen::Detail;
 use super::stored::StoredRun;
 use crate::launch::{LaunchPlan, Program, RunArgs};
 
@@ -25,6 +26,7 @@ pub(super) struct Leader {
     pub(super) plan: LaunchPlan,
     /// Credentials for watching the run.
     pub(super) access: AccessArgs,
+    pub(super) detail: Detail,
 }
 
 /// Any other machine: a daemon only.
@@ -77,17 +79,14 @@ impl Leader {
         coordinator.flag("--insecure", insecure);
         let facts = serde_json::to_string(facts).expect("facts are plain data");
         coordinator.environment.push((facts::ENV_VAR.to_owned(), facts));
-        if std::io::stderr().is_terminal() {
-            coordinator
-                .environment
-                .push((TERMINAL_ENV_VAR.to_owned(), "1".to_owned()));
-        }
         let mut daemon = daemon(invocation, devices);
         daemon.arguments.extend(access("worker.token").to_args());
         daemon.environment.push((SHARED_LOG.to_owned(), "1".to_owned()));
         daemon.environment.push(SharedListings::variable());
 
         let mut plan = LaunchPlan::default();
+        let detail = Detail::of(options);
+        adapt_to_terminal(&mut coordinator, &mut daemon, detail);
         plan.programs.extend([coordinator, daemon]);
         plan.has_other_daemons = position.of > 1;
         if is_open {
@@ -98,6 +97,7 @@ impl Leader {
         Self {
             plan,
             access: access("operator.token"),
+            detail,
         }
     }
 }
@@ -133,6 +133,17 @@ impl Follower {
             daemon.path("--data", data);
         }
         Ok(Self { daemon, extension })
+    }
+}
+
+fn adapt_to_terminal(coordinator: &mut Program, daemon: &mut Program, detail: Detail) {
+    let terminal = |value: &str| (TERMINAL_ENV_VAR.to_owned(), value.to_owned());
+    if detail == Detail::Brief {
+        let json = (log::ENV_VAR.to_owned(), LogFormat::Json.name().to_owned());
+        coordinator.environment.extend([terminal(BRIEF), json.clone()]);
+        daemon.environment.push(json);
+    } else if std::io::stderr().is_terminal() {
+        coordinator.environment.push(terminal("1"));
     }
 }
 
