@@ -106,7 +106,7 @@ fn losses(fixture: &CommandFixture, run: &str) -> Vec<f64> {
 fn n_cached(fixture: &CommandFixture, run: &str) -> u64 {
     let entries = |folder: PathBuf| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let files = entries(fixture.path(run).join("features")).flat_map(entries);
-    files.map(|file| file.metadata().unwrap().len()).sum::<u64>() / (32 + 4 * WIDTH as u64)
+    files.map(|file| file.metadata().unwrap().len()).sum::<u64>() / (40 + 4 * WIDTH as u64)
 }
 
 #[test]

@@ -226,13 +226,13 @@ fn features_that_are_kept_change_nothing_but_the_time() {
     );
 }
 
-/// Returns the number of cached feature records. Each has 64 channels in float32, and 32 bytes of head and
+/// Returns the number of cached feature records. Each has 64 channels in float32, and 40 bytes of head and
 /// checksum.
 fn n_records(cluster: &Cluster) -> u64 {
     let of_run = std::fs::read_dir(cluster.output().join("features")).unwrap();
     let files = of_run.flat_map(|folder| std::fs::read_dir(folder.unwrap().path()).unwrap());
     let length: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
-    length / (32 + 4 * 64)
+    length / (40 + 4 * 64)
 }
 
 #[test]

@@ -8,8 +8,11 @@
 //! Processes never wait for each other. Missing, truncated or damaged records are computed again. The cache
 //! therefore saves only time, and changes no result in any placement. This relies on an image having the same
 //! features to the bit on every device and in every batch, as the equal digests of all placements do.
+//! A record names the content of its image, so that an image that was rewritten between two starts has none.
 
-use std::collections::HashMap;
+mod contents;
+
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::FileExt;
@@ -25,9 +28,12 @@ use m2t_torch::bytes_of;
 use parking_lot::Mutex;
 use tch::{Kind, Tensor};
 
+pub use contents::Content;
+use contents::Contents;
+
 const FOLDER: &str = "features";
-/// Bytes of a record's head: the epoch of the view, the sample and its class, eight bytes each.
-const HEAD: usize = 24;
+/// Bytes of a record's head: the epoch of the view, the sample, its content and its class, eight bytes each.
+const HEAD: usize = 32;
 /// Bytes of a record's checksum: the first ones of the BLAKE3 of head and features.
 const CHECK: usize = 8;
 /// How often to look for records of other processes.
@@ -43,15 +49,24 @@ pub struct FeatureCache {
     /// Number of features per image.
     width: usize,
     kind: Kind,
+    contents: Contents,
     inner: Mutex<CacheState>,
+}
+
+/// What features were computed from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ViewKey {
+    /// The epoch in which the view was drawn.
+    pub epoch: u64,
+    pub sample: Sample,
+    pub content: Content,
 }
 
 #[derive(Debug, Default)]
 struct CacheState {
     own: OwnFile,
     files: Vec<CacheFile>,
-    /// Locations by epoch of the view, and sample.
-    places: HashMap<(u64, Sample), RecordLocation>,
+    places: BTreeMap<ViewKey, RecordLocation>,
     looked: Option<Instant>,
 }
 
@@ -86,13 +101,14 @@ impl FeatureCache {
     /// version are ignored.
     pub fn of(output: &Path, network: &str, index: &Index, width: i64, kind: Kind) -> Self {
         let (data, version) = (index.facts().fingerprint, env!("CARGO_PKG_VERSION"));
-        let name = blake3::hash(format!("{network}\n{data}\n{version}\n").as_bytes());
+        let name = blake3::hash(format!("{network}\n{data}\n{version}\n{HEAD}\n").as_bytes());
         Self {
             output: output.to_owned(),
             probe: None,
             folder: output.join(FOLDER).join(&name.to_hex()[..16]),
             width: width.unsigned_abs() as usize,
             kind,
+            contents: Contents::new(index),
             inner: Mutex::default(),
         }
     }
@@ -117,19 +133,36 @@ impl FeatureCache {
 
     /// Adds features [n, d] of views drawn in `epoch`. After a write error, nothing more is cached.
     pub fn insert(&self, epoch: u64, samples: &[Sample], features: &Tensor, classes: &[u32]) {
+        let keys: Vec<_> = samples.iter().map(|sample| self.key(epoch, *sample)).collect();
+        self.insert_as(&keys, features, classes);
+    }
+
+    /// Returns the key of a view, or `None` if its image cannot be read now.
+    pub fn key(&self, epoch: u64, sample: Sample) -> Option<ViewKey> {
+        let content = self.contents.of(sample)?;
+        Some(ViewKey {
+            epoch,
+            sample,
+            content,
+        })
+    }
+
+    /// Like [`Self::insert`], without reading the images. Leaves out the rows that have no key.
+    pub fn insert_as(&self, keys: &[Option<ViewKey>], features: &Tensor, classes: &[u32]) {
         assert_eq!(features.kind(), self.kind, "features are of one kind");
         let mut inner = self.inner.lock();
         if matches!(inner.own, OwnFile::GivenUp) {
             return;
         }
         let bytes = bytes_of(features);
-        let mut records = Vec::with_capacity(samples.len() * self.record());
-        for (sample, class, feature) in izip!(samples, classes, bytes.chunks_exact(self.feature())) {
-            if inner.places.contains_key(&(epoch, *sample)) {
+        let mut records = Vec::with_capacity(keys.len() * self.record());
+        for (key, class, feature) in izip!(keys, classes, bytes.chunks_exact(self.feature())) {
+            let Some(key) = key.filter(|key| !inner.places.contains_key(key)) else {
                 continue;
-            }
+            };
             let begin = records.len();
-            for number in [epoch, sample.0, u64::from(*class)] {
+            let content = key.content.0.cast_unsigned();
+            for number in [key.epoch, key.sample.0, content, u64::from(*class)] {
                 records.extend(number.to_le_bytes());
             }
             records.extend(feature);
@@ -144,9 +177,19 @@ impl FeatureCache {
         }
     }
 
-    /// Whether a record of the view is known. It may still turn out to be damaged.
+    /// Whether a record of the view is known. It may still turn out to be damaged, or to be of another content.
     pub fn contains(&self, epoch: u64, sample: Sample) -> bool {
-        self.inner.lock().places.contains_key(&(epoch, sample))
+        let with = |content| ViewKey {
+            epoch,
+            sample,
+            content: Content(content),
+        };
+        let inner = self.inner.lock();
+        inner
+            .places
+            .range(with(i64::MIN)..=with(i64::MAX))
+            .next()
+            .is_some()
     }
 
     /// Finds all that other processes have written until now.
@@ -184,34 +227,49 @@ impl FeatureCache {
 
     /// Returns the features of all `samples`, or `None` if one of them is missing.
     pub fn get(&self, epoch: u64, samples: &[Sample]) -> Option<PrecomputedImages> {
-        let mut inner = self.inner.lock();
-        let is_stale = inner.looked.is_none_or(|at| at.elapsed() > REFRESH_INTERVAL);
-        let is_missing = |sample: &Sample| !inner.places.contains_key(&(epoch, *sample));
-        if is_stale && samples.iter().any(is_missing) {
-            inner.looked = Some(Instant::now());
-            self.refresh(&mut inner);
+        // No file is read for images that have no records.
+        let has_records = |sample: &Sample| self.contains(epoch, *sample);
+        if !samples.iter().all(has_records) {
+            self.refresh_if_due();
+            if !samples.iter().all(has_records) {
+                return None;
+            }
         }
-        let locate = |sample: &Sample| {
-            let RecordLocation { file, number } = *inner.places.get(&(epoch, *sample))?;
-            Some((Arc::clone(&inner.files[file as usize].file), number))
-        };
-        let places: Vec<_> = samples.iter().map(locate).collect::<Option<_>>()?;
-        drop(inner);
         let mut known = PrecomputedImages::default();
         let mut record = vec![0; self.record()];
-        for (sample, (file, number)) in samples.iter().zip(places) {
+        for sample in samples {
+            let key = self.key(epoch, *sample)?;
+            let (file, number) = self.locate(key).or_else(|| {
+                self.refresh_if_due();
+                self.locate(key)
+            })?;
             let is_sound = file.read_exact_at(&mut record, self.offset(number)).is_ok();
             let (body, found) = record.split_at(HEAD + self.feature());
-            let [drawn_in, of, class] = head(body);
-            if !is_sound || check(body) != found || (drawn_in, of) != (epoch, sample.0) {
+            let (of, class) = head(body);
+            if !is_sound || check(body) != found || of != key {
                 // Forgets the record, so that the image is computed again.
-                self.inner.lock().places.remove(&(epoch, *sample));
+                self.inner.lock().places.remove(&key);
                 return None;
             }
             known.features.extend(&body[HEAD..]);
             known.classes.push(u32::try_from(class).ok()?);
         }
         Some(known)
+    }
+
+    /// Returns the file of a record, and its number there.
+    fn locate(&self, key: ViewKey) -> Option<(Arc<File>, u32)> {
+        let inner = self.inner.lock();
+        let RecordLocation { file, number } = *inner.places.get(&key)?;
+        Some((Arc::clone(&inner.files[file as usize].file), number))
+    }
+
+    fn refresh_if_due(&self) {
+        let mut inner = self.inner.lock();
+        if inner.looked.is_none_or(|at| at.elapsed() > REFRESH_INTERVAL) {
+            inner.looked = Some(Instant::now());
+            self.refresh(&mut inner);
+        }
     }
 
     /// Finds the records written since the last refresh. Ignores folders and files that cannot be read.
@@ -236,9 +294,9 @@ impl FeatureCache {
         for number in source.n_known..n_records {
             let mut bytes = [0; HEAD];
             if source.file.read_exact_at(&mut bytes, self.offset(number)).is_ok() {
-                let [epoch, sample, _] = head(&bytes);
+                let (key, _) = head(&bytes);
                 // The first record counts, because a damaged one may have the key of another image.
-                let location = inner.places.entry((epoch, Sample(sample)));
+                let location = inner.places.entry(key);
                 location.or_insert(RecordLocation { file, number });
             }
         }
@@ -275,8 +333,16 @@ impl CacheFile {
     }
 }
 
-fn head(record: &[u8]) -> [u64; 3] {
-    std::array::from_fn(|i| u64::from_le_bytes(record.as_chunks().0[i]))
+/// Returns the key and the class of a record.
+fn head(record: &[u8]) -> (ViewKey, u64) {
+    let [epoch, sample, content, class] =
+        std::array::from_fn(|i| u64::from_le_bytes(record.as_chunks().0[i]));
+    let key = ViewKey {
+        epoch,
+        sample: Sample(sample),
+        content: Content(content.cast_signed()),
+    };
+    (key, class)
 }
 
 fn check(body: &[u8]) -> [u8; CHECK] {

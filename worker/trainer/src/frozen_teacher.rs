@@ -17,7 +17,7 @@ use m2t_data::loader::CenterCrop;
 use tch::{Device, Kind, Tensor};
 
 use crate::encoder::{CHUNK, Embedder, ImageSet, LoadChunk};
-use crate::feature_cache::FeatureCache;
+use crate::feature_cache::{Content, FeatureCache, ViewKey};
 use crate::model::unit;
 use crate::{pretrained, progress, state};
 
@@ -115,7 +115,9 @@ impl FrozenTeacher {
             let features = self.embed(&loaded.images).to_device(Device::Cpu).unbind(0);
             for (place, row, label) in itertools::izip!(places, features, &loaded.labels.0) {
                 if label.is_some() {
-                    self.keep(samples[*place], &row);
+                    if let Some(content) = self.content(samples[*place]) {
+                        self.keep(samples[*place], content, &row);
+                    }
                     rows[*place] = Some(row);
                 }
             }
@@ -124,6 +126,8 @@ impl FrozenTeacher {
     }
 
     pub fn cached(&self, sample: Sample) -> Option<Tensor> {
+        // The cache may read the image.
+        progress::made();
         let [features, _] = self.cache.tensors(&self.cache.get(EPOCH, &[sample])?);
         Some(features.squeeze_dim(0))
     }
@@ -132,11 +136,22 @@ impl FrozenTeacher {
         self.cache.contains(EPOCH, sample)
     }
 
-    /// Caches the features `[z]` of an image, if there is room for it.
-    pub fn keep(&self, sample: Sample, features: &Tensor) {
-        if self.fits(sample) {
-            self.cache.insert(EPOCH, &[sample], &features.unsqueeze(0), &[0]);
+    /// Returns `None` if the image cannot be read now, or if the cache has no room for it.
+    pub fn content(&self, sample: Sample) -> Option<Content> {
+        if !self.fits(sample) {
+            return None;
         }
+        Some(self.cache.key(EPOCH, sample)?.content)
+    }
+
+    /// Caches the features `[z]` of an image with this content.
+    pub fn keep(&self, sample: Sample, content: Content, features: &Tensor) {
+        let key = ViewKey {
+            epoch: EPOCH,
+            sample,
+            content,
+        };
+        self.cache.insert_as(&[Some(key)], &features.unsqueeze(0), &[0]);
     }
 
     /// Finds all that other devices have cached until now.

@@ -8,16 +8,18 @@ use super::*;
 
 const WIDTH: usize = 5;
 
-/// Opens the cache in `output` for a folder of eight empty pictures.
+/// Opens the cache in `output` for a folder of eight pictures, which it creates there the first time.
 fn kept(output: &Path) -> Arc<FeatureCache> {
-    let data = tempfile::tempdir().unwrap();
-    for class in ["a", "b"] {
-        fs::create_dir(data.path().join(class)).unwrap();
-        for i in 0..4 {
-            fs::write(data.path().join(format!("{class}/{i}.jpg")), b"").unwrap();
+    let data = output.join("data");
+    if !data.exists() {
+        for class in ["a", "b"] {
+            fs::create_dir_all(data.join(class)).unwrap();
+            for i in 0..4 {
+                fs::write(data.join(format!("{class}/{i}.jpg")), b"old").unwrap();
+            }
         }
     }
-    let index = Index::open(data.path(), &Cache::none()).unwrap();
+    let index = Index::open(&data, &Cache::none()).unwrap();
     let recipe = resolve(RecipeSource::Preset("8x_2080ti_100e"), &[], None).unwrap();
     Arc::new(FeatureCache::of(
         output,
@@ -124,4 +126,23 @@ fn a_folder_that_cannot_be_written_keeps_nothing_and_ends_nothing() {
     keep(&cache, 0, &[1]);
     keep(&cache, 0, &[2]);
     assert!(!are_there(&cache, 0, &[1]));
+}
+
+#[test]
+fn an_image_rewritten_at_an_equal_size_has_no_features_until_they_are_computed_again() {
+    let output = tempfile::tempdir().unwrap();
+    let before = kept(output.path());
+    keep(&before, 0, &[0]);
+    let of_old_image = Tensor::ones([1, WIDTH as i64], tch::kind::FLOAT_CPU);
+    before.insert(0, &samples(&[1]), &of_old_image, &[1]);
+    fs::write(output.path().join("data/a/1.jpg"), b"new").unwrap();
+    let after = kept(output.path());
+    assert_eq!(after.folder, before.folder);
+    assert!(!are_there(&after, 0, &[1]));
+    assert!(are_there(&after, 0, &[0]));
+    keep(&after, 0, &[1]);
+    assert!(
+        are_there(&kept(output.path()), 0, &[0, 1]),
+        "the old record does not hide the new one"
+    );
 }

@@ -2,7 +2,7 @@
 //!
 //! It saves time and shows progress, and no result depends on it: a step computes whatever is still missing.
 
-use itertools::Itertools;
+use itertools::{Itertools, izip};
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::report::{DeviceEvent, TeacherPass};
 use m2t_common::sampler::Sample;
@@ -14,6 +14,7 @@ use tch::{Device, Tensor};
 use super::TrainingLoop;
 use crate::encoder::{CHUNK, ChunkImages, Embedder, ImageSet};
 use crate::evaluation::{EvaluationError, EvaluationGroup, EvaluationObserver};
+use crate::feature_cache::Content;
 use crate::frozen_teacher::FrozenTeacher;
 use crate::group_exit::GroupExit;
 use crate::progress;
@@ -89,7 +90,7 @@ impl TrainingLoop<'_> {
     }
 
     /// A machine with a spool has a cache of its own. Every device sends the chunks that it has computed, and the first
-    /// device of each machine keeps those that it lacks.
+    /// device of each such machine keeps those that it lacks.
     fn share_with_spools(&self, teacher: &FrozenTeacher, chunks: &[&[Sample]]) -> Result<(), TorchError> {
         let (config, group) = (self.context.config, self.trainer.group());
         let has_spool = i64::from(config.output_kind == OutputKind::Spool);
@@ -97,9 +98,10 @@ impl TrainingLoop<'_> {
             return Ok(());
         }
         let before = &config.placement.devices[..group.index()];
-        let is_keeper = before
-            .iter()
-            .all(|other| other.device.machine != config.device.machine);
+        let is_keeper = has_spool == 1
+            && before
+                .iter()
+                .all(|other| other.device.machine != config.device.machine);
         let owners = (0..group.size()).cycle().zip(chunks).collect_vec();
         let width = teacher.width();
         for some in owners.chunks(CHUNKS_A_SUM) {
@@ -107,22 +109,25 @@ impl TrainingLoop<'_> {
                 .iter()
                 .flat_map(|(owner, chunk)| chunk.iter().map(|sample| (*owner, *sample)));
             let samples = samples.collect_vec();
-            // The last column is 1 for an image whose features were sent.
-            let mut all = Tensor::zeros([samples.len() as i64, width + 1], (teacher.kind(), Device::Cpu));
-            for (row, (owner, sample)) in all.unbind(0).iter().zip(&samples) {
+            let mut all = Tensor::zeros([samples.len() as i64, width], (teacher.kind(), Device::Cpu));
+            // 0 for an image whose features are not sent.
+            let mut contents = vec![0; samples.len()];
+            for (mut row, sent, (owner, sample)) in izip!(all.unbind(0), &mut contents, &samples) {
                 if *owner == group.index()
                     && let Some(features) = teacher.cached(*sample)
+                    && let Some(content) = teacher.content(*sample)
                 {
-                    row.narrow(0, 0, width).copy_(&features);
-                    let _ = row.get(width).fill_(1.0);
+                    row.copy_(&features);
+                    *sent = content.0;
                 }
             }
             group.all_reduce_blocking(&mut all, ReduceOp::Sum)?;
+            let contents = group.combine(&contents, ReduceOp::Max)?;
             progress::made();
             teacher.look_again();
-            for (row, (_, sample)) in all.unbind(0).iter().zip(&samples) {
-                if is_keeper && row.double_value(&[width]) > 0.0 {
-                    teacher.keep(*sample, &row.narrow(0, 0, width));
+            for (row, content, (_, sample)) in izip!(all.unbind(0), contents, &samples) {
+                if is_keeper && content > 0 {
+                    teacher.keep(*sample, Content(content), &row);
                 }
             }
         }
