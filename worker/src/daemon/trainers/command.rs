@@ -29,6 +29,9 @@ const OF_ARITHMETIC: [&str; 13] = [
 ];
 /// These only switch on logs, or say whether idle threads spin.
 const HARMLESS: [&str; 4] = ["CUBLAS_LOG", "CUDNN_LOG", "GOMP_SPINCOUNT", "OMP_WAIT_POLICY"];
+/// How often an OpenMP thread looks for the others before it sleeps. At libgomp's default of 300,000 it spins for
+/// milliseconds, on the very core that the awaited thread needs when another process is busy.
+const SPIN_COUNT: &str = "20000";
 
 /// Returns the names of the variables in this environment that trainers must not get.
 pub(super) fn arithmetic_variables() -> impl Iterator<Item = String> {
@@ -51,6 +54,12 @@ pub(super) fn command(
     let mut command = Command::new(program);
     for name in arithmetic_variables() {
         command.env_remove(name);
+    }
+    if ["GOMP_SPINCOUNT", "OMP_WAIT_POLICY"]
+        .iter()
+        .all(|name| std::env::var_os(name).is_none())
+    {
+        command.env("GOMP_SPINCOUNT", SPIN_COUNT);
     }
     // Trainers do not need the daemon's credential.
     command.env_remove("M2T_TOKEN");
