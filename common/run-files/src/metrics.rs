@@ -24,7 +24,7 @@ pub struct MetricsLine {
     pub epoch: u64,
     /// Mean loss over all images of the step.
     pub loss: Option<f64>,
-    /// Mean loss of each rank, in order of the ranks.
+    /// Mean loss of each rank, in order of the ranks; empty if all devices that report it were lost.
     #[serde(default)]
     pub loss_by_rank: Vec<Option<f64>>,
     /// Learning rate lr(i), with i = step − 1.

@@ -106,7 +106,7 @@ impl OpenedRun {
             let page = listeners
                 .page
                 .as_ref()
-                .map(|page| page.local_addr())
+                .map(tokio::net::TcpListener::local_addr)
                 .transpose()?;
             let row = page.map(|page| format!("page      {}\n", self.page_address(page)));
             return Ok(format!("{}listening on {address}", row.unwrap_or_default()));
