@@ -86,6 +86,11 @@ m2t import encoder.safetensors --to outputs/imported -f tiny.toml
 m2t features outputs/finished --data plain --to features.safetensors
 m2t metrics outputs/finished --csv steps.csv
 
+# The teacher decides the width of a distillation's head.
+grep -v '^low_dim' tiny.toml >distilled.toml
+finish_and_stop finished-distilled distilled train -f distilled.toml --distill encoder.safetensors "${here_only[@]}"
+rm outputs/finished-distilled/checkpoints/*/state.safetensors
+
 coproc store { "$python" -u "$here/../clients/s3_server.py" runs; }
 read -r port <&"${store[0]}"
 unset "${!AWS_@}"
