@@ -36,6 +36,19 @@ pub struct Schedule {
     pub milestones: Vec<u64>,
     /// m₀, the initial momentum of the teacher's parameters.
     pub parameter_momentum: f64,
+    /// α₀, the initial weight of the batch in the teacher's statistics.
+    #[serde(default = "published_weight", skip_serializing_if = "is_published_weight")]
+    pub statistics_momentum: f64,
+}
+
+/// Stored recipes and plans leave out the published α₀, so that those of earlier releases keep their digests.
+pub(crate) fn published_weight() -> f64 {
+    1.0
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+pub(crate) fn is_published_weight(weight: &f64) -> bool {
+    weight.to_bits() == published_weight().to_bits()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -56,7 +69,7 @@ impl Schedule {
         Rates {
             learning_rate: self.learning_rate(step.0),
             parameter_momentum: self.momentum_of_parameters(step.0),
-            statistics_momentum: (half_turn(step.0, self.total_steps).cos() + 1.0) / 2.0,
+            statistics_momentum: self.weight_of_batch(step.0),
         }
     }
 
@@ -67,6 +80,13 @@ impl Schedule {
 
     fn momentum_of_parameters(&self, i: u64) -> f64 {
         1.0 - (1.0 - self.parameter_momentum) * (half_turn(i, self.total_steps).cos() + 1.0) / 2.0
+    }
+
+    /// The history begins without any image, so the first steps average their batches until that gives a batch less
+    /// weight than α₀.
+    fn weight_of_batch(&self, i: u64) -> f64 {
+        let average = 1.0 / (i as f64 + 1.0);
+        self.statistics_momentum.max(average) * (half_turn(i, self.total_steps).cos() + 1.0) / 2.0
     }
 
     fn learning_rate(&self, i: u64) -> f64 {
@@ -105,6 +125,7 @@ mod tests {
             peak_learning_rate: 0.2,
             milestones: vec![60, 80],
             parameter_momentum: 0.99,
+            statistics_momentum: 1.0,
         }
     }
 
@@ -137,6 +158,26 @@ mod tests {
             ..schedule(LearningRateSchedule::WarmupCosine)
         };
         assert_eq!(schedule.at(Step(0)).learning_rate, 0.2);
+    }
+
+    #[test]
+    fn a_small_weight_of_the_batch_first_lets_the_history_fill() {
+        let published = schedule(LearningRateSchedule::Cosine);
+        let quarter = Schedule {
+            statistics_momentum: 0.25,
+            ..published.clone()
+        };
+        for (step, share) in [
+            (0, 1.0),
+            (1, 0.5),
+            (2, 1.0 / 3.0),
+            (3, 0.25),
+            (4, 0.25),
+            (99, 0.25),
+        ] {
+            let [own, whole] = [&quarter, &published].map(|one| one.at(Step(step)).statistics_momentum);
+            assert!((own / whole - share).abs() < 1e-12, "{step}: {own} of {whole}");
+        }
     }
 
     #[test]

@@ -61,6 +61,18 @@ fn a_stopped_automatic_run_continues_with_its_recipe_and_without_its_weights() {
 }
 
 #[test]
+fn a_stopped_distillation_continues_without_the_source_of_its_teacher() {
+    let mut folders: Vec<Folder> = releases().iter().map(|release| Folder::of(release)).collect();
+    folders.retain(|folder| folder.path("distilled.toml").exists());
+    assert!(!folders.is_empty(), "no distillation is stored");
+    for folder in folders {
+        fs::remove_file(folder.path("encoder.safetensors")).unwrap();
+        let line = "m2t train -f distilled.toml --data data/train";
+        assert_continues(&folder, line, "distilled", "finished-distilled");
+    }
+}
+
+#[test]
 fn a_mirror_restores_and_continues_with_or_without_its_folder() {
     for release in releases_with_mirrors() {
         for is_folder_lost in [true, false] {

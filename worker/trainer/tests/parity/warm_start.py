@@ -1,12 +1,13 @@
 """Writes the parity cases of warm starts and of BYOL, in plain PyTorch and float64, one rank after the other.
 
-Usage: .python/python worker/trainer/tests/parity/warm_start.py
+Usage: .python/python worker/trainer/tests/parity/warm_start.py [CASE…]
 
 `case.rs` has the format of a case, and the formula of its parameters, statistics and images.
 """
 
 import json
 import math
+import sys
 from pathlib import Path
 
 import numpy as np
@@ -42,6 +43,8 @@ CASES = {
     "shares_sgd_2ranks_global": {"ranks": 2, "optimizer": "sgd", "lr": 0.1, "projector_lr_share": 0.0}
     | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 0.1}},
     "shares_lars_2ranks_global": {"ranks": 2, "optimizer": "lars", "lr": 0.1, "projector_lr_share": 0.4}
+    | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 1.0}},
+    "history_sgd_3ranks_global": {"ranks": 3, "optimizer": "sgd", "lr": 0.02, "statistics_momentum": 0.3}
     | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 1.0}},
 }
 
@@ -194,7 +197,8 @@ class Run:
         total, warmup = case["total_steps"], case["warmup_steps"]
         rate = case["lr"] * (1 + math.cos(math.pi * (step - warmup) / (total - warmup))) / 2
         rate = (case["lr"] - 1e-6) * step / warmup + 1e-6 if step <= warmup else rate
-        alpha, later = ((1 + math.cos(math.pi * i / total)) / 2 for i in (step, step + 1))
+        now, later = ((1 + math.cos(math.pi * i / total)) / 2 for i in (step, step + 1))
+        alpha = now * max(case.get("statistics_momentum", 1.0), 1 / (step + 1))
         for p in self.encoder:
             p.requires_grad_(step >= case["warm_start"]["frozen_steps"])
         self.optimizer.zero_grad()
@@ -223,7 +227,7 @@ class Run:
             "loss_by_rank": [loss.item() for loss in losses],
             "gradient_norm": gradient.norm().item(),
             "learning_rate": rate,
-            "parameter_momentum": 1 - (1 - case["parameter_momentum"]) * alpha,
+            "parameter_momentum": 1 - (1 - case["parameter_momentum"]) * now,
             "statistics_momentum": alpha,
         }
 
@@ -244,8 +248,8 @@ class Run:
         return {name: [float(f"{value:.11e}") for value in values] for name, values in sums.items()}
 
 
-for title, own in CASES.items():
-    run = Run(COMMON | own)
+for title in sys.argv[1:] or CASES:
+    run = Run(COMMON | CASES[title])
     steps = [run.step(step) for step in range(run.case["steps"])]
     text = json.dumps({"case": run.case, "steps": steps, "state": run.state()}, separators=(",", ":"))
     (Path(__file__).parents[1] / "fixtures" / "parity" / f"{title}.json").write_text(text + "\n")
