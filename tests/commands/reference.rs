@@ -130,3 +130,19 @@ fn completions_and_man_pages_are_of_every_program() {
         assert!(text.contains("temperature"), "{file} lacks an option of m2t knn");
     }
 }
+
+#[test]
+fn the_help_lists_every_command() {
+    let help = said("m2t", &["--help"]);
+    assert!(help.contains("Commands to train:\n  train "), "{help}");
+    assert!(help.contains("Examples:\n  m2t train photos/"), "{help}");
+    let page = said("m2t", &["__describe", "page"]);
+    let names: Vec<&str> = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("## `m2t ")?.strip_suffix('`'))
+        .collect();
+    assert!(names.len() > 20, "{names:?}");
+    for name in names {
+        assert!(help.contains(&format!("\n  {name} ")), "{name}");
+    }
+}

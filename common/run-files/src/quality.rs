@@ -2,7 +2,7 @@
 //! and what is wrong with it.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use m2t_common::evaluation::{EvaluationLine, Method, context_clause};
 use m2t_common::manifest::CheckpointName;
@@ -126,6 +126,17 @@ impl Quality<'_> {
             .chain(verdict::below_start(self.evaluations, recipe, stage))
             .collect()
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{} has no evaluated checkpoint; give a run's output folder whose recipe has run.evaluate, or leave out --best", .0.display())]
+pub struct NoBest(PathBuf);
+
+/// Returns the folder of the checkpoint that `--best` means.
+pub fn best_folder(run: &Path) -> Result<PathBuf, NoBest> {
+    let found = best_checkpoint(run).ok().flatten();
+    let (name, _) = found.ok_or_else(|| NoBest(run.to_owned()))?;
+    Ok(CheckpointFolder::of(run).path(&name))
 }
 
 /// Returns the best evaluated checkpoint of the run in `folder`, with the evaluation that makes it so.

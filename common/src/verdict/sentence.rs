@@ -88,7 +88,7 @@ fn advice(finding: &Finding, recipe: &Recipe) -> String {
                     "give them to m2t import, and compare both with m2t knn, the weights with --pixels {pixels}"
                 )
             }
-            None => "compare it with m2t knn --features random".to_owned(),
+            None => "compare it with m2t knn --side random".to_owned(),
         },
         (Change::Better, _) if recipe.is_from_weights() => format!("use it at {} pixels", result.pixels),
         (Change::Better, _) => {

@@ -39,6 +39,18 @@ const AT_FIRST: &[Case] = &[
         &["data/missing does not exist", "--data"],
     ),
     case(
+        "m2t train missing",
+        2,
+        &["missing does not exist; check the path that you gave as DATA"],
+    ),
+    case("m2t train -h", 0, &["Recipe options:", "Cluster options:"]),
+    case("m2t stop missing", 2, &["missing is not a folder"]),
+    case(
+        "m2t launch hosts -f tiny.toml --data data -o out --epochs 3 --extend --dry-run",
+        0,
+        &["epochs=3", "--extend"],
+    ),
+    case(
         "m2t train -f tiny --data data",
         2,
         &["no preset is called \"tiny\"", "ends in .toml"],
@@ -155,6 +167,28 @@ const AFTER_A_RUN: &[Case] = &[
         1,
         &["the run in outputs/x is finished"],
     ),
+    case("m2t stop outputs/x", 1, &["the run in outputs/x is finished"]),
+    case(
+        "m2t drain node outputs/x",
+        1,
+        &["the run in outputs/x is finished"],
+    ),
+    case(
+        "m2t knn outputs/x --best --side student --data photographs",
+        2,
+        &["has no evaluated checkpoint"],
+    ),
+    case(
+        "m2t eval outputs/x --best --data photographs",
+        2,
+        &["has no evaluated checkpoint"],
+    ),
+    case(
+        "m2t train -f tiny.toml --data photographs --output=-x",
+        0,
+        &["m2t export ./-x"],
+    ),
+    case("m2t stop --coordinator=-x", 1, &["the run in -x is finished"]),
     case("m2t audit outputs/x", 0, &["8 steps by "]),
     case("m2t metrics outputs/x --csv x.csv --follow", 0, &["8 steps"]),
     case("m2t checkpoint digest outputs/x", 0, &[]),
@@ -193,6 +227,7 @@ fn typing_errors_and_first_commands_get_an_answer() {
     fixture.write("others.csv", &names.replace("10.jpg,seal", "10.jpg,walrus"));
     fixture.write("order.txt", "a\nb\nc\nd\ne\nf\n");
     fixture.write("a-file", "");
+    fixture.write("hosts", "node-1 cpu:1\n");
     for case in AT_FIRST {
         case.check(&fixture);
     }

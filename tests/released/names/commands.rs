@@ -61,11 +61,11 @@ fn add_command(folder: &Folder, command: &str, names: &mut Names) {
         let text = line.trim_start();
         match line.len() - text.len() {
             0 => section = line,
-            2 if section == "Commands:" && !text.starts_with("help ") => {
+            2 if section.starts_with("Commands") && !text.starts_with("help ") => {
                 let below = text.split(' ').next().unwrap();
                 add_command(folder, &format!("{command} {below}"), names);
             }
-            _ if !matches!(section, "Options:" | "Access:") => {}
+            _ if !matches!(section, "Options:" | "Access:") && !section.ends_with(" options:") => {}
             2 | 6 if text.starts_with('-') => options.push(format!("{text}\n")),
             _ => *options.last_mut().unwrap() += &format!("{text}\n"),
         }
@@ -86,15 +86,16 @@ fn add_option(command: &str, option: &str, names: &mut Names) {
             .and_then(|(_, after)| after.split_once(']'));
         after.into_iter().flat_map(|(list, _)| list.split(", "))
     };
-    let aliases = listed("[aliases: ").chain(listed("[alias: "));
-    for flag in flags.iter().copied().chain(aliases) {
+    let aliases: Vec<&str> = listed("[aliases: ").chain(listed("[alias: ")).collect();
+    for flag in flags.iter().chain(&aliases) {
         names.insert(format!("flag {command} {flag}"));
     }
     let explained = option
         .lines()
         .filter_map(|line| line.strip_prefix("- ")?.split(':').next());
     for value in explained.chain(listed("[possible values: ")) {
-        names.insert(format!("value {command} {long} {value}"));
+        let spellings = aliases.iter().chain([long]);
+        names.extend(spellings.map(|flag| format!("value {command} {flag} {value}")));
     }
     for variable in listed("[env: ") {
         names.insert(format!(

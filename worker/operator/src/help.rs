@@ -1,4 +1,48 @@
-//! Texts that `m2t COMMAND --help` shows below the options: examples, units and exit codes.
+//! The list of commands in `m2t --help`, and the texts below the options: examples, units and exit codes.
+
+use std::fmt::Write;
+
+/// The commands by task.
+const GROUPS: [(&str, &[&str]); 6] = [
+    (
+        "Commands to train",
+        &["train", "demo", "launch", "recipe", "doctor"],
+    ),
+    (
+        "Commands for a running run",
+        &["status", "pause", "resume", "stop", "drain", "readmit"],
+    ),
+    (
+        "Commands to judge a run",
+        &["report", "metrics", "knn", "probe", "eval", "audit"],
+    ),
+    (
+        "Commands for weights",
+        &["export", "features", "import", "checkpoint"],
+    ),
+    ("Commands for images", &["data"]),
+    ("Commands for your shell", &["completions", "man"]),
+];
+
+/// Returns clap's template for the help of `m2t`, because clap itself lists all commands in one block.
+pub fn template(commands: &clap::Command) -> String {
+    let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    let indent = " ".repeat(15);
+    for (heading, names) in GROUPS {
+        // Writing to a String cannot fail.
+        let _ = writeln!(text, "\n{heading}:");
+        for name in names {
+            let command = commands.find_subcommand(name).expect("the groups name commands");
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let first = format!("  {name:13}");
+            let layout = textwrap::Options::new(80)
+                .initial_indent(&first)
+                .subsequent_indent(&indent);
+            let _ = writeln!(text, "{}", textwrap::fill(&about, layout));
+        }
+    }
+    text + "\nOptions:\n{options}{after-help}"
+}
 
 /// For `m2t -h`.
 pub const EXIT_CODES: &str = "\
@@ -8,9 +52,11 @@ other exit codes list them in their own --help.";
 /// For `m2t --help`.
 pub const M2T: &str = "\
 Examples:
-  m2t demo                            train a small encoder in two minutes
+  m2t train photos/                   train on your images
   m2t status --watch                  in another terminal
+  m2t export outputs/photos --to encoder.onnx
 
+  m2t demo                            train on sample images, in a few minutes
   m2t doctor                          check this machine
   m2t recipe                          list the published runs
   m2t recipe 32x_v100_100e            print all keys of one
@@ -26,6 +72,7 @@ other exit codes list them in their own --help.";
 pub const STATUS: &str = "\
 Examples:
   m2t status                          the run on this machine
+  m2t status outputs/photos           a run by its output folder
   m2t status --coordinator 10.0.0.1:7117 --watch
   m2t status --json                   for scripts
 

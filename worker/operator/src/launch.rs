@@ -24,6 +24,7 @@ mod program_supervisor;
 mod protocol;
 mod remote_agent;
 mod remote_folder;
+mod run_args;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -41,6 +42,7 @@ pub use remote_agent::serve_launcher;
 
 pub(crate) use plan::LaunchPlan;
 pub(crate) use protocol::{LISTENING, Program};
+pub(crate) use run_args::{MACHINES, RECIPE, RunArgs};
 
 use super::{event_loop, until};
 use launcher::{LaunchAction, LaunchInput, Launcher};
@@ -89,20 +91,20 @@ pub struct LaunchOptions {
     /// File with the hosts, one per line
     hosts: PathBuf,
     /// Recipe: a published run by name (`m2t recipe` lists them), or a .toml file on the first host
-    #[arg(short = 'f', long, value_name = "PRESET|FILE.toml")]
+    #[arg(short = 'f', long, value_name = "PRESET|FILE.toml", help_heading = RECIPE)]
     experiment: String,
     /// Data folder on every host, unless its line in HOSTS names another. May be given several times
     #[arg(long, value_name = "DIR", required = true)]
     data: Vec<PathBuf>,
     /// Output folder on the coordinator's host. The others need not see it
-    #[arg(long, value_name = "DIR")]
+    #[arg(short, long, value_name = "DIR")]
     output: PathBuf,
     /// Begin with pretrained weights: a file, a folder or a run on the first host, or a model's name on the Hugging
     /// Face hub
-    #[arg(long, value_name = "WEIGHTS")]
+    #[arg(long, value_name = "WEIGHTS", help_heading = RECIPE)]
     init: Option<String>,
     /// Distil a frozen ViT, DINOv2 or ResNet, named like the weights of --init
-    #[arg(long, value_name = "MODEL")]
+    #[arg(long, value_name = "MODEL", help_heading = RECIPE)]
     distill: Option<String>,
     #[command(flatten)]
     run: RunArgs,
@@ -134,37 +136,6 @@ pub struct LaunchOptions {
     /// Print what would run on each host, and connect to none
     #[arg(long)]
     dry_run: bool,
-}
-
-// Options that `m2t launch`, `m2t train` and `m2t eval` pass to the coordinator.
-#[derive(Args, Clone, Debug, Default)]
-pub(crate) struct RunArgs {
-    /// Number of ranks [default: the recipe's]. Fewer devices host several ranks each, with equal results
-    #[arg(long, value_name = "N")]
-    pub(crate) world: Option<u32>,
-    /// Number of devices with which a new run begins, over all machines [default: all of them; for m2t launch, as many
-    /// as ranks]
-    #[arg(long, value_name = "N")]
-    pub(crate) start_devices: Option<u32>,
-    /// Smallest number of devices with which a run that has begun continues [default: 1]
-    #[arg(long, value_name = "N")]
-    pub(crate) min_devices: Option<u32>,
-    /// Keep a copy of the run in a bucket. If the output folder is empty or damaged, continue from that copy
-    #[arg(long, value_name = "s3://BUCKET/FOLDER")]
-    pub(crate) mirror: Option<String>,
-    /// Override a recipe key, for example lr256=0.3 or augment.hue=0.05; can be repeated
-    #[arg(long, value_name = "KEY=VALUE")]
-    pub(crate) set: Vec<String>,
-}
-
-impl RunArgs {
-    pub(crate) fn pass_to(&self, coordinator: &mut Program) {
-        coordinator.option("--start-devices", self.start_devices);
-        coordinator.option("--min-devices", self.min_devices);
-        coordinator.option("--mirror", &self.mirror);
-        coordinator.option("--set", &self.set);
-        coordinator.option("--world", self.world);
-    }
 }
 
 pub fn launch(options: &LaunchOptions) -> anyhow::Result<ExitCode> {

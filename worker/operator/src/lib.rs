@@ -23,11 +23,12 @@ pub mod watch;
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use anyhow::Context;
 use clap::{Args, ValueEnum};
-use m2t_common::{Recipe, UsageError};
+use m2t_common::{Recipe, UsageError, refuse};
 use m2t_trainer_client::{Trainer, TrainerError};
 use m2t_worker::child::sibling_program;
 use m2t_worker::devices::Devices;
@@ -41,6 +42,9 @@ const INSTALL_ALL: &str = "the four programs belong in one folder: install them 
 
 #[derive(Args, Clone, Debug)]
 pub struct CoordinatorArgs {
+    /// Output folder of the run: the same as --coordinator RUN
+    #[arg(conflicts_with = "coordinator")]
+    run: Option<PathBuf>,
     /// Address of the coordinator, or output folder of its run
     #[arg(long, default_value = "127.0.0.1:7117", value_name = "HOST:PORT|RUN")]
     coordinator: CoordinatorAddress,
@@ -50,7 +54,15 @@ pub struct CoordinatorArgs {
 
 impl CoordinatorArgs {
     pub fn endpoint(&self) -> Result<CoordinatorEndpoint, UsageError> {
-        CoordinatorEndpoint::new(self.coordinator.clone(), &self.access).map_err(UsageError::of)
+        let address = match &self.run {
+            None => self.coordinator.clone(),
+            Some(run) if run.is_dir() => CoordinatorAddress::OfRun(run.clone()),
+            Some(run) => refuse!(
+                "{} is not a folder; give the output folder of a run, or --coordinator HOST:PORT",
+                run.display()
+            ),
+        };
+        CoordinatorEndpoint::new(address, &self.access).map_err(UsageError::of)
     }
 }
 

@@ -19,6 +19,7 @@ use m2t_program::log::{Messages, Results};
     name = "m2t",
     version,
     long_version = include_str!(concat!(env!("OUT_DIR"), "/version.txt")),
+    help_template = help::template(&Command::augment_subcommands(clap::Command::new("m2t"))),
     after_help = help::EXIT_CODES,
     after_long_help = help::M2T
 )]
@@ -32,7 +33,7 @@ enum Command {
     /// Make photographs, train a small encoder on them, and measure what it learnt
     #[command(after_help = demo::HELP)]
     Demo,
-    /// Train on this machine, alone or with others: start the coordinator and a daemon in one command
+    /// Train an encoder on this machine, alone or with others
     Train(train::TrainOptions),
     /// Evaluate an encoder as published: train a linear head on it, on this machine, alone or with others
     Eval(train::eval::EvalOptions),
@@ -68,17 +69,15 @@ enum Command {
     /// Inspect a checkpoint
     #[command(subcommand)]
     Checkpoint(CheckpointCommand),
-    /// Classify held-out images by their nearest neighbours in feature space (m2t-trainer knn)
+    /// Classify held-out images by their nearest neighbours in feature space
     Knn(TrainerArgs),
-    /// Classify held-out images by ridge regression from features to classes (m2t-trainer probe)
+    /// Classify held-out images by ridge regression from features to classes
     Probe(TrainerArgs),
     /// Export a checkpoint's encoder, or its whole state, for PyTorch, timm, transformers or ONNX
-    /// (m2t-trainer export)
     Export(TrainerArgs),
-    /// Write the features of every image in a folder to a file for other tools (m2t-trainer features)
+    /// Write the features of every image in a folder to a file for other tools
     Features(TrainerArgs),
     /// Turn weights of the published implementation, torchvision or timm into a run's output folder
-    /// (m2t-trainer import)
     Import(TrainerArgs),
 }
 

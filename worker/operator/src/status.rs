@@ -1,13 +1,12 @@
 //! `m2t status`: prints the run's status, once or on every change.
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Args;
 use m2t_common::machine_protocol::RunOutcome;
-use m2t_common::refuse;
 use m2t_common::status::Status;
 use m2t_proto::wire;
 use m2t_worker::endpoint::CoordinatorAddress;
@@ -18,9 +17,6 @@ use super::{CoordinatorArgs, event_loop, help, table, watch};
 #[derive(Args)]
 #[command(after_long_help = help::STATUS)]
 pub struct StatusOptions {
-    /// Output folder of the run: the same as --coordinator RUN
-    #[arg(conflicts_with = "coordinator")]
-    run: Option<PathBuf>,
     #[command(flatten)]
     whom: CoordinatorArgs,
     /// Print one line of JSON instead of a table
@@ -40,23 +36,14 @@ pub fn run(options: &StatusOptions, out: &mut impl Write) -> anyhow::Result<Exit
 }
 
 async fn show(options: &StatusOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let mut whom = options.whom.clone();
-    if let Some(run) = &options.run {
-        if !run.is_dir() {
-            refuse!(
-                "{} is not a folder; give the output folder of a run, or --coordinator HOST:PORT",
-                run.display()
-            );
-        }
-        whom.coordinator = CoordinatorAddress::OfRun(run.clone());
-        if !options.json
-            && let Some(outcome) = whom.coordinator.outcome()
-        {
-            writeln!(out, "{}", at_rest(run, outcome)?)?;
-            return Ok(ExitCode::SUCCESS);
-        }
+    if let Some(run) = &options.whom.run
+        && !options.json
+        && let Some(outcome) = CoordinatorAddress::OfRun(run.clone()).outcome()
+    {
+        writeln!(out, "{}", at_rest(run, outcome)?)?;
+        return Ok(ExitCode::SUCCESS);
     }
-    let coordinator = &whom.endpoint()?;
+    let coordinator = &options.whom.endpoint()?;
     let mut print = |status: Status| {
         match (options.json, options.watch) {
             (true, _) => writeln!(out, "{}", serde_json::to_string(&status)?)?,

@@ -1,7 +1,7 @@
 //! The coordinator's address.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use m2t_common::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
@@ -39,7 +39,10 @@ impl FromStr for CoordinatorAddress {
         if is_path {
             return Ok(Self::OfRun(text.into()));
         }
-        text.parse().map(Self::At)
+        match text.parse() {
+            Err(_) if Path::new(text).is_dir() => Ok(Self::OfRun(text.into())),
+            address => address.map(Self::At),
+        }
     }
 }
 

@@ -18,8 +18,9 @@ use m2t_common::recipe::Recipe;
 use m2t_common::sampler::Sample;
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
+use m2t_run_files::quality::best_folder;
 use m2t_torch::bytes_of;
-use m2t_weights::export::{self, ExportEncoder};
+use m2t_weights::export::ExportEncoder;
 use m2t_weights::import::frozen::is_model;
 use m2t_weights::output_path;
 use serde_json::{Value, json};
@@ -144,7 +145,7 @@ fn with_images(mut about: Value, recipe: &Recipe, index: &Index) -> Value {
 
 impl Source {
     fn of_run(options: &FeaturesOptions) -> anyhow::Result<Self> {
-        let best = options.best.then(|| export::best(&options.run)).transpose()?;
+        let best = options.best.then(|| best_folder(&options.run)).transpose()?;
         let folder = checkpoint::find(best.as_ref().unwrap_or(&options.run));
         let (manifest, snapshot) = checkpoint::read(&folder)?;
         let (mut recipe, step, side) = (manifest.recipe, manifest.step, options.side.name());

@@ -14,6 +14,7 @@ use m2t_common::recipe::{EvaluationMode, Recipe};
 use m2t_data::held_out::HeldOutError;
 use m2t_data::loader::CenterCrop;
 use m2t_data::{Cache, Index, held_out};
+use m2t_run_files::quality::best_folder;
 use m2t_torch::collective::SingleDevice;
 use m2t_weights::import::frozen::is_model;
 use m2t_weights::snapshot::Snapshot;
@@ -49,13 +50,21 @@ pub struct ClassifyOptions {
     /// The same as RUN
     #[arg(long, hide = true, conflicts_with = "run")]
     checkpoint: Option<PathBuf>,
+    /// Take the run's best evaluated checkpoint, by the teacher's k-NN accuracy, instead of its newest
+    #[arg(long)]
+    best: bool,
     /// Features to classify by
-    #[arg(long, default_value = "teacher")]
+    #[arg(
+        long = "side",
+        visible_alias = "features",
+        value_name = "SIDE",
+        default_value = "teacher"
+    )]
     features: FeatureSource,
     /// Images to learn classes from, with one folder per class; or the folder or archive that holds train and val. May be given several times
     #[arg(long, visible_alias = "train", value_name = "DIR", required = true)]
     data: Vec<PathBuf>,
-    /// Images to classify, with the same classes [default: val, validation or test beside the others]
+    /// Images to classify, with the same classes [default: a folder such as val or test beside the others]
     #[arg(long, value_name = "DIR")]
     val: Option<PathBuf>,
     /// Merge train and val, split them into N parts, and hold out each part once
@@ -155,15 +164,16 @@ impl Subject {
     /// Also returns the recipe that says how it sees images.
     fn open(path: &Path, options: &ClassifyOptions) -> anyhow::Result<(Recipe, Self)> {
         if !is_model(path) {
-            let folder = checkpoint::find(path);
+            let best = options.best.then(|| best_folder(path)).transpose()?;
+            let folder = checkpoint::find(best.as_deref().unwrap_or(path));
             let (manifest, snapshot) = checkpoint::read(&folder)?;
             let mut recipe = manifest.recipe;
             recipe.training.pixels = options.pixels.unwrap_or(recipe.training.pixels);
             return Ok((recipe, Self::Checkpoint { folder, snapshot }));
         }
         ensure!(
-            matches!(options.features, FeatureSource::Teacher | FeatureSource::Pixels),
-            "{} holds one encoder; leave out --features, or give a run",
+            !options.best && matches!(options.features, FeatureSource::Teacher | FeatureSource::Pixels),
+            "{} holds one encoder; leave out --best and --side, or give a run",
             path.display()
         );
         let Pretrained {

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::manifest::{MANIFEST_FILE, Manifest};
 use m2t_common::recipe::Recipe;
-use m2t_run_files::checkpoints::CheckpointFolder;
+use m2t_run_files::quality;
 use safetensors::Dtype;
 
 use crate::checkpoint::{self, CheckpointError};
@@ -97,8 +97,8 @@ pub struct Exported {
 pub enum ExportError {
     #[error("{} holds no checkpoint; give a run's output folder, or the folder of one of its checkpoints", run.display())]
     NoCheckpoint { run: PathBuf },
-    #[error("{} has no evaluated checkpoint; give a run's output folder whose recipe has run.evaluate, or leave out --best", run.display())]
-    NoBest { run: PathBuf },
+    #[error(transparent)]
+    NoBest(#[from] quality::NoBest),
     #[error("cannot export this checkpoint; try another one of the run")]
     Checkpoint(#[from] CheckpointError),
     #[error("the checkpoint {} was written by another version of m2t; export it with that version", folder.display())]
@@ -157,7 +157,7 @@ pub fn export(export: &Export, spec: impl Fn(&Recipe) -> StateSpec) -> Result<Ex
         .then(|| model_card::place(&export.to, format))
         .transpose()?;
     let folder = if export.best {
-        best(&export.run)?
+        quality::best_folder(&export.run)?
     } else {
         checkpoint::find(&export.run)
     };
@@ -205,13 +205,6 @@ fn settle_format(export: &Export) -> Result<ExportFormat, ExportError> {
         (_, None) | (ExportFormat::Timm, Some(NamingScheme::Timm)) => Ok(format),
         (_, Some(_)) => Err(ExportError::OwnNames(format)),
     }
-}
-
-/// Returns the folder of the run's best evaluated checkpoint.
-pub fn best(run: &Path) -> Result<PathBuf, ExportError> {
-    let found = m2t_run_files::quality::best_checkpoint(run).ok().flatten();
-    let (name, _) = found.ok_or_else(|| ExportError::NoBest { run: run.to_owned() })?;
-    Ok(CheckpointFolder::of(run).path(&name))
 }
 
 /// Returns the encoder's tensors as float32, with torchvision's names and order.

@@ -50,7 +50,15 @@ impl Program {
     }
 
     pub(crate) fn path(&mut self, name: &str, path: impl Into<OsString>) {
-        self.arguments.extend([name.into(), path.into()]);
+        let path = path.into();
+        if path.as_encoded_bytes().starts_with(b"-") {
+            // As a word of its own, it would be taken for an option.
+            let mut joined = OsString::from(format!("{name}="));
+            joined.push(path);
+            self.arguments.push(joined);
+        } else {
+            self.arguments.extend([name.into(), path]);
+        }
     }
 
     pub(crate) fn flag(&mut self, name: &str, is_set: bool) {

@@ -16,13 +16,14 @@ use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_data::held_out::HeldOutError;
 use m2t_data::{Cache, Index, IndexError, Opener, held_out};
 use m2t_run_files::Warnings;
-use m2t_run_files::checkpoints;
+use m2t_run_files::{checkpoints, quality};
 use serde_json::json;
 
 use super::options::{SharedTrainOptions, TrainOptions, folder_in_outputs};
 use super::run_programs;
 use super::stored::StoredRun;
 use crate::data::with_archive_bar;
+use crate::launch::RECIPE;
 use crate::value_name;
 
 const EXAMPLES: &str = "\
@@ -37,8 +38,8 @@ Examples:
 The last line, as published, evaluates the run outputs/my_run. The result of an
 evaluation is in a folder of its own, outputs/my_run-linear_byol-teacher.
 
-By default, the held-out images are those of the folder val, validation or test
-beside the data folder, or of imagenet_val beside imagenet_train. Each of them
+By default, the held-out images are those of a folder such as val or test beside
+the data folder, or of imagenet_val beside imagenet_train. Each of them
 counts once, on any number of devices. MACHINE and MACHINE_TOTAL spread the
 evaluation over several machines, as for m2t train.
 
@@ -51,11 +52,17 @@ pub struct EvalOptions {
     /// Output folder of a run, for its newest checkpoint, or folder of one checkpoint [default: the folder in
     /// outputs/ that --experiment-name names]
     run: Option<PathBuf>,
+    /// Take the run's best evaluated checkpoint, by the teacher's k-NN accuracy, instead of its newest
+    #[arg(long)]
+    best: bool,
+    /// Output folder of the evaluation [default: outputs/RUN-RECIPE-SIDE]
+    #[arg(short, long, value_name = "DIR")]
+    output: Option<PathBuf>,
     /// Encoder to evaluate
     #[arg(long, default_value = "teacher")]
     side: EvalEncoder,
     /// Published head, with its schedule
-    #[arg(long, default_value = "byol")]
+    #[arg(long, default_value = "byol", help_heading = RECIPE)]
     head: PublishedHead,
     /// Recipe of the linear head, instead of --head: a published file, or your own ending in .toml
     #[arg(
@@ -63,10 +70,11 @@ pub struct EvalOptions {
         long = "experiment",
         visible_alias = "exp-file",
         alias = "exp_file",
-        value_name = "FILE"
+        value_name = "FILE",
+        help_heading = RECIPE
     )]
     experiment: Option<String>,
-    /// Held-out images with classes, in a folder, a pack or archives [default: val, validation or test beside the data folder]
+    /// Held-out images with classes, in a folder, a pack or archives [default: a folder such as val or test beside the data folder]
     #[arg(long, value_name = "DIR")]
     val: Option<PathBuf>,
     /// Keep the features of the first EPOCHS epochs [without a value: 1] in the output folder, and train all
@@ -99,15 +107,20 @@ enum PublishedHead {
 /// Runs the evaluation, and writes the last and the best accuracy to `out`.
 pub fn eval(options: &EvalOptions, out: &mut impl std::io::Write) -> anyhow::Result<ExitCode> {
     // As published, --experiment-name names the run if nothing else does.
-    let encoder = match (&options.run, &options.shared.experiment_name) {
-        (Some(run), _) => find(run)?,
-        (None, Some(name)) => find(&folder_in_outputs(name)?)?,
+    let run = match (&options.run, &options.shared.experiment_name) {
+        (Some(run), _) => run.clone(),
+        (None, Some(name)) => folder_in_outputs(name)?,
         (None, None) => refuse!(
             "name the run to evaluate: m2t eval RUN, as in m2t eval outputs/my_run, or --experiment-name my_run; see m2t eval --help"
         ),
     };
-    let training = options.training(&encoder)?;
-    let folder = folder_in_outputs(training.shared.experiment_name.as_deref().unwrap_or_default())?;
+    let run = if options.best {
+        quality::best_folder(&run).map_err(UsageError::of)?
+    } else {
+        run
+    };
+    let training = options.training(&find(&run)?)?;
+    let folder = training.output("")?;
     folder::refuse_another_evaluation(&folder, &recipe_of(&training)?)?;
     let code = run_programs(&training)?.code;
     if code == ExitCode::SUCCESS {
@@ -179,7 +192,7 @@ impl EvalOptions {
             live: super::options::LiveOptions::default(),
             images: Vec::new(),
             init: None,
-            output: None,
+            output: self.output.clone(),
             experiment,
             shared,
         };
@@ -213,10 +226,11 @@ impl EvalOptions {
             ),
             Err(error) => return Err(UsageError::of(error)),
         }
-        if self.run.is_none() || self.shared.experiment_name.is_none() {
+        if self.output.is_none() && (self.run.is_none() || self.shared.experiment_name.is_none()) {
             // A checkpoint that was copied out of its run is named after its recipe.
             let run = run_name(&encoder.folder).unwrap_or(&encoder.manifest.recipe.name);
-            let name = format!("{run}-{}-{}", recipe.name, value_name(&self.side));
+            let best = if self.best { "-best" } else { "" };
+            let name = format!("{run}{best}-{}-{}", recipe.name, value_name(&self.side));
             let former = self.former_name(encoder);
             options.shared.experiment_name = Some(folder::choose_name(name, former, &recipe));
         }

@@ -94,10 +94,14 @@ impl<'a> Invocation<'a> {
                 "--tensorboard took {logs} for the folder of its logs, so no data is named; put DATA before --tensorboard"
             );
         }
-        refuse!(
-            "the data folder {} does not exist; put the training images there, or name another folder with --data",
-            data.display()
-        )
+        let remedy = if !self.options.images.is_empty() {
+            "check the path that you gave as DATA"
+        } else if data == Path::new(USUAL_DATA) {
+            "name your images, as in m2t train photos/, or those of a published recipe with --data"
+        } else {
+            "put the training images there, or name another folder with --data"
+        };
+        refuse!("the data folder {} does not exist; {remedy}", data.display())
     }
 
     /// An automatic run that has begun asks for its recorded recipe, so it continues unchanged on other hardware and

@@ -12,7 +12,7 @@ use m2t_data::data_paths;
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress};
 
-use crate::launch::RunArgs;
+use crate::launch::{MACHINES, RECIPE, RunArgs};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -24,7 +24,8 @@ Examples:
 
 With DATA and without -f, m2t chooses the recipe from the data and the devices,
 prints it, and records it in the output folder. Options and --set override single
-choices, and the others follow.
+choices, and the others follow. With --data instead of DATA, the recipe is the
+published one for ImageNet: a ResNet-50 for 100 epochs.
 
 Four machines that share the folder outputs/, as published; the command lines
 differ in MACHINE only, which is 0, 1, 2 and 3:
@@ -40,17 +41,17 @@ cannot continue; 4 the run was stopped by hand.";
 #[derive(Parser, Clone, Debug, Default)]
 #[command(after_help = EXAMPLES, args_override_self = true)]
 pub struct TrainOptions {
-    /// Training images, as for --data. The recipe is then automatic, unless -f names one
+    /// Training images, in a folder, a pack or archives. m2t chooses a recipe for them, unless -f names one
     #[arg(value_name = "DATA", conflicts_with = "data")]
     pub(super) images: Vec<PathBuf>,
     /// Begin with pretrained weights: a file, a folder, a run, or a model's name on the Hugging Face hub. Network and
     /// rates follow the weights, unless an experiment file or --set names them. Options of m2t import go behind them, as in
     /// old.pth#key=student#input=caffe
-    #[arg(long, value_name = "WEIGHTS")]
+    #[arg(long, value_name = "WEIGHTS", help_heading = RECIPE)]
     pub(crate) init: Option<String>,
     /// Distil a frozen model instead of training with Momentum² Teacher: a ViT, DINOv2 or ResNet, as a file, a folder, a
     /// run, or a model's name on the Hugging Face hub
-    #[arg(long, value_name = "MODEL")]
+    #[arg(long, value_name = "MODEL", help_heading = RECIPE)]
     pub(crate) distill: Option<String>,
     /// Output folder [default: outputs/NAME; for an automatic recipe, NAME is made of DATA, WEIGHTS and MODEL]
     #[arg(short, long, value_name = "DIR", conflicts_with = "experiment_name")]
@@ -64,7 +65,8 @@ pub struct TrainOptions {
         alias = "exp_file",
         default_value = DEFAULT_FILE,
         default_value_if("images", ArgPredicate::IsPresent, automatic::NAME),
-        value_name = "PRESET|FILE.toml"
+        value_name = "PRESET|FILE.toml",
+        help_heading = RECIPE
     )]
     pub(crate) experiment: String,
     #[command(flatten)]
@@ -87,48 +89,33 @@ pub(super) struct LiveOptions {
 /// Options that `m2t train` and `m2t eval` share.
 #[derive(Args, Clone, Debug, Default)]
 pub struct SharedTrainOptions {
-    /// Images per step over all machines [default: the recipe's]
-    #[arg(short, long = "batch-size", alias = "batch_size", value_name = "N")]
-    pub(super) batch: Option<u64>,
     /// Devices to train on: cpu:N splits the CPU into N devices; gpu:8, gpu:0,2, 0-7 and gpu:UUID name GPUs
-    /// [default: all GPUs, or cpu:1 if there are none]
+    /// [default: all GPUs; without any, cpu:1, or for an automatic recipe a device for every 8 cores]
     #[arg(short, long, value_name = "cpu:N|LIST")]
     pub(crate) devices: Option<Devices>,
     /// Write the output to outputs/NAME [default: the name of the recipe]
     #[arg(long, visible_alias = "expn", alias = "experiment_name", value_name = "NAME")]
     pub(super) experiment_name: Option<String>,
-    /// Training images, in a folder, a pack or archives. May be given several times
+    /// Training images, for the recipe that -f names or else for the published one. May be given several times
     #[arg(long, value_name = "DIR", default_value = USUAL_DATA)]
     pub(super) data: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) run: RunArgs,
-    /// Length of the run in epochs [default: the recipe's]
-    #[arg(long, value_name = "N")]
-    pub(super) epochs: Option<u64>,
-    /// Peak learning rate for a batch of 256, scaled with the batch: the key lr256 [default: the recipe's]
-    #[arg(long, alias = "learning-rate", value_name = "RATE")]
-    pub(super) lr: Option<f64>,
-    /// Seed of initialisation, sample order and augmentation [default: the recipe's]
-    #[arg(long, value_name = "N")]
-    pub(super) seed: Option<u64>,
-    /// Train a finished run longer, from its last state on, with more --epochs
-    #[arg(long)]
-    pub(super) extend: bool,
     /// Address on which machine 0 listens [default: 127.0.0.1:7117, with several machines 0.0.0.0:7117; a free
     /// port if that one is taken]
-    #[arg(long, value_name = "HOST:PORT", value_parser = m2t_system::listen_address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = m2t_system::listen_address, help_heading = MACHINES)]
     pub(super) listen: Option<SocketAddr>,
-    #[command(flatten)]
-    pub(super) access: AccessArgs,
     /// Address of machine 0, for other machines that do not share its output folder
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", help_heading = MACHINES)]
     pub(super) coordinator: Option<CoordinatorAddress>,
     /// Name of this machine in the run [default: its host name]
-    #[arg(long)]
+    #[arg(long, help_heading = MACHINES)]
     pub(super) name: Option<MachineName>,
     /// Show the whole log in a terminal too, as a pipe or a file gets it
     #[arg(short, long)]
     pub(super) verbose: bool,
+    #[command(flatten)]
+    pub(super) access: AccessArgs,
 }
 
 impl TrainOptions {
@@ -157,6 +144,10 @@ impl TrainOptions {
     /// Returns the output folder. Unless an option names it, it is called `usual`.
     pub(super) fn output(&self, usual: &str) -> Result<PathBuf, UsageError> {
         match &self.output {
+            // Commands that m2t runs or prints would take it for an option.
+            Some(folder) if folder.as_os_str().as_encoded_bytes().starts_with(b"-") => {
+                Ok(Path::new(".").join(folder))
+            }
             Some(folder) => Ok(folder.clone()),
             None => folder_in_outputs(self.shared.experiment_name.as_deref().unwrap_or(usual)),
         }
@@ -171,21 +162,9 @@ impl TrainOptions {
     pub(super) fn request_on(&self, base: Base) -> Request {
         Request {
             base,
-            sets: self.sets(),
+            sets: self.shared.run.sets(),
             world: self.shared.run.world,
         }
-    }
-
-    /// Returns the recipe keys that are set on the command line.
-    pub(super) fn sets(&self) -> Vec<String> {
-        let shared = &self.shared;
-        let mut sets = shared.run.set.clone();
-        sets.extend(shared.batch.map(|batch| format!("batch={batch}")));
-        sets.extend(shared.epochs.map(|epochs| format!("epochs={epochs}")));
-        // As TOML writes numbers: 1.0 and 1e-7.
-        sets.extend(shared.lr.map(|lr| format!("lr256={lr:?}")));
-        sets.extend(shared.seed.map(|seed| format!("seed={seed}")));
-        sets
     }
 }
 

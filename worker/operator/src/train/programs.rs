@@ -18,7 +18,7 @@ use super::extension::RunExtension;
 use super::invocation::Invocation;
 use super::screen::Detail;
 use super::stored::StoredRun;
-use crate::launch::{LaunchPlan, Program, RunArgs};
+use crate::launch::{LaunchPlan, Program};
 
 /// Machine 0: coordinator and daemon.
 #[derive(Debug)]
@@ -48,10 +48,7 @@ impl Leader {
         let position = invocation.position;
         let listen = options.shared.listen;
         let is_open = listen.map_or(position.of > 1, |listen| listen.ip().is_unspecified());
-        let mut run = RunArgs {
-            set: options.sets(),
-            ..options.shared.run.clone()
-        };
+        let mut run = options.shared.run.clone();
         run.start_devices
             .get_or_insert(position.n_devices(devices).min(recipe.training.world));
         let insecure = options.shared.access.insecure;
@@ -75,7 +72,6 @@ impl Leader {
         coordinator.flag("--loopback", listen.is_none() && !is_open);
         coordinator.flag("--all-interfaces", listen.is_none() && is_open);
         run.pass_to(&mut coordinator);
-        coordinator.flag("--extend", options.shared.extend);
         coordinator.flag("--insecure", insecure);
         let facts = serde_json::to_string(facts).expect("facts are plain data");
         coordinator.environment.push((facts::ENV_VAR.to_owned(), facts));
@@ -112,12 +108,17 @@ impl Follower {
         let mut extension = None;
         daemon.option("--coordinator", &options.shared.coordinator);
         if options.shared.coordinator.is_none() {
-            daemon.path("--coordinator", output);
+            // The folder may not exist yet, and is then known from an address by its slash.
+            let has_slash = output.components().count() > 1;
+            daemon.path(
+                "--coordinator",
+                Path::new(if has_slash { "" } else { "." }).join(output),
+            );
             if access == AccessArgs::default() {
                 access.token_file = Some(output.join(SECURITY).join("worker.token"));
             }
             let is_named = options.output.is_some() || options.shared.experiment_name.is_some();
-            if options.shared.extend {
+            if options.shared.run.extend {
                 extension = Some(RunExtension {
                     recipe: Box::new(invocation.provisional_recipe(&StoredRun::read(output)?)?),
                     output: output.clone(),

@@ -27,7 +27,7 @@ pub(super) fn refuse_another_evaluation(folder: &Path, recipe: &Recipe) -> Resul
         return Ok(());
     };
     Err(usage!(
-        "{} holds an evaluation {other}; give this one a name of its own: m2t eval RUN --experiment-name NAME",
+        "{} holds an evaluation {other}; give this one a folder of its own with --output or --experiment-name",
         folder.display()
     ))
 }

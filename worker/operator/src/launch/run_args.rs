@@ -1,0 +1,66 @@
+//! The options that `m2t launch`, `m2t train` and `m2t eval` pass to the coordinator.
+
+use clap::Args;
+
+use super::protocol::Program;
+
+/// Headings in the help.
+pub(crate) const RECIPE: &str = "Recipe options";
+pub(crate) const MACHINES: &str = "Cluster options";
+
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct RunArgs {
+    /// Images per step over all machines [default: the recipe's]
+    #[arg(short, long = "batch-size", alias = "batch_size", value_name = "N", help_heading = RECIPE)]
+    pub(crate) batch: Option<u64>,
+    /// Length of the run in epochs [default: the recipe's]
+    #[arg(long, value_name = "N", help_heading = RECIPE)]
+    pub(crate) epochs: Option<u64>,
+    /// Learning rate for a batch of 256, the key lr256. The peak rate is this times batch / 256 [default: the recipe's]
+    #[arg(long, alias = "learning-rate", value_name = "RATE", help_heading = RECIPE)]
+    pub(crate) lr: Option<f64>,
+    /// Seed of initialisation, sample order and augmentation [default: the recipe's]
+    #[arg(long, value_name = "N", help_heading = RECIPE)]
+    pub(crate) seed: Option<u64>,
+    /// Override a recipe key, for example lr256=0.3 or augment.hue=0.05; can be repeated
+    #[arg(long, value_name = "KEY=VALUE", help_heading = RECIPE)]
+    pub(crate) set: Vec<String>,
+    /// Train a finished run longer, from its last state on, with more --epochs
+    #[arg(long, help_heading = RECIPE)]
+    pub(crate) extend: bool,
+    /// Number of ranks [default: the recipe's]. Fewer devices host several ranks each, with equal results
+    #[arg(long, value_name = "N", help_heading = MACHINES)]
+    pub(crate) world: Option<u32>,
+    /// Number of devices with which a new run begins, over all machines [default: all of them; for m2t launch, as many
+    /// as ranks]
+    #[arg(long, value_name = "N", help_heading = MACHINES)]
+    pub(crate) start_devices: Option<u32>,
+    /// Smallest number of devices with which a run that has begun continues [default: 1]
+    #[arg(long, value_name = "N", help_heading = MACHINES)]
+    pub(crate) min_devices: Option<u32>,
+    /// Keep a copy of the run in a bucket. If the output folder is empty or damaged, continue from that copy
+    #[arg(long, value_name = "s3://BUCKET/FOLDER")]
+    pub(crate) mirror: Option<String>,
+}
+
+impl RunArgs {
+    /// Returns the recipe keys that are set on the command line.
+    pub(crate) fn sets(&self) -> Vec<String> {
+        let mut sets = self.set.clone();
+        sets.extend(self.batch.map(|batch| format!("batch={batch}")));
+        sets.extend(self.epochs.map(|epochs| format!("epochs={epochs}")));
+        // As TOML writes numbers: 1.0 and 1e-7.
+        sets.extend(self.lr.map(|lr| format!("lr256={lr:?}")));
+        sets.extend(self.seed.map(|seed| format!("seed={seed}")));
+        sets
+    }
+
+    pub(crate) fn pass_to(&self, coordinator: &mut Program) {
+        coordinator.option("--start-devices", self.start_devices);
+        coordinator.option("--min-devices", self.min_devices);
+        coordinator.option("--mirror", &self.mirror);
+        coordinator.option("--set", self.sets());
+        coordinator.option("--world", self.world);
+        coordinator.flag("--extend", self.extend);
+    }
+}
