@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context, Result};
-use clap::value_parser;
 use serde_json::json;
 use testbed::measurement::{Measurement, rounded};
 
@@ -38,27 +37,24 @@ pub(crate) struct Options {
     folds: u32,
     #[arg(long, value_parser = ["lightly"])]
     against: Option<String>,
-    /// Time for which the baseline trains
-    #[arg(long, value_name = "N", default_value_t = 1200, requires = "against", value_parser = value_parser!(u32).range(1..))]
-    seconds: u32,
-    /// Width of the ResNet-18 of both sides
-    #[arg(long, value_name = "N", default_value_t = 16, requires = "against")]
-    channels: u32,
-    #[arg(long, default_value_t = 1)]
+    #[command(flatten)]
+    race: lightly::RaceOptions,
+    #[arg(long, default_value_t = 1, conflicts_with = "against")]
     seed: u32,
     /// Draw the accuracies over time
-    #[arg(long, value_name = "FILE.svg")]
+    #[arg(long, value_name = "FILE.svg", conflicts_with = "against")]
     plot: Option<PathBuf>,
 }
 
 pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
+    if options.against.is_some() {
+        return lightly::race(options.data.as_deref(), &options.race);
+    }
     let data = match &options.data {
         Some(data) => DataSet::of_user(data, options.folds)?,
         None => DataSet::cifar10(folder)?,
     };
-    let panels = if options.against.is_some() {
-        vec![lightly::race(folder, &data, options)?]
-    } else if options.data.is_some() {
+    let panels = if options.data.is_some() {
         vec![automatic(folder, &data, options.epochs, options.seed)?]
     } else {
         vec![
@@ -80,8 +76,8 @@ fn automatic(folder: &Path, data: &DataSet, n_epochs: Option<u32>, seed: u32) ->
     let curve = Curve::of_run("m2t train", &run, began, |checkpoint| {
         programs::accuracy("knn", checkpoint, data, &[])
     })?;
-    let random = programs::accuracy("knn", &run, data, &["--features=random"])?.top1;
-    let pixels = programs::accuracy("knn", &run, data, &["--features=pixels"])?.top1;
+    let random = programs::accuracy("knn", &run, data, &["--side=random"])?.top1;
+    let pixels = programs::accuracy("knn", &run, data, &["--side=pixels"])?.top1;
     let line = curve
         .line(&data.name())
         .with("epochs", n_epochs)
@@ -90,6 +86,7 @@ fn automatic(folder: &Path, data: &DataSet, n_epochs: Option<u32>, seed: u32) ->
     Ok(Panel {
         title: data.name(),
         x_label: "minutes",
+        y_label: plot::ACCURACY,
         curves: vec![curve],
         levels: vec![("random encoder", random), ("raw pixels", pixels)],
     })
@@ -129,12 +126,12 @@ impl Curve {
     fn pairs(&self) -> Vec<(f64, f64)> {
         self.points
             .iter()
-            .map(|point| (rounded(60.0 * point.x), point.top1))
+            .map(|point| (rounded(60.0 * point.x), point.y))
             .collect()
     }
 
     fn line(&self, case: &str) -> Measurement {
-        Measurement::new("accuracy", case, "%", &[self.end().top1])
+        Measurement::new("accuracy", case, "%", &[self.end().y])
             .with("standard_error", rounded(self.end().error))
             .with("curve", json!(self.pairs()))
     }

@@ -76,6 +76,7 @@ pub(crate) fn run(folder: &Path, runs: u32, options: &Options) -> Result<()> {
     let panel = Panel {
         title: data.name(),
         x_label: "G multiply-adds an image",
+        y_label: plot::ACCURACY,
         curves: curves
             .map(|(name, points)| Curve {
                 name: name.to_owned(),
@@ -103,12 +104,12 @@ fn distil(data: &DataSet, folder: &Path, options: &Options) -> Result<(Recipe, P
     let top1 = accuracies.iter().map(|accuracy| accuracy.top1).collect_vec();
     let cost = recipe.model.multiply_adds(recipe.training.pixels);
     let mut point = accuracies[0].at(cost / 1e9);
-    point.top1 = top1.iter().sum::<f64>() / top1.len() as f64;
+    point.y = top1.iter().sum::<f64>() / top1.len() as f64;
     let line = line("distilled", &top1, recipe.training.pixels, point);
     println!(
         "{}",
         line.with("by_seed", top1)
-            .with("mean", rounded(point.top1))
+            .with("mean", rounded(point.y))
             .with("seconds", seconds)
     );
     Ok((recipe, point))

@@ -6,15 +6,18 @@
 
 mod accuracy;
 mod bucket;
+mod busy;
 mod claim;
 mod data_sets;
 mod distill;
 mod gpu_counts;
 mod index;
+mod noise;
 mod plot;
 mod programs;
 mod recovery;
 mod scale;
+mod series;
 mod speed;
 mod step;
 mod transfer;
@@ -66,6 +69,8 @@ enum Benchmark {
     Bucket,
     /// Training step
     Step(step::Options),
+    /// Speed of a run beside a busy process
+    Busy,
     /// Saving and loading the training state
     Checkpoint {
         #[arg(long, value_parser = ["pytorch"])]
@@ -83,6 +88,8 @@ enum Benchmark {
     Accuracy(accuracy::Options),
     /// Momentum statistics against synchronised and per-rank BatchNorm
     Claim(claim::Options),
+    /// Noise of the teacher's targets, by images per rank and by the weight of the batch
+    Noise(noise::Options),
 }
 
 fn main() -> ExitCode {
@@ -126,6 +133,8 @@ fn run(options: Options) -> Result<()> {
         Benchmark::Distill(options) => distill::run(folder, runs, &options),
         Benchmark::Accuracy(options) => accuracy::run(folder, &options),
         Benchmark::Claim(options) => claim::run(&options),
+        Benchmark::Noise(options) => noise::run(&options),
+        Benchmark::Busy => busy::run(folder, runs),
     }
 }
 

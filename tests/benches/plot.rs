@@ -1,4 +1,4 @@
-//! Draws accuracies as SVG, for the option `--plot`.
+//! Draws curves as SVG, for the option `--plot`.
 
 use std::ops::Range;
 use std::path::Path;
@@ -9,6 +9,7 @@ use plotters::prelude::*;
 use testbed::measurement::rounded;
 
 const PANEL_PIXELS: (u32, u32) = (460, 340);
+pub(crate) const ACCURACY: &str = "k-NN accuracy, %";
 const FONT: &str = "sans-serif";
 /// Okabe and Ito's, which people with any kind of colour vision tell apart.
 const COLOURS: [RGBColor; 4] = [
@@ -22,8 +23,9 @@ const GREY: RGBColor = RGBColor(110, 110, 110);
 pub(crate) struct Panel {
     pub(crate) title: String,
     pub(crate) x_label: &'static str,
+    pub(crate) y_label: &'static str,
     pub(crate) curves: Vec<Curve>,
-    /// Accuracies to compare with, as named horizontal lines.
+    /// Values to compare with, as named horizontal lines.
     pub(crate) levels: Vec<(&'static str, f64)>,
 }
 
@@ -35,8 +37,7 @@ pub(crate) struct Curve {
 #[derive(Clone, Copy)]
 pub(crate) struct Point {
     pub(crate) x: f64,
-    /// In %.
-    pub(crate) top1: f64,
+    pub(crate) y: f64,
     /// Half the length of the error bar.
     pub(crate) error: f64,
 }
@@ -66,7 +67,7 @@ impl Panel {
             .margin(10)
             .x_label_area_size(40)
             .y_label_area_size(45)
-            .build_cartesian_2d(0.0..end, self.accuracies())?;
+            .build_cartesian_2d(0.0..end, self.y_range())?;
         chart
             .configure_mesh()
             .max_light_lines(0)
@@ -77,27 +78,22 @@ impl Panel {
             .y_label_formatter(&|y| rounded(*y).to_string())
             .label_style((FONT, 15))
             .x_desc(self.x_label)
-            .y_desc("k-NN accuracy, %")
+            .y_desc(self.y_label)
             .draw()?;
-        for &(name, top1) in &self.levels {
-            chart.draw_series(DashedLineSeries::new(
-                [(0.0, top1), (end, top1)],
-                5,
-                4,
-                GREY.into(),
-            ))?;
+        for &(name, y) in &self.levels {
+            chart.draw_series(DashedLineSeries::new([(0.0, y), (end, y)], 5, 4, GREY.into()))?;
             let label = Text::new(name, (6, -14), (FONT, 15).into_font().color(&GREY));
-            chart.draw_series([EmptyElement::at((0.0, top1)) + label])?;
+            chart.draw_series([EmptyElement::at((0.0, y)) + label])?;
         }
         for (curve, colour) in self.curves.iter().zip(COLOURS.into_iter().cycle()) {
             let stroke = colour.stroke_width(2);
-            let line = LineSeries::new(curve.points.iter().map(|point| (point.x, point.top1)), stroke);
+            let line = LineSeries::new(curve.points.iter().map(|point| (point.x, point.y)), stroke);
             chart
                 .draw_series(line)?
                 .label(&curve.name)
                 .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], stroke));
-            chart.draw_series(curve.points.iter().map(|&Point { x, top1, error }| {
-                ErrorBar::new_vertical(x, top1 - error, top1, top1 + error, colour.filled(), 6)
+            chart.draw_series(curve.points.iter().map(|&Point { x, y, error }| {
+                ErrorBar::new_vertical(x, y - error, y, y + error, colour.filled(), 6)
             }))?;
         }
         let mut legend = chart.configure_series_labels();
@@ -112,10 +108,10 @@ impl Panel {
     }
 
     /// Leaves room below for the legend.
-    fn accuracies(&self) -> Range<f64> {
+    fn y_range(&self) -> Range<f64> {
         let ends = self
             .points()
-            .flat_map(|point| [point.top1 - point.error, point.top1 + point.error]);
+            .flat_map(|point| [point.y - point.error, point.y + point.error]);
         let all: Vec<f64> = ends.chain(self.levels.iter().map(|level| level.1)).collect();
         let least = all.iter().copied().fold(f64::MAX, f64::min);
         let most = all.iter().copied().fold(f64::MIN, f64::max);

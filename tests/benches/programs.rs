@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
 use m2t_run_files::checkpoints::CheckpointFolder;
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use testbed::Binaries;
 use testbed::measurement::{n_cores, rounded};
 
@@ -26,7 +27,7 @@ impl Accuracy {
     pub(crate) fn at(self, x: f64) -> Point {
         Point {
             x,
-            top1: self.top1,
+            y: self.top1,
             error: self.standard_error,
         }
     }
@@ -97,4 +98,21 @@ pub(crate) fn succeed(command: &mut Command) -> Result<()> {
     let status = command.stdin(Stdio::null()).stdout(std::io::stderr()).status()?;
     ensure!(status.success(), "{command:?} failed ({status})");
     Ok(())
+}
+
+/// Runs a command to its end, and returns the processor time of all its processes.
+pub(crate) fn cpu_seconds(command: &mut Command) -> Result<f64> {
+    let mut child = command.stdin(Stdio::null()).stdout(std::io::stderr()).spawn()?;
+    // A process keeps its times until it is reaped.
+    waitid(
+        WaitId::Pid(Pid::from_child(&child)),
+        WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
+    )?;
+    let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id()))?;
+    let status = child.wait()?;
+    ensure!(status.success(), "{command:?} failed ({status})");
+    // Fields 14 to 17 of proc_pid_stat(5): its own times and its children's, in hundredths of a second.
+    let (_, fields) = stat.rsplit_once(") ").context("/proc/PID/stat has no name")?;
+    let times = fields.split(' ').skip(11).take(4).map(str::parse::<f64>);
+    Ok(times.sum::<Result<f64, _>>()? / 100.0)
 }

@@ -74,6 +74,7 @@ pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
     let panel = Panel {
         title: format!("{} at {} pixels", data.name(), result.pixels),
         x_label: "steps",
+        y_label: plot::ACCURACY,
         curves: outcomes.into_iter().map(|run| run.curve).collect(),
         levels: vec![("untouched weights at their best size", 100.0 * baseline.top1)],
     };
@@ -105,7 +106,7 @@ fn train(data: &DataSet, folder: &Path, options: &Options, seed: u32) -> Result<
         |line: &&EvaluationLine| (line.encoder, line.method) == (EncoderKind::Teacher, Method::Knn);
     let point = |line: &EvaluationLine| Point {
         x: line.step.0 as f64,
-        top1: 100.0 * line.top1,
+        y: 100.0 * line.top1,
         error: line.context.map_or(0.0, |context| 100.0 * context.standard_error),
     };
     // Each line of a step has the time of its whole evaluation.

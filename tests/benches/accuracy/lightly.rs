@@ -1,117 +1,144 @@
-//! The race against lightly's BYOL: one network on the same cores, one side after the other.
+//! The race against lightly's BYOL: the same network, initial weights and number of steps, each run on one core.
 
-use std::path::Path;
-use std::time::SystemTime;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result};
+use clap::value_parser;
 use serde_json::{Value, json};
-use testbed::measurement::{n_cores, rounded, time_to_reach};
+use testbed::measurement::{Mean, Measurement, rounded};
 
-use super::{N_POINTS, Options};
 use crate::data_sets::DataSet;
-use crate::plot::{Curve, Panel, Point};
-use crate::programs::{self, KEEP_ALL, succeed};
-use crate::{json_lines, largest, script};
+use crate::programs::{self, m2t, succeed};
+use crate::series::{self, Series, paired};
+use crate::{json_lines, numbers, script};
 
+const LIGHTLY: &str = "lightly";
+const PRESET: &str = "lightly_cifar10";
 /// As in lightly's benchmark.
-const KNN: [&str; 2] = ["--k=200", "--temperature=0.1"];
-const THEIR_BATCH: u64 = 128;
-const OUR_BATCH: u64 = 64;
+const KNN: [&str; 3] = ["--side=student", "--k=200", "--temperature=0.1"];
+const BATCH: u32 = 128;
+/// The last steps, whose mean loss is reported.
+const N_LAST: usize = 50;
+
+#[derive(clap::Args)]
+pub(super) struct RaceOptions {
+    /// Steps of 128 images that each side takes
+    #[arg(long, value_name = "N", default_value_t = 975, requires = "against", value_parser = value_parser!(u32).range(1..))]
+    steps: u32,
+    /// Width of the ResNet-18 of both sides
+    #[arg(long, value_name = "N", default_value_t = 16, requires = "against")]
+    channels: u32,
+    /// The runs of m2t beside lightly's
+    #[arg(long, value_delimiter = ',', default_value = "matched,own_weights,automatic", requires = "against",
+        value_parser = ["matched", "own_weights", "automatic"])]
+    cases: Vec<String>,
+    #[arg(long, value_delimiter = ',', default_value = "1,2,3", requires = "against")]
+    seeds: Vec<u32>,
+    /// Folder for runs and results [default: lightly in cargo's target/tmp]
+    #[arg(long, value_name = "DIR", requires = "against")]
+    keep: Option<PathBuf>,
+}
 
 struct Race<'a> {
-    folder: &'a Path,
-    data: &'a DataSet,
-    options: &'a Options,
+    options: &'a RaceOptions,
+    data: DataSet,
+    series: Series,
 }
 
-/// m2t first takes as many steps as lightly did, with its settings. Then it trains by the automatic recipe, on as many
-/// images as that run took in half of lightly's time.
-pub(super) fn race(folder: &Path, data: &DataSet, options: &Options) -> Result<Panel> {
+pub(super) fn race(data: Option<&Path>, options: &RaceOptions) -> Result<()> {
+    let kept = series::kept_folder(options.keep.as_deref(), LIGHTLY)?;
+    let data = data.map_or_else(|| DataSet::cifar10(&kept), |folder| DataSet::of_user(folder, 0))?;
+    let choice = format!("{} {} {}", data.folder.display(), options.steps, options.channels);
+    let series = Series::open(&kept, &choice)?;
     let race = Race {
-        folder,
-        data,
         options,
+        data,
+        series,
     };
-    let lines = race.baseline()?;
-    let theirs = Curve {
-        name: "lightly".to_owned(),
-        points: lines
-            .iter()
-            .map(point_of)
-            .collect::<Option<_>>()
-            .context("lightly printed no accuracy")?,
-    };
-    let n_steps = largest(&lines, "step").context("lightly took no step")?;
-    let matched = race.train("m2t, lightly's settings", "lightly_cifar10", THEIR_BATCH, n_steps)?;
-    report("matched", &matched, &theirs, n_steps);
-    let n_images = (n_steps * THEIR_BATCH) as f64 * theirs.end().x / 2.0 / matched.end().x;
-    let n_steps = (n_images as u64).div_ceil(OUR_BATCH);
-    let automatic = race.train("m2t, automatic recipe", "automatic", OUR_BATCH, n_steps)?;
-    report("automatic", &automatic, &theirs, n_steps);
-    Ok(Panel {
-        title: format!("{}, ResNet-18 with {} channels", data.name(), options.channels),
-        x_label: "minutes",
-        curves: vec![automatic, theirs, matched],
-        levels: Vec::new(),
-    })
-}
-
-fn point_of(line: &Value) -> Option<Point> {
-    Some(Point {
-        x: line["seconds"].as_f64()? / 60.0,
-        top1: line["top1"].as_f64()?,
-        error: line["standard_error"].as_f64()?,
-    })
-}
-
-fn report(case: &str, ours: &Curve, theirs: &Curve, n_steps: u64) {
-    let goal = theirs.end();
-    let seconds = time_to_reach(&ours.pairs(), goal.top1);
-    let line = ours
-        .line(case)
-        .against("lightly", &[goal.top1])
-        .with("steps", n_steps)
-        .with("baseline_curve", json!(theirs.pairs()))
-        .with("seconds_to_baseline", seconds.map(rounded))
-        .with(
-            "time_ratio",
-            seconds.map(|seconds| rounded(60.0 * goal.x / seconds)),
-        );
-    println!("{line}");
+    let cases: Vec<&str> = [LIGHTLY]
+        .into_iter()
+        .chain(options.cases.iter().map(String::as_str))
+        .collect();
+    let jobs = cases
+        .iter()
+        .flat_map(|&case| options.seeds.iter().map(move |&seed| (case, seed)));
+    race.series.measure(jobs, |case, seed| match case {
+        LIGHTLY => json_lines(&mut race.lightly(seed)?)?
+            .pop()
+            .context("lightly printed no accuracy"),
+        case => race.ours(case, seed),
+    })?;
+    let theirs = race.series.results(LIGHTLY, &options.seeds)?;
+    let seconds = |results: &[Value]| Mean::of(&numbers(results, "cpu_seconds")).value;
+    for case in cases {
+        let results = race.series.results(case, &options.seeds)?;
+        let line = Measurement::new("accuracy", case, "%", &numbers(&results, "top1"))
+            .against(LIGHTLY, &numbers(&theirs, "top1"))
+            .with("steps", options.steps)
+            .with("knn", paired(&results, &theirs, "top1"))
+            .with("loss", paired(&results, &theirs, "loss"))
+            .with("cpu_seconds", seconds(&results).round())
+            .with("time_ratio", rounded(seconds(&theirs) / seconds(&results)));
+        println!("{line}");
+    }
+    Ok(())
 }
 
 impl Race<'_> {
-    fn baseline(&self) -> Result<Vec<Value>> {
-        let Options {
-            seconds,
-            channels,
-            seed,
-            ..
-        } = self.options;
+    fn lightly(&self, seed: u32) -> Result<Command> {
+        let RaceOptions { steps, channels, .. } = self.options;
         let mut lightly = script("lightly_accuracy")?;
         lightly
             .arg(self.data.folder.join("train"))
             .arg(self.data.held_out()?);
-        let options = format!("--seconds={seconds} --channels={channels} --seed={seed} --points={N_POINTS}");
-        json_lines(lightly.args(options.split(' ')))
+        lightly.args(format!("--steps={steps} --channels={channels} --seed={seed}").split(' '));
+        Ok(lightly)
     }
 
-    fn train(&self, name: &'static str, recipe: &str, batch: u64, n_steps: u64) -> Result<Curve> {
-        let Options { channels, seed, .. } = self.options;
-        let network = format!("arch=resnet18 stem=small channels={channels} pixels=32 dtype=float32");
-        let length = format!("batch={batch} steps={n_steps} seed={seed}");
-        let threads = format!("threads_per_device={} run.evaluate=off", n_cores());
-        let checkpoints = format!(
-            "run.checkpoint_every={} {KEEP_ALL}",
-            n_steps.div_ceil(N_POINTS as u64)
+    fn ours(&self, case: &str, seed: u32) -> Result<Value> {
+        let RaceOptions { steps, channels, .. } = self.options;
+        // The automatic recipe takes the same images in smaller batches.
+        let (recipe, split) = if case == "automatic" {
+            (case, 2)
+        } else {
+            (PRESET, 1)
+        };
+        let sets = format!(
+            "arch=resnet18 stem=small channels={channels} pixels=32 dtype=float32 batch={} steps={} seed={seed} \
+             threads_per_device=1 run.loader_threads=1 run.evaluate=off run.measured_images=0",
+            BATCH / split,
+            steps * split
         );
-        let sets = [network, length, threads, checkpoints].join(" ");
         let sets: Vec<String> = sets.split(' ').map(str::to_owned).collect();
-        let run = self.folder.join(recipe);
-        let began = SystemTime::now();
-        succeed(programs::train(self.data, &run, &sets).args(["-d", "cpu:1", "-f", recipe]))?;
-        Curve::of_run(name, &run, began, |checkpoint| {
-            programs::accuracy("knn", checkpoint, self.data, &KNN)
-        })
+        let run = self.series.run_folder(case, seed);
+        // A run that continued would count only a part of its time.
+        if run.exists() {
+            std::fs::remove_dir_all(&run)?;
+        }
+        if case == "matched" {
+            self.import_lightlys_weights(&run, seed, &sets)?;
+        }
+        let mut train = programs::train(&self.data, &run, &sets);
+        let cpu_seconds = programs::cpu_seconds(train.args(["-d", "cpu:1", "-f", recipe]))?;
+        let top1 = programs::accuracy_on(1, "knn", &run, &self.data, &KNN)?.top1;
+        let metrics = std::fs::read_to_string(run.join("metrics.jsonl"))?;
+        let last: Vec<Value> = metrics
+            .lines()
+            .rev()
+            .take(N_LAST)
+            .map(str::parse)
+            .collect::<Result<_, _>>()?;
+        let loss = rounded(Mean::of(&numbers(&last, "loss")).value);
+        Ok(json!({"top1": top1, "loss": loss, "cpu_seconds": cpu_seconds}))
+    }
+
+    fn import_lightlys_weights(&self, run: &Path, seed: u32, sets: &[String]) -> Result<()> {
+        let file = run.with_extension("safetensors");
+        succeed(self.lightly(seed)?.arg("--initial-weights").arg(&file))?;
+        let mut import = m2t("import");
+        import.arg(file).arg("--to").arg(run).args(["-f", PRESET]);
+        import.arg("--data").arg(&self.data.folder);
+        succeed(import.args(sets.iter().map(|set| format!("--set={set}"))))
     }
 }

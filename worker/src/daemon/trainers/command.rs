@@ -99,6 +99,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn idle_threads_of_a_trainer_soon_sleep() {
+        let command = command(Path::new("m2t-trainer"), Path::new("socket"), None, None);
+        let mut variables = command.as_std().get_envs();
+        let found = variables.find_map(|(name, value)| value.filter(|_| name == "GOMP_SPINCOUNT"));
+        let is_users = std::env::var_os("GOMP_SPINCOUNT").or(std::env::var_os("OMP_WAIT_POLICY"));
+        assert_eq!(found, is_users.is_none().then_some(SPIN_COUNT.as_ref()));
+    }
+
+    #[test]
     fn settings_of_logs_are_passed_on() {
         for name in [
             "CUDNN_LOGLEVEL_DBG",
