@@ -134,7 +134,7 @@ fn completions_and_man_pages_are_of_every_program() {
 #[test]
 fn the_help_lists_every_command() {
     let help = said("m2t", &["--help"]);
-    assert!(help.contains("Commands to train:\n  train "), "{help}");
+    assert!(help.contains("\nCommands:\n To train\n  train "), "{help}");
     assert!(help.contains("Examples:\n  m2t train photos/"), "{help}");
     let page = said("m2t", &["__describe", "page"]);
     let names: Vec<&str> = page

@@ -61,7 +61,7 @@ fn add_command(folder: &Folder, command: &str, names: &mut Names) {
         let text = line.trim_start();
         match line.len() - text.len() {
             0 => section = line,
-            2 if section.starts_with("Commands") && !text.starts_with("help ") => {
+            2 if section == "Commands:" && !text.starts_with("help ") => {
                 let below = text.split(' ').next().unwrap();
                 add_command(folder, &format!("{command} {below}"), names);
             }

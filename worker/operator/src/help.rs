@@ -4,33 +4,28 @@ use std::fmt::Write;
 
 /// The commands by task.
 const GROUPS: [(&str, &[&str]); 6] = [
+    ("To train", &["train", "demo", "launch", "recipe", "doctor"]),
     (
-        "Commands to train",
-        &["train", "demo", "launch", "recipe", "doctor"],
-    ),
-    (
-        "Commands for a running run",
+        "While a run trains",
         &["status", "pause", "resume", "stop", "drain", "readmit"],
     ),
     (
-        "Commands to judge a run",
+        "To judge a run",
         &["report", "metrics", "knn", "probe", "eval", "audit"],
     ),
-    (
-        "Commands for weights",
-        &["export", "features", "import", "checkpoint"],
-    ),
-    ("Commands for images", &["data"]),
-    ("Commands for your shell", &["completions", "man"]),
+    ("For weights", &["export", "features", "import", "checkpoint"]),
+    ("For images", &["data"]),
+    ("For your shell", &["completions", "man"]),
 ];
 
-/// Returns clap's template for the help of `m2t`, because clap itself lists all commands in one block.
+/// Returns clap's template for the help of `m2t`, because clap itself lists all commands in one block. The groups
+/// are indented below one title, since scripts find the commands by that title.
 pub fn template(commands: &clap::Command) -> String {
-    let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    let mut text = "{about-with-newline}\n{usage-heading} {usage}\n\nCommands:".to_owned();
     let indent = " ".repeat(15);
     for (heading, names) in GROUPS {
         // Writing to a String cannot fail.
-        let _ = writeln!(text, "\n{heading}:");
+        let _ = writeln!(text, "\n {heading}");
         for name in names {
             let command = commands.find_subcommand(name).expect("the groups name commands");
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
