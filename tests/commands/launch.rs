@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use rustix::process::{Pid, Signal, kill_process};
-use testbed::{Process, photographs, wait_until_gone};
+use testbed::{Process, parent_of, photographs, wait_until_gone};
 
 use crate::fixture::CommandFixture;
 
@@ -93,6 +93,9 @@ impl Site {
     fn pid_of(&self, program: &str, more: &str) -> i32 {
         let mut found = self.processes(program);
         found.retain(|(_, command)| command.contains(more));
+        // Between fork and exec, a child has the command line of its parent.
+        let pids: Vec<i32> = found.iter().map(|(pid, _)| *pid).collect();
+        found.retain(|(pid, _)| parent_of(*pid).is_some_and(|parent| !pids.contains(&parent)));
         assert_eq!(found.len(), 1, "{program} {more}: {found:?}");
         found[0].0
     }

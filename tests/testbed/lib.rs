@@ -34,7 +34,7 @@ pub use fleet::{Fleet, FleetSettings};
 pub use hostile_images::hostile_images;
 pub use netns::{Machine, Network};
 pub use photographs::{N_PHOTOGRAPHS, photographs, real_photographs};
-pub use process::{Process, signal, wait_until_gone};
+pub use process::{Process, parent_of, signal, wait_until_gone};
 pub use python::python;
 pub use s3::{S3, StoreFault, StoreProxy};
 pub use sharing::Sharing;
