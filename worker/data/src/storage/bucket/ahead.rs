@@ -23,7 +23,7 @@ use super::span;
 use super::version::Version;
 
 /// The most blocks that all readers of a bucket together have asked for and not yet taken.
-pub(super) const MOST_AHEAD: u64 = 128;
+pub(super) const MOST_AHEAD: u64 = 64;
 pub(super) const BLOCKS_PER_REQUEST: u64 = 4;
 /// The longest step, in blocks, that counts as reading in order. It passes over a large photograph.
 const NEAR: u64 = 16;
@@ -131,9 +131,9 @@ impl Request {
         let bucket = supply.bucket.clone();
         let version = Arc::clone(supply.version);
         let life = move || {
-            let send = |block, bytes| {
+            let send = |block, bytes: &mut Vec<u8>| {
                 sender
-                    .send((block, bytes))
+                    .send((block, std::mem::take(bytes)))
                     .map_err(|_| io::ErrorKind::BrokenPipe.into())
             };
             let _ = span::download(&bucket, &version, numbers, send);

@@ -13,6 +13,7 @@
 
 use std::cell::RefCell;
 use std::fs::{self, File};
+use std::io::IoSlice;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -90,12 +91,11 @@ impl BlockCache {
 
     /// Stores a block if there is room.
     pub(super) fn keep(&self, block: Block, bytes: &[u8]) {
-        let mut stored = Vec::with_capacity(block.stored_size());
-        for (number, page) in bytes.chunks(PAGE).enumerate() {
-            stored.extend_from_slice(page);
-            stored.extend(block.checksum(number, page));
-        }
-        self.room.add(&self.path_of(block), &stored);
+        let pages = bytes.chunks(PAGE).enumerate();
+        let pages = Vec::from_iter(pages.map(|(number, page)| (page, block.checksum(number, page))));
+        let parts = pages.iter().flat_map(|(page, checksum)| [*page, checksum]);
+        self.room
+            .add(&self.path_of(block), &mut Vec::from_iter(parts.map(IoSlice::new)));
     }
 
     fn path_of(&self, block: Block) -> PathBuf {

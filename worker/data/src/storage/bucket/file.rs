@@ -16,8 +16,10 @@ use super::{Remote, span};
 use crate::base::parallel::lock;
 use crate::base::store_failure::to_io;
 
-/// Blocks that stay in memory for readers in order: three for each thread that lists archives.
-const MAX_DOWNLOADS: usize = 48;
+/// Blocks that stay in memory for a reader in order.
+const N_RECENT: u64 = 3;
+/// The same for all threads that list archives.
+const MAX_DOWNLOADS: usize = 16 * N_RECENT as usize;
 
 /// What the next reads will be, which decides how much is downloaded when the cache has no room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,14 +133,15 @@ impl RemoteFile {
         (0..self.n_blocks()).map(|number| self.version.block(number))
     }
 
-    /// Downloads those of these blocks that the cache lacks, with one request for all in a row. Returns `false` if it
-    /// gave up, because the cache is full or they are no longer wanted.
+    /// Downloads those of these blocks that the cache lacks, with one request for all in a row. Returns `false` if some
+    /// are still missing, because the cache is full or they are no longer wanted.
     pub(crate) fn fill(&self, mut numbers: Range<u64>, is_wanted: impl Fn() -> bool) -> io::Result<bool> {
         let Some(cache) = self.cache() else {
             return Ok(false);
         };
         let is_missing = |number| !cache.has(self.version.block(number));
         let may_fetch = |number| is_wanted() && cache.has_room(self.version.block(number));
+        let asked = numbers.clone();
         while let Some(missing) = span::first_missing(numbers.clone(), is_missing) {
             numbers.start = missing.end;
             if !may_fetch(missing.start) {
@@ -149,8 +152,8 @@ impl RemoteFile {
                 continue;
             }
             let mut has_given_up = false;
-            let keep = |block: Block, bytes: Vec<u8>| {
-                cache.keep(block, &bytes);
+            let keep = |block: Block, bytes: &mut Vec<u8>| {
+                cache.keep(block, bytes);
                 has_given_up = block.number + 1 < missing.end && !may_fetch(block.number + 1);
                 match has_given_up {
                     true => Err(io::ErrorKind::Other.into()),
@@ -163,7 +166,7 @@ impl RemoteFile {
             }
             downloaded?;
         }
-        Ok(true)
+        Ok(span::first_missing(asked, is_missing).is_none())
     }
 
     /// Downloads a block, and offers it to the cache.
@@ -187,6 +190,8 @@ impl RemoteFile {
         }
         if self.in_order.is_none() {
             self.remote.downloads.remove(block);
+        } else if let Some(passed) = block.number.checked_sub(N_RECENT) {
+            self.remote.downloads.remove(self.version.block(passed));
         }
         Ok(content.insert(bytes.into()).clone())
     }

@@ -8,7 +8,7 @@
 //! cost downloads.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io;
+use std::io::{self, IoSlice, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -31,6 +31,9 @@ const SWEEP_PAUSE: Duration = Duration::from_secs(300);
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 /// A sweep frees one part in so many, so that the next blocks need none.
 const SWEPT_SHARE: u64 = 8;
+/// About 128 KiB. A larger write makes Linux clear a large run of new pages, which takes three times as long in a
+/// virtual machine.
+const PARTS_PER_WRITE: usize = 32;
 
 pub(super) struct Room {
     folder: PathBuf,
@@ -78,8 +81,8 @@ impl Room {
     }
 
     /// Writes a file, unless it exists or there is no room.
-    pub(super) fn add(&self, path: &Path, bytes: &[u8]) {
-        let size = on_disk(bytes.len() as u64);
+    pub(super) fn add(&self, path: &Path, parts: &mut [IoSlice<'_>]) {
+        let size = on_disk(parts.iter().map(|part| part.len() as u64).sum());
         if !self.has(size) {
             return;
         }
@@ -92,7 +95,7 @@ impl Room {
             write_count(count, used + size)?;
             fs::create_dir_all(path.with_file_name(""))?;
             let beside = self.folder.join(HALF_WRITTEN);
-            let written = fs::write(&beside, bytes).and_then(|()| fs::rename(&beside, path));
+            let written = write_parts(&beside, parts).and_then(|()| fs::rename(&beside, path));
             if written.is_err() {
                 fs::remove_file(&beside)?;
             }
@@ -212,6 +215,17 @@ struct StoredFile {
 
 pub(super) fn on_disk(size: u64) -> u64 {
     size.next_multiple_of(CLUSTER)
+}
+
+fn write_parts(path: &Path, mut parts: &mut [IoSlice<'_>]) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    while !parts.is_empty() {
+        match file.write_vectored(&parts[..parts.len().min(PARTS_PER_WRITE)])? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            n_written => IoSlice::advance_slices(&mut parts, n_written),
+        }
+    }
+    Ok(())
 }
 
 /// The count is followed by its complement, which damage and a read during a write are unlikely to keep.

@@ -17,12 +17,13 @@ struct Cutter<'a, F> {
     take: F,
 }
 
-/// Gives each block to `take` as soon as it is complete. An error of `take` ends the download.
+/// Gives each block to `take` as soon as it is complete. A buffer that `take` leaves holds the next block, since new
+/// memory costs more time than the download itself. An error of `take` ends the download.
 pub(super) fn download(
     bucket: &Bucket,
     version: &Version,
     numbers: Range<u64>,
-    take: impl FnMut(Block, Vec<u8>) -> io::Result<()>,
+    take: impl FnMut(Block, &mut Vec<u8>) -> io::Result<()>,
 ) -> io::Result<()> {
     let range = numbers.start * BLOCK..version.object.size.min(numbers.end * BLOCK);
     let mut cutter = Cutter {
@@ -43,7 +44,7 @@ pub(super) fn first_missing(mut numbers: Range<u64>, is_missing: impl Fn(u64) ->
     Some(start..numbers.find(|number| !is_missing(*number)).unwrap_or(end))
 }
 
-impl<F: FnMut(Block, Vec<u8>) -> io::Result<()>> Write for Cutter<'_, F> {
+impl<F: FnMut(Block, &mut Vec<u8>) -> io::Result<()>> Write for Cutter<'_, F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let block = self.version.block(self.number);
         let n_lacking = block.size - self.bytes.len();
@@ -52,7 +53,8 @@ impl<F: FnMut(Block, Vec<u8>) -> io::Result<()>> Write for Cutter<'_, F> {
         self.bytes.extend_from_slice(&bytes[..n_taken]);
         if n_taken == n_lacking {
             self.number += 1;
-            (self.take)(block, std::mem::take(&mut self.bytes))?;
+            (self.take)(block, &mut self.bytes)?;
+            self.bytes.clear();
         }
         Ok(n_taken)
     }
