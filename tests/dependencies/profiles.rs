@@ -1,4 +1,4 @@
-//! The programs that users get differ from the tested ones only in being optimised further.
+//! The programs that users get are built as the tested ones are.
 
 use crate::root;
 
@@ -12,12 +12,8 @@ fn table(name: &str) -> Vec<String> {
 }
 
 #[test]
-fn dist_has_every_setting_of_release_but_its_lower_optimisation() {
-    let dist = table("profile.dist");
-    for setting in table("profile.release") {
-        assert!(dist.contains(&setting), "[profile.dist] lacks {setting}");
-    }
-    let mut of_packages = table("profile.release.package");
-    of_packages.retain(|setting| !setting.contains(".opt-level"));
-    assert_eq!(table("profile.dist.package"), of_packages);
+fn dist_has_the_settings_of_release_and_no_others() {
+    assert_eq!(table("profile.dist"), ["inherits = \"release\""]);
+    let manifest = std::fs::read_to_string(root().join("Cargo.toml")).unwrap();
+    assert!(!manifest.contains("[profile.dist."));
 }

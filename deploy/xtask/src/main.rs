@@ -23,6 +23,10 @@ use workspace::Workspace;
 
 const DIST: &str = "dist";
 const RELEASE: &str = "release";
+const BENCH_USAGE: &str = "\
+Usage: cargo xtask bench NAME [OPTIONS]
+
+`cargo xtask bench NAME --help` builds the benchmarks, and lists the options of one.";
 
 /// Development commands of m2t
 #[derive(Parser)]
@@ -46,8 +50,8 @@ enum Task {
     /// Measure the real programs, and print one line of JSON per result
     #[command(disable_help_flag = true)]
     Bench {
-        /// Cargo's profile for the programs: `dist` as in packages, or `release` as in the tests
-        #[arg(long, default_value = DIST, value_parser = [DIST, RELEASE])]
+        /// Cargo's profile for the programs; both have the same settings
+        #[arg(long, default_value = RELEASE, value_parser = [DIST, RELEASE])]
         profile: String,
         #[command(flatten)]
         passed_on: PassedOn,
@@ -70,6 +74,13 @@ struct PassedOn {
     /// `--help` lists them
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     options: Vec<String>,
+}
+
+impl PassedOn {
+    fn asks_only_for_help(&self) -> bool {
+        let is_help = |option: &String| matches!(option.as_str(), "-h" | "--help" | "help");
+        self.options.iter().all(is_help)
+    }
 }
 
 fn main() -> ExitCode {
@@ -106,6 +117,13 @@ fn run(task: Task) -> Result<ExitCode> {
                     .arg("demo")
                     .current_dir(folder),
             )
+        }
+        Task::Bench { passed_on, .. } if passed_on.asks_only_for_help() => {
+            print!(
+                "{BENCH_USAGE}\n\n{}",
+                include_str!("../../../tests/benches/help.txt")
+            );
+            Ok(ExitCode::SUCCESS)
         }
         Task::Bench { profile, passed_on } => {
             let programs = build(&profile)?;
