@@ -210,6 +210,8 @@ fn an_automatic_run_shows_its_teacher_and_continues_from_its_mirror_without_the_
         "| frozen teacher | `vit` at 24 pixels",
         "| cc-by-nc-4.0; its terms",
         "- k-NN teacher: ",
+        "- verdict on the distilled encoder: ",
+        "| distilled encoder, knn, top-1 |",
     ] {
         assert!(card.contains(text), "{text:?} is not in {card}");
     }

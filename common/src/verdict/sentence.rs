@@ -104,7 +104,7 @@ fn for_no_change(finding: &Finding, baseline: &Figure, recipe: &Recipe) -> Strin
     let cost = finding.result.multiply_adds / baseline.multiply_adds;
     if measurable > COARSE {
         format!(
-            "{} held-out images show only a difference of more than {:.0} points, so label more",
+            "{} held-out images cannot reveal a difference below {:.0} points, so label more",
             finding.n_images,
             100.0 * measurable
         )

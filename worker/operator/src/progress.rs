@@ -20,6 +20,8 @@ const TEACHING: &str = "{bar:20} {pos}/{len} images seen by the teacher";
 const DRAW_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between lines where the bar cannot be drawn.
 const LINE_INTERVAL: Duration = Duration::from_secs(60);
+/// The bar has little room, so it leaves out a smaller share of time spent waiting for data.
+const NOTABLE_WAIT: f64 = 0.1;
 
 /// Clones share one bar.
 #[derive(Clone)]
@@ -48,9 +50,9 @@ impl RunProgressBar {
         shown.at = Instant::now();
         shown.bar = None;
         let message = if is_hidden {
-            format!("{}: {}", status.title(), headline(status))
+            format!("{}: {}", status.title(), headline(status, 0.0))
         } else {
-            headline(status)
+            headline(status, NOTABLE_WAIT)
         };
         let bar = match &status.progress {
             _ if let Some(TeacherPass { done, of }) = status.teacher_pass => {
@@ -103,8 +105,8 @@ impl Default for RunProgressBar {
     }
 }
 
-/// Summarises a status in a few words.
-fn headline(status: &Status) -> String {
+/// Summarises a status in a few words. It names the share of a step spent waiting for data from `least_wait` on.
+fn headline(status: &Status, least_wait: f64) -> String {
     let progress = status
         .progress
         .as_ref()
@@ -127,11 +129,15 @@ fn headline(status: &Status) -> String {
         (None, Some(result)) => format!("{} {:.1} %, ", result.method, 100.0 * result.top1),
         (None, None) => String::new(),
     };
+    let wait = if progress.data_wait >= least_wait {
+        format!(", {:.0} % waiting for data", 100.0 * progress.data_wait)
+    } else {
+        String::new()
+    };
     format!(
-        "epoch {} · {quality}{loss}{:.1} images/s, {:.0} % waiting for data",
+        "epoch {} · {quality}{loss}{:.1} images/s{wait}",
         progress.epoch + 1,
-        progress.images_per_second,
-        100.0 * progress.data_wait
+        progress.images_per_second
     )
 }
 

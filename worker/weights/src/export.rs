@@ -251,6 +251,7 @@ fn summary(export: &Export, manifest: &Manifest, tensors: &[NamedTensor], card: 
     let arch = manifest.recipe.model.arch;
     let what = match export.what {
         ExportScope::All => format!("the whole state of a {arch}'s run"),
+        ExportScope::Encoder if model_card::is_distilled(manifest) => format!("the distilled {arch}"),
         ExportScope::Encoder => format!("the {}'s {arch}", export.side().name()),
     };
     let card = card.map_or_else(String::new, |card| format!("; its card is {}", card.display()));

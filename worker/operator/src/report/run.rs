@@ -117,7 +117,9 @@ impl RunReport {
     }
 
     fn add_step(&mut self, line: &MetricsLine, batch: u64) {
-        if let Some(before) = self.generation.replace(line.generation)
+        // The first generation may have left no step.
+        let first_ended = self.events.ends.keys().next().copied();
+        if let Some(before) = self.generation.replace(line.generation).or(first_ended)
             && before < line.generation
         {
             let end = self.events.ends.range(before..line.generation).next();

@@ -67,6 +67,18 @@ fn made_run(folder: &Path, n_steps: u64, set: &str) {
 }
 
 #[test]
+fn a_regroup_before_the_first_step_is_reported() {
+    let root = tempfile::tempdir().unwrap();
+    let (folder, to) = (root.path().join("first"), root.path().join("page.html"));
+    // The only step is of generation 3.
+    made_run(&folder, 1, "lr256=0.3");
+    call(&[folder.to_str().unwrap(), "--to", to.to_str().unwrap()]).unwrap();
+    let regroups = &data(to)["runs"][0]["regroups"];
+    assert_eq!(regroups.as_array().unwrap().len(), 1);
+    assert_eq!(regroups[0]["reason"], "machine <beta> was lost");
+}
+
+#[test]
 fn one_run_makes_a_page_that_needs_nothing_else() {
     let root = tempfile::tempdir().unwrap();
     let (folder, to) = (root.path().join("first"), root.path().join("page.html"));

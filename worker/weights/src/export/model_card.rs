@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use m2t_common::Step;
-use m2t_common::evaluation::EvaluationLine;
+use m2t_common::evaluation::{EncoderKind, EvaluationLine};
 use m2t_common::manifest::Manifest;
 use m2t_common::recipe::{Arch, Augment, Length, TeacherNormKind};
 use m2t_common::verdict::{self, Stage};
+use m2t_common::{Step, counted};
 use m2t_data::augment::resized_side;
 use m2t_run_files::{MetricsLine, Warnings, evaluations};
 
@@ -62,13 +62,14 @@ pub(super) fn write(export: &Export, format: ExportFormat, manifest: &Manifest, 
     let file = to.file_name().unwrap_or_default().to_string_lossy();
     let arch = manifest.recipe.model.arch;
     let what = match export.what {
+        ExportScope::Encoder if is_distilled(manifest) => format!("a {arch}"),
         ExportScope::Encoder => format!("the {}'s encoder, a {arch}", export.side().name()),
         ExportScope::All => {
             format!("the whole state of a {arch}'s run: student, teacher, heads, statistics, momentum")
         }
     };
     let method = match manifest.recipe.training.teacher_norm {
-        _ if manifest.recipe.training.distill.is_some() => "distillation of a frozen teacher",
+        _ if is_distilled(manifest) => "distillation of a frozen teacher",
         TeacherNormKind::Momentum => "Momentum² Teacher (arXiv 2101.07525)",
         TeacherNormKind::Batch => "BYOL (arXiv 2006.07733)",
     };
@@ -116,6 +117,11 @@ fn image_options(recipe: &m2t_common::Recipe) -> String {
     options
 }
 
+/// Whether the word "teacher" would mean the frozen model to a reader.
+pub(super) fn is_distilled(manifest: &Manifest) -> bool {
+    manifest.recipe.training.distill.is_some()
+}
+
 fn began(from: &ImportRecord) -> String {
     let (held, file, blake3) = (&from.held, &from.file, &from.blake3);
     format!("from imported weights: {held}, from `{file}` (BLAKE3 `{blake3}`)")
@@ -135,8 +141,9 @@ fn origin(manifest: &Manifest) -> String {
         let epochs = step.0 as f64 / per_epoch as f64;
         row("epochs", &format!("{epochs:.2}, of {per_epoch} steps each"));
     }
-    let (world, per_rank) = (recipe.training.world, recipe.training.batch_per_rank);
-    row("batch", &format!("{batch} images: {world} ranks of {per_rank}"));
+    let ranks = counted(recipe.training.world.into(), "rank");
+    let per_rank = recipe.training.batch_per_rank;
+    row("batch", &format!("{batch} images: {ranks} of {per_rank}"));
     match manifest.n_samples {
         0 => row("images in the data set", "not known"),
         n => row("images in the data set", &n.to_string()),
@@ -189,7 +196,11 @@ fn results(run: &Path, manifest: &Manifest) -> Option<String> {
     let mut lines = evaluations(run, &mut skipped).unwrap_or_default();
     let worth = worth(&lines, manifest);
     lines.retain(|line| line.step <= upto);
-    let key = |line: &EvaluationLine| (line.encoder, line.encoder_name(), line.method);
+    let name = |line: &EvaluationLine| match line.encoder {
+        EncoderKind::Teacher if is_distilled(manifest) => "distilled encoder".to_owned(),
+        _ => line.encoder_name(),
+    };
+    let key = |line: &EvaluationLine| (line.encoder, name(line), line.method);
     let newest: BTreeMap<_, _> = lines.iter().map(|line| (key(line), line)).collect();
     if newest.is_empty() {
         let lack = "The run has no evaluations, so it is not known whether it made the encoder better; `m2t knn` \
@@ -219,7 +230,12 @@ fn worth(evaluations: &[EvaluationLine], manifest: &Manifest) -> String {
     };
     let row = |(name, text): (&str, String)| format!("- k-NN {name}: {text}\n");
     let figures: String = comparison.rows().into_iter().map(row).collect();
-    format!("{figures}- verdict on the teacher: {}\n\n", comparison.text)
+    let judged = if is_distilled(manifest) {
+        "distilled encoder"
+    } else {
+        "teacher"
+    };
+    format!("{figures}- verdict on the {judged}: {}\n\n", comparison.text)
 }
 
 fn loading(export: &Export, format: ExportFormat, file: &str, arch: Arch) -> String {
