@@ -1,7 +1,9 @@
 //! `bench claim`: whether momentum statistics let few images a rank learn as well as synchronised BatchNorm does.
 //!
 //! The first three rows are those of Table 1 of arXiv 2101.07525. Runs of one seed begin with the same weights and take
-//! the same batches, so they are compared in pairs.
+//! the same batches, so they are compared in pairs. A row with momentum statistics counts as a gain if its k-NN accuracy
+//! exceeds that of `per_rank` by more than two paired standard errors. It confirms the claim if it is also within two of
+//! `synchronised`.
 
 use std::path::{Path, PathBuf};
 
