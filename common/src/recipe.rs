@@ -50,7 +50,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Step;
 use crate::sampler::{DistributedSampler, ViewCycle};
-use crate::schedule::{LearningRateSchedule, Schedule, is_published_weight, published_weight};
+use crate::schedule::{LearningRateSchedule, Schedule, is_one, one};
 pub use augment::{Augment, AugmentOn};
 pub use baseline::{USUAL_PIXELS, suited_pixels, weights_pixels};
 pub use choice::Choice;
@@ -187,8 +187,11 @@ pub struct Training {
     pub trust_coefficient: f64,
     /// m₀, the initial momentum of the teacher's parameters.
     pub parameter_momentum: f64,
+    /// m(T), which that momentum reaches along half a cosine.
+    #[serde(default = "one", skip_serializing_if = "is_one")]
+    pub final_parameter_momentum: f64,
     /// α₀, the initial weight of the batch in the teacher's statistics.
-    #[serde(default = "published_weight", skip_serializing_if = "is_published_weight")]
+    #[serde(default = "one", skip_serializing_if = "is_one")]
     pub statistics_momentum: f64,
     /// The statistics by which the teacher normalises.
     #[serde(default, skip_serializing_if = "TeacherNormKind::is_momentum")]
@@ -347,6 +350,7 @@ impl Recipe {
             peak_learning_rate: self.peak_learning_rate(),
             milestones: training.milestone_epochs.iter().map(in_steps).collect(),
             parameter_momentum: training.parameter_momentum,
+            final_parameter_momentum: training.final_parameter_momentum,
             statistics_momentum: training.statistics_momentum,
         };
         Ok(TrainingPlan { sampler, schedule })

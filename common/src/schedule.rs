@@ -36,19 +36,22 @@ pub struct Schedule {
     pub milestones: Vec<u64>,
     /// m₀, the initial momentum of the teacher's parameters.
     pub parameter_momentum: f64,
+    /// m(T), which that momentum reaches along half a cosine.
+    #[serde(default = "one", skip_serializing_if = "is_one")]
+    pub final_parameter_momentum: f64,
     /// α₀, the initial weight of the batch in the teacher's statistics.
-    #[serde(default = "published_weight", skip_serializing_if = "is_published_weight")]
+    #[serde(default = "one", skip_serializing_if = "is_one")]
     pub statistics_momentum: f64,
 }
 
-/// Stored recipes and plans leave out the published α₀, so that those of earlier releases keep their digests.
-pub(crate) fn published_weight() -> f64 {
+/// The published m(T) and α₀. Stored recipes and plans leave them out, so that those of earlier releases keep their digests.
+pub(crate) fn one() -> f64 {
     1.0
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
-pub(crate) fn is_published_weight(weight: &f64) -> bool {
-    weight.to_bits() == published_weight().to_bits()
+pub(crate) fn is_one(value: &f64) -> bool {
+    value.to_bits() == one().to_bits()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -79,7 +82,8 @@ impl Schedule {
     }
 
     fn momentum_of_parameters(&self, i: u64) -> f64 {
-        1.0 - (1.0 - self.parameter_momentum) * (half_turn(i, self.total_steps).cos() + 1.0) / 2.0
+        let last = self.final_parameter_momentum;
+        last - (last - self.parameter_momentum) * (half_turn(i, self.total_steps).cos() + 1.0) / 2.0
     }
 
     /// The history begins without any image, so the first steps average their batches until that gives a batch less
@@ -125,6 +129,7 @@ mod tests {
             peak_learning_rate: 0.2,
             milestones: vec![60, 80],
             parameter_momentum: 0.99,
+            final_parameter_momentum: 1.0,
             statistics_momentum: 1.0,
         }
     }
@@ -177,6 +182,20 @@ mod tests {
         ] {
             let [own, whole] = [&quarter, &published].map(|one| one.at(Step(step)).statistics_momentum);
             assert!((own / whole - share).abs() < 1e-12, "{step}: {own} of {whole}");
+        }
+    }
+
+    #[test]
+    fn the_momentum_of_the_parameters_ends_at_its_final_value() {
+        for (last, expected) in [(0.99, [0.99, 0.99, 0.99]), (0.998, [0.99, 0.994, 0.998])] {
+            let schedule = Schedule {
+                final_parameter_momentum: last,
+                ..schedule(LearningRateSchedule::Cosine)
+            };
+            for (step, expected) in [0, 50, 100].into_iter().zip(expected) {
+                let momentum = schedule.at(Step(step)).parameter_momentum;
+                assert!((momentum - expected).abs() < 1e-12, "{step}: {momentum}");
+            }
         }
     }
 

@@ -59,6 +59,7 @@ struct Settings {
     teacher_statistics: TeacherStatistics,
     warm_start: Option<WarmStart>,
     projector_lr_share: Option<f64>,
+    final_parameter_momentum: Option<f64>,
     statistics_momentum: Option<f64>,
 }
 
@@ -137,6 +138,7 @@ impl Case {
             peak_learning_rate: self.case.lr,
             milestones: Vec::new(),
             parameter_momentum: self.case.parameter_momentum,
+            final_parameter_momentum: self.case.final_parameter_momentum.unwrap_or(1.0),
             statistics_momentum: self.case.statistics_momentum.unwrap_or(1.0),
         }
     }

@@ -46,6 +46,8 @@ CASES = {
     | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 1.0}},
     "history_sgd_3ranks_global": {"ranks": 3, "optimizer": "sgd", "lr": 0.02, "statistics_momentum": 0.3}
     | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 1.0}},
+    "ending_sgd_2ranks_global": {"ranks": 2, "optimizer": "sgd", "lr": 0.02, "final_parameter_momentum": 0.92}
+    | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 1.0}},
 }
 
 
@@ -221,13 +223,15 @@ class Run:
         if is_global and case.get("teacher_norm") == "batch":
             shared = {name: mean_of([own[name] for own in self.history]) for name in self.history[0]}
             self.history = [dict(shared) for _ in ranks]
+        last = case.get("final_parameter_momentum", 1)
+        rise = last - case["parameter_momentum"]
         for name, p in self.teacher.items():
-            p.lerp_(self.student[name].detach(), (1 - case["parameter_momentum"]) * later)
+            p.lerp_(self.student[name].detach(), 1 - last + rise * later)
         return {
             "loss_by_rank": [loss.item() for loss in losses],
             "gradient_norm": gradient.norm().item(),
             "learning_rate": rate,
-            "parameter_momentum": 1 - (1 - case["parameter_momentum"]) * now,
+            "parameter_momentum": last - rise * now,
             "statistics_momentum": alpha,
         }
 
