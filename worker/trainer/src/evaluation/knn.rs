@@ -3,6 +3,8 @@
 //! The k training images with the largest cosine vote for their classes, each with the weight exp(cosine/T).
 //! Each device searches its own training images. The owner of the held-out chunk then counts the votes.
 
+use std::cmp::Ordering;
+
 use itertools::Itertools;
 use m2t_common::evaluation::KnnSettings;
 use m2t_common::sampler::Sample;
@@ -115,8 +117,9 @@ impl<'a> NeighbourSearch<'a> {
             let mut cosines = rows.to_device(block.rows.device()).matmul(&block.rows.tr()); // [n, m]
             let cosines = cosines.masked_fill_(&block.is_damaged, f64::NEG_INFINITY);
             for (nears, found) in nearest.iter_mut().zip(largest(&cosines, self.k, &block.images)) {
-                let found = found.into_iter().filter(|near| near.cosine > f64::NEG_INFINITY);
-                *nears = self.k_nearest(nears.drain(..).chain(found));
+                for near in found.into_iter().filter(|near| near.cosine > f64::NEG_INFINITY) {
+                    self.insert(nears, near);
+                }
             }
         }
         nearest
@@ -144,11 +147,25 @@ impl<'a> NeighbourSearch<'a> {
         Ok((0..n).map(of_row).collect())
     }
 
-    /// Returns the nearest first, and equally near images by index.
     fn k_nearest(&self, all: impl Iterator<Item = Neighbour>) -> Vec<Neighbour> {
-        let sorted = all.sorted_by(|a, b| b.cosine.total_cmp(&a.cosine).then(a.image.cmp(&b.image)));
-        sorted.take(self.k).collect()
+        all.sorted_by(by_distance).take(self.k).collect()
     }
+
+    /// Keeps `nearest` sorted, and at most k long. Most images lie beyond the k-th, and cost one comparison.
+    fn insert(&self, nearest: &mut Vec<Neighbour>, near: Neighbour) {
+        let is_nearer = |other: &Neighbour| by_distance(other, &near).is_lt();
+        if nearest.len() == self.k && nearest.last().is_none_or(is_nearer) {
+            return;
+        }
+        nearest.insert(nearest.partition_point(is_nearer), near);
+        nearest.truncate(self.k);
+    }
+}
+
+/// Puts the nearest first, and equally near images by index.
+fn by_distance(one: &Neighbour, other: &Neighbour) -> Ordering {
+    let by_cosine = other.cosine.total_cmp(&one.cosine);
+    by_cosine.then(one.image.cmp(&other.image))
 }
 
 /// Returns the classes by descending weight. Among equal weights, the nearest neighbour's class is first.
