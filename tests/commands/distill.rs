@@ -215,6 +215,15 @@ fn an_automatic_run_shows_its_teacher_and_continues_from_its_mirror_without_the_
     ] {
         assert!(card.contains(text), "{text:?} is not in {card}");
     }
+    for (side, name) in [("teacher", "the distilled "), ("student", "the student's ")] {
+        let said = fixture.run(
+            &format!("m2t export second --side {side} --to {side}.safetensors"),
+            0,
+        );
+        let card = fs::read_to_string(fixture.path(&format!("{side}.md"))).unwrap();
+        assert!(said.contains(&format!("{name}resnet")), "{said}");
+        assert!(card.contains(&format!("{name}encoder, a resnet")), "{card}");
+    }
 }
 
 #[test]

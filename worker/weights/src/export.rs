@@ -137,6 +137,15 @@ impl ExportEncoder {
             Self::Teacher => "teacher",
         }
     }
+
+    /// In a distillation, readers would take "teacher" for the frozen model.
+    fn adjective(self, manifest: &Manifest) -> &'static str {
+        match self {
+            Self::Student => "student's",
+            Self::Teacher if manifest.recipe.training.distill.is_some() => "distilled",
+            Self::Teacher => "teacher's",
+        }
+    }
 }
 
 impl Export {
@@ -251,8 +260,7 @@ fn summary(export: &Export, manifest: &Manifest, tensors: &[NamedTensor], card: 
     let arch = manifest.recipe.model.arch;
     let what = match export.what {
         ExportScope::All => format!("the whole state of a {arch}'s run"),
-        ExportScope::Encoder if model_card::is_distilled(manifest) => format!("the distilled {arch}"),
-        ExportScope::Encoder => format!("the {}'s {arch}", export.side().name()),
+        ExportScope::Encoder => format!("the {} {arch}", export.side().adjective(manifest)),
     };
     let card = card.map_or_else(String::new, |card| format!("; its card is {}", card.display()));
     format!(

@@ -62,14 +62,13 @@ pub(super) fn write(export: &Export, format: ExportFormat, manifest: &Manifest, 
     let file = to.file_name().unwrap_or_default().to_string_lossy();
     let arch = manifest.recipe.model.arch;
     let what = match export.what {
-        ExportScope::Encoder if is_distilled(manifest) => format!("a {arch}"),
-        ExportScope::Encoder => format!("the {}'s encoder, a {arch}", export.side().name()),
+        ExportScope::Encoder => format!("the {} encoder, a {arch}", export.side().adjective(manifest)),
         ExportScope::All => {
             format!("the whole state of a {arch}'s run: student, teacher, heads, statistics, momentum")
         }
     };
     let method = match manifest.recipe.training.teacher_norm {
-        _ if is_distilled(manifest) => "distillation of a frozen teacher",
+        _ if manifest.recipe.training.distill.is_some() => "distillation of a frozen teacher",
         TeacherNormKind::Momentum => "Momentum² Teacher (arXiv 2101.07525)",
         TeacherNormKind::Batch => "BYOL (arXiv 2006.07733)",
     };
@@ -117,9 +116,12 @@ fn image_options(recipe: &m2t_common::Recipe) -> String {
     options
 }
 
-/// Whether the word "teacher" would mean the frozen model to a reader.
-pub(super) fn is_distilled(manifest: &Manifest) -> bool {
-    manifest.recipe.training.distill.is_some()
+/// Names the encoder that a run evaluates and exports by default.
+fn result_name(manifest: &Manifest) -> &'static str {
+    match manifest.recipe.training.distill {
+        Some(_) => "distilled encoder",
+        None => "teacher",
+    }
 }
 
 fn began(from: &ImportRecord) -> String {
@@ -197,7 +199,7 @@ fn results(run: &Path, manifest: &Manifest) -> Option<String> {
     let worth = worth(&lines, manifest);
     lines.retain(|line| line.step <= upto);
     let name = |line: &EvaluationLine| match line.encoder {
-        EncoderKind::Teacher if is_distilled(manifest) => "distilled encoder".to_owned(),
+        EncoderKind::Teacher => result_name(manifest).to_owned(),
         _ => line.encoder_name(),
     };
     let key = |line: &EvaluationLine| (line.encoder, name(line), line.method);
@@ -230,11 +232,7 @@ fn worth(evaluations: &[EvaluationLine], manifest: &Manifest) -> String {
     };
     let row = |(name, text): (&str, String)| format!("- k-NN {name}: {text}\n");
     let figures: String = comparison.rows().into_iter().map(row).collect();
-    let judged = if is_distilled(manifest) {
-        "distilled encoder"
-    } else {
-        "teacher"
-    };
+    let judged = result_name(manifest);
     format!("{figures}- verdict on the {judged}: {}\n\n", comparison.text)
 }
 
