@@ -11,7 +11,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use m2t_common::report::TeacherPass;
 use m2t_common::status::{PhaseName, Status};
 
-use super::table::{phase_name, span};
+use super::table::{LONG_WAIT, phase_name, span};
 
 /// Before the length of the run is known.
 const WAITING: &str = "{wide_msg}";
@@ -20,8 +20,6 @@ const TEACHING: &str = "{bar:20} {pos}/{len} images seen by the teacher";
 const DRAW_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between lines where the bar cannot be drawn.
 const LINE_INTERVAL: Duration = Duration::from_secs(60);
-/// The bar has little room, so it leaves out a smaller share of time spent waiting for data.
-const NOTABLE_WAIT: f64 = 0.1;
 
 /// Clones share one bar.
 #[derive(Clone)]
@@ -52,7 +50,7 @@ impl RunProgressBar {
         let message = if is_hidden {
             format!("{}: {}", status.title(), headline(status, 0.0))
         } else {
-            headline(status, NOTABLE_WAIT)
+            headline(status, LONG_WAIT)
         };
         let bar = match &status.progress {
             _ if let Some(TeacherPass { done, of }) = status.teacher_pass => {

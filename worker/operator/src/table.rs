@@ -14,8 +14,8 @@ use m2t_common::{DeviceId, Rank, counted, measures};
 const SHOWN_EVENTS: usize = 8;
 const SHOWN_SLOW_DEVICES: usize = 4;
 const BAR: usize = 30;
-/// Share of a step above which waiting for data is marked.
-const LONG_WAIT: f64 = 0.2;
+/// Share of a step above which waiting for data is marked in the table, and shown in the progress bar.
+pub(crate) const LONG_WAIT: f64 = 0.2;
 
 pub(super) const GOOD: char = '●';
 pub(super) const PENDING: char = '◐';

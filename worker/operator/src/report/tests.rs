@@ -69,7 +69,8 @@ fn made_run(folder: &Path, n_steps: u64, set: &str) {
 #[test]
 fn a_regroup_before_the_first_step_is_reported() {
     let root = tempfile::tempdir().unwrap();
-    let (folder, to) = (root.path().join("first"), root.path().join("page.html"));
+    let folder = root.path().join("first");
+    let to = root.path().join("page.html");
     // The only step is of generation 3.
     made_run(&folder, 1, "lr256=0.3");
     call(&[folder.to_str().unwrap(), "--to", to.to_str().unwrap()]).unwrap();
