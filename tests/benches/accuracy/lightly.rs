@@ -15,6 +15,8 @@ use crate::{json_lines, numbers, script};
 
 const LIGHTLY: &str = "lightly";
 const PRESET: &str = "lightly_cifar10";
+/// The preset raises the teacher's momentum to 1, which lightly does not.
+const CONSTANT_MOMENTUM: &str = "final_parameter_momentum=0.99";
 /// As in lightly's benchmark.
 const KNN: [&str; 3] = ["--side=student", "--k=200", "--temperature=0.1"];
 const BATCH: u32 = 128;
@@ -30,8 +32,8 @@ pub(super) struct RaceOptions {
     #[arg(long, value_name = "N", default_value_t = 16, requires = "against")]
     channels: u32,
     /// The runs of m2t beside lightly's
-    #[arg(long, value_delimiter = ',', default_value = "matched,own_weights,automatic", requires = "against",
-        value_parser = ["matched", "own_weights", "automatic"])]
+    #[arg(long, value_delimiter = ',', default_value = "matched,rising_momentum", requires = "against",
+        value_parser = ["matched", "rising_momentum", "own_weights", "automatic"])]
     cases: Vec<String>,
     #[arg(long, value_delimiter = ',', default_value = "1,2,3", requires = "against")]
     seeds: Vec<u32>,
@@ -49,7 +51,8 @@ struct Race<'a> {
 pub(super) fn race(data: Option<&Path>, options: &RaceOptions) -> Result<()> {
     let kept = series::kept_folder(options.keep.as_deref(), LIGHTLY)?;
     let data = data.map_or_else(|| DataSet::cifar10(&kept), |folder| DataSet::of_user(folder, 0))?;
-    let choice = format!("{} {} {}", data.folder.display(), options.steps, options.channels);
+    let RaceOptions { steps, channels, .. } = options;
+    let choice = format!("{} {steps} {channels} {CONSTANT_MOMENTUM}", data.folder.display());
     let series = Series::open(&kept, &choice)?;
     let race = Race {
         options,
@@ -110,13 +113,16 @@ impl Race<'_> {
             BATCH / split,
             steps * split
         );
-        let sets: Vec<String> = sets.split(' ').map(str::to_owned).collect();
+        let mut sets: Vec<String> = sets.split(' ').map(str::to_owned).collect();
+        if matches!(case, "matched" | "own_weights") {
+            sets.push(CONSTANT_MOMENTUM.to_owned());
+        }
         let run = self.series.run_folder(case, seed);
         // A run that continued would count only a part of its time.
         if run.exists() {
             std::fs::remove_dir_all(&run)?;
         }
-        if case == "matched" {
+        if matches!(case, "matched" | "rising_momentum") {
             self.import_lightlys_weights(&run, seed, &sets)?;
         }
         let mut train = programs::train(&self.data, &run, &sets);
