@@ -5,7 +5,7 @@
 //! exceeds that of `per_rank` by more than two paired standard errors. It confirms the claim if it is also within two of
 //! `synchronised`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use clap::value_parser;
@@ -14,7 +14,6 @@ use testbed::measurement::{Mean, Measurement, rounded};
 
 use crate::data_sets::DataSet;
 use crate::numbers;
-use crate::plot::{self, Curve, Panel, Point};
 use crate::programs::{self, succeed};
 use crate::series::{self, Series, paired};
 
@@ -49,9 +48,12 @@ pub(crate) struct Options {
     /// Folder with train and val or test [default: cifar10 in M2T_SHARED/datasets, or ../shared/datasets]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Length of each run
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
-    epochs: u32,
+    /// Steps of 32 images in each run
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = value_parser!(u32).range(1..))]
+    steps: u32,
+    /// Width of the ResNet-18
+    #[arg(long, value_name = "N", default_value_t = 8)]
+    channels: u32,
     /// Ranks that share a batch of 32 images: 2, 4, 8 or 16
     #[arg(long, value_name = "N", default_value_t = 8)]
     world: u32,
@@ -60,9 +62,6 @@ pub(crate) struct Options {
     /// Folder for runs and results [default: claim in cargo's target/tmp]
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
-    /// Draw the accuracies over the epochs
-    #[arg(long, value_name = "FILE.svg")]
-    plot: Option<PathBuf>,
 }
 
 struct Row {
@@ -98,11 +97,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let synchronised = results(&ROWS[0])?;
     let per_rank = results(&ROWS[1])?;
     let random = claim.random_encoder()?;
-    let mut curves = Vec::new();
     for row in &ROWS {
         let results = results(row)?;
         let mut line = Measurement::new("claim", row.name, "%", &numbers(&results, "knn"))
-            .with("epochs", options.epochs)
+            .with("steps", options.steps)
             .with("images_per_rank", BATCH / claim.world(row))
             .with("random", random);
         for method in ["knn", "probe"] {
@@ -113,28 +111,25 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             line = line.with(method, summary);
         }
         println!("{line}");
-        curves.push(claim.curve(row, &results));
     }
-    let panel = Panel {
-        title: format!("{}, {BATCH} images a step", claim.data.name()),
-        x_label: "epochs",
-        y_label: plot::ACCURACY,
-        curves,
-        levels: vec![("random encoder", random)],
-    };
-    plot::write(options.plot.as_deref(), &[panel])
+    Ok(())
 }
 
 impl<'a> Claim<'a> {
     fn open(options: &'a Options) -> Result<Self> {
-        let Options { epochs, world, .. } = *options;
+        let Options {
+            steps,
+            channels,
+            world,
+            ..
+        } = *options;
         ensure!([2, 4, 8, 16].contains(&world), "--world must be 2, 4, 8 or 16");
         let kept = series::kept_folder(options.keep.as_deref(), "claim")?;
         let data = match &options.data {
             Some(folder) => DataSet::of_user(folder, 0)?,
             None => DataSet::cifar10(&kept)?,
         };
-        let choice = format!("{}\n{RECIPE}\n{epochs} {world}", data.folder.display());
+        let choice = format!("{}\n{RECIPE}\n{steps} {channels} {world}", data.folder.display());
         let series = Series::open(&kept, &choice)?;
         std::fs::write(series.folder.join("claim.toml"), RECIPE)?;
         Ok(Self {
@@ -148,10 +143,11 @@ impl<'a> Claim<'a> {
         let row = ROWS.iter().find(|row| row.name == name).context("no such row")?;
         let run = self.series.run_folder(name, seed);
         let sets = [
+            format!("channels={}", self.options.channels),
             format!("batch={BATCH}"),
             format!("world={}", self.world(row)),
             row.teacher.to_owned(),
-            format!("epochs={}", self.options.epochs),
+            format!("steps={}", self.options.steps),
             format!("seed={seed}"),
         ];
         let mut train = programs::train(&self.data, &run, &sets);
@@ -160,14 +156,8 @@ impl<'a> Claim<'a> {
                 .args(["-d", "cpu:1", "-f"])
                 .arg(self.series.folder.join("claim.toml")),
         )?;
-        let top1 = |method, checkpoint: &Path| {
-            programs::accuracy_on(1, method, checkpoint, &self.data, &[]).map(|accuracy| accuracy.top1)
-        };
-        let mut knn_by_epoch = Vec::new();
-        for checkpoint in programs::checkpoints(&run)? {
-            knn_by_epoch.push(top1("knn", &checkpoint.folder)?);
-        }
-        Ok(json!({"knn": knn_by_epoch.last(), "probe": top1("probe", &run)?, "knn_by_epoch": knn_by_epoch}))
+        let top1 = |method| anyhow::Ok(programs::accuracy_on(1, method, &run, &self.data, &[])?.top1);
+        Ok(json!({"knn": top1("knn")?, "probe": top1("probe")?}))
     }
 
     /// Returns the mean k-NN accuracy of the weights with which the runs begin.
@@ -178,25 +168,6 @@ impl<'a> Claim<'a> {
             by_seed.push(programs::accuracy("knn", &run, &self.data, &["--side=random"])?.top1);
         }
         Ok(rounded(Mean::of(&by_seed).value))
-    }
-
-    fn curve(&self, row: &Row, results: &[Value]) -> Curve {
-        let after = |epoch: u32| {
-            let of_seeds = results
-                .iter()
-                .map(|result| &result["knn_by_epoch"][epoch as usize - 1]);
-            let mean = Mean::of(&of_seeds.filter_map(Value::as_f64).collect::<Vec<_>>());
-            Point {
-                x: f64::from(epoch),
-                y: mean.value,
-                error: mean.standard_error.unwrap_or(0.0),
-            }
-        };
-        let n_images = BATCH / self.world(row);
-        Curve {
-            name: format!("{}: {n_images} images a rank", row.name.replace('_', " ")),
-            points: (1..=self.options.epochs).map(after).collect(),
-        }
     }
 
     fn world(&self, row: &Row) -> u32 {
