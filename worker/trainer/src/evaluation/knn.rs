@@ -115,10 +115,17 @@ impl<'a> NeighbourSearch<'a> {
         let mut nearest = vec![Vec::new(); rows.size()[0] as usize];
         for block in &self.blocks {
             let mut cosines = rows.to_device(block.rows.device()).matmul(&block.rows.tr()); // [n, m]
-            let cosines = cosines.masked_fill_(&block.is_damaged, f64::NEG_INFINITY);
-            for (nears, found) in nearest.iter_mut().zip(largest(&cosines, self.k, &block.images)) {
-                for near in found.into_iter().filter(|near| near.cosine > f64::NEG_INFINITY) {
-                    self.insert(nears, near);
+            if cosines.device().is_cuda() {
+                let cosines = cosines.masked_fill_(&block.is_damaged, f64::NEG_INFINITY);
+                for (nears, found) in nearest.iter_mut().zip(largest(&cosines, self.k, &block.images)) {
+                    let found = found.into_iter().filter(|near| near.cosine > f64::NEG_INFINITY);
+                    *nears = self.k_nearest(nears.drain(..).chain(found));
+                }
+            } else {
+                let is_damaged: Vec<bool> = to_vec(&block.is_damaged);
+                let cosines: Vec<f32> = to_vec(&cosines);
+                for (nears, row) in nearest.iter_mut().zip(cosines.chunks(block.images.len())) {
+                    self.insert_nearer(nears, row, &block.images, &is_damaged);
                 }
             }
         }
@@ -152,13 +159,29 @@ impl<'a> NeighbourSearch<'a> {
     }
 
     /// Keeps `nearest` sorted, and at most k long. Most images lie beyond the k-th, and cost one comparison.
-    fn insert(&self, nearest: &mut Vec<Neighbour>, near: Neighbour) {
-        let is_nearer = |other: &Neighbour| by_distance(other, &near).is_lt();
-        if nearest.len() == self.k && nearest.last().is_none_or(is_nearer) {
-            return;
+    fn insert_nearer(
+        &self,
+        nearest: &mut Vec<Neighbour>,
+        cosines: &[f32],
+        images: &[u64],
+        is_damaged: &[bool],
+    ) {
+        let kth = nearest.last().filter(|_| nearest.len() == self.k);
+        let least = kth.map_or(f64::NEG_INFINITY, |near| near.cosine);
+        for (at, &cosine) in cosines.iter().enumerate() {
+            let cosine = f64::from(cosine);
+            if cosine >= least && !is_damaged[at] {
+                let near = Neighbour {
+                    cosine,
+                    image: images[at],
+                };
+                nearest.insert(
+                    nearest.partition_point(|other| by_distance(other, &near).is_lt()),
+                    near,
+                );
+                nearest.truncate(self.k);
+            }
         }
-        nearest.insert(nearest.partition_point(is_nearer), near);
-        nearest.truncate(self.k);
     }
 }
 

@@ -1,5 +1,7 @@
 //! Evaluations by several devices, each a thread of this process, on generated pictures.
 
+mod made_up;
+
 use std::path::Path;
 use std::sync::{Arc, Barrier, Mutex};
 
@@ -255,50 +257,6 @@ fn student_and_teacher_share_a_pass_only_while_they_are_equal() {
     assert!(encoder(EncoderKind::Teacher).is_same(&encoder(EncoderKind::Student)));
     let _ = state.student.views[0].detach().fill_(0.5);
     assert!(!encoder(EncoderKind::Teacher).is_same(&encoder(EncoderKind::Student)));
-}
-
-/// Returns features that reveal the class of an image, with some noise.
-fn telling(images: &ImageSet, chunk: u64) -> ChunkFeatures {
-    let row = |(i, label): (usize, &u32)| {
-        let mut row = [0.1 * (i % 7) as f32; 4];
-        row[*label as usize] += 1.0;
-        row
-    };
-    let labels = images.labels(chunk);
-    let rows: Vec<f32> = labels.iter().enumerate().flat_map(row).collect();
-    ChunkFeatures {
-        chunk,
-        rows: unit(&Tensor::from_slice(&rows).view([-1, 4])),
-        labels: ChunkLabels(labels.into_iter().map(Some).collect()),
-    }
-}
-
-#[test]
-fn features_that_say_the_class_are_understood() {
-    let dir = tempfile::tempdir().unwrap();
-    pictures(dir.path());
-    let evaluator = new_evaluator(dir.path(), &recipe(""));
-    let group = SingleDevice::default();
-    let n_memory = evaluator.memory.n_chunks();
-    let memory = (0..n_memory).map(|chunk| telling(&evaluator.memory, chunk));
-    let held_out = (0..evaluator.held_out.n_chunks()).map(|chunk| ChunkFeatures {
-        chunk: n_memory + chunk,
-        ..telling(&evaluator.held_out, chunk)
-    });
-    let features = DeviceFeatures::new(memory.chain(held_out).collect(), n_memory, &group).unwrap();
-    let all_right = Counts {
-        n_images: 81,
-        n_correct: 81,
-        n_correct5: 81,
-    };
-    assert_eq!(
-        NeighbourSearch::new(&evaluator, &features, &group)
-            .tally()
-            .unwrap()
-            .total(),
-        all_right
-    );
-    assert_eq!(evaluator.probe(&features, &group).unwrap().total(), all_right);
 }
 
 #[test]

@@ -1,0 +1,84 @@
+//! The search for neighbours and the probe, on features that are made up.
+
+use super::*;
+
+/// Returns features that reveal the class of an image, with some noise.
+fn telling(images: &ImageSet, chunk: u64) -> ChunkFeatures {
+    let row = |(i, label): (usize, &u32)| {
+        let mut row = [0.1 * (i % 7) as f32; 4];
+        row[*label as usize] += 1.0;
+        row
+    };
+    let labels = images.labels(chunk);
+    let rows: Vec<f32> = labels.iter().enumerate().flat_map(row).collect();
+    ChunkFeatures {
+        chunk,
+        rows: unit(&Tensor::from_slice(&rows).view([-1, 4])),
+        labels: ChunkLabels(labels.into_iter().map(Some).collect()),
+    }
+}
+
+#[test]
+fn the_search_finds_the_nearest_images_that_decode_and_the_first_of_equally_near_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    pictures(dir.path());
+    let mut evaluator = new_evaluator(dir.path(), &recipe(""));
+    evaluator.settings.k = 7;
+    let n_images = evaluator.memory.n_images();
+    // Every query has this cosine to an image, and many images share one.
+    let cosine = |image: u64| (image % 31) as f32 / 32.0;
+    let is_damaged = |image: u64| image == 61;
+    let chunk = |chunk: u64| {
+        let images = chunk * CHUNK..n_images.min((chunk + 1) * CHUNK);
+        ChunkFeatures {
+            chunk,
+            rows: Tensor::from_slice(&images.clone().map(cosine).collect::<Vec<_>>()).view([-1, 1]),
+            labels: ChunkLabels(images.map(|image| (!is_damaged(image)).then_some(0)).collect()),
+        }
+    };
+    let queries = ChunkFeatures {
+        chunk: 0,
+        rows: Tensor::from_slice(&[1f32; CHUNK as usize]).view([-1, 1]),
+        labels: ChunkLabels(vec![Some(0); CHUNK as usize]),
+    };
+    let features = DeviceFeatures {
+        width: 1,
+        memory: (0..evaluator.memory.n_chunks()).map(chunk).collect(),
+        held_out: vec![queries],
+    };
+    let mut expected: Vec<u64> = (0..n_images).filter(|&image| !is_damaged(image)).collect();
+    expected.sort_by_key(|image| std::cmp::Reverse(image % 31));
+    let mut found = Vec::new();
+    NeighbourSearch::new(&evaluator, &features, &SingleDevice::default())
+        .for_each(|nearest, _| found.push(nearest.iter().map(|near| near.image).collect::<Vec<_>>()))
+        .unwrap();
+    assert_eq!(found, vec![expected[..7].to_vec(); CHUNK as usize]);
+}
+
+#[test]
+fn features_that_say_the_class_are_understood() {
+    let dir = tempfile::tempdir().unwrap();
+    pictures(dir.path());
+    let evaluator = new_evaluator(dir.path(), &recipe(""));
+    let group = SingleDevice::default();
+    let n_memory = evaluator.memory.n_chunks();
+    let memory = (0..n_memory).map(|chunk| telling(&evaluator.memory, chunk));
+    let held_out = (0..evaluator.held_out.n_chunks()).map(|chunk| ChunkFeatures {
+        chunk: n_memory + chunk,
+        ..telling(&evaluator.held_out, chunk)
+    });
+    let features = DeviceFeatures::new(memory.chain(held_out).collect(), n_memory, &group).unwrap();
+    let all_right = Counts {
+        n_images: 81,
+        n_correct: 81,
+        n_correct5: 81,
+    };
+    assert_eq!(
+        NeighbourSearch::new(&evaluator, &features, &group)
+            .tally()
+            .unwrap()
+            .total(),
+        all_right
+    );
+    assert_eq!(evaluator.probe(&features, &group).unwrap().total(), all_right);
+}
