@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::value_parser;
 use serde_json::{Value, json};
-use testbed::measurement::{Mean, Measurement, rounded};
+use testbed::measurement::Measurement;
 
 use crate::data_sets::DataSet;
 use crate::numbers;
@@ -99,17 +99,15 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let random = claim.random_encoder()?;
     for row in &ROWS {
         let results = results(row)?;
-        let mut line = Measurement::new("claim", row.name, "%", &numbers(&results, "knn"))
+        let mut knn = paired(&results, &synchronised, "knn");
+        let gain = paired(&results, &per_rank, "knn");
+        knn["gain"] = gain["difference"].clone();
+        knn["gain_error"] = gain["difference_error"].clone();
+        let line = Measurement::new("claim", row.name, "%", &numbers(&results, "knn"))
             .with("steps", options.steps)
             .with("images_per_rank", BATCH / claim.world(row))
-            .with("random", random);
-        for method in ["knn", "probe"] {
-            let mut summary = paired(&results, &synchronised, method);
-            let gain = paired(&results, &per_rank, method);
-            summary["gain"] = gain["difference"].clone();
-            summary["gain_error"] = gain["difference_error"].clone();
-            line = line.with(method, summary);
-        }
+            .with("random", random)
+            .with("knn", knn);
         println!("{line}");
     }
     Ok(())
@@ -156,18 +154,13 @@ impl<'a> Claim<'a> {
                 .args(["-d", "cpu:1", "-f"])
                 .arg(self.series.folder.join("claim.toml")),
         )?;
-        let top1 = |method| anyhow::Ok(programs::accuracy_on(1, method, &run, &self.data, &[])?.top1);
-        Ok(json!({"knn": top1("knn")?, "probe": top1("probe")?}))
+        Ok(json!({"knn": programs::accuracy_on(1, "knn", &run, &self.data, &[])?.top1}))
     }
 
-    /// Returns the mean k-NN accuracy of the weights with which the runs begin.
+    /// Returns the k-NN accuracy of the weights with which the runs of the first seed begin.
     fn random_encoder(&self) -> Result<f64> {
-        let mut by_seed = Vec::new();
-        for &seed in &self.options.seeds {
-            let run = self.series.run_folder(ROWS[0].name, seed);
-            by_seed.push(programs::accuracy("knn", &run, &self.data, &["--side=random"])?.top1);
-        }
-        Ok(rounded(Mean::of(&by_seed).value))
+        let run = self.series.run_folder(ROWS[0].name, self.options.seeds[0]);
+        Ok(programs::accuracy("knn", &run, &self.data, &["--side=random"])?.top1)
     }
 
     fn world(&self, row: &Row) -> u32 {
