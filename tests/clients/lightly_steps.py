@@ -1,5 +1,6 @@
-"""Prints lightly's losses, and leaves its images and initial weights in the working folder. Argument: the number of steps.
+"""Prints lightly's losses, and leaves its images and initial weights in the working folder.
 
+The argument is the number of steps.
 There is one batch of images. Its views are the images themselves and their solarised forms, so m2t can take the same.
 """
 
