@@ -181,6 +181,21 @@ fn a_key_of_the_user_stays_and_the_others_follow_it() {
 }
 
 #[test]
+fn only_a_short_run_with_small_ranks_weighs_the_batch_less() {
+    for (sets, expected) in [
+        ("steps=1000 batch=32 world=8", 0.25),
+        ("steps=1000 batch=8", 0.25),
+        ("steps=1000 batch=18 world=2", 1.0),
+        ("steps=30000 batch=32 world=8", 1.0),
+        ("steps=1000 batch=32 world=8 teacher_norm=batch", 1.0),
+        ("steps=1000 batch=32 world=8 statistics_momentum=0.5", 0.5),
+    ] {
+        let weight = chosen(&laptop(50_000), sets).training.statistics_momentum;
+        assert!((weight - expected).abs() < 1e-12, "{sets}: {weight}");
+    }
+}
+
+#[test]
 fn only_a_short_run_from_scratch_leaves_the_published_method() {
     let differs = |situation: &Situation, sets| {
         let training = chosen(situation, sets).training;

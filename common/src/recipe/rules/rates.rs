@@ -2,6 +2,7 @@
 //! settings reach.
 
 use super::length::n_steps;
+use crate::recipe::TeacherNormKind;
 use crate::recipe::draft::Draft;
 
 /// The batch at which the rates were tuned.
@@ -12,6 +13,8 @@ const TUNED_STEPS: f64 = 200.0;
 const DISTILLED_STEPS: f64 = 600.0;
 /// From so many steps on, a run from random weights takes settings like the published ones.
 const LONG: u64 = 30_000;
+/// Up to so many images a rank, the teacher of a short run relies on the history of its statistics from the start.
+const FEW_IMAGES: u64 = 8;
 
 pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     let batch = draft.count("batch")?;
@@ -25,6 +28,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
         // The run has recorded these keys.
     } else if n_steps < LONG {
         for_short_run(draft, batch);
+        for_small_ranks(draft, batch);
     } else {
         for_long_run(draft, batch, n_steps);
     }
@@ -83,6 +87,19 @@ fn for_short_run(draft: &mut Draft<'_>, batch: u64) {
     );
     draft.choose("weight_decay", 5e-4, "for a short run");
     draft.choose("parameter_momentum", 0.8, "for a short run");
+}
+
+/// The published weight of the batch falls only as the rate does, so a short run would learn from noisy targets.
+fn for_small_ranks(draft: &mut Draft<'_>, batch: u64) -> Option<()> {
+    let has_history = !draft.distils() && draft.get("teacher_norm") == Some(TeacherNormKind::Momentum);
+    if has_history && batch / draft.count("world")? <= FEW_IMAGES {
+        draft.choose(
+            "statistics_momentum",
+            0.25,
+            "few images a rank have noisy statistics",
+        );
+    }
+    Some(())
 }
 
 fn for_long_run(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
