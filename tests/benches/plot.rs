@@ -97,10 +97,20 @@ impl Panel {
             }))?;
         }
         let mut legend = chart.configure_series_labels();
-        legend
-            .position(SeriesLabelPosition::LowerRight)
-            .label_font((FONT, 15));
+        legend.position(self.free_corner(end));
+        legend.margin(2).label_font((FONT, 15));
         Ok(legend.background_style(WHITE.mix(0.9)).draw()?)
+    }
+
+    /// Returns the lower right corner, or the opposite one if a curve runs through it.
+    fn free_corner(&self, x_end: f64) -> SeriesLabelPosition {
+        let Range { start, end } = self.y_range();
+        let is_covered = |point: &Point| point.x > x_end / 2.0 && point.y < start + (end - start) / 3.0;
+        if self.points().any(is_covered) {
+            SeriesLabelPosition::UpperLeft
+        } else {
+            SeriesLabelPosition::LowerRight
+        }
     }
 
     fn points(&self) -> impl Iterator<Item = &Point> {
