@@ -14,7 +14,7 @@ use comparison::Finding;
 pub use comparison::{Change, Comparison, Figure};
 pub use sentence::{LABELS_NEEDED, without_evaluations};
 
-/// Features with less spread are collapsed. `docs/evaluation.md` says how the thresholds were tested.
+/// Features with less spread are collapsed. The thresholds are heuristics; see `docs/evaluation.md`.
 const LEAST_SPREAD: f64 = 0.1;
 /// So are features with a lower effective rank.
 const LEAST_RANK: f64 = 3.0;
