@@ -34,7 +34,7 @@ RUN mkdir -p /opt/m2t/bin /opt/m2t/libtorch/torch \
 # --- the image: without compiler and root ---
 FROM ${BASE}
 LABEL org.opencontainers.image.title="m2t" \
-      org.opencontainers.image.description="Pretrains ResNet encoders without labels (Momentum² Teacher) on many machines" \
+      org.opencontainers.image.description="Trains ResNet encoders without labels, with Momentum² Teacher or by distillation, on one or many machines" \
       org.opencontainers.image.licenses="Apache-2.0"
 # NCCL looks for libibverbs at run time, and falls back to TCP without it. Buckets and model hubs need the certificates.
 RUN apt-get update \
