@@ -49,7 +49,6 @@ command continues a run that was stopped or killed. RUST_LOG=debug logs more.";
 #[command(
     name = "m2t-coordinator",
     version,
-    long_version = include_str!(concat!(env!("OUT_DIR"), "/version.txt")),
     after_help = EXIT_CODES,
     after_long_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"),
     args_conflicts_with_subcommands = true,

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use clap::CommandFactory;
+use clap::{CommandFactory, Parser};
 use m2t_common::UsageError;
 use m2t_common::machine_protocol::RunOutcome;
 use m2t_coordinator::{Args, Command, Listeners, OpenedRun};
@@ -13,11 +13,18 @@ use tokio::sync::mpsc;
 
 const PROGRAM: &str = "m2t-coordinator";
 
+#[derive(Parser)]
+#[command(long_version = m2t_build_facts::version!("coordinator", "proto", "common"))]
+struct Cli {
+    #[command(flatten)]
+    args: Args,
+}
+
 fn main() -> ExitCode {
-    if let Some(code) = m2t_program::describe::answer(Args::command) {
+    if let Some(code) = m2t_program::describe::answer(Cli::command) {
         return code;
     }
-    let args: Args = m2t_program::describe::parse(std::env::args_os(), m2t_common::recipe::key_of_option);
+    let Cli { args } = m2t_program::describe::parse(std::env::args_os(), m2t_common::recipe::key_of_option);
     m2t_program::log::start(PROGRAM, args.log, Audience::Person);
     let outcome = run(&args).unwrap_or_else(|error| {
         m2t_program::log::log_exit_reason(PROGRAM, &format!("{error:#}"));

@@ -14,6 +14,7 @@ mod fixture;
 mod hostile;
 mod images;
 mod launch;
+mod libtorch;
 mod metrics;
 mod numbers;
 mod other_data;

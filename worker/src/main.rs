@@ -7,6 +7,7 @@ use anyhow::Context;
 use clap::{CommandFactory, Parser};
 use m2t_common::MachineName;
 use m2t_common::machine_protocol::RunOutcome;
+use m2t_data::Cache;
 use m2t_program::log::{Audience, LogOptions};
 use m2t_trainer_client::Trainer;
 use m2t_worker::daemon::{self, DaemonSettings};
@@ -41,7 +42,7 @@ details.";
 #[command(
     name = "m2t-worker",
     version,
-    long_version = include_str!(concat!(env!("OUT_DIR"), "/version.txt")),
+    long_version = m2t_build_facts::version!("worker/Cargo.toml", "worker/src", "worker/data", "proto", "common"),
     after_help = EXIT_CODES,
     after_long_help = format!("{EXAMPLES}\n\n{EXIT_CODES}")
 )]
@@ -110,7 +111,9 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         instruction_set: m2t_system::instruction_set(),
         n_cores: std::thread::available_parallelism().map_or(1, usize::from),
         // If the trainer does not answer, its start says why.
-        libtorch: Trainer::at(&trainer).libtorch_build().unwrap_or_default(),
+        libtorch: Trainer::at(&trainer)
+            .libtorch_build(Cache::usual().folder())
+            .unwrap_or_default(),
         devices: present.facts,
         network,
         data: data?,

@@ -1,7 +1,8 @@
 //! Lets the binaries find libtorch: beside the workspace, so that a moved checkout still starts, or where it
-//! was found at build time. Also writes the text of `m2t-trainer --version`.
+//! was found at build time.
 
 fn main() {
+    println!("cargo:rerun-if-changed=build.rs");
     // Writes the paths below as DT_RPATH, which takes precedence over LD_LIBRARY_PATH. Environments of conda and
     // site modules name another libtorch there.
     println!("cargo:rustc-link-arg=-Wl,--disable-new-dtags");
@@ -13,5 +14,4 @@ fn main() {
     ] {
         println!("cargo:rustc-link-arg=-Wl,-rpath,{rpath}");
     }
-    m2t_build_facts::write(&["worker/trainer", "worker/torch", "worker/data", "common"]);
 }

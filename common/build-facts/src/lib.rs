@@ -1,44 +1,78 @@
-//! The output of `--version`, which the programs' build scripts write to `OUT_DIR/version.txt`.
+//! The output of `--version`.
 //!
 //! It names what decides a program's behaviour: commit, compiler, target, profile. It omits when and where
 //! the program was built, so that equal sources give equal programs. Without git, as in an unpacked archive,
 //! it omits the commit.
+//!
+//! A macro collects these facts, because cargo compiles a whole package again after its build script has run, with its
+//! library and its tests. A new commit thus costs only the `main.rs` that uses the macro.
 
 use std::env;
-use std::fmt::Write;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Writes `OUT_DIR/version.txt` for a program built from `sources`, which are paths below the workspace's
-/// root. Cargo runs the build script again when a source or the checked-out commit changes.
-#[expect(clippy::print_stdout, reason = "this is how a build script speaks to cargo")]
-pub fn write(sources: &[&str]) {
+use proc_macro::{Literal, TokenStream};
+
+/// Files that every program is built from.
+const MANIFESTS: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
+/// Files that no program is built from, as git's pathspecs.
+const NOT_BUILT: [&str; 4] = [":!*/tests/*", ":!*/tests.rs", ":!*/benches/*", ":!*/fuzz/*"];
+
+/// Expands to the text for a program built from the given paths below the workspace's root:
+/// `version!("coordinator", "common")`. Use it only in a program's `main.rs`.
+#[proc_macro]
+pub fn version(sources: TokenStream) -> TokenStream {
+    let sources = sources.to_string();
+    let sources: Vec<&str> = sources.split('"').skip(1).step_by(2).collect();
     let package = PathBuf::from(variable("CARGO_MANIFEST_DIR"));
     let root = package
         .ancestors()
         .find(|folder| folder.join("Cargo.lock").is_file())
         .expect("a package of the workspace lies below its Cargo.lock");
-    // Cargo would run the script in every build if a path did not exist.
-    let watched = sources.iter().map(|source| root.join(source));
-    for path in watched.chain(heads(root)).filter(|path| path.exists()) {
-        println!("cargo:rerun-if-changed={}", path.display());
+    // Cargo compiles a crate again when a file that it includes has changed. Unused constants take no room.
+    let mut code = String::new();
+    for path in watched(root) {
+        let path = Literal::string(&path.to_string_lossy());
+        code += &format!("const _: &[u8] = include_bytes!({path});");
     }
-    let mut text = format!("{}\n", variable("CARGO_PKG_VERSION"));
+    let text = Literal::string(&text(root, &sources));
+    format!("{{ {code} {text} }}").parse().expect("the code is valid")
+}
+
+fn text(root: &Path, sources: &[&str]) -> String {
     let facts = [
         ("commit", commit(root, sources)),
-        ("rustc", said(Command::new(variable("RUSTC")).arg("--version"))),
-        ("target", Some(variable("TARGET"))),
-        ("profile", profile(Path::new(&variable("OUT_DIR")))),
+        ("rustc", said(Command::new(env!("M2T_RUSTC")).arg("--version"))),
+        (
+            "target",
+            Some(target(
+                env::args_os().map(|word| word.to_string_lossy().into_owned()),
+            )),
+        ),
+        ("profile", profile(Path::new(env!("OUT_DIR")))),
     ];
+    let mut text = variable("CARGO_PKG_VERSION");
     for (name, fact) in facts {
         if let Some(fact) = fact {
-            let fact = fact.trim_start_matches("rustc ");
-            writeln!(text, "{name:<9} {fact}").expect("a String takes what is written");
+            text += &format!("\n{name:<9} {}", fact.trim_start_matches("rustc "));
         }
     }
-    let file = PathBuf::from(variable("OUT_DIR")).join("version.txt");
-    fs::write(&file, text.trim_end()).expect("cargo gives build scripts a folder to write to");
+    text
+}
+
+/// Reads the target from the compiler's arguments, which name it only if it was asked for.
+fn target(arguments: impl Iterator<Item = String>) -> String {
+    let named = arguments.skip_while(|word| word != "--target").nth(1);
+    named.unwrap_or_else(|| env!("M2T_HOST").to_owned())
+}
+
+/// Returns the files whose change may change the text, although no source has changed.
+fn watched(root: &Path) -> Vec<PathBuf> {
+    let mut files = heads(root);
+    files.extend(MANIFESTS.map(|name| root.join(name)));
+    // `include_bytes!` takes only paths that are text.
+    files.retain(|path| path.is_file() && path.to_str().is_some());
+    files
 }
 
 /// Reads the profile from the folder `PROFILE/build/PACKAGE/out`. Cargo's own variable knows only two of them.
@@ -48,7 +82,7 @@ fn profile(out: &Path) -> Option<String> {
 }
 
 fn variable(name: &str) -> String {
-    env::var(name).expect("cargo sets it for build scripts")
+    env::var(name).expect("cargo sets it for the compiler")
 }
 
 /// Returns the commit of the checkout `root`, and whether `sources` were modified since. `None` outside git,
@@ -60,7 +94,8 @@ fn commit(root: &Path, sources: &[&str]) -> Option<String> {
         git(root)
             .args(["status", "--porcelain", "--untracked-files=all", "--"])
             .args(sources)
-            .args(["Cargo.toml", "Cargo.lock"]),
+            .args(MANIFESTS)
+            .args(NOT_BUILT),
     )?;
     Some(commit + if status.is_empty() { "" } else { " (modified)" })
 }

@@ -1,5 +1,7 @@
 //! Tests in small repositories, and outside any repository.
 
+use std::fs;
+
 use super::*;
 
 fn in_git(root: &Path, arguments: &[&str]) {
@@ -68,11 +70,12 @@ fn a_checkout_has_its_commit_and_says_when_the_sources_were_modified() {
         "{clean}"
     );
     fs::write(root.join("README.md"), "2").unwrap();
+    fs::write(root.join("src/tests.rs"), "2").unwrap();
     assert_eq!(commit(root, &["src"]).unwrap(), clean);
     fs::write(root.join("src/b.rs"), "2").unwrap();
     assert_eq!(commit(root, &["src"]).unwrap(), format!("{clean} (modified)"));
     in_git(root, &["add", "."]);
-    let before = heads(root);
+    let before = watched(root);
     let content = fs::read(&before[0]).unwrap();
     in_git(root, &["commit", "--quiet", "-m", "two"]);
     let next = commit(root, &["src"]).unwrap();
@@ -102,4 +105,11 @@ fn a_repository_without_logs_is_watched_by_its_branch() {
 fn the_profile_is_named_by_its_folder() {
     let out = Path::new("/build/m2t/target/dist/build/m2t-0123/out");
     assert_eq!(profile(out).as_deref(), Some("dist"));
+}
+
+#[test]
+fn the_target_is_the_host_unless_the_compiler_is_given_one() {
+    let of = |line: &str| target(line.split(' ').map(str::to_owned));
+    assert_eq!(of("rustc --target riscv64 main.rs"), "riscv64");
+    assert!(of("rustc main.rs").starts_with(env::consts::ARCH));
 }

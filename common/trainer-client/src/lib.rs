@@ -4,6 +4,7 @@
 //! environment, and fail with the trainer's last line.
 
 mod call;
+mod libtorch;
 mod machine;
 mod teacher;
 mod weights;

@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
+use m2t_common::Recipe;
 use m2t_common::gpu::{GpuInfo, GpuName};
 use m2t_common::torch_info::{self, TorchInfo};
-use m2t_common::{Recipe, libtorch};
 use m2t_program::describe::ASK;
 use serde::Deserialize;
 use serde_json::json;
@@ -36,12 +36,6 @@ impl Trainer {
     /// Returns the trainer's commands and options, as `m2t_program::describe` writes them.
     pub fn outline(&self) -> Result<String, TrainerError> {
         self.text(&mut self.command([ASK, "outline"]))
-    }
-
-    /// Returns the name of the build of its libtorch.
-    pub fn libtorch_build(&self) -> Result<String, TrainerError> {
-        let said = self.text(&mut self.command([libtorch::COMMAND]))?;
-        Ok(said.lines().last().unwrap_or_default().to_owned())
     }
 
     pub fn torch_info(&self) -> Result<TorchInfo, TrainerError> {

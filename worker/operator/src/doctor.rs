@@ -85,9 +85,10 @@ struct Subject {
     choice: Option<Finding>,
 }
 
-/// Writes the findings to `out`. Problems of the machine are not an error, but exit code 1.
-pub fn run(options: &DoctorOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let findings = examine(options)?;
+/// Writes the findings to `out`. Problems of the machine are not an error, but exit code 1. `version` is the text of
+/// `m2t --version`.
+pub fn run(options: &DoctorOptions, version: &'static str, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let findings = examine(options, version)?;
     if options.json {
         finding::write_json(&findings, out)?;
     } else {
@@ -159,7 +160,7 @@ fn summary(recipe: &Recipe, n_steps: u64) -> String {
 }
 
 /// Runs all checks, in the order of `--help`.
-fn examine(options: &DoctorOptions) -> anyhow::Result<Vec<Finding>> {
+fn examine(options: &DoctorOptions, version: &'static str) -> anyhow::Result<Vec<Finding>> {
     let mut subject = if options.images.is_empty() {
         Subject::as_named(options)?
     } else {
@@ -178,7 +179,7 @@ fn examine(options: &DoctorOptions) -> anyhow::Result<Vec<Finding>> {
     let endpoint = |address| CoordinatorEndpoint::new(address, &options.access).map_err(UsageError::of);
     let coordinator = options.coordinator.clone().map(endpoint).transpose()?;
 
-    let programs = probe::programs::programs();
+    let programs = probe::programs::programs(version);
     let network = probe::programs::network(&wanted.devices);
     let resources = probe::machine::room();
     let shared = probe::machine::shared_memory(Path::new("/dev/shm"), Path::new("/proc"));

@@ -13,12 +13,21 @@ use m2t_common::recipe::key_of_option;
 use m2t_data::synth::{Synth, SynthError, generate};
 use m2t_program::log::{Messages, Results};
 
-/// Train encoders without labels (Momentum² Teacher), monitor runs, and manage recipes, data and checkpoints
+const VERSION: &str = m2t_build_facts::version!(
+    "worker/Cargo.toml",
+    "worker/src",
+    "worker/operator",
+    "worker/data",
+    "proto",
+    "common"
+);
+
+/// Train encoders without labels, with Momentum² Teacher or by distillation, and evaluate and export them
 #[derive(Parser)]
 #[command(
     name = "m2t",
     version,
-    long_version = include_str!(concat!(env!("OUT_DIR"), "/version.txt")),
+    long_version = VERSION,
     help_template = help::template(&Command::augment_subcommands(clap::Command::new("m2t"))),
     after_help = help::EXIT_CODES,
     after_long_help = help::M2T
@@ -166,7 +175,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::LaunchKeep => launch::supervise().map(|()| ExitCode::SUCCESS),
         Command::Status(options) => status::run(&options, &mut Results),
         Command::Order(order) => commands::run(order, &mut Messages),
-        Command::Doctor(options) => doctor::run(&options, &mut Messages),
+        Command::Doctor(options) => doctor::run(&options, VERSION, &mut Messages),
         Command::Recipe(options) => recipe::run(&options, &mut Results),
         Command::Report(options) => report::run(&options, &mut Messages),
         Command::Metrics(options) => metrics::run(&options, &mut Messages),

@@ -8,6 +8,7 @@
 #include "flat.cpp"
 #include "gloo.cpp"
 #include "gpu_norm.cpp"
+#include "libraries.cpp"
 #include "memory.cpp"
 #include "norm.cpp"
 #include "profile.cpp"

@@ -4,7 +4,8 @@
 //! groups of devices ([`collective`]), optional CUDA ([`cuda`], [`stream`]), fused norms ([`norm`]), faster
 //! arithmetic and allocation on the CPU ([`flat`], [`memory`]), timing ([`profile`]) and version facts ([`facts`]).
 //!
-//! A program that uses this crate exits without libtorch's static destructors (`cpp/exit.cpp`).
+//! A program that uses this crate exits without libtorch's static destructors (`cpp/exit.cpp`), and can list its
+//! libraries before they initialise (`cpp/libraries.cpp`).
 
 pub mod autograd;
 pub mod collective;

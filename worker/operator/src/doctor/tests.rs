@@ -4,6 +4,8 @@ use clap::{CommandFactory, Parser};
 
 use super::*;
 
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
 #[derive(Parser)]
 struct Typed {
     #[command(flatten)]
@@ -27,7 +29,7 @@ struct Line {
 fn examined(arguments: &[&str]) -> (ExitCode, Vec<Line>) {
     let options = typed(&[&["--json"], arguments].concat()).unwrap();
     let mut out = Vec::new();
-    let code = run(&options, &mut out).unwrap();
+    let code = run(&options, VERSION, &mut out).unwrap();
     (code, serde_json::from_slice(&out).unwrap())
 }
 
@@ -75,7 +77,7 @@ fn what_is_typed_wrongly_is_refused() {
         assert_eq!(typed(&wrong).unwrap_err().exit_code(), 2, "{wrong:?}");
     }
     for wrong in [["-f", "8x_v100_100"], ["-f", "missing.toml"]] {
-        let error = run(&typed(&wrong).unwrap(), &mut Vec::new()).unwrap_err();
+        let error = run(&typed(&wrong).unwrap(), VERSION, &mut Vec::new()).unwrap_err();
         assert!(
             error.is::<UsageError>() && error.to_string().contains(wrong[1]),
             "{error}"

@@ -21,10 +21,10 @@ pub(crate) struct Programs {
     pub(crate) cpu_flags: Vec<String>,
 }
 
-pub(crate) fn programs() -> Programs {
+pub(crate) fn programs(own: &'static str) -> Programs {
     let tensor = Trainer::installed().and_then(|trainer| trainer.torch_info());
     Programs {
-        own: include_str!(concat!(env!("OUT_DIR"), "/version.txt")),
+        own,
         beside: BESIDE.map(version_of),
         tensor: tensor.map_err(Into::into),
         cpu_flags: flags(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default()),
