@@ -3,6 +3,7 @@
 Works in the present folder; see tests/commands/python.rs.
 """
 
+import copy
 import json
 from pathlib import Path
 
@@ -14,11 +15,13 @@ import transformers
 from PIL import Image
 from safetensors.torch import load_file
 
-N_IMAGES, PIXELS, WIDTH, RATE = 8, 32, 24, 0.5
+PIXELS, WIDTH, RATE = 32, 24, 0.5
+# The batch leaves out one image, so its mean is not the centre of the teacher's features.
+N_IMAGES, BATCH = 9, 8
 IMAGENET = {"image_mean": [0.485, 0.456, 0.406], "image_std": [0.229, 0.224, 0.225]}
 # The teacher has another size and another normalisation than the student.
 HALVES = {"image_mean": [0.5] * 3, "image_std": [0.5] * 3, "size": 48}
-# A view is then the whole image, and a batch has all images.
+# A view is then the whole image.
 KEYS = {
     "augment.crop_area": [1.0, 1.0],
     "augment.crop_ratio": [1.0, 1.0],
@@ -26,11 +29,11 @@ KEYS = {
     "augment.grayscale_p": 0.0,
     "augment.flip_p": 0.0,
     "pixels": PIXELS,
-    "batch": N_IMAGES,
+    "batch": BATCH,
     "steps": 1,
     "dtype": "float64",
     "optimizer": "sgd",
-    "lr256": RATE * 256 / N_IMAGES,
+    "lr256": RATE * 256 / BATCH,
     "encoder_lr_share": 1.0,
     "hidden_dim": 16,
 }
@@ -80,12 +83,23 @@ lacking = student.load_state_dict(network("student.", 0), strict=False)
 assert not lacking.unexpected_keys and all(name.endswith("num_batches_tracked") for name in lacking.missing_keys)
 with torch.no_grad():
     features = dino(views(files, 48, 55, HALVES)).last_hidden_state[:, 0]
-cosines = nn.functional.cosine_similarity(student(views(files, PIXELS, PIXELS, IMAGENET)), features - features.mean(0))
-loss = (2 - 2 * cosines).mean()
+images, targets = views(files, PIXELS, PIXELS, IMAGENET), features - features.mean(0)
+
+
+def loss_without(model, left_out):
+    batch = torch.arange(N_IMAGES) != left_out
+    return (2 - 2 * nn.functional.cosine_similarity(model(images[batch]), targets[batch])).mean()
+
+
+found = json.loads(Path("run/metrics.jsonl").read_text().splitlines()[0])["loss"]
+with torch.no_grad():
+    # The loss tells which image the batch has left out. A copy keeps the running statistics as they are.
+    trial = copy.deepcopy(student)
+    left_out = min(range(N_IMAGES), key=lambda image: abs(loss_without(trial, image) - found))
+loss = loss_without(student, left_out)
 loss.backward()
 torch.optim.SGD(student.parameters(), lr=RATE).step()
 
-found = json.loads(Path("run/metrics.jsonl").read_text().splitlines()[0])["loss"]
 before, after, expected = network("student.", 0), network("student.", 1), student.state_dict()
 largest_change = max((after[name] - before[name]).abs().max() for name in after)
 largest_error = max((after[name] - expected[name]).abs().max() for name in after)

@@ -31,11 +31,23 @@ fn the_recipe_is_chosen_told_recorded_and_kept_on_other_hardware() {
     // On one device a new run would get one rank.
     let longer = fixture.run(&format!("m2t train set --epochs 3 --extend -d cpu:1 {SMALL}"), 0);
     assert!(longer.contains("finished at step 9"), "{longer}");
-    assert_eq!(fixture.json("outputs/set/recipe.json")[0]["training"]["world"], 2);
+    let training = &fixture.json("outputs/set/recipe.json")[0]["training"];
+    assert_eq!(training["world"], 2);
+    // A new run of three epochs would warm up for one.
+    assert_eq!(training["warmup_epochs"], 0);
     let refused = fixture.run(&format!("m2t train set --epochs 3 --seed 5 {SMALL}"), 2);
     assert!(refused.contains("seed (now 5, was 0)"), "{refused}");
     let status = fixture.run("m2t status outputs/set", 0);
     assert!(status.contains("is finished\nk-NN "), "{status}");
+
+    // The record decides, although a rule could find the warm-up of the run again.
+    let record = std::fs::read_to_string(fixture.path("outputs/set/automatic.toml")).unwrap();
+    fixture.write(
+        "outputs/set/automatic.toml",
+        &record.replace("warmup_epochs = 0", "warmup_epochs = 1"),
+    );
+    let refused = fixture.run(&format!("m2t train set --epochs 3 {SMALL}"), 2);
+    assert!(refused.contains("warmup_epochs (now 1, was 0)"), "{refused}");
 }
 
 #[test]

@@ -169,13 +169,13 @@ fn a_workers_cache_stays_below_the_limit_of_its_volume() {
 #[test]
 fn image_and_package_bring_root_certificates() {
     let dockerfile = read("docker/Dockerfile");
-    assert!(
-        dockerfile
-            .rsplit("\nFROM ")
-            .next()
-            .unwrap()
-            .contains(" ca-certificates ")
-    );
+    let last_stage = dockerfile.rsplit("\nFROM ").next().unwrap();
+    let commands = last_stage
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#'));
+    let installs = commands.filter_map(|line| line.split_once("apt-get install "));
+    let packages: Vec<&str> = installs.flat_map(|(_, rest)| rest.split_whitespace()).collect();
+    assert!(packages.contains(&"ca-certificates"), "{packages:?}");
     assert!(read("release/control").contains("\nDepends: ca-certificates,"));
 }
 

@@ -149,7 +149,15 @@ fn a_day_on_a_gpu_without_bfloat16_needs_less_than_half_of_the_peak_of_a_t4() {
     };
     let recipe = chosen(&t4, "");
     let n_images = recipe.plan(t4.n_samples).unwrap().schedule.total_steps * recipe.global_batch();
-    let an_image = passes_an_image(false) * recipe.model.multiply_adds(recipe.training.pixels);
+    // torchvision states these multiply-adds for a pass at 224 pixels.
+    let at_224 = match recipe.model.arch {
+        Arch::Resnet18 => 1.81e9,
+        Arch::Resnet50 => 4.09e9,
+        other => panic!("{other:?} was chosen"),
+    };
+    let a_pass = at_224 * (f64::from(recipe.training.pixels) / 224.0).powi(2);
+    // Each of two views passes through the teacher, and through the student forward and, at twice that cost, backward.
+    let an_image = 2.0 * (1.0 + 1.0 + 2.0) * a_pass;
     let share = n_images as f64 * an_image / (24.0 * 3600.0 * PEAK_MULTIPLY_ADDS);
     assert!((0.25..0.5).contains(&share), "{share}");
 }

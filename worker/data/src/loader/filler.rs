@@ -16,8 +16,8 @@ use crate::storage::bucket::RemoteFile;
 
 const LOCK: &str = "filling";
 /// A distant store takes long to answer, but answers many at once. Each request holds one block in memory.
-pub(crate) const REQUESTS_AT_ONCE: usize = 64;
-pub(crate) const BLOCKS_PER_REQUEST: u64 = 8;
+const REQUESTS_AT_ONCE: usize = 64;
+const BLOCKS_PER_REQUEST: u64 = 8;
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Dropping it ends the downloads after their present blocks, without waiting for them.

@@ -23,8 +23,8 @@ use super::span;
 use super::version::Version;
 
 /// The most blocks that all readers of a bucket together have asked for and not yet taken.
-pub(super) const MOST_AHEAD: u64 = 64;
-pub(super) const BLOCKS_PER_REQUEST: u64 = 4;
+const MOST_AHEAD: u64 = 64;
+const BLOCKS_PER_REQUEST: u64 = 4;
 /// The longest step, in blocks, that counts as reading in order. It passes over a large photograph.
 const NEAR: u64 = 16;
 /// Blocks by which the window grows with each step.

@@ -1,9 +1,7 @@
 //! What hides a store's round trip: many requests at once, of several blocks each, within bounds.
 
-use super::super::ahead::{BLOCKS_PER_REQUEST, MOST_AHEAD};
 use super::*;
 use crate::loader::fill_cache;
-use crate::loader::filler::REQUESTS_AT_ONCE;
 use crate::storage::bucket::Reading;
 use crate::storage::volume::Volume;
 
@@ -22,8 +20,9 @@ fn a_tar_is_listed_with_few_requests_and_each_byte_comes_once() {
     let index = bench.open("set.tar", &bench.cache());
     let proxy = &bench.s3.proxy;
     let n_downloads = proxy.n_requests() - proxy.listings().len() as u64;
-    let n_blocks = (archive.len() as u64).div_ceil(BLOCK);
-    assert_eq!(n_downloads, 2 + (n_blocks - 2).div_ceil(BLOCKS_PER_REQUEST));
+    // Two single blocks show that the file is read in order. The others come four at a time.
+    assert_eq!((archive.len() as u64).div_ceil(BLOCK), 25);
+    assert_eq!(n_downloads, 8);
     assert_eq!(proxy.n_range_bytes(), archive.len() as u64);
     assert_eq!(bench.epoch(&index, &files), 0);
 
@@ -36,6 +35,7 @@ fn a_tar_is_listed_with_few_requests_and_each_byte_comes_once() {
 fn readers_share_one_budget_and_one_that_jumps_gets_nothing_ahead() {
     const N_BLOCKS: u64 = 80;
     const N_READ: u64 = 10;
+    const MOST_AHEAD: u64 = 64;
     let Some(bench) = Bench::start() else { return };
     let names = ["a", "b", "c"].map(String::from);
     bench.s3.put_many(&names, &vec![7; (N_BLOCKS * BLOCK) as usize]);
@@ -71,8 +71,8 @@ fn the_filler_asks_for_dozens_of_objects_at_once() {
     proxy.fail(StoreFault::Silent);
     std::thread::scope(|scope| {
         let filler = scope.spawn(|| fill_cache(&index));
-        wait_until(|| proxy.n_waiting() >= REQUESTS_AT_ONCE as u64);
-        assert_eq!(proxy.n_waiting(), REQUESTS_AT_ONCE as u64);
+        wait_until(|| proxy.n_waiting() >= 64);
+        assert_eq!(proxy.n_waiting(), 64);
         proxy.heal();
         assert!(filler.join().unwrap());
     });
