@@ -109,7 +109,7 @@ fn weights_are_equal(fixture: &CommandFixture) {
         "down/set.zip --data down/set.zip/train",
     ];
     for (name, data) in all.iter().enumerate() {
-        let options = "-d cpu:1 --world 1 -b 4 --set steps=40 --set pixels=16 --set run.checkpoint_every=0";
+        let options = "-d cpu:1 --world 1 -b 4 --set steps=40 --set run.checkpoint_every=0";
         run(
             fixture,
             &format!("m2t train -f tiny.toml {options} --experiment-name {name} --data {data}"),

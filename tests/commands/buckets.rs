@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use testbed::{Process, S3, StoreFault, wait_for};
 
-use crate::fixture::{CommandFixture, TINY};
+use crate::fixture::{CommandFixture, TINY, with_four_ranks};
 
 const N_STEPS: usize = 18;
 /// Seconds for which the store stays cut after the run has said that it waits.
@@ -21,10 +21,7 @@ impl Bench {
     fn start() -> Option<Self> {
         let s3 = S3::start()?;
         let fixture = CommandFixture::new();
-        fixture.write(
-            "tiny.toml",
-            &TINY.replace("steps = 8", &format!("steps = {N_STEPS}")),
-        );
+        fixture.write("tiny.toml", &with_four_ranks(N_STEPS));
         fixture.few_photographs();
         fixture.run("m2t data pack set/train packed/train", 0);
         fixture.run("m2t data pack set/val packed/val", 0);

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use testbed::photographs;
 
-use crate::fixture::{CommandFixture, TINY};
+use crate::fixture::{CommandFixture, TINY, with_four_ranks};
 
 pub(crate) struct Mount(PathBuf);
 
@@ -45,7 +45,7 @@ fn a_full_disk_during_a_checkpoint_ends_nothing_and_the_last_one_waits_for_room(
     let Some(_mount) = Mount::tmpfs(&fixture.path("outputs"), "size=64m") else {
         return;
     };
-    fixture.write("tiny.toml", &TINY.replace("steps = 8", "steps = 60"));
+    fixture.write("tiny.toml", &with_four_ranks(60));
     let line = format!("m2t train -d cpu:2 -f tiny.toml --data {}", data.display());
     let mut calm = fixture.start(&format!("{line} -expn calm"));
     calm.expect_exit(0);

@@ -23,13 +23,8 @@ fn with_teacher() -> CommandFixture {
     );
     let small = TINY
         .replace("low_dim = 8\n", "")
-        .replace("pixels = 32", "pixels = 16");
-    fixture.write(
-        "small.toml",
-        &small
-            .replace("steps = 8", "steps = 12")
-            .replace("\"500ms\"", "\"3s\""),
-    );
+        .replace("steps = 8", "steps = 12");
+    fixture.write("small.toml", &small.replace("\"500ms\"", "\"3s\""));
     write_vit(&fixture, "vit", 0);
     fixture
 }
@@ -126,7 +121,7 @@ fn three_devices_with_a_killed_machine_and_a_deleted_cache_end_at_the_digest_of_
         "no image",
     )
     .unwrap();
-    let keys = "--distill vit --set steps=40";
+    let keys = "--distill vit --set steps=40 --set world=4";
     fixture.run(&format!("{TRAIN} {keys} --output calm"), 0);
     assert_eq!(n_cached(&fixture, "calm"), 140);
 
@@ -287,7 +282,7 @@ fn a_teacher_that_cannot_be_used_gets_one_sentence_and_no_folder() {
 #[test]
 fn gpus_in_float64_have_the_losses_of_the_cpu() {
     let fixture = with_teacher();
-    let keys = "--set steps=2 --set world=2 --set dtype=float64 --set run.evaluate=full --distill vit";
+    let keys = "--set steps=2 --set dtype=float64 --set run.evaluate=full --distill vit";
     fixture.run(&format!("{TRAIN} {keys} --output cpu"), 0);
     let gpus = FakeGpus::new(fixture.path("gpus"));
     let mut train = gpus.command(&testbed::Binaries::get().path("m2t"));

@@ -36,7 +36,7 @@ fn a_machine_in_order_has_nothing_bad_and_sees_its_coordinator() {
     }
     let found = |name| find(&checks, name)["found"].as_str().unwrap();
     assert!(
-        found("coordinator").contains("runs tiny with 4 ranks: gathering"),
+        found("coordinator").contains("runs tiny with 2 ranks: gathering"),
         "{checks:?}"
     );
     assert!(found("instruction-set").contains("libtorch uses"), "{checks:?}");

@@ -14,8 +14,8 @@ channels = 8
 stem = "small"
 hidden_dim = 16
 low_dim = 8
-pixels = 32
-world = 4
+pixels = 16
+world = 2
 batch = 16
 steps = 8
 warmup_epochs = 0
@@ -24,6 +24,13 @@ checkpoint_every = 3
 measured_images = 192
 heartbeat_timeout = "500ms"
 "#;
+
+/// Returns [`TINY`] with four ranks, for tests of placements, and of faults that must hit a run before it ends. The sum of
+/// only two ranks is the same in any order.
+pub(crate) fn with_four_ranks(n_steps: usize) -> String {
+    let longer = TINY.replace("steps = 8", &format!("steps = {n_steps}"));
+    longer.replace("world = 2", "world = 4")
+}
 
 /// Keep the libraries of the clients from the network.
 const OFFLINE: [(&str, &str); 6] = [
@@ -46,6 +53,12 @@ impl CommandFixture {
         std::fs::write(folder.path().join("tiny.toml"), TINY).unwrap();
         pretend_data(&folder.path().join("data"), 323);
         Self { folder }
+    }
+
+    pub(crate) fn with_four_ranks(n_steps: usize) -> Self {
+        let fixture = Self::new();
+        fixture.write("tiny.toml", &with_four_ranks(n_steps));
+        fixture
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

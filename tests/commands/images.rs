@@ -6,7 +6,7 @@ use testbed::python;
 
 use crate::fixture::CommandFixture;
 
-const TRAIN: &str = "m2t train -f tiny.toml --listen 127.0.0.1:0 --set steps=3 --set world=2";
+const TRAIN: &str = "m2t train -f tiny.toml --listen 127.0.0.1:0 --set steps=3";
 
 /// Runs a command line that must succeed, and returns all that it says.
 fn run(fixture: &CommandFixture, line: &str) -> String {

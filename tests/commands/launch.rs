@@ -32,7 +32,7 @@ struct Site {
 
 impl Site {
     fn new(hosts: &str) -> Self {
-        let fixture = CommandFixture::new();
+        let fixture = CommandFixture::with_four_ranks(8);
         fixture.write("hosts.txt", hosts);
         fixture.write("ssh", SSH);
         std::fs::set_permissions(fixture.path("ssh"), PermissionsExt::from_mode(0o755)).unwrap();

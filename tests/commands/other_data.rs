@@ -22,7 +22,7 @@ fn link_all(from: &Path, to: &Path) {
 #[test]
 fn of_three_machines_the_one_that_lacks_a_file_is_refused_and_two_go_on() {
     let data = photographs();
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_four_ranks(8);
     std::fs::remove_dir_all(fixture.path("data")).unwrap();
     link_all(&data, &fixture.path("data"));
     link_all(&data, &fixture.path("less"));

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use testbed::{Process, photographs};
 
-use crate::fixture::{CommandFixture, TINY};
+use crate::fixture::{CommandFixture, with_four_ranks};
 
 fn digest(said: &str) -> String {
     let (_, digest) = said
@@ -16,7 +16,7 @@ fn digest(said: &str) -> String {
 #[test]
 fn four_machines_by_machine_and_machine_total_compute_what_one_does() {
     let data = photographs();
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_four_ranks(8);
     let data = data.display();
     let mut alone = fixture.start(&format!(
         "m2t train -b 32 -d cpu:1 --experiment-name one -f tiny.toml --data {data}"
@@ -48,7 +48,7 @@ fn a_signal_stops_all_of_it_and_the_same_command_goes_on() {
     use rustix::process::Signal;
     let data = photographs();
     let fixture = CommandFixture::new();
-    fixture.write("tiny.toml", &TINY.replace("steps = 8", "steps = 40"));
+    fixture.write("tiny.toml", &with_four_ranks(40));
     let line = format!(
         "m2t train -d cpu:2 -expn x -f tiny.toml --data {}",
         data.display()
@@ -117,7 +117,7 @@ fn a_coordinator_that_is_killed_while_it_stops_is_no_clean_stop() {
 }
 
 fn long_run(fixture: &CommandFixture, data: &Path) -> Process {
-    fixture.write("tiny.toml", &TINY.replace("steps = 8", "steps = 4000"));
+    fixture.write("tiny.toml", &with_four_ranks(4000));
     let trained = fixture.start(&format!(
         "m2t train -d cpu:2 -expn x -f tiny.toml --data {}",
         data.display()

@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::Value;
 use testbed::{Process, python};
 
-use crate::fixture::CommandFixture;
+use crate::fixture::{CommandFixture, with_four_ranks};
 
 const TRAIN: &str = "m2t train -f tiny.toml --data set/train --listen 127.0.0.1:0";
 
@@ -25,7 +25,7 @@ fn measures_equal_those_of_numpy_in_every_placement_and_change_no_digest() {
         "-d cpu:2 --output two",
         "-d cpu:1 --output none --set run.measured_images=0",
     ] {
-        fixture.run(&format!("{TRAIN} --set steps=9 {more}"), 0);
+        fixture.run(&format!("{TRAIN} --set world=4 --set steps=9 {more}"), 0);
     }
     let digest = |run: &str| fixture.run(&format!("m2t checkpoint digest {run}"), 0);
     assert_eq!(digest("one"), digest("none"));
@@ -62,8 +62,7 @@ fn measures_equal_those_of_numpy_in_every_placement_and_change_no_digest() {
 fn a_collapse_is_told_in_log_ending_and_report_and_a_healthy_run_is_not() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();
-    let train =
-        format!("{TRAIN} -d cpu:1 --set world=2 --set pixels=16 --set steps=45 --set parameter_momentum=0.9");
+    let train = format!("{TRAIN} -d cpu:1 --set steps=45 --set parameter_momentum=0.9");
     let said = fixture.run(
         &format!("{train} --output bad --lr 10 --set weight_decay=0.05"),
         0,
@@ -94,6 +93,11 @@ fn the_best_checkpoint_of_a_run_that_ruins_its_encoder_is_kept_and_exported() {
         "m2t data synth set --classes 4 --train-per-class 24 --val-per-class 24 --pixels 40",
         0,
     );
+    // Smaller images teach the first run too little to lose.
+    fixture.write(
+        "tiny.toml",
+        &with_four_ranks(8).replace("pixels = 16", "pixels = 32"),
+    );
     fixture.run(&format!("{TRAIN} -d cpu:1 --output first"), 0);
     // The teacher follows at once, and the decay sets all weights to zero.
     let ruin = "--set optimizer=sgd --lr 16 --set weight_decay=1 --set momentum=0 --set parameter_momentum=0 \
@@ -123,6 +127,31 @@ fn the_best_checkpoint_of_a_run_that_ruins_its_encoder_is_kept_and_exported() {
             .count(),
         2
     );
+    assert_best_is_evaluated(&fixture);
+}
+
+/// The best checkpoint of the run `ruined` is that of step 0.
+fn assert_best_is_evaluated(fixture: &CommandFixture) {
+    let lines = fixture.json("ruined/evaluations.jsonl");
+    let n_correct_at = |step: u64| {
+        let is_wanted =
+            |line: &&Value| line["step"] == step && line["encoder"] == "teacher" && line["method"] == "knn";
+        lines.iter().find(is_wanted).unwrap()["n_correct"].clone()
+    };
+    assert_ne!(n_correct_at(0), n_correct_at(18));
+    let said = fixture.run("m2t knn ruined --best --data set", 0);
+    let best: Value = said.lines().find_map(|line| line.parse().ok()).unwrap();
+    assert_eq!(best["n_correct"], n_correct_at(0));
+
+    let eval = "m2t eval ruined --best --output head --data set/train -d cpu:1 -b 48 --epochs 1 --listen 127.0.0.1:0";
+    fixture.run(eval, 0);
+    let digest = fixture.run("m2t checkpoint digest ruined/checkpoints/step-000000000", 0);
+    assert_eq!(
+        fixture.json("head/recipe.json")[0]["training"]["linear"]["digest"],
+        digest.trim()
+    );
+    assert_eq!(fixture.json("head/evaluations.jsonl")[0]["method"], "linear");
+    assert!(!fixture.path("outputs").exists());
 }
 
 #[test]
@@ -175,7 +204,7 @@ fn an_accuracy_comes_with_its_error_its_classes_and_the_copies_of_training_image
 fn a_partial_collapse_is_told_by_the_rank_of_the_start_also_after_a_restart() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();
-    let train = format!("{TRAIN} -d cpu:1 --set world=2 --set pixels=16 --output run");
+    let train = format!("{TRAIN} -d cpu:1 --output run");
     fixture.run(&format!("{train} --set steps=3"), 0);
     // As if the run had begun with features of a far higher rank. The later ones are healthy by themselves.
     let metrics = fixture.path("run/metrics.jsonl");
@@ -195,7 +224,7 @@ fn a_partial_collapse_is_told_by_the_rank_of_the_start_also_after_a_restart() {
 fn a_run_whose_last_state_was_not_measured_says_so() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();
-    let train = format!("{TRAIN} -d cpu:1 --set world=2 --set pixels=16 --output run");
+    let train = format!("{TRAIN} -d cpu:1 --output run");
     let said = fixture.run(&format!("{train} --set steps=3"), 0);
     assert!(!said.contains("last measured"), "{said}");
 

@@ -37,7 +37,7 @@ fn run_unshared(fixture: &CommandFixture, arguments: &str) -> String {
 
 #[test]
 fn a_warm_start_and_a_linear_evaluation_have_the_digests_of_a_shared_folder() {
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_four_ranks(8);
     fixture.few_photographs();
     let wide = "--set arch=resnet50 --set channels=4 --set dtype=float64 --set teacher_statistics=local";
     fixture.run(

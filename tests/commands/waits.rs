@@ -18,7 +18,7 @@ fn says_and_stops(mut process: Process, words: &[&str]) {
 
 #[test]
 fn an_unreachable_coordinator_is_waited_for_by_name() {
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_four_ranks(8);
     let daemon = fixture.start("m2t-worker --coordinator 127.0.0.1:1");
     says_and_stops(daemon, &["waiting for the coordinator at 127.0.0.1:1", "refused"]);
     let daemon = fixture.start("m2t-worker --coordinator no-such-host.invalid:7117");
@@ -30,7 +30,7 @@ fn an_unreachable_coordinator_is_waited_for_by_name() {
 
 #[test]
 fn machine_0_is_waited_for_in_the_output_folder() {
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_four_ranks(8);
     let second = fixture.start("MACHINE=1 MACHINE_TOTAL=4 m2t train -d cpu:1 -f tiny.toml --data data");
     says_and_stops(
         second,
@@ -40,7 +40,7 @@ fn machine_0_is_waited_for_in_the_output_folder() {
 
 #[test]
 fn a_run_that_waits_for_devices_says_so_in_its_log() {
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_four_ranks(8);
     let line =
         "m2t train -d cpu:1 --start-devices 2 --min-devices 2 -f tiny.toml --data data --listen 127.0.0.1:0";
     says_and_stops(
@@ -51,7 +51,7 @@ fn a_run_that_waits_for_devices_says_so_in_its_log() {
 
 #[test]
 fn a_minimum_that_is_given_is_enough_to_begin() {
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_four_ranks(8);
     for (options, expected) in [
         ("", "devices 4 to begin, at least 1"),
         ("--min-devices 2", "devices 2 to begin, at least 2"),
@@ -67,7 +67,7 @@ fn a_minimum_that_is_given_is_enough_to_begin() {
 
 #[test]
 fn a_port_where_something_else_answers_is_named() {
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_four_ranks(8);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
@@ -96,7 +96,7 @@ fn a_port_where_something_else_answers_is_named() {
 
 #[test]
 fn a_killed_run_is_not_taken_for_the_one_that_has_its_port_now() {
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_four_ranks(8);
     let start = |output: &str, port: &str| {
         let line = "m2t-coordinator --experiment tiny.toml --data data --http off";
         fixture.start(&format!("{line} --output {output} --listen {port}"))
@@ -120,7 +120,7 @@ fn a_killed_run_is_not_taken_for_the_one_that_has_its_port_now() {
 
 #[test]
 fn data_that_cannot_be_used_are_named_with_the_way_out() {
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_four_ranks(8);
     std::fs::create_dir_all(fixture.path("empty")).unwrap();
     fixture.write("no-image/class/readme.txt", "x");
     fixture.write("splits/test/a/1.jpg", "x");
@@ -149,7 +149,7 @@ fn data_that_cannot_be_used_are_named_with_the_way_out() {
 
 #[test]
 fn a_run_without_data_is_named() {
-    let desk = CommandFixture::new();
+    let desk = CommandFixture::with_four_ranks(8);
     let coordinator = desk.start("m2t-coordinator --experiment tiny.toml --output out --listen 127.0.0.1:0");
     let address = listening_on(&coordinator);
     let daemon = desk.start(&format!("m2t-worker --coordinator {address}"));

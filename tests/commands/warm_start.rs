@@ -53,7 +53,7 @@ fn an_encoder_that_learns_nothing_stays_the_pretrained_one() {
 #[test]
 fn a_warm_start_has_one_digest_from_a_file_or_a_run_and_in_every_placement() {
     let fixture = with_weights();
-    let sets = "--set frozen_steps=3 --set parameter_momentum=0.9";
+    let sets = "--set world=4 --set frozen_steps=3 --set parameter_momentum=0.9";
     fixture.run(
         &format!("{TRAIN} -d cpu:1 --init start.safetensors {sets} --output one"),
         0,

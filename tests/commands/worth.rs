@@ -16,7 +16,10 @@ fn with_weights() -> CommandFixture {
         "m2t data synth set --classes 4 --train-per-class 40 --val-per-class 50 --pixels 40",
         0,
     );
-    fixture.run(&format!("{TRAIN} --data set/train --output first"), 0);
+    fixture.run(
+        &format!("{TRAIN} --data set/train --set pixels=32 --output first"),
+        0,
+    );
     fixture.run("m2t export first --to start.safetensors", 0);
     fixture
 }

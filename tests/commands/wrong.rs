@@ -342,7 +342,7 @@ const TRAINER: &[Row] = &[
 ];
 
 fn desk() -> CommandFixture {
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_four_ranks(8);
     fixture.write("broken.toml", "batch = 16\nworld = = 4\n");
     fixture.write("unknown.toml", "lr265 = 0.1\n");
     fixture.write("units.toml", "[run]\nheartbeat_timeout = 10\n");
@@ -527,7 +527,7 @@ fn a_second_daemon_of_a_name_and_data_too_small_are_refused() {
 #[test]
 fn a_trainer_that_cannot_be_run_ends_the_run_by_its_name() {
     let fixture = CommandFixture::new();
-    fixture.write("tiny.toml", &TINY.replace("world = 4", "world = 1"));
+    fixture.write("tiny.toml", &TINY.replace("world = 2", "world = 1"));
     fixture.write("no-trainer", "this is no program");
     std::fs::set_permissions(fixture.path("no-trainer"), std::fs::Permissions::from_mode(0o755)).unwrap();
     let (mut coordinator, address) = fixture.coordinator("");

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use testbed::{Binaries, Process};
+use testbed::{Binaries, Process, made_once};
 
 pub(crate) const ARCHIVE: &str = "stored.tar.xz";
 
@@ -28,7 +28,7 @@ impl Folder {
     pub(crate) fn of(release: &Path) -> Self {
         let folder = Self::empty();
         let mut tar = Command::new("tar");
-        tar.arg("-xJf").arg(release.join(ARCHIVE));
+        tar.arg("-xf").arg(decompressed(&release.join(ARCHIVE)));
         Process::start("tar", tar.current_dir(folder.root.path())).expect_exit(0);
         folder
     }
@@ -125,4 +125,18 @@ impl Folder {
         let newest = files.rfind(|file| file.ends_with("manifest.json")).unwrap();
         self.read(&format!("{checkpoints}/{newest}")).parse().unwrap()
     }
+}
+
+fn decompressed(archive: &Path) -> PathBuf {
+    let digest = blake3::hash(&fs::read(archive).unwrap()).to_hex();
+    made_once(&format!("stored-{}.tar", &digest[..16]), |tar| {
+        let mut xz = Command::new("xz");
+        xz.args(["--decompress", "--stdout"]).arg(archive);
+        assert!(
+            xz.stdout(fs::File::create(tar).unwrap())
+                .status()
+                .unwrap()
+                .success()
+        );
+    })
 }

@@ -18,10 +18,12 @@ mod photographs;
 mod process;
 mod python;
 mod s3;
+mod shared;
 mod sharing;
 mod skip;
 mod steps;
 mod terminal;
+mod variants;
 
 use std::time::{Duration, Instant};
 
@@ -37,23 +39,18 @@ pub use photographs::{N_PHOTOGRAPHS, photographs, real_photographs};
 pub use process::{Process, parent_of, signal, wait_until_gone};
 pub use python::python;
 pub use s3::{S3, StoreFault, StoreProxy};
+pub use shared::{computed_once, made_once};
 pub use sharing::Sharing;
 pub use skip::{skip, tool};
 pub use steps::{Seen, Steps};
 pub use terminal::Terminal;
+pub use variants::Variants;
 
 /// Timeout of every wait. It only ends hangs: on a loaded machine a silent run can take minutes. It must stay well below
 /// the limits in `.config/nextest.toml`, so that a test that hangs prints its logs.
 pub const PATIENCE: Duration = Duration::from_secs(300);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// Whether to run every variant of a case, as `cargo xtask test --full` and `--gpu` do. The gate runs one of each kind.
-pub fn runs_every_variant() -> bool {
-    ["M2T_TEST_FULL", "M2T_TEST_GPU"]
-        .iter()
-        .any(|name| std::env::var_os(name).is_some())
-}
 
 /// Calls `found` until it returns a value. Panics after [`PATIENCE`].
 pub fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
@@ -64,5 +61,24 @@ pub fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
         }
         assert!(Instant::now() < deadline, "never saw {what}");
         std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Variants;
+
+    #[test]
+    fn every_variant_gets_a_turn() {
+        let taken = |variants: Variants| Vec::from_iter((0..7).filter(|&number| variants.takes(number, 3)));
+        assert_eq!(taken(Variants::Usual), [0, 3, 6]);
+        assert_eq!(taken(Variants::Turn(4)), [1, 4]);
+        assert_eq!(taken(Variants::Turn(5)), [2, 5]);
+        assert_eq!(taken(Variants::All).len(), 7);
+
+        let further = |variants: Variants| variants.further(['a', 'b']);
+        assert_eq!(further(Variants::Usual), []);
+        assert_eq!([4, 5].map(Variants::Turn).map(further), [['a'], ['b']]);
+        assert_eq!(further(Variants::All), ['a', 'b']);
     }
 }

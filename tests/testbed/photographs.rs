@@ -1,10 +1,9 @@
 //! Images for the tests that really train.
 
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::Binaries;
+use super::{Binaries, made_once};
 
 /// Images in [`photographs`]. No batch size of the tests divides it.
 pub const N_PHOTOGRAPHS: usize = 3410;
@@ -14,20 +13,8 @@ const OPTIONS: &str = "--classes 10 --train-per-class 341 --val-per-class 37 --p
 ///
 /// The first caller makes them in the build folder. All tests share them, so none may change them.
 pub fn photographs() -> PathBuf {
-    let this = std::env::current_exe().expect("a test knows where it lies");
-    let target = this
-        .ancestors()
-        .nth(3)
-        .expect("a test lies in target/PROFILE/deps");
     let name = format!("photographs-{}", OPTIONS.replace("--", "").replace(' ', "-"));
-    let folder = target.join("tmp").join(name);
-    fs::create_dir_all(target.join("tmp")).expect("the build folder can be written");
-    let lock = File::create(folder.with_extension("lock")).expect("the build folder can be written");
-    lock.lock().expect("a file can be locked");
-    if !folder.is_dir() {
-        synthesise(&folder);
-    }
-    folder.join("train")
+    made_once(&name, synthesise).join("train")
 }
 
 /// Returns real photographs, if the folder `M2T_SHARED` (default `../shared`) has them.
@@ -40,17 +27,12 @@ pub fn real_photographs() -> Option<PathBuf> {
     folder.is_dir().then_some(folder)
 }
 
-/// Renames the folder into place, so that an interrupted test leaves none that looks complete.
 fn synthesise(folder: &Path) {
-    let draft = folder.with_extension("partial");
-    // Fails if there is nothing to remove.
-    let _ = fs::remove_dir_all(&draft);
     let made = Command::new(Binaries::get().path("m2t"))
         .args(["data", "synth"])
-        .arg(&draft)
+        .arg(folder)
         .args(OPTIONS.split(' '))
         .output()
         .expect("m2t runs");
     assert!(made.status.success(), "cannot make photographs: {made:?}");
-    fs::rename(draft, folder).expect("the build folder can be written");
 }

@@ -1,7 +1,7 @@
 //! Python for tests of users' clients. The product itself never needs it.
 //!
-//! The interpreter is `M2T_PYTHON`, or `.python/python`, which `cargo xtask test` installs. Without either, a
-//! test is skipped. Tests of other crates include this file, so it must stand alone.
+//! The interpreter is `M2T_PYTHON`, or `.python/python`, which `cargo xtask test --all` installs. Without either, or
+//! with `M2T_PYTHON=none`, a test is skipped. Tests of other crates include this file, so it must stand alone.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,10 +9,14 @@ use std::process::Command;
 #[expect(clippy::print_stdout, reason = "a skipped test says so")]
 pub fn python(script: &Path) -> Option<Command> {
     let own = std::env::var_os("M2T_PYTHON").filter(|own| !own.is_empty());
+    if own.as_ref().is_some_and(|own| own == "none") {
+        println!("skipped: needs Python packages, and is left to CI");
+        return None;
+    }
     let interpreter = own.map_or_else(installed, |own| Some(PathBuf::from(own)));
     let Some(interpreter) = interpreter else {
         println!(
-            "skipped: there is no .python/python; `cargo xtask test` installs it, or set M2T_PYTHON to an \
+            "skipped: there is no .python/python; `cargo xtask test --all` installs it, or set M2T_PYTHON to an \
              interpreter with deploy/requirements/tests.txt"
         );
         return None;

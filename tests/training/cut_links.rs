@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use tempfile::TempDir;
-use testbed::{Binaries, Cluster, ClusterSettings, Collective, Cut, Process, runs_every_variant};
+use testbed::{Binaries, Cluster, ClusterSettings, Collective, Cut, Process, Variants};
 
 use crate::course;
 use crate::evaluation::figures;
@@ -98,7 +98,7 @@ fn a_cut_in_any_collective_of_a_step_or_an_evaluation_changes_no_bit() {
     offsets.retain(|&offset| {
         let is_of_step = offset + 1 >= cycle.len();
         let has_new_size = (n_of_step - 1..offset).all(|earlier| size_at(earlier) != size_at(offset));
-        runs_every_variant() || is_of_step || has_new_size || offset % 4 == 0
+        is_of_step || has_new_size || Variants::asked_for().takes(offset, 4)
     });
     let cuts = Vec::from_iter(offsets.iter().map(|&offset| Cut::Send { anchor, offset }));
     let hit = experiment.survives(cuts.len() + 4, &cuts);

@@ -9,7 +9,7 @@ use std::process::Command;
 use m2t_common::Step;
 use m2t_common::evaluation::{EncoderKind, EvaluationLine, Method};
 use rustix::process::Signal;
-use testbed::{Binaries, Cluster, ClusterSettings, runs_every_variant};
+use testbed::{Binaries, Cluster, ClusterSettings, Variants};
 
 use super::course;
 
@@ -49,12 +49,10 @@ fn cluster(data: &Path, experiment: String, daemons: &[(&str, &str)]) -> Cluster
     cluster
 }
 
-/// Returns the placements to compare with a first run. The gate takes only the uneven one, on two machines.
+/// Returns the placements to compare with a first run. The uneven one, on two machines, is always among them.
 fn other_placements<'a>(even: &[&'a [(&'a str, &'a str)]]) -> Vec<&'a [(&'a str, &'a str)]> {
     let mut placements: Vec<&[(&str, &str)]> = vec![&[("a", "cpu:2"), ("b", "cpu:1")]];
-    if runs_every_variant() {
-        placements.extend_from_slice(even);
-    }
+    placements.extend(Variants::asked_for().further(even));
     placements
 }
 

@@ -12,7 +12,7 @@ mod regroup;
 use std::path::PathBuf;
 
 use rustix::process::Signal;
-use testbed::{Binaries, Cluster, ClusterSettings, photographs, real_photographs, runs_every_variant};
+use testbed::{Binaries, Cluster, ClusterSettings, Variants, computed_once, photographs, real_photographs};
 
 /// Takes only seconds, but covers several epochs, all augmentations, float32 and the exact sum.
 const EXPERIMENT: &str = r#"
@@ -28,6 +28,8 @@ lr256 = 0.5
 [run]
 checkpoint_every = 5
 "#;
+
+const FOUR_DEVICES: &[(&str, &str)] = &[("a", "cpu:2"), ("b", "cpu:2")];
 
 /// Digest of the final state, and the losses of every committed step.
 type Course = (String, Vec<(u64, Vec<f64>)>);
@@ -55,6 +57,12 @@ fn run(data: PathBuf, daemons: &[(&str, &str)]) -> Course {
     course(&cluster)
 }
 
+/// Returns the course of four devices on [`photographs`] that nothing disturbs.
+fn calm() -> Course {
+    let train = || serde_json::to_string(&run(photographs(), FOUR_DEVICES)).unwrap();
+    serde_json::from_str(&computed_once("calm-course", train)).unwrap()
+}
+
 fn course(cluster: &Cluster) -> Course {
     let digest = cluster.trainer_output(&["digest", &cluster.output().display().to_string()]);
     let losses = cluster
@@ -70,14 +78,13 @@ fn course(cluster: &Cluster) -> Course {
 
 #[test]
 fn photographs_train_to_the_same_bits_in_every_placement() {
-    let real = real_photographs().filter(|_| runs_every_variant());
-    for data in std::iter::once(photographs()).chain(real) {
-        assert_same_bits_in_every_placement(data);
+    assert_same_bits_in_every_placement(photographs(), &calm());
+    if let Some(real) = real_photographs().filter(|_| Variants::asked_for().takes(1, 3)) {
+        assert_same_bits_in_every_placement(real.clone(), &run(real, FOUR_DEVICES));
     }
 }
 
-fn assert_same_bits_in_every_placement(data: PathBuf) {
-    let four_devices = run(data.clone(), &[("a", "cpu:2"), ("b", "cpu:2")]);
+fn assert_same_bits_in_every_placement(data: PathBuf, four_devices: &Course) {
     assert_eq!(four_devices.1.len(), 16);
     assert_eq!(four_devices.0.len(), 64, "a digest: {:?}", four_devices.0);
     assert_ne!(
@@ -86,12 +93,12 @@ fn assert_same_bits_in_every_placement(data: PathBuf) {
     );
     assert_eq!(
         run(data.clone(), &[("a", "cpu:1")]),
-        four_devices,
+        *four_devices,
         "one device hosts all ranks"
     );
     assert_eq!(
         run(data, &[("a", "cpu:2"), ("b", "cpu:1")]),
-        four_devices,
+        *four_devices,
         "three devices"
     );
 }
@@ -99,7 +106,7 @@ fn assert_same_bits_in_every_placement(data: PathBuf) {
 #[test]
 fn a_run_killed_in_mid_epoch_goes_on_to_the_same_bits() {
     let data = photographs();
-    let calm = run(data.clone(), &[("a", "cpu:2"), ("b", "cpu:2")]);
+    let calm = calm();
     let mut cluster = cluster(data, Some(4));
     cluster.start_daemon("a", "cpu:2");
     cluster.start_daemon("b", "cpu:2");

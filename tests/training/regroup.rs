@@ -3,9 +3,9 @@
 
 use m2t_common::random::RandomStream;
 use rustix::process::Signal;
-use testbed::{Cluster, photographs, runs_every_variant};
+use testbed::{Cluster, Variants, photographs};
 
-use crate::{cluster, course, run};
+use crate::{calm, cluster, course};
 
 /// Checks that every later generation started from a state in memory, and that the audit succeeds.
 pub(crate) fn assert_nothing_lost(cluster: &Cluster) {
@@ -23,10 +23,10 @@ pub(crate) fn assert_nothing_lost(cluster: &Cluster) {
 #[test]
 fn a_device_killed_at_any_time_is_replaced_and_the_bits_are_the_calm_ones() {
     let data = photographs();
-    let calm = run(data.clone(), &[("a", "cpu:2"), ("b", "cpu:2")]);
-    // The first three seeds kill a trainer of each machine, and a daemon.
-    let n_seeds = if runs_every_variant() { 10 } else { 3 };
-    for seed in 0..n_seeds {
+    let calm = calm();
+    // Three seeds in a row kill two trainers and a daemon, on both machines.
+    let is_taken = |seed: &u64| Variants::asked_for().takes(*seed as usize / 3, 4);
+    for seed in (0..12).filter(is_taken) {
         let mut times = RandomStream::new("kill times", &[seed]);
         let mut cluster = cluster(data.clone(), Some(1));
         cluster.start_daemon("a", "cpu:2");
@@ -52,7 +52,7 @@ fn a_device_killed_at_any_time_is_replaced_and_the_bits_are_the_calm_ones() {
 #[test]
 fn a_group_shrinks_and_grows_in_mid_epoch_without_a_trace_in_the_bits() {
     let data = photographs();
-    let calm = run(data.clone(), &[("a", "cpu:2"), ("b", "cpu:2")]);
+    let calm = calm();
     let mut cluster = cluster(data, Some(1));
     for (name, devices) in [("a", "cpu:2"), ("b", "cpu:1"), ("c", "cpu:1")] {
         cluster.start_daemon(name, devices);
@@ -76,7 +76,7 @@ fn a_group_shrinks_and_grows_in_mid_epoch_without_a_trace_in_the_bits() {
 #[test]
 fn a_coordinator_that_is_killed_stops_no_trainer() {
     let data = photographs();
-    let calm = run(data.clone(), &[("a", "cpu:2"), ("b", "cpu:2")]);
+    let calm = calm();
     let mut cluster = cluster(data, Some(4));
     cluster.start_daemon("a", "cpu:2");
     cluster.start_daemon("b", "cpu:2");

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use testbed::photographs;
 
 use super::Case;
-use crate::fixture::{CommandFixture, TINY, listening_on};
+use crate::fixture::{CommandFixture, listening_on};
 
 /// A fixture with photographs instead of the fake data set.
 struct Desk {
@@ -236,11 +236,9 @@ fn of_two_machines_the_one_with_other_data_is_refused_by_the_first_file() {
     desk.put("here/a", 40);
     copy_all(&desk.fixture.path("here/a"), &desk.fixture.path("there/a"));
     fs::remove_file(desk.fixture.path("there/a/7.jpg")).unwrap();
-    desk.fixture
-        .write("two.toml", &TINY.replace("world = 4", "world = 2"));
     let coordinator = desk
         .fixture
-        .start("m2t-coordinator --experiment two.toml --data here --output out --listen 127.0.0.1:0");
+        .start("m2t-coordinator --experiment tiny.toml --data here --output out --listen 127.0.0.1:0");
     let address = listening_on(&coordinator);
     let start = |name: &str, data: &str| {
         let line = format!("m2t-worker --coordinator {address} --name {name} --devices cpu:1 --data {data}");

@@ -16,7 +16,7 @@ struct TinyRun {
 impl TinyRun {
     fn new(more: &str) -> Self {
         let data = photographs();
-        let fixture = CommandFixture::new();
+        let fixture = CommandFixture::with_four_ranks(8);
         let coordinator = fixture.start(&format!(
             "m2t-coordinator --experiment tiny.toml --data {} --output out --listen 127.0.0.1:0 \
              --start-devices 2 --set steps=100000 --set run.evaluate=off {more}",
@@ -42,7 +42,7 @@ impl TinyRun {
 
 #[test]
 fn trainers_find_their_own_libtorch_before_that_of_the_environment() {
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_four_ranks(8);
     for name in ["libtorch_cpu.so", "libtorch.so", "libc10.so"] {
         fixture.write(&format!("lib/{name}"), "another release");
     }
@@ -58,7 +58,7 @@ fn trainers_find_their_own_libtorch_before_that_of_the_environment() {
 #[test]
 fn a_run_works_under_any_temporary_folder() {
     let data = photographs();
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_four_ranks(8);
     let long = "x".repeat(130);
     std::fs::create_dir(fixture.path(&long)).unwrap();
     for folder in [long.as_str(), "missing"] {
@@ -111,7 +111,7 @@ fn a_lost_machine_is_named_and_not_the_neighbour_whose_connection_broke() {
 #[test]
 fn a_stopped_run_shows_its_status_and_goes_on_without_a_warning() {
     let data = photographs();
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_four_ranks(8);
     let line = format!(
         "m2t train -f tiny.toml -d cpu:2 -expn x --set steps=100000 --listen 127.0.0.1:0 --data {}",
         data.display()

@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use testbed::{Process, Terminal, photographs};
 
 use super::Case;
-use crate::fixture::{CommandFixture, TINY, listening_on};
+use crate::fixture::{CommandFixture, listening_on, with_four_ranks};
 
 /// Undoes what the tests inherited: they may run under `nohup` themselves.
 const WITH_SIGNALS: &str = "env --default-signal";
@@ -14,7 +14,7 @@ const WITH_SIGNALS: &str = "env --default-signal";
 /// Starts a run of 40 steps, and waits until it trains. `before` precedes the command.
 fn train(fixture: &CommandFixture, before: &str) -> Process {
     let data = photographs();
-    fixture.write("tiny.toml", &TINY.replace("steps = 8", "steps = 40"));
+    fixture.write("tiny.toml", &with_four_ranks(40));
     let line = format!(
         "{before} m2t train -d cpu:2 -f tiny.toml -expn x --data {}",
         data.display()

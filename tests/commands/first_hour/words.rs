@@ -157,9 +157,9 @@ const AFTER_A_RUN: &[Case] = &[
         &["--extend needs more epochs or steps"],
     ),
     case(
-        "m2t train -f tiny.toml --data photographs -expn x --world 2",
+        "m2t train -f tiny.toml --data photographs -expn x --world 1",
         2,
-        &["--world 4", "-d"],
+        &["--world 2", "-d"],
     ),
     case("m2t-worker --coordinator outputs/x", 0, &["the run finished"]),
     case(

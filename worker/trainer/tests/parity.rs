@@ -4,7 +4,7 @@
 //! colons). Each case runs on one device, on one device per rank in processes connected by Gloo, and, from
 //! three ranks on, in an uneven placement. Errors must stay below 1e-6, and with the exact sum all placements
 //! must give the same digest. The worst error is printed. `M2T_TEST_GPU=0` runs all cases on a GPU.
-//! Without that variable or `M2T_TEST_FULL`, large cases run in one placement, and only with the exact sum.
+//! The placements and sums of large cases take turns, as `tests/testbed/variants.rs` describes.
 //! `parity/case.rs` has the format of the fixtures.
 
 #![expect(
@@ -17,6 +17,9 @@
 mod case;
 #[path = "parity/device.rs"]
 mod device;
+#[expect(unreachable_pub, reason = "the module is shared with other tests")]
+#[path = "../../../tests/testbed/variants.rs"]
+mod variants;
 
 use std::path::{Path, PathBuf};
 
@@ -24,6 +27,7 @@ use case::Case;
 use device::{Outcome, Ways};
 use libtest_mimic::{Arguments, Failed, Trial};
 use m2t_common::recipe::{Dtype, Reduction};
+use variants::Variants;
 
 const TOLERANCE: f64 = 1e-6;
 const TOLERANCE_OF_FLOAT32: f64 = 1e-3;
@@ -44,16 +48,17 @@ fn main() {
 
 fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
-    for path in cases() {
+    for (number, path) in cases().into_iter().enumerate() {
         let name = path
             .file_stem()
             .unwrap_or_default()
             .to_string_lossy()
             .into_owned();
-        let is_abridged = is_abridged(&Case::read(&path));
+        // The small cases have every kind of placement and sum, one of them at the published width.
+        let has_float_sum = !Case::read(&path).is_large() || Variants::asked_for().takes(number, 4);
         let (exact, float, single, mixed) = (path.clone(), path.clone(), path.clone(), path);
         trials.push(Trial::test(format!("{name}::float64"), move || float64(&exact)));
-        if !is_abridged {
+        if has_float_sum {
             trials.push(Trial::test(format!("{name}::float_sum"), move || {
                 float_sum(&float)
             }));
@@ -68,19 +73,16 @@ fn trials() -> Vec<Trial> {
     trials
 }
 
-/// The other cases have every kind of placement and sum, one of them at the published width.
-fn is_abridged(case: &Case) -> bool {
-    let is_unset = |name: &&str| std::env::var_os(name).is_none();
-    case.is_large() && ["M2T_TEST_FULL", "M2T_TEST_GPU"].iter().all(is_unset)
-}
-
-/// An abridged case keeps the last placement, which has two devices.
+/// A large case always has its last placement, with two devices.
 fn placements(case: &Case) -> Vec<Ways> {
     let mut ways = Ways::of(case.ranks());
-    if is_abridged(case) {
-        ways = ways.split_off(ways.len() - 1);
+    if !case.is_large() {
+        return ways;
     }
-    ways
+    let last = ways.pop();
+    let mut taken = Variants::asked_for().further(ways);
+    taken.extend(last);
+    taken
 }
 
 fn cases() -> Vec<PathBuf> {

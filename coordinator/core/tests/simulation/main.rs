@@ -2,7 +2,7 @@
 //! messages, and crashes of machines and coordinators at any point. `invariants` checks every event. At the
 //! end all faults are repaired, and the run must finish.
 //!
-//! A history follows from its seed, and the gate always runs the same 10,000. For more, run a soak:
+//! A history follows from its seed. For more histories than those of the gate, run a soak:
 //! `M2T_HISTORIES=1000000 cargo test --release -p m2t-coordinator-core --test simulation`.
 //!
 //! A history that fails prints its seed, the actions that matter, and the command that replays it:
@@ -27,28 +27,37 @@ mod shell;
 mod spool;
 mod storage;
 mod trainer;
+#[expect(dead_code, unreachable_pub, reason = "the module is shared with other tests")]
+#[path = "../../../../tests/testbed/variants.rs"]
+mod variants;
 mod world;
 
 use history::{History, Kind};
 use seen::Seen;
+use variants::Variants;
 
-/// Number of chaotic histories, over all parts. The gate takes the first 40 % of these and of the gentle ones.
+/// Number of chaotic histories, over all parts.
 const CHAOTIC: u64 = 10_000;
 /// Number of gentle histories. Each is longer than a chaotic one.
 const GENTLE: u64 = 1_000;
 /// Chaotic histories are split into parallel tests, each with every fourth seed.
 const PARTS: u64 = 4;
 
-fn n_histories(usual: u64) -> u64 {
-    match std::env::var("M2T_HISTORIES") {
-        Ok(number) => number.parse().unwrap(),
-        Err(_) if std::env::var_os("M2T_TEST_FULL").is_some() => usual,
-        Err(_) => usual * 2 / 5,
+/// Of five blocks of seeds, two take their turn together.
+fn seeds(n_all: u64) -> Vec<u64> {
+    if let Ok(number) = std::env::var("M2T_HISTORIES") {
+        return (0..number.parse().unwrap()).collect();
     }
+    let variants = Variants::asked_for();
+    let is_taken = |seed: &u64| {
+        let block = (seed * 5 / n_all) as usize;
+        variants.takes(block, 5) || variants.takes(block + 4, 5)
+    };
+    (0..n_all).filter(is_taken).collect()
 }
 
 #[expect(clippy::print_stdout, reason = "the figures are for people")]
-fn live_through(kind: Kind, seeds: impl Iterator<Item = u64>) -> Seen {
+fn live_through(kind: Kind, seeds: Vec<u64>) -> Seen {
     let begun = std::time::Instant::now();
     let (mut all, mut n) = (Seen::default(), 0);
     for seed in seeds {
@@ -62,9 +71,10 @@ fn live_through(kind: Kind, seeds: impl Iterator<Item = u64>) -> Seen {
 
 /// Runs one part of the chaotic histories. The assertions show that they get far enough to mean something.
 fn chaos(part: u64) {
-    let n = n_histories(CHAOTIC);
-    let seen = live_through(Kind::Chaos, (0..n).filter(|seed| seed % PARTS == part));
-    let n = n / PARTS;
+    let mut seeds = seeds(CHAOTIC);
+    seeds.retain(|seed| seed % PARTS == part);
+    let n = seeds.len() as u64;
+    let seen = live_through(Kind::Chaos, seeds);
     assert!(seen.steps > 10 * n, "{seen:?}");
     assert!(seen.generations > 2 * n, "{seen:?}");
     assert!(seen.from_checkpoint > n / 4, "{seen:?}");
@@ -104,7 +114,7 @@ fn the_run_survives_everything_and_finishes_part_4() {
 
 #[test]
 fn one_fault_at_a_time_loses_no_step() {
-    live_through(Kind::Gentle, 0..n_histories(GENTLE));
+    live_through(Kind::Gentle, seeds(GENTLE));
 }
 
 #[test]
