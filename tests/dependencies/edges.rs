@@ -88,6 +88,10 @@ const WITHIN: &[(&str, &[&str])] = &[
         "m2t-tests",
         &["m2t-bucket", "m2t-common", "m2t-run-files", "m2t-worker"],
     ),
+    (
+        "m2t-features",
+        &["m2t", "m2t-coordinator", "m2t-tests", "m2t-trainer"],
+    ),
     ("xtask", &[]),
 ];
 
@@ -156,7 +160,7 @@ const RESERVED: &[(&str, &[&str])] = &[
     ),
 ];
 
-fn packages() -> Vec<Package> {
+pub(crate) fn packages() -> Vec<Package> {
     let metadata = MetadataCommand::new()
         .manifest_path(root().join("Cargo.toml"))
         .no_deps()

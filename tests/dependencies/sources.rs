@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use crate::edges::packages;
 use crate::root;
 
 const VISIBLE: [&str; 15] = [
@@ -36,11 +37,8 @@ const OWN_LINTS: &str = "worker/torch";
 /// Crate with the lints of the workspace, except that single modules can allow `unsafe_code`.
 const LOWERED_LINTS: &str = "worker/data";
 
-/// The module that writes to standard output and standard error, and the output of build scripts.
-const PRINTING: [&str; 2] = [
-    "common/program/src/log/streams.rs",
-    "common/build-facts/src/lib.rs",
-];
+/// The module that writes to standard output and standard error.
+const PRINTING: &str = "common/program/src/log/streams.rs";
 /// Crates of the four programs.
 const PROGRAMS: [&str; 4] = ["common", "coordinator", "proto", "worker"];
 
@@ -151,7 +149,7 @@ fn one_module_writes_to_the_standard_streams() {
             && !["tests", "tests.rs", "benches", "examples", "build.rs"]
                 .into_iter()
                 .any(part_of)
-            && !PRINTING.contains(&name)
+            && name != PRINTING
     };
     let mut faults = Vec::new();
     for path in sources().iter().filter(|path| is_tested(&relative(path))) {
@@ -224,28 +222,9 @@ fn one_module_assigns_the_phase_of_a_run() {
 
 #[test]
 fn every_crate_takes_the_lints_of_the_workspace() {
-    let mut manifests = Vec::new();
-    for folder in SOURCES {
-        for entry in [
-            "",
-            "bucket",
-            "build-facts",
-            "core",
-            "data",
-            "operator",
-            "program",
-            "run-files",
-            "system",
-            "torch",
-            "trainer",
-            "weights",
-            "xtask",
-        ] {
-            manifests.push(root().join(folder).join(entry).join("Cargo.toml"));
-        }
-    }
-    let manifests: Vec<PathBuf> = manifests.into_iter().filter(|path| path.is_file()).collect();
-    assert_eq!(manifests.len(), 17);
+    let paths = packages().into_iter().map(|package| package.manifest_path);
+    let manifests: Vec<PathBuf> = paths.map(Into::into).collect();
+    assert!(manifests.len() > 15, "{manifests:?}");
     let workspace = std::fs::read_to_string(root().join("Cargo.toml")).unwrap();
     assert!(workspace.contains("unsafe_code = \"forbid\""));
     let of_workspace = lints(&workspace, "workspace.lints");

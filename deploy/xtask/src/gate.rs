@@ -1,51 +1,62 @@
-//! `cargo xtask test`: the checks that every change must pass. They change no file of the checkout.
+//! `cargo xtask test`: the tiers of checks. They change no file of the checkout.
 //!
-//! A failed check does not stop the later ones, so that one run shows everything there is to fix. The last line
-//! counts the tests in a form that CI systems read.
+//! | tier | for | needs |
+//! | --- | --- | --- |
+//! | `CRATE [FILTER]` | an edit | libtorch |
+//! | no option: the core | anyone with a clone | libtorch |
+//! | `--rest`, after the core | CI | Python packages, system packages, root |
+//!
+//! A failed check does not stop the later ones, so that one run shows everything there is to fix.
+
+mod one_crate;
+mod selection;
+mod stages;
+mod test_counts;
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
 use crate::lint::{Lint, Linter, Verdict};
 use crate::set_up::{self, Libtorch};
-use crate::test_counts::TestCounts;
 use crate::workspace::{self, Workspace};
+use one_crate::Crate;
+use stages::Stages;
+use test_counts::TestCounts;
 
-/// Crates without I/O, whose tests take seconds.
-const PURE_CRATES: [&str; 3] = ["-pm2t-common", "-pm2t-proto", "-pm2t-coordinator-core"];
-/// All tests but those that start coordinators, daemons, trainers, groups of processes or a store.
-const WITHOUT_PROCESSES: &str = "!((package(m2t-tests) & kind(test) & !binary(=dependencies)) \
-                                 | ((package(m2t) | package(m2t-trainer) | package(m2t-torch)) & kind(test)) \
-                                 | (package(m2t-bucket) & kind(test)) \
-                                 | (package(m2t-data) & test(/^(storage::bucket|index::source)::tests::/)))";
-/// Tests of the trainer that compute on the GPU which `M2T_TEST_GPU` names. The other tests of GPUs start their own.
-const SOME_ON_GPUS: &str = "package(m2t-trainer) & (test(/^resnet18_(lars|sgd)_1rank::(float64|bfloat16)/) \
-                            | test(/::float32_first_step$/) | test(=warm_lars_1rank_batch::float64) \
-                            | test(all_but_the_blur) | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
-const ALL_ON_GPUS: &str =
-    "binary(=parity) | binary(=training) | (package(m2t-trainer) & test(/^(step|evaluation|augment)::/))";
+const BUILD: &str = "build --release --workspace --bins";
 
 #[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("tier"))]
 pub(crate) struct Options {
-    /// Run only formatting, clippy and the tests of the pure crates
+    /// Build only this crate, incrementally, and run its unit tests: m2t-data, data or worker/data
+    #[arg(value_name = "CRATE", group = "tier")]
+    package: Option<String>,
+    /// A test program of the crate, or a part of the names of tests; test programs are searched if no unit test matches
+    filter: Option<String>,
+    /// Run everything: the whole gate, or the crate's test programs too
     #[arg(long)]
+    all: bool,
+    /// Run what the last `cargo xtask test` has left to CI
+    #[arg(long, group = "tier")]
+    rest: bool,
+    /// Run only formatting, clippy and the tests of the pure crates
+    #[arg(long, group = "tier")]
     quick: bool,
     /// Run formatting, all linters, and the tests that start no real processes
-    #[arg(long, conflicts_with_all = ["quick", "gpu"])]
+    #[arg(long, group = "tier")]
     medium: bool,
     /// Run only the tests of parity, transactions, evaluation and training, on stand-in GPUs
-    #[arg(long, conflicts_with = "quick")]
+    #[arg(long, group = "tier")]
     gpu: bool,
-    /// Run every placement, seed and cut of the slowest tests, of which the gate runs one of each kind
-    #[arg(long, conflicts_with_all = ["quick", "medium", "gpu"])]
+    /// Run the whole gate with every placement, seed and cut of the slowest tests, which take turns in CI
+    #[arg(long, group = "tier")]
     full: bool,
-    /// Also check dependencies for known vulnerabilities; downloads their database
+    /// Also check dependencies for known vulnerabilities; downloads their database, and implies --all
     #[arg(long)]
     advisories: bool,
-    /// Fail if a test is skipped because this machine lacks a program or a permission
+    /// Fail if a test is skipped because this machine lacks a program or a permission; implies --all
     #[arg(long)]
     no_skips: bool,
     /// Also run this shell command at the end, and fail if it fails; may be repeated
@@ -55,72 +66,120 @@ pub(crate) struct Options {
 
 struct Gate<'a> {
     workspace: &'a Workspace,
+    options: &'a Options,
     /// Folder of cargo-nextest and cargo-deny.
     tools: PathBuf,
-    /// Name, end and result of each check.
-    finished: Vec<(&'static str, Instant, Result<()>)>,
+    stages: Stages,
     counts: TestCounts,
+    /// Says what has not run.
+    left_out: String,
 }
 
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> {
-    let start = Instant::now();
+    let mut stages = Stages::begin();
+    let package = options.package.as_ref();
+    let package = package.map(|name| Crate::find(workspace, name)).transpose()?;
     set_up::libtorch(workspace, Libtorch::Cpu)?;
+    let tools = set_up::gate_tools(workspace)?;
+    stages.record("set-up", Ok(()));
     let mut gate = Gate {
         workspace,
-        tools: set_up::gate_tools(workspace)?,
-        finished: Vec::new(),
+        options,
+        tools,
+        stages,
         counts: TestCounts::default(),
+        left_out: String::new(),
     };
-    gate.record("set-up", Ok(()));
-    let build = "build --release --workspace --bins --tests";
-    if options.quick {
-        gate.check_sources();
-        gate.test("tests", gate.nextest(), &PURE_CRATES);
+    if let Some(package) = package {
+        gate.one_crate(&package);
+    } else if options.quick {
+        gate.format();
+        gate.clippy();
+        gate.test("tests", gate.nextest().args(selection::PURE_CRATES));
     } else if options.medium {
-        gate.check_all_sources();
-        gate.test(
-            "tests",
-            gate.nextest(),
-            &["--workspace", "--filterset", WITHOUT_PROCESSES],
-        );
+        gate.format();
+        gate.check_sources();
+        gate.test_workspace("tests", &mut gate.nextest(), selection::WITHOUT_PROCESSES);
     } else if options.gpu {
-        gate.check("build", &mut workspace.cargo(build));
-        gate.test_on_gpus(ALL_ON_GPUS);
+        gate.check("build", &mut workspace.cargo(BUILD));
+        gate.test_on_gpus(selection::ALL_ON_GPUS);
+    } else if options.rest {
+        gate.rest(Some(selection::of_rest(workspace)?));
+    } else if options.all || options.full || options.no_skips || options.advisories {
+        gate.format();
+        gate.rest(None);
     } else {
-        gate.check_all_sources();
-        gate.check("build", &mut workspace.cargo(build));
-        let mut nextest = gate.nextest();
-        nextest.envs(options.full.then_some(("M2T_TEST_FULL", "1")));
-        gate.test("tests", nextest, &["--workspace"]);
-        gate.test_on_gpus(SOME_ON_GPUS);
-        let mut docs = workspace.cargo("doc --release --workspace --no-deps");
-        gate.check("docs", docs.env("RUSTDOCFLAGS", "-D warnings"));
-        let mut deny = workspace.command(
-            gate.tools.join("cargo-deny"),
-            "--workspace --all-features check licenses bans sources",
-        );
-        // Optional, because a new entry in their database would fail an unchanged commit.
-        gate.check(
-            "dependencies",
-            deny.args(options.advisories.then_some("advisories")),
-        );
+        gate.core();
     }
     for line in &options.also {
         gate.check("also", workspace.command("sh", "-c").arg(line));
     }
     if options.no_skips {
-        gate.record("no skips", gate.ensure_no_skips());
+        gate.stages.record("no skips", gate.counts.ensure_no_skips());
     }
-    Ok(gate.summarise(start))
+    Ok(gate.summarise())
 }
 
 impl Gate<'_> {
+    fn one_crate(&mut self, package: &Crate) {
+        let filter = self.options.filter.as_deref();
+        let names_program = filter.is_some_and(|name| package.has_program(name));
+        if !self.options.all && !self.options.no_skips && !names_program {
+            let mut nextest = self.nextest();
+            nextest.args(package.unit_tests(filter)).arg("--no-tests=pass");
+            let ran = self.run_tests(&mut nextest);
+            if ran.is_err() || !self.counts.is_empty() {
+                self.left_out = "These were unit tests; --all adds the crate's test programs.\n".to_owned();
+                return self.stages.record("unit tests", ran);
+            }
+        }
+        if package.tests_all_programs() {
+            self.check("build", self.workspace.cargo(BUILD).args(package.incremental()));
+        }
+        self.test("tests", self.nextest().args(package.all_tests(filter)));
+    }
+
+    fn core(&mut self) {
+        self.format();
+        self.check("build", &mut self.workspace.cargo(BUILD));
+        let mut build = self.workspace.cargo("test --release --no-run");
+        self.check("build of tests", build.args(selection::core_targets()));
+        let mut nextest = self.nextest();
+        nextest.args(selection::core_targets()).arg(selection::of_core());
+        nextest.env("M2T_PYTHON", "none");
+        self.test("tests", &mut nextest);
+        let noted = selection::note_rest(self.workspace, self.counts.skipped());
+        if noted.is_err() {
+            self.stages.record("note", noted);
+        }
+        self.left_out = selection::LEFT_TO_CI.to_owned();
+    }
+
+    /// Without a `selection` of tests, it runs all.
+    fn rest(&mut self, selection: Option<String>) {
+        self.check_sources();
+        self.check("build", self.workspace.cargo(BUILD).arg("--tests"));
+        let mut nextest = self.nextest();
+        nextest.envs(self.options.full.then_some(("M2T_TEST_FULL", "1")));
+        self.test("tests", nextest.arg("--workspace").args(selection));
+        self.test_on_gpus(selection::SOME_ON_GPUS);
+        let mut docs = self.workspace.cargo("doc --release --workspace --no-deps");
+        self.check("docs", docs.env("RUSTDOCFLAGS", "-D warnings"));
+        let mut deny = self.workspace.command(
+            self.tools.join("cargo-deny"),
+            "--workspace --all-features check licenses bans sources",
+        );
+        // Optional, because a new entry in their database would fail an unchanged commit.
+        deny.args(self.options.advisories.then_some("advisories"));
+        self.check("dependencies", &mut deny);
+    }
+
     /// Meanwhile installs the Python packages of the tests.
-    fn check_all_sources(&mut self) {
+    fn check_sources(&mut self) {
         let workspace = self.workspace;
         std::thread::scope(|scope| {
             let python = scope.spawn(|| set_up::python(workspace));
-            self.check_sources();
+            self.clippy();
             self.lint();
             // The tests that need the packages are then skipped.
             if let Ok(Err(error)) = python.join() {
@@ -129,8 +188,11 @@ impl Gate<'_> {
         });
     }
 
-    fn check_sources(&mut self) {
+    fn format(&mut self) {
         self.check("fmt", &mut self.workspace.cargo("fmt --all --check"));
+    }
+
+    fn clippy(&mut self) {
         let clippy = "clippy --release --workspace --all-targets -- -D warnings";
         self.check("clippy", &mut self.workspace.cargo(clippy));
     }
@@ -138,85 +200,71 @@ impl Gate<'_> {
     fn lint(&mut self) {
         let lint = match Lint::new(self.workspace, &[]) {
             Ok(lint) => lint,
-            Err(error) => return self.record("linters", Err(error)),
+            Err(error) => return self.stages.record("linters", Err(error)),
         };
         for linter in Linter::ALL {
             match lint.check(linter) {
-                Ok(Verdict::Passed) => self.record(linter.name(), Ok(())),
-                Ok(Verdict::Skipped { lack }) => self.counts.add_skipped(linter.name(), lack),
-                Err(error) => self.record(linter.name(), Err(error)),
+                Ok(Verdict::Passed) => self.stages.record(linter.name(), Ok(())),
+                Ok(Verdict::Skipped { lack }) => self.counts.add_skipped("lint", linter.name(), lack),
+                Err(error) => self.stages.record(linter.name(), Err(error)),
             }
         }
     }
 
     fn nextest(&self) -> Command {
-        self.workspace.command(self.tools.join("cargo-nextest"), "")
+        with_nextest_options(self.workspace.command(self.tools.join("cargo-nextest"), ""))
     }
 
     fn test_on_gpus(&mut self, filter: &str) {
-        let mut nextest = self
-            .workspace
-            .command(self.workspace.root.join("tests/fake_gpu/run.sh"), "");
-        nextest.arg(self.nextest().get_program()).env("M2T_TEST_GPU", "0");
-        self.test("tests on GPUs", nextest, &["--workspace", "--filterset", filter]);
+        let script = self.workspace.root.join("tests/fake_gpu/run.sh");
+        let mut on_gpus = self.workspace.command(script, "");
+        on_gpus.arg(self.nextest().get_program()).env("M2T_TEST_GPU", "0");
+        self.test_workspace("tests on GPUs", &mut with_nextest_options(on_gpus), filter);
     }
 
-    fn test(&mut self, name: &'static str, mut nextest: Command, selection: &[&str]) {
+    fn test_workspace(&mut self, name: &'static str, nextest: &mut Command, filter: &str) {
+        self.test(name, nextest.args(["--workspace", "--filterset", filter]));
+    }
+
+    fn test(&mut self, name: &'static str, nextest: &mut Command) {
+        let ran = self.run_tests(nextest);
+        self.stages.record(name, ran);
+    }
+
+    fn run_tests(&mut self, nextest: &mut Command) -> Result<()> {
         let junit = self.workspace.target.join("nextest/gate/junit.xml");
         // There is none before the first run.
         let _ = std::fs::remove_file(&junit);
-        let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
-        nextest
-            .args(["nextest", "run", "--release", "--profile", "gate"])
-            // Tests of real processes mostly wait.
-            .args(["--test-threads", &(n_cores + 3).to_string()])
-            // Page faults take a sixth of the tests' time unless malloc asks for huge pages.
-            .env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1")
-            // Threads that spin while they wait would take the cores from other tests.
-            .env("OMP_WAIT_POLICY", "passive");
-        let passed = workspace::run(nextest.args(selection));
+        let passed = workspace::run(nextest);
         let results = std::fs::read_to_string(&junit).context("nextest left no results");
-        let counted = results.and_then(|xml| self.counts.add_junit(&xml));
-        self.record(name, passed.and(counted));
-    }
-
-    fn ensure_no_skips(&self) -> Result<()> {
-        let n_skips = self.counts.n_avoidable_skips();
-        ensure!(
-            n_skips == 0,
-            "{n_skips} skipped; the list below says what they lack"
-        );
-        Ok(())
+        passed.and(results.and_then(|xml| self.counts.add_junit(&xml)))
     }
 
     fn check(&mut self, name: &'static str, command: &mut Command) {
-        self.record(name, workspace::run(command));
+        self.stages.record(name, workspace::run(command));
     }
 
-    fn record(&mut self, name: &'static str, result: Result<()>) {
-        self.finished.push((name, Instant::now(), result));
-    }
-
-    fn summarise(&self, start: Instant) -> ExitCode {
-        let (mut before, mut verdict, mut code) = (start, "passed", ExitCode::SUCCESS);
-        println!();
-        for (name, end, result) in &self.finished {
-            print!("{name:<14}{:>13}  ", duration(*end - before));
-            before = *end;
-            if let Err(error) = result {
-                (verdict, code) = ("FAILED", ExitCode::FAILURE);
-                println!("FAILED: {error:#}");
-            } else {
-                println!("passed");
-            }
+    /// The last line counts the tests in a form that CI systems read.
+    fn summarise(&self) -> ExitCode {
+        print!("\n{}\n{}", self.stages.table(), self.counts.times());
+        print!("{}{}", self.counts.skips(), self.left_out);
+        if let Ok(turn) = std::env::var("M2T_TEST_TURN") {
+            println!("variants: those of M2T_TEST_TURN={turn}");
         }
-        print!("\n{}{}", self.counts.slowest(), self.counts.skips());
-        println!("gate: {verdict} in {}", duration(start.elapsed()));
-        println!("{}", self.counts.closing_line());
-        code
+        println!("{}\n{}", self.stages.verdict(), self.counts.closing_line());
+        ExitCode::from(u8::from(self.stages.has_failed()))
     }
 }
 
-fn duration(duration: Duration) -> String {
-    format!("{} min {:02} s", duration.as_secs() / 60, duration.as_secs() % 60)
+fn with_nextest_options(mut command: Command) -> Command {
+    let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
+    command
+        .args(["nextest", "run", "--release", "--profile", "gate"])
+        // Tests of real processes mostly wait.
+        .args(["--test-threads", &(n_cores + 3).to_string()])
+        // Page faults take a sixth of the tests' time unless malloc asks for huge pages.
+        .env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1")
+        // Threads that spin while they wait would take the cores from other tests.
+        .env("OMP_WAIT_POLICY", "passive");
+    command
 }

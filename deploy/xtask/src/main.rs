@@ -8,7 +8,6 @@ mod gate;
 mod lint;
 mod release;
 mod set_up;
-mod test_counts;
 mod workspace;
 
 use std::os::unix::process::CommandExt;
@@ -38,7 +37,7 @@ enum Task {
         #[arg(long)]
         cuda: bool,
     },
-    /// Run the gate: formatting, linters, tests, documentation, dependencies
+    /// Run the tests that need only the clone, those of one crate, or the whole gate
     Test(gate::Options),
     /// Run only the linters of Python, shell, JavaScript, C and C++
     Lint {
@@ -83,10 +82,22 @@ impl PassedOn {
     }
 }
 
+/// A fault of the command line that clap cannot see.
+#[derive(Debug)]
+struct WrongUsage(String);
+
+impl std::fmt::Display for WrongUsage {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for WrongUsage {}
+
 fn main() -> ExitCode {
     run(Task::parse()).unwrap_or_else(|error| {
         eprintln!("error: {error:#}");
-        ExitCode::FAILURE
+        ExitCode::from(if error.is::<WrongUsage>() { 2 } else { 1 })
     })
 }
 

@@ -17,6 +17,11 @@ const STAMP: &str = "versions.txt";
 const PIP: &str = "-m pip install --no-input --no-compile --disable-pip-version-check --only-binary :all:";
 /// Older pips, such as 23, do not know that the newest of these versions of manylinux includes the others.
 const PLATFORMS: &str = "_2_28 _2_27 _2_25 _2_18 _2_17 2014 _2_12 2010 _2_5 1";
+/// Python runs it at each start. Collecting garbage takes a fifth of the time of importing torch. Benchmarks, which
+/// nextest does not run, keep Python's defaults.
+const SITE: &str = "import gc, os\nif 'NEXTEST' in os.environ:\n    gc.set_threshold(500_000)\n";
+/// Compiles the commonest modules once, which tests that begin together would each do.
+const FIRST_IMPORT: &str = "import timm, torch, torchvision, transformers.modeling_utils";
 /// Nobody publishes it as a prebuilt program.
 const SBOM_TOOL: &str = "cargo-cyclonedx@0.5.10";
 
@@ -86,11 +91,17 @@ pub(crate) fn python(workspace: &Workspace) -> Result<()> {
     let lightly = requirements(workspace, "lightly")?;
     provide(
         &workspace.root.join(".python"),
-        &format!("{packages}{lightly}python {answer}"),
+        &format!("{packages}{lightly}{SITE}python {answer}"),
         |folder| {
             pip(&packages, folder)?;
             pip(&format!("--no-deps {lightly}"), folder)?;
-            write_launcher(&folder.join("python"), executable)
+            fs::write(folder.join("sitecustomize.py"), SITE)?;
+            write_launcher(&folder.join("python"), executable)?;
+            let mut python = workspace.command(folder.join("python"), "-c");
+            python
+                .env_remove("PYTHONDONTWRITEBYTECODE")
+                .env_remove("LD_LIBRARY_PATH");
+            workspace::run(python.arg(FIRST_IMPORT))
         },
     )
     .context("cannot install deploy/requirements/tests.txt (to use your own Python, set M2T_PYTHON)")

@@ -3,49 +3,80 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use quick_junit::{Report, TestCase, TestCaseStatus};
 
 /// Begins the lacks that no installation can supply.
 const HARDWARE: &str = "the processor lacks";
 const N_SLOWEST: usize = 10;
+/// Of the tests that are skipped for one lack, so many are named.
+const N_NAMED: usize = 5;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct TestCounts {
     n_passed: u64,
     n_failed: u64,
-    /// What each skipped test lacks, by its name.
-    skipped: Vec<(String, Vec<String>)>,
-    /// How long each test took, with its program and name.
-    times: BTreeSet<(Duration, String)>,
+    /// What each skipped test lacks.
+    skipped: Vec<(Test, Vec<String>)>,
+    times: BTreeSet<(Duration, Test)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Test {
+    /// As nextest names it: `m2t-tests::cluster`.
+    pub(super) program: String,
+    pub(super) name: String,
 }
 
 impl TestCounts {
     pub(super) fn add_junit(&mut self, xml: &str) -> Result<()> {
         let report = Report::deserialize_from_str(xml).context("cannot read nextest's results")?;
         for case in report.test_suites.iter().flat_map(|suite| &suite.test_cases) {
-            let name = case.name.as_str();
-            if let Some(time) = case.time {
-                let program = case.classname.as_deref().unwrap_or_default();
-                self.times.insert((time, format!("{program} {name}")));
-            }
+            let test = Test {
+                program: case.classname.as_deref().unwrap_or_default().to_owned(),
+                name: case.name.as_str().to_owned(),
+            };
+            self.times.extend(case.time.map(|time| (time, test.clone())));
             let lacks = lacks_of(case);
             match &case.status {
                 TestCaseStatus::NonSuccess { .. } => self.n_failed += 1,
-                TestCaseStatus::Skipped { .. } => self.add_skipped(name, "nextest did not run it"),
+                TestCaseStatus::Skipped { .. } => {
+                    self.add_skipped(&test.program, &test.name, "nextest did not run it")
+                }
                 TestCaseStatus::Success { .. } if lacks.is_empty() => self.n_passed += 1,
-                TestCaseStatus::Success { .. } => self.skipped.push((name.to_owned(), lacks)),
+                TestCaseStatus::Success { .. } => self.skipped.push((test, lacks)),
             }
         }
         Ok(())
     }
 
-    pub(super) fn add_skipped(&mut self, name: &str, lack: &str) {
-        self.skipped.push((name.to_owned(), vec![lack.to_owned()]));
+    pub(super) fn add_skipped(&mut self, program: &str, name: &str, lack: &str) {
+        let test = Test {
+            program: program.to_owned(),
+            name: name.to_owned(),
+        };
+        self.skipped.push((test, vec![lack.to_owned()]));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(super) fn skipped(&self) -> impl Iterator<Item = &Test> {
+        self.skipped.iter().map(|(test, _)| test)
+    }
+
+    pub(super) fn ensure_no_skips(&self) -> Result<()> {
+        let n_skips = self.n_avoidable_skips();
+        ensure!(
+            n_skips == 0,
+            "{n_skips} skipped; the list below says what they lack"
+        );
+        Ok(())
     }
 
     /// Counts the skipped tests that would run on this hardware if something were installed or permitted.
-    pub(super) fn n_avoidable_skips(&self) -> usize {
+    fn n_avoidable_skips(&self) -> usize {
         let is_avoidable = |lacks: &[String]| lacks.iter().any(|lack| !lack.starts_with(HARDWARE));
         self.skipped
             .iter()
@@ -53,31 +84,34 @@ impl TestCounts {
             .count()
     }
 
-    /// Lists the tests that took longest, the slowest first.
-    pub(super) fn slowest(&self) -> String {
-        if self.times.is_empty() {
-            return String::new();
+    /// Lists the test programs and the tests that took longest. Tests run side by side, so their sum exceeds the stage.
+    pub(super) fn times(&self) -> String {
+        let mut sums: BTreeMap<&str, Duration> = BTreeMap::new();
+        let mut tests = BTreeSet::new();
+        for (time, Test { program, name }) in &self.times {
+            *sums.entry(program).or_default() += *time;
+            tests.insert((*time, format!("{program} {name}")));
         }
-        let mut text = "slowest tests:\n".to_owned();
-        for (time, name) in self.times.iter().rev().take(N_SLOWEST) {
-            text += &format!("{:>8.1} s  {name}\n", time.as_secs_f64());
-        }
-        text + "\n"
+        let programs = sums.into_iter().map(|(program, sum)| (sum, program.to_owned()));
+        slowest("test programs, by the sum of their tests", &programs.collect()) + &slowest("tests", &tests)
     }
 
-    /// Lists each lack, and below it the tests that were skipped for it.
+    /// Lists each lack, and below it the first tests that were skipped for it.
     pub(super) fn skips(&self) -> String {
         let mut names_by_lack: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for (name, lacks) in &self.skipped {
+        for (test, lacks) in &self.skipped {
             for lack in lacks {
-                names_by_lack.entry(lack).or_default().push(name);
+                names_by_lack.entry(lack).or_default().push(&test.name);
             }
         }
         let mut text = String::new();
         for (lack, names) in names_by_lack {
             text += &format!("{} skipped: {lack}\n", names.len());
-            for name in names {
+            for name in names.iter().take(N_NAMED) {
                 text += &format!("    {name}\n");
+            }
+            if names.len() > N_NAMED {
+                text += &format!("    and {} more\n", names.len() - N_NAMED);
             }
         }
         text
@@ -92,6 +126,17 @@ impl TestCounts {
             self.skipped.len()
         )
     }
+}
+
+fn slowest(what: &str, times: &BTreeSet<(Duration, String)>) -> String {
+    if times.is_empty() {
+        return String::new();
+    }
+    let mut text = format!("slowest {what}:\n");
+    for (time, name) in times.iter().rev().take(N_SLOWEST) {
+        text += &format!("{:>8.1} s  {name}\n", time.as_secs_f64());
+    }
+    text + "\n"
 }
 
 fn lacks_of(case: &TestCase) -> Vec<String> {
@@ -164,17 +209,18 @@ mod tests {
     #[test]
     fn the_ten_slowest_tests_of_all_runs_are_listed() {
         let mut counts = TestCounts::default();
-        assert_eq!(counts.slowest(), "");
+        assert_eq!(counts.times(), "");
         for seconds in [3, 12, 1, 7, 9, 2, 11, 4, 10, 5, 8, 6] {
             let case = format!(r#"<testcase name="t{seconds}" classname="m2t::a" time="{seconds}.5"/>"#);
             let xml =
                 format!(r#"<testsuites name="gate"><testsuite name="a">{case}</testsuite></testsuites>"#);
             counts.add_junit(&xml).unwrap();
         }
-        let slowest = counts.slowest();
+        let slowest = counts.times();
         let lines: Vec<&str> = slowest.trim_end().lines().collect();
-        assert_eq!(lines[..2], ["slowest tests:", "    12.5 s  m2t::a t12"]);
-        assert_eq!(lines[10..], ["     3.5 s  m2t::a t3"]);
+        assert_eq!(lines[1], "    84.0 s  m2t::a");
+        assert_eq!(lines[3..5], ["slowest tests:", "    12.5 s  m2t::a t12"]);
+        assert_eq!(lines[13..], ["     3.5 s  m2t::a t3"]);
     }
 
     #[test]
