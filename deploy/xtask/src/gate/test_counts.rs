@@ -41,7 +41,7 @@ impl TestCounts {
             match &case.status {
                 TestCaseStatus::NonSuccess { .. } => self.n_failed += 1,
                 TestCaseStatus::Skipped { .. } => {
-                    self.add_skipped(&test.program, &test.name, "nextest did not run it")
+                    self.add_skipped(&test.program, &test.name, "nextest did not run it");
                 }
                 TestCaseStatus::Success { .. } if lacks.is_empty() => self.n_passed += 1,
                 TestCaseStatus::Success { .. } => self.skipped.push((test, lacks)),
