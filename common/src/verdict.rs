@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::evaluation::{EncoderKind, EvaluationLine, Method};
 use crate::measures::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
+use crate::recipe::EncoderStatistics;
 use crate::{Recipe, Step};
 use comparison::Finding;
 pub use comparison::{Change, Comparison, Figure};
@@ -21,7 +22,6 @@ const LEAST_RANK: f64 = 3.0;
 /// And those whose entropy, the logarithm of the rank, is less than this share of that at step 0. Healthy training
 /// raises the rank of a random encoder. It lowers that of a pretrained one by a third, which is little of its entropy.
 const LEAST_ENTROPY_SHARE: f64 = 0.85;
-const CURE: &str = "begin again with a third of lr256, less weight_decay or a parameter_momentum closer to 1";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[display(rename_all = "snake_case")]
@@ -61,7 +61,10 @@ pub fn collapse(measures: &Measures, initial: &Measures, recipe: &Recipe) -> Opt
         ),
         None => {
             let finding = same_features(measures).or_else(|| fewer_directions(measures, initial))?;
-            format!("the encoder has collapsed: {finding}, whatever the loss says; {CURE}")
+            format!(
+                "the encoder has collapsed: {finding}, whatever the loss says; {}",
+                cure(recipe)
+            )
         }
     };
     Some(Verdict {
@@ -89,13 +92,32 @@ fn fewer_directions(measures: &Measures, initial: &Measures) -> Option<String> {
 }
 
 /// Returns the verdict on a run whose features have spread again since a collapse at `step`.
-pub fn passed_collapse(step: Step) -> Verdict {
+pub fn passed_collapse(step: Step, recipe: &Recipe) -> Verdict {
     Verdict {
         kind: VerdictKind::Collapsed,
         text: format!(
-            "the encoder had collapsed at step {step}, and lost what it had learnt until then; {CURE}"
+            "the encoder had collapsed at step {step}, and lost what it had learnt until then; {}",
+            cure(recipe)
         ),
     }
+}
+
+/// Names only keys that can have caused a collapse of this run.
+fn cure(recipe: &Recipe) -> String {
+    let training = &recipe.training;
+    let mut cures = Vec::new();
+    if training.warm_start.encoder_statistics == EncoderStatistics::Fixed {
+        cures.push("--set encoder_statistics=matched");
+    }
+    cures.push("a third of lr256");
+    if training.weight_decay > 0.0 {
+        cures.push("less weight_decay");
+    }
+    // No loss of a distillation depends on the average of the student.
+    if training.distill.is_none() {
+        cures.push("a parameter_momentum closer to 1");
+    }
+    format!("begin again with {}", cures.join(", or "))
 }
 
 /// Compares the teacher's newest k-NN accuracy with the best that the user has without the run. Returns `None` if there

@@ -109,10 +109,10 @@ pub(crate) fn warn_without_weights(recipe: &Recipe, folder: &Path, record: Optio
     let has_state = CheckpointFolder::of(folder)
         .names()
         .is_ok_and(|names| !names.is_empty());
-    let is_fixed = recipe.training.warm_start.encoder_statistics == EncoderStatistics::Fixed;
-    if is_fixed && record.is_none() && !has_state {
+    let statistics = recipe.training.warm_start.encoder_statistics;
+    if statistics != EncoderStatistics::Batch && record.is_none() && !has_state {
         tracing::warn!(
-            "encoder_statistics = \"fixed\" without pretrained weights leaves the encoder without normalisation; give --init, or leave the key out"
+            "encoder_statistics = \"{statistics}\" without pretrained weights leaves the encoder without normalisation; give --init, or leave the key out"
         );
     }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use m2t_common::random::RandomStream;
+use m2t_common::recipe::EncoderStatistics;
 use serde_json::{Map, json};
 use testbed::{FakeGpus, PATIENCE, Process, S3};
 
@@ -121,7 +122,8 @@ fn three_devices_with_a_killed_machine_and_a_deleted_cache_end_at_the_digest_of_
         "no image",
     )
     .unwrap();
-    let keys = "--distill vit --set steps=40 --set world=4";
+    fixture.run(&format!("{TRAIN} --set steps=2 --output start"), 0);
+    let keys = "--init start --distill vit --set steps=40 --set world=4";
     fixture.run(&format!("{TRAIN} {keys} --output calm"), 0);
     assert_eq!(n_cached(&fixture, "calm"), 140);
 
@@ -151,6 +153,10 @@ fn three_devices_with_a_killed_machine_and_a_deleted_cache_end_at_the_digest_of_
 
     let result = newest(&fixture, "run");
     assert_eq!(result.state_digest, newest(&fixture, "calm").state_digest);
+    assert_eq!(
+        result.recipe.training.warm_start.encoder_statistics,
+        EncoderStatistics::Matched
+    );
     assert_size_is_bounded(&result);
     fixture.run("m2t audit run", 0);
 }
@@ -282,7 +288,8 @@ fn a_teacher_that_cannot_be_used_gets_one_sentence_and_no_folder() {
 #[test]
 fn gpus_in_float64_have_the_losses_of_the_cpu() {
     let fixture = with_teacher();
-    let keys = "--set steps=2 --set dtype=float64 --set run.evaluate=full --distill vit";
+    let keys = "--set steps=2 --set dtype=float64 --set run.evaluate=full --distill vit \
+                --set encoder_statistics=matched";
     fixture.run(&format!("{TRAIN} {keys} --output cpu"), 0);
     let gpus = FakeGpus::new(fixture.path("gpus"));
     let mut train = gpus.command(&testbed::Binaries::get().path("m2t"));

@@ -118,7 +118,7 @@ impl Quality<'_> {
             let (step, _) = by_step
                 .iter()
                 .find(|(_, measures)| collapse(measures).is_some())?;
-            Some(verdict::passed_collapse(Step(*step)))
+            Some(verdict::passed_collapse(Step(*step), recipe))
         };
         let collapsed = collapse(&self.measures.newest()).or_else(passed);
         collapsed

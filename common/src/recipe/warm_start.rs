@@ -1,16 +1,21 @@
 //! How a run treats an encoder that was trained before.
 //!
-//! Statistics of augmented views in place of the imported ones ruin such an encoder even if no weight changes, and
-//! so do the gradients of heads that are still random. The defaults are those of a run from scratch. Stored recipes
-//! leave them out, so that the digests of earlier recipes stay the same.
+//! Statistics of augmented views in place of the imported ones harm such an encoder even if no weight changes, and
+//! so do the gradients of heads that are still random. Fixed statistics avoid that, but normalise nothing on images
+//! unlike those of the pretraining, and the encoder collapses. Matched statistics have neither fault.
+//!
+//! The defaults are those of a run from scratch. Stored recipes leave them out, so that the digests of earlier recipes
+//! stay the same.
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::Step;
 
 /// The statistics by which the encoder's BatchNorm layers normalise. The heads always use those of the batch, which
 /// prevents a collapse.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display(rename_all = "lowercase")]
 #[serde(rename_all = "lowercase")]
 pub enum EncoderStatistics {
     /// Those of the batch in the student, and momentum statistics in the teacher. As published.
@@ -18,6 +23,9 @@ pub enum EncoderStatistics {
     Batch,
     /// Those that the run began with, in student and teacher. They never change.
     Fixed,
+    /// As [`Self::Batch`], but the first step begins by moving each layer to the statistics of the views. It changes the
+    /// layer's scale and shift with them, so that the encoder still computes the same function.
+    Matched,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

@@ -129,8 +129,10 @@ fn for_worse(result: &Figure, baseline: &Figure, recipe: &Recipe) -> String {
     let warm_start = recipe.training.warm_start;
     let setting = if baseline.pixels != result.pixels {
         format!("pixels={}", baseline.pixels)
-    } else if warm_start.encoder_statistics == EncoderStatistics::Fixed {
+    } else if warm_start.encoder_statistics != EncoderStatistics::Batch {
         format!("encoder_lr_share={:.4}", warm_start.encoder_lr_share / 3.0)
+    } else if recipe.training.distill.is_some() {
+        "encoder_statistics=matched".to_owned()
     } else {
         "encoder_statistics=fixed".to_owned()
     };

@@ -96,6 +96,26 @@ fn a_rank_far_below_that_of_the_start_is_a_collapse() {
 }
 
 #[test]
+fn the_cure_for_a_collapse_names_only_keys_that_the_run_uses() {
+    let distils = format!(
+        "distill.digest = '{}'\ndistill.pixels = 224\nweight_decay = 0",
+        "a".repeat(64)
+    );
+    let fixed = format!("{distils}\n{WEIGHTS}");
+    for (keys, expected) in [
+        (
+            "",
+            "a third of lr256, or less weight_decay, or a parameter_momentum closer to 1",
+        ),
+        (&fixed, "--set encoder_statistics=matched, or a third of lr256"),
+        (&fixed.replace("fixed", "matched"), "a third of lr256"),
+    ] {
+        let text = passed_collapse(Step(3), &recipe(64, keys)).text;
+        assert!(text.ends_with(&format!("begin again with {expected}")), "{text}");
+    }
+}
+
+#[test]
 fn weights_that_begin_collapsed_point_to_the_normalisation_and_not_to_the_rate() {
     let measures = |spread| {
         Measures::from([

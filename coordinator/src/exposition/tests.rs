@@ -5,6 +5,7 @@ use std::time::Duration;
 use m2t_common::measures::Measures;
 use m2t_common::report::CheckpointReport;
 use m2t_common::status::DeviceStatus;
+use m2t_common::verdict::{Verdict, VerdictKind};
 use m2t_common::{DeviceIndex, Generation, Rank, Step, Timestamp};
 use m2t_coordinator_core::{DiskState, Effect, JournalRecord, Notice, RegroupTiming};
 
@@ -209,7 +210,10 @@ fn what_is_shipped_for_prometheus_and_grafana_asks_for_what_there_is() {
 fn measures_and_verdicts_are_exported_by_name() {
     let measures = Measures::from([("effective_rank".into(), 1.5), ("feature_spread".into(), 0.0)]);
     let judged = Status {
-        verdicts: vec![m2t_common::verdict::passed_collapse(Step(3))],
+        verdicts: vec![Verdict {
+            kind: VerdictKind::Collapsed,
+            text: "the encoder has collapsed".to_owned(),
+        }],
         measures,
         ..status()
     };

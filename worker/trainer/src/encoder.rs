@@ -173,6 +173,27 @@ impl FrozenEncoder {
         tch::no_grad(|| self.network.features(&images, &self.weights, norm))
     }
 
+    /// Returns mean and biased variance of the input of each normalisation, over batches of equal size. The passes
+    /// normalise by the encoder's own statistics.
+    pub fn moments(&self, batches: &[Tensor]) -> Statistics {
+        let mut means = Vec::new();
+        let mut variances = Vec::new();
+        for images in batches {
+            let mut norm = TeacherNorm::new(&self.statistics, 0.0);
+            let _ = self.forward(images, &mut norm);
+            let batch = norm.into_moments().batch;
+            means.push(batch.mean.to_kind(Kind::Double));
+            variances.push(batch.var.to_kind(Kind::Double));
+        }
+        let average = |rows: &Tensor| rows.mean_dim(0, false, None);
+        let means = Tensor::stack(&means, 0); // [batches, ΣC]
+        let mean = average(&means);
+        let variance = average(&(Tensor::stack(&variances, 0) + (means - &mean).square()));
+        let kind = self.statistics.mean.kind();
+        self.statistics
+            .with_values(mean.to_kind(kind), variance.to_kind(kind))
+    }
+
     /// Sets the statistics to the mean over chunks of training images, each normalised by its own statistics.
     pub fn calibrated(mut self, train: &Index, crop: CenterCrop) -> anyhow::Result<Self> {
         let mut total = self.statistics.map(Tensor::zeros_like);

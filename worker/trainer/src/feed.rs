@@ -2,12 +2,14 @@
 
 mod upload;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::{AugmentOn, Dtype};
 use m2t_common::report::DeviceEvent;
+use m2t_common::{Rank, Step};
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::Outage;
 use m2t_data::{Batch, ElementType, LoadError, Loader, LoaderSettings};
@@ -45,6 +47,18 @@ impl Feed {
         loading: Loading,
         device: Device,
     ) -> Result<Self, GroupExit> {
+        let steps = context.config.start_from.step().0..context.plan.schedule.total_steps;
+        Self::of(context, loading, device, context.ranks.clone(), steps)
+    }
+
+    /// Starts loading the batches of any ranks and steps.
+    pub fn of(
+        context: &GenerationContext<'_>,
+        loading: Loading,
+        device: Device,
+        ranks: Vec<Rank>,
+        steps: Range<u64>,
+    ) -> Result<Self, GroupExit> {
         let GenerationContext { config, plan, .. } = context;
         let recipe = &config.recipe;
         let loader = Loader::start(LoaderSettings {
@@ -52,10 +66,10 @@ impl Feed {
             decoding: DecodeRules::of(recipe),
             augment: recipe.augment.clone(),
             shards: plan.sampler,
-            ranks: context.ranks.clone(),
+            ranks,
             pixels: recipe.training.pixels,
-            first_step: config.start_from.step(),
-            last_step: plan.schedule.total_steps,
+            first_step: Step(steps.start),
+            last_step: steps.end,
             threads: recipe.run.loader_threads,
             ahead: recipe.run.loader_ahead,
             augment_on: recipe.training.augment_on,

@@ -63,7 +63,7 @@ impl Network {
     pub fn with_fixed_statistics(&self, recipe: &Recipe) -> LayoutPrefix {
         match recipe.training.warm_start.encoder_statistics {
             EncoderStatistics::Fixed => self.encoder_extent,
-            EncoderStatistics::Batch => ParameterLayout::default().prefix(),
+            EncoderStatistics::Batch | EncoderStatistics::Matched => ParameterLayout::default().prefix(),
         }
     }
 

@@ -5,6 +5,7 @@
 //! whole state. With local ones each device has those of its own ranks, and [`State::snapshot`] gathers them.
 
 pub mod frozen;
+mod matched;
 pub mod parameters;
 pub mod running_statistics;
 

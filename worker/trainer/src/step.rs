@@ -30,6 +30,8 @@ use crate::state::{Parameters, State, activations};
 /// Trains the ranks of one device, in a group. It borrows the state, which is always that of the last commit.
 pub struct Trainer<'a> {
     state: &'a mut State,
+    /// Takes the place of `state` in the next step, and replaces it at that step's commit.
+    prepared: Option<State>,
     pub objective: &'a dyn Objective,
     ranks: Vec<Rank>,
     activations: Kind,
@@ -109,7 +111,24 @@ impl<'a> Trainer<'a> {
             activations: activations(recipe),
             readiness: Arc::new(BucketReadiness::new(build_buckets(layout))),
             state,
+            prepared: None,
             objective,
+        }
+    }
+
+    /// Lets the next step begin from `prepared` instead of the state, which stays as it is until the commit.
+    pub fn begin_from(&mut self, prepared: State) {
+        self.prepared = Some(prepared);
+    }
+
+    /// Returns the state that the next step begins from.
+    fn start(&self) -> &State {
+        self.prepared.as_ref().unwrap_or(self.state)
+    }
+
+    fn adopt_prepared(&mut self) {
+        if let Some(prepared) = self.prepared.take() {
+            *self.state = prepared;
         }
     }
 
@@ -132,8 +151,8 @@ impl<'a> Trainer<'a> {
     pub fn begin(&self) -> PendingStep {
         let (layout, kind) = (&self.state.spec.layout, self.activations);
         PendingStep {
-            student: self.state.student.cast(layout, kind),
-            teacher: self.state.teacher.cast(layout, kind),
+            student: self.start().student.cast(layout, kind),
+            teacher: self.start().teacher.cast(layout, kind),
             outputs: Vec::new(),
             reducer: None,
             readiness: Arc::clone(&self.readiness),
@@ -156,7 +175,7 @@ impl<'a> Trainer<'a> {
         let model = StepModel {
             student: &student,
             teacher: &pending.teacher,
-            statistics: self.state.statistics.for_rank(rank),
+            statistics: self.start().statistics.for_rank(rank),
             rates: at.at(self.state.step),
         };
         // The last pass of the last rank fills the buckets.
@@ -238,7 +257,7 @@ impl<'a> Trainer<'a> {
         let values = outputs.iter().map(|(rank, output)| RankValues {
             rank: *rank,
             loss: output.loss.value(),
-            vectors: output.statistics.numbers(&self.state.statistics),
+            vectors: output.statistics.numbers(&self.start().statistics),
         });
         let sums = SummedValues::of(&values.collect::<Vec<_>>(), stop_request, &self.summation)?;
         let proof = self.group().prove()?;
@@ -270,6 +289,7 @@ impl<'a> Trainer<'a> {
 
     /// Updates optimizer, statistics and teacher. It cannot fail.
     pub fn commit(&mut self, reduced: ReducedStep, at: &Schedule) -> Committed {
+        self.adopt_prepared();
         let (state, values) = (&mut *self.state, reduced.values);
         let (step, world) = (state.step, self.summation.world);
         tch::no_grad(|| {
@@ -301,8 +321,9 @@ impl<'a> Trainer<'a> {
         }
     }
 
-    /// Counts a step that was dropped, and changes nothing else.
+    /// Counts a step that was dropped, and changes nothing else than [`Self::begin_from`] asked for.
     pub fn skip(&mut self, stop_request: StopRequest) -> Committed {
+        self.adopt_prepared();
         self.state.step = self.state.step.next();
         Committed {
             loss: f64::NAN,

@@ -1,6 +1,7 @@
 //! The training loop of a device in its group. It ends after the last step, by a stop request or a failure.
 
 mod judging;
+mod matching;
 mod teacher_pass;
 
 use std::time::{Duration, Instant};
@@ -72,6 +73,9 @@ impl TrainingLoop<'_> {
         } else {
             Measures::new()
         };
+        if is_beginning {
+            self.match_statistics()?;
+        }
         let mut began = Instant::now();
         while !self.is_last() && stop_request == StopRequest::Continue {
             let DeviceBatch { batch, uploaded } = feed.batch(|event| self.context.send(event))?;
@@ -233,9 +237,22 @@ impl TrainingLoop<'_> {
 
     /// Returns what the objective reads of each rank's images.
     fn inputs(&self, batch: &Batch, uploaded: &[Vec<Tensor>]) -> Result<Vec<(Rank, Vec<Tensor>)>, GroupExit> {
+        let inputs = self.of_each_rank(batch, uploaded, |images| {
+            Ok((images.rank.rank, self.trainer.objective.inputs(images)?))
+        });
+        let inputs: anyhow::Result<_> = inputs.into_iter().collect();
+        inputs.map_err(|error| self.without_inputs(error))
+    }
+
+    fn of_each_rank<T>(
+        &self,
+        batch: &Batch,
+        uploaded: &[Vec<Tensor>],
+        read: impl Fn(&RankImages<'_>) -> T,
+    ) -> Vec<T> {
         let load = |images: &ImageSet, chunk| self.load_patiently(images, chunk);
-        let inputs = batch.ranks.iter().enumerate().map(|(i, rank)| {
-            let images = RankImages {
+        let all = batch.ranks.iter().enumerate().map(|(i, rank)| {
+            read(&RankImages {
                 recipe: &self.context.config.recipe,
                 sampler: self.context.plan.sampler,
                 index: &self.context.index,
@@ -243,11 +260,9 @@ impl TrainingLoop<'_> {
                 rank,
                 uploaded: uploaded.get(i).map_or(&[], Vec::as_slice),
                 load: &load,
-            };
-            Ok((rank.rank, self.trainer.objective.inputs(&images)?))
+            })
         });
-        let inputs: anyhow::Result<_> = inputs.collect();
-        inputs.map_err(|error| self.without_inputs(error))
+        all.collect()
     }
 
     /// Classifies an error as the feed does.

@@ -50,8 +50,13 @@ fn for_distillation(draft: &mut Draft<'_>) {
 /// The teacher is the result, and also what holds the student near the pretrained weights. It averages over half of the
 /// run, and a longer run takes smaller steps, so that it does not end much farther from them.
 fn for_pretrained_weights(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
-    let reason = "statistics of augmented views would ruin the encoder";
-    draft.choose_for_weights("encoder_statistics", "fixed", reason);
+    if draft.distils() {
+        let reason = "fixed statistics collapse on images unlike the pretraining's";
+        draft.choose_for_weights("encoder_statistics", "matched", reason);
+    } else {
+        let reason = "statistics of augmented views would ruin the encoder";
+        draft.choose_for_weights("encoder_statistics", "fixed", reason);
+    }
     let reason = "until the heads give useful gradients";
     draft.choose_for_weights("frozen_steps", (n_steps / 7).min(30), reason);
     draft.choose_for_weights("optimizer", "lars", "its steps follow the scale of the weights");
@@ -68,7 +73,7 @@ fn for_pretrained_weights(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
     if !draft.distils() {
         draft.choose_for_weights("parameter_momentum", rounded(1.0 - 0.01 / length), reason);
     }
-    let reason = "fixed statistics would not follow weights that shrink";
+    let reason = "the weights should not shrink from the pretrained ones";
     draft.choose_for_weights("weight_decay", 0.0, reason);
 }
 

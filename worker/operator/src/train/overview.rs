@@ -185,11 +185,11 @@ fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {
         0 => text += ", no warm-up",
         n_steps => text += &format!(" after a warm-up of {}", counted(n_steps, "step")),
     }
-    if warm_start.encoder_statistics == EncoderStatistics::Fixed {
+    if warm_start.encoder_statistics != EncoderStatistics::Batch {
         let frozen = counted(warm_start.frozen_steps, "step");
         text += &format!(
-            "; encoder: statistics fixed, frozen for {frozen}, then {} of the rate",
-            warm_start.encoder_lr_share
+            "; encoder: statistics {}, frozen for {frozen}, then {} of the rate",
+            warm_start.encoder_statistics, warm_start.encoder_lr_share
         );
     } else if warm_start.encoder_lr_share < 1.0 {
         text += &format!("; encoder: {} of the rate", warm_start.encoder_lr_share);

@@ -41,11 +41,19 @@ impl RunningStatistics {
     }
 
     pub fn on(&self, device: Device) -> Self {
-        let there = |set: &StatisticsSet| set.with_values(set.views().map(|x| x.to_device(device)));
+        self.map(|vector| vector.to_device(device))
+    }
+
+    pub fn copy(&self) -> Self {
+        self.map(Tensor::copy)
+    }
+
+    fn map(&self, change: impl Fn(&Tensor) -> Tensor) -> Self {
+        let changed = |set: &StatisticsSet| set.with_values(set.views().each_ref().map(&change));
         match self {
-            Self::Shared(set) => Self::Shared(there(set)),
+            Self::Shared(set) => Self::Shared(changed(set)),
             Self::PerRank(sets) => {
-                Self::PerRank(sets.iter().map(|(rank, set)| (*rank, there(set))).collect())
+                Self::PerRank(sets.iter().map(|(rank, set)| (*rank, changed(set))).collect())
             }
         }
     }
@@ -136,7 +144,7 @@ impl StatisticsSet {
 }
 
 /// Sends one device's vector to all, bit for bit. The others have zeros, and integers add without rounding.
-fn add_as_integers(vector: &Tensor, group: &dyn Collective) -> Result<Tensor, TorchError> {
+pub(crate) fn add_as_integers(vector: &Tensor, group: &dyn Collective) -> Result<Tensor, TorchError> {
     let (kind, bits) = match vector.kind() {
         Kind::Double => (Kind::Double, Kind::Int64),
         other => (other, Kind::Int),

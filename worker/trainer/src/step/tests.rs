@@ -33,6 +33,34 @@ fn recipe(statistics: TeacherStatistics, reduction: Reduction) -> Recipe {
     recipe
 }
 
+#[test]
+fn a_prepared_state_counts_only_with_the_commit_of_its_step() {
+    let recipe = recipe(TeacherStatistics::Global, Reduction::Exact);
+    let ranks = Vec::from_iter((0..WORLD).map(Rank));
+    let schedule = recipe.plan(120).unwrap().schedule;
+    let objective = pretraining(&recipe);
+    let initial = || State::initial(&recipe, &ranks, Device::Cpu);
+    let matched = || {
+        let state = initial();
+        let stored = state.statistics.for_rank(Rank(0));
+        state.matched(stored, &stored.student.map(|x| x + 0.5))
+    };
+    let digest_after = |mut state: State, prepared: Option<State>, n_operations| {
+        let group = Arc::new(Breaking(AtomicI64::new(n_operations), SingleDevice::default()));
+        let mut trainer = Trainer::new(&recipe, &ranks, &mut state, &*objective, group);
+        if let Some(prepared) = prepared {
+            trainer.begin_from(prepared);
+        }
+        let stepped = trainer.step(&batch(Step(0)), &schedule, StopRequest::Continue);
+        assert_eq!(stepped.is_ok(), n_operations > 0);
+        trainer.state().digest()
+    };
+    assert_eq!(digest_after(initial(), Some(matched()), 0), initial().digest());
+    let committed = digest_after(initial(), Some(matched()), i64::MAX);
+    assert_eq!(committed, digest_after(matched(), None, i64::MAX));
+    assert_ne!(committed, digest_after(initial(), None, i64::MAX));
+}
+
 /// A group of one, in which one operation fails when the count reaches 0.
 #[derive(Debug)]
 struct Breaking(AtomicI64, SingleDevice);

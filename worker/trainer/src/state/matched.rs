@@ -1,0 +1,143 @@
+//! Moves an encoder's BatchNorm layers to other statistics without changing its function.
+//!
+//! A layer computes γ·(x − m₀)/s₀ + β, where s is √(σ² + ε). With the mean m and the deviation s, it computes the same
+//! if β becomes β + γ·(m − m₀)/s₀, and γ becomes γ·s/s₀. The ε keeps this exact for channels that never vary.
+
+use m2t_weights::layout::{NormId, ParameterRole, StateSpec};
+use tch::{Kind, Tensor};
+
+use super::{Parameters, RunningStatistics, State, StatisticsSet};
+use crate::model::norm::{EPSILON, Statistics};
+
+impl State {
+    /// Returns a copy in which student and teacher have the encoder's statistics `to`, on every rank. `from` are those
+    /// by which the copy keeps its function.
+    pub fn matched(&self, from: &StatisticsSet, to: &Statistics) -> Self {
+        let spec = &self.spec;
+        let mut statistics = self.statistics.copy();
+        let sets: Vec<&mut StatisticsSet> = match &mut statistics {
+            RunningStatistics::Shared(set) => vec![set],
+            RunningStatistics::PerRank(sets) => sets.values_mut().collect(),
+        };
+        for set in sets {
+            set.student.copy_first(spec.encoder.n_channels, to);
+            set.teacher.copy_first(spec.encoder.n_channels, to);
+        }
+        let student = Parameters::new(&spec.layout, spec.layout.prefix(), self.student.flat.copy());
+        let teacher = Parameters::new(&spec.layout, spec.teacher, self.teacher.flat.copy());
+        rescale(spec, &student, &from.student, to);
+        rescale(spec, &teacher, &from.teacher, to);
+        Self {
+            step: self.step,
+            student,
+            teacher,
+            buffers: self
+                .buffers
+                .iter()
+                .map(|(name, buffer)| (*name, buffer.copy()))
+                .collect(),
+            statistics,
+            spec: spec.clone(),
+        }
+    }
+}
+
+/// Changes γ and β of the encoder's layers, in float64.
+fn rescale(spec: &StateSpec, parameters: &Parameters, from: &Statistics, to: &Statistics) {
+    let of_role = |role| {
+        let all = spec.layout.parameters.iter().zip(&parameters.views);
+        all.filter(move |(parameter, _)| parameter.role == role)
+            .map(|(_, view)| view.shallow_clone())
+    };
+    let layers = of_role(ParameterRole::NormWeight).zip(of_role(ParameterRole::NormBias));
+    for (layer, (mut gamma, mut beta)) in layers.take(spec.encoder.n_norms).enumerate() {
+        let [old_mean, old_deviation] = mean_and_deviation(from, NormId(layer));
+        let [mean, deviation] = mean_and_deviation(to, NormId(layer));
+        let slope = gamma.to_kind(Kind::Double) / old_deviation;
+        beta.copy_(&(&slope * (mean - old_mean) + &beta));
+        gamma.copy_(&(slope * deviation));
+    }
+}
+
+fn mean_and_deviation(statistics: &Statistics, layer: NormId) -> [Tensor; 2] {
+    let [mean, variance] = statistics.layer(layer).map(|x| x.to_kind(Kind::Double));
+    [mean, (variance + EPSILON).sqrt()]
+}
+
+#[cfg(test)]
+mod tests {
+    use m2t_common::Rank;
+    use m2t_common::evaluation::EncoderKind;
+    use m2t_common::random::RandomStream;
+    use m2t_common::recipe::resolve::{RecipeSource, resolve};
+    use tch::Device;
+
+    use super::*;
+    use crate::encoder::FrozenEncoder;
+
+    fn noise(shape: &[i64], seed: u64) -> Tensor {
+        let mut random = RandomStream::new("matched", &[seed]);
+        let values = Vec::from_iter((0..shape.iter().product()).map(|_| random.normal() as f32));
+        Tensor::from_slice(&values).view(shape)
+    }
+
+    #[test]
+    fn a_matched_encoder_keeps_its_features_and_has_them_with_the_statistics_of_the_batch() {
+        let toml = "arch = 'resnet18'\nchannels = 8\nhidden_dim = 8\nlow_dim = 4\nworld = 2\nbatch = 8\n\
+                    teacher_statistics = 'local'";
+        let recipe = resolve(
+            RecipeSource::Experiment {
+                name: "matched",
+                toml,
+            },
+            &[],
+            None,
+        )
+        .unwrap();
+        let state = State::initial(&recipe, &[Rank(0), Rank(1)], Device::Cpu);
+        // The stem's first channel is dead, and the stored statistics of the second say that it is.
+        for side in [&state.student, &state.teacher] {
+            let _ = side.views[0].get(0).zero_();
+            let _ = side.views[1].get(1).fill_(1e-3);
+        }
+        for rank in [Rank(0), Rank(1)] {
+            let stored = state.statistics.for_rank(rank);
+            for statistics in [&stored.student, &stored.teacher] {
+                let _ = statistics.var.get(1).zero_();
+            }
+        }
+        let digest = |state: &State| {
+            state
+                .snapshot(2, &m2t_torch::collective::SingleDevice::default())
+                .unwrap()
+                .digest()
+        };
+        let digest_before = digest(&state);
+        let encoder = |state: &State, side, rank| {
+            FrozenEncoder::of(&recipe, state, side, state.statistics.for_rank(Rank(rank)))
+        };
+        let untouched = encoder(&state, EncoderKind::Student, 0);
+        let views = noise(&[16, 3, 64, 64], 0) * 0.5 + 1.0;
+        let moments = untouched.moments(&views.split(4, 0));
+        assert_eq!(moments.var.double_value(&[0]), 0.0);
+        let matched = state.matched(state.statistics.for_rank(Rank(0)), &moments);
+        assert_eq!(digest(&state), digest_before);
+
+        let error = |found: &Tensor, expected: &Tensor| {
+            ((found - expected).abs().max() / expected.abs().max()).double_value(&[])
+        };
+        let others = noise(&[4, 3, 64, 64], 1);
+        for (side, rank) in [(EncoderKind::Student, 0), (EncoderKind::Teacher, 1)] {
+            let found = encoder(&matched, side, rank).features(&others);
+            assert!(error(&found, &untouched.features(&others)) < 1e-5, "{side:?}");
+        }
+        let network = crate::model::Network::new(&recipe.model);
+        let in_training = |state: &State| {
+            let running = &state.statistics.for_rank(Rank(0)).student.map(Tensor::copy);
+            let mut norm = crate::model::norm::BatchNorm { running };
+            tch::no_grad(|| network.features(&views, &state.student.views, &mut norm))
+        };
+        assert!(error(&in_training(&matched), &untouched.features(&views)) < 1e-4);
+        assert!(error(&in_training(&state), &untouched.features(&views)) > 0.1);
+    }
+}
