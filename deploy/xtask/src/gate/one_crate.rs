@@ -59,16 +59,19 @@ impl Crate {
         vec![setting("incremental=true"), setting("codegen-units=256")]
     }
 
+    /// `.cargo/rustc.sh` makes their build incremental.
     pub(super) fn unit_tests(&self, filter: Option<&str>) -> Vec<String> {
         let targets = if self.name == "xtask" { "--bins" } else { "--lib" };
         self.tests(targets, filter)
     }
 
     pub(super) fn all_tests(&self, filter: Option<&str>) -> Vec<String> {
-        match filter {
+        let mut arguments = self.incremental();
+        arguments.extend(match filter {
             Some(program) if self.has_program(program) => self.tests(&format!("--test={program}"), None),
             _ => self.tests("--tests", filter),
-        }
+        });
+        arguments
     }
 
     /// Whether the crate has a test program of this name.
@@ -82,8 +85,7 @@ impl Crate {
     }
 
     fn tests(&self, targets: &str, filter: Option<&str>) -> Vec<String> {
-        let mut arguments = self.incremental();
-        arguments.extend([
+        let mut arguments = Vec::from([
             format!("-p{}", self.name),
             FEATURES.to_owned(),
             targets.to_owned(),
