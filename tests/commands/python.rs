@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::fixture::CommandFixture;
+use crate::fixture::{CommandFixture, TINY};
 
 #[test]
 fn the_python_module_trains_follows_stops_and_embeds() {
@@ -87,6 +87,8 @@ fn data_forms(check: &str) {
 fn client(fixture: &CommandFixture, name: &str, arguments: &[&str]) {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(name);
     std::fs::copy(script, fixture.path(name)).unwrap();
+    // The clients compare with features at this size.
+    fixture.write("tiny.toml", &TINY.replace("pixels = 16", "pixels = 32"));
     let Some(mut client) = fixture.python(name) else {
         return;
     };
