@@ -1,6 +1,6 @@
 """Times m2t's step of distillation in tuned eager PyTorch, and prints the seconds of each step as a line of JSON.
 
-The student is a ResNet-18 with fixed statistics and channels last. Its targets are given, as if they were cached. LARS
+The student is a ResNet-18 with batch statistics and channels last. Its targets are given, as if they were cached. LARS
 and the average of the weights use PyTorch's operations on lists of tensors.
 """
 
@@ -16,7 +16,7 @@ RATE, TRUST, MOMENTUM = 0.02, 0.05, 0.9
 
 
 def student(width: int) -> nn.Module:
-    network: nn.Module = torchvision.models.resnet18().eval()
+    network: nn.Module = torchvision.models.resnet18()
     hidden = [nn.Linear(512, 1024), nn.BatchNorm1d(1024), nn.ReLU(inplace=True)]
     network.fc = nn.Sequential(*hidden, nn.Linear(1024, width))
     for parameter in network.parameters():

@@ -23,15 +23,16 @@ impl DataSet {
         Ok(Self { folder, n_folds: 5 })
     }
 
+    pub(crate) fn usual(name: &str) -> Result<Self> {
+        Self::of_user(&usual_folder()?.join(name), 0)
+    }
+
     /// Copies the images into `scratch`, with every fourth training image among the held-out ones.
     pub(crate) fn clothing_split(scratch: &Path) -> Result<Self> {
         let whole = Self::clothing()?.folder;
         let folder = scratch.join("clothing");
         for part in ["train", "val"] {
-            let classes = sorted(&whole.join(part))?;
-            let images: Vec<Vec<PathBuf>> =
-                classes.iter().map(|class| sorted(class)).collect::<Result<_>>()?;
-            for (place, image) in images.concat().into_iter().enumerate() {
+            for (place, image) in images(&whole.join(part))?.into_iter().enumerate() {
                 let to_part = if place % 4 == 0 { "val" } else { part };
                 let copy = folder.join(to_part).join(image.strip_prefix(whole.join(part))?);
                 std::fs::create_dir_all(copy.with_file_name(""))?;
@@ -77,6 +78,20 @@ impl DataSet {
             .into_owned()
     }
 
+    /// Copies up to `n` held-out images, evenly from all classes, into the flat folder `to`.
+    pub(crate) fn copy_held_out(&self, n: usize, to: &Path) -> Result<()> {
+        let all = images(&self.held_out()?)?;
+        let n = n.min(all.len());
+        std::fs::create_dir_all(to)?;
+        for place in 0..n {
+            let image = &all[place * all.len() / n];
+            let copy = to.join(place.to_string());
+            let ending = image.extension().unwrap_or_default();
+            std::fs::write(copy.with_extension(ending), std::fs::read(image)?)?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn held_out(&self) -> Result<PathBuf> {
         let mut folders = ["val", "test"].into_iter().map(|name| self.folder.join(name));
         let found = folders.find(|folder| folder.is_dir());
@@ -87,6 +102,13 @@ impl DataSet {
 fn usual_folder() -> Result<PathBuf> {
     let clothing_train = testbed::real_photographs().context(MISSING)?;
     Ok(clothing_train.join("../..").canonicalize()?)
+}
+
+/// Returns the files in the folders of the classes.
+fn images(part: &Path) -> Result<Vec<PathBuf>> {
+    let classes = sorted(part)?.into_iter().filter(|class| class.is_dir());
+    let by_class: Vec<Vec<PathBuf>> = classes.map(|class| sorted(&class)).collect::<Result<_>>()?;
+    Ok(by_class.concat())
 }
 
 fn sorted(folder: &Path) -> Result<Vec<PathBuf>> {

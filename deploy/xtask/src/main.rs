@@ -141,7 +141,7 @@ fn run(task: Task) -> Result<ExitCode> {
             if passed_on
                 .options
                 .iter()
-                .any(|option| option.starts_with("--against"))
+                .any(|option| option.starts_with("--against") || option == "distill")
             {
                 set_up::python(&workspace)?;
             }
