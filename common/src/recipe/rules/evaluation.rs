@@ -1,8 +1,8 @@
 //! The keys of `[run]` for evaluations and measures.
 //!
 //! An automatic run spends a fixed share of its time on them. To stay within it, the run first evaluates less often,
-//! then leaves out the student, and then takes fewer images. The start with its baselines and the end are always
-//! evaluated. A run that the user shortened is evaluated like one of the usual length.
+//! then leaves out the student, and then takes fewer images, unless it distils. The start with its baselines and the
+//! end are always evaluated. A run that the user shortened is evaluated like one of the usual length.
 
 use super::budget::model;
 use super::length::{n_steps, usual_steps};
@@ -118,7 +118,8 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
         pass
     };
     let affordable = budget / (start + later);
-    if affordable < n_images {
+    // Fewer neighbours would overstate its gain, because they cost the untouched weights more than the result.
+    if affordable < n_images && !draft.distils() {
         choose_fewer_images(draft, images, affordable as u64);
     }
     let n_later = (budget / n_images - start) / later;

@@ -18,11 +18,15 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
 }
 
 fn choose_for_teacher(draft: &mut Draft<'_>) -> Option<()> {
-    draft.automatic()?;
+    let situation = draft.automatic()?;
     let reason = "the view must show what the teacher sees";
     draft.choose("augment.crop_area", [0.5, 1.0], reason);
     draft.choose("augment.blur_p", [0.0, 0.0], reason);
     draft.choose("augment.solarize_p", [0.0, 0.0], reason);
+    if situation.is_pretrained {
+        draft.choose("augment.jitter_p", 0.0, reason);
+        draft.choose("augment.grayscale_p", 0.0, reason);
+    }
     Some(())
 }
 
