@@ -73,6 +73,7 @@ impl S3 {
             ("AWS_SECRET_ACCESS_KEY", SECRET_KEY.to_owned()),
             ("AWS_SESSION_TOKEN", token.to_owned()),
             ("AWS_PROFILE", String::new()),
+            ("AWS_DEFAULT_PROFILE", String::new()),
             ("AWS_CONFIG_FILE", "/dev/null".to_owned()),
             ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null".to_owned()),
             ("M2T_S3_CREDENTIALS", "keys".to_owned()),

@@ -46,6 +46,8 @@ const OF_INSTANCES: [(&str, Key); 8] = [
 pub struct Access {
     /// `None` for Amazon's own.
     endpoint: Option<String>,
+    /// Whether the bucket's name goes into the host instead of the path.
+    is_virtual: bool,
     pub(crate) region: String,
     pub(crate) credentials: Credentials,
     pub(crate) proxies: Proxies,
@@ -91,6 +93,15 @@ impl Access {
             ));
         }
         let endpoint = endpoint.as_deref().map(web_address).transpose()?;
+        let is_virtual = match profile.get("addressing_style").as_deref() {
+            None | Some("auto" | "path") => false,
+            Some("virtual") => true,
+            Some(_) => {
+                return Err(refused(
+                    "addressing_style in ~/.aws/config is not auto, path or virtual; set it to one of these",
+                ));
+            }
+        };
         let credentials = match variable(CHOICE).as_deref() {
             None | Some("keys") => Credentials::Keys(Arc::new(Keys::find(&variable, files, &profile)?)),
             Some("none") => Credentials::None,
@@ -103,6 +114,7 @@ impl Access {
         };
         Ok(Self {
             endpoint,
+            is_virtual,
             region,
             credentials,
             // Plain HTTP serves private networks and the metadata address.
@@ -115,9 +127,19 @@ impl Access {
         self.endpoint.as_deref()
     }
 
-    pub(crate) fn endpoint_or_amazon(&self) -> String {
+    /// Returns the web address of a bucket. As in botocore, a name that no host can have goes into the path.
+    pub(crate) fn address_of(&self, bucket: &str) -> String {
         let of_amazon = || format!("https://s3.{}.amazonaws.com", self.region);
-        self.endpoint.clone().unwrap_or_else(of_amazon)
+        let endpoint = self.endpoint.clone().unwrap_or_else(of_amazon);
+        let has_name = url::Url::parse(&endpoint).is_ok_and(|url| url.domain().is_some());
+        let is_label = bucket
+            .chars()
+            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+        if self.is_virtual && has_name && is_label {
+            endpoint.replacen("://", &format!("://{bucket}."), 1)
+        } else {
+            format!("{endpoint}/{bucket}")
+        }
     }
 }
 

@@ -1,16 +1,16 @@
-//! A folder of a bucket, and the rule by which its requests are repeated.
+//! A folder of a bucket, and the loop that repeats its requests.
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use m2t_common::Backoff;
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider};
 use object_store::path::Path;
 
 use crate::access::Credentials;
+use crate::attempts::Attempts;
 use crate::error::Failure;
 use crate::request::Requests;
 use crate::signer::Signer;
@@ -18,7 +18,6 @@ use crate::transport::Transport;
 use crate::{Access, BucketError, BucketUrl};
 
 const PATIENCE: Duration = Duration::from_secs(5);
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
 /// The objects below an address. Names are relative to it. Clones share the connections.
 #[derive(Clone)]
@@ -28,12 +27,6 @@ pub struct Bucket {
     pub(crate) etag_form: EtagForm,
     url: BucketUrl,
     patience: Duration,
-}
-
-/// The attempts at one request.
-pub(crate) struct Attempts {
-    deadline: Instant,
-    backoff: Backoff,
 }
 
 /// Whether the store takes ETags only without quotes. Clones share what one of them has found out.
@@ -54,11 +47,13 @@ impl Bucket {
             max_retries: 0,
             ..RetryConfig::default()
         };
-        let endpoint = access.endpoint_or_amazon();
+        let address = access.address_of(url.bucket());
         let transport = Transport::new(&access.proxies);
         let builder = AmazonS3Builder::new()
             .with_region(&access.region)
-            .with_endpoint(&endpoint)
+            // With this option the library takes the address as it is, whichever style it has.
+            .with_virtual_hosted_style_request(true)
+            .with_endpoint(&address)
             .with_bucket_name(url.bucket())
             .with_http_connector(transport.clone())
             .with_retry(once)
@@ -77,7 +72,7 @@ impl Bucket {
         Ok(Self {
             store: store.map_err(refused)?,
             requests: Requests {
-                address: format!("{endpoint}/{}", url.bucket()),
+                address,
                 region: access.region.clone(),
                 signer,
                 transport,
@@ -134,24 +129,8 @@ impl Bucket {
         }
     }
 
-    pub(crate) fn attempts(&self) -> Attempts {
-        const FOREVER: Duration = Duration::from_secs(1 << 32);
-        Attempts {
-            deadline: Instant::now() + self.patience.min(FOREVER),
-            backoff: BACKOFF,
-        }
-    }
-}
-
-impl Attempts {
-    /// Waits for the next attempt, or returns the failure if there is none.
-    pub(crate) fn pause_after(&mut self, failure: Failure) -> Result<(), Failure> {
-        let pause = self.backoff.next_pause();
-        if !matches!(failure, Failure::Away(_)) || Instant::now() + pause > self.deadline {
-            return Err(failure);
-        }
-        std::thread::sleep(pause);
-        Ok(())
+    pub(crate) fn attempts(&self) -> Attempts<'_> {
+        Attempts::begin(&self.requests.transport.throttle, self.patience)
     }
 }
 

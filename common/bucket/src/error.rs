@@ -1,6 +1,7 @@
 //! Why a request failed, sorted by what the caller can do about it.
 
 use std::io;
+use std::time::Duration;
 
 use crate::BucketUrl;
 
@@ -39,6 +40,8 @@ pub(crate) enum Failure {
     /// Like `Refused`, for a setting with which no request gets to any server.
     Unreachable(String),
     Away(String),
+    /// Like `Away`, from a store that works and asks for fewer requests, or for a pause of this length.
+    Busy(String, Option<Duration>),
     ConditionFailed,
 }
 
@@ -50,8 +53,11 @@ impl Failure {
         let refused = |advice: &str| Self::Refused(format!("the store answers {answer}; {advice}"));
         match (status, code) {
             (_, "NoSuchBucket") => refused("check the bucket's name and AWS_ENDPOINT_URL"),
-            (_, "RequestTimeout" | "IncompleteBody" | "NoSuchUpload") => {
+            (_, "RequestTimeout" | "IncompleteBody" | "NoSuchUpload" | "InternalError") => {
                 Self::Away(format!("it answers {answer}"))
+            }
+            (429 | 503, _) | (_, "SlowDown" | "ServiceUnavailable") => {
+                Self::Busy(format!("it answers {answer}"), None)
             }
             (_, "RequestTimeTooSkewed") => refused("set the clock of this machine"),
             (_, "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired") => refused(
@@ -65,7 +71,7 @@ impl Failure {
             ),
             (501, _) => refused("it lacks this part of S3, so use a newer version of it or another store"),
             // 409 is a conditional write that met another one, and that S3 asks to repeat.
-            (408 | 409 | 429 | 500.., _) => Self::Away(format!("it answers {answer}")),
+            (408 | 409 | 500.., _) => Self::Away(format!("it answers {answer}")),
             _ => refused("check AWS_ENDPOINT_URL and AWS_REGION"),
         }
     }
@@ -90,13 +96,26 @@ impl Failure {
     /// Rewords the failure of a request for a role, which says nothing about the store.
     pub(crate) fn of_role(self) -> Self {
         match self {
-            Self::Away(reason) => Self::Away(format!("the service for this machine's role fails: {reason}")),
+            Self::Away(reason) | Self::Busy(reason, _) => Self::Away(format!("the service for this machine's role fails: {reason}")),
             Self::Unreachable(why) => Self::Unreachable(why),
             _ => Self::Refused(
                 "this machine gets no role; attach one to the machine, container or pod, or unset M2T_S3_CREDENTIALS \
                  and set keys"
                     .to_owned(),
             ),
+        }
+    }
+
+    /// An answer that the next attempt may bring whole. `clause` follows "its answer".
+    pub(crate) fn damaged(clause: &str) -> Self {
+        Self::Away(format!("its answer {clause}"))
+    }
+
+    /// Adds the pause that the store asks for to a failure that may pass.
+    pub(crate) fn with_pause(self, pause: Option<Duration>) -> Self {
+        match self {
+            Self::Away(reason) | Self::Busy(reason, _) if pause.is_some() => Self::Busy(reason, pause),
+            other => other,
         }
     }
 
@@ -113,7 +132,7 @@ impl Failure {
             Self::Refused(why) | Self::Unreachable(why) => {
                 BucketError::Refused(format!("{url} cannot be used: {why}"))
             }
-            Self::Away(reason) => BucketError::Away { url, reason },
+            Self::Away(reason) | Self::Busy(reason, _) => BucketError::Away { url, reason },
             Self::ConditionFailed => BucketError::ConditionFailed(url),
         }
     }
@@ -126,7 +145,8 @@ mod tests {
     #[test]
     fn only_overload_and_failures_of_the_store_are_transient() {
         for (status, code) in [(503, "SlowDown"), (500, ""), (429, ""), (400, "RequestTimeout")] {
-            assert!(matches!(Failure::of_status(status, code, ""), Failure::Away(_)));
+            let failure = Failure::of_status(status, code, "");
+            assert!(matches!(failure, Failure::Away(_) | Failure::Busy(..)));
         }
         for (status, code, region, advice) in [
             (403, "AccessDenied", "eu-west-1", "AWS_ACCESS_KEY_ID"),

@@ -11,6 +11,7 @@
 mod access;
 mod address;
 mod address_checks;
+mod attempts;
 mod bucket;
 mod condition;
 pub mod data_paths;

@@ -3,21 +3,17 @@
 //! Each page of a listing names the next, so one listing takes a round trip for every 1,000 objects. A tree with
 //! large folders is therefore listed folder by folder, many at once. That relies on no order of the keys.
 
+mod page;
+
 use std::collections::HashSet;
-use std::io::Read;
 use std::sync::Mutex;
 use std::{panic, thread};
 
-use percent_encoding::percent_decode_str;
-use serde::Deserialize;
-
 use crate::address::is_path;
 use crate::error::Failure;
-use crate::transport::failure_of_body;
-use crate::{Bucket, BucketError, ETag, Folder, Object};
+use crate::{Bucket, BucketError, Folder, Object};
+use page::{Page, Question};
 
-/// A page has at most 1,000 keys of 1,024 bytes.
-const MAX_PAGE: u64 = 64 << 20;
 const LISTINGS_AT_ONCE: usize = 64;
 /// With more folders in a page, a request for each costs more than it saves.
 const MOST_FOLDERS_IN_PAGE: usize = 25;
@@ -37,31 +33,8 @@ struct Listing<'a> {
     folders: Vec<String>,
     /// Names the next page, if there is one.
     token: Option<String>,
-}
-
-/// The answer to `ListObjectsV2`.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct Page {
-    contents: Vec<PageObject>,
-    common_prefixes: Vec<PageFolder>,
-    next_continuation_token: Option<String>,
-    /// Absent if the store has ignored the wish for encoded keys.
-    encoding_type: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct PageObject {
-    key: String,
-    size: u64,
-    e_tag: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct PageFolder {
-    prefix: String,
+    /// All that the store has named so far.
+    tokens: HashSet<String>,
 }
 
 impl Bucket {
@@ -119,26 +92,6 @@ impl Bucket {
         Ok(whole)
     }
 
-    fn page(&self, prefix: &str, delimiter: Option<&str>, token: Option<&str>) -> Result<Page, Failure> {
-        let mut query = Vec::new();
-        query.extend(token.map(|token| ("continuation-token", token)));
-        query.extend(delimiter.map(|delimiter| ("delimiter", delimiter)));
-        // XML cannot carry every character.
-        query.extend([("encoding-type", "url"), ("list-type", "2")]);
-        if !prefix.is_empty() {
-            query.push(("prefix", prefix));
-        }
-        let answer = match self.requests.send(self.requests.for_bucket(&query)) {
-            // A folder without objects is an empty list, so it is the bucket that is missing.
-            Err(Failure::NotFound) => Err(Failure::of_status(404, "NoSuchBucket", "")),
-            answer => answer,
-        }?;
-        let mut text = Vec::new();
-        let mut body = answer.into_body().into_reader().take(MAX_PAGE);
-        body.read_to_end(&mut text).map_err(failure_of_body)?;
-        quick_xml::de::from_reader(&text[..]).map_err(|_| Failure::not_s3())
-    }
-
     /// Leaves out the slash that ends the key of a folder.
     pub(crate) fn name_of(&self, key: &str) -> String {
         let name = match self.url().prefix() {
@@ -171,6 +124,7 @@ impl<'a> Listing<'a> {
             objects: Vec::new(),
             folders: Vec::new(),
             token: None,
+            tokens: HashSet::new(),
         };
         listing.read_page()?;
         Ok(listing)
@@ -190,30 +144,32 @@ impl<'a> Listing<'a> {
         let bucket = self.bucket;
         bucket.repeat_read(self.folder, |key| {
             let top = prefix_of(key);
-            let prefix = format!("{top}{}", self.below);
-            let page = bucket.page(&prefix, self.delimiter, self.token.as_deref())?;
+            let question = Question {
+                prefix: &format!("{top}{}", self.below),
+                delimiter: self.delimiter,
+                token: self.token.as_deref(),
+            };
+            let page = question.ask(&bucket.requests)?;
             self.add(page, &top)
         })
     }
 
+    /// Adds all of a page, or nothing.
     fn add(&mut self, page: Page, top: &str) -> Result<(), Failure> {
-        for object in &page.contents {
-            let key = page.decode(&object.key);
-            // Consoles mark a folder with an empty object of its name.
-            if key != top {
-                self.objects.push(Object {
-                    name: self.bucket.name_of(&key),
-                    size: object.size,
-                    etag: ETag::of(object.e_tag.as_deref())?,
-                });
-            }
+        if let Some(token) = &page.token
+            && !self.tokens.insert(token.clone())
+        {
+            return Err(Failure::damaged("repeats a page of the listing"));
         }
-        for folder in &page.common_prefixes {
-            let key = page.decode(&folder.prefix);
-            let below = key.strip_prefix(top).ok_or_else(Failure::not_s3)?;
-            self.folders.push(below.to_owned());
-        }
-        self.token = page.next_continuation_token.filter(|token| !token.is_empty());
+        // Consoles mark a folder with an empty object of its name.
+        let objects = page.objects.into_iter().filter(|object| object.name != top);
+        self.objects.extend(objects.map(|object| Object {
+            name: self.bucket.name_of(&object.name),
+            ..object
+        }));
+        self.folders
+            .extend(page.folders.iter().map(|key| key[top.len()..].to_owned()));
+        self.token = page.token;
         Ok(())
     }
 
@@ -226,17 +182,6 @@ impl<'a> Listing<'a> {
             .filter_map(|object| object.name.strip_prefix(&top));
         let folders = names.filter_map(|name| Some(name.split_once('/')?.0));
         folders.collect::<HashSet<_>>().len()
-    }
-}
-
-impl Page {
-    fn decode(&self, key: &str) -> String {
-        if self.encoding_type.as_deref() != Some("url") {
-            return key.to_owned();
-        }
-        percent_decode_str(&key.replace('+', " "))
-            .decode_utf8_lossy()
-            .into_owned()
     }
 }
 

@@ -65,11 +65,16 @@ impl Bucket {
     pub(crate) fn get_once(&self, key: &str) -> Result<(Vec<u8>, ETag), Failure> {
         let answer = self.requests.send(self.requests.for_object(Method::GET, key))?;
         let etag = ETag::of(header(&answer, "etag"))?;
-        let size = answer.body().content_length();
+        let (size, is_part) = (answer.body().content_length(), answer.status() != 200);
         let mut bytes = Vec::new();
         let mut body = answer.into_body().into_reader();
         body.read_to_end(&mut bytes).map_err(failure_of_body)?;
-        if size.is_some_and(|size| size != bytes.len() as u64) {
+        // Without a length, a connection that breaks may look like the end of the body.
+        let size = match size {
+            Some(size) => size,
+            None => self.find_once(key)?.size,
+        };
+        if is_part || size != bytes.len() as u64 {
             return Err(ended_early());
         }
         Ok((bytes, etag))
@@ -125,5 +130,5 @@ fn header<'a>(answer: &'a Response<Body>, name: &str) -> Option<&'a str> {
 }
 
 fn ended_early() -> Failure {
-    Failure::Away("its answer ended early".to_owned())
+    Failure::damaged("ended early")
 }

@@ -40,7 +40,13 @@ impl Requests {
     pub(crate) fn for_bucket(&self, query: &[(&str, &str)]) -> Builder {
         let pair = |(name, value): &(&str, &str)| format!("{name}={}", utf8_percent_encode(value, IN_QUERY));
         let query: Vec<String> = query.iter().map(pair).collect();
-        Request::get(format!("{}?{}", self.address, query.join("&")))
+        // The address of a virtual host has no path.
+        let root = if self.address.matches('/').count() == 2 {
+            "/"
+        } else {
+            ""
+        };
+        Request::get(format!("{}{root}?{}", self.address, query.join("&")))
     }
 
     pub(crate) fn send(&self, request: Builder) -> Result<Response<Body>, Failure> {

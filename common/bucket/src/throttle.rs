@@ -6,10 +6,17 @@
 //! ```
 //! Pauses between attempts are not enough: dozens of threads that each pause briefly still overload the store.
 
+use std::cell::Cell;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 /// Above what the threads of a process ask for, so it costs nothing while the store keeps up.
 const MOST: usize = 256;
+
+thread_local! {
+    /// For how long this thread has waited for its turns.
+    static QUEUED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
 
 #[derive(Default)]
 pub(crate) struct Throttle {
@@ -21,7 +28,8 @@ pub(crate) struct Throttle {
 pub(crate) struct Turn<'a> {
     throttle: &'a Throttle,
     n_cuts_before: u64,
-    is_refused: bool,
+    /// `None` until the store has answered.
+    status: Option<u16>,
 }
 
 struct State {
@@ -30,20 +38,33 @@ struct State {
     /// Since the limit last changed.
     n_answers: usize,
     n_cuts: u64,
+    n_successes: u64,
+}
+
+/// Returns the time on a clock that stands still while this thread waits for a turn.
+pub(crate) fn unqueued_now() -> Instant {
+    Instant::now() - QUEUED.get()
 }
 
 impl Throttle {
     /// Waits until another request may be sent.
     pub(crate) fn turn(&self) -> Turn<'_> {
+        let began = Instant::now();
         let is_full = |state: &mut State| state.n_waiting >= state.limit;
         let state = self.has_room.wait_while(self.lock(), is_full);
         let mut state = state.unwrap_or_else(PoisonError::into_inner);
+        QUEUED.set(QUEUED.get() + began.elapsed());
         state.n_waiting += 1;
         Turn {
             throttle: self,
             n_cuts_before: state.n_cuts,
-            is_refused: false,
+            status: None,
         }
+    }
+
+    /// Counts the requests of all threads that the store has served.
+    pub(crate) fn n_successes(&self) -> u64 {
+        self.lock().n_successes
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -53,14 +74,15 @@ impl Throttle {
 
 impl Turn<'_> {
     pub(crate) fn end_with(mut self, status: u16) {
-        self.is_refused = matches!(status, 429 | 503);
+        self.status = Some(status);
     }
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
         let mut state = self.throttle.lock();
-        if !self.is_refused {
+        state.n_successes += u64::from(matches!(self.status, Some(200..300)));
+        if !matches!(self.status, Some(429 | 503)) {
             state.n_answers += 1;
             if state.n_answers >= state.limit {
                 state.limit = MOST.min(state.limit + 1);
@@ -84,6 +106,7 @@ impl Default for State {
             n_waiting: 0,
             n_answers: 0,
             n_cuts: 0,
+            n_successes: 0,
         }
     }
 }

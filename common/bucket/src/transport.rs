@@ -10,7 +10,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http_body::Frame;
@@ -20,7 +20,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
     HttpService,
 };
-use ureq::http::{Method, Request, Response};
+use ureq::http::{HeaderMap, Method, Request, Response};
 use ureq::{AsSendBody, Body, BodyReader};
 
 use crate::error::Failure;
@@ -39,7 +39,7 @@ const MAX_ERROR: u64 = 16 << 10;
 #[derive(Clone)]
 pub(crate) struct Transport {
     client: WebClient,
-    throttle: Arc<Throttle>,
+    pub(crate) throttle: Arc<Throttle>,
 }
 
 struct Frames(BodyReader<'static>);
@@ -168,16 +168,61 @@ fn failure_of_answer(response: Response<Body>) -> Failure {
     // The status alone says enough if the description breaks off.
     let _ = body.into_reader().take(MAX_ERROR).read_to_end(&mut description);
     let description = String::from_utf8_lossy(&description);
-    let element = |name: &str| Some(description.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-    let is_name =
-        |text: &&str| text.len() < 64 && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     let region = head.headers.get("x-amz-bucket-region");
-    let region = region
-        .and_then(|value| value.to_str().ok())
-        .or_else(|| element("Region"));
+    let region = region.and_then(|value| value.to_str().ok()).filter(is_name);
     Failure::of_status(
         head.status.as_u16(),
-        element("Code").filter(is_name).unwrap_or_default(),
-        region.filter(is_name).unwrap_or_default(),
+        element(&description, "Code").unwrap_or_default(),
+        region
+            .or_else(|| element(&description, "Region"))
+            .unwrap_or_default(),
     )
+    .with_pause(wished_pause(&head.headers))
+}
+
+/// Returns the text of an element of S3's description of an error, if it is a name and so can hold no credential.
+pub(crate) fn element<'a>(description: &'a str, name: &str) -> Option<&'a str> {
+    let (text, _) = description.split_once(&format!("<{name}>"))?.1.split_once('<')?;
+    Some(text).filter(is_name)
+}
+
+fn is_name(text: &&str) -> bool {
+    text.len() < 64 && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+}
+
+/// Amazon's header has milliseconds, and that of HTTP seconds or a date.
+fn wished_pause(headers: &HeaderMap) -> Option<Duration> {
+    let header = |name| Some(headers.get(name)?.to_str().ok()?.trim());
+    let of_amazon = header("x-amz-retry-after").and_then(|text| text.parse().ok());
+    of_amazon.map(Duration::from_millis).or_else(|| {
+        let text = header("retry-after")?;
+        let until = || {
+            httpdate::parse_http_date(text)
+                .ok()?
+                .duration_since(SystemTime::now())
+                .ok()
+        };
+        text.parse().ok().map(Duration::from_secs).or_else(until)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_names_its_pause_in_milliseconds_or_seconds_or_by_a_date() {
+        let pause = |name: &str, value: &str| {
+            let answer = Response::builder().status(500).header(name, value);
+            match failure_of_answer(answer.body(Body::builder().data("")).unwrap()) {
+                Failure::Busy(_, pause) => pause.map(|pause| pause.as_millis()),
+                _ => None,
+            }
+        };
+        assert_eq!(pause("x-amz-retry-after", "1500"), Some(1500));
+        assert_eq!(pause("Retry-After", "2"), Some(2000));
+        assert!(pause("Retry-After", "Fri, 31 Dec 9999 23:59:59 GMT") > Some(1 << 40));
+        assert_eq!(pause("Retry-After", "Sun, 06 Nov 1994 08:49:37 GMT"), None);
+        assert_eq!(pause("x-amz-retry-after", "-1"), None);
+    }
 }

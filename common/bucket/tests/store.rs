@@ -177,7 +177,7 @@ fn fewer_requests_are_made_at_once_when_the_store_throttles() {
     const N_EACH: u64 = 5;
     let Some(s3) = S3::start() else { return };
     s3.put("a", b"content");
-    let bucket = open(&s3, &s3.url("")).with_patience(Duration::from_secs(120));
+    let bucket = open(&s3, &s3.url(""));
     s3.proxy.delay_answers(Duration::from_millis(50));
     s3.proxy.fail(StoreFault::Throttles(4));
     std::thread::scope(|scope| {

@@ -4,6 +4,7 @@
 mod clock;
 mod disk_error;
 mod file_lock;
+mod free_space;
 mod instruction_set;
 mod listen_address;
 mod parent;
@@ -15,8 +16,9 @@ mod sync_folder;
 mod write_back;
 
 pub use clock::Clock;
-pub use disk_error::disk_advice;
+pub use disk_error::{disk_advice, is_disk_full};
 pub use file_lock::{LockOutcome, lock};
+pub use free_space::free_bytes;
 pub use instruction_set::{has_bfloat16, instruction_set};
 pub use listen_address::{
     address_of_route, host_name, listen_address, local_address_to, means_loopback_here,

@@ -1,10 +1,12 @@
 //! Fetches the files of a model from the Hugging Face hub, into the cache that Python's `huggingface_hub` uses.
 //!
 //! The first answer of the hub names the commit of the revision, and all further files come from that commit.
-//! If there is no first answer, all files come from the cache.
+//! If there is no first answer, all files come from the cache. A commit never changes, so if the user names one, only a
+//! file that the cache does not know needs an answer.
 //!
 //! ```text
 //! Unknown ── the hub names the commit ──────────► Online(commit)
+//!    ├────── a named commit is in the cache ─────► Pinned(commit), which goes on like Unknown
 //!    └────── offline, no answer, or a refusal ───► Cached(commit)
 //! ```
 //!
@@ -36,7 +38,7 @@ pub enum HubError {
     #[error("{0}")]
     Settings(&'static str),
     #[error(
-        "{host} refuses access to {model} (status {status}); check the name, and for a private or gated model set HF_TOKEN to a token that may read it"
+        "{host} refuses access to {model} (status {status}); check the name, which no file or folder has either, and for a private or gated model set HF_TOKEN to a token that may read it"
     )]
     Denied {
         host: String,
@@ -59,7 +61,9 @@ pub enum HubError {
         model: ModelName,
         source: io::Error,
     },
-    #[error("{host} has no model {model}; check its name and revision")]
+    #[error(
+        "{host} has no model {model}; check its revision and its name, which no file or folder has either"
+    )]
     NotFound { host: String, model: ModelName },
     #[error("{model} is not in the cache {}, and HF_HUB_OFFLINE forbids a download; unset it", cache.display())]
     Offline { model: ModelName, cache: PathBuf },
@@ -92,6 +96,7 @@ pub struct Repository {
 
 enum Revision {
     Unknown,
+    Pinned(Commit),
     Online(Commit),
     /// `why` is the error to report if the cache lacks what is needed.
     Cached {
@@ -116,7 +121,7 @@ impl Repository {
     /// All files are in one folder, under their own names.
     pub fn file(&mut self, file: &str) -> Result<Option<PathBuf>, HubError> {
         match &self.revision {
-            Revision::Unknown => self.first_file(file),
+            Revision::Unknown | Revision::Pinned(_) => self.first_file(file),
             Revision::Online(commit) => match self.cache.find(commit, file)? {
                 CachedFile::Intact(path) => Ok(Some(path)),
                 CachedFile::Absent => Ok(None),
@@ -139,6 +144,7 @@ impl Repository {
         let (model, host) = (&self.model, self.client.host());
         match &self.revision {
             Revision::Unknown => format!("took nothing of {model}"),
+            Revision::Pinned(commit) => format!("took {model} from the cache, at commit {commit}"),
             Revision::Online(commit) => {
                 // A cache that is only readable has served the files all the same.
                 let _ = self.cache.remember(model.revision(), commit);
@@ -160,6 +166,7 @@ impl Repository {
     pub fn warning(&self) -> Option<String> {
         let (model, host) = (&self.model, self.client.host());
         match &self.revision {
+            Revision::Pinned(_) => None,
             Revision::Cached { .. } if self.settings.is_offline => None,
             Revision::Cached { why, .. } => Some(format!(
                 "{model} comes from the cache and may be outdated, because {}",
@@ -175,7 +182,7 @@ impl Repository {
     pub fn why_missing(self) -> Option<HubError> {
         match self.revision {
             Revision::Unknown => Some(self.client.not_found()),
-            Revision::Online(_) => None,
+            Revision::Pinned(_) | Revision::Online(_) => None,
             Revision::Cached { why, .. } => Some(why),
         }
     }
@@ -187,6 +194,7 @@ impl Repository {
             HubError::StaleToken { place, .. } => format!("{host} refuses the token in {place}; {RENEW}"),
             HubError::Denied { status, .. } => format!("{host} refuses access (status {status})"),
             HubError::Busy { source, .. } => format!("{host} is busy ({source})"),
+            HubError::NotFound { .. } => format!("{host} no longer has it"),
             _ => format!("{host} cannot be reached"),
         }
     }
@@ -199,19 +207,36 @@ impl Repository {
             };
             return self.fall_back(file, why);
         }
+        if let Some(commit) = Commit::parse(self.model.revision()) {
+            let known = match self.cache.find(&commit, file)? {
+                CachedFile::Intact(path) => Some(Some(path)),
+                CachedFile::Absent => Some(None),
+                CachedFile::Unknown | CachedFile::Damaged(_) => None,
+            };
+            if let Some(known) = known {
+                self.revision = Revision::Pinned(commit);
+                return Ok(known);
+            }
+        }
         // Nobody should wait for a busy hub if the cache can serve.
-        let patience = if self.cache.has_weights(self.model.revision()) {
+        let has_weights = self.cache.has_weights(self.model.revision());
+        let patience = if has_weights {
             Patience::None
         } else {
             Patience::Repeats
         };
         match self.client.look_up(self.model.revision(), file, patience) {
+            // A mirror of the hub may answer so for a model that it lacks.
+            Ok(Lookup::Absent(None)) if has_weights && self.is_cached(file)? => {
+                self.fall_back(file, self.client.not_found())
+            }
             Ok(lookup) => {
                 if let Some(commit) = lookup.commit() {
                     self.revision = Revision::Online(commit.clone());
                 }
                 self.fetch(file, lookup)
             }
+            Err(why @ HubError::NotFound { .. }) if has_weights => self.fall_back(file, why),
             Err(
                 why @ (HubError::Unreachable { .. }
                 | HubError::Busy { .. }
@@ -220,6 +245,12 @@ impl Repository {
             ) => self.fall_back(file, why),
             Err(error) => Err(error),
         }
+    }
+
+    fn is_cached(&self, file: &str) -> Result<bool, HubError> {
+        let commit = self.cache.commit(self.model.revision());
+        let found = commit.map(|commit| self.cache.find(&commit, file)).transpose()?;
+        Ok(matches!(found, Some(CachedFile::Intact(_))))
     }
 
     fn fall_back(&mut self, file: &str, why: HubError) -> Result<Option<PathBuf>, HubError> {

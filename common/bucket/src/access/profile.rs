@@ -10,7 +10,7 @@ const ENDPOINT: &str = "endpoint_url";
 
 /// Where a profile is, so that it can be read again.
 pub(super) struct ProfileFiles {
-    /// `AWS_PROFILE`, which must exist. The default profile need not.
+    /// `AWS_PROFILE` or `AWS_DEFAULT_PROFILE`, which must exist. The default profile need not.
     chosen: Option<String>,
     /// Later ones override earlier ones.
     paths: Vec<String>,
@@ -35,7 +35,7 @@ impl ProfileFiles {
             path("AWS_SHARED_CREDENTIALS_FILE", "credentials"),
         ];
         Self {
-            chosen: variable("AWS_PROFILE"),
+            chosen: variable("AWS_PROFILE").or_else(|| variable("AWS_DEFAULT_PROFILE")),
             paths: paths.into_iter().flatten().collect(),
         }
     }
@@ -46,7 +46,7 @@ impl ProfileFiles {
         let own = section(&text, &[&["profile", name], &[name]]).unwrap_or_default();
         if self.chosen.is_some() && own.is_empty() {
             return Err(BucketError::Refused(format!(
-                "neither ~/.aws/config nor ~/.aws/credentials has the profile {name:?}; correct or unset AWS_PROFILE"
+                "neither ~/.aws/config nor ~/.aws/credentials has the profile {name:?}; correct or unset AWS_PROFILE and AWS_DEFAULT_PROFILE"
             )));
         }
         let services = own.get("services");

@@ -92,3 +92,21 @@ fn variables_override_the_profile() {
     let unknown = access(&[home, ("AWS_PROFILE", "other")]).unwrap_err();
     assert!(unknown.to_string().contains("\"other\""));
 }
+
+#[test]
+fn a_profile_may_ask_for_virtual_hosts() {
+    let config = tempfile::NamedTempFile::new().unwrap();
+    let text = "[profile a]\ns3 =\n  addressing_style = virtual\n[profile b]\nregion = b\n";
+    std::fs::write(&config, text).unwrap();
+    let file = ("AWS_CONFIG_FILE", config.path().to_str().unwrap());
+    let address = |profile, endpoint, bucket| {
+        let chosen = [("AWS_DEFAULT_PROFILE", "a"), ("AWS_PROFILE", profile)];
+        let all = [KEYS, chosen, [file, ("AWS_ENDPOINT_URL", endpoint)]];
+        access(&all.concat()).unwrap().address_of(bucket)
+    };
+    assert_eq!(address("", "https://store:9", "a-1"), "https://a-1.store:9");
+    assert_eq!(address("", "", "a-1"), "https://a-1.s3.us-east-1.amazonaws.com");
+    assert_eq!(address("", "https://store", "a.1"), "https://store/a.1");
+    assert_eq!(address("", "http://127.0.0.1", "a-1"), "http://127.0.0.1/a-1");
+    assert_eq!(address("b", "https://store", "a-1"), "https://store/a-1");
+}

@@ -1,9 +1,10 @@
-//! Keeps the addresses of hosts for some seconds.
+//! Keeps the addresses of hosts for some seconds, and spreads the connections over them.
 //!
 //! `ureq` looks a name up for every request, even one on an open connection, and starts a thread for that. Containers
 //! have no cache for names, and clouds drop lookups beyond about 500 a second.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -34,10 +35,20 @@ impl Resolver for CachingResolver {
     ) -> Result<ResolvedSocketAddrs, ureq::Error> {
         let look_up = || self.system.resolve(uri, config, timeout);
         let parts = uri.scheme().zip(uri.authority());
-        match parts.and_then(|(scheme, authority)| DefaultResolver::host_and_port(scheme, authority)) {
-            Some(host) => self.answers.get(host, Instant::now(), look_up),
-            None => look_up(),
-        }
+        let mut addresses =
+            match parts.and_then(|(scheme, authority)| DefaultResolver::host_and_port(scheme, authority)) {
+                Some(host) => self.answers.get(host, Instant::now(), look_up),
+                None => look_up(),
+            }?;
+        spread(&mut addresses);
+        Ok(addresses)
+    }
+}
+
+/// A connection goes to the first address that answers. The family that the system prefers stays first.
+fn spread(addresses: &mut [SocketAddr]) {
+    for family in addresses.chunk_by_mut(|a, b| a.is_ipv4() == b.is_ipv4()) {
+        fastrand::shuffle(family);
     }
 }
 
@@ -72,6 +83,18 @@ impl<T> Default for Answers<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_address_of_the_preferred_family_comes_first_at_times() {
+        let all = ["192.0.2.1:1", "192.0.2.2:1", "[2001:db8::1]:1"].map(|text| text.parse().unwrap());
+        let first = |_| {
+            let mut addresses = all;
+            spread(&mut addresses);
+            addresses[0]
+        };
+        let firsts: std::collections::BTreeSet<_> = (0..64).map(first).collect();
+        assert!(firsts.iter().eq(&all[..2]));
+    }
 
     #[test]
     fn a_host_is_looked_up_once_in_a_lifetime_and_again_after_a_failure() {

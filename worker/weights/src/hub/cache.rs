@@ -1,7 +1,7 @@
 //! The folder of one model in the cache, in the layout of `huggingface_hub`.
 //!
 //! ```text
-//! models--OWNER--NAME/blobs/ETAG               the bytes; ETAG.incomplete during a download
+//! models--OWNER--NAME/blobs/ETAG               the bytes; ETAG.RANDOM.incomplete during a download
 //!                     snapshots/COMMIT/FILE    a link to the blob
 //!                     refs/REVISION            the commit of a branch or tag
 //!                     .no_exist/COMMIT/FILE    empty; the commit has no such file
@@ -97,6 +97,18 @@ impl ModelCache {
 
     pub(super) fn blob(&self, etag: &str) -> PathBuf {
         self.folder.join("blobs").join(etag)
+    }
+
+    /// Returns the unfinished downloads of a blob, the longest last.
+    pub(super) fn partial_blobs(&self, etag: &str) -> Vec<PathBuf> {
+        let is_partial = |entry: &fs::DirEntry| {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            name.starts_with(&format!("{etag}.")) && name.ends_with(".incomplete")
+        };
+        let entries = fs::read_dir(self.blob("")).into_iter().flatten().flatten();
+        let mut partial: Vec<_> = entries.filter(is_partial).collect();
+        partial.sort_by_cached_key(|entry| entry.metadata().map_or(0, |about| about.len()));
+        partial.iter().map(fs::DirEntry::path).collect()
     }
 
     pub(super) fn lock_file(&self, etag: &str) -> PathBuf {

@@ -1,4 +1,7 @@
-//! Downloads one file into the cache: by one process at a time, continued where it broke off, and verified.
+//! Downloads one file into the cache: continued where it broke off, and verified.
+//!
+//! A lock saves downloads, but nothing relies on it, because some network file systems grant it to everybody. Each
+//! download writes a file of its own, and renames it when it is whole.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -7,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
-use m2t_system::LockOutcome;
+use m2t_system::{LockOutcome, free_bytes, is_disk_full};
 
 use super::HubError;
 use super::cache::{self, ModelCache, unusable};
@@ -19,11 +22,10 @@ const MAX_FRUITLESS: u32 = 3;
 const MAX_DOWNLOADS: u32 = 2;
 const LOCK_POLL: Duration = Duration::from_millis(100);
 
-/// One download, while it holds the lock.
 struct Download<'a> {
     client: &'a Client,
     remote: &'a RemoteFile,
-    /// Has the bytes so far.
+    /// Has the bytes so far. Nobody else writes it.
     partial: PathBuf,
     bar: ProgressBar,
 }
@@ -37,43 +39,78 @@ pub(super) fn download(
     let bar = progress_bar(remote);
     let lock_path = cache.lock_file(&remote.etag);
     let lock = cache::open(&lock_path).map_err(unusable(&lock_path))?;
-    let partial = match wait_for(&lock, &bar) {
-        // Without locks, processes must not share a file.
-        LockOutcome::Unsupported => format!("{}.{}.incomplete", remote.etag, std::process::id()),
-        _ => format!("{}.incomplete", remote.etag),
-    };
+    let is_locked = !matches!(wait_for(&lock, &bar), LockOutcome::Unsupported);
     let blob = cache.blob(&remote.etag);
     // Another process or another commit may have brought it.
-    if !is_complete(&blob, remote).unwrap_or(false) {
+    let is_there = || is_complete(&blob, remote).unwrap_or(false);
+    if !is_there() {
         bar.set_message(format!("downloading {} of {}", remote.name, client.model));
         let download = Download {
             client,
             remote,
-            partial: cache.blob(&partial),
+            partial: cache.blob(&format!("{}.{:016x}.incomplete", remote.etag, fastrand::u64(..))),
             bar,
         };
-        download.verified()?;
-        fs::rename(&download.partial, &blob).map_err(unusable(&blob))?;
+        download.take_over(&cache.partial_blobs(&remote.etag), is_locked);
+        let outcome = download.verified(&blob);
+        if matches!(&outcome, Err(HubError::Cache { source, .. }) if is_disk_full(source)) {
+            let _ = fs::remove_file(&download.partial);
+        }
+        if outcome.is_err() && !is_there() {
+            outcome?;
+        }
     }
     cache.link(&remote.commit, &remote.name, &remote.etag)
 }
 
 impl Download<'_> {
-    fn verified(&self) -> Result<(), HubError> {
+    /// Begins with a copy of the longest earlier download, whose process may still be writing to it.
+    fn take_over(&self, earlier: &[PathBuf], is_locked: bool) {
+        if let Some(longest) = earlier.last()
+            && fs::copy(longest, &self.partial).is_err()
+        {
+            let _ = fs::remove_file(&self.partial);
+        }
+        for file in earlier.iter().filter(|_| is_locked) {
+            let _ = fs::remove_file(file);
+        }
+    }
+
+    fn verified(&self, blob: &Path) -> Result<(), HubError> {
         let unusable = unusable(&self.partial);
         for _ in 0..MAX_DOWNLOADS {
             let mut file = cache::open(&self.partial).map_err(&unusable)?;
+            self.require_room(&file)?;
             self.to_the_end(&mut file)?;
             file.sync_all().map_err(&unusable)?;
-            if is_complete(&self.partial, self.remote).map_err(&unusable)? {
-                return Ok(());
+            let moved = is_complete(&self.partial, self.remote).and_then(|is_whole| match is_whole {
+                true => fs::rename(&self.partial, blob).map(|()| true),
+                false => fs::remove_file(&self.partial).map(|()| false),
+            });
+            match moved {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                // Another process has taken the download over.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(unusable(error)),
             }
-            fs::remove_file(&self.partial).map_err(&unusable)?;
         }
         Err(HubError::Mismatch {
             model: self.client.model.clone(),
             file: self.remote.name.clone(),
         })
+    }
+
+    /// Leaves a tenth of the free space, as the cache of buckets does: a run may write its checkpoints to this disk.
+    fn require_room(&self, file: &File) -> Result<(), HubError> {
+        let missing = self.remote.size.unwrap_or(0).saturating_sub(self.length(file)?);
+        // Some network file systems report no space at all.
+        match free_bytes(&self.partial) {
+            Ok(free @ 1..) if missing > free / 10 * 9 => Err(unusable(&self.partial.with_file_name(""))(
+                io::ErrorKind::StorageFull.into(),
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Repeats the request as long as it brings new bytes.

@@ -262,6 +262,35 @@ fn finds_revisions_and_names_unknown_ones() {
 }
 
 #[test]
+fn takes_a_model_that_the_hub_has_lost_from_the_cache_and_a_named_commit_without_a_request() {
+    let (hub, cache) = hub();
+    fetched(hub.settings(cache.path()));
+    for headers in ["x-error-code: RepoNotFound\r\n", ""] {
+        hub.state().failures = vec![(404, headers); 2];
+        let (_, said) = fetch("acme/net", hub.settings(cache.path())).unwrap();
+        assert!(said.contains("no longer has it"), "{said}");
+    }
+    hub.state().requests.clear();
+    let (path, _) = fetch(&format!("acme/net@{COMMIT}"), hub.settings(cache.path())).unwrap();
+    assert_eq!(fs::read(path).unwrap(), content());
+    assert!(hub.state().requests.is_empty());
+}
+
+#[test]
+fn a_process_that_ignores_the_lock_cannot_write_into_the_blob() {
+    let (hub, cache) = hub();
+    let etag = cache::sha256(&content()[..]).unwrap();
+    let blobs = cache.path().join("models--acme--net/blobs");
+    let mut other = cache::open(&blobs.join(format!("{etag}.incomplete"))).unwrap();
+    io::Write::write_all(&mut other, &content()[..3000]).unwrap();
+    let (path, _) = fetch("acme/net", hub.settings(cache.path())).unwrap();
+    io::Write::write_all(&mut other, &content()[3000..]).unwrap();
+    assert_eq!(fs::read(path).unwrap(), content());
+    assert_eq!(hub.downloads(), [3000]);
+    assert_eq!(fs::read_dir(blobs).unwrap().count(), 1);
+}
+
+#[test]
 fn accepts_no_name_that_leaves_its_folder() {
     for name in [
         "net",
