@@ -10,6 +10,7 @@ pub mod coordinator_file;
 pub mod evaluation;
 pub mod gpu;
 pub mod ids;
+pub mod journal;
 pub mod ledger;
 pub mod libtorch;
 pub mod machine_protocol;

@@ -265,6 +265,7 @@ impl DiskWriter {
 
     /// Copies the heads of the hash chain to the journal and to the manifests of the checkpoints up to `upto`.
     fn write_heads(&mut self, upto: Step) -> anyhow::Result<()> {
+        self.output.files().try_for_each(|file| file.mend())?;
         let (mut records, mut manifests) = (Vec::new(), Vec::new());
         for mut manifest in self.checkpoints.unchained() {
             let step = manifest.step;

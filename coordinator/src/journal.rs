@@ -123,7 +123,7 @@ mod tests {
     use m2t_common::Step;
     use m2t_common::machine_protocol::StateSource;
     use m2t_common::manifest::CheckpointName;
-    use m2t_run_files::journal::{JournalDigests, read_whole};
+    use m2t_run_files::journal::{read_whole, replay};
 
     use super::*;
 
@@ -189,7 +189,7 @@ mod tests {
         journal
             .append(&[chained(5), chained(8), back, chained(9), finished(9), sealed])
             .unwrap();
-        let digests = JournalDigests::read(&folder.path().join(JOURNAL)).unwrap();
+        let digests = replay(&folder.path().join(JOURNAL)).unwrap();
         assert_eq!(digests.heads.into_keys().collect::<Vec<_>>(), [Step(5), Step(9)]);
         assert_eq!(digests.seal.as_deref(), Some("s"));
     }

@@ -25,7 +25,6 @@ mod driver_handle;
 mod exposition;
 mod init;
 mod journal;
-mod journalled;
 mod listeners;
 mod lost_journal;
 mod mirror;

@@ -1,14 +1,14 @@
 //! What the output folder knows of a run whose journal was deleted, damaged, or replaced by an older copy. Machines may still
 //! train it, and the folder's metrics and checkpoints are not those of a new run.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use m2t_common::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
+use m2t_common::journal::JournalState;
 use m2t_common::ledger::{LEDGER_FILE, LedgerSpan, RunLedger};
 use m2t_common::machine_protocol::{DatasetInfo, StateSource};
 use m2t_common::manifest::CheckpointName;
-use m2t_common::{Generation, Recipe, Step, refuse};
+use m2t_common::{Recipe, Step, refuse};
 use m2t_coordinator_core::JournalRecord;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::journal::{JOURNAL, OUTDATED, read_whole};
@@ -41,9 +41,14 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     };
     let end = ledger.ledger.end();
     let recipe = read::<Recipe>(output, RECIPE).map(Box::new);
-    let known = KnownHistory::of(known);
+    let known = JournalState::of(known);
+    let (generation, start) = known.starts.last_key_value().unzip();
+    let committed = known.ledger.end().max(start.copied().unwrap_or_default());
+    // A journal that is ahead of the ledger may have undone its skipped steps.
+    let mut spans = ledger.ledger.spans.iter().chain(&ledger.begun);
+    let is_current = spans.any(|span| Some(&span.generation) >= generation);
     let mut missing = Vec::new();
-    if known.generation.is_none() && (end > Step(0) || ledger.begun.is_some()) {
+    if generation.is_none() && (end > Step(0) || ledger.begun.is_some()) {
         missing.extend(recipe.clone().map(|recipe| JournalRecord::Run { recipe }));
         if !ledger.fingerprint.is_empty() {
             missing.push(JournalRecord::Data(DatasetInfo {
@@ -61,64 +66,32 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
         let recipe = recipe.clone()?;
         Some(JournalRecord::Extended { from, recipe })
     };
-    let mut extended = ledger.extended.into_iter().skip(known.n_extended).peekable();
+    let mut extended = ledger.extended.into_iter().skip(known.extended.len()).peekable();
     for span in ledger.ledger.spans.into_iter().chain(ledger.begun) {
         let LedgerSpan { from, upto, .. } = span;
         while let Some(step) = extended.next_if(|step| *step <= from) {
             missing.extend(extension(step));
         }
-        if Some(span.generation) > known.generation {
+        if Some(&span.generation) > generation {
             missing.extend([generation_of(span), JournalRecord::Committed { upto }]);
-        } else if Some(span.generation) == known.generation && upto > known.committed {
+        } else if Some(&span.generation) == generation && upto > committed {
             missing.push(JournalRecord::Committed { upto });
         }
     }
     missing.extend(extended.filter_map(extension));
-    ledger.skipped.retain(|step| !known.skipped.contains(step));
+    ledger
+        .skipped
+        .retain(|step| is_current && !known.skipped.contains(step));
     let skipped = ledger.skipped.into_iter();
     missing.extend(skipped.map(|step| JournalRecord::Skipped { step }));
     if !missing.is_empty() {
         missing.extend(ledger.initial_weights.map(JournalRecord::InitialWeights));
         missing.extend(ledger.versions.into_iter().map(JournalRecord::Versions));
     }
-    if !known.is_finished {
+    if known.finished.is_none() {
         missing.extend(finished(output, end));
     }
     missing
-}
-
-/// What a journal tells about the steps that were done.
-#[derive(Default)]
-struct KnownHistory {
-    generation: Option<Generation>,
-    committed: Step,
-    n_extended: usize,
-    skipped: BTreeSet<Step>,
-    is_finished: bool,
-}
-
-impl KnownHistory {
-    fn of(records: &[JournalRecord]) -> Self {
-        let mut known = Self::default();
-        for record in records {
-            match record {
-                JournalRecord::Generation {
-                    generation,
-                    start_from,
-                    ..
-                } => (known.generation, known.committed) = (Some(*generation), start_from.step()),
-                JournalRecord::Committed { upto } => known.committed = *upto,
-                JournalRecord::Skipped { step } => drop(known.skipped.insert(*step)),
-                JournalRecord::Finished { .. } => known.is_finished = true,
-                JournalRecord::Extended { .. } => {
-                    known.n_extended += 1;
-                    known.is_finished = false;
-                }
-                _ => {}
-            }
-        }
-        known
-    }
 }
 
 /// Returns the record of the run's end if its last coordinator announced it.

@@ -92,7 +92,7 @@ impl Mirror {
             };
             let restoration = patiently(&*store, || restore::prepare(copy, &run))?;
             restoration.changes.apply()?;
-            generation = restoration.mirrored.generation();
+            generation = restoration.mirrored.generation;
             folder.renew_probe()?;
         }
         Ok(Self {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use m2t_common::coordinator_file::CoordinatorFile;
+use m2t_common::journal::JournalState;
 use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::timeouts::RunTimeouts;
 use m2t_common::{Recipe, Step, UsageError, usage};
@@ -21,7 +22,6 @@ use m2t_system::{address_of_route, host_name};
 use crate::args::PageAddress;
 use crate::checkpoints::Checkpoints;
 use crate::journal::{Journal, RedbJournal};
-use crate::journalled::Journalled;
 use crate::lost_journal::{missing_records, set_damaged_aside};
 use crate::mirror::{self, Mirror, Store};
 use crate::output::{LockedFolder, OutputFolder};
@@ -158,9 +158,11 @@ fn resume_or_begin(
         journal.append(&reopening)?;
         records.extend(reopening);
     }
-    let journalled = Journalled::of(&records);
+    let journalled = JournalState::of(&records);
     let last_step = output.last_step()?;
-    let is_begun_anew = last_step == Step(0) && is_begun_anew(&records, &settings.recipe);
+    let has_other_recipe =
+        (journalled.recipe.as_ref()).is_some_and(|then| !settings.recipe.differences(then).is_empty());
+    let is_begun_anew = last_step == Step(0) && !journalled.has_begun() && has_other_recipe;
     if is_begun_anew {
         // The last generation may not have ended, for example after a crash.
         records.push(JournalRecord::Ended);
@@ -239,20 +241,6 @@ fn open_journal(
         None => Box::new(journal),
     };
     Ok((journal, records))
-}
-
-/// Whether `recipe` differs from that of a run that has no state beyond its first one.
-fn is_begun_anew(records: &[JournalRecord], recipe: &Recipe) -> bool {
-    let mut differs = false;
-    for record in records {
-        match record {
-            JournalRecord::Run { recipe: then } => differs = !recipe.differences(then).is_empty(),
-            JournalRecord::Committed { upto } if *upto > Step(0) => return false,
-            JournalRecord::Checkpoint(_) | JournalRecord::Finished { .. } => return false,
-            _ => {}
-        }
-    }
-    differs
 }
 
 /// Makes a path absolute, because other machines receive it as text. Refuses a path that is not UTF-8.

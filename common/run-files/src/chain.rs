@@ -4,6 +4,8 @@
 //! head, followed by the line up to that comma. The head at a checkpoint's step is also in its manifest and in the
 //! journal, so a removed, altered or invented line shows even if somebody computes the later heads again.
 
+use std::io::{self, BufRead};
+
 /// The head before the first line. It also reserves the place of a head that [`link`] fills in.
 pub const START: &str = "00000000000000000000000000000000";
 
@@ -37,6 +39,35 @@ pub fn link(previous: &str, lines: &str) -> String {
     lines.lines().map(link).collect()
 }
 
+/// The place at which a chain breaks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Break {
+    /// Bytes of the lines before it.
+    pub offset: u64,
+    /// The last of these lines; empty if there is none.
+    pub previous: String,
+}
+
+/// Finds the first complete line that does not follow from the one before it.
+pub fn first_break(mut lines: impl BufRead) -> io::Result<Option<Break>> {
+    let (mut offset, mut previous, mut bytes) = (0, String::new(), Vec::new());
+    while lines.read_until(b'\n', &mut bytes)? > 0 && bytes.pop() == Some(b'\n') {
+        let line = String::from_utf8_lossy(&bytes).into_owned();
+        let before = split(&previous).map(|(_, head)| head);
+        let follows = match split(&line) {
+            Some((hashed, head)) => next(before.unwrap_or(START), hashed) == head,
+            None => before.is_none(),
+        };
+        if !follows {
+            return Ok(Some(Break { offset, previous }));
+        }
+        offset += bytes.len() as u64 + 1;
+        previous = line;
+        bytes.clear();
+    }
+    Ok(None)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -49,6 +80,12 @@ mod tests {
         let second = hash(format!("{first}{{\"step\":2"));
         let both = link("", &(line(1, START) + &line(2, START)));
         assert_eq!(both, line(1, &first) + &line(2, &second));
+        let offset = |text: &str| first_break(text.as_bytes()).unwrap().map(|found| found.offset);
+        assert_eq!(offset(&format!("{{}}\n{both}{{\"step")), None);
+        assert_eq!(
+            offset(&both.replace("step\":2", "step\":3")),
+            Some(line(1, START).len() as u64)
+        );
         assert_eq!(
             link(line(1, &first).trim_end(), &line(2, START)),
             line(2, &second)

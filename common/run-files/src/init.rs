@@ -32,7 +32,9 @@ impl InitRecord {
     /// Like [`Self::of`], for a run whose journal is in the folder `state`.
     pub fn with_journal_in(state: &Path, folder: &Path) -> Result<Option<Self>, UsageError> {
         // Whoever opens the journal reports what is wrong with it.
-        let journalled = journal::initial_weights(&state.join(JOURNAL)).ok().flatten();
+        let journalled = journal::replay(&state.join(JOURNAL))
+            .ok()
+            .and_then(|journal| journal.initial_weights);
         if let Some(record) = journalled.and_then(Self::of_weights) {
             return Ok(Some(record));
         }

@@ -1,17 +1,13 @@
 //! `journal.redb`: the coordinator's records, and what other programs read of them.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::panic::{self, UnwindSafe};
 use std::path::Path;
 use std::sync::Once;
 
-use m2t_common::Step;
-use m2t_common::ledger::InitialWeights;
-use m2t_common::machine_protocol::StateSource;
+use m2t_common::journal::JournalState;
 use redb::backends::InMemoryBackend;
 use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 /// Folder of the journal in the output folder, unless `--state` names another.
@@ -42,62 +38,15 @@ impl JournalError {
     }
 }
 
-/// The digests that a journal holds of the output folder.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct JournalDigests {
-    /// Heads of the hash chain, without those of steps that were undone.
-    pub heads: BTreeMap<Step, String>,
-    /// Digest of the seal; `None` unless the run is finished.
-    pub seal: Option<String>,
-}
-
-/// The part of the coordinator's `JournalRecord` that concerns digests and initial weights.
-#[derive(Deserialize)]
-#[serde(tag = "record", rename_all = "snake_case")]
-enum Record {
-    Chained {
-        step: Step,
-        head: String,
-    },
-    Sealed {
-        digest: String,
-    },
-    Generation {
-        start_from: StateSource,
-    },
-    Extended {},
-    /// After the seal, only if the last checkpoint is lost.
-    CheckpointDropped {},
-    InitialWeights(InitialWeights),
-    #[serde(other)]
-    Other,
-}
-
-impl JournalDigests {
-    pub fn read(path: &Path) -> Result<Self, JournalError> {
-        let mut digests = Self::default();
-        for (_, record) in read_copy(path)? {
-            match record {
-                Record::Chained { step, head } => drop(digests.heads.entry(step).or_insert(head)),
-                Record::Sealed { digest } => digests.seal = Some(digest),
-                Record::Generation { start_from } => {
-                    digests.heads.retain(|step, _| *step <= start_from.step());
-                }
-                Record::Extended {} | Record::CheckpointDropped {} => digests.seal = None,
-                Record::InitialWeights(_) | Record::Other => {}
-            }
-        }
-        Ok(digests)
-    }
-}
-
-/// Returns the weights with which the journal's run began; `None` if it names none.
-pub(crate) fn initial_weights(path: &Path) -> Result<Option<InitialWeights>, JournalError> {
-    let mut newest_first = read_copy(path)?.into_iter().rev();
-    Ok(newest_first.find_map(|(_, record)| match record {
-        Record::InitialWeights(weights) => Some(weights),
-        _ => None,
-    }))
+/// Replays the records that are left after what redb can repair.
+pub fn replay(path: &Path) -> Result<JournalState, JournalError> {
+    let records = with_copy(path, |database| {
+        database.check_integrity().map_err(redb::Error::from)?;
+        records(database)
+    })?;
+    Ok(JournalState::of(&Vec::from_iter(
+        records.into_iter().map(|(_, record)| record),
+    )))
 }
 
 /// Returns all records of a journal in which nothing is damaged, oldest first.
@@ -109,14 +58,6 @@ pub fn read_whole<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>, JournalErr
         records(database)
     });
     Ok(read?.into_iter().map(|(_, record)| record).collect())
-}
-
-/// Returns the records that are left after what redb can repair.
-fn read_copy(path: &Path) -> Result<Vec<(u64, Record)>, JournalError> {
-    with_copy(path, |database| {
-        database.check_integrity().map_err(redb::Error::from)?;
-        records(database)
-    })
 }
 
 /// Reads a copy of the journal, so that a running coordinator keeps its lock and the file stays unchanged.

@@ -9,11 +9,11 @@ use m2t_common::report::CheckpointReport;
 use m2t_common::status::PhaseName;
 use m2t_common::{DeviceId, Step, verdict};
 
+use crate::DropReason;
 use crate::input::FoundCheckpoint;
 use crate::journal::Journal;
 use crate::loading::Loading;
 use crate::output::Output;
-use crate::record::DropReason;
 use crate::{Core, Effect, JournalRecord, Notice};
 
 #[derive(Debug, Default)]

@@ -9,9 +9,9 @@ use m2t_common::report::{CheckpointReport, LoaderStage, StepReport};
 use m2t_common::schedule::Rates;
 use m2t_common::{Generation, Step, Timestamp};
 
+use crate::JournalRecord;
 use crate::input::{RequestId, StreamId};
 use crate::notice::Notice;
-use crate::record::JournalRecord;
 use crate::regroup_timing::RegroupTiming;
 
 /// An action for the shell. Effects must be carried out in the order given.

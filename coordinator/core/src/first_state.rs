@@ -11,30 +11,10 @@
 
 use m2t_common::Step;
 use m2t_common::ledger::InitialWeights;
-use m2t_common::machine_protocol::StateSource;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::report::CheckpointReport;
 
-use crate::journal::JournalState;
 use crate::{Core, Effect, JournalRecord, Notice, RunFailure};
-
-impl JournalState {
-    /// Whether the run began with the random weights of its recipe.
-    pub(crate) fn began_at_random(&self) -> bool {
-        self.initial_weights.is_none() && !self.was_given_a_state && self.ledger.imported() == Step(0)
-    }
-
-    /// Returns the state to start from without a device's memory; `None` if there is none that gives the run's result.
-    pub(crate) fn state_on_disk(&self) -> Option<StateSource> {
-        let source = match self.newest_checkpoint() {
-            Some(newest) => StateSource::Checkpoint(newest.name.clone()),
-            None if self.began_at_random() => StateSource::Initial,
-            None => return None,
-        };
-        let is_of_schedule = self.extended.last().is_none_or(|from| *from <= source.step());
-        is_of_schedule.then_some(source)
-    }
-}
 
 impl Core {
     /// Journals the weights that the output folder names. The account of an import does not replace what is known.

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use m2t_common::journal::JournalState;
 use m2t_common::machine_protocol::{GroupSpec, StateSource, StopRequest};
 use m2t_common::manifest::CheckpointName;
 use m2t_common::report::{LoaderStage, Rendezvous, StepReport};
 use m2t_common::{DeviceId, Generation, MachineName, Placement, Step};
 
-use crate::journal::JournalState;
 use crate::machine::devices_of;
 use crate::pace::Pace;
 use crate::tally::Tally;

@@ -84,7 +84,6 @@ mod pace;
 mod phase;
 mod progress;
 mod reason;
-mod record;
 mod regroup;
 mod regroup_timing;
 mod resume;
@@ -111,9 +110,9 @@ use m2t_common::{Step, Timestamp};
 
 pub use effect::{CommittedStep, Effect};
 pub use input::{Backlog, DiskState, FoundCheckpoint, Input, RequestId, StreamId};
+pub use m2t_common::journal::{DropReason, JournalRecord};
 pub use notice::{Notice, Severity};
 pub use reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LossCause, RunFailure};
-pub use record::{DropReason, JournalRecord};
 pub use regroup_timing::RegroupTiming;
 pub use resume::{ResumeError, check_extension, extend};
 pub use settings::CoreSettings;
@@ -167,7 +166,7 @@ impl Core {
         records: impl IntoIterator<Item = JournalRecord>,
     ) -> Result<Self, ResumeError> {
         let journal = Journal::replay(records);
-        journal.check(&settings.recipe)?;
+        resume::check(&journal, &settings.recipe)?;
         let mut core = Self {
             journal,
             phase: Phase::gathering(Timestamp(0)),

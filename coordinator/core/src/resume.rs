@@ -1,9 +1,9 @@
 //! Which recipes continue a run.
 
+use m2t_common::journal::JournalState;
 use m2t_common::{Recipe, Step};
 
 use crate::JournalRecord;
-use crate::journal::JournalState;
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ResumeError {
@@ -87,8 +87,7 @@ pub fn check_extension(now: &Recipe, then: &Recipe) -> Result<(), ResumeError> {
 /// Returns the record with which a finished run trains on with `recipe`, given the records of its journal. Returns
 /// `None` if the run is not finished, because it then only continues.
 pub fn extend(records: &[JournalRecord], recipe: &Recipe) -> Result<Option<JournalRecord>, ResumeError> {
-    let mut history = JournalState::default();
-    records.iter().for_each(|record| history.apply(record));
+    let history = JournalState::of(records);
     let (Some(then), Some((done, _)), Some(data)) = (&history.recipe, &history.finished, &history.data)
     else {
         return Ok(None);
@@ -106,18 +105,13 @@ pub fn extend(records: &[JournalRecord], recipe: &Recipe) -> Result<Option<Journ
     }))
 }
 
-impl JournalState {
-    /// Refuses another recipe, unless nothing of the run would be lost.
-    pub(crate) fn check(&self, recipe: &Recipe) -> Result<(), ResumeError> {
-        match &self.recipe {
-            Some(then) if self.has_state() => ResumeError::check(recipe, then),
-            _ => Ok(()),
-        }
-    }
-
-    /// Whether the run has a state beyond its first one, on disk or perhaps in the memory of a device.
-    fn has_state(&self) -> bool {
-        let is_on_disk = !self.checkpoints.is_empty() || self.finished.is_some();
-        is_on_disk || !self.is_ended() || self.ledger.end() > Step(0)
+/// Refuses another recipe, unless nothing of the run would be lost.
+pub(crate) fn check(journal: &JournalState, recipe: &Recipe) -> Result<(), ResumeError> {
+    // The run has a state beyond its first one, on disk or perhaps in the memory of a device.
+    let is_on_disk = !journal.checkpoints.is_empty() || journal.finished.is_some();
+    let has_state = is_on_disk || !journal.is_ended() || journal.ledger.end() > Step(0);
+    match &journal.recipe {
+        Some(then) if has_state => ResumeError::check(recipe, then),
+        _ => Ok(()),
     }
 }

@@ -14,6 +14,7 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use anyhow::Context;
+use m2t_common::journal::JournalState;
 use m2t_common::ledger::{LEDGER_FILE, RunLedger, SAMPLES_FILE};
 use m2t_common::manifest::{CheckpointName, MANIFEST_FILE};
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
@@ -26,14 +27,13 @@ use m2t_run_files::{EVALUATIONS, EVENTS, IMPORTED, INIT, LogLine, METRICS, RECIP
 use super::checkpoint::ManifestFile;
 use super::copy::MirrorCopy;
 use super::head::{hash, in_checkpoint};
-use crate::journalled::Journalled;
 use crate::output::{is_samples_file_retired, metrics};
 
 pub(super) struct Comparison<'a> {
     copy: MirrorCopy<'a>,
     output: &'a Path,
     /// Of the folder's journal.
-    journalled: &'a Journalled,
+    journalled: &'a JournalState,
     /// The step up to which the mirror's lines still hold; `None` if it has no checkpoint.
     lasting: Option<Step>,
     /// The seal that the journal names, from either copy.
@@ -46,7 +46,7 @@ impl<'a> Comparison<'a> {
         copy: MirrorCopy<'a>,
         mirrored: Generation,
         output: &'a Path,
-        journalled: &'a Journalled,
+        journalled: &'a JournalState,
     ) -> anyhow::Result<Self> {
         let went_back = journalled
             .earliest_start_after(mirrored)

@@ -5,13 +5,13 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use m2t_common::Step;
+use m2t_common::journal::JournalState;
 use m2t_common::manifest::CheckpointName;
 use m2t_coordinator_core::JournalRecord;
 use m2t_run_files::checkpoints::CheckpointFolder;
 
 use super::checkpoint::OpenCheckpoint;
 use crate::journal::Journal;
-use crate::journalled::Journalled;
 use crate::lock;
 
 pub(crate) struct Feed {
@@ -97,7 +97,7 @@ impl Feed {
             n_rewinds: 0,
         };
         let before = last.and_then(|last| Some(last.newest.as_ref()?.name.clone()));
-        let newest = view.settled(&Journalled::of(&view.records)).last().cloned();
+        let newest = view.settled(&JournalState::of(&view.records)).last().cloned();
         state.has_new_checkpoint |= newest != before;
         view.newest = newest.map(|name| Arc::new(OpenCheckpoint::open(&self.checkpoints, &name)));
         state.settled = Some(view);
@@ -150,7 +150,7 @@ impl View {
     /// Returns the checkpoints that count and whose steps the files have, oldest first.
     pub(super) fn settled<'a>(
         &self,
-        journalled: &'a Journalled,
+        journalled: &'a JournalState,
     ) -> impl Iterator<Item = &'a CheckpointName> + use<'a> {
         let awaited = self.awaited;
         journalled

@@ -16,10 +16,10 @@ mod relation;
 mod repair;
 mod replace;
 
+use m2t_common::journal::JournalState;
 use m2t_common::refuse;
 
 use super::copy::MirrorCopy;
-use crate::journalled::Journalled;
 pub(super) use changes::Changes;
 pub use command::RestoreCommand;
 #[cfg(test)]
@@ -32,7 +32,7 @@ use relation::{MirroredRun, Relation};
 pub(super) struct Restoration {
     pub(super) changes: Changes,
     /// Of the mirror's journal; empty if that is damaged.
-    pub(super) mirrored: Journalled,
+    pub(super) mirrored: JournalState,
 }
 
 /// Prepares the changes that `folder` needs.

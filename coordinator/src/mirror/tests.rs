@@ -16,7 +16,8 @@ mod store;
 mod turns;
 mod world;
 
-use world::{Seen, World};
+use store::Trouble;
+use world::{Opened, Seen, World};
 
 /// Number of histories in the gate, over all parts.
 const N_HISTORIES: u64 = 300;
@@ -63,4 +64,25 @@ fn folder_and_mirror_survive_two_faults_at_a_time_part_1() {
 #[test]
 fn folder_and_mirror_survive_two_faults_at_a_time_part_2() {
     live_through(1);
+}
+
+#[test]
+fn a_line_of_metrics_that_is_damaged_before_the_mirror_has_it_is_mended() {
+    let mut seen = Seen::default();
+    let mut world = World::new(0, &mut seen);
+    let Ok(Opened::Running(mut coordinator)) = world.start(Trouble::None) else {
+        panic!("the run does not start");
+    };
+    let path = world.output.join(m2t_run_files::METRICS);
+    while std::fs::read(&path).unwrap().is_empty() {
+        coordinator.step();
+        coordinator.write_all();
+    }
+    let damaged = std::fs::read_to_string(&path)
+        .unwrap()
+        .replace("\"loss\":1", "\"loss\":9");
+    std::fs::write(&path, damaged).unwrap();
+    coordinator.run_to_end().unwrap();
+    coordinator.complete_mirror().unwrap();
+    world.check_result(&coordinator.digest().unwrap()).unwrap();
 }

@@ -6,17 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context;
 use m2t_bucket::BucketError;
 use m2t_common::Generation;
+use m2t_common::journal::JournalState;
 use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::seal::SEAL;
-use m2t_run_files::{if_found, is_record, record_names};
+use m2t_run_files::{METRICS, chain, if_found, is_record, record_names};
 
 use super::checkpoint::{ManifestFile, OpenCheckpoint};
 use super::compare::Comparison;
@@ -26,8 +27,7 @@ use super::head::{Content, JOURNAL, Snapshot, hash, in_checkpoint, segment};
 use super::lease::Lease;
 use super::objects::Objects;
 use super::store::{Store, if_stored};
-use crate::journalled::Journalled;
-use crate::output::LockedFolder;
+use crate::output::{LockedFolder, metrics};
 
 pub(super) struct Uploader {
     store: Arc<dyn Store>,
@@ -45,6 +45,9 @@ pub(super) struct Uploader {
     pub(super) newest: Option<CheckpointName>,
     /// Why the run's newest checkpoint cannot be copied.
     pub(super) obstacle: Option<String>,
+    /// For each flaw that the mirror must live with, the version of the feed in which it was first seen; `None` once it
+    /// has been logged.
+    flaws: BTreeMap<String, Option<u64>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +88,7 @@ impl Uploader {
             to_read_again: None,
             newest: None,
             obstacle: None,
+            flaws: BTreeMap::new(),
         }
     }
 
@@ -124,7 +128,7 @@ impl Uploader {
     fn copy(&mut self, view: &View, feed: &Feed, lease: &Lease) -> anyhow::Result<Pass> {
         let (store, output) = (Arc::clone(&self.store), self.output.clone());
         let before = lease.content().snapshot.unwrap_or_default();
-        let journalled = Journalled::of(&view.records);
+        let journalled = JournalState::of(&view.records);
         let copy = MirrorCopy {
             store: &*store,
             snapshot: &before,
@@ -155,11 +159,13 @@ impl Uploader {
                 Placed::Whole(manifest) => self.put_manifest(&manifest, &mut snapshot)?,
                 Placed::Later => progress = Pass::Partial,
                 Placed::Never { why } if i == 0 => self.obstacle = Some(why),
-                Placed::Never { .. } => {}
+                Placed::Never { why } => {
+                    self.note_flaw(format!("lacks a checkpoint that the run keeps: {why}"), view)
+                }
             }
         }
         if snapshot.checkpoints.last() >= self.newest.as_ref() {
-            self.generation = journalled.generation();
+            self.generation = journalled.generation;
             self.commit(&snapshot, &before, lease)?;
         }
         Ok(progress)
@@ -169,7 +175,7 @@ impl Uploader {
     fn open_checkpoints(
         &self,
         view: &View,
-        journalled: &Journalled,
+        journalled: &JournalState,
     ) -> anyhow::Result<Vec<Arc<OpenCheckpoint>>> {
         let folder = CheckpointFolder::of(&self.output);
         let mut names: BTreeSet<_> = view.settled(journalled).cloned().collect();
@@ -191,7 +197,7 @@ impl Uploader {
     fn newest_whole(
         &mut self,
         pass: &PassState<'_>,
-        journalled: &Journalled,
+        journalled: &JournalState,
     ) -> Result<Option<CheckpointName>, BucketError> {
         for (name, file) in pass.mirrored.iter().rev() {
             if !journalled.rejects(&file.manifest)
@@ -209,7 +215,7 @@ impl Uploader {
         &mut self,
         view: &View,
         comparison: &Comparison<'_>,
-        journalled: &Journalled,
+        journalled: &JournalState,
         before: &Snapshot,
     ) -> anyhow::Result<Snapshot> {
         let mut journal = Vec::new();
@@ -231,12 +237,15 @@ impl Uploader {
         names.retain(|name| name != SEAL || journalled.seal.is_some());
         for name in names {
             let hashes = if let Some(content) = comparison.mended(&name)? {
-                self.objects.provide_segments(&content[..])?
-            } else if let Some(file) =
+                let size = self.sound_size(&name, io::Cursor::new(&content), view)?;
+                self.objects.provide_segments(content.take(size))?
+            } else if let Some(mut file) =
                 if_found(File::open(self.output.join(&name))).context(unreadable.clone())?
             {
                 // What is added from now on belongs to the next pass.
-                let size = file.metadata().context(unreadable.clone())?.len();
+                let size = self
+                    .sound_size(&name, &mut file, view)
+                    .context(unreadable.clone())?;
                 self.objects.provide_segments(file.take(size))?
             } else {
                 continue;
@@ -244,6 +253,47 @@ impl Uploader {
             snapshot.files.insert(name, hashes);
         }
         Ok(snapshot)
+    }
+
+    /// Returns how much of a record is to be copied. Damaged metrics are left out, unless a checkpoint needs their steps.
+    fn sound_size(&mut self, name: &str, mut content: impl Read + Seek, view: &View) -> io::Result<u64> {
+        let size = content.seek(SeekFrom::End(0))?;
+        content.rewind()?;
+        if name != METRICS {
+            return Ok(size);
+        }
+        let found = chain::first_break(BufReader::new(content.by_ref().take(size)))?;
+        content.rewind()?;
+        let Some(found) = found else {
+            return Ok(size);
+        };
+        let sound = metrics::step_of(&found.previous).unwrap_or_default();
+        if !view.is_last
+            && view
+                .newest
+                .as_ref()
+                .is_some_and(|newest| newest.name.step() <= sound)
+        {
+            return Ok(found.offset);
+        }
+        let path = self.output.join(name);
+        let flaw = format!(
+            "has no sound copy of {}, which is damaged after step {sound}; check the disk",
+            path.display()
+        );
+        self.note_flaw(flaw, view);
+        Ok(size)
+    }
+
+    /// Logs a flaw once, if it lasts. The run may just be deleting that checkpoint, or mending that file.
+    fn note_flaw(&mut self, flaw: String, view: &View) {
+        let first_seen = self.flaws.entry(flaw.clone()).or_insert(Some(view.version));
+        if first_seen
+            .take_if(|version| view.is_last || *version < view.version)
+            .is_some()
+        {
+            tracing::warn!("the mirror {} {flaw}", self.store.url());
+        }
     }
 
     /// Uploads a checkpoint's state, unless the mirror has it or the folder's is damaged.

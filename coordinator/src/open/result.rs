@@ -1,6 +1,7 @@
 //! Compares the checkpoints of a run that is opened with its journal, so that it neither ends with nor continues from
 //! a state that it did not compute.
 
+use m2t_common::journal::JournalState;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::{Recipe, UsageError, refuse};
 use m2t_coordinator_core::{DiskState, JournalRecord, ResumeError, extend};
@@ -8,7 +9,6 @@ use m2t_run_files::checkpoints::VerifyDepth;
 
 use crate::Args;
 use crate::checkpoints::Checkpoints;
-use crate::journalled::{self, Journalled};
 
 /// Returns the records with which a finished run trains again: longer with `--extend`, or to repeat its last steps
 /// if their checkpoint is lost.
@@ -18,8 +18,8 @@ pub(super) fn reopening(
     recipe: &Recipe,
     args: &Args,
 ) -> anyhow::Result<Vec<JournalRecord>> {
-    let journalled = Journalled::of(records);
-    let Some(step) = journalled.finished else {
+    let journalled = JournalState::of(records);
+    let Some(step) = journalled.finished_at() else {
         return Ok(Vec::new());
     };
     let folder = &checkpoints.folder;
@@ -58,11 +58,11 @@ pub(super) fn reopening(
             return Ok(Vec::new());
         }
     }
-    Ok(journalled::reopening(step).into())
+    Ok(JournalRecord::reopening(step).into())
 }
 
 /// Counts a checkpoint as damaged if the journal rejects its state.
-pub(super) fn reject_foreign(disk: &mut DiskState, journalled: &Journalled) {
+pub(super) fn reject_foreign(disk: &mut DiskState, journalled: &JournalState) {
     for found in std::mem::take(&mut disk.found) {
         let state = (found.report.name.clone(), found.report.state_digest.clone());
         if journalled.rejects_state(&state) {

@@ -16,6 +16,9 @@ use super::{DiskError, failed};
 /// Limit for lines in memory: more than a day of steps.
 const MAX_UNWRITTEN_BYTES: usize = 64 << 20;
 
+/// The newest bytes stay in memory, to mend the file: those of some ten thousand steps.
+const RECENT_BYTES: usize = 4 << 20;
+
 /// Bytes read at a time from the end of a file.
 const BLOCK: u64 = 64 << 10;
 
@@ -32,6 +35,8 @@ pub(crate) struct AppendFile {
     end: u64,
     /// Complete lines. They follow `end`, where a failed write may have left a part of them.
     unwritten: Vec<u8>,
+    /// The lines that this process wrote last, up to `end`.
+    recent: Vec<u8>,
     /// Lines that no longer fitted into memory.
     pub(crate) n_lost: u64,
     is_chained: bool,
@@ -53,6 +58,7 @@ impl AppendFile {
             cut: None,
             end,
             unwritten: Vec::new(),
+            recent: Vec::new(),
             n_lost: 0,
             is_chained: false,
         })
@@ -115,7 +121,14 @@ impl AppendFile {
 
     fn write_lines(&mut self) -> io::Result<()> {
         if self.is_chained && !self.unwritten.is_empty() {
-            let (previous, _) = last_line(&self.file, |line| Some(line.to_owned()))?.unwrap_or_default();
+            let previous = match self.recent.split_inclusive(|byte| *byte == b'\n').next_back() {
+                Some(line) => String::from_utf8_lossy(line).trim_end().to_owned(),
+                None => {
+                    last_line(&self.file, |line| Some(line.to_owned()))?
+                        .unwrap_or_default()
+                        .0
+                }
+            };
             self.unwritten = chain::link(&previous, &String::from_utf8_lossy(&self.unwritten)).into_bytes();
         }
         let mut n_written = 0;
@@ -135,9 +148,29 @@ impl AppendFile {
         let is_end = |byte: &u8| *byte == b'\n';
         let whole = self.unwritten[..n_written].iter().rposition(is_end);
         let whole = whole.map_or(0, |at| at + 1);
-        self.unwritten.drain(..whole);
+        if self.recent.len() > 2 * RECENT_BYTES
+            && let Some(end) = self.recent[..RECENT_BYTES].iter().rposition(is_end)
+        {
+            self.recent.drain(..=end);
+        }
+        self.recent.extend(self.unwritten.drain(..whole));
         self.end += whole as u64;
         result
+    }
+
+    /// Writes the newest lines again if they have changed on the disk, before a mirror or a seal takes them.
+    pub(crate) fn mend(&self) -> Result<(), DiskError> {
+        let begin = self.end - self.recent.len() as u64;
+        let mut found = vec![0; self.recent.len()];
+        if self.file.read_exact_at(&mut found, begin).is_err() || found != self.recent {
+            let written = self.file.write_all_at(&self.recent, begin);
+            written.map_err(failed("write", &self.path))?;
+            tracing::warn!(
+                "{} was damaged, and is mended from memory; check the disk",
+                self.path.display()
+            );
+        }
+        Ok(())
     }
 
     /// Returns the step of the last valid line. Reads only the end of the file.
@@ -185,6 +218,7 @@ impl AppendFile {
     /// Removes later steps from the file. If there are any, the file is replaced, so that programs which follow it
     /// notice.
     fn cut_file(&mut self, after: Step) -> Result<(), DiskError> {
+        self.mend()?;
         let is_kept = |line: &str| (self.step_of)(line).filter(|step| *step <= after);
         let look = || -> io::Result<_> {
             let file = File::open(&self.path)?;
@@ -196,6 +230,9 @@ impl AppendFile {
             super::replace_by(&self.path, |anew| io::copy(&mut file.take(end), anew).map(drop))?;
             self.file = super::open(&self.path)?;
         }
+        let n_cut = self.end.checked_sub(end).unwrap_or(u64::MAX);
+        self.recent
+            .truncate(self.recent.len().saturating_sub(n_cut as usize));
         self.end = end;
         Ok(())
     }
@@ -277,6 +314,22 @@ mod tests {
         lines.add("2 half\n");
         lines.write().unwrap();
         assert_eq!(text(&lines), "1\n2 half\n");
+    }
+
+    #[test]
+    fn lines_that_change_on_the_disk_are_mended_also_after_a_cut() {
+        let (_folder, mut lines) = lines_of("1\n");
+        lines.add("2 a\n3 b\n");
+        lines.write().unwrap();
+        lines.truncate_after(Step(2));
+        lines.add("3 c\n");
+        lines.write().unwrap();
+        lines.file.write_at(b"x", 4).unwrap();
+        lines.mend().unwrap();
+        assert_eq!(text(&lines), "1\n2 a\n3 c\n");
+        lines.file.set_len(3).unwrap();
+        lines.mend().unwrap();
+        assert_eq!(text(&lines), "1\n2 a\n3 c\n");
     }
 
     #[test]

@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
+use m2t_common::journal::JournalState;
 use m2t_common::{Step, UsageError, refuse};
 use m2t_coordinator_core::JournalRecord;
 use m2t_run_files::journal::{JOURNAL, JournalError, read_whole};
 use m2t_run_files::{METRICS, chain};
 
-use crate::journalled::Journalled;
 use crate::output::metrics::step_of;
 
 /// Marks a folder that has only a part of the run.
@@ -23,7 +23,7 @@ pub(in crate::mirror) struct FolderRun<'a> {
     pub(super) state: &'a Path,
     /// Empty if the journal is missing or damaged.
     pub(super) records: Vec<JournalRecord>,
-    pub(super) journalled: Journalled,
+    pub(super) journalled: JournalState,
 }
 
 /// A line of the metrics that matches its hash.
@@ -47,7 +47,7 @@ impl<'a> FolderRun<'a> {
         Ok(Self {
             output,
             state,
-            journalled: Journalled::of(&records),
+            journalled: JournalState::of(&records),
             records,
         })
     }

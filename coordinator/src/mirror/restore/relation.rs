@@ -3,12 +3,12 @@
 
 use std::fs;
 
+use m2t_common::journal::JournalState;
 use m2t_common::{Recipe, Step};
 use m2t_coordinator_core::{JournalRecord, check_extension};
 use m2t_run_files::{INIT, METRICS, begun_recipe, checkpoint_recipe};
 
 use super::folder::{FolderRun, chained_steps};
-use crate::journalled::Journalled;
 use crate::mirror::checkpoint::ManifestFile;
 use crate::mirror::copy::MirrorCopy;
 
@@ -17,7 +17,7 @@ pub(super) struct MirroredRun<'a> {
     pub(super) copy: MirrorCopy<'a>,
     /// `None` if the journal is damaged.
     pub(super) records: Option<Vec<JournalRecord>>,
-    pub(super) journalled: Journalled,
+    pub(super) journalled: JournalState,
     /// Newest first.
     pub(super) manifests: Vec<ManifestFile>,
 }
@@ -39,7 +39,7 @@ impl<'a> MirroredRun<'a> {
         let records = copy.journal()?;
         Ok(Self {
             copy,
-            journalled: Journalled::of(records.as_deref().unwrap_or_default()),
+            journalled: JournalState::of(records.as_deref().unwrap_or_default()),
             records,
             manifests: copy.manifests()?,
         })

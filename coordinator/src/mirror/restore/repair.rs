@@ -3,6 +3,7 @@
 use std::fs;
 
 use m2t_common::Step;
+use m2t_common::journal::JournalState;
 use m2t_common::ledger::LEDGER_FILE;
 use m2t_common::manifest::CheckpointName;
 use m2t_coordinator_core::JournalRecord;
@@ -12,7 +13,6 @@ use m2t_run_files::{LogLine, METRICS, TRAIN_LOG, is_record};
 use super::changes::{Changes, Provided};
 use super::folder::{FolderRun, steps_in};
 use super::relation::MirroredRun;
-use crate::journalled::Journalled;
 use crate::lost_journal::missing_records;
 use crate::mirror::checkpoint::OpenCheckpoint;
 use crate::mirror::compare::Comparison;
@@ -24,7 +24,7 @@ const MOST_CHECKPOINTS_REPEATED: usize = 3;
 struct Repair<'a> {
     run: &'a MirroredRun<'a>,
     folder: &'a FolderRun<'a>,
-    journalled: &'a Journalled,
+    journalled: &'a JournalState,
     comparison: Comparison<'a>,
     changes: Changes,
     mended: Vec<String>,
@@ -38,12 +38,12 @@ pub(super) fn repair(
 ) -> anyhow::Result<Option<Changes>> {
     let mut records = journal.unwrap_or(&folder.records).to_vec();
     records.extend(missing_records(&records, folder.output));
-    let journalled = Journalled::of(&records);
+    let journalled = JournalState::of(&records);
     let mut repair = Repair {
         run,
         folder,
         journalled: &journalled,
-        comparison: Comparison::new(run.copy, run.journalled.generation(), folder.output, &journalled)?,
+        comparison: Comparison::new(run.copy, run.journalled.generation, folder.output, &journalled)?,
         changes: Changes::new(folder)?,
         mended: Vec::new(),
     };
@@ -53,7 +53,7 @@ pub(super) fn repair(
         return Ok(None);
     }
     repair.changes.lost_end = journalled
-        .finished
+        .finished_at()
         .filter(|step| Some(*step) > newest.map(|name| name.step()));
     if journal.is_some() || folder.records.is_empty() {
         repair.changes.put_journal(&records)?;

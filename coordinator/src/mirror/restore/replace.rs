@@ -15,7 +15,6 @@ use m2t_run_files::{is_record, record_names};
 use super::changes::{Changes, Provided, checkpoint_path};
 use super::folder::{FolderRun, RESTORED, RESTORING};
 use super::relation::MirroredRun;
-use crate::journalled::reopening;
 use crate::mirror::checkpoint::OpenCheckpoint;
 use crate::output::{self, failed};
 
@@ -40,9 +39,9 @@ pub(super) fn replace(run: &MirroredRun<'_>, folder: &FolderRun<'_>) -> anyhow::
     // The mirror of a run that goes on replaces its records sooner than its checkpoints.
     let mut restored = put_records(run, folder, &mut changes)?;
     let checkpoints = put_checkpoints(run, folder, &mut changes)?;
-    match run.journalled.finished {
+    match run.journalled.finished_at() {
         Some(step) if !checkpoints.contains(&CheckpointName::new(step)) => {
-            records.extend(reopening(step));
+            records.extend(JournalRecord::reopening(step));
             changes.lost_end = Some(step);
         }
         Some(_) => restored.extend(put_record(SEAL, run, folder, &mut changes)?),

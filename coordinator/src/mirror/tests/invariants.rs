@@ -7,14 +7,26 @@ use std::path::{Path, PathBuf};
 use anyhow::ensure;
 use m2t_common::Step;
 use m2t_common::manifest::{CheckpointName, STATE_FILE};
+use m2t_common::recipe::Distillation;
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
 use m2t_run_files::seal::Seal;
 use m2t_run_files::{METRICS, chain};
 
-use super::machine::State;
+use super::machine::{BEST, State};
 use super::store::MemoryBucket;
-use crate::mirror::head::in_checkpoint;
+use crate::mirror::head::{hash, in_checkpoint};
 use crate::mirror::restore::{Restored, restore};
+
+pub(super) const TEACHER: &[u8] = b"a frozen teacher";
+
+pub(super) fn teacher_in(folder: &Path) -> PathBuf {
+    let digest = hash(TEACHER);
+    folder.join(Distillation { digest, pixels: 1 }.file_name())
+}
+
+pub(super) fn has_teacher(folder: &Path) -> bool {
+    fs::read(teacher_in(folder)).is_ok_and(|found| found == TEACHER)
+}
 
 pub(super) struct Watch {
     /// The states of an undisturbed run, by step.
@@ -89,6 +101,20 @@ impl Watch {
         let last =
             CheckpointFolder::of(copy).whole(&CheckpointName::new(expected.step), VerifyDepth::Bytes)?;
         ensure!(last.state_digest == digest, "the restored run has another digest");
+        Ok(())
+    }
+
+    /// The restored run has the best checkpoint, if the folder has it and the run keeps it.
+    pub(super) fn check_best(output: &Path, run: &Path) -> anyhow::Result<()> {
+        let has_best = |folder| {
+            CheckpointFolder::of(folder)
+                .whole(&CheckpointName::new(BEST), VerifyDepth::Bytes)
+                .is_ok()
+        };
+        ensure!(
+            has_best(run) || !has_best(output),
+            "the mirror lacks the best checkpoint"
+        );
         Ok(())
     }
 

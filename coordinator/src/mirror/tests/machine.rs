@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use m2t_common::evaluation::{EncoderKind, Evaluation, Method};
 use m2t_common::machine_protocol::{
     Assignment, DatasetInfo, DeviceInfo, FromMachine, Hello, StateSource, StopRequest, ToMachine, Welcome,
     Work,
@@ -18,6 +19,8 @@ use crate::mirror::head::hash;
 
 pub(super) const N_SAMPLES: u64 = 1000;
 const CHECKPOINT_EVERY: u64 = 2;
+/// The only state that is evaluated, so that the run keeps its checkpoint.
+pub(super) const BEST: Step = Step(2);
 
 /// The state after a step. It is also the content of a checkpoint, and its own digest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,6 +138,21 @@ impl Machine {
             duration: self.step_time,
             ..StepReport::default()
         }));
+        if state.step == BEST {
+            self.report(DeviceEvent::Evaluated(Evaluation {
+                step: BEST,
+                encoder: EncoderKind::Teacher,
+                method: Method::Knn,
+                n_images: 2,
+                n_correct: 1,
+                n_correct5: 2,
+                n_memory: 2,
+                duration: Duration::ZERO,
+                context: None,
+                pixels: None,
+                outcomes: None,
+            }));
+        }
         if state.step.0.is_multiple_of(CHECKPOINT_EVERY) {
             self.spool = Some((state.clone(), state.digest.clone().into_bytes()));
         }

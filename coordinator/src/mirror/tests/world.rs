@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use super::coordinator::Coordinator;
 use super::faults::empty;
-use super::invariants::Watch;
+use super::invariants::{TEACHER, Watch, has_teacher, teacher_in};
 use super::machine::{Machine, State};
 use super::store::{MemoryBucket, Trouble};
 use crate::Args;
@@ -82,8 +82,11 @@ impl<'a> World<'a> {
             let schedule = if step < N_STEPS { N_STEPS } else { N_EXTENDED_STEPS };
             undisturbed.push(undisturbed[step as usize].next(schedule));
         }
+        let output = root.path().join("run");
+        fs::create_dir(&output).unwrap();
+        fs::write(teacher_in(&output), TEACHER).unwrap();
         Self {
-            output: root.path().join("run"),
+            output,
             bucket: MemoryBucket::default(),
             coordinator: None,
             watch: Watch::new(undisturbed),
@@ -303,7 +306,7 @@ impl<'a> World<'a> {
         }
     }
 
-    fn check_result(&mut self, digest: &str) -> Result<()> {
+    pub(super) fn check_result(&mut self, digest: &str) -> Result<()> {
         let copy: &Path = &self.root.path().join("copy");
         let _ = fs::remove_dir_all(copy);
         // Only the journal tells a foreign state from the run's, and both of its copies may be lost.
@@ -312,6 +315,17 @@ impl<'a> World<'a> {
         }
         self.watch
             .check_result(self.n_steps, digest, &self.bucket, copy)?;
+        ensure!(
+            has_teacher(copy) || !has_teacher(&self.output),
+            "the mirror lacks the teacher"
+        );
+        ensure!(
+            has_teacher(&self.output) || !has_teacher(copy),
+            "the folder lacks the teacher"
+        );
+        if !self.harmed.is_in_the_way {
+            Watch::check_best(&self.output, copy)?;
+        }
         if !self.harmed.records {
             Watch::check_records(&self.output, copy)?;
         }

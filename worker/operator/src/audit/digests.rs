@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use m2t_common::{Step, counted};
-use m2t_run_files::journal::{JOURNAL, JournalDigests, JournalError, STATE};
+use m2t_run_files::journal::{JOURNAL, JournalError, STATE, replay};
 use m2t_run_files::seal::{SEAL, Seal};
 use m2t_run_files::{METRICS, chain};
 use serde::Serialize;
@@ -39,15 +39,15 @@ impl Digests {
     /// optional unless `state` names its folder.
     pub(super) fn read(run: &Path, state: Option<&Path>) -> Result<Self> {
         let path = state.unwrap_or(&run.join(STATE)).join(JOURNAL);
-        let journal = JournalDigests::read(&path);
+        let journal = replay(&path);
         let mut digests = Self {
             stored_seal: Seal::read(run).context(SEAL)?,
             ..Self::default()
         };
         match journal {
-            Ok(JournalDigests { heads, seal }) => {
-                digests.journalled_seal = seal;
-                for (step, head) in heads {
+            Ok(journal) => {
+                digests.journalled_seal = journal.seal;
+                for (step, head) in journal.heads {
                     digests.expect_head(step, head, "the journal".to_owned());
                 }
             }

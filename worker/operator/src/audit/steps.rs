@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use itertools::Itertools;
-use m2t_common::ledger::{RunLedger, SAMPLES_FILE, SampleAuditReport, SampleCheck};
+use m2t_common::ledger::{LedgerSpan, RunLedger, SAMPLES_FILE, SampleAuditReport, SampleCheck};
 use m2t_common::manifest::MANIFEST_FILE;
 use m2t_common::recipe::TrainingPlan;
 use m2t_common::{Recipe, Step};
@@ -131,8 +131,13 @@ impl RunAudit<'_> {
         check("parameter_momentum", line.parameter_momentum, parameters, 1.0)?;
         check("statistics_momentum", line.statistics_momentum, statistics, 1.0)?;
         let world = self.recipe.training.world;
-        // A large group lacks them for a step after which it lost all devices that send them.
-        if line.loss_by_rank.is_empty() && world as usize > m2t_worker::supervisor::N_WITNESSES {
+        // Only some devices of a large group send them. If it loses all of those, its last steps count when the next
+        // generation begins.
+        let may_have_lost_witnesses = |span: &LedgerSpan| {
+            let has_successor = self.account.begun.is_some() || spans.last() != Some(span);
+            span.placement.devices.len() > m2t_worker::supervisor::N_WITNESSES && has_successor
+        };
+        if line.loss_by_rank.is_empty() && span.is_some_and(may_have_lost_witnesses) {
             return Ok(());
         }
         let mean = line.loss_by_rank.iter().flatten().sum::<f64>() / f64::from(world);

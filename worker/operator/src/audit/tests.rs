@@ -96,6 +96,43 @@ fn after(edit: impl FnOnce(&mut Recipe, &mut RunLedger, &mut Vec<MetricsLine>)) 
 }
 
 #[test]
+fn losses_by_rank_may_be_missing_only_where_a_large_group_has_ended_early() {
+    for (n_devices, has_ended, is_clean) in [(1, true, false), (17, false, false), (17, true, true)] {
+        let found = after(|recipe, account, lines| {
+            (recipe.training.world, recipe.training.batch_per_rank) = (17, 1);
+            // The same steps and rates at a batch of 17 in place of 8.
+            account.n_samples = N_SAMPLES * 17 / 8;
+            recipe.training.lr256 *= 8.0 / 17.0;
+            lines
+                .iter_mut()
+                .for_each(|line| line.loss_by_rank = vec![line.loss; 17]);
+            lines[11].loss_by_rank.clear();
+            let span = &mut account.ledger.spans[0];
+            let first = span.placement.devices[0].device.clone();
+            let placed = |index: u32| DevicePlacement {
+                device: DeviceId {
+                    index: DeviceIndex(index),
+                    ..first.clone()
+                },
+                ranks: (0..17)
+                    .filter(|rank| rank % n_devices == index)
+                    .map(Rank)
+                    .collect(),
+            };
+            span.placement.devices = (0..n_devices).map(placed).collect();
+            let mut next = span.clone();
+            (next.generation, next.from) = (Generation(2), next.upto);
+            account.begun = has_ended.then_some(next);
+        });
+        assert_eq!(found.starts_with("clean"), is_clean, "{found}");
+        assert!(
+            is_clean || found.contains("not the mean of its 17 ranks"),
+            "{found}"
+        );
+    }
+}
+
+#[test]
 fn each_edit_of_a_runs_files_is_found_and_named() {
     let untouched = after(|_, _, _| {});
     assert!(untouched.starts_with("clean: 12 steps"), "{untouched}");

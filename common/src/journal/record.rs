@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use m2t_common::ledger::InitialWeights;
-use m2t_common::machine_protocol::{DatasetInfo, ObjectVersions, StateSource};
-use m2t_common::manifest::CheckpointName;
-use m2t_common::report::{CheckpointReport, ReplacedFile};
-use m2t_common::status::PauseCause;
-use m2t_common::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
 use serde::{Deserialize, Serialize};
+
+use crate::ledger::InitialWeights;
+use crate::machine_protocol::{DatasetInfo, ObjectVersions, StateSource};
+use crate::manifest::CheckpointName;
+use crate::report::{CheckpointReport, ReplacedFile};
+use crate::status::PauseCause;
+use crate::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
 
 /// One line of the journal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -105,6 +106,18 @@ pub enum JournalRecord {
     Sealed {
         digest: String,
     },
+}
+
+impl JournalRecord {
+    /// Returns the records after which a run that finished at `step` repeats its last steps, because their checkpoint is
+    /// lost.
+    pub fn reopening(step: Step) -> [Self; 2] {
+        let dropped = Self::CheckpointDropped {
+            name: CheckpointName::new(step),
+            why: DropReason::Damaged,
+        };
+        [dropped, Self::Ended]
+    }
 }
 
 /// Why no generation can start from a checkpoint any more.

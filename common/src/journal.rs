@@ -1,0 +1,310 @@
+//! The state that results from the journal's records. This one replay serves the running coordinator, its restart, the
+//! mirror and audits, so that they cannot disagree on what counts.
+//!
+//! Heartbeats, streams and single steps are not journalled. After a restart the machines repeat their reports
+//! of the steps since the last record.
+
+mod copies;
+mod record;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::ledger::{InitialWeights, Ledger, LedgerSpan};
+use crate::machine_protocol::{DatasetInfo, ObjectVersions, StateSource};
+use crate::manifest::CheckpointName;
+use crate::placement::PreferredRanks;
+use crate::report::{CheckpointReport, ReplacedFile};
+use crate::sampler::Sample;
+use crate::status::PauseCause;
+use crate::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
+use copies::PastStates;
+pub use record::{DropReason, JournalRecord};
+
+/// The result of applying all records.
+#[derive(Debug, Default)]
+pub struct JournalState {
+    pub recipe: Option<Recipe>,
+    pub initial_weights: Option<InitialWeights>,
+    /// Whether the run had a checkpoint before its first generation, whoever put it there.
+    pub was_given_a_state: bool,
+    pub data: Option<DatasetInfo>,
+    /// By the digest of their objects.
+    pub versions: BTreeMap<String, ObjectVersions>,
+    /// Vector instructions with which the steps were computed.
+    pub instruction_set: Option<String>,
+    /// Build of libtorch with which the newest steps were computed.
+    pub libtorch: Option<String>,
+    /// The highest generation ever formed. `placement` and `start_from` belong to it.
+    pub generation: Generation,
+    pub placement: Placement,
+    /// `None` once that generation is over and its state is no longer in memory.
+    pub start_from: Option<StateSource>,
+    /// Which generation did which steps, for the steps that count.
+    pub ledger: Ledger,
+    pub damaged: BTreeMap<Sample, ReplacedFile>,
+    /// Steps that changed nothing, because they were not finite.
+    pub skipped: BTreeSet<Step>,
+    pub preferred_ranks: PreferredRanks,
+    /// Checkpoints from which a generation can start.
+    pub checkpoints: BTreeMap<CheckpointName, CheckpointReport>,
+    pub writers: FailedWriters,
+    pub set_aside: BTreeMap<MachineName, String>,
+    /// The last step at which all devices had the same state.
+    pub last_agreed: Step,
+    /// The last generation in which the states differed; 0 if they never did.
+    pub last_differed: Generation,
+    /// Devices that may keep a wrong state: they differed from the majority, or there was none.
+    pub desynced: BTreeSet<DeviceId>,
+    /// Whether the run is to be paused. The phase follows once the state is saved.
+    pub paused: bool,
+    /// `None` if an operator paused it.
+    pub paused_by: Option<PauseCause>,
+    /// Step at which the states differed without a majority, if that is why the run is paused.
+    pub no_majority: Option<Step>,
+    /// Last step and digest of the final state.
+    pub finished: Option<(Step, String)>,
+    /// Steps at which the run had finished and was extended.
+    pub extended: Vec<Step>,
+    /// Heads of the hash chain, without those of steps that were undone.
+    pub heads: BTreeMap<Step, String>,
+    /// Digest of the seal of a finished run.
+    pub seal: Option<String>,
+    /// The step from which each generation started.
+    pub starts: BTreeMap<Generation, Step>,
+    /// Whether a step ever counted.
+    has_steps: bool,
+    past: PastStates,
+}
+
+impl JournalState {
+    pub fn of(records: &[JournalRecord]) -> Self {
+        let mut state = Self::default();
+        records.iter().for_each(|record| state.apply(record));
+        state
+    }
+
+    /// Returns the newest generation as an empty span, unless the ledger has steps of it.
+    pub fn generation_without_steps(&self) -> Option<LedgerSpan> {
+        let counted = self
+            .ledger
+            .spans
+            .last()
+            .map_or(Generation(0), |span| span.generation);
+        (self.generation > counted).then(|| LedgerSpan {
+            generation: self.generation,
+            placement: self.placement.clone(),
+            from: self.ledger.end(),
+            upto: self.ledger.end(),
+        })
+    }
+
+    pub fn apply(&mut self, record: &JournalRecord) {
+        match record {
+            JournalRecord::Run { recipe } => self.recipe = Some((**recipe).clone()),
+            JournalRecord::InitialWeights(weights) => self.initial_weights = Some(weights.clone()),
+            JournalRecord::Data(info) => {
+                // The damaged files were those of an earlier data set.
+                self.damaged.clear();
+                self.data = Some(info.clone());
+            }
+            JournalRecord::Versions(versions) => {
+                self.versions.insert(versions.objects.clone(), versions.clone());
+            }
+            // Earlier versions did not name the vendor, so such a run is bound anew.
+            JournalRecord::InstructionSet { name } if name.starts_with("AVX") => {}
+            JournalRecord::InstructionSet { name } => self.instruction_set = Some(name.clone()),
+            JournalRecord::Libtorch { build } => self.libtorch = Some(build.clone()),
+            JournalRecord::Generation {
+                generation,
+                placement,
+                start_from,
+            } => self.begin_generation(*generation, placement, start_from),
+            JournalRecord::Checkpoint(report) => self.add_checkpoint(report),
+            JournalRecord::CheckpointDropped { name, why } => self.drop_checkpoint(name, *why),
+            JournalRecord::WriterFailed { machine } => self.writers.add(machine),
+            JournalRecord::Ended => self.start_from = None,
+            JournalRecord::Committed { upto } => {
+                self.has_steps |= *upto > Step(0);
+                self.ledger.extend(self.generation, &self.placement, *upto);
+            }
+            JournalRecord::Replaced(file) => {
+                self.damaged.insert(file.sample, file.clone());
+            }
+            JournalRecord::Skipped { step } => {
+                self.skipped.insert(*step);
+            }
+            JournalRecord::SetAside { machine, reason } => {
+                self.set_aside.insert(machine.clone(), reason.clone());
+            }
+            JournalRecord::Readmitted { machine } => {
+                self.set_aside.remove(machine);
+            }
+            JournalRecord::StatesAgreed { step } => {
+                self.last_agreed = *step;
+                self.trust_members();
+            }
+            JournalRecord::StatesDiffered { devices, .. } => {
+                self.note_difference();
+                self.desynced.extend(devices.iter().cloned());
+            }
+            JournalRecord::NoMajority { step } => {
+                self.note_difference();
+                let members = self.placement.devices.iter().map(|placed| placed.device.clone());
+                self.desynced.extend(members);
+                self.paused = true;
+                self.paused_by = Some(PauseCause::NoMajority);
+                self.no_majority = Some(*step);
+            }
+            JournalRecord::Extended { from, recipe } => {
+                self.recipe = Some((**recipe).clone());
+                self.extended.push(*from);
+                // It was the run's result, and the run cannot go back before it.
+                self.last_agreed = self.last_agreed.max(*from);
+                self.reopen();
+                self.start_from = None;
+            }
+            JournalRecord::Paused => self.paused = true,
+            JournalRecord::PausedBy { cause } => {
+                self.paused = true;
+                self.paused_by = Some(*cause);
+            }
+            JournalRecord::Resumed => {
+                self.paused_by = None;
+                self.paused = false;
+                self.no_majority = None;
+            }
+            JournalRecord::Finished { step, state_digest } => {
+                self.finished = Some((*step, state_digest.clone()));
+                // The report of the last checkpoint may have been lost.
+                self.past
+                    .known
+                    .insert((CheckpointName::new(*step), state_digest.clone()));
+            }
+            JournalRecord::Chained { step, head } => {
+                self.heads.entry(*step).or_insert_with(|| head.clone());
+            }
+            JournalRecord::Sealed { digest } => self.seal = Some(digest.clone()),
+        }
+    }
+
+    fn begin_generation(&mut self, generation: Generation, placement: &Placement, start_from: &StateSource) {
+        let start = start_from.step();
+        self.generation = self.generation.max(generation);
+        self.starts.insert(generation, start);
+        self.placement = placement.clone();
+        self.writers.is_to_be_replaced = false;
+        // The new generation repeats the steps after its start.
+        self.ledger.truncate_after(start);
+        self.skipped.retain(|step| *step <= start);
+        self.heads.retain(|step, _| *step <= start);
+        self.start_from = Some(start_from.clone());
+        if !matches!(start_from, StateSource::Peer { .. }) {
+            // They all load their state from disk.
+            self.trust_members();
+        }
+        placement.update_preferred_ranks(&mut self.preferred_ranks);
+    }
+
+    fn add_checkpoint(&mut self, report: &CheckpointReport) {
+        if self.generation == Generation(0) && !self.was_given_a_state {
+            // No device computed it, and the run cannot go back before it.
+            self.was_given_a_state = true;
+            self.last_agreed = report.step;
+        }
+        let state = (report.name.clone(), report.state_digest.clone());
+        self.past.suspect.remove(&state);
+        self.past.known.insert(state);
+        self.checkpoints.insert(report.name.clone(), report.clone());
+    }
+
+    fn drop_checkpoint(&mut self, name: &CheckpointName, why: DropReason) {
+        if let Some(report) = self.checkpoints.remove(name)
+            && why == DropReason::Suspect
+        {
+            self.past.suspect.insert((report.name, report.state_digest));
+        }
+        // A finished run that has lost its result repeats its last steps.
+        if self.finished_at() == Some(name.step()) {
+            self.reopen();
+        }
+    }
+
+    fn note_difference(&mut self) {
+        self.last_differed = self.generation;
+        self.suspect_dropped();
+    }
+
+    fn reopen(&mut self) {
+        self.finished = None;
+        self.seal = None;
+    }
+
+    /// Records that the states of the newest generation are equal. A device outside may still keep another one.
+    fn trust_members(&mut self) {
+        for placed in &self.placement.devices {
+            self.desynced.remove(&placed.device);
+        }
+    }
+
+    /// Whether the newest generation is over and its state is no longer in memory.
+    pub fn is_ended(&self) -> bool {
+        self.start_from.is_none()
+    }
+
+    /// Whether the run has ever had a step or a checkpoint.
+    pub fn has_begun(&self) -> bool {
+        self.has_steps || !self.past.known.is_empty()
+    }
+
+    /// Returns the last step of a finished run.
+    pub fn finished_at(&self) -> Option<Step> {
+        self.finished.as_ref().map(|(step, _)| *step)
+    }
+
+    /// Whether the run began with the random weights of its recipe.
+    pub fn began_at_random(&self) -> bool {
+        self.initial_weights.is_none() && !self.was_given_a_state && self.ledger.imported() == Step(0)
+    }
+
+    /// Returns the state to start from without a device's memory; `None` if there is none that gives the run's result.
+    pub fn state_on_disk(&self) -> Option<StateSource> {
+        let source = match self.newest_checkpoint() {
+            Some(newest) => StateSource::Checkpoint(newest.name.clone()),
+            None if self.began_at_random() => StateSource::Initial,
+            None => return None,
+        };
+        let is_of_schedule = self.extended.last().is_none_or(|from| *from <= source.step());
+        is_of_schedule.then_some(source)
+    }
+
+    pub fn newest_checkpoint(&self) -> Option<&CheckpointReport> {
+        self.checkpoints.values().next_back()
+    }
+
+    /// Returns the step of the newest checkpoint, or 0 without one.
+    pub fn start_step(&self) -> Step {
+        self.newest_checkpoint().map_or(Step(0), |report| report.step)
+    }
+}
+
+/// Machines that could not write a checkpoint.
+#[derive(Debug, Default)]
+pub struct FailedWriters {
+    /// The one that failed last comes last.
+    machines: Vec<MachineName>,
+    /// Whether the writer of the newest generation has failed.
+    pub is_to_be_replaced: bool,
+}
+
+impl FailedWriters {
+    pub fn add(&mut self, machine: &MachineName) {
+        self.machines.retain(|other| other != machine);
+        self.machines.push(machine.clone());
+        self.is_to_be_replaced = true;
+    }
+
+    /// Orders machines by their fitness to write, best first. `None` if it never failed.
+    pub fn order(&self, name: &MachineName) -> Option<usize> {
+        self.machines.iter().position(|machine| machine == name)
+    }
+}
