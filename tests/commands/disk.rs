@@ -80,6 +80,36 @@ fn a_full_disk_during_a_checkpoint_ends_nothing_and_the_last_one_waits_for_room(
 }
 
 #[test]
+fn each_cache_gives_up_its_room_for_a_checkpoint() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    let Some(_mount) = Mount::tmpfs(&fixture.path("disk"), "size=16m") else {
+        return;
+    };
+    for (run, cached) in [
+        ("one", "disk/one/features/0123456789abcdef/0.records"),
+        ("other", "disk/cache/buckets/blocks/00/00-0"),
+    ] {
+        fixture.write(cached, "");
+        // The journal fits into the rest, but a checkpoint of 8 MB does not.
+        let room = rustix::fs::statvfs(fixture.path("disk")).unwrap();
+        let n_bytes = room.f_bavail * room.f_frsize - (6 << 20);
+        std::fs::write(fixture.path(cached), vec![1; n_bytes as usize]).unwrap();
+        let cache = fixture.path("disk/cache");
+        let line = "m2t train -d cpu:1 -f tiny.toml --data set/train --set channels=16 --set steps=1";
+        let said = fixture.run(
+            &format!("M2T_CACHE={} {line} --output disk/{run}", cache.display()),
+            0,
+        );
+        assert!(
+            !said.contains("could not be written") && !fixture.path(cached).exists(),
+            "{said}"
+        );
+        std::fs::remove_dir_all(fixture.path("disk").join(run)).unwrap();
+    }
+}
+
+#[test]
 fn a_damaged_newest_checkpoint_is_set_aside_and_the_one_before_continues() {
     let data = photographs();
     let fixture = CommandFixture::new();

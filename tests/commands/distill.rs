@@ -1,5 +1,7 @@
 //! `--distill`: a run learns the features of a frozen teacher, and keeps every promise of other runs.
 
+mod storage;
+
 use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -224,6 +226,31 @@ fn an_automatic_run_shows_its_teacher_and_continues_from_its_mirror_without_the_
         let card = fs::read_to_string(fixture.path(&format!("{side}.md"))).unwrap();
         assert!(said.contains(&format!("{name}resnet")), "{said}");
         assert!(card.contains(&format!("{name}encoder, a resnet")), "{card}");
+    }
+}
+
+#[test]
+fn from_pretrained_weights_views_keep_their_colours_and_all_images_are_neighbours() {
+    let fixture = with_teacher();
+    fixture.run(
+        "m2t data synth many --classes 2 --train-per-class 300 --val-per-class 250 --pixels 16",
+        0,
+    );
+    fixture.run(&format!("{TRAIN} --set steps=1 --output start"), 0);
+    let recipe = fixture.run(
+        "m2t recipe many --init start --distill vit --set run.distill_multiply_adds=1e12",
+        0,
+    );
+    for line in [
+        "jitter_p = 0.0",
+        "grayscale_p = 0.0",
+        "light_training_images = 10000",
+        "light_held_out_images = 2000",
+    ] {
+        assert!(
+            recipe.contains(&format!("\n{line} ")),
+            "{line} is not in {recipe}"
+        );
     }
 }
 

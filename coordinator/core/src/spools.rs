@@ -63,9 +63,11 @@ impl Core {
             .is_some_and(|machine| machine.fetched.is_some())
     }
 
-    /// Returns the machines of `group` that have yet to fetch the checkpoint from which it starts.
+    /// Returns the machines of `group` that have yet to fetch its checkpoint, or to verify the run's frozen network.
     pub(crate) fn fetching<'a>(&'a self, group: &'a LiveGroup) -> impl Iterator<Item = &'a MachineName> {
-        let may_be_any = matches!(group.start_from, StateSource::Checkpoint(_))
+        let training = &self.settings.recipe.training;
+        let has_network = training.distill.is_some() || training.linear.is_some();
+        let may_be_any = (has_network || matches!(group.start_from, StateSource::Checkpoint(_)))
             && self.members.has_any_behind(group.generation);
         let machines = self.members.machines().take_while(move |_| may_be_any);
         machines

@@ -10,6 +10,7 @@
 
 mod cache;
 mod columns;
+mod contents;
 mod cost;
 pub mod held_out;
 pub mod listing;
@@ -36,6 +37,8 @@ use crate::names::location::Location;
 use crate::storage::bucket::RemoteFile;
 pub use columns::EntryRef;
 pub(crate) use columns::{DraftFile, IndexColumns, IndexDraft};
+pub use contents::Content;
+use contents::Contents;
 pub use open::Opener;
 use shards::Hash;
 pub use source::ChangedSize;
@@ -46,6 +49,7 @@ use source::Source;
 pub struct Index {
     pub(crate) columns: Arc<IndexColumns>,
     source: Arc<dyn Source>,
+    contents: Arc<Contents>,
     pub(crate) about: Arc<About>,
     /// Original numbers of the samples that [`Index::pick`] selected, if it was used.
     picked: Option<Arc<[u64]>>,
@@ -180,7 +184,10 @@ impl Index {
     /// # Errors
     /// The I/O error, which wraps [`ChangedSize`] if the file's size differs from the indexed one.
     pub fn read_file(&self, sample: Sample, bytes: &mut Vec<u8>) -> io::Result<()> {
-        self.source.read(self.row(sample), bytes)
+        let row = self.row(sample);
+        self.source.read(row, bytes)?;
+        self.note_content(row, bytes);
+        Ok(())
     }
 
     /// Like [`Self::read_file`], for work that goes on after a damaged file. The inner error is the reason why the file

@@ -104,14 +104,21 @@ pub struct PrecomputedImages {
 #[derive(Clone, Default)]
 pub struct PrecomputedFeatures(Option<Arc<Look>>);
 
-type Look = dyn Fn(u64, &[Sample]) -> Option<PrecomputedImages> + Send + Sync;
+type Look = dyn Fn(u64, &[Sample]) -> Lookup + Send + Sync;
+
+/// What is known of the features of a rank's images.
+#[derive(Debug)]
+pub enum Lookup {
+    Known(PrecomputedImages),
+    /// The features are known if these images have not changed. The loader reads them, and asks again.
+    IfUnchanged(Vec<Sample>),
+    Unknown,
+}
 
 impl PrecomputedFeatures {
-    /// `look` looks up samples, as augmented in an epoch. The answer covers all of them, or is `None`. It runs
-    /// for each new batch, on the thread that takes batches from the loader.
-    pub fn from_fn(
-        look: impl Fn(u64, &[Sample]) -> Option<PrecomputedImages> + Send + Sync + 'static,
-    ) -> Self {
+    /// `look` looks up samples, as augmented in an epoch. It runs for each new batch, on the thread that takes batches
+    /// from the loader.
+    pub fn from_fn(look: impl Fn(u64, &[Sample]) -> Lookup + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(look)))
     }
 }

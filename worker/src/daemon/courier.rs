@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 
 use m2t_common::recipe::Distillation;
 use m2t_run_files::checkpoints::CheckpointFolder;
+use m2t_system::folder_of;
 use tokio::runtime::{Builder, Handle};
 use tokio::task::AbortHandle;
 
 use super::Events;
 use crate::endpoint::CoordinatorEndpoint;
-use crate::supervisor::{Direction, Input, Transfer, TransferEvent};
+use crate::supervisor::{Direction, Input, SpoolFolders, Transfer, TransferEvent};
 use calls::{Calls, Moved, TransferError};
 
 /// Interval between two reports of progress. It is well below every deadline.
@@ -62,7 +63,19 @@ impl Transfers {
         let (calls, events) = (Arc::clone(&self.courier.calls), self.events.clone());
         let task = self.courier.runtime.spawn(async move {
             let report = |event| events.send(Input::Transfer(transfer.number, event));
-            report(carry(&calls, direction, &transfer, || report(TransferEvent::Progress)).await);
+            let progress = || report(TransferEvent::Progress);
+            let carried = async {
+                if direction == Direction::Fetch {
+                    replenish(&calls, &transfer.spool, &progress).await?;
+                }
+                carry(&calls, direction, &transfer, &progress).await
+            };
+            report(match carried.await {
+                Ok(true) => TransferEvent::Arrived,
+                Ok(false) => TransferEvent::Unwanted,
+                Err(TransferError::MayPass(reason)) => TransferEvent::Interrupted { reason },
+                Err(TransferError::Final(reason)) => TransferEvent::Failed { reason },
+            });
         });
         self.running.insert(direction, task.abort_handle());
     }
@@ -100,14 +113,35 @@ impl Courier {
     }
 }
 
-/// Runs a transfer, and returns its last event.
+/// Replaces the frozen network of a spool, unless it is whole.
+async fn replenish(calls: &Calls, spool: &SpoolFolders, progress: impl Fn()) -> Result<(), TransferError> {
+    let moved = Moved::default();
+    let call = async {
+        if let Some(encoder) = &spool.encoder {
+            calls
+                .fetch(None, &CheckpointFolder::at(folder_of(encoder)), &moved)
+                .await?;
+        }
+        match &spool.teacher {
+            Some(distill) => calls.fetch_teacher(distill, &spool.output, &moved).await,
+            None => Ok(()),
+        }
+    };
+    let fetched = watched(call, &moved, progress).await;
+    fetched.map_err(|error| error.after("cannot fetch the frozen network"))
+}
+
+/// Carries the checkpoint of a transfer. Returns whether it is wanted.
 async fn carry(
     calls: &Calls,
     direction: Direction,
     transfer: &Transfer,
     progress: impl Fn(),
-) -> TransferEvent {
-    let (checkpoints, name) = (CheckpointFolder::of(&transfer.spool), &transfer.name);
+) -> Result<bool, TransferError> {
+    let Some(name) = &transfer.name else {
+        return Ok(true);
+    };
+    let checkpoints = CheckpointFolder::of(&transfer.spool.output);
     let (moved, began) = (Moved::default(), Instant::now());
     let call = async {
         match direction {
@@ -123,21 +157,12 @@ async fn carry(
         Direction::Deliver => ("send", "sent"),
         Direction::Fetch => ("fetch", "fetched"),
     };
-    let explained = |error: String| format!("cannot {verb} checkpoint {name}: {error}");
-    match watched(call, &moved, progress).await {
-        Ok(true) => {
-            let (megabytes, seconds) = (moved.get() as f64 / 1e6, began.elapsed().as_secs_f64());
-            tracing::info!("{done} checkpoint {name}: {megabytes:.1} MB in {seconds:.3} s");
-            TransferEvent::Arrived
-        }
-        Ok(false) => TransferEvent::Unwanted,
-        Err(TransferError::MayPass(error)) => TransferEvent::Interrupted {
-            reason: explained(error),
-        },
-        Err(TransferError::Final(error)) => TransferEvent::Failed {
-            reason: explained(error),
-        },
+    let carried = watched(call, &moved, progress).await;
+    if matches!(carried, Ok(true)) {
+        let (megabytes, seconds) = (moved.get() as f64 / 1e6, began.elapsed().as_secs_f64());
+        tracing::info!("{done} checkpoint {name}: {megabytes:.1} MB in {seconds:.3} s");
     }
+    carried.map_err(|error| error.after(&format!("cannot {verb} checkpoint {name}")))
 }
 
 /// Runs `call`. Calls `progress` at intervals in which bytes moved, and gives up if none have for long.

@@ -82,7 +82,12 @@ impl Spool {
         };
         tracing::info!("{why}: checkpoints travel to and from the coordinator, through {root}");
         let output = self.root.clone();
-        Ok(SpoolFolders { output, encoder })
+        let teacher = run.recipe.training.distill.clone();
+        Ok(SpoolFolders {
+            output,
+            encoder,
+            teacher,
+        })
     }
 }
 

@@ -8,6 +8,7 @@ use m2t_common::machine_protocol::{
     DatasetInfo, DeviceInfo, FromMachine, ObjectVersions, Peer, Probe, RunOutcome, ToMachine,
 };
 use m2t_common::manifest::CheckpointName;
+use m2t_common::recipe::Distillation;
 use m2t_common::trainer_protocol::{FromTrainer, ToTrainer};
 use m2t_common::{DeviceIndex, Generation, MachineName, Recipe};
 
@@ -65,15 +66,19 @@ pub struct SpoolFolders {
     pub output: PathBuf,
     /// A copy of the encoder, in a linear evaluation.
     pub encoder: Option<PathBuf>,
+    /// The frozen teacher of a distillation, of which `output` has a copy.
+    pub teacher: Option<Distillation>,
 }
 
-/// A checkpoint that is to travel between a spool and the coordinator.
+/// A checkpoint that is to travel between a spool and the coordinator. A fetch also replaces the spool's frozen network if
+/// that is lost or damaged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transfer {
     /// Tells its events from late ones of others.
     pub number: u64,
-    pub spool: PathBuf,
-    pub name: CheckpointName,
+    pub spool: SpoolFolders,
+    /// `None` for a fetch that needs no checkpoint.
+    pub name: Option<CheckpointName>,
     /// The generation that wrote the checkpoint, or starts from it.
     pub generation: Generation,
 }

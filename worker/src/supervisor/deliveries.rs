@@ -74,7 +74,11 @@ impl Supervisor {
             && self.link == CoordinatorLink::Admitted
             && let Some(parcel) = deliveries.waiting.take()
         {
-            let number = self.start_transfer(Direction::Deliver, &parcel.report.name, parcel.generation);
+            let number = self.start_transfer(
+                Direction::Deliver,
+                Some(parcel.report.name.clone()),
+                parcel.generation,
+            );
             self.deliveries.travelling = number.map(|number| (number, parcel));
         }
     }

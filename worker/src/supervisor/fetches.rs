@@ -1,4 +1,5 @@
-//! Fetches the checkpoint from which a generation starts into the spool.
+//! Fetches into the spool what a generation starts from: its checkpoint, and the frozen network of the run. That network
+//! is verified before every generation, because any of them may have a new trainer.
 //!
 //! The assignment waits meanwhile, as if it were late. The coordinator hands the rendezvous round once every machine
 //! has said that it has the checkpoint.
@@ -16,7 +17,7 @@ use m2t_common::{Generation, Timestamp};
 
 use super::device_slot::STANDBY;
 use super::process_state::Stage;
-use super::{CoordinatorLink, Direction, Effect, Level, Supervisor, TransferEvent};
+use super::{CoordinatorLink, Direction, Effect, Level, SpoolFolders, Supervisor, TransferEvent};
 
 /// The coordinator repeats the assignment with every heartbeat, and the first one after this pause tries again.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -65,19 +66,24 @@ impl Supervisor {
             self.fetches.has_deferred = true;
             return None;
         }
-        let Some(name) = self.missing_checkpoint(&assignment) else {
-            return Some(assignment);
+        let name = match &assignment.work {
+            Work::Train(group) if self.must_fetch(&group.start_from, generation) => match &group.start_from {
+                StateSource::Checkpoint(name) => Some(name.clone()),
+                StateSource::Initial | StateSource::Peer { .. } => None,
+            },
+            _ => return Some(assignment),
         };
         self.fetches.has_deferred = true;
         if self.out.now < self.fetches.not_before {
             return None;
         }
-        if let Some(older) = self.fetches.newest.replace(name.clone())
-            && older != name
+        if let Some(name) = &name
+            && let Some(older) = self.fetches.newest.replace(name.clone())
+            && older != *name
         {
             self.delete_from_spool(older);
         }
-        let number = self.start_transfer(Direction::Fetch, &name, generation);
+        let number = self.start_transfer(Direction::Fetch, name, generation);
         self.fetches.pending = number.map(|number| (number, assignment));
         None
     }
@@ -145,15 +151,10 @@ impl Supervisor {
         is_elsewhere && group.rendezvous.is_none() && self.fetches.failure_in(assignment.generation).is_some()
     }
 
-    fn missing_checkpoint(&self, assignment: &Assignment) -> Option<CheckpointName> {
-        let Work::Train(group) = &assignment.work else {
-            return None;
-        };
-        let StateSource::Checkpoint(name) = &group.start_from else {
-            return None;
-        };
-        let is_missing = self.spool().is_some() && assignment.generation > self.fetches.fetched;
-        is_missing.then(|| name.clone())
+    fn must_fetch(&self, start: &StateSource, generation: Generation) -> bool {
+        let has_network = |spool: &SpoolFolders| spool.encoder.is_some() || spool.teacher.is_some();
+        let is_needed = |spool| has_network(spool) || matches!(start, StateSource::Checkpoint(_));
+        self.spool().is_some_and(is_needed) && generation > self.fetches.fetched
     }
 
     /// Keeps the generation's deadline from passing.

@@ -26,14 +26,14 @@ impl Supervisor {
     pub(super) fn start_transfer(
         &mut self,
         direction: Direction,
-        name: &CheckpointName,
+        name: Option<CheckpointName>,
         generation: Generation,
     ) -> Option<u64> {
         self.n_transfers += 1;
         let transfer = Transfer {
             number: self.n_transfers,
-            spool: self.spool()?.output.clone(),
-            name: name.clone(),
+            spool: self.spool()?.clone(),
+            name,
             generation,
         };
         self.out.push(Effect::Transfer(direction, transfer));

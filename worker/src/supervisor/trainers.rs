@@ -103,7 +103,9 @@ impl Supervisor {
             TrainerEvent::ProtocolError { reason } => return self.reject_trainer(device, reason),
             TrainerEvent::Exited { how, kind } => slot.exited(how, kind, assigned, &mut self.out),
             TrainerEvent::Message(said) => match said.event {
-                DeviceEvent::Failed { .. } if let Some(cause) = self.fetches.failure_in(said.generation) => {
+                DeviceEvent::Failed { .. } | DeviceEvent::Refused { .. }
+                    if let Some(cause) = self.fetches.failure_in(said.generation) =>
+                {
                     slot.fail(
                         DeviceEvent::Failed {
                             reason: cause.clone(),

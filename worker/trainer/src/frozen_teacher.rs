@@ -11,13 +11,13 @@ use itertools::Itertools;
 use m2t_common::recipe::Distillation;
 use m2t_common::sampler::{Permutation, Sample};
 use m2t_common::trainer_protocol::GenerationConfig;
-use m2t_data::Index;
 use m2t_data::augment::Normalization;
 use m2t_data::loader::CenterCrop;
+use m2t_data::{Content, Index};
 use tch::{Device, Kind, Tensor};
 
-use crate::encoder::{CHUNK, Embedder, ImageSet, LoadChunk};
-use crate::feature_cache::{Content, FeatureCache, ViewKey};
+use crate::encoder::{CHUNK, ChunkImages, Embedder, ImageSet, LoadChunk};
+use crate::feature_cache::{CacheSettings, FeatureCache};
 use crate::model::unit;
 use crate::{pretrained, progress, state};
 
@@ -70,8 +70,7 @@ impl FrozenTeacher {
                 normalization: Normalization::of(&own.augment),
                 ..CenterCrop::of(recipe)
             },
-            cache: FeatureCache::of(&config.output, &name, index, width, kind)
-                .with_probe(config.probe.clone()),
+            cache: FeatureCache::of(CacheSettings::of(config), &name, index, width, kind),
             index: index.clone(),
             batch: if is_exact { 1 } else { CHUNK as i64 },
             mean: OnceCell::new(),
@@ -106,52 +105,58 @@ impl FrozenTeacher {
 
     /// Returns the features `[z]` of each image, on the CPU; `None` if it cannot be decoded.
     pub fn features(&self, samples: &[Sample], load: LoadChunk<'_>) -> anyhow::Result<Vec<Option<Tensor>>> {
-        let mut rows: Vec<Option<Tensor>> = samples.iter().map(|sample| self.cached(*sample)).collect();
+        let mut rows = self.cached(samples);
         let missing: Vec<usize> = rows.iter().positions(Option::is_none).collect();
         let picked = self.index.pick(missing.iter().map(|place| samples[*place]));
         let images = ImageSet::all(&picked, self.crop).quiet();
         for (chunk, places) in (0..).zip(missing.chunks(CHUNK as usize)) {
-            let loaded = load(&images, chunk)?;
-            let features = self.embed(&loaded.images).to_device(Device::Cpu).unbind(0);
-            for (place, row, label) in itertools::izip!(places, features, &loaded.labels.0) {
-                if label.is_some() {
-                    if let Some(content) = self.content(samples[*place]) {
-                        self.keep(samples[*place], content, &row);
-                    }
-                    rows[*place] = Some(row);
-                }
+            let some = places.iter().map(|place| samples[*place]).collect_vec();
+            for (place, row) in places.iter().zip(self.of_loaded(&some, &load(&images, chunk)?)) {
+                rows[*place] = row;
             }
         }
         Ok(rows)
     }
 
-    pub fn cached(&self, sample: Sample) -> Option<Tensor> {
-        // The cache may read the image.
-        progress::made();
-        let [features, _] = self.cache.tensors(&self.cache.get(EPOCH, &[sample])?);
-        Some(features.squeeze_dim(0))
-    }
-
-    pub fn is_cached(&self, sample: Sample) -> bool {
-        self.cache.contains(EPOCH, sample)
-    }
-
-    /// Returns `None` if the image cannot be read now, or if the cache has no room for it.
-    pub fn content(&self, sample: Sample) -> Option<Content> {
-        if !self.fits(sample) {
-            return None;
+    /// Images that were just read may turn out to be cached, because only now their content is known.
+    fn of_loaded(&self, samples: &[Sample], loaded: &ChunkImages) -> Vec<Option<Tensor>> {
+        let mut rows = self.cached(samples);
+        let is_new = |place: &usize| rows[*place].is_none() && loaded.labels.0[*place].is_some();
+        let new = (0..samples.len()).filter(is_new).collect_vec();
+        if !new.is_empty() {
+            let images = new
+                .iter()
+                .map(|place| loaded.images.get(*place as i64))
+                .collect_vec();
+            let features = self.embed(&Tensor::stack(&images, 0)).to_device(Device::Cpu);
+            let contents = new
+                .iter()
+                .map(|place| (samples[*place], self.content(samples[*place])));
+            self.keep(&contents.collect_vec(), &features);
+            for (place, row) in new.into_iter().zip(features.unbind(0)) {
+                rows[place] = Some(row);
+            }
         }
-        Some(self.cache.key(EPOCH, sample)?.content)
+        rows
     }
 
-    /// Caches the features `[z]` of an image with this content.
-    pub fn keep(&self, sample: Sample, content: Content, features: &Tensor) {
-        let key = ViewKey {
-            epoch: EPOCH,
-            sample,
-            content,
-        };
-        self.cache.insert_as(&[Some(key)], &features.unsqueeze(0), &[0]);
+    pub fn cached(&self, samples: &[Sample]) -> Vec<Option<Tensor>> {
+        self.cache.rows(EPOCH, samples)
+    }
+
+    pub fn are_cached(&self, samples: &[Sample]) -> Vec<bool> {
+        self.cache.contains(EPOCH, samples)
+    }
+
+    /// Returns `None` if the image has not been read yet, or if the cache has no room for it.
+    pub fn content(&self, sample: Sample) -> Option<Content> {
+        self.index.content(sample).filter(|_| self.fits(sample))
+    }
+
+    /// Caches the features [n, z] of those images that have a content.
+    pub fn keep(&self, images: &[(Sample, Option<Content>)], features: &Tensor) {
+        self.cache
+            .insert_as(EPOCH, images, features, &vec![0; images.len()]);
     }
 
     /// Finds all that other devices have cached until now.
@@ -210,8 +215,10 @@ impl Embedder for FrozenTeacher {
     }
 
     fn embed_chunk(&self, images: &Tensor, set: &ImageSet, chunk: u64) -> Tensor {
-        let cached = |number| self.cached(set.index().number_in(&self.index, Sample(number))?);
-        let rows: Option<Vec<Tensor>> = set.range(chunk).map(cached).collect();
+        let own = |number| set.index().number_in(&self.index, Sample(number));
+        let samples: Option<Vec<Sample>> = set.range(chunk).map(own).collect();
+        let rows: Option<Vec<Tensor>> =
+            samples.and_then(|samples| self.cached(&samples).into_iter().collect());
         rows.map_or_else(
             || self.embed(images),
             |rows| Tensor::stack(&rows, 0).to_device(self.device),

@@ -275,6 +275,7 @@ impl Index {
             columns,
             source,
             about: Arc::new(about),
+            contents: Arc::default(),
             picked: None,
         }
     }

@@ -14,6 +14,8 @@ use std::fmt::Debug;
 use std::io;
 use std::path::PathBuf;
 
+use m2t_bucket::ETag;
+
 use super::shards::Hash;
 use crate::base::error::IndexError;
 use crate::storage::bucket::RemoteFile;
@@ -37,6 +39,11 @@ pub(crate) trait Source: Debug + Send + Sync {
     /// Returns the BLAKE3 of each file in the order of the rows, or nothing if the source stores none.
     fn hashes(&self) -> Result<Vec<Hash>, IndexError> {
         Ok(Vec::new())
+    }
+
+    /// Returns the listed ETag of the object that holds `row`, if that is in a bucket. Makes no request.
+    fn etag(&self, _row: u64) -> Option<ETag> {
+        None
     }
 
     /// Returns the objects in buckets that hold the samples.

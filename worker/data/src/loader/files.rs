@@ -97,6 +97,18 @@ impl FileReader {
         sample: Sample,
         scratch: &mut DecodeScratch,
     ) -> Result<Result<(), DecodeError>, LoadError> {
+        self.read(index, sample, scratch)?;
+        let decode = || scratch.decoder.decode(&scratch.bytes, &mut scratch.image);
+        Ok(timed(&mut scratch.times.decode, decode))
+    }
+
+    /// Reads the sample's file into `scratch`.
+    pub(super) fn read(
+        &self,
+        index: &Index,
+        sample: Sample,
+        scratch: &mut DecodeScratch,
+    ) -> Result<(), LoadError> {
         let (bytes, times) = (&mut scratch.bytes, &mut scratch.times);
         let mut pauses = self.pauses.iter();
         let mut read = || timed(&mut times.read, || (self.read)(index, sample, bytes));
@@ -122,8 +134,7 @@ impl FileReader {
                 _ => return Err(LoadError::Read { path, source }),
             }
         }
-        let decode = || scratch.decoder.decode(bytes, &mut scratch.image);
-        Ok(timed(&mut times.decode, decode))
+        Ok(())
     }
 }
 

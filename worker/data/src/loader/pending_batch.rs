@@ -4,6 +4,8 @@
 //!  image: free ──claim──► claimed ──its parts are taken──► being written ──► done, or failed
 //! ```
 //! If a read hangs, a second thread claims the image. The first one to take the parts makes the image.
+//!
+//! A batch whose features are known if some images have not changed only reads those. It is then planned again.
 
 use std::time::Duration;
 
@@ -12,7 +14,7 @@ use m2t_common::Step;
 use m2t_common::sampler::Sample;
 
 use super::views::ViewPool;
-use super::{Batch, LoadError, LoaderSettings, RankViews, Replacement, StageTimes};
+use super::{Batch, LoadError, LoaderSettings, Lookup, RankViews, Replacement, StageTimes};
 
 /// Memory for the two views of an image.
 type Parts = [BytesMut; 2];
@@ -28,6 +30,7 @@ pub(super) struct PendingBatch {
     finished: Vec<Option<FinishedImage>>,
     /// Includes the images with precomputed features.
     pub(super) n_finished: usize,
+    pub(super) purpose: ClaimPurpose,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +40,14 @@ pub(super) struct ImageClaim {
     pub(super) epoch: u64,
     pub(super) place: usize,
     pub(super) sample: Sample,
+    pub(super) purpose: ClaimPurpose,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ClaimPurpose {
+    Views,
+    /// The file is only read, so that the index knows its content.
+    Content,
 }
 
 pub(super) struct FinishedImage {
@@ -46,24 +57,34 @@ pub(super) struct FinishedImage {
 }
 
 impl PendingBatch {
-    pub(super) fn new(step: Step, settings: &LoaderSettings, pool: &ViewPool) -> Self {
+    /// `before` is the purpose of the step's batch that has just been completed, if any.
+    pub(super) fn new(
+        step: Step,
+        before: Option<ClaimPurpose>,
+        settings: &LoaderSettings,
+        pool: &ViewPool,
+    ) -> Self {
         let (sampler, look) = (&settings.shards, settings.precomputed.0.as_ref());
         let view_size = settings.element.view_size(settings.pixels);
         let epoch = settings.cycle.source_epoch(sampler.epoch(step));
         let n = settings.ranks.len() * sampler.batch_per_rank as usize;
-        let (mut ranks, mut free, mut waiting) = (Vec::new(), Vec::with_capacity(n), Vec::with_capacity(n));
+        let (mut ranks, mut images, mut doubted) = (Vec::new(), Vec::with_capacity(n), Vec::new());
         for &rank in &settings.ranks {
             let (_, samples) = sampler.samples(step, rank);
-            let precomputed = look.and_then(|look| look(epoch, &samples));
+            let precomputed = match look.map_or(Lookup::Unknown, |look| look(epoch, &samples)) {
+                Lookup::Known(known) => Some(known),
+                Lookup::IfUnchanged(some) if before.is_none() => {
+                    doubted.extend(some.into_iter().map(|sample| (sample, Parts::default())));
+                    None
+                }
+                Lookup::IfUnchanged(_) | Lookup::Unknown => None,
+            };
             let mut views = [(); 2].map(|()| pool.take(samples.len() * view_size));
             for &sample in samples.iter().filter(|_| precomputed.is_none()) {
-                free.push(ImageClaim {
-                    step,
-                    epoch,
-                    place: waiting.len(),
+                images.push((
                     sample,
-                });
-                waiting.push(Some(views.each_mut().map(|view| view.bytes.split_to(view_size))));
+                    views.each_mut().map(|view| view.bytes.split_to(view_size)),
+                ));
             }
             ranks.push(RankViews {
                 rank,
@@ -72,13 +93,25 @@ impl PendingBatch {
                 precomputed,
             });
         }
+        let (purpose, images) = match doubted.is_empty() {
+            true => (ClaimPurpose::Views, images),
+            false => (ClaimPurpose::Content, doubted),
+        };
+        let claim = |(place, (sample, _)): (usize, &(Sample, Parts))| ImageClaim {
+            step,
+            epoch,
+            place,
+            sample: *sample,
+            purpose,
+        };
         Self {
             step,
             ranks,
-            n_finished: n - free.len(),
-            finished: free.iter().map(|_| None).collect(),
-            free: free.into_iter(),
-            waiting,
+            purpose,
+            n_finished: n - images.len(),
+            finished: images.iter().map(|_| None).collect(),
+            free: Vec::from_iter(images.iter().enumerate().map(claim)).into_iter(),
+            waiting: images.into_iter().map(|(_, parts)| Some(parts)).collect(),
         }
     }
 

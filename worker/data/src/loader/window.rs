@@ -15,7 +15,7 @@ use m2t_common::recipe::AugmentOn;
 use m2t_common::{Step, error_chain};
 
 use super::files::{DecodeScratch, FileReader};
-use super::pending_batch::{FinishedImage, ImageClaim, PendingBatch};
+use super::pending_batch::{ClaimPurpose, FinishedImage, ImageClaim, PendingBatch};
 use super::read_watchdog::{ReadWatchdog, slow_after};
 use super::stages::timed;
 use super::unreadable::Unreadable;
@@ -81,7 +81,13 @@ impl Window {
                 return Err(state.end.replace(LoadError::Ended).unwrap_or(LoadError::Ended));
             }
             if let Some(oldest) = state.batches.pop_front_if(|oldest| oldest.is_complete()) {
-                break oldest;
+                if oldest.purpose == ClaimPurpose::Views {
+                    break oldest;
+                }
+                let again = PendingBatch::new(oldest.step, Some(oldest.purpose), &self.settings, &self.pool);
+                state.batches.push_front(again);
+                self.work.notify_all();
+                continue;
             }
             self.check_threads(&mut state)?;
             let left = until.saturating_duration_since(Instant::now());
@@ -116,7 +122,7 @@ impl Window {
     fn fill(&self, state: &mut WindowState, first: u64) {
         let steps = (first..self.settings.last_step).take(self.settings.ahead.max(1) as usize);
         for step in steps.skip(state.batches.len()) {
-            let batch = PendingBatch::new(Step(step), &self.settings, &self.pool);
+            let batch = PendingBatch::new(Step(step), None, &self.settings, &self.pool);
             if !batch.is_complete() {
                 self.work.notify_all();
             }
@@ -160,7 +166,7 @@ impl Window {
             state = self.lock();
             let Some(finished) = finished else { continue };
             state.unreadable.remove(&claim);
-            let batch = state.batch(claim.step).expect("an unfinished batch stays");
+            let batch = state.batch(claim).expect("an unfinished batch stays");
             batch.finish(claim.place, finished);
             if state.batches.front().is_some_and(PendingBatch::is_complete) {
                 self.progress.notify_one();
@@ -199,14 +205,21 @@ impl Window {
     ) -> Option<FinishedImage> {
         let settings = &self.settings;
         scratch.claim = Some(claim);
-        let result = self.reader.find(&settings.index, claim.sample, scratch);
+        let result = match claim.purpose {
+            ClaimPurpose::Views => self.reader.find(&settings.index, claim.sample, scratch),
+            ClaimPurpose::Content => self
+                .reader
+                .read(&settings.index, claim.sample, scratch)
+                .map(|()| None),
+        };
         let (image, mut times) = (&scratch.image, std::mem::take(&mut scratch.times));
         if let Some(error) = result.as_ref().err().filter(|error| error.is_transient()) {
             self.lock().postpone(claim, error_chain(error));
             return None;
         }
-        let mut parts = self.lock().batch(claim.step)?.waiting[claim.place].take()?;
-        let n_views = if result.is_ok() { settings.n_views } else { 0 };
+        let mut parts = self.lock().batch(claim)?.waiting[claim.place].take()?;
+        let has_views = result.is_ok() && claim.purpose == ClaimPurpose::Views;
+        let n_views = if has_views { settings.n_views } else { 0 };
         for (view, part) in parts.iter_mut().enumerate().take(n_views) {
             let key = ViewKey {
                 seed: settings.shards.seed,
@@ -230,13 +243,14 @@ impl Window {
 }
 
 impl WindowState {
-    fn batch(&mut self, step: Step) -> Option<&mut PendingBatch> {
-        self.batches.iter_mut().find(|batch| batch.step == step)
+    fn batch(&mut self, claim: ImageClaim) -> Option<&mut PendingBatch> {
+        let is_its = |batch: &&mut PendingBatch| batch.step == claim.step && batch.purpose == claim.purpose;
+        self.batches.iter_mut().find(is_its)
     }
 
     /// Schedules another read of an image, unless another thread has read it meanwhile.
     fn postpone(&mut self, claim: ImageClaim, reason: String) {
-        let batch = self.batch(claim.step);
+        let batch = self.batch(claim);
         if batch.is_some_and(|batch| batch.waiting[claim.place].is_some()) {
             self.unreadable.add(claim, reason);
         }

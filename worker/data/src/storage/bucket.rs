@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Once};
 
 use bytes::Buf;
-use m2t_bucket::{Bucket, BucketError, BucketUrl, Folder, Object};
+use m2t_bucket::{Bucket, BucketError, BucketUrl, ETag, Folder, Object};
 
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
@@ -36,6 +36,7 @@ use crate::base::store_failure::to_io;
 use ahead::Budget;
 pub(crate) use blocks::Block;
 use blocks::BlockCache;
+pub use blocks::give_up_room;
 use file::Downloads;
 pub(crate) use file::{Reading, RemoteFile};
 use key::ObjectKey;
@@ -169,6 +170,17 @@ impl Remote {
         let hash = hasher.finalize();
         let mut bytes = hash.as_slice();
         Ok(Times::default().map(|time| time.map(|_| bytes.get_i64_le())))
+    }
+
+    pub(crate) fn listed_etag(&self, path: &Path) -> Option<ETag> {
+        Some(
+            lock(&self.listed)
+                .objects
+                .get(&name_of(path))?
+                .object
+                .etag
+                .clone(),
+        )
     }
 
     /// Opens the listed version of an object.

@@ -116,17 +116,23 @@ impl Calls {
         Ok(name)
     }
 
-    /// Fetches the frozen teacher into the folder `spool`.
+    /// Fetches the frozen teacher into the folder `spool`. A whole copy there is kept.
     pub(super) async fn fetch_teacher(
         &self,
         distill: &Distillation,
         spool: &Path,
         moved: &Moved,
     ) -> Result<(), TransferError> {
+        let (folder, teacher) = (spool.to_owned(), distill.clone());
+        let is_whole = spawn_blocking(move || m2t_run_files::teacher::is_whole(&folder, &teacher));
+        if is_whole.await.expect(NO_PANIC) {
+            return Ok(());
+        }
         let mut client = self.connect().await?;
         let mut pieces = client.fetch_teacher(FetchTeacherRequest {}).await?.into_inner();
         let unwritten = |error| unwritten(&CheckpointFolder::at(spool), &error);
-        // No checkpoint travels before the machine is ready, so nothing waits for these blocking writes.
+        std::fs::create_dir_all(spool).map_err(unwritten)?;
+        // These blocking writes are rare, and hold up only this machine's transfers.
         let mut file = File::create(spool.join(distill.file_name())).map_err(unwritten)?;
         while let Some(piece) = pieces.message().await? {
             let content = piece.into_content()?;
@@ -144,6 +150,16 @@ impl Calls {
         match self.coordinator.connect_for_transfer().await {
             Ok(connection) => Ok(CheckpointsClient::new(connection.channel)),
             Err(error) => Err(TransferError::MayPass(error_chain(&error))),
+        }
+    }
+}
+
+impl TransferError {
+    /// Puts `what` before the reason.
+    pub(super) fn after(self, what: &str) -> Self {
+        match self {
+            Self::MayPass(reason) => Self::MayPass(format!("{what}: {reason}")),
+            Self::Final(reason) => Self::Final(format!("{what}: {reason}")),
         }
     }
 }

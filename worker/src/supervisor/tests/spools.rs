@@ -17,11 +17,19 @@ fn checkpointed(step: u64) -> DeviceEvent {
     })
 }
 
+fn folders() -> SpoolFolders {
+    SpoolFolders {
+        output: "/spool".into(),
+        encoder: None,
+        teacher: None,
+    }
+}
+
 fn transfer(direction: Direction, number: u64, step: u64, generation: u64) -> Effect {
     let transfer = Transfer {
         number,
-        spool: "/spool".into(),
-        name: name(step),
+        spool: folders(),
+        name: Some(name(step)),
         generation: Generation(generation),
     };
     Effect::Transfer(direction, transfer)
@@ -40,10 +48,7 @@ fn admitted() -> Bench {
     let mut bench = Bench::new();
     bench.connect();
     bench.say(ToMachine::Welcome(Box::new(welcome("/out"))));
-    let spool = Some(SpoolFolders {
-        output: "/spool".into(),
-        encoder: None,
-    });
+    let spool = Some(folders());
     let answer = bench.give(Input::PreflightDone(
         place("/out"),
         Ok(PreflightResult { spool, ..found() }),

@@ -1,7 +1,7 @@
 //! Writes checkpoints on a separate thread while training continues. The thread lives as long as the process:
 //! a checkpoint requested in a generation that broke is still written, and reported under that generation.
 //!
-//! A failed write does not end training. An operator can free a full disk within minutes, and the next
+//! On a full disk, the caches give up their room first. A write that still fails does not end training. An operator can free a full disk within minutes, and the next
 //! checkpoint has the progress made meanwhile. Only the last checkpoint of a group has no successor. The
 //! writer retries it until it is written, a later one is requested, or the next generation begins, in which another
 //! device may write.
@@ -14,11 +14,14 @@ use std::time::Duration;
 
 use m2t_common::Generation;
 use m2t_common::report::DeviceEvent;
+use m2t_data::Cache;
 use m2t_run_files::checkpoints::CHECKPOINTS;
 use m2t_run_files::probe;
+use m2t_system::is_disk_full;
 
 use super::{CheckpointError, CheckpointMetadata, write};
 use crate::daemon_link::EventSink;
+use crate::feature_cache;
 use crate::membership::{Membership, Quiesced};
 use crate::state::frozen::{BufferPool, FrozenState};
 
@@ -171,7 +174,17 @@ fn attempts(job: CheckpointJob, events: &dyn EventSink, newest: &AtomicU64) -> i
         {
             return Err(CheckpointError::Write { path, cause });
         }
-        write(&path, &state.tensor_refs(), &job.metadata)
+        let write = || write(&path, &state.tensor_refs(), &job.metadata);
+        match write() {
+            Err(CheckpointError::Write { cause, .. }) if is_disk_full(&cause) => {
+                feature_cache::give_up_room(&job.output);
+                let n_bytes = job.metadata.recipe.most_state_bytes();
+                // More than enough, because loaders go on filling that cache.
+                m2t_data::give_up_room(&Cache::usual(), &job.output, n_bytes.saturating_mul(3));
+                write()
+            }
+            outcome => outcome,
+        }
     };
     move || match try_to_write() {
         Ok(mut report) => {

@@ -1,15 +1,21 @@
 //! Cached features are the same to the bit in every process. Damaged ones count as missing.
 
-use m2t_common::recipe::resolve;
-use m2t_common::recipe::resolve::RecipeSource;
+use std::fs;
+use std::path::{Path, PathBuf};
+
 use m2t_data::Cache;
 
+use super::folder::FOLDER;
 use super::*;
 
 const WIDTH: usize = 5;
 
 /// Opens the cache in `output` for a folder of eight pictures, which it creates there the first time.
-fn kept(output: &Path) -> Arc<FeatureCache> {
+fn kept(output: &Path) -> FeatureCache {
+    kept_with(output, 0)
+}
+
+fn kept_with(output: &Path, reserve: u64) -> FeatureCache {
     let data = output.join("data");
     if !data.exists() {
         for class in ["a", "b"] {
@@ -20,14 +26,20 @@ fn kept(output: &Path) -> Arc<FeatureCache> {
         }
     }
     let index = Index::open(&data, &Cache::none()).unwrap();
-    let recipe = resolve(RecipeSource::Preset("8x_2080ti_100e"), &[], None).unwrap();
-    Arc::new(FeatureCache::of(
-        output,
-        &recipe.digest().0,
-        &index,
-        WIDTH as i64,
-        Kind::Float,
-    ))
+    let settings = CacheSettings {
+        output: output.to_owned(),
+        probe: None,
+        reserve,
+        timeout: Duration::from_secs(600),
+    };
+    let cache = FeatureCache::of(settings, "network", &index, WIDTH as i64, Kind::Float);
+    // As a loader does.
+    (0..8).for_each(|sample| index.read_file(Sample(sample), &mut Vec::new()).unwrap());
+    cache
+}
+
+fn folder_of(cache: &FeatureCache) -> PathBuf {
+    cache.ask(|records| records.folder.path.clone()).unwrap()
 }
 
 fn samples(numbers: &[u64]) -> Vec<Sample> {
@@ -55,8 +67,8 @@ fn keep(cache: &FeatureCache, epoch: u64, numbers: &[u64]) {
 /// Whether all of these are cached. If so, their values are checked.
 fn are_there(cache: &FeatureCache, epoch: u64, numbers: &[u64]) -> bool {
     let samples = samples(numbers);
-    cache.inner.lock().looked = None;
-    let Some(known) = cache.get(epoch, &samples) else {
+    cache.look_again();
+    let Lookup::Known(known) = cache.look_up(epoch, &samples) else {
         return false;
     };
     let (features, of) = features(epoch, &samples);
@@ -90,7 +102,7 @@ fn what_is_cut_or_damaged_is_not_there_and_the_rest_is() {
     let output = tempfile::tempdir().unwrap();
     let writer = kept(output.path());
     keep(&writer, 0, &[0, 1, 2]);
-    let file = writer.folder.join("0.records");
+    let file = folder_of(&writer).join("0.records");
     let whole = fs::read(&file).unwrap();
     let record = writer.record();
     assert_eq!(whole.len(), 3 * record);
@@ -106,7 +118,7 @@ fn what_is_cut_or_damaged_is_not_there_and_the_rest_is() {
         assert!(are_there(&reader, 0, &[0, 2]));
         keep(&reader, 0, &[1]);
         assert!(are_there(&reader, 0, &[0, 1, 2]));
-        for entry in fs::read_dir(&writer.folder).unwrap() {
+        for entry in fs::read_dir(folder_of(&writer)).unwrap() {
             let path = entry.unwrap().path();
             if path != file {
                 fs::remove_file(path).unwrap();
@@ -137,7 +149,7 @@ fn an_image_rewritten_at_an_equal_size_has_no_features_until_they_are_computed_a
     before.insert(0, &samples(&[1]), &of_old_image, &[1]);
     fs::write(output.path().join("data/a/1.jpg"), b"new").unwrap();
     let after = kept(output.path());
-    assert_eq!(after.folder, before.folder);
+    assert_eq!(folder_of(&after), folder_of(&before));
     assert!(!are_there(&after, 0, &[1]));
     assert!(are_there(&after, 0, &[0]));
     keep(&after, 0, &[1]);
@@ -145,4 +157,55 @@ fn an_image_rewritten_at_an_equal_size_has_no_features_until_they_are_computed_a
         are_there(&kept(output.path()), 0, &[0, 1]),
         "the old record does not hide the new one"
     );
+}
+
+#[test]
+fn the_reserve_stays_free_and_a_cache_that_is_given_up_frees_its_room_at_once() {
+    let output = tempfile::tempdir().unwrap();
+    let crowded = kept_with(output.path(), u64::MAX / 2);
+    keep(&crowded, 0, &[1]);
+    assert!(!output.path().join(FOLDER).exists());
+
+    let cache = kept(output.path());
+    keep(&cache, 0, &[1]);
+    let open = fs::File::open(folder_of(&cache).join("0.records")).unwrap();
+    give_up_room(output.path());
+    assert_eq!(open.metadata().unwrap().len(), 0);
+    assert!(!are_there(&cache, 0, &[1]));
+    keep(&cache, 0, &[1, 2]);
+    assert!(are_there(&kept(output.path()), 0, &[1, 2]));
+}
+
+#[test]
+fn the_caches_of_other_releases_are_removed_and_nothing_else() {
+    let output = tempfile::tempdir().unwrap();
+    let names = [
+        "0123456789abcdef/0.records",
+        "0123456789abcdef/notes",
+        "mine/0.records",
+    ];
+    let files = names.map(|name| output.path().join(FOLDER).join(name));
+    for file in &files {
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, "text").unwrap();
+    }
+    kept(output.path()).look_again();
+    assert_eq!(files.map(|file| file.exists()), [false, true, true]);
+}
+
+#[test]
+fn a_disk_that_hangs_holds_nobody_up() {
+    let output = tempfile::tempdir().unwrap();
+    let mut cache = kept(output.path());
+    keep(&cache, 0, &[1]);
+    let (heal, healed) = channel::<()>();
+    let patience = std::mem::replace(&mut cache.timeout, Duration::from_millis(1));
+    assert_eq!(cache.ask(move |_| healed.recv()), None);
+    cache.timeout = patience;
+    assert!(!are_there(&cache, 0, &[1]));
+    drop(heal);
+    while cache.is_late.load(Ordering::Relaxed) {
+        std::thread::yield_now();
+    }
+    assert!(are_there(&cache, 0, &[1]));
 }

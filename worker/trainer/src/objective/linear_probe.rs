@@ -15,7 +15,7 @@ use tch::{Device, Kind, Tensor};
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
 use super::{Backward, Candidates, Loading, Objective, RankOutput, StepModel};
 use crate::encoder::FrozenEncoder;
-use crate::feature_cache::{FeatureCache, labels};
+use crate::feature_cache::{CacheSettings, FeatureCache, labels};
 use crate::model::classifier::Classifier;
 use crate::model::norm::{BatchNorm, FrozenNorm, Statistics};
 use crate::rank_images::RankImages;
@@ -64,8 +64,8 @@ impl Objective for LinearProbe {
     fn loading(&self, config: &GenerationConfig, index: &Index) -> Loading {
         let (recipe, (width, kind)) = (&config.recipe, self.encoder.shape());
         let open = || {
-            let cache = FeatureCache::of(&config.output, &recipe.digest().0, index, width, kind);
-            Arc::new(cache.with_probe(config.probe.clone()))
+            let settings = CacheSettings::of(config);
+            Arc::new(FeatureCache::of(settings, &recipe.digest().0, index, width, kind))
         };
         let repeats_views = config.recipe.view_cycle() != ViewCycle::default();
         let precomputed = repeats_views.then(|| self.cache.get_or_init(open).precomputed());

@@ -2,11 +2,12 @@
 //!
 //! It saves time and shows progress, and no result depends on it: a step computes whatever is still missing.
 
-use itertools::{Itertools, izip};
+use itertools::Itertools;
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::report::{DeviceEvent, TeacherPass};
 use m2t_common::sampler::Sample;
 use m2t_common::trainer_protocol::OutputKind;
+use m2t_data::Content;
 use m2t_torch::TorchError;
 use m2t_torch::collective::ReduceOp;
 use tch::{Device, Tensor};
@@ -14,7 +15,6 @@ use tch::{Device, Tensor};
 use super::TrainingLoop;
 use crate::encoder::{CHUNK, ChunkImages, Embedder, ImageSet};
 use crate::evaluation::{EvaluationError, EvaluationGroup, EvaluationObserver};
-use crate::feature_cache::Content;
 use crate::frozen_teacher::FrozenTeacher;
 use crate::group_exit::GroupExit;
 use crate::progress;
@@ -77,11 +77,14 @@ impl TrainingLoop<'_> {
     ) -> Result<Vec<&'s [Sample]>, TorchError> {
         teacher.look_again();
         let chunks = wanted.chunks(CHUNK as usize);
-        let lacks = |chunk: &[Sample]| i64::from(!chunk.iter().all(|sample| teacher.is_cached(*sample)));
+        let are_cached = teacher.are_cached(wanted);
+        let lacks = are_cached
+            .chunks(CHUNK as usize)
+            .map(|chunk| i64::from(chunk.contains(&false)));
         let lacking = self
             .trainer
             .group()
-            .combine(&chunks.clone().map(lacks).collect_vec(), ReduceOp::Max)?;
+            .combine(&lacks.collect_vec(), ReduceOp::Max)?;
         Ok(chunks
             .zip(lacking)
             .filter(|(_, lacks)| *lacks > 0)
@@ -105,30 +108,33 @@ impl TrainingLoop<'_> {
         let owners = (0..group.size()).cycle().zip(chunks).collect_vec();
         let width = teacher.width();
         for some in owners.chunks(CHUNKS_A_SUM) {
-            let samples = some
+            let (owners, samples): (Vec<usize>, Vec<Sample>) = some
                 .iter()
-                .flat_map(|(owner, chunk)| chunk.iter().map(|sample| (*owner, *sample)));
-            let samples = samples.collect_vec();
+                .flat_map(|(owner, chunk)| chunk.iter().map(|sample| (*owner, *sample)))
+                .unzip();
             let mut all = Tensor::zeros([samples.len() as i64, width], (teacher.kind(), Device::Cpu));
             // 0 for an image whose features are not sent.
             let mut contents = vec![0; samples.len()];
-            for (mut row, sent, (owner, sample)) in izip!(all.unbind(0), &mut contents, &samples) {
-                if *owner == group.index()
-                    && let Some(features) = teacher.cached(*sample)
-                    && let Some(content) = teacher.content(*sample)
-                {
-                    row.copy_(&features);
-                    *sent = content.0;
+            let own = owners
+                .iter()
+                .positions(|owner| *owner == group.index())
+                .collect_vec();
+            let cached = teacher.cached(&own.iter().map(|place| samples[*place]).collect_vec());
+            for (place, features) in own.into_iter().zip(cached) {
+                if let Some((features, content)) = features.zip(teacher.content(samples[place])) {
+                    all.get(place as i64).copy_(&features);
+                    contents[place] = content.0;
                 }
             }
             group.all_reduce_blocking(&mut all, ReduceOp::Sum)?;
             let contents = group.combine(&contents, ReduceOp::Max)?;
             progress::made();
             teacher.look_again();
-            for (row, content, (_, sample)) in izip!(all.unbind(0), contents, &samples) {
-                if is_keeper && content > 0 {
-                    teacher.keep(*sample, Content(content), &row);
-                }
+            if is_keeper {
+                let contents = contents
+                    .into_iter()
+                    .map(|content| (content > 0).then_some(Content(content)));
+                teacher.keep(&samples.into_iter().zip(contents).collect_vec(), &all);
             }
         }
         // The other devices look at the cache when the keepers have written it.

@@ -5,6 +5,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use m2t_bucket::ETag;
+
 use super::super::IndexColumns;
 use super::places::describe;
 use super::{ChangedSize, Source};
@@ -61,6 +63,11 @@ impl Source for BucketSource {
     /// A bucket says in its errors that it is away.
     fn is_away(&self, _row: u64) -> bool {
         false
+    }
+
+    fn etag(&self, row: u64) -> Option<ETag> {
+        let holder = self.holder(row);
+        self.volume.remote(&holder)?.listed_etag(&holder)
     }
 
     fn objects(&self) -> Vec<RemoteFile> {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use itertools::Itertools;
+use m2t_bucket::ETag;
 
 use super::Source;
 use crate::base::error::IndexError;
@@ -39,6 +40,11 @@ impl Source for MergedSource {
     fn is_away(&self, row: u64) -> bool {
         let (part, row) = self.find(row);
         part.is_away(row)
+    }
+
+    fn etag(&self, row: u64) -> Option<ETag> {
+        let (part, row) = self.find(row);
+        part.etag(row)
     }
 
     fn objects(&self) -> Vec<RemoteFile> {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use itertools::Itertools;
+use m2t_bucket::ETag;
 
 use super::super::IndexColumns;
 use super::Source;
@@ -33,6 +34,15 @@ impl Source for PackSource {
     /// The files of a pack were there when it was opened.
     fn is_away(&self, _row: u64) -> bool {
         true
+    }
+
+    fn etag(&self, row: u64) -> Option<ETag> {
+        Some(
+            self.shards[self.columns.shard_of(row)?]
+                .in_bucket()?
+                .etag()
+                .clone(),
+        )
     }
 
     fn objects(&self) -> Vec<RemoteFile> {

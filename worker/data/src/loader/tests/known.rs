@@ -32,6 +32,7 @@ fn what_is_known_is_handed_on_and_the_rest_is_made_as_ever() {
                 .iter()
                 .any(|known| known == samples)
                 .then(|| known_of(epoch, samples))
+                .map_or(Lookup::Unknown, Lookup::Known)
         }),
         ..settings
     });
@@ -59,7 +60,7 @@ fn what_is_known_is_handed_on_and_the_rest_is_made_as_ever() {
 fn no_file_is_read_of_what_is_known() {
     let (_folder, index) = data_set(60);
     let settings = LoaderSettings {
-        precomputed: PrecomputedFeatures::from_fn(|epoch, samples| Some(known_of(epoch, samples))),
+        precomputed: PrecomputedFeatures::from_fn(|epoch, samples| Lookup::Known(known_of(epoch, samples))),
         ..settings(index)
     };
     let reader = FileReader::read_by(|path, _| panic!("{} is read", path.display()));
@@ -69,6 +70,40 @@ fn no_file_is_read_of_what_is_known() {
         assert!(batch.ranks.iter().all(|rank| rank.precomputed.is_some()));
     }
     assert!(matches!(loader.next(), Err(LoadError::Ended)));
+}
+
+#[test]
+fn the_loaders_threads_read_what_may_have_changed_and_make_views_only_if_it_has() {
+    for has_changed in [false, true] {
+        let (_folder, index) = data_set(60);
+        let settings = settings(index);
+        let plain = all(settings.clone());
+        let index = Arc::clone(&settings.index);
+        index.note_contents();
+        let look = move |epoch, samples: &[Sample]| {
+            let mut unread = samples.to_vec();
+            unread.retain(|sample| index.content(*sample).is_none());
+            match unread.is_empty() {
+                false => Lookup::IfUnchanged(unread),
+                true if has_changed => Lookup::Unknown,
+                true => Lookup::Known(known_of(epoch, samples)),
+            }
+        };
+        let batches = all(LoaderSettings {
+            precomputed: PrecomputedFeatures::from_fn(look),
+            ..settings
+        });
+        assert_eq!(batches.len(), plain.len());
+        for (batch, plain) in batches.iter().zip(&plain) {
+            assert!(
+                batch
+                    .ranks
+                    .iter()
+                    .all(|rank| rank.precomputed.is_none() == has_changed)
+            );
+            assert!(!has_changed || batch.ranks == plain.ranks);
+        }
+    }
 }
 
 #[test]

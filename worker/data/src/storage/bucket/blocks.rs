@@ -14,7 +14,7 @@
 use std::cell::RefCell;
 use std::fs::{self, File};
 use std::io::IoSlice;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use flate2::Crc;
@@ -22,6 +22,7 @@ use flate2::Crc;
 use super::claim::Claim;
 use super::key::{ObjectKey, file_of};
 use super::room::Room;
+use crate::base::cache::Cache;
 
 /// Small enough that a first step downloads little. Those who want more ask for several blocks in one request.
 pub(super) const BLOCK: u64 = 1 << 20;
@@ -45,6 +46,17 @@ pub(crate) struct BlockCache {
 
 thread_local! {
     static PAGES: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Frees up to `n_bytes` of the cache of buckets, if that is on the same disk as `path`.
+pub fn give_up_room(cache: &Cache, path: &Path, n_bytes: u64) {
+    let disk = |path: &Path| fs::metadata(path).map(|about| about.dev()).ok();
+    if let Some(folder) = cache.folder().map(|folder| folder.join(FOLDER))
+        && disk(&folder).is_some_and(|own| Some(own) == disk(path))
+        && let Ok(room) = Room::open(&folder, None)
+    {
+        room.give_up(n_bytes);
+    }
 }
 
 impl BlockCache {

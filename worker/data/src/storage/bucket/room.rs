@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use m2t_system::free_bytes;
+
 use super::claim::Claim;
 use super::key::{BLOCKS, object_of};
 use crate::base::parallel::lock;
@@ -38,6 +40,8 @@ const PARTS_PER_WRITE: usize = 32;
 pub(super) struct Room {
     folder: PathBuf,
     pub(super) limit: u64,
+    /// Bytes of the disk that stay free, even if others fill it.
+    floor: u64,
     pub(super) claim: Claim,
     /// The threads of a process queue here, so that only one of them polls the lock of the file.
     turn: Mutex<()>,
@@ -51,6 +55,7 @@ impl Room {
         let mut room = Self {
             folder: folder.to_owned(),
             limit: u64::MAX,
+            floor: 0,
             claim: Claim::new(folder),
             turn: Mutex::default(),
             next_sweep: Mutex::new(Instant::now()),
@@ -58,8 +63,8 @@ impl Room {
         };
         let count = room.open_count()?;
         let used = read_count(&count).unwrap_or_else(|| room.files().iter().map(|file| file.size).sum());
-        let disk = rustix::fs::statvfs(folder)?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let free = free_bytes(folder)?;
+        room.floor = free / 10;
         let wanted = size.unwrap_or(free.saturating_add(used) / 2);
         room.limit = wanted.min((free / 10 * 9).saturating_add(used));
         Ok(room)
@@ -67,7 +72,7 @@ impl Room {
 
     /// Whether a file of `size` bytes can be added now. Makes room if it can.
     pub(super) fn has(&self, size: u64) -> bool {
-        if self.is_pausing() {
+        if self.is_pausing() || free_bytes(&self.folder).is_ok_and(|free| free < self.floor) {
             return false;
         }
         let used = File::open(self.folder.join(USED))
@@ -101,6 +106,17 @@ impl Room {
             }
             written.map(|()| true)
         });
+    }
+
+    /// Removes the oldest blocks, in use or not, until `n_bytes` are free or none is left.
+    pub(super) fn give_up(&self, mut n_bytes: u64) {
+        let mut files = self.files();
+        files.sort_by_key(|file| file.written);
+        for file in files {
+            if n_bytes > 0 && fs::remove_file(&file.path).is_ok() {
+                n_bytes = n_bytes.saturating_sub(file.size);
+            }
+        }
     }
 
     /// Has the files counted again before a block is turned away.
