@@ -166,6 +166,12 @@ def bands() -> None:
     assert "no band 6" in run("m2t data check five --bands 6", 1)
     put("cut/{n}.png", lambda n: Image.composite(PHOTOGRAPHS[n].convert("RGBA"), Image.new("RGBA", (40, 40)), mask(n)))
     assert not warned("m2t data check cut")
+    for kind, axes, words in [("imagej", "CYX", "first channel"), ("ome", "CYX", "first channel"), ("ome", "TYX", "frames")]:
+        Path(kind + axes).mkdir()
+        planes = numpy.asarray(PHOTOGRAPHS[0]).transpose(2, 0, 1)
+        tifffile.imwrite(f"{kind}{axes}/0.tif", planes, photometric="minisblack", metadata={"axes": axes}, **{kind: True})
+        said = warned(f"m2t data check {kind}{axes}")
+        assert words in said and ("split" in said) == (words == "frames"), said
 
     trained = m2t.train("five", output="of bands", set={"images.bands": [4, 3, 2]}, progress=False, **TINY)
     expected = m2t.embed(trained, "plain", bands=[])
@@ -174,6 +180,17 @@ def bands() -> None:
         assert numpy.array_equal(m2t.embed(source, "five"), expected)
         assert m2t.load_image("five/00.tif", **m2t.image_options(source)).tobytes() == PHOTOGRAPHS[0].tobytes()
     assert numpy.array_equal(m2t.embed(trained, "four", bands=[1, 2, 3]), expected)
+
+
+def strict_warnings() -> None:
+    put("damaged/{n:02}.png")
+    Path("damaged/00.png").write_text("no picture")
+    arguments = [*TINY["arguments"], "--set=steps=3"]
+    with warnings.catch_warnings(record=True) as said:
+        warnings.simplefilter("error")
+        trained = m2t.train("damaged", output="strict", progress=False, **TINY | {"arguments": arguments})
+    sentences = [str(warning.message) for warning in said]
+    assert len(trained.metrics()["loss"]) == 3 and "00.png" in str(sentences), sentences
 
 
 def tables() -> None:
@@ -196,6 +213,7 @@ def tables() -> None:
     for missing in ["NA", "nan", "", "NULL", "?"]:
         folders, said = arrange("label", f"a/b/{missing}/a", 1)
         assert folders == ["a", "b", "a"] and "warning: lines without a class" in said, said
+    assert arrange("label", "+/-/+/-")[0] == ["+", "-", "+", "-"]
     assert 'warning: "None"' in arrange("label", "a/b/None/a")[1]
     assert "several labels" in arrange("label", "a/b/a b/a")[1]
     parts = ["train/a", "train/b", "val/a", "val/b"]

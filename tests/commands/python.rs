@@ -66,6 +66,11 @@ fn tables_with_missing_labels_splits_or_a_column_per_class_are_read() {
 }
 
 #[test]
+fn a_warning_that_python_would_raise_does_not_stop_a_run() {
+    data_forms("strict_warnings");
+}
+
+#[test]
 fn the_forms_of_hugging_face_are_read_or_have_a_cure() {
     data_forms("hugging_face");
 }

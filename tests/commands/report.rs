@@ -31,7 +31,7 @@ fn a_report_shows_views_and_neighbours_without_labels_and_says_what_is_gone() {
     }
     fixture.run(&format!("{TRAIN} --data flat --output run"), 0);
 
-    let (said, data) = report(&fixture, "run");
+    let (said, data) = report(&fixture, "run --pictures");
     assert!(!said.contains("missing"), "{said}");
     assert_eq!(n_pictures(&data["views"]), 12 * 3);
     assert!(
@@ -45,14 +45,18 @@ fn a_report_shows_views_and_neighbours_without_labels_and_says_what_is_gone() {
     assert_eq!(n_pictures(&features["examples_at_start"]), 8 * 6);
     assert_ne!(features["examples"], features["examples_at_start"]);
 
-    for (arguments, n_maps) in [("run --no-pictures", 0), ("run --no-pictures --data flat", 1)] {
+    for (arguments, n_maps) in [
+        ("run", 0),
+        ("run --no-pictures", 0),
+        ("run --no-pictures --data flat", 1),
+    ] {
         let (_, data) = report(&fixture, arguments);
         assert!(n_pictures(&data) == 0 && !data.to_string().contains(".jpg"));
         assert_eq!(data["features"].as_array().unwrap().len(), n_maps);
     }
 
     std::fs::rename(fixture.path("flat"), fixture.path("moved")).unwrap();
-    let (said, data) = report(&fixture, "run");
+    let (said, data) = report(&fixture, "run --pictures");
     assert!(
         said.contains("Pictures are missing") && said.contains("--data"),
         "{said}"
@@ -77,13 +81,13 @@ fn the_neighbours_at_the_start_are_those_of_the_pretrained_weights_or_none() {
     if first_checkpoint.exists() {
         std::fs::remove_dir_all(first_checkpoint).unwrap();
     }
-    let (_, first) = report(&fixture, "first");
-    let (_, warm) = report(&fixture, "warm");
+    let (_, first) = report(&fixture, "first --pictures");
+    let (_, warm) = report(&fixture, "warm --pictures");
     assert_eq!(n_pictures(&first["features"][0]["examples"]), 8 * 6);
     assert!(warm["features"][0]["examples_at_start"] == first["features"][0]["examples"]);
 
     fixture.run("m2t export warm --to start.pth", 0);
-    let (said, warm) = report(&fixture, "warm");
+    let (said, warm) = report(&fixture, "warm --pictures");
     assert!(said.contains("start.pth has changed"), "{said}");
     assert_eq!(n_pictures(&warm["features"]), 8 * 6);
 }

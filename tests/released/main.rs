@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod calls;
 mod first_release;
 mod folder;
 mod handshake;
@@ -35,4 +36,21 @@ fn releases_with_mirrors() -> Vec<PathBuf> {
     releases.retain(|release| !release.ends_with("0.1.0"));
     assert!(!releases.is_empty(), "no mirror is stored");
     releases
+}
+
+#[test]
+fn each_release_has_a_folder_with_what_it_stored_or_with_the_reason_for_none() {
+    let changelog = std::fs::read_to_string(root().join("CHANGELOG.md")).unwrap();
+    let titles = changelog
+        .lines()
+        .filter_map(|line| line.strip_prefix("## [")?.split(']').next());
+    let versions = Vec::from_iter(titles.filter(|title| title.starts_with(|c: char| c.is_ascii_digit())));
+    assert_eq!(versions[0], env!("CARGO_PKG_VERSION"));
+    for version in &versions[1..] {
+        let has = |file| root().join("tests/released").join(version).join(file).is_file();
+        assert!(
+            has(folder::ARCHIVE) || has("unchanged.txt"),
+            "store {version} with store.sh"
+        );
+    }
 }

@@ -4,7 +4,7 @@
 //! `M2T_STORE_NAMES=VERSION` it writes that file instead.
 
 mod automatic;
-mod commands;
+pub(crate) mod commands;
 mod documented;
 mod grpc;
 mod outputs;

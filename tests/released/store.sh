@@ -113,4 +113,4 @@ tar --sort=name --owner=0 --group=0 --numeric-owner -cf - -- * | xz -9e >"$here/
 
 cd "$here"
 M2T_BINARIES=$programs M2T_PYTHON=$python M2T_STORE_NAMES=$version \
-    cargo test --release --workspace --test released -- names::
+    cargo test --release --workspace --test released -- names:: calls::each_call

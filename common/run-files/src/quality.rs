@@ -206,6 +206,7 @@ impl Ending {
         rows.push(("warning", quality.copies()));
         rows.push(("warning", quality.unmeasured(last_step)));
         let mut rows = Vec::from_iter(rows.into_iter().filter_map(|(name, text)| Some((name, text?))));
+        rows.push(("report", format!("m2t report {typed} --pictures")));
         rows.push(what_to_use(&quality, folder, typed)?);
         Ok(Self { rows, details })
     }

@@ -109,7 +109,8 @@ class TrainProcess:
             # The ending repeats the warnings of the start, without the folder before them.
             if not any(earlier.endswith(sentence) for earlier in self._warned):
                 self._warned.append(sentence)
-                _programs.warn(sentence)
+                # An exception here would stop the run.
+                _programs.warn(sentence, may_raise=False)
         progress = self.status and self.status["progress"]
         if not (self._is_shown and self.status and progress):
             return

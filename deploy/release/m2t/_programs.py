@@ -110,12 +110,17 @@ def call(arguments: Sequence[str], reword: Callable[[str], str] = str, /, **vari
     return done.stdout
 
 
-def warn(sentence: str) -> None:
-    """Issues a warning at the line that called this package."""
+def warn(sentence: str, *, may_raise: bool = True) -> None:
+    """Issues a warning at the line that called this package. Without `may_raise`, not even `-W error` raises it."""
     frame, level = sys._getframe(), 1
     while frame.f_back and frame.f_globals.get("__package__") == __package__:
         frame, level = frame.f_back, level + 1
-    warnings.warn(sentence, stacklevel=level)
+    try:
+        warnings.warn(sentence, stacklevel=level)
+    except UserWarning as warning:
+        if may_raise:
+            raise
+        warnings.showwarning(warning, UserWarning, frame.f_code.co_filename, frame.f_lineno)
 
 
 def error(code: int, lines: Iterable[Line]) -> _errors.Error:

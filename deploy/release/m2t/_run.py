@@ -42,7 +42,10 @@ class Run:
         return read_metrics(self) if (self.path / "metrics.jsonl").exists() else {}
 
     def evaluations(self) -> list[dict[str, Any]]:
-        """Returns the newest result of each step, encoder, size and method, by step, as an EvaluationLine."""
+        """Returns the newest result of each step, encoder, size and method, by step, as an EvaluationLine.
+
+        Rows whose `encoder` is "untouched" or "frozen" are what the run is compared with, and no states of it.
+        """
         self._require_run()
         lines = _lines(self.path / "evaluations.jsonl")
         newest = {(line["step"], line["encoder"], line.get("pixels"), line["method"]): line for line in lines}

@@ -41,7 +41,8 @@ def train(
     keys, such as `{"augment.hue": 0.05}`, and `arguments` any further words of the command. The same call continues a
     stopped run, and returns a finished one.
 
-    The run's warnings are warnings of Python. Without `progress`, nothing else is shown. Without `wait`, the call
+    The run's warnings are warnings of Python, but never become errors.
+    Without `progress`, nothing else is shown. Without `wait`, the call
     returns as soon as the run has begun.
 
     An interrupt stops the run with a checkpoint, and is then raised again. A second one stops it at once. The run

@@ -22,7 +22,7 @@ const HIDDEN: [&str; 13] = [
     "flag m2t probe --train",
 ];
 
-pub(super) fn list(folder: &Folder) -> Names {
+pub(crate) fn list(folder: &Folder) -> Names {
     let mut names = Names::new();
     for program in PROGRAMS {
         add_command(folder, program, &mut names);

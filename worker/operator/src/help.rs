@@ -159,12 +159,14 @@ In plots of many steps, a band reaches from the smallest to the largest value, s
 that no outlier is lost. Vertical lines mark regroups. Buttons below a plot save
 it as SVG or PNG. The page needs JavaScript.
 
-The page shows some training images beside the two views that the network gets,
-and some with their nearest neighbours among at most 500, at the start and at the
-end. If images, checkpoints or pretrained weights are gone, it says so.
+With --pictures or --data, the page shows some training images beside the two views
+that the network gets, and some with their nearest neighbours among at most 500, at
+the start and at the end. If images, checkpoints or pretrained weights are gone, it
+says so. Without these options, it has no images, and names only damaged files.
 
 Examples:
   m2t report outputs/demo
+  m2t report outputs/demo --pictures
   m2t report outputs/sgd outputs/lars --to compared.html
   m2t report outputs/demo --plots plots
 

@@ -47,11 +47,13 @@ pub struct ReportOptions {
         default_value = "report.html"
     )]
     to: PathBuf,
-    /// Folder, pack or archive for the pictures and the map of features. May be given several times [default: the
-    /// run's training images]
+    /// Put small copies of some training images and the names of their files into the page, and a map of the features
+    #[arg(long, conflicts_with = "no_pictures")]
+    pictures: bool,
+    /// Folder, pack or archive for the pictures and the map of features; implies --pictures. May be given several times
     #[arg(long, value_name = "DIR")]
     data: Vec<PathBuf>,
-    /// Put no images and no names of their files into the page; --data still adds the map of features
+    /// Put no images into the page and name only damaged files, even with --data, which then adds only the map of features
     #[arg(long)]
     no_pictures: bool,
     /// File that m2t features wrote for this run, instead of computing the features
@@ -102,7 +104,7 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
     if !pictures.views.is_empty() {
         writeln!(
             out,
-            "it contains small copies of some images; --no-pictures leaves them out"
+            "it contains small copies of some images, and the names of their files"
         )?;
     }
     for run in &runs {

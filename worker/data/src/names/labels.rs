@@ -22,7 +22,7 @@ mod tidy;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use classes::{ClassNames, is_missing};
+use classes::ClassNames;
 use columns::Columns;
 use images::{ImageNames, Match, folder_of, stem};
 use table::{Row, Table};
@@ -73,8 +73,9 @@ pub fn parse(file: LabelFile<'_>, folder: &str, images: &BTreeSet<&String>) -> R
     if table.rows.is_empty() {
         return Err(empty());
     }
-    let mut class_names = ClassNames::default();
+    let mut class_names;
     if table.is_list {
+        class_names = ClassNames::among(table.rows.iter().map(|row| row.field(0)));
         labels.classes = in_order::classes(&table, images, &mut class_names)?;
     } else {
         let columns = Columns::find(&table, &names, file.options)?;
@@ -84,6 +85,7 @@ pub fn parse(file: LabelFile<'_>, folder: &str, images: &BTreeSet<&String>) -> R
         labels.notes.extend(columns.notes.iter().cloned());
         labels.warnings.extend(columns.warnings.iter().cloned());
         let rows = rows_of_folder(&columns, folder, &mut labels.notes);
+        class_names = ClassNames::among(rows.iter().filter_map(|row| columns.class_of(row).ok()));
         labels.add_rows(&rows, &columns, &names, &mut class_names)?;
     }
     labels.notes.extend(class_names.notes());
@@ -103,7 +105,7 @@ impl Labels {
         for row in rows {
             let class = without_boxes(columns.class_of(row)?);
             // A row that ends with the image's name may be a damaged one, and is refused below.
-            if is_missing(class) && (!class.is_empty() || columns.has_header) {
+            if class_names.is_missing(class) && (!class.is_empty() || columns.has_header) {
                 without_class.push(row);
                 continue;
             }

@@ -79,6 +79,8 @@ pub struct Traits {
     /// Whether more than a tenth of the values lie outside that range.
     pub is_clipped: bool,
     pub has_more_pages: bool,
+    /// Whether those pages hold further channels of the picture, as ImageJ and OME save them.
+    pub has_channels_as_pages: bool,
     /// Whether a channel is neither a colour nor alpha, such as near infrared.
     pub has_other_channel: bool,
 }
@@ -194,6 +196,8 @@ impl Decoder {
                     .into_rgb(&self.rules, &mut self.traits);
                 stored.orientation.apply(image);
                 self.traits.has_more_pages = stored.has_more_pages;
+                self.traits.has_channels_as_pages =
+                    stored.has_more_pages && tiff::has_channels_as_pages(bytes);
                 // Only in a TIFF is a channel beyond colours and alpha more than padding.
                 self.traits.has_other_channel &= format == ImageKind::Tiff;
                 stored.orientation

@@ -32,6 +32,11 @@ pub struct Findings {
     pub float: Tally,
     /// With further pages or frames, which are left out.
     pub several_pages: Tally,
+    /// Those of them whose pages are channels.
+    pub channels_as_pages: Tally,
+    /// The others.
+    #[serde(skip)]
+    pub frames: Tally,
     /// With a channel that is neither a colour nor alpha, and is left out.
     pub other_channel: Tally,
     pub one_color: Tally,
@@ -98,6 +103,11 @@ impl Findings {
             (&mut self.integer, traits.values == Some(ValueKind::Integer)),
             (&mut self.float, traits.values == Some(ValueKind::Float)),
             (&mut self.several_pages, traits.has_more_pages),
+            (&mut self.channels_as_pages, traits.has_channels_as_pages),
+            (
+                &mut self.frames,
+                traits.has_more_pages && !traits.has_channels_as_pages,
+            ),
             (&mut self.other_channel, traits.has_other_channel),
             (&mut self.one_color, span <= ONE_COLOR && !traits.is_veiled),
             (
@@ -173,7 +183,11 @@ impl Findings {
             (&self.faint, faint.as_str()),
             (&self.clipped, clipped.as_str()),
             (
-                &self.several_pages,
+                &self.channels_as_pages,
+                "only the first channel is used, because each is saved as a page; save them as the channels of one page, in ImageJ after Image > Type > RGB Color",
+            ),
+            (
+                &self.frames,
                 "only the first of several pages or frames is used; split them into files to use all",
             ),
             (&self.other_channel, other_channel.as_str()),

@@ -64,7 +64,7 @@ fn find_images(run: &mut RunReport, options: &ReportOptions) -> anyhow::Result<O
     let is_linear = recipe
         .as_ref()
         .is_some_and(|recipe| recipe.training.linear.is_some());
-    if named.is_none() && (options.no_pictures || is_linear) {
+    if named.is_none() && (!options.pictures || is_linear) {
         return Ok(None);
     }
     let problem = match (recipe, named, DataLocation::of(&run.folder)) {

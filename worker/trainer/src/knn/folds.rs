@@ -95,6 +95,12 @@ pub(super) fn by_folds(
         accuracy.merge(&own);
     }
     folds.truncate(n_folds);
+    if folds.len() < n_folds {
+        tracing::warn!(
+            "only {} of the {n_folds} folds have images, because each folder below a class stays in one fold",
+            folds.len()
+        );
+    }
     results.sort_unstable();
     Ok(Tally {
         counts: accuracy.total(),

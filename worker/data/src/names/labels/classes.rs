@@ -17,10 +17,26 @@ const MAYBE_NO_VALUE: &str =
     "-1 -1.0 -99 -999 ??? missing na nil none tbd undefined unk unknown unlabeled unlabelled";
 
 /// The class that each folder stands for.
-#[derive(Default)]
-pub(super) struct ClassNames(BTreeMap<String, String>);
+pub(super) struct ClassNames {
+    of_folders: BTreeMap<String, String>,
+    /// Whether the classes are signs, so that `-` is one of them.
+    are_signs: bool,
+}
 
 impl ClassNames {
+    /// `cells` are those of the column of classes.
+    pub(super) fn among<'a>(mut cells: impl Iterator<Item = &'a str>) -> Self {
+        Self {
+            of_folders: BTreeMap::new(),
+            are_signs: cells.any(|cell| ["+", "++"].contains(&cell)),
+        }
+    }
+
+    /// Whether a cell says that there is no value.
+    pub(super) fn is_missing(&self, cell: &str) -> bool {
+        NO_VALUE.contains(&cell) && !(self.are_signs && ["-", "--"].contains(&cell))
+    }
+
     /// Returns the folder of the `class` that `row` names.
     pub(super) fn folder(&mut self, row: &Row<'_>, class: &str) -> Result<String, String> {
         // A quote that is never closed makes one cell of all following lines.
@@ -29,13 +45,16 @@ impl ClassNames {
             return Err(row.refuse("has a quote that is not closed", "close it"));
         }
         let is_name = !class.starts_with('.') && !class.contains(char::is_control) && class.len() <= MAX_NAME;
-        if is_missing(class) || !is_name || is_image(class) {
+        if self.is_missing(class) || !is_name || is_image(class) {
             let advice =
                 "a label consists of an image's name and its class, which must do as the name of a folder";
             return Err(row.refuse("is not a label", advice));
         }
         let folder = class.replace(['/', '\\'], "_");
-        let earlier = self.0.entry(folder.clone()).or_insert_with(|| class.to_owned());
+        let earlier = self
+            .of_folders
+            .entry(folder.clone())
+            .or_insert_with(|| class.to_owned());
         if earlier != class {
             let problem =
                 format!("has a class that would share the folder {folder} with the class {earlier}");
@@ -47,7 +66,7 @@ impl ClassNames {
     /// Names the classes whose folders are called differently, and those that may be one class typed in two ways.
     pub(super) fn notes(&self) -> Vec<String> {
         let (mut notes, mut by_sound) = (Vec::new(), BTreeMap::new());
-        for (folder, class) in &self.0 {
+        for (folder, class) in &self.of_folders {
             if folder != class {
                 notes.push(format!("the class {class} has the folder {folder}"));
             }
@@ -70,18 +89,18 @@ impl ClassNames {
                 .split(' ')
                 .any(|word| class.eq_ignore_ascii_case(word))
         };
-        for class in self.0.values().filter(may_be_missing) {
+        for class in self.of_folders.values().filter(may_be_missing) {
             warnings.push(format!(
                 "\"{class}\" is taken for a class; if it means that the label is missing, remove these lines"
             ));
         }
-        if let Some(class) = self.0.values().find(|class| self.is_list(class)) {
+        if let Some(class) = self.of_folders.values().find(|class| self.is_list(class)) {
             warnings.push(format!(
                 "\"{class}\" looks like several labels, but each combination is taken for a class of its own; to avoid that, keep one label for each image"
             ));
         }
         let is_fraction = |class: &&String| class.parse::<f64>().is_ok_and(|number| number.fract() != 0.0);
-        if self.0.values().filter(is_fraction).count() > (n_images / 2).max(2) {
+        if self.of_folders.values().filter(is_fraction).count() > (n_images / 2).max(2) {
             warnings.push("the classes look like measurements, since most occur once; name another column with --class-column".to_owned());
         }
         warnings
@@ -90,16 +109,14 @@ impl ClassNames {
     fn is_list(&self, class: &str) -> bool {
         let words = Vec::from_iter(class.split([' ', ',', '+', '/']).filter(|word| !word.is_empty()));
         // `polar bear` beside `bear` is a class; `rust scab` beside `rust` and `scab` is two.
-        let are_classes = words.len() > 1 && words.iter().all(|word| self.0.contains_key(*word));
-        let has_class = class.contains(',') && class.split(',').any(|word| self.0.contains_key(word.trim()));
+        let are_classes = words.len() > 1 && words.iter().all(|word| self.of_folders.contains_key(*word));
+        let has_class = class.contains(',')
+            && class
+                .split(',')
+                .any(|word| self.of_folders.contains_key(word.trim()));
         are_classes
             || has_class
             || class.contains(['|', ';'])
             || (class.starts_with('[') && class.contains(','))
     }
-}
-
-/// Whether a cell says that there is no value.
-pub(super) fn is_missing(cell: &str) -> bool {
-    NO_VALUE.contains(&cell)
 }

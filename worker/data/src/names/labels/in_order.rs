@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::classes::{ClassNames, is_missing};
+use super::classes::ClassNames;
 use super::columns::is_class_title;
 use super::images::stem;
 use super::table::Table;
@@ -28,7 +28,7 @@ pub(super) fn classes(
     let mut classes = BTreeMap::new();
     for (row, image) in rows.iter().zip(by_number(file, images)?) {
         let class = row.fields.join(" ");
-        if is_missing(&class) {
+        if class_names.is_missing(&class) {
             continue;
         }
         if class.bytes().all(|byte| byte.is_ascii_digit()) {

@@ -19,6 +19,8 @@ use compression::Inflater;
 use page::{Page, Predictor};
 
 const SUBFILE_TYPE: u16 = 254;
+const DESCRIPTION: u16 = 270;
+const SAMPLES_PER_PIXEL: u16 = 277;
 /// Bits of the subfile type: a reduced copy, and a mask.
 const NOT_A_PAGE: u64 = 0b101;
 /// Directories that are looked at. A damaged file may link them in a circle.
@@ -51,6 +53,18 @@ pub(super) fn read(bytes: &[u8], bands: Bands, image: &mut Image) -> Result<Stor
         has_more_pages: pages.next().is_some(),
         _turn: turn,
     })
+}
+
+/// Whether the description of ImageJ or OME names more channels than the first page has.
+pub(super) fn has_channels_as_pages(bytes: &[u8]) -> bool {
+    let has_more = |fields: Directory<'_>| {
+        let description = String::from_utf8_lossy(fields.field(DESCRIPTION)?.bytes);
+        let (_, rest) =
+            (description.split_once("\nchannels=")).or_else(|| description.split_once(" SizeC=\""))?;
+        let n_channels: u64 = rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()?;
+        Some(n_channels > fields.number(SAMPLES_PER_PIXEL).unwrap_or(1))
+    };
+    pages(bytes).next().and_then(has_more).unwrap_or(false)
 }
 
 fn pages(bytes: &[u8]) -> impl Iterator<Item = Directory<'_>> {
