@@ -19,6 +19,7 @@ mod checkpoint;
 mod compare;
 mod copy;
 mod feed;
+mod flaws;
 mod head;
 mod lease;
 mod objects;

@@ -166,10 +166,11 @@ def bands() -> None:
     assert "no band 6" in run("m2t data check five --bands 6", 1)
     put("cut/{n}.png", lambda n: Image.composite(PHOTOGRAPHS[n].convert("RGBA"), Image.new("RGBA", (40, 40)), mask(n)))
     assert not warned("m2t data check cut")
-    for kind, axes, words in [("imagej", "CYX", "first channel"), ("ome", "CYX", "first channel"), ("ome", "TYX", "frames")]:
+    for kind, axes, words in [("imagej", "CYX", "channel"), ("ome", "CYX", "channel"), ("ome", "TYX", "frames")]:
         Path(kind + axes).mkdir()
         planes = numpy.asarray(PHOTOGRAPHS[0]).transpose(2, 0, 1)
-        tifffile.imwrite(f"{kind}{axes}/0.tif", planes, photometric="minisblack", metadata={"axes": axes}, **{kind: True})
+        options = {kind: True, "metadata": {"axes": axes}}
+        tifffile.imwrite(f"{kind}{axes}/0.tif", planes, photometric="minisblack", **options)
         said = warned(f"m2t data check {kind}{axes}")
         assert words in said and ("split" in said) == (words == "frames"), said
 

@@ -139,7 +139,7 @@ fn list_with(seeds: impl Iterator<Item = u64>) -> usize {
         listener
             .incoming()
             .flatten()
-            .for_each(|stream| serve(&stream, &shared))
+            .for_each(|stream| serve(&stream, &shared));
     });
     let is_whole = |seed: &Option<u64>| {
         let mut state = proxy.lock().unwrap();

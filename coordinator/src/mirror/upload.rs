@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -17,17 +17,18 @@ use m2t_common::journal::JournalState;
 use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::seal::SEAL;
-use m2t_run_files::{METRICS, chain, if_found, is_record, record_names};
+use m2t_run_files::{if_found, is_record, record_names};
 
 use super::checkpoint::{ManifestFile, OpenCheckpoint};
 use super::compare::Comparison;
 use super::copy::MirrorCopy;
 use super::feed::{Feed, View};
+use super::flaws::Flaws;
 use super::head::{Content, JOURNAL, Snapshot, hash, in_checkpoint, segment};
 use super::lease::Lease;
 use super::objects::Objects;
 use super::store::{Store, if_stored};
-use crate::output::{LockedFolder, metrics};
+use crate::output::LockedFolder;
 
 pub(super) struct Uploader {
     store: Arc<dyn Store>,
@@ -45,9 +46,7 @@ pub(super) struct Uploader {
     pub(super) newest: Option<CheckpointName>,
     /// Why the run's newest checkpoint cannot be copied.
     pub(super) obstacle: Option<String>,
-    /// For each flaw that the mirror must live with, the version of the feed in which it was first seen; `None` once it
-    /// has been logged.
-    flaws: BTreeMap<String, Option<u64>>,
+    flaws: Flaws,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +87,7 @@ impl Uploader {
             to_read_again: None,
             newest: None,
             obstacle: None,
-            flaws: BTreeMap::new(),
+            flaws: Flaws::new(store.url().to_string()),
         }
     }
 
@@ -160,7 +159,8 @@ impl Uploader {
                 Placed::Later => progress = Pass::Partial,
                 Placed::Never { why } if i == 0 => self.obstacle = Some(why),
                 Placed::Never { why } => {
-                    self.note_flaw(format!("lacks a checkpoint that the run keeps: {why}"), view)
+                    self.flaws
+                        .note(&format!("lacks a checkpoint that the run keeps: {why}"), view);
                 }
             }
         }
@@ -237,13 +237,14 @@ impl Uploader {
         names.retain(|name| name != SEAL || journalled.seal.is_some());
         for name in names {
             let hashes = if let Some(content) = comparison.mended(&name)? {
-                let size = self.sound_size(&name, io::Cursor::new(&content), view)?;
+                let size = self.flaws.sound_size(&name, io::Cursor::new(&content), view)?;
                 self.objects.provide_segments(content.take(size))?
             } else if let Some(mut file) =
                 if_found(File::open(self.output.join(&name))).context(unreadable.clone())?
             {
                 // What is added from now on belongs to the next pass.
                 let size = self
+                    .flaws
                     .sound_size(&name, &mut file, view)
                     .context(unreadable.clone())?;
                 self.objects.provide_segments(file.take(size))?
@@ -253,47 +254,6 @@ impl Uploader {
             snapshot.files.insert(name, hashes);
         }
         Ok(snapshot)
-    }
-
-    /// Returns how much of a record is to be copied. Damaged metrics are left out, unless a checkpoint needs their steps.
-    fn sound_size(&mut self, name: &str, mut content: impl Read + Seek, view: &View) -> io::Result<u64> {
-        let size = content.seek(SeekFrom::End(0))?;
-        content.rewind()?;
-        if name != METRICS {
-            return Ok(size);
-        }
-        let found = chain::first_break(BufReader::new(content.by_ref().take(size)))?;
-        content.rewind()?;
-        let Some(found) = found else {
-            return Ok(size);
-        };
-        let sound = metrics::step_of(&found.previous).unwrap_or_default();
-        if !view.is_last
-            && view
-                .newest
-                .as_ref()
-                .is_some_and(|newest| newest.name.step() <= sound)
-        {
-            return Ok(found.offset);
-        }
-        let path = self.output.join(name);
-        let flaw = format!(
-            "has no sound copy of {}, which is damaged after step {sound}; check the disk",
-            path.display()
-        );
-        self.note_flaw(flaw, view);
-        Ok(size)
-    }
-
-    /// Logs a flaw once, if it lasts. The run may just be deleting that checkpoint, or mending that file.
-    fn note_flaw(&mut self, flaw: String, view: &View) {
-        let first_seen = self.flaws.entry(flaw.clone()).or_insert(Some(view.version));
-        if first_seen
-            .take_if(|version| view.is_last || *version < view.version)
-            .is_some()
-        {
-            tracing::warn!("the mirror {} {flaw}", self.store.url());
-        }
     }
 
     /// Uploads a checkpoint's state, unless the mirror has it or the folder's is damaged.

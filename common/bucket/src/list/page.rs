@@ -86,10 +86,10 @@ impl Question<'_> {
         let mut text = Vec::new();
         let mut body = answer.into_body().into_reader().take(MAX_PAGE);
         body.read_to_end(&mut text).map_err(failure_of_body)?;
-        self.page(parse(&text)?)
+        self.page(&parse(&text)?)
     }
 
-    fn page(&self, answer: Answer) -> Result<Page, Failure> {
+    fn page(&self, answer: &Answer) -> Result<Page, Failure> {
         let object = |object: &AnsweredObject| {
             Ok(Object {
                 name: answer.decode(&object.key),
@@ -114,7 +114,7 @@ impl Question<'_> {
         if keys.len() < page.objects.len() || answer.key_count.is_some_and(|count| count > n_entries) {
             return Err(Failure::damaged("has a listing with missing or doubled keys"));
         }
-        if !self.is_answered_by(&answer, &page) {
+        if !self.is_answered_by(answer, &page) {
             return Err(Failure::damaged("belongs to another request"));
         }
         Ok(page)
