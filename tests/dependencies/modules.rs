@@ -11,16 +11,16 @@ use crate::sources::{assert_none, relative, sources};
 const TRAINER: &str = "worker/trainer/src/";
 
 /// The module that changes a state while training, and one that it calls for that.
-const COMMIT: [&str; 2] = ["step.rs", "objective/batch_statistics.rs"];
+const COMMIT: [&str; 2] = ["training/step.rs", "training/objective/batch_statistics.rs"];
 /// Modules that create, load or receive a state, before a generation trains with it.
 const BEFORE_TRAINING: [&str; 7] = [
-    "checkpoint/load.rs",
-    "checkpoint/measure.rs",
-    "generation.rs",
-    "measure.rs",
-    "peer_recovery.rs",
+    "commands/measure_checkpoint.rs",
+    "commands/measure_step.rs",
+    "process/generation.rs",
+    "process/peer_recovery.rs",
     "state.rs",
     "state/",
+    "training/trial.rs",
 ];
 /// Types whose mutable references allow to change a state.
 const STATE_TYPES: [&str; 4] = ["State", "Parameters", "RunningStatistics", "StatisticsSet"];

@@ -11,10 +11,10 @@
 //! sums are exact. An offline evaluation runs this code with a group of one device.
 
 pub mod accuracy;
-pub mod features;
 pub mod folders;
-pub mod knn;
 mod lockstep;
+pub mod measures;
+pub mod neighbours;
 pub mod overlap;
 pub mod probe;
 mod state;
@@ -31,12 +31,12 @@ use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::Tensor;
 
-use crate::encoder::{CHUNK, ChunkImages, ChunkLabels, Embedder, ImageSet};
+use crate::embedding::resnet::{CHUNK, ChunkImages, ChunkLabels, Embedder, ImageSet};
 use crate::model::unit;
 use accuracy::{Accuracy, Counts};
 use folders::Folders;
-use knn::NeighbourSearch;
 pub use lockstep::EvaluationGroup;
+use neighbours::NeighbourSearch;
 use overlap::{Copies, Overlap};
 use probe::{N_CHOOSING, RidgeErrors, RidgeSums};
 

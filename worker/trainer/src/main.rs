@@ -16,16 +16,20 @@ use m2t_common::torch_message::plain_message;
 use m2t_common::trainer_protocol::{GenerationConfig, UNVERSIONED, VERSION, VersionMismatch, check_versions};
 use m2t_program::log::{Audience, LogOptions, Messages, Results};
 use m2t_torch::cuda::{CudaError, catch_failure};
-use m2t_trainer::check_gpu::{check_gpu, connect};
-use m2t_trainer::daemon_link::{DaemonConnection, EventSink, StdoutSink, TrainerTask};
-use m2t_trainer::fused_norms::FusedNorms;
-use m2t_trainer::hardware::{self, GpuSharing, Hardware};
-use m2t_trainer::input_error::{InputError, last_event};
-use m2t_trainer::knn::{ClassifyOptions, FeatureClassifier, classify};
-use m2t_trainer::measure::{GroupOptions, StepBenchOptions, measure};
-use m2t_trainer::membership::Membership;
-use m2t_trainer::trainer_process::TrainerProcess;
-use m2t_trainer::{checkpoint, doctor, features, sample_features, weights};
+use m2t_trainer::commands::check_gpu::{check_gpu, connect};
+use m2t_trainer::commands::classify::{ClassifyOptions, FeatureClassifier, classify};
+use m2t_trainer::commands::features;
+use m2t_trainer::commands::measure_step::{GroupOptions, StepBenchOptions, measure};
+use m2t_trainer::commands::sample_features;
+use m2t_trainer::commands::weights;
+use m2t_trainer::commands::{doctor, measure_checkpoint};
+use m2t_trainer::link::input_error::{InputError, last_event};
+use m2t_trainer::link::membership::Membership;
+use m2t_trainer::link::{DaemonConnection, EventSink, StdoutSink, TrainerTask};
+use m2t_trainer::process::TrainerProcess;
+use m2t_trainer::process::fused_norms::FusedNorms;
+use m2t_trainer::process::hardware::{self, GpuSharing, Hardware};
+use m2t_trainer::state::checkpoint;
 use m2t_weights::{export, import};
 use signal_hook::low_level::exit;
 
@@ -140,7 +144,7 @@ enum Command {
     /// Measure the training step on generated images; prints a line of JSON
     Measure(StepBenchOptions),
     /// Measure writing and reading the checkpoint of a recipe, without training; prints a line of JSON
-    MeasureCheckpoint(checkpoint::measure::CheckpointBenchOptions),
+    MeasureCheckpoint(measure_checkpoint::CheckpointBenchOptions),
     /// Write a checkpoint's encoder or whole state for PyTorch, timm, transformers or ONNX, with a model card
     #[command(after_long_help = export::LOADING)]
     Export(export::Export),
@@ -234,7 +238,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Doctor => print_json(&doctor::torch_info()),
         Command::Libtorch => Ok(writeln!(Results, "{}", doctor::libtorch_build())?),
         Command::Measure(options) => print_json(&measure(&options, announce)?),
-        Command::MeasureCheckpoint(options) => print_json(&checkpoint::measure::measure(&options)?),
+        Command::MeasureCheckpoint(options) => print_json(&measure_checkpoint::measure(&options)?),
         Command::Import(order) if order.describe => {
             print_json(&import::describe(&order, m2t_trainer::state::spec)?)
         }

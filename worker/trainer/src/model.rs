@@ -16,6 +16,7 @@ pub mod vit;
 use m2t_common::recipe::{EncoderStatistics, Model, Recipe};
 use m2t_weights::layout::{LayoutPrefix, ParameterLayout};
 use tch::Tensor;
+use tch::kind::Element;
 
 use head::Head;
 pub use norm::Normalise;
@@ -91,6 +92,16 @@ impl Network {
 /// Divides each row by its L2 norm, as `torch.nn.functional.normalize` does.
 pub fn unit(x: &Tensor) -> Tensor {
     x / x.norm_scalaropt_dim(2.0, [1].as_slice(), true).clamp_min(1e-12)
+}
+
+/// Converts classes to int64 `[n]`, as the loss expects them.
+pub fn labels(classes: &[u32]) -> Tensor {
+    Tensor::from_slice(&classes.iter().map(|class| i64::from(*class)).collect::<Vec<_>>())
+}
+
+/// Copies the elements to the host.
+pub fn to_vec<T: Element + Copy>(tensor: &Tensor) -> Vec<T> {
+    Vec::try_from(tensor.flatten(0, -1)).expect("a vector of numbers converts")
 }
 
 #[cfg(test)]

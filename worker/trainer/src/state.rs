@@ -4,6 +4,7 @@
 //! optimizer's buffers, and the step, which determines the schedules. With global statistics every device has the
 //! whole state. With local ones each device has those of its own ranks, and [`State::snapshot`] gathers them.
 
+pub mod checkpoint;
 pub mod frozen;
 mod matched;
 pub mod parameters;
@@ -11,9 +12,9 @@ pub mod running_statistics;
 
 use std::sync::Arc;
 
-use m2t_common::recipe::{Dtype, InitialBlocks, Recipe};
+use m2t_common::recipe::{Dtype, InitialBlocks, OptimizerKind, Recipe};
 use m2t_common::{Rank, Step};
-use m2t_torch::collective::Collective;
+use m2t_torch::collective::{Collective, SingleDevice};
 use m2t_torch::stream::download;
 use m2t_torch::{TorchError, bytes_of};
 use m2t_weights::layout::{ParameterLayout, StateSpec};
@@ -24,7 +25,6 @@ use tch::{Device, Kind, Tensor};
 use crate::model::classifier::Classifier;
 use crate::model::view::view;
 use crate::model::{Network, initial};
-use crate::optimizer;
 pub use frozen::{BufferPool, FrozenState};
 pub use parameters::Parameters;
 pub use running_statistics::{RunningStatistics, StatisticsSet};
@@ -209,9 +209,23 @@ impl State {
     }
 }
 
+/// Returns the state before the first step.
+pub fn initial_snapshot(recipe: &Recipe) -> Result<Snapshot, TorchError> {
+    let world = recipe.training.world;
+    let ranks: Vec<Rank> = (0..world).map(Rank).collect();
+    State::initial(recipe, &ranks, Device::Cpu).snapshot(world, &SingleDevice::default())
+}
+
+/// Returns the names of an optimizer's buffers in a checkpoint. Each has the layout of the parameters, and starts with zeros.
+fn buffers(optimizer: OptimizerKind) -> &'static [&'static str] {
+    match optimizer {
+        OptimizerKind::Sgd | OptimizerKind::Lars => &["momentum"],
+    }
+}
+
 /// Returns what the state of a recipe consists of.
 pub fn spec(recipe: &Recipe) -> StateSpec {
-    let buffers = optimizer::of(&recipe.training).buffers();
+    let buffers = buffers(recipe.training.optimizer);
     let nothing = ParameterLayout::default().prefix();
     match &recipe.training.linear {
         None => {

@@ -24,12 +24,12 @@ use m2t_common::{DeviceId, DeviceIndex, Generation};
 use m2t_data::Index;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
-use m2t_trainer::daemon_link::EventSink;
-use m2t_trainer::generation_context::GenerationContext;
-use m2t_trainer::group;
-use m2t_trainer::group_exit::GroupExit;
-use m2t_trainer::hardware::Hardware;
-use m2t_trainer::membership::Membership;
+use m2t_trainer::link::EventSink;
+use m2t_trainer::link::membership::Membership;
+use m2t_trainer::process::group;
+use m2t_trainer::process::hardware::Hardware;
+use m2t_trainer::training::context::GenerationContext;
+use m2t_trainer::training::group_exit::GroupExit;
 use tch::Tensor;
 
 /// The shortest timeout that recipes allow, so that waits end quickly.

@@ -24,8 +24,7 @@ pub(super) const WITHOUT_PROCESSES: &str = "!((package(m2t-tests) & kind(test) &
 pub(super) const SOME_ON_GPUS: &str = "package(m2t-trainer) & (test(/^resnet18_(lars|sgd)_1rank::(float64|bfloat16)/) \
     | test(/::float32_first_step$/) | test(=warm_lars_1rank_batch::float64) \
     | test(all_but_the_blur) | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
-pub(super) const ALL_ON_GPUS: &str =
-    "binary(=parity) | binary(=training) | (package(m2t-trainer) & test(/^(step|evaluation|augment)::/))";
+pub(super) const ALL_ON_GPUS: &str = "binary(=parity) | binary(=training) | (package(m2t-trainer) & test(/^(training::(step|augment)|evaluation)::/))";
 
 /// The test programs that the core builds, beside the unit tests of all libraries.
 const CORE_PROGRAMS: [&str; 8] = [

@@ -8,7 +8,7 @@ use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Kind, Tensor};
 
 use super::overlap::Copies;
-use crate::reduction::to_vec;
+use crate::model::to_vec;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Accuracy {

@@ -5,8 +5,8 @@ use m2t_common::machine_protocol::StopRequest;
 use m2t_torch::collective::{Collective, ReduceOp};
 
 use super::{EvaluationError, EvaluationObserver};
-use crate::encoder::ImageSet;
-use crate::reduction::stop_request_of;
+use crate::embedding::resnet::ImageSet;
+use crate::training::reduction::stop_request_of;
 
 /// The devices that evaluate together, and who follows them.
 #[derive(Clone, Copy)]

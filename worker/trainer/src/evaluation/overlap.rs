@@ -9,7 +9,7 @@ use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Kind, Tensor};
 
-use crate::encoder::{CHUNK, ChunkImages};
+use crate::embedding::resnet::{CHUNK, ChunkImages};
 use crate::model::unit;
 
 /// Thumbnails with this cosine show the same picture. Of the held-out images of CIFAR-10 and of photographs of clothing,

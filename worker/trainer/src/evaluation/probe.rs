@@ -13,7 +13,7 @@ use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Device, Kind, Tensor};
 
-use crate::feature_cache::labels;
+use crate::model::labels;
 
 /// Features are rounded to multiples of 1 / `FINENESS`.
 const FINENESS: f64 = 65_536.0;

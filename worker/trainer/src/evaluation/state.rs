@@ -9,9 +9,9 @@ use m2t_common::recipe::Recipe;
 use m2t_data::loader::CenterCrop;
 
 use super::{EvaluationError, EvaluationGroup, Evaluator, Score};
-use crate::encoder::{Embedder, FrozenEncoder};
-use crate::objective::{Candidates, Objective};
+use crate::embedding::resnet::{Embedder, FrozenEncoder};
 use crate::state::{State, StatisticsSet};
+use crate::training::objective::{Candidates, Objective};
 
 /// The outcomes of more images would not fit into a message.
 const MOST_OUTCOMES: u64 = 200_000;

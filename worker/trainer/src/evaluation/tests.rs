@@ -14,11 +14,11 @@ use m2t_torch::collective::{Handle, Operation, Proof, SingleDevice};
 use tch::Device;
 
 use super::*;
-use crate::encoder::FrozenEncoder;
-use crate::evaluation::knn::{Neighbour, vote};
-use crate::hardware::Hardware;
-use crate::objective::pretraining;
+use crate::embedding::resnet::FrozenEncoder;
+use crate::evaluation::neighbours::{Neighbour, vote};
+use crate::process::hardware::Hardware;
 use crate::state::State;
+use crate::training::objective::pretraining;
 
 type EvaluationOutcome = Result<Vec<Evaluation>, EvaluationError>;
 

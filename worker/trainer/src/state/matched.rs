@@ -73,7 +73,7 @@ mod tests {
     use tch::Device;
 
     use super::*;
-    use crate::encoder::FrozenEncoder;
+    use crate::embedding::resnet::FrozenEncoder;
 
     fn noise(shape: &[i64], seed: u64) -> Tensor {
         let mut random = RandomStream::new("matched", &[seed]);

@@ -17,7 +17,7 @@ use m2t_common::recipe::{
 use m2t_common::schedule::{LearningRateSchedule, Schedule};
 use m2t_trainer::model::view;
 use m2t_trainer::state::State;
-use m2t_trainer::step::Committed;
+use m2t_trainer::training::step::Committed;
 use m2t_weights::layout::{Parameter, ParameterLayout, ParameterRole};
 use m2t_weights::snapshot::Snapshot;
 use serde::Deserialize;

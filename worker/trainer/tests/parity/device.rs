@@ -12,12 +12,12 @@ use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::{Dtype, Reduction};
 use m2t_torch::collective::{Collective, Gloo, GlooTimeouts, RendezvousStore, SingleDevice};
 use m2t_torch::norm::kernels::Operation;
-use m2t_trainer::fused_norms::FusedNorms;
-use m2t_trainer::hardware::Hardware;
 use m2t_trainer::model::Network;
-use m2t_trainer::objective::pretraining;
+use m2t_trainer::process::fused_norms::FusedNorms;
+use m2t_trainer::process::hardware::Hardware;
 use m2t_trainer::state::{State, kind, spec};
-use m2t_trainer::step::Trainer;
+use m2t_trainer::training::objective::pretraining;
+use m2t_trainer::training::step::Trainer;
 use serde::{Deserialize, Serialize};
 
 use crate::case::{Case, worse};

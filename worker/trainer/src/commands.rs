@@ -1,0 +1,12 @@
+//! The commands that need libtorch, apart from training: their options, and what they print or write.
+
+pub mod check_gpu;
+pub mod classify;
+mod data_notes;
+pub mod doctor;
+pub mod features;
+pub mod image_rules;
+pub mod measure_checkpoint;
+pub mod measure_step;
+pub mod sample_features;
+pub mod weights;

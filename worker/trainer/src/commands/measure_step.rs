@@ -1,0 +1,221 @@
+//! Measures the real training step on generated images, without loader, daemon or coordinator.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use m2t_common::gpu::GpuName;
+use m2t_common::machine_protocol::StopRequest;
+use m2t_common::recipe::resolve::RecipeSource;
+use m2t_common::recipe::{Recipe, resolve};
+use m2t_common::report::Rendezvous;
+use m2t_common::{Generation, Rank};
+use m2t_torch::collective::nccl::NcclTimeouts;
+use m2t_torch::cuda::PeakMemory;
+use m2t_torch::facts;
+use m2t_torch::profile::{OperationTime, profiled};
+use rustix::thread::{CpuSet, sched_setaffinity};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::link::membership::Membership;
+use crate::process::fused_norms::FusedNorms;
+use crate::process::group::Meeting;
+use crate::process::hardware::{GpuSharing, Hardware};
+use crate::state::State;
+use crate::training::objective;
+use crate::training::step::{ReductionTiming, Trainer};
+use crate::training::trial::{N_IMAGES, views};
+
+/// Steps before the measured ones, in which libtorch allocates memory and selects its algorithms.
+const WARM_UP: u32 = 1;
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct StepBenchOptions {
+    /// Change a key of the recipe 8x_v100_100e, which here has one rank of `batch` images per device
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    pub sets: Vec<String>,
+    /// Images per rank
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
+    pub batch: u32,
+    /// Number of measured steps
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    pub steps: u32,
+    #[command(flatten)]
+    pub group: GroupOptions,
+    /// Pin this process to core N
+    #[arg(long, value_name = "N")]
+    pub core: Option<u32>,
+    /// Print on standard error how long each operation of an additional step took
+    #[arg(long)]
+    pub profile: bool,
+    /// Measure this GPU instead of the CPU; a number or UUID
+    #[arg(long, value_name = "NAME")]
+    pub gpu: Option<GpuName>,
+}
+
+// A group of processes on this machine, without a coordinator.
+#[derive(clap::Args, Clone, Debug)]
+pub struct GroupOptions {
+    /// Number of devices in the group; each is a process with one rank
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    pub devices: u32,
+    /// Index of this device, from 0
+    #[arg(long, default_value_t = 0)]
+    pub index: u32,
+    /// Address that the first device printed: HOST:PORT, or the id of a group of GPUs
+    #[arg(long, value_name = "PLACE")]
+    pub meet: Option<String>,
+}
+
+impl GroupOptions {
+    pub fn meeting(&self) -> anyhow::Result<Meeting> {
+        let membership = Arc::new(Membership::new(Generation(0)));
+        if self.index > 0 {
+            let missing = "--meet is missing; set it to the address that the first device printed";
+            membership.set_rendezvous(Rendezvous(self.meet.clone().context(missing)?.into_bytes()));
+        }
+        Ok(Meeting {
+            index: self.index as usize,
+            size: self.devices as usize,
+            address: Ipv4Addr::LOCALHOST.into(),
+            timeouts: NcclTimeouts {
+                connecting: TIMEOUT,
+                operation: TIMEOUT,
+                parting: TIMEOUT,
+            },
+            membership,
+        })
+    }
+
+    pub fn sharing(&self) -> GpuSharing {
+        match self.devices {
+            1 => GpuSharing::Exclusive,
+            _ => GpuSharing::Shared,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct StepBenchResult {
+    /// Images of all ranks, divided by the median step time.
+    pub images_per_second: f64,
+    /// Duration of each measured step.
+    pub seconds: Vec<f64>,
+    /// Median duration of the gradients' all-reduce.
+    pub sum_seconds: f64,
+    /// Median time that a step waited for the all-reduce after its last backward pass.
+    pub sum_exposed_seconds: f64,
+    /// Mean loss of each step, including those before the measured ones.
+    pub losses: Vec<f64>,
+    pub peak_mib: u64,
+    /// Peak memory of the GPU, beyond what was in use before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gpu_peak_mib: Option<u64>,
+    pub instruction_set: String,
+    /// The norms that m2t's own kernels computed on a GPU.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fused_norms: Vec<String>,
+}
+
+/// Measures the step. The first of several devices calls `say` with the address for the others.
+pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::Result<StepBenchResult> {
+    let hardware = Hardware::named(options.gpu.as_ref(), options.group.sharing())?;
+    let mut water = match &hardware {
+        Hardware::Cpu => None,
+        Hardware::Gpu(backend) => Some(PeakMemory::begin(&backend.context)?),
+    };
+    let recipe = recipe(options)?;
+    if let Some(core) = options.core {
+        pin_to_core(core)?;
+    }
+    let mut norms = FusedNorms::default();
+    hardware.configure(&recipe, &mut norms)?;
+    let rank = Rank(options.group.index);
+    let announce = |meet| say(json!({ "meet": meet }));
+    let group = options.group.meeting()?.join(&hardware, announce)?;
+    let mut state = State::initial(&recipe, &[rank], hardware.device());
+    let objective = objective::pretraining(&recipe);
+    let schedule = recipe.plan(N_IMAGES)?.schedule;
+    let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
+    let batch = [(rank, views(&recipe, rank, hardware.device()))];
+    let mut step = || trainer.step(&batch, &schedule, StopRequest::Continue);
+    let mut gpu_peak = || water.as_mut().map(PeakMemory::update).transpose();
+    let (mut seconds, mut overlaps, mut losses) = (Vec::new(), Vec::new(), Vec::new());
+    for i in 0..WARM_UP + options.steps {
+        let began = Instant::now();
+        let committed = step()?;
+        hardware.finish();
+        losses.push(committed.loss);
+        gpu_peak()?;
+        if i >= WARM_UP {
+            seconds.push(began.elapsed().as_secs_f64());
+            overlaps.push(committed.timing);
+        }
+    }
+    if options.profile {
+        let (stepped, table) = profiled(hardware.device(), step)?;
+        stepped?;
+        print_table(&table);
+    }
+    let of = |part: fn(&ReductionTiming) -> Duration| {
+        median(overlaps.iter().map(|o| part(o).as_secs_f64()).collect())
+    };
+    let n_images = f64::from(options.batch * options.group.devices);
+    Ok(StepBenchResult {
+        images_per_second: n_images / median(seconds.clone()),
+        sum_seconds: of(|timing| timing.busy),
+        sum_exposed_seconds: of(|timing| timing.exposed),
+        seconds,
+        losses,
+        gpu_peak_mib: gpu_peak()?.map(|n| n >> 20),
+        peak_mib: peak_mib()?,
+        instruction_set: facts::libtorch().instruction_set,
+        fused_norms: norms.used.iter().map(ToString::to_string).collect(),
+    })
+}
+
+fn recipe(options: &StepBenchOptions) -> anyhow::Result<Recipe> {
+    let GroupOptions { devices, index, .. } = options.group;
+    let mut sets = vec![format!("batch={}", options.batch * devices)];
+    sets.extend(options.sets.iter().cloned());
+    let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, Some(devices))?;
+    ensure!(index < devices, "--index must be less than --devices");
+    Ok(recipe)
+}
+
+/// Also applies to threads that are started later.
+fn pin_to_core(core: u32) -> anyhow::Result<()> {
+    let mut cores = CpuSet::new();
+    let core = core as usize;
+    ensure!(core < CpuSet::MAX_CPU, "there is no core {core}");
+    cores.set(core);
+    sched_setaffinity(None, &cores).with_context(|| format!("cannot pin the process to core {core}"))
+}
+
+fn print_table(table: &[OperationTime]) {
+    let total: f64 = table.iter().map(|spent| spent.seconds).sum();
+    m2t_program::log::write_stderr("share  milliseconds  calls  operation");
+    for OperationTime { name, seconds, calls } in table {
+        let share = 100.0 * seconds / total;
+        if share >= 0.1 {
+            let line = format!("{share:4.1}%  {:12.1}  {calls:5}  {name}", 1000.0 * seconds);
+            m2t_program::log::write_stderr(&line);
+        }
+    }
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2])
+}
+
+/// Returns the peak of the resident memory.
+fn peak_mib() -> anyhow::Result<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").context("cannot read the process status")?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let kib = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
+    Ok(kib.context("the system does not report the peak memory of this process")? / 1024)
+}

@@ -1,0 +1,222 @@
+//! The life of a trainer process. It keeps the data index and the state between generations.
+//!
+//! ```text
+//! Prepare ─► Standby ─► Start ─► generation ─┬─ finished, stopped or failed ─► the process exits
+//!                         ▲                  └─ quiesced or broken ─► Quiesced, or Standby without state ─┐
+//!                         └───────────────────────────────────────────────────────────────────────────────┘
+//! ```
+
+pub mod fused_norms;
+pub mod generation;
+pub mod group;
+pub mod hardware;
+pub mod peer_recovery;
+pub mod run_cache;
+
+use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+
+use anyhow::Context;
+use m2t_common::report::DeviceEvent;
+use m2t_common::timeouts::RunTimeouts;
+use m2t_common::trainer_protocol::{GenerationConfig, Prepare};
+use m2t_common::{Generation, Recipe};
+use m2t_torch::cuda::{self, CudaError};
+
+use crate::link::input_error::InputError;
+use crate::link::membership::Membership;
+use crate::link::progress_reports::ProgressReports;
+use crate::link::{EventSink, TrainerTask};
+use crate::process::fused_norms::FusedNorms;
+use crate::process::hardware::Hardware;
+use crate::process::run_cache::RunCache;
+use crate::training::GenerationEnd;
+use crate::training::context::GenerationContext;
+use crate::training::group_exit::GroupExit;
+use crate::training::objective;
+use crate::training::trial::fitting_batch;
+use crate::training::writer::CheckpointWriter;
+
+pub struct TrainerProcess {
+    pub events: Arc<dyn EventSink>,
+    pub hardware: Hardware,
+    norms: FusedNorms,
+    /// The current or the last generation; 0 before the first.
+    pub generation: Generation,
+    /// Whether NCCL has formed a group of this GPU alone.
+    has_connected_alone: bool,
+    writer: CheckpointWriter,
+    /// `None` before the first task.
+    run: Option<RunCache>,
+}
+
+impl TrainerProcess {
+    pub fn new(events: Arc<dyn EventSink>, hardware: Hardware, norms: FusedNorms) -> Self {
+        Self {
+            writer: CheckpointWriter::start(Arc::clone(&events)),
+            events,
+            hardware,
+            norms,
+            generation: Generation(0),
+            has_connected_alone: false,
+            run: None,
+        }
+    }
+
+    /// Performs tasks until the process may exit. The caller reports an error for
+    /// [`TrainerProcess::generation`].
+    pub fn run(&mut self, tasks: &Receiver<TrainerTask>) -> anyhow::Result<()> {
+        for task in tasks {
+            match task {
+                TrainerTask::Prepare(prepare) => {
+                    self.check_nccl(&prepare.recipe)?;
+                    self.configure(&prepare.recipe)?;
+                    cuda::catch_failure(|| self.prepare(&prepare))?.map_err(InputError::mark)?;
+                }
+                TrainerTask::Start(config, membership) => match self.run_generation(&config, &membership)? {
+                    GenerationEnd::Done => return Ok(()),
+                    GenerationEnd::LeftGroup { broken } => self.report_state(broken),
+                },
+                TrainerTask::ReportAgain => self.report_state(None),
+            }
+        }
+        Ok(())
+    }
+
+    /// Tries NCCL once before the first group, unless the run has only one rank and so no use for it.
+    fn check_nccl(&mut self, recipe: &Recipe) -> anyhow::Result<()> {
+        if let Hardware::Gpu(gpu) = &self.hardware
+            && recipe.training.world > 1
+            && !self.has_connected_alone
+        {
+            let timeouts = RunTimeouts::of(recipe.run.heartbeat_timeout);
+            let connected = cuda::catch_failure(|| group::connect_alone(gpu, timeouts));
+            let connected = connected.unwrap_or_else(|error| Err(error.into()));
+            connected.with_context(|| format!("{} failed", self.hardware))?;
+            self.has_connected_alone = true;
+        }
+        Ok(())
+    }
+
+    fn configure(&mut self, recipe: &Recipe) -> anyhow::Result<()> {
+        let configured = self.hardware.configure(recipe, &mut self.norms);
+        configured.with_context(|| format!("{} failed", self.hardware))
+    }
+
+    fn prepare(&mut self, prepare: &Prepare) -> anyhow::Result<()> {
+        let run = RunCache::of(
+            &mut self.run,
+            &prepare.recipe,
+            &prepare.data,
+            prepare.bound.as_ref(),
+        );
+        let recipe = run.data.with_ranges(&prepare.recipe)?;
+        run.data.evaluator(&recipe)?;
+        if run.objective.is_none() && recipe.training.distill.is_none() {
+            run.objective = Some(objective::open(
+                &recipe,
+                &*run.data.index()?,
+                self.hardware.device(),
+            )?);
+        }
+        self.report_state(None);
+        Ok(())
+    }
+
+    fn run_generation(
+        &mut self,
+        config: &GenerationConfig,
+        membership: &Arc<Membership>,
+    ) -> anyhow::Result<GenerationEnd> {
+        self.generation = config.generation;
+        self.writer.begin(config.generation);
+        self.check_nccl(&config.recipe)?;
+        self.configure(&config.recipe)?;
+        let _reports = ProgressReports::start(Arc::clone(&self.events), config.generation);
+        let end = cuda::catch_failure(|| self.train(config, membership));
+        let end = end.unwrap_or_else(|error| Err(GroupExit::Failed(error.into())));
+        let was_quiesced = membership.leave().is_err();
+        match end {
+            Ok(end) => Ok(end),
+            Err(GroupExit::Failed(error)) => Err(match error.downcast_ref() {
+                Some(CudaError::OutOfMemory) => {
+                    let fitting = self.fitting_batch(config);
+                    self.out_of_memory(config, fitting)
+                }
+                Some(CudaError::NoEngine) => match self.fitting_batch(config) {
+                    Some(n) if n < config.recipe.training.batch_per_rank => self.out_of_memory(config, Some(n)),
+                    _ => error.context(format!(
+                        "{} failed, and not for lack of memory (CUDNN_LOGLEVEL_DBG=2 CUDNN_LOGDEST_DBG=stderr shows why)",
+                        self.hardware
+                    )),
+                },
+                Some(_) => error.context(format!("{} failed", self.hardware)),
+                None => error,
+            }),
+            Err(GroupExit::NotConnected(reason)) => {
+                let broken = Some(reason.clone());
+                self.events.send(config.generation, DeviceEvent::NotConnected { reason });
+                Ok(GenerationEnd::LeftGroup { broken })
+            }
+            Err(GroupExit::Broken(reason)) if !was_quiesced => {
+                Ok(GenerationEnd::LeftGroup { broken: Some(reason) })
+            }
+            Err(GroupExit::Broken(_) | GroupExit::Quiesced) => Ok(GenerationEnd::LeftGroup { broken: None }),
+        }
+    }
+
+    /// Frees the GPU's memory, and finds out with how many images per rank a step works.
+    fn fitting_batch(&mut self, config: &GenerationConfig) -> Option<u32> {
+        self.run = None;
+        fitting_batch(&config.recipe, self.hardware.device())
+    }
+
+    /// Returns a refusal, because another trainer would run out of memory, too.
+    fn out_of_memory(&self, config: &GenerationConfig, fitting: Option<u32>) -> anyhow::Error {
+        let (training, gpu) = (&config.recipe.training, &self.hardware);
+        let advice = match fitting {
+            Some(n) if n < training.batch_per_rank => format!(
+                "{n} would fit: lower the batch to {}, or split it among more ranks with --world",
+                n * training.world
+            ),
+            Some(_) => "one rank would fit: raise --min-devices, or evaluate on fewer images".to_owned(),
+            None => "use a smaller network, or fewer pixels".to_owned(),
+        };
+        let n = training.batch_per_rank;
+        let error = anyhow::anyhow!("{gpu} ran out of memory with {n} images per rank; {advice}");
+        InputError::new(error).into()
+    }
+
+    fn train(
+        &mut self,
+        config: &GenerationConfig,
+        membership: &Arc<Membership>,
+    ) -> Result<GenerationEnd, GroupExit> {
+        update_log_context(config);
+        let run = RunCache::of(&mut self.run, &config.recipe, &config.data, config.bound.as_ref());
+        let index = generation::open_index(config, Arc::clone(&run.data), membership)?;
+        let config = &generation::with_ranges(config, Arc::clone(&run.data), membership)?;
+        let context = GenerationContext::new(config, index, membership, &*self.events)?;
+        generation::run(&context, run, &self.hardware, &mut self.writer)
+    }
+
+    fn report_state(&self, broken: Option<String>) {
+        let event = match self.run.as_ref().and_then(|run| run.state.as_ref()) {
+            Some(state) => DeviceEvent::Quiesced {
+                step: state.step,
+                broken,
+            },
+            None => DeviceEvent::Standby,
+        };
+        self.events.send(self.generation, event);
+    }
+}
+
+/// Sets the context of log messages. The training loop updates the step.
+fn update_log_context(config: &GenerationConfig) {
+    m2t_program::log::set_context("run", &*config.recipe.name);
+    m2t_program::log::set_context("generation", config.generation.0);
+    m2t_program::log::set_context("step", config.start_from.step().0);
+    m2t_program::log::set_context("machine", config.device.machine.to_string());
+    m2t_program::log::set_context("device", config.device.index.0);
+}

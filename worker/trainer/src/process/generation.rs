@@ -1,0 +1,174 @@
+//! One generation on one device: obtains a state, joins the group, and trains in it ([`crate::training`]).
+//!
+//! Unless the trainer itself fails, it keeps the last committed state in [`RunCache::state`]. An interrupted
+//! transfer from a peer leaves `None` there.
+
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use m2t_common::Rank;
+use m2t_common::machine_protocol::StateSource;
+use m2t_common::manifest::CheckpointName;
+use m2t_common::report::DeviceEvent;
+use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_data::Index;
+use m2t_run_files::checkpoints::CheckpointFolder;
+use tch::Device;
+
+use crate::evaluation::Evaluator;
+use crate::link::input_error::InputError;
+use crate::link::membership::Membership;
+use crate::process::group;
+use crate::process::hardware::Hardware;
+use crate::process::peer_recovery::{self, StateTransfer};
+use crate::process::run_cache::{RunCache, RunData};
+use crate::state::State;
+use crate::state::checkpoint;
+use crate::training::context::GenerationContext;
+use crate::training::feed::Feed;
+use crate::training::group_exit::GroupExit;
+use crate::training::objective;
+use crate::training::step::Trainer;
+use crate::training::writer::CheckpointWriter;
+use crate::training::{GenerationEnd, TrainingLoop};
+
+/// Takes part in a generation until it ends.
+pub fn run(
+    context: &GenerationContext<'_>,
+    kept: &mut RunCache,
+    hardware: &Hardware,
+    writer: &mut CheckpointWriter,
+) -> Result<GenerationEnd, GroupExit> {
+    let (config, ranks, device) = (context.config, &context.ranks, hardware.device());
+    m2t_program::log::set_context("ranks", ranks.iter().map(|rank| rank.0).collect::<Vec<_>>());
+    let transfer = initial_state(context, &mut kept.state, device)?;
+    let evaluator = open_evaluator(context, kept, device)?;
+    let objective = kept.objective.as_deref();
+    let objective = objective.context("the training objective is missing")?;
+    let mut feed = Feed::start(context, objective.loading(config, &context.index), device)?;
+    let group = group::join_group(context, hardware)?;
+    group::run_in(config, &*group, || {
+        if let Some(transfer) = transfer {
+            let blank = || State::blank(&config.recipe, ranks, device);
+            transfer.broadcast(&mut kept.state, blank, &*group)?;
+        }
+        let state = kept.state.as_mut().context("the state is missing")?;
+        let trainer = Trainer::new(&config.recipe, ranks, state, objective, Arc::clone(&group));
+        let step = trainer.state().step;
+        context.send(DeviceEvent::Ready { step });
+        let mut training = TrainingLoop {
+            context,
+            trainer,
+            writer,
+            evaluator: evaluator.as_ref(),
+            n_skipped: 0,
+        };
+        training.run(&mut feed)
+    })
+}
+
+/// Creates the evaluator, and the objective if the process has none yet.
+fn open_evaluator(
+    context: &GenerationContext<'_>,
+    kept: &mut RunCache,
+    device: Device,
+) -> Result<Option<Evaluator>, GroupExit> {
+    let is_ready = kept.objective.is_some();
+    let (data, config) = (Arc::clone(&kept.data), context.config.clone());
+    let read = move || {
+        let evaluator = data.evaluator(&config.recipe)?;
+        let objective = (!is_ready).then(|| objective::open_for(&config, &*data.index()?, device));
+        anyhow::Ok((evaluator, objective.transpose()?))
+    };
+    let (evaluator, objective) = context.membership.run_detached(read)?.map_err(input_error)?;
+    kept.objective = objective.or(kept.objective.take());
+    Ok(evaluator)
+}
+
+/// Reads the index of the data that a generation trains on.
+pub fn open_index(
+    config: &GenerationConfig,
+    data: Arc<RunData>,
+    membership: &Arc<Membership>,
+) -> Result<Arc<Index>, GroupExit> {
+    let output = config.output.clone();
+    let accepted = config.versions.clone();
+    let index = membership
+        .run_detached(move || data.verified_index(&output, &accepted))?
+        .map_err(input_error)?;
+    let n_found = index.n_samples();
+    if n_found != config.n_samples {
+        let other = anyhow::anyhow!(
+            "{} has {n_found} images, but the run was started with {}; restore the data set",
+            config.data.display(),
+            config.n_samples
+        );
+        return Err(input_error(other));
+    }
+    Ok(index)
+}
+
+/// Returns `config` with the ranges of the data in its recipe, from where loader, evaluator and checkpoints take them.
+pub fn with_ranges(
+    config: &GenerationConfig,
+    data: Arc<RunData>,
+    membership: &Arc<Membership>,
+) -> Result<GenerationConfig, GroupExit> {
+    let recipe = config.recipe.clone();
+    let measured = membership.run_detached(move || data.with_ranges(&recipe))?;
+    Ok(GenerationConfig {
+        recipe: measured.map_err(input_error)?,
+        ..config.clone()
+    })
+}
+
+fn input_error(error: anyhow::Error) -> GroupExit {
+    GroupExit::Failed(InputError::mark(error))
+}
+
+/// Loads or creates the initial state. If a peer has it, returns the transfer, which needs the group.
+fn initial_state(
+    context: &GenerationContext<'_>,
+    kept: &mut Option<State>,
+    device: Device,
+) -> Result<Option<StateTransfer>, GroupExit> {
+    let config = context.config;
+    if let StateSource::Peer { device, step, .. } = &config.start_from {
+        peer_recovery::drop_desynced(config, kept);
+        let own = kept.as_ref().map(|state| state.step);
+        let transfer = StateTransfer::check(config, device, *step, own).map_err(anyhow::Error::from)?;
+        return Ok(Some(transfer));
+    }
+    *kept = None;
+    let (config, ranks) = (config.clone(), context.ranks.clone());
+    let state = move || match &config.start_from {
+        StateSource::Checkpoint(name) => Ok(read(&config, &ranks, name)?.on(device)),
+        StateSource::Initial | StateSource::Peer { .. } => {
+            anyhow::Ok(State::initial(&config.recipe, &ranks, device))
+        }
+    };
+    *kept = Some(context.membership.run_detached(state)??);
+    Ok(None)
+}
+
+/// Reads a checkpoint into CPU memory.
+fn read(config: &GenerationConfig, ranks: &[Rank], name: &CheckpointName) -> anyhow::Result<State> {
+    let folder = CheckpointFolder::of(&config.output).path(name);
+    let manifest = checkpoint::manifest(&folder)?;
+    let differences = manifest.recipe.differences(&config.recipe);
+    ensure!(
+        differences.is_empty(),
+        "{} was made by another recipe: {differences:?}",
+        folder.display()
+    );
+    ensure!(
+        config
+            .start_digest
+            .as_ref()
+            .is_none_or(|digest| *digest == manifest.state_digest),
+        "{} holds another state than the run wrote there",
+        folder.display()
+    );
+    let blank = State::blank(&config.recipe, ranks, Device::Cpu);
+    Ok(checkpoint::load(&folder, &manifest, blank)?)
+}

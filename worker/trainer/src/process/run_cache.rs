@@ -1,0 +1,150 @@
+//! What a process keeps of a run between generations: its data, its objective, and the last committed state.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Context;
+use m2t_common::machine_protocol::{DatasetInfo, ObjectVersions};
+use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest, ValueRanges};
+use m2t_data::{Cache, Index, Opener, Versions, held_out, survey};
+use parking_lot::Mutex;
+
+use crate::evaluation::Evaluator;
+use crate::link::input_error::{self, BACKOFF};
+use crate::state::State;
+use crate::training::objective::Objective;
+
+pub struct RunCache {
+    recipe: RecipeDigest,
+    pub data: Arc<RunData>,
+    pub objective: Option<Box<dyn Objective>>,
+    /// The whole state, between generations.
+    pub state: Option<State>,
+}
+
+impl RunCache {
+    /// Returns the cache in `slot`, without what belongs to another recipe or data folder.
+    pub fn of<'a>(
+        slot: &'a mut Option<Self>,
+        recipe: &Recipe,
+        folder: &Path,
+        bound: Option<&DatasetInfo>,
+    ) -> &'a mut Self {
+        let digest = recipe.digest();
+        if slot.as_ref().is_some_and(|run| run.recipe != digest) {
+            *slot = None;
+        }
+        let run = slot.get_or_insert_with(|| Self {
+            recipe: digest,
+            data: RunData::of(recipe, folder, bound),
+            objective: None,
+            state: None,
+        });
+        if run.data.folder != folder {
+            run.data = RunData::of(recipe, folder, bound);
+        }
+        run
+    }
+}
+
+/// Data that a process reads once, and only if the recipe needs it.
+pub struct RunData {
+    recipe: Recipe,
+    folder: PathBuf,
+    bound: Option<DatasetInfo>,
+    index: Mutex<Option<Arc<Index>>>,
+    measured: Mutex<Option<ValueRanges>>,
+    /// `Some(None)` if the images have no labels.
+    held_out: Mutex<Option<Option<Index>>>,
+    versions: Mutex<Option<Arc<Versions>>>,
+}
+
+impl RunData {
+    fn of(recipe: &Recipe, folder: &Path, bound: Option<&DatasetInfo>) -> Arc<Self> {
+        Arc::new(Self {
+            recipe: recipe.clone(),
+            folder: folder.to_owned(),
+            bound: bound.cloned(),
+            index: Mutex::default(),
+            measured: Mutex::default(),
+            held_out: Mutex::default(),
+            versions: Mutex::default(),
+        })
+    }
+
+    pub fn index(&self) -> anyhow::Result<Arc<Index>> {
+        once(&self.index, || {
+            let index =
+                Opener::new(&Cache::usual()).open_for_run(&self.folder, &self.recipe, self.bound.as_ref());
+            Ok(Arc::new(index.context("cannot read the data folder's index")?))
+        })
+    }
+
+    /// Like [`Self::index`], but fails if this process has listed other versions of a bucket's objects than the `accepted`
+    /// ones, or than the run in `output` began with.
+    pub fn verified_index(&self, output: &Path, accepted: &[ObjectVersions]) -> anyhow::Result<Arc<Index>> {
+        let train = self.index()?;
+        // Held-out images on a disk are opened only when they are needed.
+        if !train.is_in_bucket() && !held_out::is_named_in_bucket(&self.recipe) {
+            return Ok(train);
+        }
+        let held_out = self.held_out(&self.recipe, &train)?;
+        let list = || Ok(Arc::new(Versions::of(&train, held_out.as_ref(), output)));
+        let versions = once(&self.versions, list)?;
+        patiently(|| Ok(versions.verify_against(accepted)?))?;
+        Ok(train)
+    }
+
+    fn held_out(&self, recipe: &Recipe, train: &Index) -> anyhow::Result<Option<Index>> {
+        once(&self.held_out, || {
+            Ok(held_out::of_run(recipe, train, &Cache::usual())?)
+        })
+    }
+
+    /// Returns `recipe` with the ranges that it leaves to the training images. Every device measures the same.
+    pub fn with_ranges(&self, recipe: &Recipe) -> anyhow::Result<Recipe> {
+        let index = self.index()?;
+        let measure = || Ok(survey::measure_ranges(&index, &recipe.images)?);
+        Ok(Recipe {
+            measured: once(&self.measured, measure)?,
+            ..recipe.clone()
+        })
+    }
+
+    /// Creates the evaluator, if the recipe evaluates during training.
+    pub fn evaluator(&self, recipe: &Recipe) -> anyhow::Result<Option<Evaluator>> {
+        if recipe.run.evaluate == EvaluationMode::Off {
+            return Ok(None);
+        }
+        let train = self.index()?;
+        match self.held_out(recipe, &train)? {
+            None => Ok(None),
+            Some(_) if recipe.run.evaluates_within_data() => Evaluator::within(recipe, &train).map(Some),
+            Some(held_out) => Evaluator::new(recipe, &train, &held_out).map(Some),
+        }
+    }
+}
+
+/// Returns the value in `slot`, which it reads if nobody has. Waits for other callers that are reading it.
+fn once<T: Clone>(slot: &Mutex<Option<T>>, read: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let mut known = slot.lock();
+    if let Some(value) = &*known {
+        return Ok(value.clone());
+    }
+    Ok(known.insert(patiently(read)?).clone())
+}
+
+/// Reads again as long as the storage is away.
+fn patiently<T>(read: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let mut backoff = BACKOFF;
+    loop {
+        match read() {
+            Err(error) if input_error::is_of_storage(&error) => {
+                let pause = backoff.next_pause();
+                tracing::warn!("{error:#}; trying again in {} s", pause.as_secs());
+                std::thread::sleep(pause);
+            }
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,333 @@
+//! The training loop of a device in its group. It ends after the last step, by a stop request or a failure.
+
+pub mod augment;
+pub mod context;
+pub mod feed;
+pub mod group_exit;
+mod judging;
+mod matching;
+pub mod objective;
+pub mod optimizer;
+pub mod rank_images;
+pub mod reduction;
+pub mod step;
+mod teacher_pass;
+pub mod trial;
+pub mod writer;
+
+use std::time::{Duration, Instant};
+
+use itertools::Itertools;
+use m2t_common::machine_protocol::{StateSource, StopRequest};
+use m2t_common::measures::Measures;
+use m2t_common::recipe::{LedgerDetail, MAX_SKIPPED_STEPS, OnNotFinite, Recipe, TrainingPlan};
+use m2t_common::report::{DATA_WAIT_THRESHOLD, DeviceEvent, RankSamples, ReplacedFile, StepReport};
+use m2t_common::trainer_protocol::OutputKind;
+use m2t_common::{Rank, Step};
+use m2t_data::{Batch, Index, LoadError};
+use m2t_torch::TorchError;
+use m2t_torch::collective::ReduceOp;
+use tch::Tensor;
+
+use crate::embedding::resnet::ImageSet;
+use crate::evaluation::Evaluator;
+use crate::link::input_error::InputError;
+use crate::state::checkpoint::CheckpointMetadata;
+use crate::training::context::GenerationContext;
+use crate::training::feed::{DeviceBatch, Feed};
+use crate::training::group_exit::GroupExit;
+use crate::training::rank_images::RankImages;
+use crate::training::reduction::{StepError, stop_request_of};
+use crate::training::step::{Committed, Trainer};
+use writer::{CheckpointJob, CheckpointWriter, WritePolicy};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GenerationEnd {
+    /// The device has sent its last event, and the process ends.
+    Done,
+    /// The device left the group, and waits for the next generation.
+    LeftGroup {
+        /// Cause, if the group broke.
+        broken: Option<String>,
+    },
+}
+
+pub struct TrainingLoop<'a> {
+    pub context: &'a GenerationContext<'a>,
+    pub trainer: Trainer<'a>,
+    pub writer: &'a mut CheckpointWriter,
+    /// `None` if the recipe disables periodic evaluations.
+    pub evaluator: Option<&'a Evaluator>,
+    /// Number of steps in a row that were not finite.
+    pub n_skipped: u32,
+}
+
+impl TrainingLoop<'_> {
+    /// Trains to the end of the generation. If it fails, only committed steps have been reported.
+    pub fn run(&mut self, feed: &mut Feed) -> Result<GenerationEnd, GroupExit> {
+        let GenerationContext { config, plan, .. } = self.context;
+        if self.trainer.group().index() == 0 {
+            let n_bytes = self.trainer.state().n_frozen_bytes(self.world());
+            self.writer.preallocate(n_bytes);
+        }
+        // A group that only saves its state must not need data for another step.
+        let mut stop_request = self.agree()?;
+        if stop_request == StopRequest::Continue {
+            stop_request = self.fill_teachers_cache()?;
+        }
+        if stop_request == StopRequest::Continue || self.is_last() {
+            // The evaluation of this step may have been interrupted in an earlier generation.
+            stop_request = stop_request.max(self.evaluate()?);
+        }
+        let is_beginning = self.step() == Step(0) && stop_request == StopRequest::Continue;
+        let mut initial_measures = if is_beginning {
+            self.measure()?
+        } else {
+            Measures::new()
+        };
+        if is_beginning {
+            self.match_statistics()?;
+        }
+        let mut began = Instant::now();
+        while !self.is_last() && stop_request == StopRequest::Continue {
+            let DeviceBatch { batch, uploaded } = feed.batch(|event| self.context.send(event))?;
+            let Some(committed) = self.train_on(&batch, &uploaded)? else {
+                return self.end();
+            };
+            stop_request = committed.stop_request;
+            let mut report = self.report(committed, &batch, began.elapsed());
+            report.initial_measures = std::mem::take(&mut initial_measures);
+            // The step is committed, so it is reported even if the group breaks now.
+            let measured = self.measure().map(|measures| report.measures = measures);
+            m2t_program::log::set_context("step", report.step.0);
+            self.context.send(DeviceEvent::Stepped(report));
+            began = Instant::now();
+            // `end` writes the last checkpoint, and a quiesced device keeps its state in memory.
+            let goes_on = !self.is_last() && stop_request == StopRequest::Continue;
+            if goes_on && is_due(self.step(), plan, &config.recipe) {
+                self.checkpoint(WritePolicy::BestEffort)?;
+            }
+            measured?;
+            if goes_on || self.is_last() {
+                stop_request = stop_request.max(self.evaluate()?);
+            }
+        }
+        if stop_request == StopRequest::Quiesce && !self.is_last() {
+            return Ok(GenerationEnd::LeftGroup { broken: None });
+        }
+        self.end()
+    }
+
+    /// Runs a step. Returns `None` if it was dropped, and the run must not go on.
+    fn train_on(&mut self, batch: &Batch, uploaded: &[Vec<Tensor>]) -> Result<Option<Committed>, GroupExit> {
+        let membership = self.context.membership;
+        let (inputs, schedule) = (self.inputs(batch, uploaded)?, &self.context.plan.schedule);
+        let stepped = self.trainer.step(&inputs, schedule, membership.stop_request());
+        let Err(error @ StepError::NotFinite { .. }) = stepped else {
+            self.n_skipped = 0;
+            return Ok(Some(stepped?));
+        };
+        // All devices have this error, and decide alike.
+        self.n_skipped += 1;
+        let skips = self.context.config.recipe.run.on_not_finite == OnNotFinite::Skip;
+        let is_skipped = skips && self.n_skipped <= MAX_SKIPPED_STEPS;
+        self.context.send(DeviceEvent::NotFinite {
+            step: self.step().next(),
+            reason: describe(&error, batch, &self.context.index),
+            is_skipped,
+        });
+        if !is_skipped {
+            return Ok(None);
+        }
+        let stop_request = self.agree()?;
+        Ok(Some(self.trainer.skip(stop_request)))
+    }
+
+    /// Sends the final event when the last checkpoint is on the disk.
+    fn end(&mut self) -> Result<GenerationEnd, GroupExit> {
+        let (step, world) = (self.step(), self.world());
+        self.save()?;
+        // All wait for the checkpoint. If the device that writes it is lost, the others still have the state.
+        self.trainer.group().barrier()?.wait()?;
+        let end = if self.is_last() {
+            let snapshot = self.trainer.state().snapshot(world, self.trainer.group())?;
+            let state_digest = snapshot.digest();
+            DeviceEvent::Finished { step, state_digest }
+        } else {
+            DeviceEvent::Stopped { step }
+        };
+        self.context.send(end);
+        Ok(GenerationEnd::Done)
+    }
+
+    /// Makes sure that the output folder has a checkpoint of this step.
+    fn save(&mut self) -> Result<(), GroupExit> {
+        let GenerationContext {
+            config, membership, ..
+        } = self.context;
+        let step = self.step();
+        let is_loaded = matches!(&config.start_from, StateSource::Checkpoint(name) if name.step() == step);
+        let is_spooled = config.output_kind == OutputKind::Spool;
+        if !is_loaded {
+            self.checkpoint(WritePolicy::Required)?;
+        }
+        self.writer.flush(membership)?;
+        let travels = is_spooled && !is_loaded && self.trainer.group().index() == 0;
+        if travels && let Some(loss) = membership.delivery(step)? {
+            // The state stays in memory, and the next generation writes it again.
+            return Err(GroupExit::Broken(loss));
+        }
+        Ok(())
+    }
+
+    /// On the first device, passes a copy of the state to the writer. The others contribute their part.
+    fn checkpoint(&mut self, policy: WritePolicy) -> Result<(), GroupExit> {
+        let (config, group) = (self.context.config, self.trainer.group());
+        let (state, world) = (self.trainer.state(), self.world());
+        if group.index() > 0 {
+            return Ok(state.statistics.gather(world, group).map(drop)?);
+        }
+        let began = Instant::now();
+        let frozen = state.freeze(world, group, &self.writer.buffers)?;
+        let job = CheckpointJob {
+            generation: config.generation,
+            output: config.output.clone(),
+            probe: config.probe.clone(),
+            frozen,
+            stall: began.elapsed(),
+            metadata: CheckpointMetadata {
+                recipe: config.recipe.clone(),
+                n_samples: config.n_samples,
+            },
+            policy,
+        };
+        Ok(self.writer.write(job, self.context.membership)?)
+    }
+
+    /// Returns the strongest request of any device. All devices must call this.
+    fn agree(&self) -> Result<StopRequest, TorchError> {
+        let own = self.context.membership.stop_request() as i64;
+        let strongest = self.trainer.group().combine(&[own], ReduceOp::Max)?;
+        Ok(stop_request_of(strongest[0]))
+    }
+
+    fn report(&self, committed: Committed, batch: &Batch, duration: Duration) -> StepReport {
+        let (state, recipe) = (self.trainer.state(), &self.context.config.recipe);
+        let replaced = batch.replaced.iter().map(|file| ReplacedFile {
+            sample: file.sample,
+            by: file.by,
+            path: file.path.display().to_string(),
+            reason: file.reason.clone(),
+        });
+        let consumed = batch.ranks.iter().map(|of_rank| RankSamples {
+            rank: of_rank.rank,
+            samples: of_rank.samples.clone(),
+        });
+        let samples = (recipe.run.ledger == LedgerDetail::Full).then(|| consumed.collect());
+        let state_digest = if recipe.is_desync_check(state.step) {
+            state.digest()
+        } else {
+            None
+        };
+        let is_worth_a_word = batch.waited.as_secs_f64() > DATA_WAIT_THRESHOLD * duration.as_secs_f64();
+        StepReport {
+            step: state.step,
+            loss: committed.loss,
+            loss_by_rank: committed.loss_by_rank,
+            gradient_norm: committed.gradient_norm,
+            duration,
+            data_wait: batch.waited,
+            peer_wait: committed.timing.peer_wait,
+            bottleneck: is_worth_a_word.then(|| batch.times.bottleneck()),
+            replaced: replaced.collect(),
+            state_digest,
+            samples: samples.unwrap_or_default(),
+            measures: Measures::new(),
+            initial_measures: Measures::new(),
+        }
+    }
+
+    /// Returns what the objective reads of each rank's images.
+    fn inputs(&self, batch: &Batch, uploaded: &[Vec<Tensor>]) -> Result<Vec<(Rank, Vec<Tensor>)>, GroupExit> {
+        let inputs = self.of_each_rank(batch, uploaded, |images| {
+            Ok((images.rank.rank, self.trainer.objective.inputs(images)?))
+        });
+        let inputs: anyhow::Result<_> = inputs.into_iter().collect();
+        inputs.map_err(|error| self.without_inputs(error))
+    }
+
+    fn of_each_rank<T>(
+        &self,
+        batch: &Batch,
+        uploaded: &[Vec<Tensor>],
+        read: impl Fn(&RankImages<'_>) -> T,
+    ) -> Vec<T> {
+        let load = |images: &ImageSet, chunk| self.load_patiently(images, chunk);
+        let all = batch.ranks.iter().enumerate().map(|(i, rank)| {
+            read(&RankImages {
+                recipe: &self.context.config.recipe,
+                sampler: self.context.plan.sampler,
+                index: &self.context.index,
+                batch,
+                rank,
+                uploaded: uploaded.get(i).map_or(&[], Vec::as_slice),
+                load: &load,
+            })
+        });
+        all.collect()
+    }
+
+    /// Classifies an error as the feed does.
+    fn without_inputs(&self, error: anyhow::Error) -> GroupExit {
+        if let Err(quiesced) = self.context.membership.check() {
+            return quiesced.into();
+        }
+        match error.downcast::<LoadError>() {
+            Ok(away) if away.is_transient() => {
+                GroupExit::Broken(format!("this device stops without its data: {away}"))
+            }
+            Ok(error) => error.into(),
+            Err(error) => GroupExit::Failed(InputError::mark(error)),
+        }
+    }
+
+    fn step(&self) -> Step {
+        self.trainer.state().step
+    }
+
+    fn is_last(&self) -> bool {
+        self.step().0 >= self.context.plan.schedule.total_steps
+    }
+
+    fn world(&self) -> u32 {
+        self.context.config.recipe.training.world
+    }
+}
+
+/// Describes what is not finite, with losses and images; `None` if other devices host the ranks.
+fn describe(error: &StepError, batch: &Batch, index: &Index) -> Option<String> {
+    const N_NAMED: usize = 3;
+    let StepError::NotFinite { what, ranks, losses } = error else {
+        return None;
+    };
+    let hosted = batch.ranks.iter().filter(|of_rank| ranks.contains(&of_rank.rank));
+    let mut described = hosted.map(|of_rank| {
+        let rank = of_rank.rank;
+        let loss = losses.iter().find(|(other, _)| *other == rank);
+        let loss = loss.map_or_else(String::new, |(_, loss)| format!(" (loss {loss})"));
+        let name = |sample: &_| index.entry(*sample).path().display().to_string();
+        let images = of_rank.samples.iter().take(N_NAMED).map(name).join(", ");
+        let others = match of_rank.samples.len().saturating_sub(N_NAMED) {
+            0 => String::new(),
+            n => format!(" and {n} others"),
+        };
+        format!("{what} of rank {rank}{loss} is not finite for {images}{others}")
+    });
+    Some(described.join("; ")).filter(|text| !text.is_empty())
+}
+
+/// Checkpoints are due after each epoch and every `checkpoint_every` steps.
+fn is_due(step: Step, plan: &TrainingPlan, recipe: &Recipe) -> bool {
+    let every = recipe.run.checkpoint_every;
+    plan.sampler.step_in_epoch(step) == 0 || (every > 0 && step.0.is_multiple_of(every))
+}

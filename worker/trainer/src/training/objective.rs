@@ -1,0 +1,167 @@
+//! What a run trains: an objective computes the loss of a rank's images, its gradients, and the change of the
+//! running statistics.
+//!
+//! Each file below this folder has one objective; [`open`] selects it. Step, reduction, commit and recovery
+//! are the same for all.
+
+pub mod batch_statistics;
+pub mod distillation;
+pub mod linear_probe;
+pub mod momentum2_teacher;
+
+use std::fmt::Debug;
+
+use m2t_common::evaluation::EncoderKind;
+use m2t_common::recipe::Recipe;
+use m2t_common::schedule::Rates;
+use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_data::Index;
+use m2t_data::loader::PrecomputedFeatures;
+use tch::{Device, Kind, Tensor};
+
+use crate::embedding::teacher::FrozenTeacher;
+use crate::state::{State, StatisticsSet};
+use crate::training::rank_images::RankImages;
+use batch_statistics::StatisticsChanges;
+use distillation::Distillation;
+use linear_probe::LinearProbe;
+use momentum2_teacher::Momentum2Teacher;
+
+pub trait Objective: Debug + Send {
+    /// Returns what the loader prepares for a generation: two views of every image by default.
+    fn loading(&self, _config: &GenerationConfig, _index: &Index) -> Loading {
+        Loading {
+            n_views: 2,
+            precomputed: PrecomputedFeatures::default(),
+        }
+    }
+
+    /// Returns what [`Objective::forward_backward`] reads of a rank's images: by default both views,
+    /// [B, 3, H, W] each.
+    fn inputs(&self, images: &RankImages<'_>) -> anyhow::Result<Vec<Tensor>> {
+        Ok(vec![images.view(0), images.view(1)])
+    }
+
+    /// Returns the network whose features the student learns, if that is a frozen one.
+    fn frozen_teacher(&self) -> Option<&FrozenTeacher> {
+        None
+    }
+
+    /// Runs the forward and backward passes of a rank. The inputs are on the device, those in floating point
+    /// in the type of the activations. The model's student gets the gradients.
+    fn forward_backward(
+        &self,
+        model: &StepModel<'_>,
+        inputs: &[Tensor],
+        backward: Backward<'_>,
+    ) -> RankOutput;
+
+    /// Returns what evaluations during the run judge: by default the encoders of teacher and student.
+    fn candidates<'a>(&'a self, _state: &'a State, _statistics: &'a StatisticsSet) -> Candidates<'a> {
+        Candidates::Encoders(&[EncoderKind::Teacher, EncoderKind::Student])
+    }
+}
+
+/// Opens the objective of a recipe that does not distil. Fails if a linear head does not fit its encoder or the data.
+pub fn open(recipe: &Recipe, train: &Index, device: Device) -> anyhow::Result<Box<dyn Objective>> {
+    match &recipe.training.linear {
+        Some(linear) => Ok(Box::new(LinearProbe::open(recipe, linear, train, device)?)),
+        None => Ok(pretraining(recipe)),
+    }
+}
+
+/// Opens the objective of any recipe. A frozen teacher lies in the output folder, which only a generation names.
+pub fn open_for(
+    config: &GenerationConfig,
+    train: &Index,
+    device: Device,
+) -> anyhow::Result<Box<dyn Objective>> {
+    let Some(distill) = &config.recipe.training.distill else {
+        return open(&config.recipe, train, device);
+    };
+    let teacher = FrozenTeacher::open(config, distill, train, device)?;
+    Ok(Box::new(Distillation::new(&config.recipe, Some(teacher))))
+}
+
+/// Returns the objective of a recipe that pretrains an encoder. A distillation has no teacher, so the caller supplies
+/// its inputs.
+pub fn pretraining(recipe: &Recipe) -> Box<dyn Objective> {
+    match recipe.training.distill {
+        Some(_) => Box::new(Distillation::new(recipe, None)),
+        None => Box::new(Momentum2Teacher::new(recipe)),
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Loading {
+    /// Views of each image, 1 or 2.
+    pub n_views: usize,
+    /// Images that need not be read again.
+    pub precomputed: PrecomputedFeatures,
+}
+
+/// The state before the step, as a rank sees it.
+#[derive(Debug)]
+pub struct StepModel<'a> {
+    /// Weights for forward passes, in the order of the layout.
+    pub student: &'a [Tensor],
+    pub teacher: &'a [Tensor],
+    pub statistics: &'a StatisticsSet,
+    pub rates: Rates,
+}
+
+/// Results of one rank, except for the gradient.
+#[derive(Debug)]
+pub struct RankOutput {
+    pub loss: RankLoss,
+    pub statistics: StatisticsChanges,
+}
+
+/// A rank's loss, the mean over its images. Only [`Backward::last`] creates it, so that no objective omits
+/// the call.
+#[derive(Debug)]
+pub struct RankLoss(Tensor);
+
+impl RankLoss {
+    /// Returns the loss in float64, on its device.
+    pub fn value(&self) -> &Tensor {
+        &self.0
+    }
+}
+
+/// The backward passes of a rank. Their gradients add up, because the rank's loss is the sum of its parts.
+pub struct Backward<'a> {
+    loss: Tensor,
+    before_last: Box<dyn FnOnce() + 'a>,
+}
+
+impl<'a> Backward<'a> {
+    /// `before_last` runs before the last pass, and starts the reduction of its gradients if they are awaited.
+    pub(crate) fn new(before_last: impl FnOnce() + 'a) -> Self {
+        Self {
+            loss: Tensor::from(0f64),
+            before_last: Box::new(before_last),
+        }
+    }
+
+    /// Runs a pass that is not the last one. Afterwards its activations need no memory.
+    pub fn part(&mut self, loss: &Tensor) {
+        loss.backward();
+        self.loss = loss.detach().to_kind(Kind::Double) + &self.loss;
+    }
+
+    /// Runs the last or only pass.
+    pub fn last(self, loss: &Tensor) -> RankLoss {
+        (self.before_last)();
+        loss.backward();
+        RankLoss(loss.detach().to_kind(Kind::Double) + self.loss)
+    }
+}
+
+/// What an evaluation judges.
+pub enum Candidates<'a> {
+    /// Encoders of the state, by nearest neighbours and a linear probe.
+    Encoders(&'static [EncoderKind]),
+    /// A classifier on such an encoder. It returns logits [n, classes] for images [n, 3, H, W].
+    Classifier(EncoderKind, Box<dyn Fn(&Tensor) -> Tensor + 'a>),
+}

@@ -1,0 +1,83 @@
+//! Distillation: from one view, the student's projector predicts a frozen teacher's features of the whole image.
+//!
+//! The state's own teacher makes no forward pass. It follows the student's weights as always, and takes its statistics.
+
+use anyhow::Context;
+use m2t_common::recipe::Recipe;
+use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_data::Index;
+use m2t_data::loader::PrecomputedFeatures;
+use m2t_weights::layout::LayoutPrefix;
+use tch::Tensor;
+
+use super::batch_statistics::{StatisticsChange, StatisticsChanges};
+use super::momentum2_teacher::distance;
+use super::{Backward, Loading, Objective, RankOutput, StepModel};
+use crate::embedding::teacher::FrozenTeacher;
+use crate::model::Network;
+use crate::model::norm::{BatchNorm, PartlyFixedNorm};
+use crate::training::rank_images::RankImages;
+
+#[derive(Debug)]
+pub struct Distillation {
+    network: Network,
+    fixed: LayoutPrefix,
+    teacher: Option<FrozenTeacher>,
+}
+
+impl Distillation {
+    pub fn new(recipe: &Recipe, teacher: Option<FrozenTeacher>) -> Self {
+        let network = Network::new(&recipe.model);
+        Self {
+            fixed: network.with_fixed_statistics(recipe),
+            network,
+            teacher,
+        }
+    }
+}
+
+impl Objective for Distillation {
+    fn loading(&self, _config: &GenerationConfig, _index: &Index) -> Loading {
+        Loading {
+            n_views: 1,
+            precomputed: PrecomputedFeatures::default(),
+        }
+    }
+
+    /// Returns the view [B, 3, H, W], and the targets [B, z].
+    fn inputs(&self, images: &RankImages<'_>) -> anyhow::Result<Vec<Tensor>> {
+        let teacher = self.teacher.as_ref().context("the frozen teacher is missing")?;
+        Ok(vec![
+            images.view(0),
+            teacher.targets(&images.shown(), images.load)?,
+        ])
+    }
+
+    fn frozen_teacher(&self) -> Option<&FrozenTeacher> {
+        self.teacher.as_ref()
+    }
+
+    fn forward_backward(
+        &self,
+        model: &StepModel<'_>,
+        inputs: &[Tensor],
+        backward: Backward<'_>,
+    ) -> RankOutput {
+        let running = model.statistics.student.map(Tensor::copy);
+        let mut norm = PartlyFixedNorm {
+            n_fixed: self.fixed.n_norms,
+            fixed: &model.statistics.student,
+            rest: BatchNorm { running: &running },
+        };
+        let projection = self.network.project(&inputs[0], model.student, &mut norm); // [B, z], unit length
+        let loss = backward.last(&distance(&projection, &inputs[1]));
+        RankOutput {
+            loss,
+            statistics: StatisticsChanges {
+                teacher: StatisticsChange::Replace(running.map(Tensor::copy)),
+                student: StatisticsChange::Replace(running),
+                n_fixed: self.fixed.n_channels,
+            },
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The published linear evaluation: a linear layer and BatchNorm on frozen features, with cross entropy.
+//!
+//! The head's BatchNorm uses a rank's own images in training, and the mean running statistics in evaluations.
+
+use std::sync::{Arc, OnceLock};
+
+use anyhow::ensure;
+use m2t_common::evaluation::EncoderKind;
+use m2t_common::recipe::{LinearHead, Recipe};
+use m2t_common::sampler::ViewCycle;
+use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_data::Index;
+use tch::{Device, Kind, Tensor};
+
+use super::batch_statistics::{StatisticsChange, StatisticsChanges};
+use super::{Backward, Candidates, Loading, Objective, RankOutput, StepModel};
+use crate::embedding::cache::{CacheSettings, FeatureCache};
+use crate::embedding::resnet::FrozenEncoder;
+use crate::model::classifier::Classifier;
+use crate::model::labels;
+use crate::model::norm::{BatchNorm, FrozenNorm, Statistics};
+use crate::state::{State, StatisticsSet};
+use crate::training::rank_images::RankImages;
+
+#[derive(Debug)]
+pub struct LinearProbe {
+    classifier: Classifier,
+    pub encoder: FrozenEncoder,
+    side: EncoderKind,
+    /// Features of earlier epochs, if the recipe repeats views.
+    cache: OnceLock<Arc<FeatureCache>>,
+}
+
+impl LinearProbe {
+    pub fn new(recipe: &Recipe, linear: &LinearHead, encoder: FrozenEncoder) -> Self {
+        Self {
+            classifier: Classifier::new(&recipe.model, linear.classes),
+            encoder,
+            side: linear.side,
+            cache: OnceLock::new(),
+        }
+    }
+
+    /// Loads the encoder. Fails if the head does not fit it or the data.
+    pub fn open(recipe: &Recipe, linear: &LinearHead, train: &Index, device: Device) -> anyhow::Result<Self> {
+        let n_classes = train.classes().count();
+        ensure!(
+            n_classes as u64 == u64::from(linear.classes),
+            "{} has {n_classes} classes, but the recipe says linear.classes = {}; set it to {n_classes}",
+            train.root().display(),
+            linear.classes
+        );
+        let encoder = FrozenEncoder::of_linear(recipe, linear, train, device)?;
+        Ok(Self::new(recipe, linear, encoder))
+    }
+
+    /// Returns the logits [n, classes] of features [n, d], normalised with the given running statistics.
+    pub fn logits(&self, state: &State, statistics: &Statistics, features: &Tensor) -> Tensor {
+        let mut norm = FrozenNorm { statistics };
+        tch::no_grad(|| self.classifier.forward(features, &state.student.views, &mut norm))
+    }
+}
+
+impl Objective for LinearProbe {
+    fn loading(&self, config: &GenerationConfig, index: &Index) -> Loading {
+        let (recipe, (width, kind)) = (&config.recipe, self.encoder.shape());
+        let open = || {
+            let settings = CacheSettings::of(config);
+            Arc::new(FeatureCache::of(settings, &recipe.digest().0, index, width, kind))
+        };
+        let repeats_views = config.recipe.view_cycle() != ViewCycle::default();
+        let precomputed = repeats_views.then(|| self.cache.get_or_init(open).precomputed());
+        Loading {
+            n_views: 1,
+            precomputed: precomputed.unwrap_or_default(),
+        }
+    }
+
+    /// Returns the features [B, d] and int64 labels `[B]`.
+    fn inputs(&self, images: &RankImages<'_>) -> anyhow::Result<Vec<Tensor>> {
+        let cache = self.cache.get();
+        if let (Some(cache), Some(known)) = (cache, &images.rank.precomputed) {
+            return Ok(cache.tensors(known).into());
+        }
+        let (features, classes) = (self.encoder.features(&images.view(0)), images.classes());
+        if let Some(cache) = cache {
+            cache.insert(images.view_epoch(), &images.rank.samples, &features, &classes);
+        }
+        Ok(vec![features, labels(&classes)])
+    }
+
+    fn forward_backward(
+        &self,
+        model: &StepModel<'_>,
+        inputs: &[Tensor],
+        backward: Backward<'_>,
+    ) -> RankOutput {
+        let running = model.statistics.student.map(Tensor::copy);
+        let mut norm = BatchNorm { running: &running };
+        let logits = self.classifier.forward(&inputs[0], model.student, &mut norm); // [B, classes]
+        RankOutput {
+            loss: backward.last(&cross_entropy(&logits, &inputs[1])),
+            statistics: StatisticsChanges {
+                student: StatisticsChange::Replace(running),
+                // A linear head has no teacher, so these are empty.
+                teacher: StatisticsChange::Replace(model.statistics.teacher.map(Tensor::copy)),
+                n_fixed: 0,
+            },
+        }
+    }
+
+    fn candidates<'a>(&'a self, state: &'a State, statistics: &'a StatisticsSet) -> Candidates<'a> {
+        let logits =
+            move |images: &Tensor| self.logits(state, &statistics.student, &self.encoder.features(images));
+        Candidates::Classifier(self.side, Box::new(logits))
+    }
+}
+
+/// Returns the mean over the images, in float32 at least.
+fn cross_entropy(logits: &Tensor, labels: &Tensor) -> Tensor {
+    let logits = match logits.kind() {
+        Kind::BFloat16 => logits.to_kind(Kind::Float),
+        _ => logits.shallow_clone(),
+    };
+    logits.cross_entropy_for_logits(labels)
+}

@@ -1,0 +1,85 @@
+//! The images of a rank in one step, as tensors.
+
+use m2t_common::recipe::{AugmentOn, Recipe};
+use m2t_common::sampler::{DistributedSampler, Sample};
+use m2t_data::augment::Normalization;
+use m2t_data::loader::RankViews;
+use m2t_data::{Batch, Index, ViewKey, ViewParameters};
+use tch::{Kind, Tensor};
+
+use crate::embedding::resnet::LoadChunk;
+use crate::state::activations;
+use crate::training::augment;
+
+pub struct RankImages<'a> {
+    pub recipe: &'a Recipe,
+    pub sampler: DistributedSampler,
+    pub index: &'a Index,
+    pub batch: &'a Batch,
+    pub rank: &'a RankViews,
+    /// The bytes of each view on a GPU; empty on a CPU.
+    pub uploaded: &'a [Tensor],
+    /// For objectives that need other views than the loader's.
+    pub load: LoadChunk<'a>,
+}
+
+impl RankImages<'_> {
+    /// Returns the epoch whose views the batch repeats.
+    pub fn view_epoch(&self) -> u64 {
+        let epoch = self.sampler.epoch(self.batch.step);
+        self.recipe.view_cycle().source_epoch(epoch)
+    }
+
+    /// Returns view 0 or 1, [B, 3, H, W]. Finishes the augmentation if the loader left it to the device.
+    pub fn view(&self, view: usize) -> Tensor {
+        let training = &self.recipe.training;
+        let (b, side) = (i64::from(training.batch_per_rank), i64::from(training.pixels));
+        let size = [b, side, side, 3];
+        let loaded = match self.uploaded.get(view) {
+            Some(levels) => levels.view(size),
+            None => Tensor::from_data_size(self.rank.views[view].bytes(), &size, loaded(self.recipe)),
+        };
+        let loaded = loaded.permute([0, 3, 1, 2]); // [B, 3, H, W]
+        let normalization = Normalization::of(&self.recipe.augment);
+        match training.augment_on {
+            AugmentOn::Cpu if loaded.is_floating_point() => loaded,
+            AugmentOn::Cpu => augment::normalize(&loaded, normalization),
+            AugmentOn::Device => {
+                let drawn = self.rank.samples.iter().map(|&sample| {
+                    let key = ViewKey {
+                        seed: self.sampler.seed,
+                        epoch: self.view_epoch(),
+                        sample,
+                        view,
+                    };
+                    // Only the crop depends on the size of the picture, and the loader has done it.
+                    ViewParameters::draw(&self.recipe.augment, (1, 1), key)
+                });
+                augment::finish_views(&loaded, &drawn.collect::<Vec<_>>(), normalization)
+            }
+        }
+    }
+
+    /// Returns the samples that the views show: for a file that cannot be decoded, its replacement.
+    pub fn shown(&self) -> Vec<Sample> {
+        let shown = |sample: &Sample| {
+            let replaced = self.batch.replaced.iter().find(|file| file.sample == *sample);
+            replaced.map_or(*sample, |file| file.by)
+        };
+        self.rank.samples.iter().map(shown).collect()
+    }
+
+    pub fn classes(&self) -> Vec<u32> {
+        let shown = self.shown().into_iter();
+        shown.map(|sample| self.index.entry(sample).class).collect()
+    }
+}
+
+/// Kind of the loader's views for a CPU.
+fn loaded(recipe: &Recipe) -> Kind {
+    match (recipe.training.augment_on, activations(recipe)) {
+        (AugmentOn::Device, _) => Kind::Uint8,
+        (AugmentOn::Cpu, Kind::BFloat16) => Kind::BFloat16,
+        (AugmentOn::Cpu, _) => Kind::Float,
+    }
+}

@@ -1,0 +1,132 @@
+//! Sums over ranks: first over the ranks of a device, then over devices.
+//!
+//! [`Reduction::Exact`] adds integers at one power-of-two scale per segment, so that every placement and
+//! order gives equal bits. [`Reduction::Float`] adds in floating point. Neither reads a number back from
+//! the device: a value that is not finite makes the sum so, and the step checks its sums once, before the commit.
+//! The same read has the group's proof, without which no sum of this module counts.
+//! Gradients are summed in [`buckets`] while the last rank's backward pass runs. Everything else that a step needs
+//! from all ranks is in one vector of float64 ([`statistics`]).
+
+pub mod buckets;
+pub mod exact;
+pub mod statistics;
+
+use std::sync::Arc;
+
+use itertools::Itertools;
+use m2t_common::Rank;
+use m2t_common::machine_protocol::StopRequest;
+use m2t_common::recipe::Reduction;
+use m2t_torch::collective::{Collective, ReduceOp};
+use m2t_torch::{TorchError, flat};
+use tch::Tensor;
+
+/// Why a step was dropped. The state has not changed.
+#[derive(Debug, thiserror::Error)]
+pub enum StepError {
+    #[error("the group is broken: {0}")]
+    Collective(#[from] TorchError),
+    #[error("cannot attach a gradient to its buffer: {0}")]
+    Gradients(#[source] TorchError),
+    #[error(
+        "{what} of rank {} is not finite; lower the learning rate, or check its images",
+        ranks.iter().join(", ")
+    )]
+    NotFinite {
+        what: &'static str,
+        ranks: Vec<Rank>,
+        /// Of the ranks of this device, if they were known.
+        losses: Vec<(Rank, f64)>,
+    },
+    #[error("the gradient reducer thread stopped unexpectedly")]
+    ReducerGone,
+}
+
+/// One vector per rank of this device, in ascending order, with the same length, kind and device.
+pub type RankVectors<'a> = &'a [(Rank, Tensor)];
+
+/// Sums over the `world` ranks of a run, which the devices of `group` host.
+#[derive(Clone)]
+pub struct Summation {
+    pub reduction: Reduction,
+    pub world: u32,
+    pub group: Arc<dyn Collective>,
+}
+
+impl Summation {
+    /// Averages long flat vectors over all ranks, with a single scale and few passes. Every device calls it
+    /// with vectors of the same length, in the same order.
+    pub fn mean(&self, parts: RankVectors<'_>, into: &mut Tensor) -> Result<(), TorchError> {
+        match self.reduction {
+            Reduction::Exact => exact::mean(parts, self, into),
+            Reduction::Float => {
+                self.float_sum(parts, into)?;
+                *into /= f64::from(self.world);
+                Ok(())
+            }
+        }
+    }
+
+    /// Sums vectors over all ranks. `segments` are the lengths of their parts, each with a scale of its own. Every
+    /// device calls it with the same segments, in the same order.
+    pub fn sum(&self, parts: RankVectors<'_>, segments: &[i64]) -> Result<Tensor, TorchError> {
+        match self.reduction {
+            Reduction::Exact => exact::sum(parts, segments, self),
+            Reduction::Float => {
+                let mut sum = parts[0].1.empty_like();
+                self.float_sum(parts, &mut sum)?;
+                Ok(sum)
+            }
+        }
+    }
+
+    /// Fails with the ranks whose parts are not finite, unless their `sum` is finite. Every device must call it. It
+    /// waits for the device.
+    pub fn require_finite(
+        &self,
+        what: &'static str,
+        sum: &Tensor,
+        parts: RankVectors<'_>,
+    ) -> Result<(), StepError> {
+        let is_finite = |vector| flat::largest(vector).map(|largest| largest.double_value(&[0]).is_finite());
+        if is_finite(sum)? {
+            return Ok(());
+        }
+        let mut flags = vec![0.0; self.world as usize];
+        for (rank, part) in parts {
+            flags[rank.0 as usize] = f64::from(!is_finite(part)?);
+        }
+        let flags = self.group.combine(&flags, ReduceOp::Max)?;
+        let flagged = (0..).zip(flags).filter(|(_, flag)| *flag > 0.0);
+        Err(StepError::NotFinite {
+            what,
+            ranks: flagged.map(|(rank, _)| Rank(rank)).collect(),
+            losses: Vec::new(),
+        })
+    }
+
+    fn float_sum(&self, parts: RankVectors<'_>, sum: &mut Tensor) -> Result<(), TorchError> {
+        sum.copy_(&parts[0].1);
+        for (_, part) in &parts[1..] {
+            *sum += part;
+        }
+        self.all_reduce(sum, ReduceOp::Sum)
+    }
+
+    /// Leaves the proof to the step, which has one for all its sums.
+    fn all_reduce(&self, tensor: &Tensor, op: ReduceOp) -> Result<(), TorchError> {
+        self.group.all_reduce(tensor, op)?.wait()
+    }
+}
+
+/// Reverses `request as i64`. The maximum of these numbers over a group is its strongest request.
+pub fn stop_request_of(number: i64) -> StopRequest {
+    match number {
+        0 => StopRequest::Continue,
+        1 => StopRequest::Quiesce,
+        _ => StopRequest::Stop,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,359 @@
+//! One training step as a transaction.
+//!
+//! ```text
+//! begin ─► forward_backward (each hosted rank) ─► reduce (sums over all ranks, and their proof) ─► commit
+//!   └─────── any failure: drop `PendingStep` ───────┘
+//! ```
+//! Nothing changes the state before `commit`, and `commit` cannot fail. A device runs its ranks one after the
+//! other. The last one's gradients are reduced, bucket by bucket, while its backward pass runs.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use m2t_common::Rank;
+use m2t_common::machine_protocol::StopRequest;
+use m2t_common::recipe::{Recipe, WarmStart};
+use m2t_common::schedule::Schedule;
+use m2t_torch::autograd;
+use m2t_torch::collective::Collective;
+use m2t_torch::stream::Moment;
+use tch::{Kind, Tensor};
+
+use crate::state::{Parameters, State, activations};
+use crate::training::objective::batch_statistics::{self, StatisticsChanges};
+use crate::training::objective::{Backward, Objective, RankOutput, StepModel};
+use crate::training::optimizer::{self, Optimizer, Update};
+use crate::training::reduction::buckets::{BucketReadiness, GradientReducer, ReducedGradient, build_buckets};
+use crate::training::reduction::statistics::{RankValues, ReducedValues, SummedValues};
+use crate::training::reduction::{StepError, Summation};
+
+/// Trains the ranks of one device, in a group. It borrows the state, which is always that of the last commit.
+pub struct Trainer<'a> {
+    state: &'a mut State,
+    /// Takes the place of `state` in the next step, and replaces it at that step's commit.
+    prepared: Option<State>,
+    pub objective: &'a dyn Objective,
+    ranks: Vec<Rank>,
+    activations: Kind,
+    optimizer: Box<dyn Optimizer>,
+    warm_start: WarmStart,
+    projector_lr_share: f64,
+    summation: Summation,
+    readiness: Arc<BucketReadiness>,
+    /// Of each hosted rank.
+    gradients: Vec<Parameters>,
+}
+
+/// The results of a step before its commit. If they are dropped, the step has no effect on the state.
+#[derive(Debug)]
+pub struct PendingStep {
+    /// Weights for the forward passes, cast once for all ranks.
+    student: Vec<Tensor>,
+    teacher: Vec<Tensor>,
+    outputs: Vec<(Rank, RankOutput)>,
+    reducer: Option<GradientReducer>,
+    readiness: Arc<BucketReadiness>,
+}
+
+/// The results of a step over all ranks.
+#[derive(Debug)]
+pub struct ReducedStep {
+    gradient: Tensor,
+    timing: ReductionTiming,
+    values: ReducedValues,
+    changes: Vec<(Rank, StatisticsChanges)>,
+}
+
+/// Time for the reduction of gradients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReductionTiming {
+    /// Duration of the sums.
+    pub busy: Duration,
+    /// How long the step waited for them after the last backward pass.
+    pub exposed: Duration,
+    /// From the end of the last backward pass to the last sum of the step, on the device's own clock.
+    pub peer_wait: Option<Duration>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Committed {
+    /// Mean over all images.
+    pub loss: f64,
+    pub loss_by_rank: Vec<f64>,
+    /// L2 norm of the averaged gradient.
+    pub gradient_norm: f64,
+    pub timing: ReductionTiming,
+    /// The strongest request of any device. All devices follow it now.
+    pub stop_request: StopRequest,
+}
+
+impl<'a> Trainer<'a> {
+    pub fn new(
+        recipe: &Recipe,
+        ranks: &[Rank],
+        state: &'a mut State,
+        objective: &'a dyn Objective,
+        group: Arc<dyn Collective>,
+    ) -> Self {
+        let (layout, training) = (&state.spec.layout, &recipe.training);
+        let gradient = |_| Parameters::new(layout, layout.prefix(), state.student.flat.zeros_like());
+        Self {
+            gradients: ranks.iter().map(gradient).collect(),
+            optimizer: optimizer::of(training),
+            warm_start: training.warm_start,
+            projector_lr_share: training.projector_lr_share,
+            summation: Summation {
+                reduction: training.reduction,
+                world: training.world,
+                group,
+            },
+            ranks: ranks.to_vec(),
+            activations: activations(recipe),
+            readiness: Arc::new(BucketReadiness::new(build_buckets(layout))),
+            state,
+            prepared: None,
+            objective,
+        }
+    }
+
+    /// Lets the next step begin from `prepared` instead of the state, which stays as it is until the commit.
+    pub fn begin_from(&mut self, prepared: State) {
+        self.prepared = Some(prepared);
+    }
+
+    /// Returns the state that the next step begins from.
+    fn start(&self) -> &State {
+        self.prepared.as_ref().unwrap_or(self.state)
+    }
+
+    fn adopt_prepared(&mut self) {
+        if let Some(prepared) = self.prepared.take() {
+            *self.state = prepared;
+        }
+    }
+
+    /// Runs one step as a transaction. `batch` has the [`Objective::inputs`] of each hosted rank.
+    pub fn step(
+        &mut self,
+        batch: &[(Rank, Vec<Tensor>)],
+        at: &Schedule,
+        stop_request: StopRequest,
+    ) -> Result<Committed, StepError> {
+        let mut pending = self.begin();
+        for (rank, inputs) in batch {
+            self.group().check_health()?; // no work for a step that cannot finish
+            self.forward_backward(&mut pending, *rank, inputs, at)?; // the last one also starts the reduction
+        }
+        let reduced = self.reduce(pending, stop_request)?; // gradients, statistics, losses over all ranks
+        Ok(self.commit(reduced, at)) // optimizer, statistics, teacher, step + 1
+    }
+
+    pub fn begin(&self) -> PendingStep {
+        let (layout, kind) = (&self.state.spec.layout, self.activations);
+        PendingStep {
+            student: self.start().student.cast(layout, kind),
+            teacher: self.start().teacher.cast(layout, kind),
+            outputs: Vec::new(),
+            reducer: None,
+            readiness: Arc::clone(&self.readiness),
+        }
+    }
+
+    /// Runs forward and backward for one hosted rank. Call it once for each, in ascending order.
+    pub fn forward_backward(
+        &mut self,
+        pending: &mut PendingStep,
+        rank: Rank,
+        inputs: &[Tensor],
+        at: &Schedule,
+    ) -> Result<(), StepError> {
+        let local_index = pending.outputs.len();
+        debug_assert_eq!(self.ranks[local_index], rank, "ranks come in order");
+        let _ = self.gradients[local_index].flat.zero_();
+        let student = self.attach(&pending.student, &self.gradients[local_index].views)?;
+        let inputs: Vec<Tensor> = inputs.iter().map(|input| self.on_device(input)).collect();
+        let model = StepModel {
+            student: &student,
+            teacher: &pending.teacher,
+            statistics: self.start().statistics.for_rank(rank),
+            rates: at.at(self.state.step),
+        };
+        // The last pass of the last rank fills the buckets.
+        let is_last = local_index + 1 == self.ranks.len();
+        let backward = Backward::new(|| {
+            if is_last {
+                let (parts, summation) = (self.gradients_by_rank(), self.summation.clone());
+                pending.reducer = Some(GradientReducer::start(&self.readiness, parts, summation));
+                // The gradients of frozen parameters are complete: they stay zero.
+                (0..self.n_frozen()).for_each(|i| self.readiness.mark_ready(i, self.state.device()));
+            }
+        });
+        let output = self.objective.forward_backward(&model, &inputs, backward);
+        pending.outputs.push((rank, output));
+        Ok(())
+    }
+
+    /// Returns the weights with their gradients' buffers attached. A GPU adds the gradients of a whole bucket with one
+    /// kernel. A CPU adds each while it is in the cache. Frozen weights get no buffer, so the backward pass ends
+    /// before them.
+    fn attach(&self, weights: &[Tensor], buffers: &[Tensor]) -> Result<Vec<Tensor>, StepError> {
+        let device = self.state.device();
+        let groups: Vec<_> = if device.is_cuda() {
+            let buckets = self.readiness.buckets.iter().rev();
+            buckets.map(|bucket| bucket.parameters.clone()).collect()
+        } else {
+            (0..weights.len()).map(|i| i..i + 1).collect()
+        };
+        let n_frozen = self.n_frozen();
+        let mut attached = Vec::from_iter(weights[..n_frozen].iter().map(Tensor::shallow_clone));
+        for group in groups.into_iter().filter(|group| group.end > n_frozen) {
+            let group = group.start.max(n_frozen)..group.end;
+            let (weights, buffers) = (&weights[group.clone()], &buffers[group.clone()]);
+            let readiness = Arc::clone(&self.readiness);
+            let ready = move || group.clone().for_each(|i| readiness.mark_ready(i, device));
+            attached.extend(autograd::accumulate(weights, buffers, ready).map_err(StepError::Gradients)?);
+        }
+        Ok(attached)
+    }
+
+    /// Returns how many of the first parameters are frozen in the next step.
+    fn n_frozen(&self) -> usize {
+        match self.warm_start.share_at(self.state.step) {
+            Some(_) => 0,
+            None => self.state.spec.encoder.n_parameters,
+        }
+    }
+
+    fn on_device(&self, input: &Tensor) -> Tensor {
+        let input = input.to_device(self.state.device());
+        if input.is_floating_point() {
+            input.to_kind(self.activations)
+        } else {
+            input
+        }
+    }
+
+    fn gradients_by_rank(&self) -> Vec<(Rank, Tensor)> {
+        let gradients = self
+            .gradients
+            .iter()
+            .map(|gradient| gradient.flat.shallow_clone());
+        self.ranks.iter().copied().zip(gradients).collect()
+    }
+
+    /// Reduces over all ranks, and proves the sums. Every device of the group must call it.
+    pub fn reduce(
+        &self,
+        mut pending: PendingStep,
+        stop_request: StopRequest,
+    ) -> Result<ReducedStep, StepError> {
+        self.readiness.disarm();
+        let reducer = pending.reducer.take().ok_or(StepError::ReducerGone)?;
+        let began = Instant::now();
+        let computed = Moment::record(self.state.device())?;
+        let outputs = std::mem::take(&mut pending.outputs);
+        let ReducedGradient { gradient, busy } = reducer.wait()?;
+        let exposed = began.elapsed();
+        let values = outputs.iter().map(|(rank, output)| RankValues {
+            rank: *rank,
+            loss: output.loss.value(),
+            vectors: output.statistics.numbers(&self.start().statistics),
+        });
+        let sums = SummedValues::of(&values.collect::<Vec<_>>(), stop_request, &self.summation)?;
+        let proof = self.group().prove()?;
+        let summed = Moment::record(self.state.device())?;
+        let values = sums.read(&gradient, proof)?;
+        let peer_wait = summed.since(&computed); // the read has waited for both
+        if !values.is_finite {
+            let mut checked = self
+                .summation
+                .require_finite("the gradient", &gradient, &self.gradients_by_rank())
+                .and_then(|()| sums.require_finite(&self.summation));
+            if let Err(StepError::NotFinite { losses, .. }) = &mut checked {
+                let loss = |output: &RankOutput| output.loss.value().double_value(&[]);
+                losses.extend(outputs.iter().map(|(rank, output)| (*rank, loss(output))));
+            }
+            checked?;
+        }
+        Ok(ReducedStep {
+            gradient,
+            timing: ReductionTiming {
+                busy,
+                exposed,
+                peer_wait,
+            },
+            values,
+            changes: Vec::from_iter(outputs.into_iter().map(|(rank, of)| (rank, of.statistics))),
+        })
+    }
+
+    /// Updates optimizer, statistics and teacher. It cannot fail.
+    pub fn commit(&mut self, reduced: ReducedStep, at: &Schedule) -> Committed {
+        self.adopt_prepared();
+        let (state, values) = (&mut *self.state, reduced.values);
+        let (step, world) = (state.step, self.summation.world);
+        tch::no_grad(|| {
+            self.optimizer.update(Update {
+                layout: &state.spec.layout,
+                parameters: &mut state.student.flat,
+                buffers: state.buffers.iter_mut().map(|(_, buffer)| buffer).collect(),
+                gradient: &reduced.gradient,
+                learning_rate: at.at(step).learning_rate,
+                parts: optimizer::parts(
+                    &state.spec,
+                    self.warm_start.share_at(step),
+                    self.projector_lr_share,
+                ),
+                step,
+            });
+            batch_statistics::commit(&mut state.statistics, reduced.changes, values.vectors, world);
+            state
+                .teacher
+                .ema_update(&state.student, at.teacher_momentum(step));
+        });
+        state.step = step.next();
+        Committed {
+            loss: values.loss_by_rank.iter().sum::<f64>() / f64::from(world),
+            loss_by_rank: values.loss_by_rank,
+            gradient_norm: values.gradient_norm,
+            timing: reduced.timing,
+            stop_request: values.stop_request,
+        }
+    }
+
+    /// Counts a step that was dropped, and changes nothing else than [`Self::begin_from`] asked for.
+    pub fn skip(&mut self, stop_request: StopRequest) -> Committed {
+        self.adopt_prepared();
+        self.state.step = self.state.step.next();
+        Committed {
+            loss: f64::NAN,
+            loss_by_rank: vec![f64::NAN; self.summation.world as usize],
+            gradient_norm: f64::NAN,
+            timing: ReductionTiming::default(),
+            stop_request,
+        }
+    }
+
+    /// Returns the state of the last commit.
+    pub fn state(&self) -> &State {
+        self.state
+    }
+
+    pub fn group(&self) -> &dyn Collective {
+        &*self.summation.group
+    }
+}
+
+impl Drop for PendingStep {
+    /// Waits for a running reduction, because it uses the gradient buffers that the next attempt fills.
+    fn drop(&mut self) {
+        self.readiness.disarm();
+        if let Some(reducer) = self.reducer.take() {
+            // The step is dropped, so the result does not matter.
+            let _ = reducer.wait();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

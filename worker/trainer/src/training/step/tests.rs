@@ -1,0 +1,340 @@
+//! A step that is interrupted before its commit and repeated gives the digest of an undisturbed run.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use m2t_common::Step;
+use m2t_common::recipe::resolve::RecipeSource;
+use m2t_common::recipe::{Dtype, Reduction, TeacherStatistics, resolve};
+use m2t_torch::TorchError;
+use m2t_torch::collective::{Handle, Operation, Proof, SingleDevice};
+use tch::Device;
+
+use super::*;
+use crate::process::hardware::Hardware;
+use crate::training::objective::pretraining;
+
+const WORLD: u32 = 3;
+const N_STEPS: u64 = 3;
+
+fn recipe(statistics: TeacherStatistics, reduction: Reduction) -> Recipe {
+    let toml = "arch = \"resnet18\"\nchannels = 8\nstem = \"small\"\nhidden_dim = 8\nlow_dim = 4\npixels = 16\n\
+                world = 3\nbatch = 12\nlr256 = 2.0\nsteps = 3\nwarmup_epochs = 0\n";
+    let mut recipe = resolve(
+        RecipeSource::Experiment {
+            name: "transaction",
+            toml,
+        },
+        &[],
+        None,
+    )
+    .unwrap();
+    recipe.training.teacher_statistics = statistics;
+    recipe.training.reduction = reduction;
+    recipe
+}
+
+#[test]
+fn a_prepared_state_counts_only_with_the_commit_of_its_step() {
+    let recipe = recipe(TeacherStatistics::Global, Reduction::Exact);
+    let ranks = Vec::from_iter((0..WORLD).map(Rank));
+    let schedule = recipe.plan(120).unwrap().schedule;
+    let objective = pretraining(&recipe);
+    let initial = || State::initial(&recipe, &ranks, Device::Cpu);
+    let matched = || {
+        let state = initial();
+        let stored = state.statistics.for_rank(Rank(0));
+        state.matched(stored, &stored.student.map(|x| x + 0.5))
+    };
+    let digest_after = |mut state: State, prepared: Option<State>, n_operations| {
+        let group = Arc::new(Breaking(AtomicI64::new(n_operations), SingleDevice::default()));
+        let mut trainer = Trainer::new(&recipe, &ranks, &mut state, &*objective, group);
+        if let Some(prepared) = prepared {
+            trainer.begin_from(prepared);
+        }
+        let stepped = trainer.step(&batch(Step(0)), &schedule, StopRequest::Continue);
+        assert_eq!(stepped.is_ok(), n_operations > 0);
+        trainer.state().digest()
+    };
+    assert_eq!(digest_after(initial(), Some(matched()), 0), initial().digest());
+    let committed = digest_after(initial(), Some(matched()), i64::MAX);
+    assert_eq!(committed, digest_after(matched(), None, i64::MAX));
+    assert_ne!(committed, digest_after(initial(), None, i64::MAX));
+}
+
+/// A group of one, in which one operation fails when the count reaches 0.
+#[derive(Debug)]
+struct Breaking(AtomicI64, SingleDevice);
+
+impl Breaking {
+    fn operation(&self) -> Result<(), TorchError> {
+        match self.0.fetch_sub(1, Ordering::SeqCst) {
+            0 => Err(TorchError::Libtorch("broken on purpose".to_owned())),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Collective for Breaking {
+    fn size(&self) -> usize {
+        1
+    }
+
+    fn index(&self) -> usize {
+        0
+    }
+
+    fn tensor_device(&self) -> Option<Device> {
+        None
+    }
+
+    fn start(&self, operation: Operation, tensor: &Tensor) -> Result<Handle, TorchError> {
+        self.operation()?;
+        self.1.start(operation, tensor)
+    }
+
+    fn prove(&self) -> Result<Proof, TorchError> {
+        Ok(Proof::needless())
+    }
+
+    fn barrier(&self) -> Result<Handle, TorchError> {
+        self.operation()?;
+        self.1.barrier()
+    }
+
+    fn check_health(&self) -> Result<(), TorchError> {
+        self.1.check_health()
+    }
+
+    fn abort(&self) {
+        self.1.abort();
+    }
+}
+
+fn batch(step: Step) -> Vec<(Rank, Vec<Tensor>)> {
+    let image = |rank: u32, view: u64| {
+        let mut stream =
+            m2t_common::random::RandomStream::new("transaction", &[step.0, u64::from(rank), view]);
+        let values: Vec<f32> = (0..4 * 3 * 16 * 16).map(|_| stream.normal() as f32).collect();
+        Tensor::from_slice(&values).view([4, 3, 16, 16])
+    };
+    (0..WORLD)
+        .map(|rank| (Rank(rank), vec![image(rank, 0), image(rank, 1)]))
+        .collect()
+}
+
+/// A device that hosts all ranks.
+struct Bench {
+    recipe: Recipe,
+    state: State,
+    objective: Box<dyn Objective>,
+    group: Arc<Breaking>,
+    schedule: Schedule,
+}
+
+fn ranks() -> Vec<Rank> {
+    (0..WORLD).map(Rank).collect()
+}
+
+impl Bench {
+    fn new(recipe: &Recipe) -> Self {
+        let device = Hardware::of_tests().device();
+        m2t_torch::set_threads(1);
+        Self {
+            recipe: recipe.clone(),
+            state: State::initial(recipe, &ranks(), device),
+            objective: pretraining(recipe),
+            group: Arc::new(Breaking(AtomicI64::new(-1), SingleDevice::default())),
+            schedule: recipe.plan(100).unwrap().schedule,
+        }
+    }
+
+    /// Returns a new trainer, as after a regroup.
+    fn trainer(&mut self) -> Trainer<'_> {
+        let group: Arc<dyn Collective> = Arc::clone(&self.group) as _;
+        Trainer::new(&self.recipe, &ranks(), &mut self.state, &*self.objective, group)
+    }
+
+    fn step(&mut self) -> Result<Committed, StepError> {
+        self.step_of(&batch(self.state.step), StopRequest::Continue)
+    }
+
+    fn step_of(
+        &mut self,
+        batch: &[(Rank, Vec<Tensor>)],
+        stop_request: StopRequest,
+    ) -> Result<Committed, StepError> {
+        let schedule = self.schedule.clone();
+        self.trainer().step(batch, &schedule, stop_request)
+    }
+
+    fn digest(&self) -> String {
+        let snapshot = self.state.snapshot(WORLD, &SingleDevice::default());
+        snapshot.unwrap().digest()
+    }
+
+    /// Begins a step, and computes so many ranks.
+    fn pending(&mut self, n_ranks: usize) -> (Trainer<'_>, PendingStep) {
+        let (batch, schedule) = (batch(self.state.step), self.schedule.clone());
+        let mut trainer = self.trainer();
+        let mut pending = trainer.begin();
+        for (rank, views) in &batch[..n_ranks] {
+            trainer
+                .forward_backward(&mut pending, *rank, views, &schedule)
+                .unwrap();
+        }
+        (trainer, pending)
+    }
+
+    fn finish_run(&mut self) -> String {
+        while self.state.step.0 < N_STEPS {
+            self.step().unwrap();
+        }
+        self.digest()
+    }
+
+    /// Makes the `n`-th operation from now on fail; none if `n` is negative.
+    fn break_at(&self, n: i64) {
+        self.group.0.store(n, Ordering::SeqCst);
+    }
+}
+
+/// Runs to the end and returns the digest. `attempt` interrupts the second step.
+fn with_an_aborted_step(recipe: &Recipe, attempt: impl Fn(&mut Bench)) -> String {
+    let mut bench = Bench::new(recipe);
+    bench.step().unwrap();
+    let before = bench.digest();
+    attempt(&mut bench);
+    bench.break_at(-1);
+    assert_eq!(bench.digest(), before, "an aborted step changed the state");
+    bench.finish_run()
+}
+
+fn every_way() -> Vec<Recipe> {
+    let ways = [
+        (TeacherStatistics::Global, Reduction::Exact),
+        (TeacherStatistics::Global, Reduction::Float),
+        (TeacherStatistics::Local, Reduction::Exact),
+    ];
+    let mut ways = ways
+        .map(|(statistics, reduction)| recipe(statistics, reduction))
+        .to_vec();
+    let mut mixed = ways[0].clone();
+    mixed.training.dtype = Dtype::Bfloat16;
+    ways.push(mixed);
+    ways
+}
+
+#[test]
+fn a_step_dropped_between_its_parts_never_was() {
+    for recipe in every_way() {
+        let calm = Bench::new(&recipe).finish_run();
+        for n_lanes in 0..=WORLD as usize {
+            let dropped_after_lanes = |bench: &mut Bench| drop(bench.pending(n_lanes));
+            assert_eq!(
+                with_an_aborted_step(&recipe, dropped_after_lanes),
+                calm,
+                "after {n_lanes} ranks"
+            );
+        }
+        let dropped_before_commit = |bench: &mut Bench| {
+            let (trainer, pending) = bench.pending(WORLD as usize);
+            drop(trainer.reduce(pending, StopRequest::Continue).unwrap());
+        };
+        assert_eq!(
+            with_an_aborted_step(&recipe, dropped_before_commit),
+            calm,
+            "before the commit"
+        );
+    }
+}
+
+#[test]
+fn a_step_whose_group_breaks_at_any_operation_never_was() {
+    for recipe in every_way() {
+        let calm = Bench::new(&recipe).finish_run();
+        let mut n_operations = 0;
+        loop {
+            let mut went_through = false;
+            let mut bench = Bench::new(&recipe);
+            bench.step().unwrap();
+            let before = bench.digest();
+            bench.break_at(n_operations);
+            match bench.step() {
+                Ok(_) => went_through = true,
+                Err(error) => assert!(error.to_string().contains("broken on purpose"), "{error}"),
+            }
+            bench.break_at(-1);
+            if went_through {
+                break;
+            }
+            assert_eq!(bench.digest(), before, "broken at operation {n_operations}");
+            assert_eq!(bench.finish_run(), calm, "broken at operation {n_operations}");
+            n_operations += 1;
+        }
+        // Gradients and statistics need maxima and integers each, or one float sum each.
+        let expected = if recipe.training.reduction == Reduction::Exact {
+            4
+        } else {
+            2
+        };
+        assert_eq!(n_operations, expected);
+    }
+}
+
+#[test]
+fn a_step_of_bad_images_is_refused_by_rank_and_never_was() {
+    for recipe in every_way() {
+        let calm = Bench::new(&recipe).finish_run();
+        let not_finite = |bench: &mut Bench| {
+            let mut batch = batch(bench.state.step);
+            let _ = batch[1].1[0].fill_(f64::NAN);
+            let error = bench.step_of(&batch, StopRequest::Continue).unwrap_err();
+            assert!(
+                matches!(&error, StepError::NotFinite { ranks, .. } if ranks == &[Rank(1)]),
+                "{error}"
+            );
+        };
+        assert_eq!(with_an_aborted_step(&recipe, not_finite), calm);
+    }
+}
+
+#[test]
+fn a_wish_for_the_boundary_reaches_the_commit_and_changes_nothing_else() {
+    let recipe = recipe(TeacherStatistics::Global, Reduction::Exact);
+    let mut calm = Bench::new(&recipe);
+    assert_eq!(calm.step().unwrap().stop_request, StopRequest::Continue);
+    for stop_request in [StopRequest::Quiesce, StopRequest::Stop] {
+        let mut bench = Bench::new(&recipe);
+        let committed = bench.step_of(&batch(Step(0)), stop_request).unwrap();
+        assert_eq!(committed.stop_request, stop_request);
+        assert_eq!(bench.digest(), calm.digest());
+    }
+}
+
+#[test]
+fn a_state_restored_from_its_snapshot_goes_on_to_the_same_bits() {
+    for recipe in every_way() {
+        let mut whole = Bench::new(&recipe);
+        whole.step().unwrap();
+        let snapshot = whole.state.snapshot(WORLD, &SingleDevice::default()).unwrap();
+        let mut resumed = Bench::new(&recipe);
+        resumed.state.restore(&snapshot).unwrap();
+        assert_eq!(resumed.digest(), whole.digest());
+        assert_eq!(resumed.finish_run(), whole.finish_run());
+    }
+}
+
+#[test]
+fn a_trainer_that_stays_and_a_new_one_for_each_step_reach_the_same_bits() {
+    for recipe in every_way() {
+        let mut bench = Bench::new(&recipe);
+        let schedule = bench.schedule.clone();
+        let mut trainer = bench.trainer();
+        for step in (0..N_STEPS).map(Step) {
+            trainer
+                .step(&batch(step), &schedule, StopRequest::Continue)
+                .unwrap();
+        }
+        assert_eq!(bench.digest(), Bench::new(&recipe).finish_run());
+    }
+}
