@@ -127,9 +127,10 @@ pub fn context_clause(context: Option<AccuracyContext>) -> String {
 }
 
 impl Evaluation {
-    /// Returns the encoder for people: `teacher`, or `untouched weights at 224 pixels`.
-    pub fn encoder_name(&self) -> String {
-        encoder_name(self.encoder, self.pixels)
+    /// Returns the encoder for people, such as `untouched weights at 224 pixels`. `result` is the run's
+    /// [`crate::Recipe::result_name`].
+    pub fn encoder_name(&self, result: &str) -> String {
+        encoder_name(self.encoder, self.pixels, result)
     }
 
     pub fn top1(&self) -> f64 {
@@ -141,8 +142,9 @@ impl Evaluation {
     }
 }
 
-fn encoder_name(encoder: EncoderKind, pixels: Option<u32>) -> String {
+fn encoder_name(encoder: EncoderKind, pixels: Option<u32>, result: &str) -> String {
     match (encoder, pixels) {
+        (EncoderKind::Teacher, _) => result.to_owned(),
         (EncoderKind::Untouched, Some(pixels)) => format!("untouched weights at {pixels} pixels"),
         (EncoderKind::Frozen, _) => "frozen teacher".to_owned(),
         _ => encoder.to_string(),
@@ -169,7 +171,7 @@ pub struct KnnSettings {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Display)]
 #[display(
     "{} {method} {:.2} % ({n_correct} of {n_images} images{})",
-    self.encoder_name(), 100.0 * top1, context_clause(*context)
+    self.encoder_name("teacher"), 100.0 * top1, context_clause(*context)
 )]
 pub struct EvaluationLine {
     /// Step of the evaluated state.
@@ -237,8 +239,8 @@ impl EvaluationLine {
     }
 
     /// See [`Evaluation::encoder_name`].
-    pub fn encoder_name(&self) -> String {
-        encoder_name(self.encoder, self.pixels)
+    pub fn encoder_name(&self, result: &str) -> String {
+        encoder_name(self.encoder, self.pixels, result)
     }
 
     /// Returns the line without its outcomes, which are long.

@@ -272,6 +272,17 @@ pub enum StopRequest {
     Stop,
 }
 
+impl StopRequest {
+    /// Reverses `request as i64`. The maximum of these numbers over a group is its strongest request.
+    pub fn of_number(number: i64) -> Self {
+        match number {
+            0 => Self::Continue,
+            1 => Self::Quiesce,
+            _ => Self::Stop,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunOutcome {

@@ -56,7 +56,7 @@ pub use baseline::{USUAL_PIXELS, suited_pixels, weights_pixels};
 pub use choice::Choice;
 pub use decide::decide;
 pub use diagnostics::key_of_option;
-pub use distillation::{Distillation, TeacherCost, TeacherFacts};
+pub use distillation::{Distillation, Framing, TeacherCost, TeacherFacts, TeacherView};
 pub use error::RecipeError;
 pub use facts::Facts;
 pub use images::{Auto, Bands, ImageRules, RangeSetting, RulesVersion, ValueRange, ValueRanges};
@@ -295,6 +295,14 @@ impl Recipe {
     /// Returns the ranges by which the run scales values of more than 8 bits, as far as they are known.
     pub fn value_ranges(&self) -> ValueRanges {
         self.images.fixed_ranges().or(self.measured)
+    }
+
+    /// Names the encoder that the run yields. In a distillation, readers would take "teacher" for the frozen model.
+    pub fn result_name(&self) -> &'static str {
+        match self.training.distill {
+            Some(_) => "distilled encoder",
+            None => "teacher",
+        }
     }
 
     pub fn view_cycle(&self) -> ViewCycle {

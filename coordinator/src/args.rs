@@ -73,8 +73,8 @@ pub struct Args {
     /// old.pth#key=student#input=caffe
     #[arg(long, value_name = "WEIGHTS")]
     pub init: Option<String>,
-    /// Distil a frozen model instead of training with Momentum² Teacher: a ViT, DINOv2 or ResNet, as a file, a folder, a
-    /// run, or a model's name on the Hugging Face hub
+    /// Distil a frozen model instead of training with Momentum² Teacher: a ViT, DINOv2, DINOv3 or ResNet, as a file, a
+    /// folder, a run, or owner/name on the Hugging Face hub; or any model's features of the images, as a file
     #[arg(long, value_name = "MODEL")]
     pub distill: Option<String>,
     /// Output folder. Machines that do not see it send their checkpoints over the network [default: outputs/EXPERIMENT]

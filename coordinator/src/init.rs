@@ -15,7 +15,8 @@ use m2t_common::report::CheckpointReport;
 use m2t_common::{Recipe, Step, UsageError, refuse};
 use m2t_program::log::warn_user;
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
-use m2t_run_files::{IMPORTED, INIT, ImportFindings, InitRecord, if_found, imported_weights};
+use m2t_run_files::imported::ImportRecord;
+use m2t_run_files::{IMPORTED, INIT, InitRecord, if_found, imported_weights};
 use m2t_trainer_client::{Trainer, TrainerError};
 
 use crate::Args;
@@ -72,7 +73,10 @@ pub(crate) fn import(record: &InitRecord, recipe: &Recipe, folder: &Path) -> any
         return write_record(record, folder);
     }
     write_first_checkpoint(record, recipe, folder)?;
-    for warning in ImportFindings::of(folder).warnings {
+    for warning in ImportRecord::of(folder)
+        .into_iter()
+        .flat_map(|import| import.warnings)
+    {
         warn_user(&warning);
     }
     tracing::info!(
@@ -120,7 +124,9 @@ pub(crate) fn warn_without_weights(recipe: &Recipe, folder: &Path, record: Optio
 /// The run needs its source no longer, so neither one that is gone nor a hub that is away is worth a word.
 fn warn_if_changed(record: &InitRecord, folder: &Path) {
     let source = &record.source;
-    let stated = ImportFindings::of(folder).sets;
+    let stated = ImportRecord::of(folder)
+        .map(|import| import.sets)
+        .unwrap_or_default();
     let change = match Trainer::installed().and_then(|trainer| trainer.describe_weights_offline(source)) {
         Ok(now) if now.blake3 != record.blake3 => "has changed",
         Ok(now) if !stated.is_empty() && now.sets != stated => "has changed its normalisation",

@@ -28,7 +28,8 @@ pub(crate) fn provide(recipe: &Recipe, given: Option<&TeacherFacts>, folder: &Pa
     let copied = Trainer::installed()?.copy_teacher(source, &distill.digest, folder);
     let shown = folder.display();
     let teacher = copied.map_err(|error| usage!("cannot copy the teacher to {shown}: {error}"))?;
-    for warning in &teacher.warnings {
+    // Only `m2t train` has compared a file of features with the images.
+    for warning in &given.unwrap_or(&teacher).warnings {
         warn_user(warning);
     }
     tracing::info!("the run distils {source}");
@@ -42,7 +43,7 @@ fn warn_if_changed(source: &str, digest: &str, folder: &Path) {
     }
     let now = Trainer::installed()
         .ok()
-        .map(|trainer| trainer.describe_teacher(source));
+        .map(|trainer| trainer.describe_teacher(source, None));
     if !matches!(now, Some(Ok(teacher)) if teacher.digest == digest) {
         warn_user(&format!(
             "{source} has changed since the run in {} began with it, and that run keeps the old teacher; to distil the new \

@@ -37,7 +37,7 @@ BASELINE = HERE / ("pytorch_step.py" if IS_PACKED else "../baselines/pytorch_ste
 # The checks in their order, each with its time limit in seconds.
 LIMITS = {"nccl": 60, "step": 2 * MEASUREMENT_SECONDS, "published": MEASUREMENT_SECONDS, "pytorch": MEASUREMENT_SECONDS,
           "ours": 4 * MEASUREMENT_SECONDS, "defaults": 2 * MEASUREMENT_SECONDS, "pytorch_default": MEASUREMENT_SECONDS,
-          "two_processes": 2 * MEASUREMENT_SECONDS, "kill": 90, "train": 240, "kernels": MEASUREMENT_SECONDS, "parity": 300,
+          "two_processes": 2 * MEASUREMENT_SECONDS, "kill": 90, "train": 240, "distill": 180, "kernels": MEASUREMENT_SECONDS, "parity": 300,
           "compiled": 900}
 # These time several steps.
 TIMED = {"published", "pytorch", "ours", "defaults", "pytorch_default", "compiled"}
@@ -149,6 +149,26 @@ class Check:
         steps = [json.loads(line) for line in metrics.read_text().splitlines()]
         medians = {key: statistics.median(step[key] for step in steps) for key in ("images_per_second", "data_wait")}
         return {"steps": len(steps), **medians, "losses": [steps[0]["loss"], steps[-1]["loss"]]}
+
+    def distill(self) -> dict[str, object]:
+        """Distils a short run into another, once from its network and once from its features, which the GPU computes."""
+        size = ("--classes", 4, "--train-per-class", 16, "--val-per-class", 4, "--pixels", 64)
+        self.output(self.start("m2t", "data", "synth", "data", *size))
+
+        def losses(name: str, *teacher: str) -> list[float]:
+            self.output(self.start(
+                "m2t", "train", "-f", "8x_v100_100e", "-d", f"gpu:{self.given.uuid}", "--world", 1, "-b", 8,
+                "--data", "data/train", "--output", name, "--listen", "127.0.0.1:0", "--set=steps=2",
+                "--set=warmup_epochs=0", *self.settings(), *teacher,
+            ))
+            return [json.loads(line)["loss"] for line in (self.folder / name / "metrics.jsonl").read_text().splitlines()]
+
+        losses("teacher")
+        self.output(self.start("m2t", "features", "teacher", "--data", "data/train", "--to", "rows.npy", "--gpu", self.given.uuid))
+        of_network, of_file = losses("network", "--distill", "teacher"), losses("file", "--distill", "rows.npy")
+        if abs(of_network[0] - of_file[0]) > TOLERANCE * of_file[0]:
+            raise Failed(f"the first loss is {of_network[0]} with the teacher, and {of_file[0]} with its features")
+        return {"losses": of_network, "losses_with_features": of_file}
 
     def kernels(self):
         """Lists the ten operations whose kernels take the longest."""

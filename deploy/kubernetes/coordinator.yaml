@@ -60,6 +60,7 @@ spec:
             - --http=0.0.0.0:7118
           env:
             - {name: M2T_TOKENS, value: /state/tokens} # where m2t finds its token when run in this pod
+            - {name: HF_HOME, value: /runs/.huggingface} # a teacher would fill the journal's volume
           ports:
             - {name: grpc, containerPort: 7117}
             - {name: page, containerPort: 7118}

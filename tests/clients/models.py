@@ -1,13 +1,11 @@
 """Judges and uses pretrained models without a run, and compares their features with those of their libraries.
 
-Works in the present folder, which has photographs in set/; see tests/commands/python.rs. Arguments name models of
-transformers to compare in place of the tiny ones, such as facebook/dinov2-small.
+Works in the present folder, which has photographs in set/; see tests/commands/python.rs.
 """
 
 import json
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import m2t
@@ -21,6 +19,7 @@ from safetensors.torch import load_file, save_file
 # Decoders of JPEG round in their own ways.
 FILES = [Path(f"{number}.png") for number in range(9)]
 IMAGENET = {"image_mean": [0.485, 0.456, 0.406], "image_std": [0.229, 0.224, 0.225]}
+PATCHES = "embeddings.patch_embeddings.projection"
 TINY = {"hidden_size": 24, "num_hidden_layers": 3, "num_attention_heads": 3, "patch_size": 8, "image_size": 48}
 
 
@@ -35,41 +34,11 @@ def views(pixels, inputs):
     return torch.stack([view(file) for file in FILES])
 
 
-def compare(source, network, inputs, sizes):
-    """The first of the sizes is the one that the model states."""
-    for pixels in sizes:
-        resizing = {"interpolate_pos_encoding": True} if network.config.model_type == "vit" else {}
-        expected = network.eval()(views(pixels, inputs), **resizing).last_hidden_state[:, 0].numpy()
-        found = m2t.embed(source, FILES, pixels=None if pixels == sizes[0] else pixels)
-        print(source, pixels, "differs by", abs(found - expected).max())
-        numpy.testing.assert_allclose(found, expected, atol=1e-4, rtol=0, err_msg=f"{source} at {pixels} pixels")
-
-
 def save(folder, model, inputs):
-    # Biases, scales and tokens begin as constants, which would hide a mix-up.
     for parameter in model.parameters():
         parameter.add_(0.2 * torch.randn_like(parameter))
     model.save_pretrained(folder)
     Path(folder, "preprocessor_config.json").write_text(json.dumps(inputs | {"size": 48}))
-
-
-def tiny_vits_equal_transformers():
-    halves = {"image_mean": [0.5] * 3, "image_std": [0.5] * 3}
-    vit = transformers.ViTConfig(**TINY, intermediate_size=40)
-    gated = transformers.Dinov2Config(**TINY, use_swiglu_ffn=True, qkv_bias=False, layer_norm_eps=0.01)
-    with_registers = transformers.Dinov2WithRegistersConfig(**TINY, num_register_tokens=2)
-    for folder, model, inputs in [
-        ("vit", transformers.ViTModel(vit), halves),
-        ("classifier", transformers.ViTForImageClassification(vit), halves),
-        ("dino", transformers.Dinov2Model(transformers.Dinov2Config(**TINY)), IMAGENET),
-        ("gated", transformers.Dinov2ForImageClassification(gated), IMAGENET),
-        ("registers", transformers.Dinov2WithRegistersModel(with_registers), IMAGENET),
-    ]:
-        save(folder, model, inputs)
-        compare(folder, model.base_model, inputs, [48, 28, 64])
-    shutil.copytree("dino", "pickled", ignore=shutil.ignore_patterns("*.safetensors"))
-    torch.save(load_file("dino/model.safetensors"), "pickled/pytorch_model.bin")
-    assert numpy.array_equal(m2t.embed("pickled", FILES), m2t.embed("dino/model.safetensors", FILES))
 
 
 def a_resnet_equals_torchvision_and_its_import():
@@ -112,11 +81,18 @@ def changed(folder, config=None, tensors=None):
 def what_cannot_be_computed_gets_one_sentence_and_no_file():
     cut = Path(changed("cut"), "model.safetensors")
     cut.write_bytes(cut.read_bytes()[:-100])
+    Path(changed("adapted"), "adapter_config.json").write_text("{}")
+    changed("training/checkpoint-500"), changed("training/checkpoint-1000")
     for arguments, reason in [
-        (changed("beit", {"model_type": "beit"}), "or the folder of a ViT or DINOv2"),
+        (changed("beit", {"model_type": "beit"}), 'model_type = "beit"; m2t computes'),
+        (changed("causal", {"is_causal": True}), "is_causal = true"),
+        (changed("oblong", {"image_size": [24, 96]}), "image_size = [24,96]"),
+        (changed("grey", tensors={f"{PATCHES}.weight": torch.zeros(24, 1, 8, 8)}), "its images have 1 channel"),
+        ("adapted", "merge_and_unload"),
+        ("training", "such as training/checkpoint-1000"),
         (changed("relu", {"hidden_act": "relu"}), 'hidden_act = "relu"'),
         (changed("heads", {"num_attention_heads": 5}), "5 heads for a width of 24"),
-        (changed("text", {"hidden_size": "wide"}), "invalid config.json"),
+        (changed("text", {"hidden_size": "wide"}), "has an invalid value"),
         (changed("shallow", {"num_hidden_layers": 2}), "does not know: encoder.layer.2."),
         (changed("lacking", tensors={"layernorm.bias": None}), "has no layernorm.bias"),
         (changed("narrow", tensors={"layernorm.bias": torch.zeros(5)}), "the shape [5], not [24]"),
@@ -139,11 +115,7 @@ for copy, photograph in zip(FILES, sorted(Path("set/train").glob("*/*"))[::3], s
     Image.open(photograph).save(copy)
 torch.manual_seed(0)
 torch.set_grad_enabled(False)
-for name in sys.argv[1:]:
-    processor = transformers.AutoImageProcessor.from_pretrained(name)
-    compare(name, transformers.AutoModel.from_pretrained(name), processor.to_dict(), [224, 112])
-if not sys.argv[1:]:
-    tiny_vits_equal_transformers()
-    a_resnet_equals_torchvision_and_its_import()
-    the_accuracy_of_a_vit_is_that_of_its_features()
-    what_cannot_be_computed_gets_one_sentence_and_no_file()
+save("dino", transformers.Dinov2Model(transformers.Dinov2Config(**TINY)), IMAGENET)
+a_resnet_equals_torchvision_and_its_import()
+the_accuracy_of_a_vit_is_that_of_its_features()
+what_cannot_be_computed_gets_one_sentence_and_no_file()

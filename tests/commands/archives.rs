@@ -6,7 +6,7 @@ use std::path::Path;
 
 use testbed::python;
 
-use crate::fixture::CommandFixture;
+use crate::fixture::{CommandFixture, succeed};
 
 /// The class of each image, by its content.
 type Labels = BTreeMap<Vec<u8>, String>;
@@ -50,15 +50,7 @@ fn downloads_give_the_images_labels_and_weights_of_their_folder() {
         "m2t data synth set --classes 3 --train-per-class 12 --val-per-class 3",
         0,
     );
-    let written = python
-        .args([fixture.path("set"), fixture.path("down")])
-        .output()
-        .unwrap();
-    assert!(
-        written.status.success(),
-        "{}",
-        String::from_utf8_lossy(&written.stderr)
-    );
+    succeed(python.args([fixture.path("set"), fixture.path("down")]));
     labels_are_right(&fixture);
     weights_are_equal(&fixture);
     damage_is_refused_with_little_memory(&fixture);

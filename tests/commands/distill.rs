@@ -1,6 +1,8 @@
 //! `--distill`: a run learns the features of a frozen teacher, and keeps every promise of other runs.
 
+mod features;
 mod storage;
+mod views;
 
 use std::fs;
 use std::path::PathBuf;
@@ -107,6 +109,45 @@ fn n_cached(fixture: &CommandFixture, run: &str) -> u64 {
     files.map(|file| file.metadata().unwrap().len()).sum::<u64>() / (40 + 4 * WIDTH as u64)
 }
 
+fn assert_close(found: &[f64], expected: &[f64], tolerance: f64) {
+    let is_close = |(one, other): (&f64, &f64)| (one - other).abs() < tolerance;
+    assert!(
+        found.len() == expected.len() && found.iter().zip(expected).all(is_close),
+        "{found:?} {expected:?}"
+    );
+}
+
+/// Trains into `run` on three devices, one of them with a spool. The machine of the other two is killed, and comes back.
+fn train_with_a_killed_machine(fixture: &CommandFixture, keys: &str, remove_source: impl FnOnce()) {
+    let mut coordinator = fixture.start(&format!(
+        "m2t-coordinator --experiment small.toml --data set/train --listen 127.0.0.1:0 {keys} --output run \
+         --start-devices 3 --min-devices 2"
+    ));
+    let worker = format!(
+        "M2T_CACHE= m2t-worker --coordinator {}",
+        listening_on(&coordinator)
+    );
+    // Only the coordinator needs the source, and only once.
+    remove_source();
+    let mut shared = fixture.start(&format!("{worker} --name a --devices cpu:2"));
+    let mut spooled = fixture.start(&format!("{worker} --name b --devices cpu:1 --spool spool"));
+    let deadline = Instant::now() + PATIENCE;
+    while fs::read(fixture.path("run/metrics.jsonl"))
+        .unwrap_or_default()
+        .is_empty()
+    {
+        assert!(Instant::now() < deadline, "{}", coordinator.tail());
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    shared.kill();
+    // A file of features needs no cache.
+    let _ = fs::remove_dir_all(fixture.path("run/features"));
+    let _again = fixture.start(&format!("{worker} --name a --devices cpu:1"));
+    spooled.expect_exit(0);
+    coordinator.expect_exit(0);
+    assert!(coordinator.output().contains("generation 2"));
+}
+
 #[test]
 fn three_devices_with_a_killed_machine_and_a_deleted_cache_end_at_the_digest_of_one() {
     let fixture = with_teacher();
@@ -126,32 +167,12 @@ fn three_devices_with_a_killed_machine_and_a_deleted_cache_end_at_the_digest_of_
     .unwrap();
     fixture.run(&format!("{TRAIN} --set steps=2 --output start"), 0);
     let keys = "--init start --distill vit --set steps=40 --set world=4";
-    fixture.run(&format!("{TRAIN} {keys} --output calm"), 0);
+    fixture.run(&format!("M2T_CACHE= {TRAIN} {keys} --output calm"), 0);
     assert_eq!(n_cached(&fixture, "calm"), 140);
 
-    let mut coordinator = fixture.start(&format!(
-        "m2t-coordinator --experiment small.toml --data set/train --listen 127.0.0.1:0 {keys} --output run \
-         --start-devices 3 --min-devices 2"
-    ));
-    let worker = format!("m2t-worker --coordinator {}", listening_on(&coordinator));
-    // Only the coordinator needs the source, and only once.
-    fs::remove_dir_all(fixture.path("vit")).unwrap();
-    let mut shared = fixture.start(&format!("{worker} --name a --devices cpu:2"));
-    let mut spooled = fixture.start(&format!("{worker} --name b --devices cpu:1 --spool spool"));
-    let deadline = Instant::now() + PATIENCE;
-    while fs::read(fixture.path("run/metrics.jsonl"))
-        .unwrap_or_default()
-        .is_empty()
-    {
-        assert!(Instant::now() < deadline, "{}", coordinator.tail());
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    shared.kill();
-    fs::remove_dir_all(fixture.path("run/features")).unwrap();
-    let _again = fixture.start(&format!("{worker} --name a --devices cpu:1"));
-    spooled.expect_exit(0);
-    coordinator.expect_exit(0);
-    assert!(coordinator.output().contains("generation 2"));
+    train_with_a_killed_machine(&fixture, keys, || {
+        fs::remove_dir_all(fixture.path("vit")).unwrap();
+    });
 
     let result = newest(&fixture, "run");
     assert_eq!(result.state_digest, newest(&fixture, "calm").state_digest);
@@ -207,6 +228,17 @@ fn an_automatic_run_shows_its_teacher_and_continues_from_its_mirror_without_the_
     assert_eq!(fs::read(teachers_file(&fixture, "second")).unwrap(), whole);
     fixture.run("m2t audit second", 0);
 
+    let rows = fixture.run("m2t features second --data set/val --to rows.npy", 0);
+    fixture.run("m2t report second --plots plots", 0);
+    let curves = fs::read_to_string(fixture.path("plots/accuracy.svg")).unwrap();
+    for text in [&said, &rows, &curves] {
+        assert!(
+            text.contains("distilled encoder") && !text.contains(": teacher knn"),
+            "{text}"
+        );
+    }
+    assert!(!fixture.path("plots/statistics_momentum.svg").exists());
+
     fixture.run("m2t export second --to encoder.onnx", 0);
     let card = fs::read_to_string(fixture.path("encoder.md")).unwrap();
     for text in [
@@ -215,6 +247,8 @@ fn an_automatic_run_shows_its_teacher_and_continues_from_its_mirror_without_the_
         "- k-NN teacher: ",
         "- verdict on the distilled encoder: ",
         "| distilled encoder, knn, top-1 |",
+        "| step | 16, in a run of 4 epochs |",
+        "cannot be compared with the frozen teacher's",
     ] {
         assert!(card.contains(text), "{text:?} is not in {card}");
     }
@@ -270,6 +304,17 @@ fn a_run_is_a_teacher_and_a_run_keeps_the_teacher_that_it_began_with() {
     assert_eq!(newest(&fixture, "second").recipe.model.low_dim, 64);
     // An export has the same network as its run.
     fixture.run("m2t export first --to first.safetensors", 0);
+    fixture.run("m2t export second --to second.pth", 0);
+    fixture.run("m2t report second", 0);
+    for (file, text) in [
+        ("second.md", "| initial weights | `first` |"),
+        ("report.html", "first, licence not stated"),
+    ] {
+        assert!(
+            fs::read_to_string(fixture.path(file)).unwrap().contains(text),
+            "{file}"
+        );
+    }
     let copy = teachers_file(&fixture, "second");
     fs::remove_file(&copy).unwrap();
     fixture.run(&format!("{second} --distill first.safetensors"), 0);
@@ -300,7 +345,7 @@ fn a_teacher_that_cannot_be_used_gets_one_sentence_and_no_folder() {
     let coordinator = "m2t-coordinator --experiment small.toml --data set/train --listen 127.0.0.1:0";
     for (arguments, reason) in [
         ("cut", "copy it again"),
-        ("swin", "or the folder of a ViT or DINOv2"),
+        ("swin", "is a model of the type \"swin\"; m2t computes"),
         ("nowhere.pth", "no such file"),
         ("vit --set low_dim=8", "must be 12, the width of"),
     ] {
@@ -326,14 +371,6 @@ fn gpus_in_float64_have_the_losses_of_the_cpu() {
         .current_dir(fixture.path(""))
         .env("M2T_TOKENS", fixture.path("tokens"));
     Process::start("m2t train", &mut train).expect_exit(0);
-    let (cpu, gpu) = (losses(&fixture, "cpu"), losses(&fixture, "gpu"));
-    assert!(
-        gpu.len() == 2
-            && cpu
-                .iter()
-                .zip(&gpu)
-                .all(|(own, other)| (own - other).abs() < 1e-9),
-        "{cpu:?} {gpu:?}"
-    );
+    assert_close(&losses(&fixture, "gpu"), &losses(&fixture, "cpu"), 1e-9);
     assert_eq!(gpus.races(), "");
 }

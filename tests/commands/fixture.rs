@@ -157,6 +157,14 @@ impl CommandFixture {
     }
 }
 
+/// Runs a command that must succeed. Returns its standard output, and then its standard error.
+pub(crate) fn succeed(command: &mut Command) -> [String; 2] {
+    let output = command.output().unwrap();
+    let said = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    assert!(output.status.success(), "{command:?}\n{}", said.concat());
+    said
+}
+
 pub(crate) fn listening_on(process: &Process) -> String {
     process.wait_for_line("the address it listens on", |line| {
         line.strip_prefix("listening on ").map(str::to_owned)

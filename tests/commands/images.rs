@@ -4,16 +4,13 @@ use std::path::Path;
 
 use testbed::python;
 
-use crate::fixture::CommandFixture;
+use crate::fixture::{CommandFixture, succeed};
 
 const TRAIN: &str = "m2t train -f tiny.toml --listen 127.0.0.1:0 --set steps=3";
 
 /// Runs a command line that must succeed, and returns all that it says.
 fn run(fixture: &CommandFixture, line: &str) -> String {
-    let output = fixture.command(line).output().unwrap();
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success(), "{line}\n{said}");
-    said
+    succeed(&mut fixture.command(line)).concat()
 }
 
 /// Runs a command of `clients/images.py` in the fixture's folder, with the programs in its PATH.
@@ -25,16 +22,7 @@ fn client(fixture: &CommandFixture, command: &str) -> Option<()> {
             .get_envs()
             .filter_map(|(name, value)| Some((name, value?))),
     );
-    let output = client
-        .arg(command)
-        .current_dir(fixture.folder.path())
-        .output()
-        .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    succeed(client.arg(command).current_dir(fixture.folder.path()));
     Some(())
 }
 

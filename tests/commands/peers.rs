@@ -4,7 +4,7 @@ use std::path::Path;
 
 use testbed::ClusterSettings;
 
-use crate::fixture::CommandFixture;
+use crate::fixture::{CommandFixture, succeed};
 
 /// The race's settings, with the fixed views of `lightly_steps.py`.
 const SAME_AS_LIGHTLY: &str = r#"
@@ -47,12 +47,7 @@ fn peers_get_the_network_and_the_settings_of_m2t() {
     );
     client.arg(fixture.path("outputs/lightly_cifar10/recipe.json"));
     client.arg(fixture.path("outputs/race/checkpoints/step-000000001/state.safetensors"));
-    let output = client.output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    succeed(&mut client);
 }
 
 #[test]
@@ -62,17 +57,8 @@ fn with_the_same_weights_and_batches_the_losses_are_lightlys() {
         return;
     };
     let fixture = CommandFixture::new();
-    let output = lightly
-        .arg("4")
-        .current_dir(fixture.folder.path())
-        .output()
-        .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    let theirs: Vec<f64> = serde_json::from_slice(&output.stdout).unwrap();
+    let [losses, _] = succeed(lightly.arg("4").current_dir(fixture.folder.path()));
+    let theirs: Vec<f64> = serde_json::from_str(&losses).unwrap();
 
     fixture.write("same.toml", SAME_AS_LIGHTLY);
     fixture.run(

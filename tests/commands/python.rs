@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::fixture::{CommandFixture, TINY};
+use crate::fixture::{CommandFixture, TINY, succeed};
 
 #[test]
 fn the_python_module_trains_follows_stops_and_embeds() {
@@ -21,6 +21,18 @@ fn pretrained_models_are_judged_and_used_without_a_run() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();
     client(&fixture, "models.py", &[]);
+}
+
+#[test]
+fn vits_in_every_layout_equal_their_libraries() {
+    client(&CommandFixture::new(), "vits.py", &[]);
+}
+
+#[test]
+fn any_model_is_a_teacher_through_its_features() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    client(&fixture, "any_teacher.py", &[]);
 }
 
 #[test]
@@ -97,7 +109,5 @@ fn client(fixture: &CommandFixture, name: &str, arguments: &[&str]) {
     let Some(mut client) = fixture.python(name) else {
         return;
     };
-    let output = client.args(arguments).output().unwrap();
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success(), "{said}");
+    succeed(client.args(arguments));
 }

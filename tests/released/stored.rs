@@ -73,6 +73,19 @@ fn a_stopped_distillation_continues_without_the_source_of_its_teacher() {
 }
 
 #[test]
+fn a_stored_table_of_features_is_still_the_teacher_with_its_digest() {
+    let samples = fs::read_dir(root().join("tests/released/teacher-features-1")).unwrap();
+    let [sample] = &Vec::from_iter(samples.map(|entry| entry.unwrap()))[..] else {
+        panic!("the folder has one table");
+    };
+    let folder = Folder::of(&root().join("tests/released/0.8.0"));
+    fs::copy(sample.path(), folder.path("table")).unwrap();
+    folder.run("m2t train -f distilled.toml --data data/train --listen 127.0.0.1:0 --epochs 2 --distill table --output run");
+    let copy = fs::read(folder.path("run").join(sample.file_name())).unwrap();
+    assert_eq!(copy, fs::read(sample.path()).unwrap());
+}
+
+#[test]
 fn a_mirror_restores_and_continues_with_or_without_its_folder() {
     for release in releases_with_mirrors() {
         for is_folder_lost in [true, false] {

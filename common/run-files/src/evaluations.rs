@@ -40,9 +40,14 @@ pub fn evaluations(folder: &Path, warnings: &mut Warnings) -> io::Result<Vec<Eva
 
 /// Names method and encoder, such as "kNN, teacher". Only evaluations of one kind are comparable.
 pub fn kind(evaluation: &EvaluationLine) -> String {
+    kind_in_run(evaluation, "teacher")
+}
+
+/// Like [`kind`], for a run that has another name for its `result`.
+pub fn kind_in_run(evaluation: &EvaluationLine, result: &str) -> String {
     let method = match evaluation.method {
         Method::Knn => "kNN".to_owned(),
         other => other.to_string(),
     };
-    format!("{method}, {}", evaluation.encoder_name())
+    format!("{method}, {}", evaluation.encoder_name(result))
 }

@@ -1,11 +1,11 @@
-//! Records in a run's folder from which file it was imported, so that model cards can name the origin.
+//! Records in a run's folder from which file it was imported, so that model cards and reports can name the origin.
 
 use std::fs;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) const FILE: &str = "imported.json";
+use crate::IMPORTED;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportRecord {
@@ -26,11 +26,31 @@ pub struct ImportRecord {
     pub summary: Vec<String>,
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// As the model's card states it; empty if that is not known.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub licence: String,
 }
 
 impl ImportRecord {
     /// Reads the record from a run's output folder; `None` if the run was not imported.
     pub fn of(run: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(run.join(FILE)).ok()?).ok()
+        serde_json::from_slice(&fs::read(run.join(IMPORTED)).ok()?).ok()
     }
+
+    /// Names the weights for people on other machines.
+    pub fn name(&self) -> String {
+        model_name(if self.source.is_empty() {
+            &self.file
+        } else {
+            &self.source
+        })
+    }
+}
+
+/// Returns a name on the hub or the last part of a path, as text that can stand in a code span of a table's cell.
+pub fn model_name(source: &str) -> String {
+    let path = Path::new(source);
+    let last = path.file_name().filter(|_| path.is_absolute());
+    let name = last.map_or(source.into(), |name| name.to_string_lossy());
+    name.replace(|c: char| c.is_control() || "`|".contains(c), " ")
 }

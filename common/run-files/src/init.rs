@@ -84,22 +84,6 @@ impl From<InitRecord> for InitialWeights {
     }
 }
 
-/// What the account of an import says beside the weights. The accounts of earlier releases have none of it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
-pub struct ImportFindings {
-    /// The network and the normalisation that the source stated, as values of `--set`.
-    pub sets: Vec<String>,
-    pub warnings: Vec<String>,
-}
-
-impl ImportFindings {
-    pub fn of(folder: &Path) -> Self {
-        let bytes = std::fs::read(folder.join(IMPORTED)).unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
-    }
-}
-
 /// Returns the weights that the account of an import in `folder` names.
 pub fn imported_weights(folder: &Path) -> Option<InitialWeights> {
     let account: serde_json::Value =

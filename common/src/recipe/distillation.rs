@@ -10,7 +10,7 @@ use super::validate::{Checked, Validator};
 
 /// The table `[distill]`. The teacher's source is in `run.distill_source` instead, because only its digest affects the
 /// result.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Distillation {
     /// BLAKE3 of the run's copy of the teacher. Empty until `--distill` has been read.
@@ -19,6 +19,37 @@ pub struct Distillation {
     /// Side of the images that the teacher sees.
     #[serde(default = "usual_pixels")]
     pub pixels: u32,
+    /// This and `crop` are left out at their defaults, so that recipes from before them keep their digests.
+    #[serde(default, skip_serializing_if = "is_usual_view")]
+    pub view: TeacherView,
+    /// See [`Framing::crop`].
+    #[serde(default = "usual_crop", skip_serializing_if = "is_usual_crop")]
+    pub crop: f64,
+}
+
+/// No valid recipe has a NaN.
+impl Eq for Distillation {}
+
+/// How an image is resized for the teacher.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TeacherView {
+    /// By its shorter side, in proportion.
+    #[default]
+    Centre,
+    /// To a square.
+    Squeezed,
+    /// The teacher is a file of features, and sees no image.
+    None,
+}
+
+/// Which part of an image a network with fixed weights sees.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Framing {
+    /// Whether the image is resized to a square, and not in proportion.
+    pub is_squeezed: bool,
+    /// The share of the resized image's shorter side that is cut from its centre.
+    pub crop: f64,
 }
 
 /// What `m2t-trainer teacher` says about a model.
@@ -32,6 +63,8 @@ pub struct TeacherFacts {
     pub width: u32,
     /// Side of the images that it was made for.
     pub pixels: u32,
+    pub view: TeacherView,
+    pub crop: f64,
     pub cost: TeacherCost,
     /// As its model card states it; empty if that is not known.
     pub licence: String,
@@ -40,7 +73,7 @@ pub struct TeacherFacts {
 }
 
 /// The multiply-adds of a network that cuts an image into patches. A ResNet has patches of one pixel.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TeacherCost {
     /// Side of a patch. No image may be smaller.
     pub patch: u32,
@@ -55,13 +88,52 @@ fn usual_pixels() -> u32 {
     USUAL_PIXELS
 }
 
+fn usual_crop() -> f64 {
+    Framing::USUAL.crop
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_usual_crop(crop: &f64) -> bool {
+    crop.to_bits() == usual_crop().to_bits()
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_usual_view(view: &TeacherView) -> bool {
+    *view == TeacherView::default()
+}
+
+impl Framing {
+    /// That of all evaluations: 224 of 256 pixels.
+    pub const USUAL: Self = Self {
+        is_squeezed: false,
+        crop: 0.875,
+    };
+
+    /// Returns the shorter side of the image from which a view of this side is cut.
+    pub fn resized_side(self, pixels: u32) -> u64 {
+        (f64::from(pixels) / self.crop).round() as u64
+    }
+}
+
 impl Distillation {
     const PREFIX: &str = "teacher-";
     const SUFFIX: &str = ".safetensors";
 
     /// Returns the name of the teacher's file in the output folder, and in a spool.
     pub fn file_name(&self) -> String {
-        format!("{}{}{}", Self::PREFIX, self.digest, Self::SUFFIX)
+        Self::file_of_digest(&self.digest)
+    }
+
+    pub fn file_of_digest(digest: &str) -> String {
+        format!("{}{digest}{}", Self::PREFIX, Self::SUFFIX)
+    }
+
+    /// Returns `None` for a file of features.
+    pub fn framing(&self) -> Option<Framing> {
+        (self.view != TeacherView::None).then_some(Framing {
+            is_squeezed: self.view == TeacherView::Squeezed,
+            crop: self.crop,
+        })
     }
 
     /// Returns the digest that a file must have, if `name` is that of a teacher's file.
@@ -77,6 +149,11 @@ impl Distillation {
         let problem = "is not the digest of a teacher; leave it out, and give --distill MODEL";
         check.refuse("distill.digest", &[], problem)
     }
+}
+
+impl TeacherFacts {
+    /// In a file of features, this folder stands for the held-out images, whatever theirs is called.
+    pub const HELD_OUT: &str = "held-out/";
 }
 
 impl TeacherCost {

@@ -6,6 +6,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::TeacherView;
 use super::choice::Choice;
 use super::error::RecipeError;
 use super::facts::{Facts, Situation, Weights};
@@ -135,6 +136,10 @@ impl<'a> Draft<'a> {
                 teacher.width
             );
             check.refuse("low_dim", &[], problem)
+        } else if (distill.view == TeacherView::None) != (teacher.view == TeacherView::None) {
+            let problem =
+                format!("is \"none\" for a file of features, and only then; leave out the key for {source}");
+            check.refuse("distill.view", &[], problem)
         } else if distill.pixels < teacher.cost.patch {
             let problem = format!(
                 "must be at least {}, the side of a patch of {source}",

@@ -1,7 +1,7 @@
 //! What evaluations, measures and a frozen teacher cost, in units of the time that training on one image takes.
 
 use super::automatic::passes_an_image;
-use super::{EvaluationMode, Model, Recipe, TrainingPlan, baseline};
+use super::{Dtype, EvaluationMode, Model, Recipe, TrainingPlan, baseline};
 
 /// A pass without gradients takes about this share of the time of the average pass in training.
 const INFERENCE_SHARE: f64 = 0.72;
@@ -16,7 +16,7 @@ pub(super) struct Judged<'a> {
     pub(super) pixels: u32,
     /// The value of `run.weights_pixels`.
     pub(super) weights_pixels: u32,
-    /// Multiply-adds of the frozen teacher, if the run distils.
+    /// Multiply-adds of the frozen teacher, if the run distils; 0 for a file of features.
     pub(super) teacher: Option<f64>,
     /// Typical length of the images' shorter side.
     pub(super) side: u32,
@@ -68,6 +68,12 @@ impl Recipe {
     }
 
     fn cost_of_an_image(&self, side: u32) -> JudgingCost {
+        // A frozen teacher stays in float32.
+        let slowness = if self.training.dtype == Dtype::Bfloat16 {
+            2.0
+        } else {
+            1.0
+        };
         JudgingCost::of(&Judged {
             model: &self.model,
             pixels: self.training.pixels,
@@ -76,7 +82,7 @@ impl Recipe {
                 .training
                 .distill
                 .as_ref()
-                .map(|_| self.run.distill_multiply_adds),
+                .map(|_| slowness * self.run.distill_multiply_adds),
             side,
         })
     }
@@ -93,7 +99,7 @@ impl JudgingCost {
         Self {
             pass: pass_at(pixels),
             start: pass_at(pixels) + others.into_iter().map(pass_at).sum::<f64>(),
-            teacher: judged.teacher.map_or(0.0, of_teacher),
+            teacher: judged.teacher.filter(|cost| *cost > 0.0).map_or(0.0, of_teacher),
         }
     }
 }

@@ -19,6 +19,7 @@ fn bounds(key: &str) -> Option<[f64; 2]> {
         "channels" => [1.0, 1024.0],
         "hidden_dim" | "low_dim" | "world" => [1.0, 65_536.0],
         "pixels" | "distill.pixels" => [8.0, 4096.0],
+        "distill.crop" => [0.1, 1.0],
         "threads_per_device" | "run.loader_threads" | "run.loader_ahead" => [1.0, 1024.0],
         "lr256" | "trust_coefficient" | "run.restarts" => [0.0, 1e6],
         "momentum" | "weight_decay" | "parameter_momentum" | "run.replaced_limit" => [0.0, 1.0],

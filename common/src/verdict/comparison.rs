@@ -47,7 +47,7 @@ pub enum Change {
 
 /// An encoder's accuracy and cost at one image size.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, Display)]
-#[display("{:.1} % at {pixels} pixels, {} multiply-adds an image", 100.0 * top1, with_prefix(*multiply_adds))]
+#[display("{:.1} % {}", 100.0 * top1, self.size_and_cost())]
 pub struct Figure {
     /// Step of the state.
     pub step: Step,
@@ -55,7 +55,7 @@ pub struct Figure {
     pub top1: f64,
     /// Side of the images.
     pub pixels: u32,
-    /// Multiply-adds to embed one image.
+    /// Multiply-adds to embed one image; 0 for a teacher that is a file of features, whose size is unknown too.
     pub multiply_adds: f64,
 }
 
@@ -158,6 +158,17 @@ impl Finding {
 }
 
 impl Figure {
+    fn size_and_cost(&self) -> String {
+        if self.multiply_adds <= 0.0 {
+            return "by its file of features".to_owned();
+        }
+        format!(
+            "at {} pixels, {} multiply-adds an image",
+            self.pixels,
+            with_prefix(self.multiply_adds)
+        )
+    }
+
     pub(super) fn of(line: &EvaluationLine, recipe: &Recipe) -> Self {
         let pixels = line.pixels.unwrap_or(recipe.training.pixels);
         Self {

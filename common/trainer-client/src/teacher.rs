@@ -9,9 +9,15 @@ use crate::call::{Trainer, TrainerError};
 use crate::weights::weights_source;
 
 impl Trainer {
-    /// Fetches and reads the model of `--distill`. A terminal shows the progress of a download.
-    pub fn describe_teacher(&self, source: &str) -> Result<TeacherFacts, UsageError> {
-        self.describe(self.command(["teacher", "--", source]), "--distill", source)
+    /// Fetches and reads the model of `--distill`. A terminal shows the progress of a download. A file of features must
+    /// have a row for each image of `data`.
+    pub fn describe_teacher(&self, source: &str, data: Option<&Path>) -> Result<TeacherFacts, UsageError> {
+        let mut command = self.command(["teacher"]);
+        if let Some(data) = data {
+            command.arg("--data").arg(data);
+        }
+        command.args(["--", source]);
+        self.describe(command, "--distill", source)
     }
 
     /// Writes the teacher's file into `folder`, if the model of `source` has this `digest`.
@@ -32,12 +38,13 @@ pub fn given_teacher(
     typed: &str,
     begun: Option<&Recipe>,
     folder: &Path,
+    data: Option<&Path>,
 ) -> Result<Option<TeacherFacts>, UsageError> {
     let source = weights_source(typed);
     let describe = || {
         Trainer::installed()
             .map_err(UsageError::of)?
-            .describe_teacher(&source)
+            .describe_teacher(&source, data)
     };
     let Some(begun) = begun else {
         return describe().map(Some);

@@ -88,7 +88,12 @@ impl Core {
         if !self.evaluations.lines.iter().any(repeats) {
             let was_below = self.below_start().is_some();
             self.evaluations.lines.push(line.clone());
-            self.notify(Notice::Evaluated { epoch, evaluation });
+            let result = self.settings.recipe.result_name();
+            self.notify(Notice::Evaluated {
+                epoch,
+                evaluation: Box::new(evaluation),
+                result,
+            });
             self.out.push(Effect::WriteEvaluation(Box::new(line)));
             if !was_below && let Some(verdict) = self.below_start() {
                 self.notify(Notice::Judged { verdict });

@@ -108,13 +108,15 @@ pub enum Notice {
     #[error(
         "{}: {} {} {:.2} % of {} held-out images{}",
         if .evaluation.step.0 == 0 { "at the start".to_owned() } else { format!("after epoch {epoch}") },
-        .evaluation.encoder_name(), .evaluation.method, 100.0 * .evaluation.top1(), .evaluation.n_images,
+        .evaluation.encoder_name(.result), .evaluation.method, 100.0 * .evaluation.top1(), .evaluation.n_images,
         context_clause(.evaluation.context)
     )]
     Evaluated {
         /// Number of complete epochs.
         epoch: u64,
-        evaluation: Evaluation,
+        evaluation: Box<Evaluation>,
+        /// What the run calls its result.
+        result: &'static str,
     },
     #[error("{verdict}")]
     Judged { verdict: Verdict },

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use m2t_bucket::BucketError;
 use m2t_common::Generation;
 use m2t_common::journal::JournalState;
 use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
+use m2t_common::recipe::Distillation;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::seal::SEAL;
 use m2t_run_files::{if_found, is_record, record_names};
@@ -47,7 +49,12 @@ pub(super) struct Uploader {
     /// Why the run's newest checkpoint cannot be copied.
     pub(super) obstacle: Option<String>,
     flaws: Flaws,
+    /// The frozen teacher as it was last read.
+    teacher: Option<(Stamp, Vec<String>)>,
 }
+
+/// Inode, size and time of the last change of a file.
+type Stamp = (u64, u64, i64, i64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pass {
@@ -88,6 +95,7 @@ impl Uploader {
             newest: None,
             obstacle: None,
             flaws: Flaws::new(store.url().to_string()),
+            teacher: None,
         }
     }
 
@@ -236,7 +244,10 @@ impl Uploader {
         // The seal is written before its record, while the other files may still change.
         names.retain(|name| name != SEAL || journalled.seal.is_some());
         for name in names {
-            let hashes = if let Some(content) = comparison.mended(&name)? {
+            let stamp = self.stamp_of_teacher(&name);
+            let hashes = if let Some(hashes) = self.unchanged_teacher(stamp)? {
+                hashes
+            } else if let Some(content) = comparison.mended(&name)? {
                 let size = self.flaws.sound_size(&name, io::Cursor::new(&content), view)?;
                 self.objects.provide_segments(content.take(size))?
             } else if let Some(mut file) =
@@ -251,9 +262,31 @@ impl Uploader {
             } else {
                 continue;
             };
+            if let Some(stamp) = stamp {
+                self.teacher = Some((stamp, hashes.clone()));
+            }
             snapshot.files.insert(name, hashes);
         }
         Ok(snapshot)
+    }
+
+    fn stamp_of_teacher(&self, name: &str) -> Option<Stamp> {
+        Distillation::digest_of_file(name)?;
+        let file = self.output.join(name).metadata().ok()?;
+        Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+    }
+
+    /// Returns the segments of a teacher that has not changed here or in the mirror. It may take gigabytes to read.
+    fn unchanged_teacher(&mut self, stamp: Option<Stamp>) -> Result<Option<Vec<String>>, BucketError> {
+        let Some((_, hashes)) = self.teacher.as_ref().filter(|(then, _)| Some(*then) == stamp) else {
+            return Ok(None);
+        };
+        for hash in hashes {
+            if !self.objects.has(&segment(hash), hash)? {
+                return Ok(None);
+            }
+        }
+        Ok(Some(hashes.clone()))
     }
 
     /// Uploads a checkpoint's state, unless the mirror has it or the folder's is damaged.

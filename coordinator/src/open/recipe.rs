@@ -31,7 +31,7 @@ impl Decision {
         let mut facts = given_facts()?;
         facts.begun = m2t_run_files::begun_recipe(folder);
         if let (Some(typed), None) = (&args.distill, &facts.teacher) {
-            facts.teacher = m2t_trainer_client::given_teacher(typed, facts.begun.as_ref(), folder)?;
+            facts.teacher = m2t_trainer_client::given_teacher(typed, facts.begun.as_ref(), folder, None)?;
         }
         let init = match init::source(args, provisional, folder)? {
             None => None,

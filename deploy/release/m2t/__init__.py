@@ -14,6 +14,7 @@ from ._features import embed
 from ._images import image_options, is_image, load_image
 from ._preprocessing import Preprocessing
 from ._run import Run, read_metrics
+from ._teacher import save_features
 from ._training import Training, train
 from ._weights import load_encoder
 
@@ -31,6 +32,7 @@ __all__ = [
     "load_encoder",
     "load_image",
     "read_metrics",
+    "save_features",
     "train",
 ]
 

@@ -37,6 +37,8 @@ def embed(
     pixels: int | None = ...,
     bands: Sequence[int] | None = ...,
     all_images: bool = ...,
+    projector: bool = ...,
+    gpu: int | str | None = ...,
     return_files: Literal[False] = ...,
 ) -> Features: ...
 @overload
@@ -49,6 +51,8 @@ def embed(
     pixels: int | None = ...,
     bands: Sequence[int] | None = ...,
     all_images: bool = ...,
+    projector: bool = ...,
+    gpu: int | str | None = ...,
     return_files: Literal[True],
 ) -> tuple[Features, list[str]]: ...
 def embed(
@@ -60,12 +64,14 @@ def embed(
     pixels: int | None = None,
     bands: Sequence[int] | None = None,
     all_images: bool = False,
+    projector: bool = False,
+    gpu: int | str | None = None,
     return_files: bool = False,
 ) -> Features | tuple[Features, list[str]]:
     """Returns the features [N, d] that an encoder gives the images.
 
-    `run` is a run, a checkpoint, an export, or a pretrained ResNet, ViT or DINOv2: a file, a folder, or its name on the
-    Hugging Face hub.
+    `run` is a run, a checkpoint, an export, or a pretrained ResNet, ViT, DINOv2 or DINOv3: a file, a folder, or its name
+    on the Hugging Face hub.
 
     `images` is one of these:
 
@@ -76,7 +82,8 @@ def embed(
       is an InputError.
 
     Of a run it takes the teacher of the newest checkpoint, unless `best` or `side` say otherwise. `pixels` and
-    `bands` replace the size and the channels with which the encoder was trained.
+    `bands` replace the size and the channels with which the encoder was trained. `projector` returns the outputs of a
+    run's projector. `gpu` is the number or UUID of a GPU to compute on.
     """
     from safetensors.numpy import load_file
 
@@ -91,7 +98,7 @@ def embed(
         table = scratch / "features.safetensors"
         options = _programs.options(data=data, to=table, best=best, side=side, threads=len(os.sched_getaffinity(0)))
         numbers = None if bands is None else ",".join(map(str, bands))
-        options += _programs.options(pixels=pixels, bands=numbers, all_images=all_images)
+        options += _programs.options(pixels=pixels, bands=numbers, all_images=all_images, projector=projector, gpu=gpu)
 
         def reword(sentence: str) -> str:
             return sentence if given is None else _with_given_names(sentence, data, given)

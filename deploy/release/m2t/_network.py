@@ -34,7 +34,11 @@ class Encoder(ResNet):  # type: ignore[misc, unused-ignore]
             for stage, depth in enumerate(depths):
                 layer = self._make_layer(block, width << stage, depth, stride=1 if stage == 0 else 2)
                 setattr(self, f"layer{stage + 1}", layer)
-        self.fc = nn.Identity()
+        self.fc: nn.Module = nn.Identity()
+        if "fc.3.weight" in weights:  # m2t export --projector
+            (hidden, n_features), n_outputs = weights["fc.0.weight"].shape, len(weights["fc.3.weight"])
+            layers = nn.Linear(n_features, hidden), nn.BatchNorm1d(hidden), nn.ReLU(), nn.Linear(hidden, n_outputs)
+            self.fc = nn.Sequential(*layers)
         self.load_state_dict(weights)
         if preprocessing is not None:
             self.preprocessing = preprocessing

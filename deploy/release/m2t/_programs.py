@@ -79,6 +79,14 @@ def options(**values: object) -> list[str]:
     return words
 
 
+def paths(data: AnyPath | Sequence[AnyPath]) -> list[str]:
+    """Returns the words for one path of images, or for several."""
+    given = [data] if isinstance(data, str | os.PathLike) else data
+    if not given:
+        raise _errors.InputError("data is an empty list; name a folder with images")
+    return [os.fspath(path) for path in given]
+
+
 def sets(keys: Mapping[str, Any]) -> list[str]:
     """Returns an option `--set` for each recipe key. JSON's numbers, texts and lists are TOML's."""
     words = []

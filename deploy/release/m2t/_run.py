@@ -72,13 +72,19 @@ class Run:
         return load_encoder(self, best=best, side=side)
 
     def export(
-        self, to: AnyPath, *, format: Format | None = None, best: bool = False, side: Side | None = None
+        self,
+        to: AnyPath,
+        *,
+        format: Format | None = None,
+        best: bool = False,
+        side: Side | None = None,
+        projector: bool = False,
     ) -> Path:
         """Writes the encoder and its card as `m2t export` does, and returns `to`.
 
         The extension sets the format of a file. The formats `timm` and `transformers` are folders.
         """
-        options = _programs.options(to=to, format=format, best=best, side=side)
+        options = _programs.options(to=to, format=format, best=best, side=side, projector=projector)
         _programs.call(["export", *options, "--", str(self.path)])
         return Path(to)
 

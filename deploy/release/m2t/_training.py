@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import os
+import shutil
+import tempfile
+import weakref
 from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
-from . import _programs
+from . import _programs, _teacher
 from ._errors import Error, InputError, Stopped
 from ._process import TrainProcess
 from ._programs import AnyPath
@@ -19,7 +23,8 @@ def train(
     data: AnyPath | Sequence[AnyPath],
     *,
     init: AnyPath | None = None,
-    distill: AnyPath | None = None,
+    distill: AnyPath | Callable[..., Any] | None = None,
+    preprocess: Callable[..., Any] | None = None,
     output: AnyPath | None = None,
     experiment: AnyPath | None = None,
     epochs: int | None = None,
@@ -41,6 +46,8 @@ def train(
     keys, such as `{"augment.hue": 0.05}`, and `arguments` any further words of the command. The same call continues a
     stopped run, and returns a finished one.
 
+    `distill` may also be a model of any library, with `preprocess`; see `save_features`.
+
     The run's warnings are warnings of Python, but never become errors.
     Without `progress`, nothing else is shown. Without `wait`, the call
     returns as soon as the run has begun.
@@ -52,7 +59,6 @@ def train(
     """
     options = _programs.options(
         init=init,
-        distill=distill,
         output=output,
         experiment=experiment,
         epochs=epochs,
@@ -64,12 +70,36 @@ def train(
         extend=extend,
         tensorboard=tensorboard,
     )
-    paths = [data] if isinstance(data, str | os.PathLike) else data
-    if not paths:
-        raise InputError("data is an empty list; name a folder with images")
-    words = [*options, *_programs.sets(set or {}), *arguments, "--", *(os.fspath(path) for path in paths)]
-    run = Training(TrainProcess(words, is_shown=progress))
+    words = [*options, *_programs.sets(set or {}), *arguments, "--", *_programs.paths(data)]
+    if isinstance(distill, tuple) and preprocess is None:
+        distill, preprocess = distill
+    if callable(distill):
+        process = _with_model(distill, preprocess, words, output, progress=progress)
+    elif preprocess is not None or not isinstance(distill, str | os.PathLike | None):
+        raise InputError("distill takes a path or a model's name alone, or a model with preprocess")
+    else:
+        process = TrainProcess([*_programs.options(distill=distill), *words], is_shown=progress)
+    run = Training(process)
     return run.wait() if wait else run
+
+
+def _with_model(
+    model: Callable[..., Any],
+    preprocess: Callable[..., Any] | None,
+    words: Sequence[str],
+    output: AnyPath | None,
+    *,
+    progress: bool,
+) -> TrainProcess:
+    """Returns the process of a run whose teacher is the model's features. The run keeps a copy of their file."""
+    file = Path(tempfile.mkdtemp(prefix="m2t-"), _teacher.name_of(model))
+    process = TrainProcess([f"--distill={file}", *words], is_shown=progress)
+    weakref.finalize(process, shutil.rmtree, file.parent, ignore_errors=True)
+    if output is not None and (copy := _teacher.copy_in(output, model, preprocess, words)):
+        file.symlink_to(copy)
+    else:
+        _teacher.write(model, preprocess, words, file, progress=progress)
+    return process
 
 
 class Training(Run):

@@ -95,7 +95,8 @@ pub(super) fn page(root: &Path) -> Result<String> {
          `--cache-features`.\n\n\
          `--distill` sets `distill.digest`, `low_dim`, `run.distill_source`, `run.distill_licence` and \
          `run.distill_multiply_adds`. `distill.pixels`, the side of the images that the teacher sees, is the teacher's own \
-         unless you set it.\n",
+         unless you set it. So are `distill.view`, which is `centre` for resizing in proportion, `squeezed` for resizing to \
+         a square and `none` for a file of features, and `distill.crop`, the share of the resized side that is kept.\n",
     );
     text.push_str(&published()?);
     Ok(text)

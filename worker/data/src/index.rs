@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use m2t_common::machine_protocol::DatasetInfo;
-use m2t_common::sampler::Sample;
+use m2t_common::sampler::{Permutation, Sample};
 
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
@@ -102,6 +102,14 @@ impl Index {
             picked: Some(samples.map(|sample| self.row(sample)).collect()),
             ..self.clone()
         }
+    }
+
+    /// Returns at most `n` samples from all classes, always the same ones.
+    pub fn some(&self, n: u64) -> Vec<Sample> {
+        let permutation = Permutation::new(self.n_samples(), 0, 0);
+        (0..n.min(self.n_samples()))
+            .map(|place| Sample(permutation.at(place)))
+            .collect()
     }
 
     /// Returns the number that a sample has in `whole`, if this index is that one or was picked from it.

@@ -2,6 +2,7 @@
 
 mod decode;
 mod packs;
+mod pictures;
 mod summary;
 
 use std::io::Write;
@@ -20,6 +21,7 @@ use m2t_data::decode::DecodeRules;
 use m2t_data::labels::TableOptions;
 use m2t_data::{Cache, IndexError, Note, Opener, Progress, check, classes, masks};
 pub use packs::{PackOptions, UnpackOptions, pack, unpack};
+pub use pictures::{PicturesOptions, pictures};
 
 #[derive(Args)]
 #[command(

@@ -119,6 +119,9 @@ enum DataCommand {
     Pack(data::PackOptions),
     /// Restore a data folder from its packed files
     Unpack(data::UnpackOptions),
+    /// Write the decoded images of a run to standard output, for the Python module
+    #[command(hide = true)]
+    Pictures(data::PicturesOptions),
 }
 
 #[derive(Args)]
@@ -188,6 +191,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Data(DataCommand::Arrange(options)) => data::arrange(options, &mut Messages),
         Command::Data(DataCommand::Pack(options)) => data::pack(options, &mut Messages),
         Command::Data(DataCommand::Unpack(options)) => data::unpack(options, &mut Messages),
+        Command::Data(DataCommand::Pictures(options)) => data::pictures(&options, &mut Results),
         Command::Checkpoint(CheckpointCommand::Digest { path }) => m2t::run_trainer(&["digest".into(), path]),
         Command::Knn(arguments) => arguments.run("knn"),
         Command::Probe(arguments) => arguments.run("probe"),

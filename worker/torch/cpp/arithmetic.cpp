@@ -20,4 +20,9 @@ char* m2t_arithmetic(uint8_t deterministic, uint8_t tf32) {
   });
 }
 
+// Products of matrices are nearly all the work of a vision transformer.
+char* m2t_tf32_products(uint8_t tf32) {
+  return m2t::guarded([&] { at::globalContext().setAllowTF32CuBLAS(tf32); });
+}
+
 }  // extern "C"

@@ -169,6 +169,7 @@ unsafe extern "C" {
 
     pub(crate) fn m2t_keep_memory() -> *mut c_char;
     pub(crate) fn m2t_arithmetic(deterministic: u8, tf32: u8) -> *mut c_char;
+    pub(crate) fn m2t_tf32_products(tf32: u8) -> *mut c_char;
 
     pub(crate) fn m2t_stream_enter(gpu: i8, side: u8, out: *mut *mut c_void) -> *mut c_char;
     pub(crate) fn m2t_stream_leave(guard: *mut c_void);

@@ -1,6 +1,18 @@
 //! Computes the features of images with networks whose weights are fixed.
+//!
+//! Evaluations, commands, linear heads and teachers share this code, so an encoder has the same features everywhere.
+//! [`Encoder`] is a network with its view of images, and [`Pass`] is the loop over the chunks of an [`ImageSet`].
 
 pub mod cache;
-pub mod encoder;
-pub mod resnet;
+mod encoder;
+mod images;
+mod open;
+mod pass;
+mod resnet;
 pub mod teacher;
+
+pub use encoder::{Embedder, Encoder};
+pub use images::{CHUNK, Chunk, ChunkImages, ChunkLabels, ImageSet, LoadChunk};
+pub use open::{Choice, Opened, Origin};
+pub use pass::{NoObserver, Pass, PassError, PassObserver};
+pub use resnet::FrozenResnet;

@@ -1,5 +1,5 @@
 //! Evaluates encoders on all devices of a group together. The methods are nearest neighbours and a linear
-//! probe on the features of student and teacher, or a trained linear head.
+//! probe on the features of any encoder, or a trained linear head.
 //!
 //! ```text
 //!  rounds: each device computes the features of one chunk ─► all confirm success ─► next round
@@ -11,18 +11,17 @@
 //! sums are exact. An offline evaluation runs this code with a group of one device.
 
 pub mod accuracy;
+mod classifiers;
 pub mod folders;
-mod lockstep;
+pub mod folds;
 pub mod measures;
 pub mod neighbours;
 pub mod overlap;
 pub mod probe;
-mod state;
 
-use anyhow::Context;
-use m2t_common::evaluation::{AccuracyContext, KnnSettings, Method, Outcomes};
-use m2t_common::machine_protocol::StopRequest;
-use m2t_common::recipe::{EvaluationMode, Recipe};
+use anyhow::{Context, anyhow};
+use m2t_common::evaluation::{AccuracyContext, Method, Outcomes};
+use m2t_common::recipe::{EvaluationMode, RunConfig};
 use m2t_common::sampler::{Permutation, Sample};
 use m2t_data::Index;
 use m2t_data::held_out::require_same_classes;
@@ -31,46 +30,34 @@ use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::Tensor;
 
-use crate::embedding::resnet::{CHUNK, ChunkImages, ChunkLabels, Embedder, ImageSet};
+use crate::embedding::{Embedder, ImageSet, Pass, PassError};
 use crate::model::unit;
 use accuracy::{Accuracy, Counts};
+pub use classifiers::FeatureClassifier;
 use folders::Folders;
-pub use lockstep::EvaluationGroup;
-use neighbours::NeighbourSearch;
+use neighbours::{ChunkFeatures, DeviceFeatures};
 use overlap::{Copies, Overlap};
-use probe::{N_CHOOSING, RidgeErrors, RidgeSums};
 
 /// One of so many training images is held out if there are no others.
 const N_PARTS: usize = 5;
 
 #[derive(Clone, Debug)]
+pub struct EvaluationSettings {
+    pub classifiers: Vec<FeatureClassifier>,
+    /// The most images with known classes, and the most held-out ones.
+    pub limits: Option<[u64; 2]>,
+}
+
+#[derive(Clone, Debug)]
 pub struct Evaluator {
     /// Images with known classes, for neighbours and probe.
     pub memory: ImageSet,
-    /// Images to classify.
+    /// Images to classify. They may be training images, which the classifiers then leave out.
     pub held_out: ImageSet,
-    /// Whether those are some of the training images, which the classifiers leave out.
-    pub is_within_data: bool,
     /// Of the held-out images.
-    pub folders: Folders,
-    pub n_classes: u32,
-    pub settings: KnnSettings,
-}
-
-/// Why an evaluation has no result.
-#[derive(Debug, thiserror::Error)]
-pub enum EvaluationError {
-    /// A device could not do its part. It gets the cause; all other devices learn which one it was.
-    #[error("{0}")]
-    Failed(String),
-    /// A stop request interrupted the evaluation on all devices. It is repeated after the resume.
-    #[error("the evaluation was stopped")]
-    Interrupted(StopRequest),
-    #[error(transparent)]
-    Collective(#[from] TorchError),
-    /// The probe's regression has no solution.
-    #[error("{0:#}")]
-    Unsolvable(anyhow::Error),
+    folders: Folders,
+    n_classes: u32,
+    classifiers: Vec<FeatureClassifier>,
 }
 
 /// The result of one encoder or classifier by one method.
@@ -83,91 +70,56 @@ pub struct Score {
 }
 
 /// What one device has classified.
-struct Counted<'a> {
+struct Counted {
     accuracy: Accuracy,
-    /// Numbers of the held-out images, in the order in which they were counted.
-    images: &'a [u64],
+    /// The held-out images, in the order in which they were counted.
+    images: Vec<Sample>,
 }
 
-/// An encoder's unit-length features of this device's chunks.
-#[derive(Debug)]
-pub struct DeviceFeatures {
-    pub width: i64,
-    /// Of images with known classes.
-    pub memory: Vec<ChunkFeatures>,
-    pub held_out: Vec<ChunkFeatures>,
+/// What a device has seen of its chunks.
+struct Embedded {
+    /// By encoder.
+    features: Vec<DeviceFeatures>,
+    thumbnails: DeviceFeatures,
+    /// Held-out images that pretraining sees, too.
+    n_also_trained: u64,
 }
 
-#[derive(Debug)]
-pub struct ChunkFeatures {
-    pub chunk: u64,
-    /// [n, D].
-    pub rows: Tensor,
-    pub labels: ChunkLabels,
-}
-
-impl DeviceFeatures {
-    /// Splits `chunks` at `n_memory`. A device without a chunk gets the feature width from the others.
-    fn new(chunks: Vec<ChunkFeatures>, n_memory: u64, group: &dyn Collective) -> Result<Self, TorchError> {
-        let own = chunks.first().map_or(0, |features| features.rows.size()[1]);
-        let width = group.combine(&[own], ReduceOp::Max)?[0];
-        let (memory, mut held_out): (Vec<_>, Vec<_>) =
-            chunks.into_iter().partition(|features| features.chunk < n_memory);
-        for features in &mut held_out {
-            features.chunk -= n_memory;
+impl EvaluationSettings {
+    pub fn of(run: &RunConfig) -> Self {
+        Self {
+            classifiers: vec![
+                FeatureClassifier::Knn(run.knn_settings()),
+                FeatureClassifier::Probe { ridge: None },
+            ],
+            limits: (run.evaluate == EvaluationMode::Light)
+                .then_some([run.light_training_images, run.light_held_out_images]),
         }
-        Ok(Self {
-            width,
-            memory,
-            held_out,
-        })
     }
 }
-
-/// Follows the progress of an evaluation, and can interrupt it.
-pub trait EvaluationObserver {
-    /// Reports the number of finished rounds, and their total.
-    fn progress(&self, _round: u64, _of: u64) {}
-    /// Returns the stop request that this device has received.
-    fn stop_request(&self) -> StopRequest {
-        StopRequest::Continue
-    }
-    /// Loads a chunk of images. May wait until they can be read.
-    fn load(&self, images: &ImageSet, chunk: u64) -> anyhow::Result<ChunkImages> {
-        images.images(chunk)
-    }
-}
-
-/// For evaluations that nobody follows or interrupts.
-#[derive(Clone, Copy, Debug)]
-pub struct NoObserver;
-
-impl EvaluationObserver for NoObserver {}
 
 impl Evaluator {
-    /// Creates the evaluation that a recipe asks for. Fails if the two folders have different classes.
-    pub fn new(recipe: &Recipe, train: &Index, held_out: &Index) -> anyhow::Result<Self> {
-        let train = &train.labelled();
-        let held_out = &held_out.labelled();
-        require_same_classes(train, held_out)?;
-        let crop = CenterCrop::of(recipe);
-        let images = |index, n_light| match recipe.run.evaluate {
-            EvaluationMode::Light => ImageSet::sampled(index, n_light, crop),
-            EvaluationMode::Full | EvaluationMode::Off => ImageSet::all(index, crop),
-        };
+    /// Fails if the two folders have different classes.
+    pub fn new(settings: EvaluationSettings, train: &Index, held_out: &Index) -> anyhow::Result<Self> {
+        let parts = [train.labelled(), held_out.labelled()];
+        require_same_classes(&parts[0], &parts[1])?;
+        let [memory, mut held_out] = [0, 1].map(|part| match settings.limits {
+            Some(limits) => ImageSet::sampled(&parts[part], limits[part]),
+            None => ImageSet::all(&parts[part]),
+        });
+        held_out.is_held_out = true;
         Ok(Self {
-            n_classes: u32::try_from(train.classes().count()).context("too many classes")?,
-            memory: images(train, recipe.run.light_training_images),
-            held_out: images(held_out, recipe.run.light_held_out_images),
-            folders: Folders::of(&[held_out]),
-            is_within_data: false,
-            settings: recipe.run.knn_settings(),
+            n_classes: u32::try_from(parts[0].classes().count()).context("too many classes")?,
+            folders: Folders::of(&[&parts[1]]),
+            classifiers: settings.classifiers,
+            memory,
+            held_out,
         })
     }
 
     /// Creates an evaluation that classifies a fifth of the training images by the others. Pretraining sees no label,
     /// so that is a fair test of the features, although not on new images. A folder below a class stays on one side.
-    pub fn within(recipe: &Recipe, train: &Index) -> anyhow::Result<Self> {
+    pub fn within(settings: EvaluationSettings, train: &Index) -> anyhow::Result<Self> {
         let train = train.labelled();
         let n = train.n_samples();
         let folders = Folders::of(&[&train]);
@@ -181,85 +133,117 @@ impl Evaluator {
         }
         let (held_out, known) = samples.split_at(n_held_out);
         let part = |samples: &[Sample]| train.pick(samples.iter().copied());
-        Ok(Self {
-            is_within_data: true,
-            folders,
-            ..Self::new(recipe, &part(known), &part(held_out))?
-        })
+        let mut evaluator = Self::new(settings, &part(known), &part(held_out))?;
+        evaluator.held_out.is_held_out = false;
+        Ok(Self { folders, ..evaluator })
     }
 
-    /// Evaluates encoders by nearest neighbours and by the linear probe. Returns the scores of each.
-    pub fn evaluate_encoders(
+    /// Fails on all devices of the group unless they have the same held-out images.
+    pub fn require_same_images(&self, group: &dyn Collective) -> Result<(), PassError> {
+        let own = self.held_out.fingerprint();
+        if group.combine(&[own, -own], ReduceOp::Max)? == [own, -own] {
+            return Ok(());
+        }
+        let (n, root) = (self.held_out.n_images(), self.held_out.root().display());
+        Err(PassError::Failed(anyhow!(
+            "the held-out images of the machines differ (here: {n} in {root}); give every machine the same folder"
+        )))
+    }
+
+    /// Returns the scores of each of the `encoders`, which have one view.
+    pub fn evaluate(&self, encoders: &[&dyn Embedder], pass: Pass<'_>) -> Result<Vec<Vec<Score>>, PassError> {
+        let (embedded, group) = (self.embed(encoders, pass)?, pass.group);
+        let copies = Copies {
+            n_also_trained: embedded.n_also_trained,
+            n_near: overlap::count_near_copies(&embedded.thumbnails, group)?,
+        };
+        let judge = |features: &DeviceFeatures, by: &FeatureClassifier| {
+            let own = Counted {
+                accuracy: by.classify(features, self.n_classes, group)?,
+                images: features
+                    .held_out
+                    .iter()
+                    .flat_map(|of| of.labels.decoded(of.chunk))
+                    .collect(),
+            };
+            Ok(self.score(by.method(), own, copies, group)?)
+        };
+        let of_encoder = |features| self.classifiers.iter().map(|by| judge(features, by)).collect();
+        embedded.features.iter().map(of_encoder).collect()
+    }
+
+    /// Evaluates a linear head; `judge` returns the logits of images in this `view`.
+    pub fn evaluate_head(
         &self,
-        encoders: &[&dyn Embedder],
-        devices: EvaluationGroup<'_>,
-    ) -> Result<Vec<Vec<Score>>, EvaluationError> {
-        let (n_memory, group) = (self.memory.n_chunks(), devices.group);
-        let mut features: Vec<Vec<ChunkFeatures>> = encoders.iter().map(|_| Vec::new()).collect();
-        let mut thumbnails = Vec::new();
-        let mut overlap = Overlap::new(self.held_out.n_images());
-        devices.for_each_chunk(n_memory + self.held_out.n_chunks(), |chunk| {
-            let ChunkImages { images, labels, .. } = self.load(chunk, devices.observer, &mut overlap)?;
-            let (set, in_set) = chunk
-                .checked_sub(n_memory)
-                .map_or((&self.memory, chunk), |own| (&self.held_out, own));
-            for (encoder, of_encoder) in encoders.iter().zip(&mut features) {
-                let (rows, labels) = (unit(&encoder.embed_chunk(&images, set, in_set)), labels.clone());
-                of_encoder.push(ChunkFeatures { chunk, rows, labels });
-            }
-            let rows = overlap::thumbnails(&images);
-            thumbnails.push(ChunkFeatures { chunk, rows, labels });
+        judge: &dyn Fn(&Tensor) -> Tensor,
+        view: CenterCrop,
+        pass: Pass<'_>,
+    ) -> Result<Score, PassError> {
+        let mut own = Counted {
+            accuracy: Accuracy::none(self.n_classes),
+            images: Vec::new(),
+        };
+        pass.for_each_chunk(&[&self.held_out], view, |_, chunk, loaded| {
+            let (logits, labels) = loaded.labels.known(&judge(&loaded.images));
+            own.accuracy.add(&logits, &labels);
+            own.images.extend(loaded.labels.decoded(chunk.number));
             Ok(())
         })?;
-        let copies = Copies {
-            n_also_trained: overlap.count(group)?,
-            n_near: self.count_near_copies(thumbnails, group)?,
-        };
-        let judge = |chunks| {
-            let features = DeviceFeatures::new(chunks, n_memory, group)?;
-            let own = features.held_out.iter();
-            let images: Vec<u64> = own.flat_map(|of| decoded(of.chunk, &of.labels)).collect();
-            let neighbours = NeighbourSearch::new(self, &features, group).tally()?;
-            let probe = self.probe(&features, group)?;
-            let counted = |accuracy| Counted {
-                accuracy,
-                images: &images,
-            };
-            Ok(vec![
-                self.score(Method::Knn, counted(neighbours), copies, group)?,
-                self.score(Method::Probe, counted(probe), copies, group)?,
-            ])
-        };
-        features.into_iter().map(judge).collect()
+        // A head's evaluation reads no training image.
+        Ok(self.score(Method::Linear, own, Copies::default(), pass.group)?)
     }
 
-    fn count_near_copies(
-        &self,
-        mut thumbnails: Vec<ChunkFeatures>,
-        group: &dyn Collective,
-    ) -> Result<u64, TorchError> {
-        let mut rows: Vec<&mut Tensor> = thumbnails.iter_mut().map(|chunk| &mut chunk.rows).collect();
-        overlap::standardise(&mut rows, group)?;
-        let thumbnails = DeviceFeatures::new(thumbnails, self.memory.n_chunks(), group)?;
-        let mut n_own = 0i64;
-        NeighbourSearch::new(self, &thumbnails, group).for_each(|nearest, _| {
-            n_own += i64::from(nearest.first().is_some_and(|near| near.cosine >= overlap::NEAR));
-        })?;
-        Ok(group.combine(&[n_own], ReduceOp::Sum)?[0].cast_unsigned())
+    fn embed(&self, encoders: &[&dyn Embedder], pass: Pass<'_>) -> Result<Embedded, PassError> {
+        let mut features = Vec::from_iter(encoders.iter().map(|_| [Vec::new(), Vec::new()]));
+        let mut thumbnails = [Vec::new(), Vec::new()];
+        let mut overlap = Overlap::new(self.held_out.n_images());
+        pass.for_each_chunk(
+            &[&self.memory, &self.held_out],
+            encoders[0].view(),
+            |set, chunk, loaded| {
+                if !chunk.set.is_held_out {
+                    overlap.add_training(&loaded);
+                }
+                if set == 1 {
+                    overlap.add_held_out(chunk.number, &loaded);
+                }
+                let of_rows = |rows| ChunkFeatures {
+                    chunk: chunk.number,
+                    rows,
+                    labels: loaded.labels.clone(),
+                };
+                for (encoder, own) in encoders.iter().zip(&mut features) {
+                    own[set].push(of_rows(unit(&encoder.embed_chunk(chunk, &loaded)?)));
+                }
+                thumbnails[set].push(of_rows(overlap::thumbnails(&loaded.images)));
+                Ok(())
+            },
+        )?;
+        let n_also_trained = overlap.count(pass.group)?;
+        let mut rows = Vec::from_iter(thumbnails.iter_mut().flatten().map(|chunk| &mut chunk.rows));
+        overlap::standardise(&mut rows, pass.group)?;
+        let classes = Vec::from_iter(self.memory.index().entries().map(|entry| entry.class));
+        let of_chunks =
+            |chunks| DeviceFeatures::new(chunks, classes.clone(), self.held_out.n_images(), pass.group);
+        Ok(Embedded {
+            thumbnails: of_chunks(thumbnails)?,
+            features: features.into_iter().map(of_chunks).collect::<Result<_, _>>()?,
+            n_also_trained,
+        })
     }
 
     /// Joins the results of all devices.
     fn score(
         &self,
         method: Method,
-        own: Counted<'_>,
+        own: Counted,
         copies: Copies,
         group: &dyn Collective,
     ) -> Result<Score, TorchError> {
         // 0 for an image that was not counted, 1 for a wrong one, and 2 for a right one.
         let mut marks = vec![0i64; self.held_out.n_images() as usize];
         for (image, is_right) in own.images.iter().zip(own.accuracy.hits()) {
-            marks[*image as usize] = 1 + i64::from(*is_right);
+            marks[image.0 as usize] = 1 + i64::from(*is_right);
         }
         let marks = group.combine(&marks, ReduceOp::Sum)?;
         let entries = self.held_out.index().entries();
@@ -279,85 +263,6 @@ impl Evaluator {
             outcomes,
         })
     }
-
-    /// Loads a chunk and notes its images in `overlap`. The chunks of the held-out images follow those of the others.
-    pub fn load(
-        &self,
-        chunk: u64,
-        observer: &dyn EvaluationObserver,
-        overlap: &mut Overlap,
-    ) -> anyhow::Result<ChunkImages> {
-        let Some(chunk) = chunk.checked_sub(self.memory.n_chunks()) else {
-            let images = observer.load(&self.memory, chunk)?;
-            overlap.add_training(&images);
-            return Ok(images);
-        };
-        let images = observer.load(&self.held_out, chunk)?;
-        overlap.add_held_out(chunk, &images);
-        if self.is_within_data {
-            overlap.add_training(&images);
-        }
-        Ok(images)
-    }
-
-    /// Evaluates a linear head; `judge` returns the logits of images.
-    fn evaluate_head(
-        &self,
-        judge: &dyn Fn(&Tensor) -> Tensor,
-        devices: EvaluationGroup<'_>,
-    ) -> Result<Score, EvaluationError> {
-        let mut accuracy = Accuracy::none(self.n_classes);
-        let mut counted = Vec::new();
-        devices.for_each_chunk(self.held_out.n_chunks(), |chunk| {
-            let images = devices.observer.load(&self.held_out, chunk)?;
-            let (logits, labels) = images.labels.known(&judge(&images.images));
-            accuracy.add(&logits, &labels);
-            counted.extend(decoded(chunk, &images.labels));
-            Ok(())
-        })?;
-        // A head's evaluation reads no training image.
-        Ok(self.score(
-            Method::Linear,
-            Counted {
-                accuracy,
-                images: &counted,
-            },
-            Copies::default(),
-            devices.group,
-        )?)
-    }
-
-    /// Fits the probe on all devices together, and classifies this device's chunks of held-out images.
-    fn probe(&self, features: &DeviceFeatures, group: &dyn Collective) -> Result<Accuracy, EvaluationError> {
-        let mut sums = RidgeSums::none(features.width, self.n_classes);
-        for ChunkFeatures { rows, labels, .. } in &features.memory {
-            let (rows, labels) = labels.known(rows);
-            sums.add(&rows, &labels);
-        }
-        let path = sums
-            .over(group)?
-            .decompose()
-            .map_err(EvaluationError::Unsolvable)?;
-        let stride = self.memory.n_chunks().div_ceil(N_CHOOSING / CHUNK).max(1);
-        let mut errors = RidgeErrors::default();
-        for ChunkFeatures { rows, labels, .. } in features.memory.iter().filter(|of| of.chunk % stride == 0) {
-            let (rows, labels) = labels.known(rows);
-            errors.add(path.errors(&rows, &labels));
-        }
-        let probe = path.probe(errors.over(group)?.best_ridge());
-        let mut accuracy = Accuracy::none(self.n_classes);
-        for ChunkFeatures { rows, labels, .. } in &features.held_out {
-            let (rows, labels) = labels.known(rows);
-            accuracy.add(&probe.scores(&rows), &labels);
-        }
-        Ok(accuracy)
-    }
-}
-
-/// Returns the numbers of a chunk's images that decode.
-fn decoded(chunk: u64, labels: &ChunkLabels) -> impl Iterator<Item = u64> {
-    let images = (chunk * CHUNK..).zip(&labels.0);
-    images.filter_map(|(image, label)| label.map(|_| image))
 }
 
 #[cfg(test)]

@@ -17,12 +17,13 @@ use m2t_common::trainer_protocol::{GenerationConfig, UNVERSIONED, VERSION, Versi
 use m2t_program::log::{Audience, LogOptions, Messages, Results};
 use m2t_torch::cuda::{CudaError, catch_failure};
 use m2t_trainer::commands::check_gpu::{check_gpu, connect};
-use m2t_trainer::commands::classify::{ClassifyOptions, FeatureClassifier, classify};
+use m2t_trainer::commands::classify::{ClassifyOptions, classify};
 use m2t_trainer::commands::features;
 use m2t_trainer::commands::measure_step::{GroupOptions, StepBenchOptions, measure};
 use m2t_trainer::commands::sample_features;
 use m2t_trainer::commands::weights;
 use m2t_trainer::commands::{doctor, measure_checkpoint};
+use m2t_trainer::evaluation::FeatureClassifier;
 use m2t_trainer::link::input_error::{InputError, last_event};
 use m2t_trainer::link::membership::Membership;
 use m2t_trainer::link::{DaemonConnection, EventSink, StdoutSink, TrainerTask};
@@ -161,6 +162,9 @@ enum Command {
         /// The digest that the copy must have
         #[arg(long, requires = "to")]
         digest: Option<String>,
+        /// The training images, for each of which a file of features must have a row
+        #[arg(long, value_name = "DIR")]
+        data: Option<PathBuf>,
     },
     /// Write the features of every image of a folder to a safetensors or .npy file
     #[command(after_long_help = features::HELP)]
@@ -249,17 +253,19 @@ fn run(command: Command) -> anyhow::Result<()> {
             }
             Ok(writeln!(Messages, "{}", imported.summary.join("\n"))?)
         }
-        Command::Teacher { source, to, digest } => {
-            let teacher = weights::teacher(&source)?;
+        Command::Teacher {
+            source,
+            to,
+            digest,
+            data,
+        } => {
+            let teacher = weights::teacher(&source, data.as_deref())?;
             if let Some((folder, digest)) = to.zip(digest) {
                 teacher.write(&folder, &digest)?;
             }
             print_json(&teacher.facts)
         }
-        Command::Features(options) => {
-            m2t_torch::memory::keep_large_blocks()?;
-            Ok(writeln!(Messages, "{}", features::write(&options)?)?)
-        }
+        Command::Features(options) => Ok(writeln!(Messages, "{}", features::write(&options)?)?),
         Command::SampleFeatures { request } => {
             print_json(&sample_features::compute(&serde_json::from_str(&request)?)?)
         }

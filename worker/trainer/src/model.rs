@@ -78,9 +78,13 @@ impl Network {
 
     /// Returns the projection [B, z], of unit length, in the kind of the state.
     pub fn project(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
+        unit(&self.projection(images, weights, norm).to_kind(weights[1].kind()))
+    }
+
+    /// Returns the projector's output [B, z].
+    pub fn projection(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
         let features = self.encoder.forward(images, weights, norm); // [B, d]
-        let output = self.projector.forward(&features, weights, norm); // [B, z]
-        unit(&output.to_kind(weights[1].kind()))
+        self.projector.forward(&features, weights, norm)
     }
 
     /// Returns the encoder's features [B, d] after global pooling.

@@ -23,6 +23,7 @@ use m2t_common::trainer_protocol::{GenerationConfig, Prepare};
 use m2t_common::{Generation, Recipe};
 use m2t_torch::cuda::{self, CudaError};
 
+use crate::embedding::teacher::Teacher;
 use crate::link::input_error::InputError;
 use crate::link::membership::Membership;
 use crate::link::progress_reports::ProgressReports;
@@ -112,7 +113,7 @@ impl TrainerProcess {
         );
         let recipe = run.data.with_ranges(&prepare.recipe)?;
         run.data.evaluator(&recipe)?;
-        if run.objective.is_none() && recipe.training.distill.is_none() {
+        if run.objective.is_none() {
             run.objective = Some(objective::open(
                 &recipe,
                 &*run.data.index()?,
@@ -165,9 +166,19 @@ impl TrainerProcess {
         }
     }
 
-    /// Frees the GPU's memory, and finds out with how many images per rank a step works.
+    /// Frees the GPU's memory but for a teacher's weights, and finds out with how many images per rank a step works.
+    /// Returns 0 if the teacher alone is too large.
     fn fitting_batch(&mut self, config: &GenerationConfig) -> Option<u32> {
-        self.run = None;
+        let teacher = self.run.take().and_then(|run| run.teacher);
+        let distill = config.recipe.training.distill.as_ref();
+        if distill.is_some_and(|distill| distill.framing().is_some()) {
+            let network = teacher.as_ref().and_then(Teacher::network);
+            if !network
+                .is_some_and(|network| matches!(cuda::catch_failure(|| network.try_a_batch()), Ok(Ok(()))))
+            {
+                return Some(0);
+            }
+        }
         fitting_batch(&config.recipe, self.hardware.device())
     }
 
@@ -175,6 +186,7 @@ impl TrainerProcess {
     fn out_of_memory(&self, config: &GenerationConfig, fitting: Option<u32>) -> anyhow::Error {
         let (training, gpu) = (&config.recipe.training, &self.hardware);
         let advice = match fitting {
+            Some(0) => "the teacher alone does not fit: lower distill.pixels, or give --distill a file of its features".to_owned(),
             Some(n) if n < training.batch_per_rank => format!(
                 "{n} would fit: lower the batch to {}, or split it among more ranks with --world",
                 n * training.world

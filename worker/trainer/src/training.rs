@@ -2,6 +2,7 @@
 
 pub mod augment;
 pub mod context;
+pub mod evaluating;
 pub mod feed;
 pub mod group_exit;
 mod judging;
@@ -29,7 +30,8 @@ use m2t_torch::TorchError;
 use m2t_torch::collective::ReduceOp;
 use tch::Tensor;
 
-use crate::embedding::resnet::ImageSet;
+use crate::embedding::Chunk;
+use crate::embedding::teacher::Teacher;
 use crate::evaluation::Evaluator;
 use crate::link::input_error::InputError;
 use crate::state::checkpoint::CheckpointMetadata;
@@ -37,7 +39,7 @@ use crate::training::context::GenerationContext;
 use crate::training::feed::{DeviceBatch, Feed};
 use crate::training::group_exit::GroupExit;
 use crate::training::rank_images::RankImages;
-use crate::training::reduction::{StepError, stop_request_of};
+use crate::training::reduction::StepError;
 use crate::training::step::{Committed, Trainer};
 use writer::{CheckpointJob, CheckpointWriter, WritePolicy};
 
@@ -58,6 +60,8 @@ pub struct TrainingLoop<'a> {
     pub writer: &'a mut CheckpointWriter,
     /// `None` if the recipe disables periodic evaluations.
     pub evaluator: Option<&'a Evaluator>,
+    /// `None` unless the run distils.
+    pub teacher: Option<&'a Teacher>,
     /// Number of steps in a row that were not finite.
     pub n_skipped: u32,
 }
@@ -208,7 +212,7 @@ impl TrainingLoop<'_> {
     fn agree(&self) -> Result<StopRequest, TorchError> {
         let own = self.context.membership.stop_request() as i64;
         let strongest = self.trainer.group().combine(&[own], ReduceOp::Max)?;
-        Ok(stop_request_of(strongest[0]))
+        Ok(StopRequest::of_number(strongest[0]))
     }
 
     fn report(&self, committed: Committed, batch: &Batch, duration: Duration) -> StepReport {
@@ -247,10 +251,17 @@ impl TrainingLoop<'_> {
         }
     }
 
-    /// Returns what the objective reads of each rank's images.
+    /// Returns what the objective reads of each rank's images. A teacher's targets come last.
     fn inputs(&self, batch: &Batch, uploaded: &[Vec<Tensor>]) -> Result<Vec<(Rank, Vec<Tensor>)>, GroupExit> {
+        let load = |chunk: &Chunk| self.load_patiently(chunk);
         let inputs = self.of_each_rank(batch, uploaded, |images| {
-            Ok((images.rank.rank, self.trainer.objective.inputs(images)?))
+            let mut inputs = self.trainer.objective.inputs(images);
+            inputs.extend(
+                self.teacher
+                    .map(|teacher| teacher.targets(&images.shown(), &load))
+                    .transpose()?,
+            );
+            Ok((images.rank.rank, inputs))
         });
         let inputs: anyhow::Result<_> = inputs.into_iter().collect();
         inputs.map_err(|error| self.without_inputs(error))
@@ -262,7 +273,6 @@ impl TrainingLoop<'_> {
         uploaded: &[Vec<Tensor>],
         read: impl Fn(&RankImages<'_>) -> T,
     ) -> Vec<T> {
-        let load = |images: &ImageSet, chunk| self.load_patiently(images, chunk);
         let all = batch.ranks.iter().enumerate().map(|(i, rank)| {
             read(&RankImages {
                 recipe: &self.context.config.recipe,
@@ -271,7 +281,6 @@ impl TrainingLoop<'_> {
                 batch,
                 rank,
                 uploaded: uploaded.get(i).map_or(&[], Vec::as_slice),
-                load: &load,
             })
         });
         all.collect()

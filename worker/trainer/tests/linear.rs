@@ -24,7 +24,7 @@ use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Recipe, resolve};
 use m2t_torch::bytes_of;
 use m2t_torch::collective::{Collective, SingleDevice};
-use m2t_trainer::embedding::resnet::FrozenEncoder;
+use m2t_trainer::embedding::Encoder;
 use m2t_trainer::evaluation::accuracy::Accuracy;
 use m2t_trainer::model::labels;
 use m2t_trainer::state::State;
@@ -60,7 +60,7 @@ fn both_published_heads_come_out_as_in_pytorch() {
     assert_eq!(said.matches("top-1").count(), 2, "{said}");
 }
 
-fn encoder() -> (Recipe, FrozenEncoder) {
+fn encoder() -> (Recipe, Encoder) {
     let toml = "arch = \"resnet18\"\nchannels = 8\nstem = \"small\"\nhidden_dim = 16\nlow_dim = 8\npixels = 16\nworld = 2\nbatch = 32\nsteps = 1\nwarmup_epochs = 0\n";
     let recipe = resolve(
         RecipeSource::Experiment {
@@ -72,7 +72,7 @@ fn encoder() -> (Recipe, FrozenEncoder) {
     )
     .unwrap();
     let state = State::initial(&recipe, &[Rank(0)], Device::Cpu);
-    let encoder = FrozenEncoder::of(
+    let encoder = Encoder::of_state(
         &recipe,
         &state,
         EncoderKind::Teacher,

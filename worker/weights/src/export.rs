@@ -1,6 +1,6 @@
 //! Exports a checkpoint's encoder as a file or a model's folder, or the checkpoint's whole state.
 //!
-//! An exported encoder has no head, predictor or momentum. Nothing is folded or approximated, so a network
+//! An exported encoder has no predictor or momentum, and its projector only on request. Nothing is folded or approximated, so a network
 //! that loads the file computes the trainer's own features. With per-rank statistics, those of rank 0 are
 //! exported, as in every evaluation. The run may continue during the export.
 //!
@@ -81,6 +81,9 @@ pub struct Export {
     /// Library whose class will load the file [default: torchvision]
     #[arg(long)]
     pub names: Option<NamingScheme>,
+    /// Keep the projector after the encoder. That of a distillation maps to the frozen teacher's features, minus their mean
+    #[arg(long)]
+    pub projector: bool,
     /// Write no model card (FILE with the extension .md, or README.md in a folder)
     #[arg(long)]
     pub no_card: bool,
@@ -111,6 +114,10 @@ pub enum ExportError {
     AllHasNoSide,
     #[error("the format {0} holds an encoder only; leave out --what all, or export to .safetensors or .pth")]
     OnlyEncoder(ExportFormat),
+    #[error(
+        "--projector needs one encoder in .safetensors, .pth or .onnx; leave it out, or choose such a format"
+    )]
+    NoProjector,
     #[error("the format {0} has its own names; leave out --names")]
     OwnNames(ExportFormat),
     #[error(
@@ -139,7 +146,7 @@ impl ExportEncoder {
     }
 
     /// In a distillation, readers would take "teacher" for the frozen model.
-    fn adjective(self, manifest: &Manifest) -> &'static str {
+    pub fn adjective(self, manifest: &Manifest) -> &'static str {
         match self {
             Self::Student => "student's",
             Self::Teacher if manifest.recipe.training.distill.is_some() => "distilled",
@@ -178,7 +185,7 @@ pub fn export(export: &Export, spec: impl Fn(&Recipe) -> StateSpec) -> Result<Ex
     let tensors = match export.what {
         ExportScope::All => snapshot.tensors.into_iter().collect(),
         _ if recipe.training.linear.is_some() => return Err(ExportError::LinearHead { checkpoint: folder }),
-        ExportScope::Encoder => match encoder(recipe, &spec(recipe), snapshot, export.side()) {
+        ExportScope::Encoder => match encoder(recipe, &spec(recipe), snapshot, export) {
             Ok(tensors) => tensors,
             Err(source) => return Err(ExportError::Foreign { folder, source }),
         },
@@ -208,6 +215,9 @@ fn settle_format(export: &Export) -> Result<ExportFormat, ExportError> {
         return Err(ExportError::AllHasNoSide);
     }
     let format = format.ok_or_else(|| ExportError::Format(export.to.clone()))?;
+    if export.projector && (format.is_folder() || export.what == ExportScope::All) {
+        return Err(ExportError::NoProjector);
+    }
     match (format, export.names) {
         (ExportFormat::Safetensors | ExportFormat::Pth, _) => Ok(format),
         _ if export.what == ExportScope::All => Err(ExportError::OnlyEncoder(format)),
@@ -221,8 +231,16 @@ fn encoder(
     recipe: &Recipe,
     spec: &StateSpec,
     mut snapshot: Snapshot,
-    side: ExportEncoder,
+    export: &Export,
 ) -> Result<Vec<NamedTensor>, MissingTensor> {
+    let (side, extent) = (
+        export.side(),
+        if export.projector {
+            spec.teacher
+        } else {
+            spec.encoder
+        },
+    );
     // torchvision's `num_batches_tracked`, a scalar that evaluation does not use.
     let n_batches = NamedBytes {
         dtype: Dtype::I64,
@@ -230,7 +248,7 @@ fn encoder(
         bytes: snapshot.step.0.to_le_bytes().to_vec(),
     };
     let mut tensors = Vec::new();
-    for (exported, shape) in tensor_table::of_network(&spec.layout, spec.encoder) {
+    for (exported, shape) in tensor_table::of_network(&spec.layout, extent) {
         let mut names = tensor_table::state_names(recipe, side.name(), &exported);
         let name = names.next().unwrap_or_default();
         let found = snapshot
@@ -260,6 +278,10 @@ fn summary(export: &Export, manifest: &Manifest, tensors: &[NamedTensor], card: 
     let arch = manifest.recipe.model.arch;
     let what = match export.what {
         ExportScope::All => format!("the whole state of a {arch}'s run"),
+        ExportScope::Encoder if export.projector => format!(
+            "the {} {arch} with its projector",
+            export.side().adjective(manifest)
+        ),
         ExportScope::Encoder => format!("the {} {arch}", export.side().adjective(manifest)),
     };
     let card = card.map_or_else(String::new, |card| format!("; its card is {}", card.display()));

@@ -24,6 +24,7 @@ mod location;
 mod misfit;
 mod model_config;
 mod names;
+mod processor;
 mod recipe;
 mod selection;
 mod source;
@@ -43,10 +44,10 @@ use m2t_common::manifest::CheckpointName;
 use m2t_common::recipe::{EncoderStatistics, Recipe, RecipeError};
 use m2t_data::{Cache, IndexError, Opener};
 use m2t_run_files::checkpoints::CHECKPOINTS;
+use m2t_run_files::imported::ImportRecord;
 
 use crate::checkpoint::{self, CheckpointError, CheckpointMetadata};
 use crate::hub::{HubError, HubSettings};
-use crate::import_record::{self, ImportRecord};
 use crate::layout::StateSpec;
 use crate::output_path::{self, OutputPathError};
 use crate::pth::PthProblem;
@@ -120,9 +121,9 @@ pub struct Import {
     /// Whether the source is the argument of a command that only computes features.
     #[arg(skip)]
     pub is_frozen: bool,
-    /// Whether the model's card is fetched with it, for its licence.
+    /// The attention heads of a ViT whose files do not state them.
     #[arg(skip)]
-    pub wants_card: bool,
+    pub heads: Option<u32>,
 }
 
 /// The output of `--describe`.
@@ -164,6 +165,8 @@ pub enum ImportError {
     NoSuchFile { file: PathBuf },
     #[error(transparent)]
     Hub(#[from] HubError),
+    #[error(transparent)]
+    Features(#[from] crate::features::FeaturesError),
     #[error("{} cannot be loaded", file.display())]
     Pth { file: PathBuf, source: PthProblem },
     /// The file can be read, but holds no weights that fit.
@@ -187,6 +190,14 @@ impl Import {
     /// Refuses the file's content. `problem` follows its name.
     fn refuse(&self, problem: &str) -> ImportError {
         ImportError::Content(format!("{} {problem}", self.file.display()))
+    }
+
+    /// Refuses a model that m2t does not compute, and names the way around that. `what` follows its name.
+    fn refuse_model(&self, what: &str) -> ImportError {
+        self.refuse(&format!(
+            "{what}; m2t computes plain ResNets, ViTs, DINOv2 and DINOv3, and distils any other model from its features: \
+             give --distill a file of them, or call m2t.train(DATA, distill=model, preprocess=…) in Python"
+        ))
     }
 
     fn wants_encoder_only(&self) -> bool {
@@ -284,12 +295,13 @@ fn record(
         // The first line has the path of the checkpoint.
         summary: imported.summary[1..].to_vec(),
         warnings: imported.warnings.clone(),
+        licence: location.licence().unwrap_or_default(),
     };
     fs::create_dir_all(to).map_err(|source| ImportError::Folder {
         to: to.to_owned(),
         source,
     })?;
-    Ok(write_json(&to.join(import_record::FILE), &record)?)
+    Ok(write_json(&to.join(m2t_run_files::IMPORTED), &record)?)
 }
 
 fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<(), OutputPathError> {

@@ -2,9 +2,9 @@
 
 pub mod checkpoint;
 pub mod export;
+pub mod features;
 pub mod hub;
 pub mod import;
-pub mod import_record;
 pub mod layout;
 pub mod output_path;
 pub mod pth;

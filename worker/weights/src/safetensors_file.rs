@@ -1,12 +1,82 @@
-//! Writes the tensors and the metadata of an export or a frozen teacher as safetensors.
+//! Reads and writes safetensors files piece by piece, so that none has to fit into memory.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 
+use safetensors::Dtype;
+use safetensors::tensor::{Metadata, TensorInfo};
 use serde_json::json;
 
 use crate::checkpoint::file::{arrange, framed};
 use crate::snapshot::NamedBytes;
+
+/// The limit of the safetensors library, in bytes.
+const LARGEST_HEADER: u64 = 100_000_000;
+
+pub(crate) struct SafetensorsFile {
+    pub(crate) file: File,
+    pub(crate) header: Metadata,
+    /// Position of the first tensor.
+    pub(crate) start: u64,
+}
+
+impl SafetensorsFile {
+    /// Returns `None` for anything but a regular file whose header is valid and fits its size.
+    pub(crate) fn open(path: &Path) -> io::Result<Option<Self>> {
+        let about = path.metadata()?;
+        let mut length = [0; 8];
+        if !about.is_file() || about.len() < 8 {
+            return Ok(None);
+        }
+        let file = File::open(path)?;
+        file.read_exact_at(&mut length, 0)?;
+        let length = u64::from_le_bytes(length);
+        if length > LARGEST_HEADER.min(about.len() - 8) {
+            return Ok(None);
+        }
+        let mut json = vec![0; length as usize];
+        file.read_exact_at(&mut json, 8)?;
+        let start = 8 + length;
+        let header = serde_json::from_slice::<Metadata>(&json).ok();
+        let header = header.filter(|header| header.data_len() as u64 == about.len() - start);
+        Ok(header.map(|header| Self { file, header, start }))
+    }
+
+    pub(crate) fn bytes(&self, tensor: &TensorInfo) -> io::Result<Vec<u8>> {
+        let (begin, end) = tensor.data_offsets;
+        let mut bytes = vec![0; end - begin];
+        self.file.read_exact_at(&mut bytes, self.start + begin as u64)?;
+        Ok(bytes)
+    }
+
+    pub(crate) fn about(&self, key: &str) -> Option<&String> {
+        self.header.metadata().as_ref()?.get(key)
+    }
+}
+
+/// Returns the header of a file whose tensors follow in this order.
+pub(crate) fn header<'a>(
+    tensors: impl IntoIterator<Item = (&'a str, Dtype, &'a [usize])>,
+    about: &BTreeMap<&str, String>,
+) -> io::Result<Vec<u8>> {
+    // The library writes the metadata in random order, but equal contents must be equal files.
+    let mut header = BTreeMap::from([("__metadata__", json!(about))]);
+    let mut end = 0;
+    for (name, dtype, shape) in tensors {
+        let begin = end;
+        end += shape.iter().product::<usize>() * dtype.bitsize() / 8;
+        let info = TensorInfo {
+            dtype,
+            shape: shape.to_vec(),
+            data_offsets: (begin, end),
+        };
+        header.insert(name, json!(info));
+    }
+    Ok(framed(serde_json::to_vec(&header)?))
+}
 
 pub(crate) fn write(
     tensors: &[(String, NamedBytes)],
@@ -14,13 +84,12 @@ pub(crate) fn write(
     into: impl Write,
 ) -> io::Result<()> {
     let mut into = BufWriter::with_capacity(1 << 20, into);
-    // The library writes the metadata in random order, but equal contents must be equal files.
-    let mut header = BTreeMap::from([("__metadata__".to_owned(), json!(about))]);
     let mut tensors: Vec<_> = tensors.iter().map(|(name, tensor)| tensor.named(name)).collect();
-    for (name, info) in arrange(&mut tensors) {
-        header.insert(name, json!(info));
-    }
-    into.write_all(&framed(serde_json::to_vec(&header)?))?;
+    arrange(&mut tensors);
+    into.write_all(&header(
+        tensors.iter().map(|one| (one.name, one.dtype, one.shape)),
+        about,
+    )?)?;
     for tensor in tensors {
         into.write_all(tensor.bytes)?;
     }

@@ -1,6 +1,7 @@
 //! The keys of `[augment]`. Pretrained weights have brought their own mean and deviation.
 
 use crate::recipe::draft::Draft;
+use crate::recipe::{Augment, Base};
 
 /// Below so many images, colour and brightness alone tell one from the others.
 const FEW_IMAGES: u64 = 10_000;
@@ -17,17 +18,35 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     }
 }
 
+/// A recipe that the user has named keeps its views.
 fn choose_for_teacher(draft: &mut Draft<'_>) -> Option<()> {
-    let situation = draft.automatic()?;
+    let is_pretrained = match (draft.base, &draft.facts.begun) {
+        (Base::ByWorld(_), Some(begun)) => {
+            keep(draft, &begun.augment);
+            return None;
+        }
+        (Base::ByWorld(_), None) => draft.facts.weights.is_some(),
+        _ => draft.automatic()?.is_pretrained,
+    };
     let reason = "the view must show what the teacher sees";
     draft.choose("augment.crop_area", [0.5, 1.0], reason);
     draft.choose("augment.blur_p", [0.0, 0.0], reason);
     draft.choose("augment.solarize_p", [0.0, 0.0], reason);
-    if situation.is_pretrained {
+    if is_pretrained {
         draft.choose("augment.jitter_p", 0.0, reason);
         draft.choose("augment.grayscale_p", 0.0, reason);
     }
     Some(())
+}
+
+/// Without `automatic.toml`, only the run's recipe has these choices.
+fn keep(draft: &mut Draft<'_>, begun: &Augment) {
+    let reason = "as the run began";
+    draft.choose("augment.crop_area", begun.crop_area, reason);
+    draft.choose("augment.blur_p", begun.blur_p, reason);
+    draft.choose("augment.solarize_p", begun.solarize_p, reason);
+    draft.choose("augment.jitter_p", begun.jitter_p, reason);
+    draft.choose("augment.grayscale_p", begun.grayscale_p, reason);
 }
 
 /// Views from 128 pixels on are the published ones.

@@ -21,7 +21,7 @@ pub(super) const TEACHER: &[u8] = b"a frozen teacher";
 
 pub(super) fn teacher_in(folder: &Path) -> PathBuf {
     let digest = hash(TEACHER);
-    folder.join(Distillation { digest, pixels: 1 }.file_name())
+    folder.join(Distillation::file_of_digest(&digest))
 }
 
 pub(super) fn has_teacher(folder: &Path) -> bool {

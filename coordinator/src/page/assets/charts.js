@@ -90,8 +90,9 @@ export function showEvaluations(evaluations) {
   if (evaluations.length === 0) return;
   const lines = new Map();
   const own = evaluations.filter(({ encoder }) => encoder !== "untouched" && encoder !== "frozen");
+  const distils = evaluations.some(({ encoder }) => encoder === "frozen");
   for (const { step, encoder, method, top1 } of own) {
-    const name = [encoder, method].filter(Boolean).join(" ");
+    const name = [distils && encoder === "teacher" ? "distilled" : encoder, method].filter(Boolean).join(" ");
     if (!lines.has(name)) lines.set(name, { name, x: [], y: [], kind: kindOf(lines.size) });
     lines.get(name).x.push(step);
     lines.get(name).y.push(top1);

@@ -17,7 +17,7 @@ function tile(name, value, below, place = "append") {
   say(word, below);
 }
 
-const sizeAndCost = ({ pixels, multiply_adds: cost }) => `at ${pixels} pixels, ${Number((cost / 1e9).toPrecision(2))} G multiply-adds`;
+const sizeAndCost = ({ pixels, multiply_adds: cost }) => (cost > 0 ? `at ${pixels} pixels, ${Number((cost / 1e9).toPrecision(2))} G multiply-adds` : "by its file of features");
 
 export function showNumbers(status) {
   const at = status.progress;
@@ -33,7 +33,7 @@ export function showNumbers(status) {
   const behind = checkpoint && at ? at.step - checkpoint.step : 0;
   tile("Checkpoint", checkpoint ? `step ${whole(checkpoint.step)}` : "none yet", checkpoint ? (behind === 0 ? "up to date" : behind === 1 ? "1 step ago" : `${whole(behind)} steps ago`) : "");
   if (status.mirror) showMirror(status.mirror);
-  for (const [name, value] of Object.entries(status.measures)) tile(titleOf(name), short(value), "of the teacher", "prepend");
+  for (const [name, value] of Object.entries(status.measures)) tile(titleOf(name), short(value), "of the encoder", "prepend");
   const teacher = status.comparison?.teacher;
   if (teacher) tile("Frozen teacher, knn", percent(teacher.top1), sizeAndCost(teacher), "prepend");
   const [baseline] = status.comparison?.baselines ?? [];

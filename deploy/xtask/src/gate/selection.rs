@@ -23,7 +23,7 @@ pub(super) const WITHOUT_PROCESSES: &str = "!((package(m2t-tests) & kind(test) &
 /// Tests of the trainer that compute on the GPU which `M2T_TEST_GPU` names. The other tests of GPUs start their own.
 pub(super) const SOME_ON_GPUS: &str = "package(m2t-trainer) & (test(/^resnet18_(lars|sgd)_1rank::(float64|bfloat16)/) \
     | test(/::float32_first_step$/) | test(=warm_lars_1rank_batch::float64) \
-    | test(all_but_the_blur) | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
+    | test(all_but_the_blur) | test(the_search_finds_the_nearest) | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
 pub(super) const ALL_ON_GPUS: &str = "binary(=parity) | binary(=training) | (package(m2t-trainer) & test(/^(training::(step|augment)|evaluation)::/))";
 
 /// The test programs that the core builds, beside the unit tests of all libraries.
@@ -40,7 +40,7 @@ const CORE_PROGRAMS: [&str; 8] = [
 /// Tests in those programs that compile the stand-in for GPUs, wait for long, or repeat a case at a larger size.
 const NOT_IN_CORE: &str = "(binary(=training) & test(/^(cut_links|evaluation|fused_norms|gpu|gpu_faults)::/)) \
     | (binary(=parity) & test(/^resnet(50|18_(lars_2|sgd_4)ranks)/)) \
-    | (binary(=commands) & test(/^(launch::|distill::gpus_)/)) | test(an_fsync_that_outlasts) | test(without_spills)";
+    | (binary(=commands) & test(/^(launch::|distill::(features::)?gpus_)/)) | test(an_fsync_that_outlasts) | test(without_spills)";
 pub(super) const LEFT_TO_CI: &str = "\
 Left to CI, and to `cargo xtask test --rest`:
     the skipped tests above

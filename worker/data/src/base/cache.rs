@@ -92,8 +92,8 @@ impl Cache {
         self.folder.as_deref()
     }
 
-    /// Returns the bytes that the data of buckets may take, if the user has chosen them.
-    pub(crate) fn size(&self) -> Result<Option<u64>, IndexError> {
+    /// Returns the bytes that the data of buckets may take, and so may the features of teachers, if the user has chosen them.
+    pub fn size(&self) -> Result<Option<u64>, IndexError> {
         let text = std::env::var_os("M2T_CACHE_SIZE").unwrap_or_default();
         if self.size.is_some() || text.is_empty() {
             return Ok(self.size);

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use m2t_common::recipe::Framing;
 use m2t_common::sampler::Sample;
 use m2t_common::{Recipe, error_chain};
 
@@ -11,7 +12,7 @@ use crate::base::error::DamagedFile;
 use crate::base::parallel::{catch_panic, try_map};
 use crate::index::Index;
 use crate::pictures::augment::{Canvas, Normalization, center_view};
-use crate::pictures::decode::DecodeRules;
+use crate::pictures::decode::{DecodeRules, Image};
 
 /// The centres of some images, as evaluations see them.
 #[derive(Debug, Default, PartialEq)]
@@ -27,6 +28,7 @@ pub struct CenterViews {
 pub struct CenterCrop {
     pub decoding: DecodeRules,
     pub pixels: u32,
+    pub framing: Framing,
     pub normalization: Normalization,
     /// Number of threads that decode; 0 counts as 1.
     pub threads: u32,
@@ -37,6 +39,7 @@ impl CenterCrop {
         Self {
             decoding: DecodeRules::of(recipe),
             pixels: recipe.training.pixels,
+            framing: Framing::USUAL,
             normalization: Normalization::of(&recipe.augment),
             threads: recipe.run.loader_threads,
         }
@@ -56,11 +59,26 @@ pub fn center_views(index: &Index, samples: Range<u64>, crop: CenterCrop) -> Res
             let (path, reason) = (index.entry(sample).path(), error_chain(&error));
             return Ok(Some((sample, DamagedFile { path, reason })));
         }
-        center_view(&scratch.image, canvas, out);
+        center_view(&scratch.image, crop.framing, canvas, out);
         Ok(None)
     };
     let loaded = catch_panic(|| try_map(crop.threads as usize, places, memory, load));
     let loaded = loaded.map_err(LoadError::Panicked)??;
     let damaged = loaded.into_iter().flatten().collect();
     Ok(CenterViews { views, damaged })
+}
+
+/// Decodes `samples`, each on a thread of its own. `None` stands for an image that cannot be decoded.
+pub fn whole_pictures(
+    index: &Index,
+    samples: &[Sample],
+    rules: DecodeRules,
+) -> Result<Vec<Option<Image>>, LoadError> {
+    let reader = FileReader::on_disk();
+    let load = |scratch: &mut DecodeScratch, sample: &Sample| {
+        let decoded = reader.decode(index, *sample, scratch)?;
+        Ok(decoded.ok().map(|_| std::mem::take(&mut scratch.image)))
+    };
+    let loaded = catch_panic(|| try_map(samples.len(), samples.iter(), || DecodeScratch::new(rules), load));
+    loaded.map_err(LoadError::Panicked)?
 }

@@ -127,7 +127,12 @@ mod tests {
         };
         let mut canvas = Canvas::new(PIXELS, Normalization::default());
         let mut planar = vec![0.0; 3 * (PIXELS as usize).pow(2)];
-        center_view(&image, &mut canvas, &mut planar);
+        center_view(
+            &image,
+            m2t_common::recipe::Framing::USUAL,
+            &mut canvas,
+            &mut planar,
+        );
         (canvas, planar)
     }
 

@@ -14,7 +14,7 @@ mod resize;
 
 use arrayvec::ArrayVec;
 use m2t_common::random::RandomStream;
-use m2t_common::recipe::Augment;
+use m2t_common::recipe::{Augment, Framing};
 use m2t_common::sampler::Sample;
 
 use super::decode::Image;
@@ -130,15 +130,9 @@ impl ViewParameters {
     }
 }
 
-/// Returns the shorter side of an image from which [`center_view`] cuts a view of this side.
-pub fn resized_side(pixels: u32) -> u64 {
-    (u64::from(pixels) * 256 + 112) / 224
-}
-
-/// Makes the view for evaluation: resizes the shorter side to `pixels · 256 / 224`, cuts out the centre, and
-/// writes it, normalised, to `out`: `[3, pixels, pixels]`.
-pub fn center_view(image: &Image, canvas: &mut Canvas, out: &mut [f32]) {
-    canvas.resized_center(image);
+/// Makes the view for evaluation, and writes it, normalised, to `out`: `[3, pixels, pixels]`.
+pub fn center_view(image: &Image, framing: Framing, canvas: &mut Canvas, out: &mut [f32]) {
+    canvas.resized_center(image, framing);
     canvas.write_normalized(out);
 }
 

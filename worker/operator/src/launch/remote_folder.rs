@@ -101,9 +101,8 @@ impl RemoteFolder {
 
     /// Replaces a file atomically.
     pub(super) fn write(&self, name: &str, value: impl serde::Serialize) -> io::Result<()> {
-        let draft = self.path.join(format!(".{name}"));
-        fs::write(&draft, serde_json::to_vec(&value)?)?;
-        fs::rename(draft, self.path.join(name))
+        let json = serde_json::to_vec(&value)?;
+        m2t_system::replace_file(&self.path.join(name), |file| io::Write::write_all(file, &json))
     }
 
     fn create(&self, name: &str, options: &mut OpenOptions) -> io::Result<File> {

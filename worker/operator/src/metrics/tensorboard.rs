@@ -89,7 +89,7 @@ impl EventFile {
 
     /// Adds an evaluation under tags such as `knn/teacher_top1`.
     pub(super) fn evaluation(&mut self, line: &EvaluationLine, wall_time: f64) -> io::Result<()> {
-        let encoder = line.encoder_name().replace(' ', "_");
+        let encoder = line.encoder_name("teacher").replace(' ', "_");
         let tag = |k| format!("{}/{encoder}_top{k}", line.method);
         let scalars = [(&*tag(1), Some(line.top1)), (&*tag(5), Some(line.top5))];
         self.scalars(line.step.0, wall_time, &scalars)

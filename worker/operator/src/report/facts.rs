@@ -6,7 +6,7 @@ use itertools::Itertools;
 use m2t_common::evaluation::{EvaluationLine, Method};
 use m2t_common::{counted, some_of};
 use m2t_run_files::checkpoints::CheckpointFolder;
-use m2t_run_files::kind;
+use m2t_run_files::imported::{ImportRecord, model_name};
 
 use super::run::RunReport;
 use crate::table::{short, span, utc};
@@ -14,7 +14,7 @@ use crate::table::{short, span, utc};
 /// Computes one fact of a run. `None` if unknown.
 type Fact = fn(&RunReport) -> Option<String>;
 
-const FACTS: [(&str, Fact); 24] = [
+const FACTS: [(&str, Fact); 26] = [
     ("Result", |run| compared(run, "result")),
     ("Baseline", |run| compared(run, "baseline")),
     ("Frozen teacher", |run| compared(run, "teacher")),
@@ -24,10 +24,10 @@ const FACTS: [(&str, Fact); 24] = [
     ("Features", |run| run.quality().features()),
     ("Folder", |run| Some(run.folder.display().to_string())),
     ("Recipe", |run| Some(run.recipe.as_ref()?.name.clone())),
-    ("Recipe digest", |run| {
-        Some(short(&run.recipe.as_ref()?.recipe.as_ref()?.digest().0))
-    }),
+    ("Recipe digest", |run| Some(short(&run.full_recipe()?.digest().0))),
     ("Encoder", encoder),
+    ("Initial weights", initial_weights),
+    ("Distilled from", distilled_from),
     ("World", world),
     ("Data", data),
     ("Steps", steps),
@@ -90,6 +90,26 @@ fn encoder(run: &RunReport) -> Option<String> {
     ))
 }
 
+fn initial_weights(run: &RunReport) -> Option<String> {
+    let record = ImportRecord::of(&run.folder)?;
+    Some(with_licence(&record.name(), &record.licence))
+}
+
+fn distilled_from(run: &RunReport) -> Option<String> {
+    let settings = &run.full_recipe().filter(|_| run.distils())?.run;
+    Some(with_licence(
+        &model_name(&settings.distill_source),
+        &settings.distill_licence,
+    ))
+}
+
+fn with_licence(name: &str, licence: &str) -> String {
+    match licence {
+        "" => format!("{name}, licence not stated"),
+        _ => format!("{name}, licence {licence}"),
+    }
+}
+
 fn world(run: &RunReport) -> Option<String> {
     let (world, batch) = (run.number("world")?, run.number("batch")?);
     let each = batch.checked_div(world)?;
@@ -145,14 +165,19 @@ fn speed(run: &RunReport) -> Option<String> {
         .then(|| format!("{speed:.1} images/s, {waiting:.1} % waiting for data"))
 }
 
-fn accuracy(line: &EvaluationLine) -> String {
-    format!("{} {:.1} % at step {}", kind(line), line.top1 * 100.0, line.step)
+fn accuracy(run: &RunReport, line: &EvaluationLine) -> String {
+    format!(
+        "{} {:.1} % at step {}",
+        run.kind(line),
+        line.top1 * 100.0,
+        line.step
+    )
 }
 
 fn best(run: &RunReport) -> Option<String> {
     run.own_evaluations()
         .max_by(|a, b| a.top1.total_cmp(&b.top1))
-        .map(accuracy)
+        .map(|line| accuracy(run, line))
 }
 
 fn evaluations(run: &RunReport) -> Option<String> {
@@ -160,7 +185,7 @@ fn evaluations(run: &RunReport) -> Option<String> {
     Some(format!(
         "{n}, on {} images; best: {best}; last: {}",
         last.n_images,
-        accuracy(last)
+        accuracy(run, last)
     ))
 }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::machine_protocol::DatasetInfo;
 use m2t_common::recipe::ImageRules;
-use m2t_common::sampler::{Permutation, Sample};
+use m2t_common::sampler::Sample;
 use m2t_common::{Recipe, UsageError, usage};
 use m2t_data::decode::DecodeRules;
 use m2t_data::{Cache, Decoder, Image, Index, Opener, survey};
@@ -49,11 +49,9 @@ impl RunImages {
 
     /// Returns at most `n` samples in their order, always the same ones.
     pub(super) fn some(&self, n: u64) -> Vec<Sample> {
-        let n_all = self.index.n_samples();
-        let permutation = Permutation::new(n_all, 0, 0);
-        let mut samples: Vec<u64> = (0..n.min(n_all)).map(|i| permutation.at(i)).collect();
+        let mut samples = self.index.some(n);
         samples.sort_unstable();
-        samples.into_iter().map(Sample).collect()
+        samples
     }
 
     pub(super) fn picture(&self, sample: Sample) -> anyhow::Result<Image> {

@@ -1,7 +1,7 @@
 //! The report as one HTML page without external resources.
 
 use m2t_common::Step;
-use m2t_run_files::{RecipeRecord, charts, kind};
+use m2t_run_files::{RecipeRecord, charts};
 use serde_json::{Value, json};
 
 use super::facts;
@@ -44,7 +44,7 @@ pub(super) fn page(runs: &[RunReport], pictures: &Pictures) -> String {
 fn run(run: &RunReport) -> Value {
     let own = run
         .own_evaluations()
-        .map(|line| (kind(line), line.step.0, line.top1));
+        .map(|line| (run.kind(line), line.step.0, line.top1));
     let level = run.baseline().into_iter();
     let level = level.flat_map(|(name, top1)| [0, run.last_step].map(|step| (name.clone(), step, top1)));
     let evaluations = own
@@ -53,6 +53,7 @@ fn run(run: &RunReport) -> Value {
     let quality = run.quality();
     json!({
         "name": run.name,
+        "distils": run.distils(),
         "summary": facts::summary(run),
         "series": run.series.columns(Step(0)),
         "evaluations": evaluations.collect::<Value>(),

@@ -9,7 +9,6 @@ use std::path::Path;
 use anyhow::Context;
 use itertools::{Itertools, izip};
 use m2t_common::Step;
-use m2t_run_files::kind;
 
 use super::RunReport;
 use super::feature_map::FeatureView;
@@ -34,7 +33,11 @@ pub(super) fn write(folder: &Path, runs: &[RunReport], views: &[FeatureView]) ->
         over_steps("Top-1 accuracy, %", accuracies(runs), runs),
     )];
     for (name, title, factor) in QUANTITIES {
-        let curves = runs.iter().map(|run| quantity(run, name, factor)).collect();
+        // Readers would take these for something of the frozen teacher.
+        let own = runs
+            .iter()
+            .filter(|run| !(run.distils() && name.ends_with("_momentum")));
+        let curves = own.map(|run| quantity(run, name, factor)).collect();
         plots.push((name.to_owned(), over_steps(title, curves, runs)));
     }
     let measures: BTreeSet<&String> = runs.iter().flat_map(|run| run.series.measures.0.keys()).collect();
@@ -109,9 +112,9 @@ fn measure(run: &RunReport, name: &str) -> Option<Curve> {
 fn accuracies(runs: &[RunReport]) -> Vec<Curve> {
     let mut curves = Vec::new();
     for run in runs {
-        let kinds: BTreeSet<String> = run.own_evaluations().map(kind).collect();
+        let kinds: BTreeSet<String> = run.own_evaluations().map(|line| run.kind(line)).collect();
         for own in kinds {
-            let lines = run.evaluations.iter().filter(|line| kind(line) == own);
+            let lines = run.evaluations.iter().filter(|line| run.kind(line) == own);
             curves.push(Curve {
                 name: format!("{}: {own}", run.name),
                 style: Style::LineWithDots,

@@ -43,7 +43,9 @@ function smoothed(values) {
 }
 
 function curves({ id, place = (value) => value }) {
-  return runs.map(({ name, series }, i) => {
+  return runs.map(({ name, series, distils }, i) => {
+    // Readers would take these for something of the frozen teacher.
+    if (distils && id.endsWith("_momentum")) return { y: [] };
     const line = { name: several ? name : "", kind: kindOf(i), x: series.last, y: series[id].map(place) };
     if (!series[`lowest_${id}`]) return line;
     const y = smoothed(line.y);
@@ -136,14 +138,15 @@ function featureMap({ name, points, labels, classes }) {
 
 const caption = (text) => element("figcaption", { title: text }, text);
 
-function viewSection({ name, pixels, are_own: areOwn, rows }) {
+function viewSection({ name, pixels, are_own: areOwn, distils, rows }) {
+  const [views, lesson] = distils ? ["view", "the teacher's features of the image from it"] : ["two views", "to ignore what differs between the views"];
   const triple = ({ file, images }) => {
     const shown = images.Ok?.map((src, i) => element("img", { src, alt: i === 0 ? file : `View ${i}` })) ?? [element("small", {}, images.Err)];
     return element("figure", {}, element("div", {}, ...shown), caption(file));
   };
   return section(
     several ? `What ${name} sees` : "What the network sees",
-    note(`${areOwn ? "Training images" : "Images"} as m2t reads them, each with its two views of ${pixels} × ${pixels} pixels. The encoder learns to ignore what differs between the views.`),
+    note(`${areOwn ? "Training images" : "Images"} as m2t reads them, each with its ${views} of ${pixels} × ${pixels} pixels. The encoder learns ${lesson}.`),
     element("div", { class: "views" }, ...rows.map(triple)),
   );
 }

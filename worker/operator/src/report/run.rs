@@ -94,6 +94,24 @@ impl RunReport {
             .filter(|line| !line.encoder.is_reference())
     }
 
+    pub(super) fn distils(&self) -> bool {
+        self.full_recipe()
+            .is_some_and(|recipe| recipe.training.distill.is_some())
+    }
+
+    pub(super) fn full_recipe(&self) -> Option<&m2t_common::Recipe> {
+        self.recipe.as_ref()?.recipe.as_ref()
+    }
+
+    /// Names the method and the encoder of one of the run's evaluations.
+    pub(super) fn kind(&self, line: &EvaluationLine) -> String {
+        m2t_run_files::kind_in_run(
+            line,
+            self.full_recipe()
+                .map_or("teacher", m2t_common::Recipe::result_name),
+        )
+    }
+
     /// Returns the best k-NN accuracy of the pretrained weights, with its name, unless the run's curve begins with it.
     pub(super) fn baseline(&self) -> Option<(String, f64)> {
         let comparison = self.quality().comparison(self.stage())?;

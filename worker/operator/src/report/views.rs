@@ -1,4 +1,4 @@
-//! Some images beside the two views that the network gets of them in the first epoch.
+//! Some images beside the views that the network gets of them in the first epoch.
 
 use m2t_common::sampler::Sample;
 use m2t_data::augment::Normalization;
@@ -17,6 +17,7 @@ pub(super) struct ViewRows {
     pixels: u32,
     /// Whether the run has trained on these images.
     are_own: bool,
+    distils: bool,
     rows: Vec<Value>,
 }
 
@@ -30,12 +31,13 @@ impl ViewRows {
             name: name.to_owned(),
             pixels: images.recipe.training.pixels,
             are_own: images.are_own,
+            distils: images.recipe.training.distill.is_some(),
             rows: images.some(ROWS).into_iter().map(row).collect(),
         }
     }
 }
 
-fn addresses(images: &RunImages, sample: Sample) -> anyhow::Result<[String; 3]> {
+fn addresses(images: &RunImages, sample: Sample) -> anyhow::Result<Vec<String>> {
     let picture = images.picture(sample)?;
     let recipe = &images.recipe;
     let side = recipe.training.pixels;
@@ -57,5 +59,8 @@ fn addresses(images: &RunImages, sample: Sample) -> anyhow::Result<[String; 3]> 
             pixels: (0..3 * n).map(|i| planes[i % 3 * n + i / 3]).collect(),
         })
     };
-    Ok([thumbnail::address_of_whole(&picture)?, view(0)?, view(1)?])
+    let n_views = if recipe.training.distill.is_some() { 1 } else { 2 };
+    std::iter::once(thumbnail::address_of_whole(&picture))
+        .chain((0..n_views).map(view))
+        .collect()
 }

@@ -48,8 +48,8 @@ impl Decision {
             facts.weights = Some(Weights::New(Trainer::installed()?.describe_weights(init)?));
         }
         if let Some(typed) = &invocation.options.distill {
-            facts.teacher =
-                m2t_trainer_client::given_teacher(typed, stored.begun.as_ref(), &invocation.output)?;
+            let (begun, data) = (stored.begun.as_ref(), invocation.options.data());
+            facts.teacher = m2t_trainer_client::given_teacher(typed, begun, &invocation.output, Some(&data))?;
         }
         let devices = invocation.devices(stored.begun.as_ref());
         facts.devices = Some(probe(&devices, invocation.position)?);

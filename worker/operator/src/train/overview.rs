@@ -110,11 +110,14 @@ fn optimizer(recipe: &Recipe) -> String {
 }
 
 fn teacher(recipe: &Recipe) -> Option<String> {
-    let pixels = recipe.training.distill.as_ref()?.pixels;
-    let source = &recipe.run.distill_source;
-    Some(format!(
-        "{source}, frozen; it sees each image once, at {pixels} pixels"
-    ))
+    let (distill, source) = (recipe.training.distill.as_ref()?, &recipe.run.distill_source);
+    Some(match distill.framing() {
+        Some(_) => format!(
+            "{source}, frozen; it sees each image once, at {} pixels",
+            distill.pixels
+        ),
+        None => format!("the {} features of each image in {source}", recipe.model.low_dim),
+    })
 }
 
 fn batch(devices: &Devices, situation: &Situation, recipe: &Recipe) -> String {

@@ -3,12 +3,27 @@
 use m2t_common::recipe::RunConfig;
 
 use crate::TorchError;
-use crate::shim::{checked, m2t_arithmetic};
+use crate::shim::{checked, m2t_arithmetic, m2t_tf32_products};
 
 /// Lets cuDNN search for its fastest algorithms and use TF32, as far as the run allows it.
 pub fn configure(run: &RunConfig) -> Result<(), TorchError> {
     // SAFETY: the shim only sets flags of libtorch. No memory is shared.
     checked(unsafe { m2t_arithmetic(u8::from(run.deterministic), u8::from(run.uses_tf32())) })
+}
+
+/// Keeps to deterministic algorithms in float32, for commands whose results should be those of a CPU up to rounding.
+pub fn configure_exact() -> Result<(), TorchError> {
+    // SAFETY: as in `configure`.
+    checked(unsafe { m2t_arithmetic(1, 0) })
+}
+
+/// Lets products of matrices use TF32 during `work`, on all threads. If that panics, [`configure`] forbids it again.
+pub fn with_tf32_products<T>(work: impl FnOnce() -> T) -> Result<T, TorchError> {
+    // SAFETY: as in `configure`.
+    let allow = |tf32| checked(unsafe { m2t_tf32_products(tf32) });
+    allow(1)?;
+    let result = work();
+    allow(0).map(|()| result)
 }
 
 #[cfg(test)]

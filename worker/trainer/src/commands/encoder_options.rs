@@ -1,39 +1,90 @@
-//! The rules by which a command reads images for the encoder of a checkpoint.
+//! The options with which commands choose an encoder, and the rules by which they read images for it.
 //!
-//! The versions are the newest, even if the run had older ones: the command continues nothing. Ranges, bands and
-//! background are the run's, because the encoder has learnt from pictures that were made with them.
+//! The versions of the rules are the newest, even if the run had older ones: the command continues nothing. Ranges, bands
+//! and background are the run's, because the encoder has learnt from pictures that were made with them.
 
-use m2t_common::Recipe;
+use std::path::Path;
+
+use m2t_common::evaluation::EncoderKind;
+use m2t_common::gpu::GpuName;
 use m2t_common::recipe::{Bands, RangeSetting, ValueRanges};
-use m2t_data::decode::DecodeRules;
 use m2t_data::{Index, survey};
 
-#[derive(Clone, Copy, Debug, Default, clap::Args)]
-pub struct RangeOption {
+use crate::embedding::{Choice, Encoder, Opened};
+use crate::process::hardware::{GpuSharing, Hardware};
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct EncoderOptions {
+    /// Take the run's best evaluated checkpoint, by its k-NN accuracy, instead of its newest
+    #[arg(long)]
+    pub best: bool,
+    /// Side of the images in pixels [default: the recipe's, or the model's]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(8..=4096))]
+    pub pixels: Option<u32>,
     /// Black and white of images with more than 8 bits, such as 0,4095; auto measures them on --data [default: those
     /// of the run; auto if it had no such images]
     #[arg(long, value_name = "BLACK,WHITE|auto", allow_hyphen_values = true)]
-    range: Option<RangeSetting>,
+    pub range: Option<RangeSetting>,
     /// Channels that become red, green and blue, counted from 1, such as 1,2,3 [default: those of the run]
     #[arg(long, value_name = "R,G,B")]
-    bands: Option<Bands>,
+    pub bands: Option<Bands>,
+    /// Threads for decoding and for tensors [default: the recipe's threads_per_device; for a model, all cores]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    pub threads: Option<u32>,
+    /// Compute on this GPU instead of the CPU; a number or UUID
+    #[arg(long, value_name = "NAME")]
+    pub gpu: Option<GpuName>,
 }
 
-impl RangeOption {
-    /// Completes the rules of a checkpoint's `recipe`. Ranges that it lacks are measured on the first of the `sets`
-    /// that has such images. Logs what people should know about all of them.
-    pub fn settle(self, recipe: &mut Recipe, sets: &[&Index]) -> anyhow::Result<()> {
-        recipe.images = recipe.images.corrected().with_bands(self.bands);
+/// An encoder, with the hardware that must stay open while it computes.
+pub(super) struct CommandEncoder {
+    pub(super) opened: Opened,
+    _hardware: Hardware,
+}
+
+impl EncoderOptions {
+    /// Opens the encoder, and sets libtorch up for it. The arguments are those of [`Choice`].
+    pub(super) fn open(
+        &self,
+        source: &Path,
+        side: Option<EncoderKind>,
+        has_projector: bool,
+    ) -> anyhow::Result<CommandEncoder> {
+        let hardware = Hardware::named(self.gpu.as_ref(), GpuSharing::Shared)?;
+        m2t_torch::cuda::configure_exact()?;
+        let n_cores = u32::try_from(std::thread::available_parallelism().map_or(1, usize::from))?;
+        let choice = Choice {
+            best: self.best,
+            side,
+            has_projector,
+            pixels: self.pixels,
+            // A GPU would wait for fewer.
+            threads: self.threads.or(self.gpu.as_ref().map(|_| n_cores)),
+            device: hardware.device(),
+        };
+        let opened = Encoder::open(source, choice)?;
+        m2t_torch::set_threads(opened.encoder.view.threads);
+        Ok(CommandEncoder {
+            opened,
+            _hardware: hardware,
+        })
+    }
+
+    /// Completes the encoder's rules for images. Ranges that they lack are measured on the first of the `sets` that has
+    /// such images. Logs what people should know about all of them.
+    pub(super) fn settle(&self, opened: &mut Opened, sets: &[&Index]) -> anyhow::Result<()> {
+        let Opened { encoder, view, .. } = opened;
+        view.images = view.images.corrected().with_bands(self.bands);
         if let Some(range) = self.range {
-            recipe.images = recipe.images.with_range(range);
-            recipe.measured = ValueRanges::default();
+            view.images = view.images.with_range(range);
+            view.measured = ValueRanges::default();
         }
         for index in sets {
-            let measured = survey::measure_ranges(index, &recipe.images)?;
-            recipe.measured = recipe.measured.or(measured);
+            view.measured = view.measured.or(survey::measure_ranges(index, &view.images)?);
         }
+        encoder.view = view.crop(encoder.view.threads);
         for index in sets {
-            let remarks = survey::remarks(index, DecodeRules::of(recipe), "--range");
+            let remarks = survey::remarks(index, encoder.view.decoding, "--range");
             let data = index.root().display();
             for note in remarks.notes {
                 tracing::info!("{data}: {note}");

@@ -1,18 +1,14 @@
 //! Computes the features of a few images with several encoders, for the pictures of `m2t report`.
 
 use anyhow::ensure;
-use m2t_common::Rank;
-use m2t_common::evaluation::EncoderKind;
-use m2t_common::recipe::Recipe;
 use m2t_common::sample_features::{SampleEncoder, SampleFeatures, SampleRequest};
 use m2t_common::sampler::Sample;
 use m2t_data::loader::CenterCrop;
-use m2t_data::{Cache, Index, Opener};
-use tch::{Device, Kind};
+use m2t_data::{Cache, Opener};
+use tch::Kind;
 
-use crate::embedding::resnet::{CHUNK, ChunkImages, FrozenEncoder, ImageSet};
-use crate::state::State;
-use crate::state::checkpoint;
+use crate::embedding::{Choice, Encoder, ImageSet, Pass};
+use crate::model::to_vec;
 
 /// Each image is decoded once. An encoder that cannot be loaded does not keep the others from their features.
 pub fn compute(request: &SampleRequest) -> anyhow::Result<SampleFeatures> {
@@ -30,51 +26,36 @@ pub fn compute(request: &SampleRequest) -> anyhow::Result<SampleFeatures> {
         request.data.display()
     );
     let index = all.pick(request.samples.iter().copied().map(Sample));
-    let open = |which| match load(which, recipe, &index, crop) {
-        Ok(encoder) => Ok((encoder, Vec::new())),
-        Err(error) => Err(format!("{error:#}")),
-    };
-    let mut encoders: Vec<Result<(FrozenEncoder, Vec<f32>), String>> =
-        request.encoders.iter().map(open).collect();
-    let set = ImageSet::all(&index, crop).quiet();
-    let mut samples = Vec::new();
-    for (chunk, numbers) in (0..).zip(request.samples.chunks(CHUNK as usize)) {
-        let ChunkImages { images, labels, .. } = set.images(chunk)?;
-        for (encoder, rows) in encoders.iter_mut().flatten() {
-            let (features, _) = labels.known(&encoder.features(&images));
-            rows.extend(Vec::<f32>::try_from(features.to_kind(Kind::Float).flatten(0, 1))?);
+    let open = |which: &SampleEncoder| match which {
+        SampleEncoder::Checkpoint(folder) => Ok(Encoder::open_run(folder, Choice::default())?.encoder),
+        SampleEncoder::Random => {
+            let mut encoder = Encoder::random(recipe);
+            encoder.calibrate(&index).map(|()| encoder)
         }
-        let decoded = numbers.iter().zip(labels.0);
-        samples.extend(decoded.filter_map(|(number, label)| label.map(|_| *number)));
-    }
+    };
+    let with_rows = |which| {
+        open(which)
+            .map(|encoder| (encoder, Vec::new()))
+            .map_err(|error| format!("{error:#}"))
+    };
+    let mut encoders: Vec<Result<(Encoder, Vec<f32>), String>> =
+        request.encoders.iter().map(with_rows).collect();
+    let mut samples = Vec::new();
+    Pass::alone().for_each_chunk(&[&ImageSet::all(&index).quiet()], crop, |_, chunk, loaded| {
+        for (encoder, rows) in encoders.iter_mut().flatten() {
+            let (features, _) = loaded.labels.known(&encoder.features(&loaded.images));
+            rows.extend(to_vec::<f32>(&features.to_kind(Kind::Float)));
+        }
+        samples.extend(
+            loaded
+                .labels
+                .decoded(chunk.number)
+                .map(|image| request.samples[image.0 as usize]),
+        );
+        Ok(())
+    })?;
     let features = encoders.into_iter().map(|encoder| finite(encoder?.1)).collect();
     Ok(SampleFeatures { samples, features })
-}
-
-fn load(
-    which: &SampleEncoder,
-    recipe: &Recipe,
-    index: &Index,
-    crop: CenterCrop,
-) -> anyhow::Result<FrozenEncoder> {
-    match which {
-        SampleEncoder::Checkpoint(folder) => {
-            let (manifest, snapshot) = checkpoint::read(folder)?;
-            FrozenEncoder::restored(&manifest.recipe, &snapshot, folder, EncoderKind::Teacher)
-        }
-        SampleEncoder::Random => {
-            let state = State::initial(recipe, &[Rank(0)], Device::Cpu);
-            let encoder = FrozenEncoder::of(
-                recipe,
-                &state,
-                EncoderKind::Random,
-                state.statistics.for_rank(Rank(0)),
-            );
-            let n_samples = index.n_samples();
-            let step = n_samples.div_ceil(CHUNK).max(1) as usize;
-            encoder.calibrated(&index.pick((0..n_samples).step_by(step).map(Sample)), crop)
-        }
-    }
 }
 
 /// JSON has no other numbers.

@@ -10,6 +10,8 @@
 //! features to the bit on every device and in every batch, as the equal digests of all placements do.
 //! A record names the [`Content`] of its image, so that an image that was rewritten between two starts has none.
 //!
+//! A teacher has a second cache in the machine's cache folder, which outlives the run.
+//!
 //! A thread of its own touches the disk. While that takes longer than `run.read_timeout`, nothing counts as cached.
 
 mod folder;
@@ -57,7 +59,7 @@ impl FeatureCache {
         let folder = CacheFolder::of(settings, network, &index.facts().fingerprint);
         let (jobs, received) = channel::<Job>();
         std::thread::spawn(move || {
-            folder.remove_outdated();
+            folder.prepare();
             let mut records = Records::new(folder, n_bytes(width, kind));
             received.into_iter().for_each(|job| job(&mut records));
         });
@@ -84,11 +86,32 @@ impl FeatureCache {
         [features, labels(&known.classes)]
     }
 
-    /// Returns the features `[d]` of each view that is cached, and whose image's content is known.
-    pub fn rows(&self, epoch: u64, samples: &[Sample]) -> Vec<Option<Tensor>> {
-        let row = |record: Record| Tensor::from_data_size(&record.features, &[self.width], self.kind);
-        let records = self.records(epoch, samples).into_iter();
-        records.map(|record| record.map(row)).collect()
+    /// Returns the content and the features `[d]` of each view that is cached. An image without a content gets the record
+    /// of any.
+    pub fn rows(&self, epoch: u64, images: &[(Sample, Option<Content>)]) -> Vec<Option<(Content, Tensor)>> {
+        let own = images.to_vec();
+        let found = self.ask(move |records| {
+            let of = |(sample, content): (Sample, Option<Content>)| {
+                let content = content.or_else(|| records.content(epoch, sample))?;
+                Some((
+                    content,
+                    records.get(ViewKey {
+                        epoch,
+                        sample,
+                        content,
+                    })?,
+                ))
+            };
+            own.into_iter().map(of).collect()
+        });
+        let row = |(content, record): (Content, Record)| {
+            (
+                content,
+                Tensor::from_data_size(&record.features, &[self.width], self.kind),
+            )
+        };
+        let found: Vec<_> = found.unwrap_or_else(|| vec![None; images.len()]);
+        found.into_iter().map(|record| record.map(row)).collect()
     }
 
     /// Adds features [n, d] of views drawn in `epoch`, of images that have been read.
@@ -129,20 +152,23 @@ impl FeatureCache {
         let own = samples.to_vec();
         let found = self.ask(move |records| {
             own.iter()
-                .map(|sample| records.contains(epoch, *sample))
+                .map(|sample| records.content(epoch, *sample).is_some())
                 .collect()
         });
         found.unwrap_or_else(|| vec![false; samples.len()])
     }
 
-    /// Finds all that other processes have written until now.
+    /// Makes this process's records visible to other machines, and finds all that other processes have written until now.
     pub fn look_again(&self) {
-        self.ask(Records::refresh);
+        self.ask(Records::synchronise);
     }
 
-    /// Size of a record in bytes.
-    pub fn record(&self) -> usize {
-        records::size(n_bytes(self.width, self.kind))
+    /// Returns the number of records that the disk can still take.
+    pub fn room(&self) -> u64 {
+        let record = records::size(n_bytes(self.width, self.kind)) as u64;
+        self.ask(|records| records.folder.room().unwrap_or(0))
+            .unwrap_or(0)
+            / record
     }
 
     fn look_up(&self, epoch: u64, samples: &[Sample]) -> Lookup {

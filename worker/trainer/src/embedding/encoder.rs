@@ -1,116 +1,110 @@
-//! A pretrained model that `m2t knn`, `probe` and `features` take in place of a run, or that a run distils.
+//! An encoder: a network with fixed weights, and how it sees images.
 
-use std::path::Path;
-
-use anyhow::ensure;
 use m2t_common::Recipe;
 use m2t_common::evaluation::EncoderKind;
-use m2t_common::recipe::{Distillation, Dtype};
-use m2t_weights::import::frozen::{self, FrozenNetwork};
-use m2t_weights::import::teacher;
+use m2t_data::Index;
+use m2t_data::loader::CenterCrop;
 use m2t_weights::import::vit::Vit;
-use m2t_weights::snapshot::NamedBytes;
 use tch::{Device, Kind, Tensor};
 
-use crate::embedding::resnet::{Embedder, FrozenEncoder};
+use super::images::{CHUNK, Chunk, ChunkImages, ImageSet};
+use super::resnet::FrozenResnet;
 use crate::model::vit;
-use crate::state;
+use crate::state::{State, StatisticsSet};
 
-/// Images per forward pass of a ViT, whose activations then stay in the processor's cache.
-const VIT_BATCH: i64 = 8;
+/// Training images from which a randomly initialised encoder gets its statistics.
+const CALIBRATION: u64 = 2048;
 
-pub struct Pretrained {
-    /// Says how the model sees images.
-    pub recipe: Recipe,
-    pub encoder: Box<dyn Embedder>,
-    /// Such as `resnet50`, or `vit`.
-    pub arch: String,
-    /// Digest of the file.
-    pub blake3: String,
+/// Whatever has features of images.
+pub trait Embedder {
+    fn view(&self) -> CenterCrop;
+    /// Returns the features [n, d] of a chunk that was loaded in that view. Those of a damaged image mean nothing.
+    fn embed_chunk(&self, chunk: &Chunk, loaded: &ChunkImages) -> anyhow::Result<Tensor>;
 }
 
-impl Pretrained {
-    /// Reads the model that `path` names, for images of `pixels` or else of its own size. Tells the user its warnings.
-    pub fn read(path: &Path, pixels: Option<u32>) -> anyhow::Result<Self> {
-        let initial = |recipe: &Recipe| Ok(state::initial_snapshot(recipe)?);
-        let model = frozen::read(path, state::spec, initial, |bytes| tensor(&bytes))?;
-        let mut recipe = model.recipe;
-        recipe.training.pixels = pixels.unwrap_or(recipe.training.pixels);
-        let (arch, encoder): (_, Box<dyn Embedder>) = match model.network {
-            FrozenNetwork::Resnet(snapshot) => {
-                let encoder = FrozenEncoder::restored(&recipe, &snapshot, path, EncoderKind::Teacher)?;
-                (recipe.model.arch.to_string(), Box::new(encoder))
+#[derive(Debug)]
+pub struct Encoder {
+    pub(super) network: FixedNetwork,
+    pub view: CenterCrop,
+}
+
+#[derive(Debug)]
+pub(super) enum FixedNetwork {
+    Resnet(Box<FrozenResnet>),
+    Vit(Box<Vit<Tensor>>),
+    /// The pixels are the features.
+    Pixels,
+}
+
+impl Encoder {
+    /// Returns an encoder of `state`. It shares the state's memory, so it must not outlive the next step.
+    pub fn of_state(recipe: &Recipe, state: &State, side: EncoderKind, statistics: &StatisticsSet) -> Self {
+        Self {
+            network: FixedNetwork::Resnet(Box::new(FrozenResnet::of(recipe, state, side, statistics))),
+            view: CenterCrop::of(recipe),
+        }
+    }
+
+    /// Returns d, the number of features, and their element type.
+    pub fn shape(&self) -> (i64, Kind) {
+        match &self.network {
+            FixedNetwork::Resnet(resnet) => resnet.shape(),
+            FixedNetwork::Vit(vit) => (vit::width(vit), vit.class_token.kind()),
+            FixedNetwork::Pixels => (3 * i64::from(self.view.pixels).pow(2), Kind::Float),
+        }
+    }
+
+    /// Computes features [n, d] from images [n, 3, H, W] of any type on any device.
+    pub fn features(&self, images: &Tensor) -> Tensor {
+        match &self.network {
+            FixedNetwork::Resnet(resnet) => resnet.features(images),
+            FixedNetwork::Vit(vit) => {
+                let (like, device) = (&vit.class_token, vit.class_token.device());
+                // On a CPU, no bit may depend on the other images. A copy is aligned in memory wherever the image lay, and
+                // some kernels round by that.
+                let batch = if device.is_cuda() { CHUNK as i64 } else { 1 };
+                let batches = images.to_device(device).to_kind(like.kind()).split(batch, 0);
+                let features = batches.iter().map(|batch| vit::features(vit, &batch.copy()));
+                tch::no_grad(|| Tensor::cat(&features.collect::<Vec<_>>(), 0))
             }
-            FrozenNetwork::Vit(vit) => {
-                let patch = vit::patch_pixels(&vit);
-                ensure!(
-                    i64::from(recipe.training.pixels) >= patch,
-                    "{} cuts images into patches of {patch} pixels; give at least --pixels {patch}",
-                    path.display()
-                );
-                ("vit".to_owned(), vit)
-            }
+            FixedNetwork::Pixels => images.flatten(1, -1),
+        }
+    }
+
+    /// Whether both are ResNets with the same weights and statistics.
+    pub fn is_same(&self, other: &Self) -> bool {
+        matches!((&self.network, &other.network), (FixedNetwork::Resnet(own), FixedNetwork::Resnet(other)) if own.is_same(other))
+    }
+
+    /// Copies a ResNet to `device`; see [`FrozenResnet::cast`].
+    pub fn cast(mut self, activations: Kind, statistics: Kind, device: Device) -> Self {
+        if let FixedNetwork::Resnet(resnet) = self.network {
+            self.network = FixedNetwork::Resnet(Box::new(resnet.cast(activations, statistics, device)));
+        }
+        self
+    }
+
+    /// Gives a randomly initialised ResNet the statistics of the images of `train`.
+    pub fn calibrate(&mut self, train: &Index) -> anyhow::Result<()> {
+        let FixedNetwork::Resnet(resnet) = &mut self.network else {
+            return Ok(());
         };
-        for warning in &model.warnings {
-            m2t_program::log::warn_user(warning);
-        }
-        if pixels.is_none() && !model.states_pixels {
-            m2t_program::log::warn_user(&format!(
-                "{} does not state its image size, so m2t assumes {} pixels; --pixels gives another",
-                path.display(),
-                recipe.training.pixels
-            ));
-        }
-        Ok(Self {
-            recipe,
-            encoder,
-            arch,
-            blake3: model.blake3,
-        })
+        // Neighbouring files have the same class, so the images are sampled from the whole set.
+        let some = ImageSet::sampled(train, CALIBRATION);
+        // A partial chunk may be too small to have a variance.
+        resnet.calibrate((0..(some.n_images() / CHUNK).max(1)).map(|number| {
+            let ChunkImages { images, labels, .. } = some.chunk(number, self.view).load()?;
+            Ok(labels.known(&images).0)
+        }))
     }
 }
 
-/// Reads a run's copy of its frozen teacher, to compute on `device` in the type of the run's state. The recipe that it
-/// returns has the teacher's normalisation.
-pub fn teacher(
-    run: &Recipe,
-    distill: &Distillation,
-    folder: &Path,
-    device: Device,
-) -> anyhow::Result<(Recipe, Box<dyn Embedder + Send>)> {
-    let initial = |recipe: &Recipe| Ok(state::initial_snapshot(recipe)?);
-    let there = |bytes| tensor(&bytes).to_kind(state::kind(run)).to_device(device);
-    let (mut recipe, network) = teacher::read(folder, distill, initial, there)?;
-    match network {
-        FrozenNetwork::Vit(vit) => Ok((recipe, vit)),
-        FrozenNetwork::Resnet(snapshot) => {
-            let encoder = FrozenEncoder::restored(&recipe, &snapshot, folder, EncoderKind::Teacher)?;
-            if run.training.dtype == Dtype::Float64 {
-                recipe.training.dtype = Dtype::Float64;
-            }
-            let encoder = encoder.cast(&recipe, device);
-            Ok((recipe, Box::new(encoder)))
-        }
-    }
-}
-
-impl Embedder for Vit<Tensor> {
-    fn width(&self) -> i64 {
-        vit::width(self)
+impl Embedder for Encoder {
+    fn view(&self) -> CenterCrop {
+        self.view
     }
 
-    fn embed(&self, images: &Tensor) -> Tensor {
-        let like = &self.class_token;
-        let batches = images
-            .to_device(like.device())
-            .to_kind(like.kind())
-            .split(VIT_BATCH, 0);
-        let features = batches.iter().map(|batch| vit::features(self, batch));
-        tch::no_grad(|| Tensor::cat(&features.collect::<Vec<_>>(), 0))
+    fn embed_chunk(&self, _: &Chunk, loaded: &ChunkImages) -> anyhow::Result<Tensor> {
+        Ok(self.features(&loaded.images))
     }
-}
-
-fn tensor(floats: &NamedBytes) -> Tensor {
-    let size: Vec<i64> = floats.shape.iter().map(|side| *side as i64).collect();
-    Tensor::from_data_size(&floats.bytes, &size, Kind::Float)
 }

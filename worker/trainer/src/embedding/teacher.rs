@@ -1,85 +1,96 @@
 //! The frozen teacher of a distillation, and the targets that it gives the student.
 //!
-//! The teacher sees the centre of an image. The target is its features minus their mean over a fixed sample of the
-//! training images, at unit length. Features are cached, and computed whenever the cache lacks them. A CPU computes one
-//! image at a time, so that no bit depends on which others were missing.
+//! A teacher is a network, or a table with the features of one. The target is an image's features minus their mean over a
+//! fixed sample of the training images, at unit length.
+
+mod fill;
+mod network;
 
 use std::cell::OnceCell;
 
 use anyhow::{Context, ensure};
 use itertools::Itertools;
 use m2t_common::recipe::Distillation;
-use m2t_common::sampler::{Permutation, Sample};
+use m2t_common::sampler::Sample;
 use m2t_common::trainer_protocol::GenerationConfig;
-use m2t_data::augment::Normalization;
+use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
-use m2t_data::{Content, Index};
+use m2t_weights::features::{FeatureTable, Naming};
 use tch::{Device, Kind, Tensor};
 
-use crate::embedding::cache::{CacheSettings, FeatureCache};
-use crate::embedding::encoder as pretrained;
-use crate::embedding::resnet::{CHUNK, ChunkImages, Embedder, ImageSet, LoadChunk};
+use super::encoder::Embedder;
+use super::images::{Chunk, ChunkImages, ImageSet, LoadChunk};
 use crate::model::unit;
-use crate::progress;
-use crate::state;
+use crate::{progress, state};
+pub use network::CachedNetwork;
 
-/// The cache takes the first images of the data set that fit into so many bytes.
-const CACHE_BYTES: u64 = 8 << 30;
 /// Training images whose mean is subtracted. Part of the result.
 const N_CENTRING: u64 = 1024;
-/// The teacher has one view of an image in all epochs.
-const EPOCH: u64 = 0;
 
-pub struct FrozenTeacher {
-    /// How it sees images.
-    pub crop: CenterCrop,
-    network: Box<dyn Embedder + Send>,
+pub struct Teacher {
+    source: Source,
     index: Index,
-    cache: FeatureCache,
     kind: Kind,
-    device: Device,
-    /// Images of a forward pass.
-    batch: i64,
     mean: OnceCell<Tensor>,
 }
 
-impl FrozenTeacher {
+enum Source {
+    Network(Box<CachedNetwork>),
+    /// With the naming of the training images.
+    Table(Box<FeatureTable>, Naming),
+}
+
+/// A table that has the images of an evaluation.
+struct JudgedTable<'a> {
+    table: &'a FeatureTable,
+    training: &'a Naming,
+    held_out: Option<Naming>,
+    /// An evaluation looks at the images too, to find copies.
+    view: CenterCrop,
+}
+
+impl Teacher {
+    /// Opens the teacher in the output folder, which only a generation names.
     pub fn open(
         config: &GenerationConfig,
         distill: &Distillation,
-        index: &Index,
+        train: &Index,
         device: Device,
     ) -> anyhow::Result<Self> {
         let recipe = &config.recipe;
-        let (own, network) = pretrained::teacher(recipe, distill, &config.output, device)?;
-        let (width, low_dim) = (network.width(), recipe.model.low_dim);
+        let (source, width) = if distill.framing().is_some() {
+            let network = CachedNetwork::open(config, distill, train, device)?;
+            let (width, _) = network.encoder.shape();
+            (Source::Network(Box::new(network)), width)
+        } else {
+            let table = FeatureTable::open(
+                &config.output,
+                distill,
+                &recipe.run.distill_source,
+                progress::made,
+            )?;
+            let (naming, width) = (table.naming(train)?, table.width() as i64);
+            (Source::Table(Box::new(table), naming), width)
+        };
+        let low_dim = recipe.model.low_dim;
         ensure!(
             width == i64::from(low_dim),
             "the teacher has {width} features, but the recipe says low_dim = {low_dim}; set it to {width}"
         );
-        let kind = state::kind(recipe);
-        // Another seed or length has the same features.
-        let arithmetic = format!(
-            "{kind:?} {} {}",
-            device.is_cuda(),
-            recipe.training.threads_per_device
-        );
-        let name = serde_json::to_string(&(distill, &recipe.images, recipe.measured, arithmetic))?;
-        let is_exact = !device.is_cuda() || recipe.run.deterministic;
         Ok(Self {
-            crop: CenterCrop {
-                pixels: distill.pixels,
-                normalization: Normalization::of(&own.augment),
-                ..CenterCrop::of(recipe)
-            },
-            cache: FeatureCache::of(CacheSettings::of(config), &name, index, width, kind),
-            index: index.clone(),
-            batch: if is_exact { 1 } else { CHUNK as i64 },
+            source,
+            index: train.clone(),
+            kind: state::kind(recipe),
             mean: OnceCell::new(),
-            network,
-            kind,
-            device,
         })
+    }
+
+    /// Returns `None` for a table.
+    pub fn network(&self) -> Option<&CachedNetwork> {
+        match &self.source {
+            Source::Network(network) => Some(network),
+            Source::Table(..) => None,
+        }
     }
 
     /// Returns the targets [n, z] of training images, on the CPU.
@@ -96,82 +107,60 @@ impl FrozenTeacher {
     /// Returns the samples whose features are worth computing ahead, in a run that trains on `n_seen` images over all
     /// epochs.
     pub fn wanted(&self, n_seen: u64) -> Vec<Sample> {
-        let mut samples = match self.index.n_samples() {
+        match self.index.n_samples() {
             // An epoch leaves out less than a batch.
             n if n_seen >= n - n / 8 => (0..n).map(Sample).collect(),
-            _ => self.centring(),
-        };
-        samples.retain(|sample| self.fits(*sample));
-        samples
+            _ => self.index.some(N_CENTRING),
+        }
     }
 
-    /// Returns the features `[z]` of each image, on the CPU; `None` if it cannot be decoded.
-    pub fn features(&self, samples: &[Sample], load: LoadChunk<'_>) -> anyhow::Result<Vec<Option<Tensor>>> {
-        let mut rows = self.cached(samples);
-        let missing: Vec<usize> = rows.iter().positions(Option::is_none).collect();
-        let picked = self.index.pick(missing.iter().map(|place| samples[*place]));
-        let images = ImageSet::all(&picked, self.crop).quiet();
-        for (chunk, places) in (0..).zip(missing.chunks(CHUNK as usize)) {
-            let some = places.iter().map(|place| samples[*place]).collect_vec();
-            for (place, row) in places.iter().zip(self.of_loaded(&some, &load(&images, chunk)?)) {
-                rows[*place] = row;
+    /// Returns what an evaluation on these images can judge of the teacher; `None` if a table lacks the held-out ones.
+    /// `view` is the run's.
+    pub fn for_evaluation(
+        &self,
+        memory: &ImageSet,
+        held_out: &ImageSet,
+        view: CenterCrop,
+    ) -> Option<Box<dyn Embedder + '_>> {
+        match &self.source {
+            Source::Network(network) => {
+                memory.index().note_contents();
+                held_out.index().note_contents();
+                Some(Box::new(&**network))
+            }
+            Source::Table(table, training) => {
+                let naming = held_out
+                    .is_held_out
+                    .then(|| table.held_out_naming(held_out.index(), training));
+                let held_out = match naming {
+                    Some(Err(error)) => {
+                        tracing::warn!("the teacher is not evaluated: {error}");
+                        return None;
+                    }
+                    Some(Ok(naming)) => Some(naming?),
+                    None => None,
+                };
+                Some(Box::new(JudgedTable {
+                    table,
+                    training,
+                    held_out,
+                    view,
+                }))
             }
         }
-        Ok(rows)
     }
 
-    /// Images that were just read may turn out to be cached, because only now their content is known.
-    fn of_loaded(&self, samples: &[Sample], loaded: &ChunkImages) -> Vec<Option<Tensor>> {
-        let mut rows = self.cached(samples);
-        let is_new = |place: &usize| rows[*place].is_none() && loaded.labels.0[*place].is_some();
-        let new = (0..samples.len()).filter(is_new).collect_vec();
-        if !new.is_empty() {
-            let images = new
-                .iter()
-                .map(|place| loaded.images.get(*place as i64))
-                .collect_vec();
-            let features = self.embed(&Tensor::stack(&images, 0)).to_device(Device::Cpu);
-            let contents = new
-                .iter()
-                .map(|place| (samples[*place], self.content(samples[*place])));
-            self.keep(&contents.collect_vec(), &features);
-            for (place, row) in new.into_iter().zip(features.unbind(0)) {
-                rows[place] = Some(row);
+    /// Returns the features `[z]` of each training image, on the CPU; `None` if it cannot be decoded.
+    fn features(&self, samples: &[Sample], load: LoadChunk<'_>) -> anyhow::Result<Vec<Option<Tensor>>> {
+        match &self.source {
+            Source::Network(network) => network.features(samples, load),
+            Source::Table(table, naming) => {
+                let of = |sample: &Sample| {
+                    Ok(row(table, naming, &self.index, *sample)?.map(|row| row.to_kind(self.kind)))
+                };
+                samples.iter().map(of).collect()
             }
         }
-        rows
-    }
-
-    pub fn cached(&self, samples: &[Sample]) -> Vec<Option<Tensor>> {
-        self.cache.rows(EPOCH, samples)
-    }
-
-    pub fn are_cached(&self, samples: &[Sample]) -> Vec<bool> {
-        self.cache.contains(EPOCH, samples)
-    }
-
-    /// Returns `None` if the image has not been read yet, or if the cache has no room for it.
-    pub fn content(&self, sample: Sample) -> Option<Content> {
-        self.index.content(sample).filter(|_| self.fits(sample))
-    }
-
-    /// Caches the features [n, z] of those images that have a content.
-    pub fn keep(&self, images: &[(Sample, Option<Content>)], features: &Tensor) {
-        self.cache
-            .insert_as(EPOCH, images, features, &vec![0; images.len()]);
-    }
-
-    /// Finds all that other devices have cached until now.
-    pub fn look_again(&self) {
-        self.cache.look_again();
-    }
-
-    pub fn kind(&self) -> Kind {
-        self.kind
-    }
-
-    fn fits(&self, sample: Sample) -> bool {
-        sample.0 < CACHE_BYTES / self.cache.record() as u64
     }
 
     /// Every device computes the same.
@@ -179,11 +168,8 @@ impl FrozenTeacher {
         if let Some(mean) = self.mean.get() {
             return Ok(mean);
         }
-        let rows: Vec<Tensor> = self
-            .features(&self.centring(), load)?
-            .into_iter()
-            .flatten()
-            .collect();
+        let rows = self.features(&self.index.some(N_CENTRING), load)?;
+        let rows: Vec<Tensor> = rows.into_iter().flatten().collect();
         let root = self.index.root().display();
         ensure!(
             !rows.is_empty(),
@@ -192,46 +178,40 @@ impl FrozenTeacher {
         let mean = Tensor::stack(&rows, 0).mean_dim(0, false, Kind::Double);
         Ok(self.mean.get_or_init(|| mean.to_kind(self.kind)))
     }
-
-    fn centring(&self) -> Vec<Sample> {
-        let n_samples = self.index.n_samples();
-        let permutation = Permutation::new(n_samples, 0, 0);
-        (0..N_CENTRING.min(n_samples))
-            .map(|place| Sample(permutation.at(place)))
-            .collect()
-    }
 }
 
-impl Embedder for FrozenTeacher {
-    fn width(&self) -> i64 {
-        self.network.width()
+impl Embedder for JudgedTable<'_> {
+    fn view(&self) -> CenterCrop {
+        self.view
     }
 
-    fn embed(&self, images: &Tensor) -> Tensor {
-        let embed = |some: &Tensor| {
-            progress::made();
-            // A copy is aligned in memory wherever the images lay, and some kernels round by that.
-            self.network.embed(&some.copy())
+    fn embed_chunk(&self, chunk: &Chunk, loaded: &ChunkImages) -> anyhow::Result<Tensor> {
+        let naming = self
+            .held_out
+            .as_ref()
+            .filter(|_| chunk.set.is_held_out)
+            .unwrap_or(self.training);
+        let index = chunk.set.index();
+        let of = |(sample, label): (Sample, &Option<u32>)| match label {
+            Some(_) => row(self.table, naming, index, sample)?.with_context(|| {
+                format!(
+                    "the teacher has no row for {}",
+                    index.entry(sample).path().display()
+                )
+            }),
+            None => Ok(Tensor::zeros([self.table.width() as i64], tch::kind::FLOAT_CPU)),
         };
-        Tensor::cat(&images.split(self.batch, 0).iter().map(embed).collect_vec(), 0)
-    }
-
-    fn embed_chunk(&self, images: &Tensor, set: &ImageSet, chunk: u64) -> Tensor {
-        let own = |number| set.index().number_in(&self.index, Sample(number));
-        let samples: Option<Vec<Sample>> = set.range(chunk).map(own).collect();
-        let rows: Option<Vec<Tensor>> =
-            samples.and_then(|samples| self.cached(&samples).into_iter().collect());
-        rows.map_or_else(
-            || self.embed(images),
-            |rows| Tensor::stack(&rows, 0).to_device(self.device),
-        )
+        let rows: Vec<Tensor> = chunk.samples().zip(&loaded.labels.0).map(of).try_collect()?;
+        Ok(Tensor::stack(&rows, 0))
     }
 }
 
-impl std::fmt::Debug for FrozenTeacher {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("FrozenTeacher")
-            .field("crop", &self.crop)
-            .finish_non_exhaustive()
-    }
+fn row(
+    table: &FeatureTable,
+    naming: &Naming,
+    index: &Index,
+    sample: Sample,
+) -> anyhow::Result<Option<Tensor>> {
+    let bytes = table.row(naming, index.entry(sample))?;
+    Ok(bytes.map(|bytes| Tensor::from_data_size(&bytes, &[table.width() as i64], Kind::Float)))
 }

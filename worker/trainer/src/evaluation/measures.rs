@@ -1,53 +1,46 @@
-//! Measures of the teacher's features that need no labels, on a fixed sample of the training images.
+//! Measures of an encoder's features that need no labels, on a fixed sample of the training images.
 //!
 //! The loss cannot tell a good encoder from a collapsed one: it is lowest when all images have the same features. The
 //! measures are defined in [`m2t_common::measures`]. They change no state, and do not depend on the placement: one
 //! device computes the features of a chunk, and they travel as a sum with zeros.
 
+use anyhow::anyhow;
 use m2t_common::measures::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
 use m2t_torch::collective::ReduceOp;
 use tch::{Device, Kind, Tensor};
 
-use super::{EvaluationError, EvaluationGroup};
-use crate::embedding::resnet::{CHUNK, FrozenEncoder, ImageSet};
+use crate::embedding::{CHUNK, Encoder, ImageSet, Pass, PassError};
 use crate::model::unit;
 
 /// Measures `encoder` on `images`. Every device of the group must call this, and gets the same result.
-pub fn measure(
-    encoder: &FrozenEncoder,
-    images: &ImageSet,
-    devices: EvaluationGroup<'_>,
-) -> Result<Measures, EvaluationError> {
+pub fn measure(encoder: &Encoder, images: &ImageSet, pass: Pass<'_>) -> Result<Measures, PassError> {
     let (width, _) = encoder.shape();
     // The last column is 1 for an image that was decoded.
     let mut all = Tensor::zeros([images.n_images() as i64, width + 1], (Kind::Float, Device::Cpu));
-    devices.for_each_chunk(images.n_chunks(), |chunk| {
-        let loaded = devices.observer.load(images, chunk)?;
+    pass.for_each_chunk(&[images], encoder.view, |_, chunk, loaded| {
         let (rows, labels) = loaded.labels.known(&encoder.features(&loaded.images));
-        let own = all.narrow(0, (chunk * CHUNK) as i64, labels.len() as i64);
+        let own = all.narrow(0, (chunk.number * CHUNK) as i64, labels.len() as i64);
         own.narrow(1, 0, width).copy_(&rows.to_device(Device::Cpu));
         let _ = own.narrow(1, width, 1).fill_(1.0);
         Ok(())
     })?;
-    devices.group.all_reduce_blocking(&mut all, ReduceOp::Sum)?;
+    pass.group.all_reduce_blocking(&mut all, ReduceOp::Sum)?;
     let decoded = all.select(1, width).nonzero().squeeze_dim(1);
     of_features(&all.index_select(0, &decoded).narrow(1, 0, width))
 }
 
 /// Returns the measures of `features` [n, d].
-pub fn of_features(features: &Tensor) -> Result<Measures, EvaluationError> {
+pub fn of_features(features: &Tensor) -> Result<Measures, PassError> {
     let features = features.to_kind(Kind::Double);
     if features.size()[0] < 2 {
-        return Err(EvaluationError::Failed(
-            "fewer than two images can be decoded".to_owned(),
-        ));
+        return Err(PassError::Failed(anyhow!("fewer than two images can be decoded")));
     }
     if features.isfinite().all().int64_value(&[]) == 0 {
-        return Err(EvaluationError::Failed(
-            "the teacher's features are not finite".to_owned(),
-        ));
+        return Err(PassError::Failed(anyhow!(
+            "the encoder's features are not finite"
+        )));
     }
-    let rank = effective_rank(&features).map_err(|error| EvaluationError::Failed(error.to_string()))?;
+    let rank = effective_rank(&features).map_err(|error| PassError::Failed(error.into()))?;
     Ok(Measures::from([
         (FEATURE_SPREAD.to_owned(), spread(&features)),
         (EFFECTIVE_RANK.to_owned(), rank),

@@ -7,15 +7,65 @@ use std::cmp::Ordering;
 
 use itertools::Itertools;
 use m2t_common::evaluation::KnnSettings;
-use m2t_common::sampler::Sample;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Device, Kind, Tensor};
 
-use super::accuracy::Accuracy;
-use super::{ChunkFeatures, DeviceFeatures, Evaluator};
-use crate::embedding::resnet::CHUNK;
+use crate::embedding::{CHUNK, ChunkLabels, PassError};
 use crate::model::to_vec;
+
+/// An encoder's unit-length features of this device's chunks.
+#[derive(Debug)]
+pub struct DeviceFeatures {
+    pub width: i64,
+    /// Of images with known classes.
+    pub memory: Vec<ChunkFeatures>,
+    pub held_out: Vec<ChunkFeatures>,
+    /// Those classes, also of the images that other devices have.
+    pub classes: Vec<u32>,
+    /// On all devices.
+    pub n_held_out: u64,
+}
+
+#[derive(Debug)]
+pub struct ChunkFeatures {
+    pub chunk: u64,
+    /// [n, D].
+    pub rows: Tensor,
+    pub labels: ChunkLabels,
+}
+
+impl DeviceFeatures {
+    /// Fails if the features of known images are not finite. A device without a chunk gets the width from the others.
+    pub fn new(
+        [memory, held_out]: [Vec<ChunkFeatures>; 2],
+        classes: Vec<u32>,
+        n_held_out: u64,
+        group: &dyn Collective,
+    ) -> Result<Self, PassError> {
+        let width = memory
+            .iter()
+            .chain(&held_out)
+            .next()
+            .map_or(0, |features| features.rows.size()[1]);
+        let is_broken = memory
+            .iter()
+            .any(|of| of.labels.known(&of.rows).0.isfinite().all().int64_value(&[]) == 0);
+        let all = group.combine(&[width, is_broken.into()], ReduceOp::Max)?;
+        if all[1] > 0 {
+            return Err(PassError::Useless(anyhow::anyhow!(
+                "the features of the encoder are not finite"
+            )));
+        }
+        Ok(Self {
+            width: all[0],
+            memory,
+            held_out,
+            classes,
+            n_held_out,
+        })
+    }
+}
 
 /// A training image near a held-out one.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -27,7 +77,6 @@ pub struct Neighbour {
 
 /// Searches the training images of all devices.
 pub struct NeighbourSearch<'a> {
-    evaluator: &'a Evaluator,
     features: &'a DeviceFeatures,
     group: &'a dyn Collective,
     blocks: Vec<MemoryBlock>,
@@ -63,37 +112,29 @@ impl MemoryBlock {
 }
 
 impl<'a> NeighbourSearch<'a> {
-    pub fn new(evaluator: &'a Evaluator, features: &'a DeviceFeatures, group: &'a dyn Collective) -> Self {
-        let k = u64::from(evaluator.settings.k).min(evaluator.memory.n_images());
+    pub fn new(features: &'a DeviceFeatures, k: u32, group: &'a dyn Collective) -> Self {
+        let k = features.classes.len().min(k as usize);
         // A CPU multiplies chunk by chunk, so that no bit depends on the placement.
         let is_on_gpu = features.memory.iter().any(|chunk| chunk.rows.device().is_cuda());
         let n_chunks = if is_on_gpu { features.memory.len() } else { 1 };
         Self {
             blocks: features.memory.chunks(n_chunks).map(MemoryBlock::of).collect(),
-            evaluator,
             features,
             group,
-            k: usize::try_from(k).unwrap_or(usize::MAX),
+            k,
         }
-    }
-
-    /// Classifies the held-out images of this device's chunks. Every device of the group must call this.
-    pub fn tally(&self) -> Result<Accuracy, TorchError> {
-        let mut accuracy = Accuracy::none(self.evaluator.n_classes);
-        let label_of = |near: &Neighbour| self.evaluator.memory.label(Sample(near.image));
-        self.for_each(|nearest, label| {
-            accuracy.count(&vote(nearest, label_of, self.evaluator.settings), label);
-        })?;
-        Ok(accuracy)
     }
 
     /// Calls `look` with the neighbours and the label of each held-out image of this device that decodes. Every device
     /// of the group must call this.
     pub fn for_each(&self, mut look: impl FnMut(&[Neighbour], u32)) -> Result<(), TorchError> {
-        for chunk in 0..self.evaluator.held_out.n_chunks() {
+        for chunk in 0..self.features.n_held_out.div_ceil(CHUNK) {
             let own = self.features.held_out.iter().find(|own| own.chunk == chunk);
             // Only the chunk's owner has its features. The other devices add zeros, which does not round.
-            let size = [self.evaluator.held_out.n_in(chunk) as i64, self.features.width];
+            let size = [
+                (self.features.n_held_out - chunk * CHUNK).min(CHUNK) as i64,
+                self.features.width,
+            ];
             let mut rows = Tensor::zeros(size, (Kind::Float, Device::Cpu));
             if let Some(own) = own {
                 rows.copy_(&own.rows.to_device(Device::Cpu));
@@ -115,18 +156,24 @@ impl<'a> NeighbourSearch<'a> {
         let mut nearest = vec![Vec::new(); rows.size()[0] as usize];
         for block in &self.blocks {
             let mut cosines = rows.to_device(block.rows.device()).matmul(&block.rows.tr()); // [n, m]
-            if cosines.device().is_cuda() {
-                let cosines = cosines.masked_fill_(&block.is_damaged, f64::NEG_INFINITY);
-                for (nears, found) in nearest.iter_mut().zip(largest(&cosines, self.k, &block.images)) {
-                    let found = found.into_iter().filter(|near| near.cosine > f64::NEG_INFINITY);
-                    *nears = self.k_nearest(nears.drain(..).chain(found));
-                }
-            } else {
-                let is_damaged: Vec<bool> = to_vec(&block.is_damaged);
-                let cosines: Vec<f32> = to_vec(&cosines);
-                for (nears, row) in nearest.iter_mut().zip(cosines.chunks(block.images.len())) {
-                    self.insert_nearer(nears, row, &block.images, &is_damaged);
-                }
+            let cosines = cosines.masked_fill_(&block.is_damaged, f64::NEG_INFINITY);
+            // Only the nearest of a large block leave its device. The sort is stable, so ties go to the first images.
+            let (cosines, columns): (Vec<f32>, Option<Vec<i64>>) =
+                if block.images.len() > self.k.max(CHUNK as usize) {
+                    let (sorted, columns) = cosines.sort_stable(true, 1, true);
+                    let first = |all: Tensor| all.narrow(1, 0, self.k as i64);
+                    (to_vec(&first(sorted)), Some(to_vec(&first(columns))))
+                } else {
+                    (to_vec(&cosines), None)
+                };
+            let n_columns = cosines.len() / nearest.len();
+            for (row, (nears, cosines)) in nearest.iter_mut().zip(cosines.chunks(n_columns)).enumerate() {
+                let column = |at: usize| {
+                    columns
+                        .as_ref()
+                        .map_or(at, |all| all[row * n_columns + at] as usize)
+                };
+                self.insert_nearer(nears, cosines, |at| block.images[column(at)]);
             }
         }
         nearest
@@ -159,21 +206,15 @@ impl<'a> NeighbourSearch<'a> {
     }
 
     /// Keeps `nearest` sorted, and at most k long. Most images lie beyond the k-th, and cost one comparison.
-    fn insert_nearer(
-        &self,
-        nearest: &mut Vec<Neighbour>,
-        cosines: &[f32],
-        images: &[u64],
-        is_damaged: &[bool],
-    ) {
+    fn insert_nearer(&self, nearest: &mut Vec<Neighbour>, cosines: &[f32], image: impl Fn(usize) -> u64) {
         let kth = nearest.last().filter(|_| nearest.len() == self.k);
-        let least = kth.map_or(f64::NEG_INFINITY, |near| near.cosine);
+        let least = kth.map_or(f64::MIN, |near| near.cosine);
         for (at, &cosine) in cosines.iter().enumerate() {
             let cosine = f64::from(cosine);
-            if cosine >= least && !is_damaged[at] {
+            if cosine >= least {
                 let near = Neighbour {
                     cosine,
-                    image: images[at],
+                    image: image(at),
                 };
                 nearest.insert(
                     nearest.partition_point(|other| by_distance(other, &near).is_lt()),
@@ -206,17 +247,4 @@ pub fn vote(nearest: &[Neighbour], label_of: impl Fn(&Neighbour) -> u32, setting
     }
     weights.sort_by(|one, other| other.1.total_cmp(&one.1)); // stable
     weights.into_iter().map(|(label, _)| label).collect()
-}
-
-/// Returns the `k` largest of each row of `cosines` [n, m], whose columns belong to `images`.
-pub fn largest(cosines: &Tensor, k: usize, images: &[u64]) -> Vec<Vec<Neighbour>> {
-    let k = k.min(images.len());
-    let (values, columns) = cosines.to_kind(Kind::Double).topk(k as i64, 1, true, true);
-    let (values, columns): (Vec<f64>, Vec<i64>) = (to_vec(&values), to_vec(&columns));
-    let neighbour = |at: usize| Neighbour {
-        cosine: values[at],
-        image: images[columns[at] as usize],
-    };
-    let of_row = |row| (row * k..(row + 1) * k).map(neighbour).collect();
-    (0..cosines.size()[0] as usize).map(of_row).collect()
 }

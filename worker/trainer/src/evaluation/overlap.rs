@@ -9,15 +9,16 @@ use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Kind, Tensor};
 
-use crate::embedding::resnet::{CHUNK, ChunkImages};
+use super::neighbours::{DeviceFeatures, NeighbourSearch};
+use crate::embedding::{CHUNK, ChunkImages};
 use crate::model::unit;
 
 /// Thumbnails with this cosine show the same picture. Of the held-out images of CIFAR-10 and of photographs of clothing,
 /// less than 0.5 % reach it; of pictures that moved by a sixty-fourth of their width, 93 %.
-pub const NEAR: f64 = 0.95;
+const NEAR: f64 = 0.95;
 const THUMBNAIL: i64 = 16;
 /// Numbers in a thumbnail.
-pub const THUMBNAIL_WIDTH: i64 = 3 * THUMBNAIL * THUMBNAIL;
+const THUMBNAIL_WIDTH: i64 = 3 * THUMBNAIL * THUMBNAIL;
 /// Thumbnails are summed as whole multiples of one over this, so that the sum does not depend on the placement.
 const RESOLUTION: f64 = 4096.0;
 
@@ -94,4 +95,13 @@ pub fn standardise(thumbnails: &mut [&mut Tensor], group: &dyn Collective) -> Re
         **rows = unit(&(&**rows - &mean));
     }
     Ok(())
+}
+
+/// Counts the held-out images with a near copy among the others. Every device of the group must call this.
+pub fn count_near_copies(thumbnails: &DeviceFeatures, group: &dyn Collective) -> Result<u64, TorchError> {
+    let mut n_own = 0i64;
+    NeighbourSearch::new(thumbnails, 1, group).for_each(|nearest, _| {
+        n_own += i64::from(nearest.first().is_some_and(|near| near.cosine >= NEAR));
+    })?;
+    Ok(group.combine(&[n_own], ReduceOp::Sum)?[0].cast_unsigned())
 }

@@ -6,7 +6,9 @@ use std::path::Path;
 use std::sync::{Arc, Barrier, Mutex};
 
 use m2t_common::Rank;
-use m2t_common::evaluation::{EncoderKind, Evaluation};
+use m2t_common::Recipe;
+use m2t_common::evaluation::{EncoderKind, Evaluation, KnnSettings};
+use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_data::Cache;
 use m2t_data::synth::{Synth, generate};
@@ -14,13 +16,15 @@ use m2t_torch::collective::{Handle, Operation, Proof, SingleDevice};
 use tch::Device;
 
 use super::*;
-use crate::embedding::resnet::FrozenEncoder;
-use crate::evaluation::neighbours::{Neighbour, vote};
+use crate::embedding::{CHUNK, ChunkLabels, Encoder, NoObserver, PassObserver};
+use crate::evaluation::neighbours::{Neighbour, NeighbourSearch, vote};
+use crate::evaluation::probe::RidgeSums;
 use crate::process::hardware::Hardware;
 use crate::state::State;
+use crate::training::evaluating::StateEvaluation;
 use crate::training::objective::pretraining;
 
-type EvaluationOutcome = Result<Vec<Evaluation>, EvaluationError>;
+type EvaluationOutcome = Result<Vec<Evaluation>, PassError>;
 
 struct Together {
     place: (usize, usize),
@@ -126,7 +130,12 @@ fn open(dir: &Path, part: &str) -> Index {
 }
 
 fn new_evaluator(dir: &Path, recipe: &Recipe) -> Evaluator {
-    Evaluator::new(recipe, &open(dir, "train"), &open(dir, "val")).unwrap()
+    Evaluator::new(
+        EvaluationSettings::of(&recipe.run),
+        &open(dir, "train"),
+        &open(dir, "val"),
+    )
+    .unwrap()
 }
 
 fn by_devices(
@@ -153,12 +162,18 @@ fn of_state(
     evaluator: &Evaluator,
     recipe: &Recipe,
     group: &dyn Collective,
-    observer: &dyn EvaluationObserver,
+    observer: &dyn PassObserver,
 ) -> EvaluationOutcome {
     let state = State::initial(recipe, &[Rank(0)], Hardware::of_tests().device());
     let objective = pretraining(recipe);
-    let devices = EvaluationGroup { group, observer };
-    evaluator.evaluate_state(recipe, &*objective, &state, devices)
+    let evaluation = StateEvaluation {
+        evaluator,
+        recipe,
+        objective: &*objective,
+        teacher: None,
+        state: &state,
+    };
+    evaluation.run(Pass { group, observer })
 }
 
 /// Returns the figures without their durations.
@@ -253,7 +268,7 @@ fn baselines_outcomes_and_copies_do_not_depend_on_the_number_of_devices() {
 fn student_and_teacher_share_a_pass_only_while_they_are_equal() {
     let recipe = recipe("");
     let state = State::initial(&recipe, &[Rank(0)], Device::Cpu);
-    let encoder = |side| FrozenEncoder::of(&recipe, &state, side, state.statistics.for_rank(Rank(0)));
+    let encoder = |side| Encoder::of_state(&recipe, &state, side, state.statistics.for_rank(Rank(0)));
     assert!(encoder(EncoderKind::Teacher).is_same(&encoder(EncoderKind::Student)));
     let _ = state.student.views[0].detach().fill_(0.5);
     assert!(!encoder(EncoderKind::Teacher).is_same(&encoder(EncoderKind::Student)));
@@ -269,10 +284,10 @@ fn what_one_device_cannot_read_fails_it_for_all_in_a_sentence() {
     let last = index.locate(m2t_common::sampler::Sample(80));
     std::fs::remove_file(&last).unwrap();
     let together = by_devices(2, |_, group| of_state(&evaluator, &recipe, group, &NoObserver));
-    let reasons: Vec<&str> = together
+    let reasons: Vec<String> = together
         .iter()
         .map(|outcome| match outcome {
-            Err(EvaluationError::Failed(refusal)) => refusal.as_str(),
+            Err(PassError::Failed(refusal)) => format!("{refusal:#}"),
             other => panic!("the evaluation did not fail: {other:?}"),
         })
         .collect();
@@ -307,7 +322,7 @@ fn images_that_cannot_be_decoded_are_left_out_on_any_number_of_devices() {
 #[test]
 fn all_leave_it_when_one_is_told_to_stop() {
     struct RecordedEvents(StopRequest);
-    impl EvaluationObserver for RecordedEvents {
+    impl PassObserver for RecordedEvents {
         fn progress(&self, _: u64, _: u64) {}
         fn stop_request(&self) -> StopRequest {
             self.0
@@ -322,7 +337,7 @@ fn all_leave_it_when_one_is_told_to_stop() {
         let together = by_devices(2, |i, group| of_state(&evaluator, &recipe, group, &events[i]));
         for outcome in together {
             assert!(
-                matches!(outcome, Err(EvaluationError::Interrupted(boundary)) if boundary == wish),
+                matches!(outcome, Err(PassError::Interrupted(boundary)) if boundary == wish),
                 "{outcome:?}"
             );
         }
@@ -343,7 +358,7 @@ fn machines_with_other_held_out_images_are_told_so() {
     });
     for outcome in &together {
         assert!(
-            matches!(outcome, Err(EvaluationError::Failed(refusal)) if refusal.contains("differ")),
+            matches!(outcome, Err(PassError::Failed(refusal)) if refusal.to_string().contains("differ")),
             "{outcome:?}"
         );
     }
@@ -359,8 +374,12 @@ fn two_folders_of_other_classes_are_no_exam() {
         .unwrap()
         .unwrap();
     std::fs::rename(class.path(), dir.path().join("val/zzz")).unwrap();
-    let refused =
-        Evaluator::new(&recipe(""), &open(dir.path(), "train"), &open(dir.path(), "val")).unwrap_err();
+    let refused = Evaluator::new(
+        EvaluationSettings::of(&recipe("").run),
+        &open(dir.path(), "train"),
+        &open(dir.path(), "val"),
+    )
+    .unwrap_err();
     assert!(
         refused
             .to_string()

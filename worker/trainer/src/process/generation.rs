@@ -15,6 +15,7 @@ use m2t_data::Index;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use tch::Device;
 
+use crate::embedding::teacher::Teacher;
 use crate::evaluation::Evaluator;
 use crate::link::input_error::InputError;
 use crate::link::membership::Membership;
@@ -61,27 +62,34 @@ pub fn run(
             trainer,
             writer,
             evaluator: evaluator.as_ref(),
+            teacher: kept.teacher.as_ref(),
             n_skipped: 0,
         };
         training.run(&mut feed)
     })
 }
 
-/// Creates the evaluator, and the objective if the process has none yet.
+/// Creates the evaluator, and the objective and the teacher if the process has none yet.
 fn open_evaluator(
     context: &GenerationContext<'_>,
     kept: &mut RunCache,
     device: Device,
 ) -> Result<Option<Evaluator>, GroupExit> {
-    let is_ready = kept.objective.is_some();
+    let (has_objective, has_teacher) = (kept.objective.is_some(), kept.teacher.is_some());
     let (data, config) = (Arc::clone(&kept.data), context.config.clone());
     let read = move || {
-        let evaluator = data.evaluator(&config.recipe)?;
-        let objective = (!is_ready).then(|| objective::open_for(&config, &*data.index()?, device));
-        anyhow::Ok((evaluator, objective.transpose()?))
+        let (recipe, train) = (&config.recipe, data.index()?);
+        let evaluator = data.evaluator(recipe)?;
+        let objective = (!has_objective)
+            .then(|| objective::open(recipe, &train, device))
+            .transpose()?;
+        let distill = recipe.training.distill.as_ref().filter(|_| !has_teacher);
+        let teacher = distill.map(|distill| Teacher::open(&config, distill, &train, device));
+        anyhow::Ok((evaluator, objective, teacher.transpose()?))
     };
-    let (evaluator, objective) = context.membership.run_detached(read)?.map_err(input_error)?;
+    let (evaluator, objective, teacher) = context.membership.run_detached(read)?.map_err(input_error)?;
     kept.objective = objective.or(kept.objective.take());
+    kept.teacher = teacher.or(kept.teacher.take());
     Ok(evaluator)
 }
 

@@ -9,7 +9,8 @@ use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest, ValueRanges};
 use m2t_data::{Cache, Index, Opener, Versions, held_out, survey};
 use parking_lot::Mutex;
 
-use crate::evaluation::Evaluator;
+use crate::embedding::teacher::Teacher;
+use crate::evaluation::{EvaluationSettings, Evaluator};
 use crate::link::input_error::{self, BACKOFF};
 use crate::state::State;
 use crate::training::objective::Objective;
@@ -18,6 +19,7 @@ pub struct RunCache {
     recipe: RecipeDigest,
     pub data: Arc<RunData>,
     pub objective: Option<Box<dyn Objective>>,
+    pub teacher: Option<Teacher>,
     /// The whole state, between generations.
     pub state: Option<State>,
 }
@@ -38,6 +40,7 @@ impl RunCache {
             recipe: digest,
             data: RunData::of(recipe, folder, bound),
             objective: None,
+            teacher: None,
             state: None,
         });
         if run.data.folder != folder {
@@ -117,10 +120,11 @@ impl RunData {
             return Ok(None);
         }
         let train = self.index()?;
+        let settings = EvaluationSettings::of(&recipe.run);
         match self.held_out(recipe, &train)? {
             None => Ok(None),
-            Some(_) if recipe.run.evaluates_within_data() => Evaluator::within(recipe, &train).map(Some),
-            Some(held_out) => Evaluator::new(recipe, &train, &held_out).map(Some),
+            Some(_) if recipe.run.evaluates_within_data() => Evaluator::within(settings, &train).map(Some),
+            Some(held_out) => Evaluator::new(settings, &train, &held_out).map(Some),
         }
     }
 }

@@ -7,11 +7,13 @@ use m2t_common::Step;
 use m2t_common::evaluation::{EncoderKind, Evaluation};
 use m2t_common::recipe::Recipe;
 use m2t_data::loader::CenterCrop;
+use m2t_torch::collective::ReduceOp;
 
-use super::{EvaluationError, EvaluationGroup, Evaluator, Score};
-use crate::embedding::resnet::{Embedder, FrozenEncoder};
+use super::objective::{Candidates, Objective};
+use crate::embedding::teacher::Teacher;
+use crate::embedding::{Embedder, Encoder, Pass, PassError};
+use crate::evaluation::{Evaluator, Score};
 use crate::state::{State, StatisticsSet};
-use crate::training::objective::{Candidates, Objective};
 
 /// The outcomes of more images would not fit into a message.
 const MOST_OUTCOMES: u64 = 200_000;
@@ -19,143 +21,142 @@ const MOST_OUTCOMES: u64 = 200_000;
 /// The scores of one encoder at one size.
 struct Scored {
     encoder: EncoderKind,
-    pixels: u32,
+    /// `None` for a file of features.
+    pixels: Option<u32>,
     scores: Vec<Score>,
 }
 
 /// What an evaluation reads of a run.
 #[derive(Clone, Copy)]
-struct Subject<'a> {
-    recipe: &'a Recipe,
-    state: &'a State,
-    statistics: &'a StatisticsSet,
+pub struct StateEvaluation<'a> {
+    pub evaluator: &'a Evaluator,
+    pub recipe: &'a Recipe,
+    pub objective: &'a dyn Objective,
+    pub teacher: Option<&'a Teacher>,
+    pub state: &'a State,
 }
 
-impl Evaluator {
-    /// Evaluates a state on all devices of a group. Every device must call this with the same state.
-    pub fn evaluate_state(
-        &self,
-        recipe: &Recipe,
-        objective: &dyn Objective,
-        state: &State,
-        devices: EvaluationGroup<'_>,
-    ) -> Result<Vec<Evaluation>, EvaluationError> {
-        let statistics = &state.statistics.of_rank_0(recipe.training.world, devices.group)?;
-        let began = Instant::now();
-        devices.require_same_images(&self.held_out)?;
-        let subject = Subject {
+impl StateEvaluation<'_> {
+    /// Evaluates the state on all devices of a group. Every device must call this with the same state.
+    pub fn run(&self, pass: Pass<'_>) -> Result<Vec<Evaluation>, PassError> {
+        let Self {
+            evaluator,
             recipe,
             state,
-            statistics,
-        };
-        let all = match objective.candidates(state, statistics) {
+            ..
+        } = *self;
+        let statistics = &state.statistics.of_rank_0(recipe.training.world, pass.group)?;
+        let began = Instant::now();
+        evaluator.require_same_images(pass.group)?;
+        let all = match self.objective.candidates(state, statistics) {
             Candidates::Encoders(sides) => {
-                let mut all = self.own_encoders(subject, sides, devices)?;
+                let mut all = self.own_encoders(sides, statistics, pass)?;
                 if state.step == Step(0) {
-                    all.extend(self.baselines(subject, devices)?);
-                    if let Some(teacher) = objective.frozen_teacher() {
-                        all.push(self.with_crop(EncoderKind::Frozen, teacher, teacher.crop, devices)?);
-                    }
+                    all.extend(self.baselines(statistics, pass)?);
+                    all.extend(self.frozen_teacher(pass)?);
                 }
                 all
             }
             Candidates::Classifier(encoder, judge) => vec![Scored {
                 encoder,
-                pixels: recipe.training.pixels,
-                scores: vec![self.evaluate_head(&*judge, devices)?],
+                pixels: Some(recipe.training.pixels),
+                scores: vec![evaluator.evaluate_head(&*judge, CenterCrop::of(recipe), pass)?],
             }],
         };
         let duration = began.elapsed();
-        let figures = all
+        Ok(all
             .into_iter()
-            .flat_map(|scored| self.figures(scored, state.step, duration));
-        Ok(figures.collect())
+            .flat_map(|scored| self.figures(scored, duration))
+            .collect())
     }
 
     fn own_encoders(
         &self,
-        subject: Subject<'_>,
         sides: &[EncoderKind],
-        devices: EvaluationGroup<'_>,
-    ) -> Result<Vec<Scored>, EvaluationError> {
+        statistics: &StatisticsSet,
+        pass: Pass<'_>,
+    ) -> Result<Vec<Scored>, PassError> {
         let is_wanted =
-            |side: &EncoderKind| subject.recipe.run.evaluate_student || *side != EncoderKind::Student;
+            |side: &EncoderKind| self.recipe.run.evaluate_student || *side != EncoderKind::Student;
         let sides: Vec<EncoderKind> = sides.iter().copied().filter(is_wanted).collect();
-        let mut encoders: Vec<_> = sides.iter().map(|side| subject.encoder(*side)).collect();
+        let mut encoders = Vec::from_iter(
+            sides
+                .iter()
+                .map(|side| Encoder::of_state(self.recipe, self.state, *side, statistics)),
+        );
         // Before the first step, student and teacher are usually one network.
-        if subject.state.step == Step(0) && encoders.windows(2).all(|pair| pair[0].is_same(&pair[1])) {
+        if self.state.step == Step(0) && encoders.windows(2).all(|pair| pair[0].is_same(&pair[1])) {
             encoders.truncate(1);
         }
         let encoders: Vec<&dyn Embedder> = encoders.iter().map(|encoder| encoder as _).collect();
-        let scores = self.evaluate_encoders(&encoders, devices)?;
+        let scores = self.evaluator.evaluate(&encoders, pass)?;
+        let pixels = Some(self.recipe.training.pixels);
         let scored = sides.into_iter().zip(scores.into_iter().cycle());
-        let scored = scored.map(|(encoder, scores)| Scored {
-            encoder,
-            pixels: subject.recipe.training.pixels,
-            scores,
-        });
-        Ok(scored.collect())
+        Ok(scored
+            .map(|(encoder, scores)| Scored {
+                encoder,
+                pixels,
+                scores,
+            })
+            .collect())
     }
 
     /// The state of step 0 holds the untouched weights.
-    fn baselines(
-        &self,
-        subject: Subject<'_>,
-        devices: EvaluationGroup<'_>,
-    ) -> Result<Vec<Scored>, EvaluationError> {
-        let weights = subject.encoder(EncoderKind::Untouched);
+    fn baselines(&self, statistics: &StatisticsSet, pass: Pass<'_>) -> Result<Vec<Scored>, PassError> {
+        let encoder = EncoderKind::Untouched;
+        let mut weights = Encoder::of_state(self.recipe, self.state, encoder, statistics);
         let at_size = |pixels| {
-            let crop = CenterCrop {
-                pixels,
-                ..CenterCrop::of(subject.recipe)
-            };
-            self.with_crop(EncoderKind::Untouched, &weights, crop, devices)
+            weights.view.pixels = pixels;
+            let scores = self.evaluator.evaluate(&[&weights], pass)?.concat();
+            Ok(Scored {
+                encoder,
+                pixels: Some(pixels),
+                scores,
+            })
         };
-        subject.recipe.baseline_sizes().into_iter().map(at_size).collect()
+        self.recipe.baseline_sizes().into_iter().map(at_size).collect()
     }
 
-    /// Evaluates a network that sees the images in its own way.
-    fn with_crop(
-        &self,
-        encoder: EncoderKind,
-        network: &dyn Embedder,
-        crop: CenterCrop,
-        devices: EvaluationGroup<'_>,
-    ) -> Result<Scored, EvaluationError> {
-        let cropped = Self {
-            memory: self.memory.cropped(crop),
-            held_out: self.held_out.cropped(crop),
-            ..self.clone()
+    fn frozen_teacher(&self, pass: Pass<'_>) -> Result<Option<Scored>, PassError> {
+        let Some(teacher) = self.teacher else {
+            return Ok(None);
         };
-        Ok(Scored {
-            encoder,
-            pixels: crop.pixels,
-            scores: cropped.evaluate_encoders(&[network], devices)?.concat(),
-        })
+        let judged = teacher.for_evaluation(
+            &self.evaluator.memory,
+            &self.evaluator.held_out,
+            CenterCrop::of(self.recipe),
+        );
+        // Machines may call the folder of the held-out images differently.
+        let any_lacks = pass
+            .group
+            .combine(&[i64::from(judged.is_none())], ReduceOp::Max)?[0]
+            > 0;
+        let Some(judged) = judged.filter(|_| !any_lacks) else {
+            return Ok(None);
+        };
+        Ok(Some(Scored {
+            encoder: EncoderKind::Frozen,
+            pixels: teacher.network().map(|_| judged.view().pixels),
+            scores: self.evaluator.evaluate(&[&*judged], pass)?.concat(),
+        }))
     }
 
-    fn figures(&self, scored: Scored, step: Step, duration: Duration) -> impl Iterator<Item = Evaluation> {
+    fn figures(&self, scored: Scored, duration: Duration) -> impl Iterator<Item = Evaluation> {
         // No verdict compares students.
         let has_outcomes =
-            scored.encoder != EncoderKind::Student && self.held_out.n_images() <= MOST_OUTCOMES;
+            scored.encoder != EncoderKind::Student && self.evaluator.held_out.n_images() <= MOST_OUTCOMES;
         scored.scores.into_iter().map(move |score| Evaluation {
-            step,
+            step: self.state.step,
             encoder: scored.encoder,
             method: score.method,
             n_images: score.counts.n_images,
             n_correct: score.counts.n_correct,
             n_correct5: score.counts.n_correct5,
-            n_memory: self.memory.n_images(),
+            n_memory: self.evaluator.memory.n_images(),
             duration,
             context: Some(score.context),
-            pixels: Some(scored.pixels),
+            pixels: scored.pixels,
             outcomes: has_outcomes.then_some(score.outcomes),
         })
-    }
-}
-
-impl Subject<'_> {
-    fn encoder(self, side: EncoderKind) -> FrozenEncoder {
-        FrozenEncoder::of(self.recipe, self.state, side, self.statistics)
     }
 }

@@ -8,15 +8,15 @@ use m2t_common::machine_protocol::StopRequest;
 use m2t_common::measures::Measures;
 use m2t_common::report::DeviceEvent;
 use m2t_data::LoadError;
-use m2t_data::loader::CenterCrop;
 
 use super::TrainingLoop;
-use crate::embedding::resnet::{ChunkImages, FrozenEncoder, ImageSet};
-use crate::evaluation::{EvaluationError, EvaluationGroup, EvaluationObserver, measures};
+use super::context::GenerationContext;
+use super::evaluating::StateEvaluation;
+use super::group_exit::GroupExit;
+use crate::embedding::{Chunk, ChunkImages, Encoder, ImageSet, Pass, PassError, PassObserver};
+use crate::evaluation::measures;
 use crate::link::input_error::BACKOFF;
 use crate::progress;
-use crate::training::context::GenerationContext;
-use crate::training::group_exit::GroupExit;
 
 /// Interval between progress events during an evaluation.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,14 +35,22 @@ impl TrainingLoop<'_> {
             training: self,
             last_report: Cell::new(Instant::now()),
         };
-        let devices = EvaluationGroup { group, observer };
-        let (objective, state) = (self.trainer.objective, self.trainer.state());
-        let events = match evaluator.evaluate_state(recipe, objective, state, devices) {
+        let evaluation = StateEvaluation {
+            evaluator,
+            recipe,
+            objective: self.trainer.objective,
+            teacher: self.teacher,
+            state: self.trainer.state(),
+        };
+        let events = match evaluation.run(Pass { group, observer }) {
             Ok(figures) => figures.into_iter().map(DeviceEvent::Evaluated).collect(),
-            Err(EvaluationError::Failed(reason)) => vec![DeviceEvent::EvaluationFailed { step, reason }],
-            Err(EvaluationError::Interrupted(stop_request)) => return Ok(stop_request),
-            Err(EvaluationError::Collective(error)) => return Err(error.into()),
-            Err(EvaluationError::Unsolvable(error)) => return Err(error.into()),
+            Err(PassError::Failed(error)) => vec![DeviceEvent::EvaluationFailed {
+                step,
+                reason: format!("{error:#}"),
+            }],
+            Err(PassError::Interrupted(stop_request)) => return Ok(stop_request),
+            Err(PassError::Collective(error)) => return Err(error.into()),
+            Err(PassError::Useless(error)) => return Err(error.into()),
         };
         if group.index() == 0 {
             events.into_iter().for_each(|event| self.context.send(event));
@@ -59,22 +67,22 @@ impl TrainingLoop<'_> {
         }
         let measured = self.measure_teacher();
         if let Err(error) = &measured {
-            tracing::warn!("the features of step {step} are not measured: {error}");
+            tracing::warn!("the features of step {step} are not measured: {error:#}");
         }
         match measured {
-            Err(EvaluationError::Collective(error)) => Err(error.into()),
+            Err(PassError::Collective(error)) => Err(error.into()),
             measured => Ok(measured.unwrap_or_default()),
         }
     }
 
     /// Loads a chunk, and waits for data that are away unless the run is to stop.
-    pub(super) fn load_patiently(&self, images: &ImageSet, chunk: u64) -> anyhow::Result<ChunkImages> {
+    pub(super) fn load_patiently(&self, chunk: &Chunk) -> anyhow::Result<ChunkImages> {
         let context = self.context;
         let mut backoff = BACKOFF;
         let mut is_away = false;
         let loaded = loop {
-            let images = images.clone();
-            let loaded = context.membership.run_detached(move || images.images(chunk))?;
+            let chunk = chunk.clone();
+            let loaded = context.membership.run_detached(move || chunk.load())?;
             let Err(reason) = &loaded else {
                 break loaded;
             };
@@ -106,27 +114,27 @@ impl TrainingLoop<'_> {
         self.context.membership.stop_request()
     }
 
-    fn measure_teacher(&self) -> Result<Measures, EvaluationError> {
+    fn measure_teacher(&self) -> Result<Measures, PassError> {
         let recipe = &self.context.config.recipe;
         let (group, state) = (self.trainer.group(), self.trainer.state());
         let statistics = state.statistics.of_rank_0(self.world(), group)?;
-        let teacher = FrozenEncoder::of(recipe, state, EncoderKind::Teacher, &statistics);
+        let teacher = Encoder::of_state(recipe, state, EncoderKind::Teacher, &statistics);
         let n_images = recipe.run.measured_images.into();
-        let images = ImageSet::sampled(&self.context.index, n_images, CenterCrop::of(recipe)).quiet();
+        let images = ImageSet::sampled(&self.context.index, n_images).quiet();
         let observer = &Impatient(self.context);
-        measures::measure(&teacher, &images, EvaluationGroup { group, observer })
+        measures::measure(&teacher, &images, Pass { group, observer })
     }
 }
 
 /// Tries to load each chunk once.
 struct Impatient<'a>(&'a GenerationContext<'a>);
 
-impl EvaluationObserver for Impatient<'_> {
-    fn load(&self, images: &ImageSet, chunk: u64) -> anyhow::Result<ChunkImages> {
+impl PassObserver for Impatient<'_> {
+    fn load(&self, chunk: &Chunk) -> anyhow::Result<ChunkImages> {
         let (sender, loaded) = std::sync::mpsc::channel();
-        let images = images.clone();
+        let chunk = chunk.clone();
         // Sending fails only if the chunk is no longer awaited.
-        std::thread::spawn(move || drop(sender.send(images.images(chunk))));
+        std::thread::spawn(move || drop(sender.send(chunk.load())));
         let patience = self.0.config.recipe.run.read_timeout;
         let answer = self
             .0
@@ -143,7 +151,7 @@ struct ProgressReporter<'a> {
     last_report: Cell<Instant>,
 }
 
-impl EvaluationObserver for ProgressReporter<'_> {
+impl PassObserver for ProgressReporter<'_> {
     fn progress(&self, done: u64, of: u64) {
         let is_first = self.training.trainer.group().index() == 0;
         if is_first && (done == of || self.last_report.get().elapsed() > PROGRESS_INTERVAL) {
@@ -159,7 +167,7 @@ impl EvaluationObserver for ProgressReporter<'_> {
         self.training.stop_request_between_steps()
     }
 
-    fn load(&self, images: &ImageSet, chunk: u64) -> anyhow::Result<ChunkImages> {
-        self.training.load_patiently(images, chunk)
+    fn load(&self, chunk: &Chunk) -> anyhow::Result<ChunkImages> {
+        self.training.load_patiently(chunk)
     }
 }

@@ -19,7 +19,6 @@ use m2t_data::Index;
 use m2t_data::loader::PrecomputedFeatures;
 use tch::{Device, Kind, Tensor};
 
-use crate::embedding::teacher::FrozenTeacher;
 use crate::state::{State, StatisticsSet};
 use crate::training::rank_images::RankImages;
 use batch_statistics::StatisticsChanges;
@@ -38,13 +37,8 @@ pub trait Objective: Debug + Send {
 
     /// Returns what [`Objective::forward_backward`] reads of a rank's images: by default both views,
     /// [B, 3, H, W] each.
-    fn inputs(&self, images: &RankImages<'_>) -> anyhow::Result<Vec<Tensor>> {
-        Ok(vec![images.view(0), images.view(1)])
-    }
-
-    /// Returns the network whose features the student learns, if that is a frozen one.
-    fn frozen_teacher(&self) -> Option<&FrozenTeacher> {
-        None
+    fn inputs(&self, images: &RankImages<'_>) -> Vec<Tensor> {
+        vec![images.view(0), images.view(1)]
     }
 
     /// Runs the forward and backward passes of a rank. The inputs are on the device, those in floating point
@@ -62,7 +56,7 @@ pub trait Objective: Debug + Send {
     }
 }
 
-/// Opens the objective of a recipe that does not distil. Fails if a linear head does not fit its encoder or the data.
+/// Opens the objective of a recipe. Fails if a linear head does not fit its encoder or the data.
 pub fn open(recipe: &Recipe, train: &Index, device: Device) -> anyhow::Result<Box<dyn Objective>> {
     match &recipe.training.linear {
         Some(linear) => Ok(Box::new(LinearProbe::open(recipe, linear, train, device)?)),
@@ -70,24 +64,10 @@ pub fn open(recipe: &Recipe, train: &Index, device: Device) -> anyhow::Result<Bo
     }
 }
 
-/// Opens the objective of any recipe. A frozen teacher lies in the output folder, which only a generation names.
-pub fn open_for(
-    config: &GenerationConfig,
-    train: &Index,
-    device: Device,
-) -> anyhow::Result<Box<dyn Objective>> {
-    let Some(distill) = &config.recipe.training.distill else {
-        return open(&config.recipe, train, device);
-    };
-    let teacher = FrozenTeacher::open(config, distill, train, device)?;
-    Ok(Box::new(Distillation::new(&config.recipe, Some(teacher))))
-}
-
-/// Returns the objective of a recipe that pretrains an encoder. A distillation has no teacher, so the caller supplies
-/// its inputs.
+/// Returns the objective of a recipe that pretrains an encoder.
 pub fn pretraining(recipe: &Recipe) -> Box<dyn Objective> {
     match recipe.training.distill {
-        Some(_) => Box::new(Distillation::new(recipe, None)),
+        Some(_) => Box::new(Distillation::new(recipe)),
         None => Box::new(Momentum2Teacher::new(recipe)),
     }
 }

@@ -7,7 +7,6 @@ use m2t_data::loader::RankViews;
 use m2t_data::{Batch, Index, ViewKey, ViewParameters};
 use tch::{Kind, Tensor};
 
-use crate::embedding::resnet::LoadChunk;
 use crate::state::activations;
 use crate::training::augment;
 
@@ -19,8 +18,6 @@ pub struct RankImages<'a> {
     pub rank: &'a RankViews,
     /// The bytes of each view on a GPU; empty on a CPU.
     pub uploaded: &'a [Tensor],
-    /// For objectives that need other views than the loader's.
-    pub load: LoadChunk<'a>,
 }
 
 impl RankImages<'_> {

@@ -15,7 +15,6 @@ use std::sync::Arc;
 
 use itertools::Itertools;
 use m2t_common::Rank;
-use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::Reduction;
 use m2t_torch::collective::{Collective, ReduceOp};
 use m2t_torch::{TorchError, flat};
@@ -116,15 +115,6 @@ impl Summation {
     /// Leaves the proof to the step, which has one for all its sums.
     fn all_reduce(&self, tensor: &Tensor, op: ReduceOp) -> Result<(), TorchError> {
         self.group.all_reduce(tensor, op)?.wait()
-    }
-}
-
-/// Reverses `request as i64`. The maximum of these numbers over a group is its strongest request.
-pub fn stop_request_of(number: i64) -> StopRequest {
-    match number {
-        0 => StopRequest::Continue,
-        1 => StopRequest::Quiesce,
-        _ => StopRequest::Stop,
     }
 }
 

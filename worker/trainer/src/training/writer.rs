@@ -19,7 +19,7 @@ use m2t_run_files::checkpoints::CHECKPOINTS;
 use m2t_run_files::probe;
 use m2t_system::is_disk_full;
 
-use crate::embedding::cache as feature_cache;
+use crate::embedding::cache;
 use crate::link::EventSink;
 use crate::link::membership::{Membership, Quiesced};
 use crate::state::checkpoint::{CheckpointError, CheckpointMetadata, write};
@@ -177,7 +177,7 @@ fn attempts(job: CheckpointJob, events: &dyn EventSink, newest: &AtomicU64) -> i
         let write = || write(&path, &state.tensor_refs(), &job.metadata);
         match write() {
             Err(CheckpointError::Write { cause, .. }) if is_disk_full(&cause) => {
-                feature_cache::give_up_room(&job.output);
+                cache::give_up_room(&job.output, &Cache::usual());
                 let n_bytes = job.metadata.recipe.most_state_bytes();
                 // More than enough, because loaders go on filling that cache.
                 m2t_data::give_up_room(&Cache::usual(), &job.output, n_bytes.saturating_mul(3));

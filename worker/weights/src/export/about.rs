@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use m2t_common::manifest::Manifest;
+use m2t_common::recipe::Framing;
 use m2t_common::recipe::{Model, Stem};
-use m2t_data::augment::resized_side;
 
 use super::{Export, ExportFormat, ExportScope, NamingScheme};
 
@@ -51,7 +51,10 @@ pub(super) fn metadata(manifest: &Manifest, export: &Export, format: ExportForma
         ("recipe_digest", manifest.recipe_digest.to_string()),
         ("state_digest", manifest.state_digest.clone()),
         ("pixels", recipe.training.pixels.to_string()),
-        ("resize", resized_side(recipe.training.pixels).to_string()),
+        (
+            "resize",
+            Framing::USUAL.resized_side(recipe.training.pixels).to_string(),
+        ),
         ("interpolation", "bilinear".to_owned()),
         ("mean", format!("{:?}", recipe.augment.mean)),
         ("std", format!("{:?}", recipe.augment.std)),
@@ -63,7 +66,16 @@ pub(super) fn metadata(manifest: &Manifest, export: &Export, format: ExportForma
         .map(|(key, range)| (key, range.to_string()));
     let bands = Some(recipe.images.bands).filter(|bands| !bands.is_empty());
     let bands = bands.map(|bands| ("bands", bands.to_string()));
-    common.into_iter().chain(ranges).chain(bands).chain(of).collect()
+    let projector = export
+        .projector
+        .then(|| ("projector", recipe.model.low_dim.to_string()));
+    common
+        .into_iter()
+        .chain(ranges)
+        .chain(bands)
+        .chain(projector)
+        .chain(of)
+        .collect()
 }
 
 /// Returns the reason, if no class of the library can load the file as it is.

@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use m2t_common::evaluation::{EncoderKind, EvaluationLine};
+use m2t_common::evaluation::EvaluationLine;
 use m2t_common::manifest::Manifest;
+use m2t_common::recipe::Framing;
 use m2t_common::recipe::{Arch, Augment, Length, TeacherNormKind};
 use m2t_common::verdict::{self, Stage};
 use m2t_common::{Step, counted};
-use m2t_data::augment::resized_side;
+use m2t_run_files::imported::{ImportRecord, model_name};
 use m2t_run_files::{MetricsLine, Warnings, evaluations};
 
 use super::about::CARD_BEGINNING;
 use super::folder::CARD;
 use super::format::ENDINGS;
 use super::{Export, ExportFormat, ExportScope};
-use crate::import_record::ImportRecord;
 use crate::output_path::{self, OutputPathError};
 
 /// Returns the path of a file's card: the file with the extension `.md`, or with `.md` after its own
@@ -76,19 +76,24 @@ pub(super) fn write(export: &Export, format: ExportFormat, manifest: &Manifest, 
         "pretrained without labels by {method} with m2t {}",
         env!("CARGO_PKG_VERSION")
     );
-    let made = match &run.and_then(ImportRecord::of) {
+    let imported = run.and_then(ImportRecord::of);
+    let made = match &imported {
         None => trained,
         Some(from) if manifest.step == Step(0) => began(from),
         Some(from) => format!("{trained}, {}", began(from)),
     };
-    let (origin, loading) = (origin(manifest), loading(export, format, &file, arch));
+    let (origin, loading) = (
+        origin(manifest, imported.as_ref()),
+        loading(export, format, &file, arch),
+    );
     let results = run.and_then(|run| results(run, manifest));
     let results = results.unwrap_or_else(|| "The run's metrics were not beside the checkpoint.\n".to_owned());
     let note = super::misfit_of(export, format, manifest)
         .map_or_else(String::new, |why| format!("\nNote: {why}.\n"));
+    let note = note + space(export, manifest);
     let Augment { mean, std, .. } = manifest.recipe.augment;
     let pixels = manifest.recipe.training.pixels;
-    let resize = resized_side(pixels);
+    let resize = Framing::USUAL.resized_side(pixels);
     let options = image_options(&manifest.recipe);
     let recipe = serde_json::to_string_pretty(&manifest.recipe).expect("a recipe is plain data");
     format!(
@@ -116,26 +121,50 @@ fn image_options(recipe: &m2t_common::Recipe) -> String {
     options
 }
 
-/// Names the encoder that a run evaluates and exports by default.
-fn result_name(manifest: &Manifest) -> &'static str {
-    match manifest.recipe.training.distill {
-        Some(_) => "distilled encoder",
-        None => "teacher",
+fn began(from: &ImportRecord) -> String {
+    let (held, file, blake3) = (&from.held, &from.file, &from.blake3);
+    let name = from.name();
+    let of = if name == *file {
+        String::new()
+    } else {
+        format!(" of `{name}`")
+    };
+    format!("from imported weights: {held}, from `{file}`{of} (BLAKE3 `{blake3}`)")
+}
+
+fn licence(stated: &str) -> String {
+    match stated {
+        "" => "not stated with its weights; look it up, because its terms may cover this encoder".to_owned(),
+        licence => format!("{licence}; its terms may cover this encoder"),
     }
 }
 
-fn began(from: &ImportRecord) -> String {
-    let (held, file, blake3) = (&from.held, &from.file, &from.blake3);
-    format!("from imported weights: {held}, from `{file}` (BLAKE3 `{blake3}`)")
+/// Says how the outputs of a distilled encoder relate to the features of its teacher.
+fn space(export: &Export, manifest: &Manifest) -> &'static str {
+    match (export.what, export.projector) {
+        _ if manifest.recipe.training.distill.is_none() => "",
+        (ExportScope::All, _) => "",
+        (_, true) => {
+            "\nIt ends with the projector. Compare its outputs by cosine with the frozen teacher's features, after subtracting \
+             from those their mean over the training images.\n"
+        }
+        (_, false) => {
+            "\nThe projector is left out, so the features cannot be compared with the frozen teacher's. \
+             `m2t export --projector` keeps it.\n"
+        }
+    }
 }
 
-fn origin(manifest: &Manifest) -> String {
+fn origin(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {
     let Manifest { recipe, step, .. } = manifest;
     let mut rows = "| | |\n| --- | --- |\n".to_owned();
     let mut row = |name: &str, value: &str| rows += &format!("| {name} | {value} |\n");
     row("recipe", &recipe.name);
     match recipe.training.length {
-        Length::Epochs(epochs) => row("step", &format!("{step} of {epochs} epochs")),
+        Length::Epochs(epochs) => row(
+            "step",
+            &format!("{step}, in a run of {}", counted(epochs, "epoch")),
+        ),
         Length::Steps(steps) => row("step", &format!("{step} of {steps} steps")),
     }
     let batch = recipe.global_batch();
@@ -151,33 +180,24 @@ fn origin(manifest: &Manifest) -> String {
         n => row("images in the data set", &n.to_string()),
     }
     if let Some(distill) = &recipe.training.distill {
-        let name = teacher_name(&recipe.run.distill_source);
+        let name = model_name(&recipe.run.distill_source);
+        let seen = match distill.framing() {
+            Some(_) => format!(" at {} pixels", distill.pixels),
+            None => ", a file of features".to_owned(),
+        };
         row(
             "frozen teacher",
-            &format!(
-                "`{name}` at {} pixels (BLAKE3 `{}`)",
-                distill.pixels, distill.digest
-            ),
+            &format!("`{name}`{seen} (BLAKE3 `{}`)", distill.digest),
         );
-        let licence = match recipe.run.distill_licence.as_str() {
-            "" => {
-                "not stated with its weights; look it up, because its terms may cover this encoder".to_owned()
-            }
-            licence => format!("{licence}; its terms may cover this encoder"),
-        };
-        row("licence of that teacher", &licence);
+        row("licence of that teacher", &licence(&recipe.run.distill_licence));
+    }
+    if let Some(from) = imported {
+        row("initial weights", &format!("`{}`", from.name()));
+        row("licence of those weights", &licence(&from.licence));
     }
     row("digest of the recipe", &format!("`{}`", manifest.recipe_digest));
     row("digest of the state", &format!("`{}`", manifest.state_digest));
     rows
-}
-
-/// Returns a name on the hub or the last part of a path, as text that can stand in a cell's code span.
-fn teacher_name(source: &str) -> String {
-    let path = Path::new(source);
-    let last = path.file_name().filter(|_| path.is_absolute());
-    let name = last.map_or(source.into(), |name| name.to_string_lossy());
-    name.replace(|c: char| c.is_control() || "`|".contains(c), " ")
 }
 
 /// Returns the verdict on the checkpoint, and a table of the run's newest metrics and evaluations up to its step; `None`
@@ -198,10 +218,7 @@ fn results(run: &Path, manifest: &Manifest) -> Option<String> {
     let mut lines = evaluations(run, &mut skipped).unwrap_or_default();
     let worth = worth(&lines, manifest);
     lines.retain(|line| line.step <= upto);
-    let name = |line: &EvaluationLine| match line.encoder {
-        EncoderKind::Teacher => result_name(manifest).to_owned(),
-        _ => line.encoder_name(),
-    };
+    let name = |line: &EvaluationLine| line.encoder_name(manifest.recipe.result_name());
     let key = |line: &EvaluationLine| (line.encoder, name(line), line.method);
     let newest: BTreeMap<_, _> = lines.iter().map(|line| (key(line), line)).collect();
     if newest.is_empty() {
@@ -232,7 +249,7 @@ fn worth(evaluations: &[EvaluationLine], manifest: &Manifest) -> String {
     };
     let row = |(name, text): (&str, String)| format!("- k-NN {name}: {text}\n");
     let figures: String = comparison.rows().into_iter().map(row).collect();
-    let judged = result_name(manifest);
+    let judged = manifest.recipe.result_name();
     format!("{figures}- verdict on the {judged}: {}\n\n", comparison.text)
 }
 
@@ -260,6 +277,9 @@ fn loading(export: &Export, format: ExportFormat, file: &str, arch: Arch) -> Str
         ),
     };
     let network = match (export.what, format) {
+        (_, ExportFormat::Safetensors | ExportFormat::Pth) if export.projector => {
+            format!("\n\nimport m2t\nencoder = m2t.load_encoder({file})  # the projector is its fc")
+        }
         (ExportScope::Encoder, ExportFormat::Safetensors | ExportFormat::Pth) => format!(
             "\n\nimport torch, torchvision\nencoder = torchvision.models.{arch}()\n\
              encoder.load_state_dict(weights, strict=False)  # misses fc.weight and fc.bias only\n\

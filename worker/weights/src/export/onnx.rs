@@ -22,6 +22,12 @@ const EPSILON: f32 = 1e-5;
 
 /// Returns the bytes of the file. `tensors` are float32, with torchvision's names.
 pub(super) fn encode(model: &Model, tensors: Vec<NamedTensor>, about: &About) -> Vec<u8> {
+    let has_projector = about.contains_key("projector");
+    let width = if has_projector {
+        model.low_dim.into()
+    } else {
+        model.feature_width()
+    };
     // Leaves out `num_batches_tracked`, which no node reads.
     let weights = tensors
         .into_iter()
@@ -33,9 +39,9 @@ pub(super) fn encode(model: &Model, tensors: Vec<NamedTensor>, about: &About) ->
         raw_data: tensor.bytes,
     });
     let images = [Side::free("N"), Side::fixed(3), Side::free("H"), Side::free("W")];
-    let features = [Side::free("N"), Side::fixed(model.feature_width())];
+    let features = [Side::free("N"), Side::fixed(width)];
     let graph = Graph {
-        node: Nodes::of(model).0,
+        node: Nodes::of(model, has_projector).0,
         name: model.arch.to_string(),
         initializer: initializer.collect(),
         input: vec![ValueInfo::floats(INPUT, images.into())],
@@ -64,7 +70,7 @@ pub(super) fn encode(model: &Model, tensors: Vec<NamedTensor>, about: &About) ->
 struct Nodes(Vec<Node>);
 
 impl Nodes {
-    fn of(model: &Model) -> Self {
+    fn of(model: &Model, has_projector: bool) -> Self {
         let mut nodes = Self(Vec::new());
         let mut x = nodes.conv_norm(INPUT, ["conv1", "bn1"], &model.first_convolution());
         x = nodes.relu(&x);
@@ -77,8 +83,29 @@ impl Nodes {
             }
         }
         x = nodes.add("GlobalAveragePool", "avgpool", &[&x], Vec::new());
-        nodes.add("Flatten", OUTPUT, &[&x], Vec::new());
+        x = nodes.add(
+            "Flatten",
+            if has_projector { "flatten" } else { OUTPUT },
+            &[&x],
+            Vec::new(),
+        );
+        if has_projector {
+            x = nodes.linear(&x, "fc.0", "fc.0");
+            x = nodes.norm(&x, "fc.1");
+            x = nodes.relu(&x);
+            nodes.linear(&x, "fc.3", OUTPUT);
+        }
         nodes
+    }
+
+    fn linear(&mut self, x: &str, layer: &str, name: &str) -> String {
+        let [weight, bias] = ["weight", "bias"].map(|tensor| format!("{layer}.{tensor}"));
+        self.add(
+            "Gemm",
+            name,
+            &[x, &weight, &bias],
+            vec![Attribute::integer("transB", 1)],
+        )
     }
 
     fn block(&mut self, x: &str, name: &str, shape: &BlockShape) -> String {
@@ -104,13 +131,17 @@ impl Nodes {
     fn conv_norm(&mut self, x: &str, [conv, norm]: [&str; 2], shape: &ConvShape) -> String {
         let weight = format!("{conv}.weight");
         let y = self.add("Conv", conv, &[x, &weight], window(shape.kernel, shape.stride));
+        self.norm(&y, norm)
+    }
+
+    fn norm(&mut self, x: &str, norm: &str) -> String {
         let [scale, bias, mean, var] =
             ["weight", "bias", "running_mean", "running_var"].map(|tensor| format!("{norm}.{tensor}"));
         let epsilon = vec![Attribute::float("epsilon", EPSILON)];
         self.add(
             "BatchNormalization",
             norm,
-            &[&y, &scale, &bias, &mean, &var],
+            &[x, &scale, &bias, &mean, &var],
             epsilon,
         )
     }

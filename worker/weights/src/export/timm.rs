@@ -1,8 +1,8 @@
 //! An encoder as a model of timm, which has torchvision's names for the tensors.
 
 use m2t_common::Recipe;
+use m2t_common::recipe::Framing;
 use m2t_common::recipe::Stem;
-use m2t_data::augment::resized_side;
 use serde_json::json;
 
 use super::about::PUBLISHED_CHANNELS;
@@ -48,7 +48,7 @@ pub(super) fn folder(recipe: &Recipe, tensors: Vec<NamedTensor>) -> Result<Model
 
 /// timm resizes to `floor(pixels / share)`, so a quotient that is rounded the wrong way would cost a pixel.
 fn crop_share(pixels: u32) -> f64 {
-    let (pixels, side) = (f64::from(pixels), resized_side(pixels) as f64);
+    let (pixels, side) = (f64::from(pixels), Framing::USUAL.resized_side(pixels) as f64);
     let share = pixels / side;
     if pixels / share < side {
         share.next_down()
@@ -66,7 +66,7 @@ mod tests {
         assert_eq!(crop_share(224), 0.875);
         for pixels in 1..=4096 {
             let side = (f64::from(pixels) / crop_share(pixels)).floor();
-            assert_eq!(side, resized_side(pixels) as f64, "{pixels}");
+            assert_eq!(side, Framing::USUAL.resized_side(pixels) as f64, "{pixels}");
         }
     }
 }

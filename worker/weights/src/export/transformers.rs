@@ -1,8 +1,8 @@
 //! An encoder as a `ResNetModel` of transformers, with its image processor.
 
 use m2t_common::Recipe;
+use m2t_common::recipe::Framing;
 use m2t_common::recipe::{BlockKind, Stem};
-use m2t_data::augment::resized_side;
 use serde_json::{Value, json};
 
 use super::folder::{CONFIG, ModelFolder, PREPROCESSOR};
@@ -53,7 +53,7 @@ fn preprocessor(recipe: &Recipe) -> Value {
         "image_processor_type": "BitImageProcessor",
         "do_convert_rgb": true,
         "do_resize": true,
-        "size": { "shortest_edge": resized_side(pixels) },
+        "size": { "shortest_edge": Framing::USUAL.resized_side(pixels) },
         "resample": BILINEAR,
         "do_center_crop": true,
         "crop_size": { "height": pixels, "width": pixels },

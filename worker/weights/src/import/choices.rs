@@ -31,7 +31,8 @@ impl Import {
         for choice in typed[at + 1..].split('#') {
             import.choose(choice).ok_or_else(|| {
                 ImportError::Content(format!(
-                    "#{choice} in {typed} is no option of the import; there are {KNOWN}, and KIND is {}",
+                    "#{choice} in {typed} is no option of the import; there are {}{KNOWN}, and KIND is {}",
+                    if self.is_frozen { "#heads=N, " } else { "" },
                     InputKind::names()
                 ))
             })?;
@@ -62,6 +63,7 @@ impl Import {
             changed.key.map(|key| format!("#key={key}")),
             changed.prefix.map(|prefix| format!("#prefix={prefix}")),
             changed.input.map(|input| format!("#input={input}")),
+            changed.heads.map(|heads| format!("#heads={heads}")),
             changed.allow_missing.then(|| "#allow-missing".to_owned()),
             changed.allow_extra.then(|| "#allow-extra".to_owned()),
         ];
@@ -76,6 +78,7 @@ impl Import {
             Some(("key", key)) => self.key = Some(key.to_owned()),
             Some(("prefix", prefix)) => self.prefix = Some(prefix.to_owned()),
             Some(("input", kind)) => self.input = Some(InputKind::from_str(kind, true).ok()?),
+            Some(("heads", heads)) if self.is_frozen => self.heads = Some(heads.parse().ok()?),
             None if choice == "allow-missing" => self.allow_missing = true,
             None if choice == "allow-extra" => self.allow_extra = true,
             _ => return None,

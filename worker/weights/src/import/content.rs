@@ -1,15 +1,19 @@
 //! Opens a file of weights in either format.
 
-use std::collections::HashMap;
-use std::fs;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::{fs, io};
 
 use safetensors::SafeTensors;
 
 use super::tensors::{self, SourceTensors};
 use super::{Import, ImportError, state_dicts};
 use crate::pth::{Archive, PthProblem};
+use crate::safetensors_file::SafetensorsFile;
+
+/// Ends the name of the file that lists the shards of a model.
+pub(super) const INDEX: &str = ".index.json";
 
 /// The metadata of a file.
 pub(super) type About = HashMap<String, String>;
@@ -20,18 +24,53 @@ pub(super) enum Content {
 }
 
 impl Content {
-    /// Returns the file's digest, too.
+    /// Returns the digest, too. `file` may be the index of shards.
     pub(super) fn read(import: &Import, file: &Path) -> Result<(Self, String), ImportError> {
-        let bytes = fs::read(file).map_err(|source| ImportError::Read {
-            file: file.to_owned(),
-            source,
-        })?;
-        let blake3 = blake3::hash(&bytes).to_string();
+        if !file.to_string_lossy().ends_with(INDEX) {
+            return Self::of_one_file(import, file);
+        }
+        let (mut tensors, mut digests) = (SourceTensors::new(), blake3::Hasher::new());
+        for name in shards(import, file)? {
+            let file = file.with_file_name(&name);
+            if !file.exists() {
+                return Err(import.refuse(&format!("lacks its shard {name}; download that, too")));
+            }
+            let shard = &Import {
+                file,
+                ..import.clone()
+            };
+            let (content, digest) = Self::of_one_file(shard, &shard.file)?;
+            tensors.extend(content.into_tensors(shard)?);
+            digests.update(digest.as_bytes());
+        }
+        Ok((
+            Self::Safetensors(tensors, About::new()),
+            digests.finalize().to_string(),
+        ))
+    }
+
+    fn of_one_file(import: &Import, file: &Path) -> Result<(Self, String), ImportError> {
         // Safetensors come first, because the length of their header may look like the beginning of a pickle.
+        if let Some(opened) = SafetensorsFile::open(file).map_err(unreadable(file))? {
+            let mut hasher = blake3::Hasher::new();
+            hasher.update_reader(&opened.file).map_err(unreadable(file))?;
+            let header = opened.header.clone();
+            let tensors = tensors::of_safetensors(&header, move |tensor| opened.bytes(tensor));
+            let about = header.metadata().clone().unwrap_or_default();
+            return Ok((Self::Safetensors(tensors, about), hasher.finalize().to_string()));
+        }
+        let bytes = fs::read(file).map_err(unreadable(file))?;
+        let blake3 = blake3::hash(&bytes).to_string();
         let not_safetensors = match SafeTensors::read_metadata(&bytes) {
+            // They came through a pipe.
             Ok((_, header)) => {
-                let about = header.metadata().clone().unwrap_or_default();
-                let tensors = tensors::of_safetensors(&header, &Rc::new(bytes));
+                let (about, data) = (
+                    header.metadata().clone().unwrap_or_default(),
+                    bytes.len() - header.data_len(),
+                );
+                let tensors = tensors::of_safetensors(&header, move |tensor| {
+                    Ok(bytes[data..][tensor.data_offsets.0..tensor.data_offsets.1].to_vec())
+                });
                 return Ok((Self::Safetensors(tensors, about), blake3));
             }
             Err(error) => error,
@@ -61,6 +100,36 @@ impl Content {
                     .unwrap_or_default())
             }
         }
+    }
+}
+
+/// Returns the names of the files that an index lists. They lie beside it.
+pub(super) fn shards(import: &Import, index: &Path) -> Result<BTreeSet<String>, ImportError> {
+    #[derive(serde::Deserialize)]
+    struct Index {
+        weight_map: BTreeMap<String, String>,
+    }
+    let damaged = || import.refuse("has a damaged index of its shards; download it again");
+    let listed: Index =
+        serde_json::from_slice(&fs::read(index).map_err(unreadable(index))?).map_err(|_| damaged())?;
+    let names: BTreeSet<String> = listed.weight_map.into_values().collect();
+    let is_plain = |name: &String| {
+        name.starts_with(char::is_alphanumeric)
+            && name
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+    };
+    if names.iter().all(is_plain) {
+        Ok(names)
+    } else {
+        Err(damaged())
+    }
+}
+
+pub(super) fn unreadable(file: &Path) -> impl Fn(io::Error) -> ImportError {
+    move |source| ImportError::Read {
+        file: PathBuf::from(file),
+        source,
     }
 }
 

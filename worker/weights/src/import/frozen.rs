@@ -1,17 +1,22 @@
 //! Reads a pretrained model into memory, for commands that only compute its features. Writes only to the hub's cache.
 
+mod vit_source;
+
 use std::fs;
 use std::path::Path;
 
-use m2t_common::recipe::{Recipe, Stem, weights_pixels};
+use m2t_common::recipe::{Augment, Framing, ImageRules, Recipe, ValueRanges, weights_pixels};
+use m2t_data::augment::Normalization;
+use m2t_data::decode::DecodeRules;
+use m2t_data::loader::CenterCrop;
 
-use super::content::Content;
 use super::location::{self, Holder, Location};
-use super::model_config::{CONFIG, ModelConfig, side};
+use super::processor::Normalisation;
 use super::source::ImportSource;
 use super::tensor_mapping::TensorMapping;
-use super::vit::{Family, Vit, VitConfig};
-use super::{BoxedError, Import, ImportError, InputKind, recipe, warnings};
+use super::tensors::SourceTensors;
+use super::vit::{Vit, VitConfig};
+use super::{BoxedError, Import, ImportError, recipe, warnings};
 use crate::hub::HubSettings;
 use crate::layout::StateSpec;
 use crate::snapshot::{NamedBytes, Snapshot};
@@ -20,22 +25,60 @@ use crate::snapshot::{NamedBytes, Snapshot};
 pub(super) const NO_HEADS: [&str; 2] = ["hidden_dim=8", "low_dim=8"];
 
 pub struct Frozen<T> {
-    /// Says how the model sees images. Its network is that of a ResNet only.
-    pub recipe: Recipe,
     pub network: FrozenNetwork<T>,
+    pub view: ModelView,
     /// Digest of the file.
     pub blake3: String,
     /// What may give the user other features than they expect.
     pub warnings: Vec<String>,
-    /// Whether the source states the recipe's image size.
+    /// Whether the source states the image size.
     pub states_pixels: bool,
-    pub(super) vit_config: Option<VitConfig>,
+    /// For a ViT, what a teacher's file has of it.
+    pub(super) vit_source: Option<(VitConfig, SourceTensors)>,
 }
 
 pub enum FrozenNetwork<T> {
     /// A state of the recipe, whose teacher has the weights.
-    Resnet(Snapshot),
+    Resnet(Box<Recipe>, Snapshot),
     Vit(Box<Vit<T>>),
+}
+
+/// How a model or the encoder of a run sees images.
+#[derive(Clone, Debug)]
+pub struct ModelView {
+    pub pixels: u32,
+    pub framing: Framing,
+    pub images: ImageRules,
+    /// The ranges that `images` leaves to the data.
+    pub measured: ValueRanges,
+    pub(super) normalisation: Normalisation,
+}
+
+impl ModelView {
+    pub fn of(recipe: &Recipe) -> Self {
+        Self {
+            pixels: recipe.training.pixels,
+            framing: Framing::USUAL,
+            images: recipe.images,
+            measured: recipe.measured,
+            normalisation: Normalisation::of_recipe(&recipe.augment),
+        }
+    }
+
+    pub fn crop(&self, threads: u32) -> CenterCrop {
+        let Normalisation { mean, std } = self.normalisation;
+        CenterCrop {
+            decoding: DecodeRules::new(&self.images, self.measured),
+            pixels: self.pixels,
+            framing: self.framing,
+            normalization: Normalization::of(&Augment {
+                mean,
+                std,
+                ..Augment::published()
+            }),
+            threads,
+        }
+    }
 }
 
 /// Whether `path` names a model rather than a run of m2t: a file, a folder with weights, or a model on the hub.
@@ -60,20 +103,50 @@ pub fn read<T>(
 ) -> Result<Frozen<T>, ImportError> {
     let import = &Import::frozen(path).with_choices()?;
     let location = Location::find(import, HubSettings::from_environment)?;
-    read_at(import, &location, spec, initial, |_, bytes| tensor(bytes))
+    read_at(import, &location, spec, initial, tensor)
 }
 
-/// `tensor` also gets the name.
 pub(super) fn read_at<T>(
     import: &Import,
     location: &Location,
     spec: impl Fn(&Recipe) -> StateSpec,
     initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
-    tensor: impl FnMut(&str, NamedBytes) -> T,
+    tensor: impl FnMut(NamedBytes) -> T,
 ) -> Result<Frozen<T>, ImportError> {
-    if let Holder::Model(model @ ModelConfig { vit: Some(vit), .. }) = &location.holder {
-        return read_vit(import, location, model, vit, tensor);
+    let model = match &location.holder {
+        Holder::Model(model) => Some(&**model),
+        Holder::Nothing => None,
+        Holder::Checkpoint(_) => return read_resnet(import, location, spec, initial),
+    };
+    if let Some((model, vit)) = model.and_then(|model| Some((model, model.vit.as_ref()?))) {
+        return vit_source::described(import, location, vit, &model.view, tensor);
     }
+    match (read_resnet(import, location, spec, initial), model) {
+        (Err(error @ ImportError::Content(_)), Some(model)) if model.is_checked => {
+            Err(match &model.other_type {
+                Some(other) if has_no_resnet(import, location) => {
+                    import.refuse_model(&format!("is a model of the type {other:?}"))
+                }
+                _ => error,
+            })
+        }
+        (Err(error @ ImportError::Content(_)), _) => {
+            vit_source::undescribed(import, location, tensor)?.ok_or(error)
+        }
+        (read, _) => read,
+    }
+}
+
+fn has_no_resnet(import: &Import, location: &Location) -> bool {
+    ImportSource::read(import, location).is_ok_and(|source| source.sets().is_err())
+}
+
+fn read_resnet<T>(
+    import: &Import,
+    location: &Location,
+    spec: impl Fn(&Recipe) -> StateSpec,
+    initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
+) -> Result<Frozen<T>, ImportError> {
     let source = ImportSource::read(import, location)?;
     let mut sets = recipe::stated_sets(import, &source)?;
     sets.extend(NO_HEADS.map(str::to_owned));
@@ -92,53 +165,11 @@ pub(super) fn read_at<T>(
         warnings.push(format!("{file} lacks {names}, so these have initial values"));
     }
     Ok(Frozen {
-        recipe,
-        network: FrozenNetwork::Resnet(snapshot),
+        view: ModelView::of(&recipe),
+        network: FrozenNetwork::Resnet(Box::new(recipe), snapshot),
         blake3: source.blake3,
         states_pixels: source.pixels.is_some(),
-        vit_config: None,
-        warnings,
-    })
-}
-
-fn read_vit<T>(
-    import: &Import,
-    location: &Location,
-    model: &ModelConfig,
-    config: &VitConfig,
-    tensor: impl FnMut(&str, NamedBytes) -> T,
-) -> Result<Frozen<T>, ImportError> {
-    let is_for_resnets =
-        import.key.is_some() || import.prefix.is_some() || import.allow_extra || import.allow_missing;
-    if is_for_resnets || import.input.is_some_and(|input| input.inputs().is_bgr) {
-        return Err(import.refuse("is a ViT, whose only option is #input= for RGB; leave out the others"));
-    }
-    let (content, blake3) = Content::read(import, &location.file)?;
-    let vit = config.read(content.into_tensors(import)?, tensor).map_err(|problem| {
-        import.refuse(&format!(
-            "does not fit its {CONFIG}: {problem}; download it again, or save it with save_pretrained of transformers"
-        ))
-    })?;
-    let mut warnings = Vec::from_iter(location.warning.clone());
-    // What the published models of each family expect.
-    let usual = match config.model_type {
-        Family::Vit => InputKind::Signed,
-        Family::Dinov2 | Family::Dinov2WithRegisters => InputKind::Imagenet,
-    };
-    let given = import.input.map(|input| input.inputs().normalisation);
-    let normalisation = given.or(model.normalisation).unwrap_or_else(|| {
-        warnings.push(warnings::assumed_of_model(import, usual));
-        usual.inputs().normalisation
-    });
-    let mut recipe = recipe::of_sets(import, &normalisation.sets())?;
-    let stated = model.pixels.or_else(|| side(config.image_size.as_ref()?));
-    recipe.training.pixels = stated.unwrap_or(weights_pixels(None, Stem::Imagenet));
-    Ok(Frozen {
-        recipe,
-        network: FrozenNetwork::Vit(Box::new(vit)),
-        blake3,
-        states_pixels: stated.is_some(),
-        vit_config: Some(config.clone()),
+        vit_source: None,
         warnings,
     })
 }

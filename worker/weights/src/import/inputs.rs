@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use itertools::Itertools;
 use m2t_common::recipe::Augment;
 
-use super::model_config::Normalisation;
+use super::processor::Normalisation;
 use super::selection::{OWN, PUBLISHED};
 use super::tensors::{SourceTensor, SourceTensors};
 
@@ -95,8 +95,8 @@ pub(super) fn reverse_channels(tensors: &mut SourceTensors) {
         let Some(SourceTensor { shape, read }) = tensors.remove(&name) else {
             continue;
         };
-        let read = Box::new(move || {
-            let mut stem = read();
+        let read = move || {
+            let mut stem = read()?;
             // Any other shape is refused later.
             if let [n_filters, 3, _, _] = stem.shape[..]
                 && !stem.bytes.is_empty()
@@ -107,9 +107,9 @@ pub(super) fn reverse_channels(tensors: &mut SourceTensors) {
                     first.swap_with_slice(&mut rest[plane..]);
                 }
             }
-            stem
-        });
-        tensors.insert(name, SourceTensor { shape, read });
+            Ok(stem)
+        };
+        tensors.insert(name, SourceTensor::new(shape, read));
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use m2t_common::recipe::{Arch, BlockKind, Recipe, ResnetShape};
 use m2t_common::{counted, some_of};
 
-use super::model_config::Normalisation;
+use super::processor::Normalisation;
 use super::selection::{PUBLISHED, SourceKind};
 use super::source::ImportSource;
 

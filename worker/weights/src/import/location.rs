@@ -5,10 +5,12 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{self, Path, PathBuf};
 
+use itertools::Itertools;
 use m2t_common::manifest::{MANIFEST_FILE, STATE_FILE};
 use m2t_common::some_of;
 
-use super::model_config::{CONFIG, ModelConfig, PREPROCESSOR};
+use super::content::{self, INDEX};
+use super::model_config::{ADAPTER, CONFIG, ModelConfig};
 use super::{Import, ImportError};
 use crate::checkpoint;
 use crate::hub::{HubError, HubSettings, ModelName, Repository};
@@ -16,7 +18,9 @@ use crate::hub::{HubError, HubSettings, ModelName, Repository};
 /// Files with the weights in a model's folder, the preferred one first.
 const WEIGHTS: [&str; 2] = ["model.safetensors", "pytorch_model.bin"];
 /// The model card, which lies beside them.
-pub(super) const CARD: &str = "README.md";
+const CARD: &str = "README.md";
+/// The name of a licence is cut to so many characters.
+const LONGEST_LICENCE: usize = 80;
 /// Extensions that show `a/b.pth` to be a path, even if there is no folder `a`.
 const EXTENSIONS: [&str; 16] = [
     "bin",
@@ -54,7 +58,7 @@ pub(super) struct Location {
 /// What the file is a part of.
 pub(super) enum Holder {
     Nothing,
-    Model(ModelConfig),
+    Model(Box<ModelConfig>),
     /// The folder of a checkpoint of m2t.
     Checkpoint(PathBuf),
 }
@@ -80,11 +84,31 @@ impl Location {
         }
     }
 
+    /// Returns the licence in the front matter of the model's card.
+    pub(super) fn licence(&self) -> Option<String> {
+        let Holder::Model(_) = self.holder else {
+            return None;
+        };
+        let card = fs::read_to_string(self.file.with_file_name(CARD)).ok()?;
+        let (front, _) = card
+            .trim_start_matches('\u{feff}')
+            .strip_prefix("---")?
+            .split_once("\n---")?;
+        let value = |key: &str| front.lines().find_map(|line| line.strip_prefix(key));
+        // A licence that the hub does not list is `other`, and has its name in a second key.
+        let name = value("license_name:").or_else(|| value("license:"))?;
+        let is_plain = |c: &char| c.is_alphanumeric() || " .,+_-".contains(*c);
+        let plain: String = name.chars().filter(is_plain).take(LONGEST_LICENCE).collect();
+        Some(plain.trim().to_owned())
+    }
+
     fn on_disk(import: &Import, path: &Path) -> Result<Self, ImportError> {
         let (file, holder) = if path.is_dir() {
             in_folder(import, path)?
         } else {
-            (path.to_owned(), holder_of(import, path)?)
+            let file = index_of_shard(path).unwrap_or_else(|| path.to_owned());
+            let holder = holder_of(import, &file)?;
+            (file, holder)
         };
         Ok(Self {
             file,
@@ -96,24 +120,30 @@ impl Location {
     }
 
     fn on_hub(import: &Import, mut repository: Repository) -> Result<Self, ImportError> {
-        let config = repository.file(CONFIG)?;
-        let preprocessor = repository.file(PREPROCESSOR)?;
-        // Refuses a variant of ResNet before its weights are downloaded.
-        let config = ModelConfig::read(import, config.as_deref(), preprocessor.as_deref())?;
-        for name in WEIGHTS {
-            if let Some(file) = repository.file(name)? {
-                if import.wants_card {
+        // Refuses another network before its weights are downloaded.
+        let config = ModelConfig::read(import, |name| Ok(repository.file(name)?))?;
+        for name in usual_weights() {
+            if let Some(file) = repository.file(&name)? {
+                if name.ends_with(INDEX) {
+                    for shard in content::shards(import, &file)? {
+                        repository.file(&shard)?;
+                    }
+                }
+                if import.for_init {
                     // Without the card, the licence is told to be unknown.
                     let _ = repository.file(CARD);
                 }
                 return Ok(Self {
                     file: path::absolute(&file).unwrap_or(file),
-                    holder: Holder::Model(config),
+                    holder: Holder::Model(Box::new(config)),
                     source: import.file.to_string_lossy().into_owned(),
                     warning: repository.warning(),
                     note: Some(repository.finish()),
                 });
             }
+        }
+        if let Ok(Some(_)) = repository.file(ADAPTER) {
+            return Err(import.refuse_adapter());
         }
         Err(match repository.why_missing() {
             Some(error) => error.into(),
@@ -143,8 +173,10 @@ pub(super) fn model_name(path: &Path) -> Result<Option<ModelName>, HubError> {
 
 /// Whether a folder has files of timm or transformers, and no checkpoint of m2t.
 pub(super) fn has_model(folder: &Path) -> bool {
-    let mut files = WEIGHTS.iter().chain(&[CONFIG]).map(|name| folder.join(name));
-    checkpoint::find(folder) == folder && !is_checkpoint(folder) && files.any(|file| file.exists())
+    let has_own =
+        [CONFIG, ADAPTER].iter().any(|name| folder.join(name).exists()) || weights_in(folder).is_some();
+    let has_inner = snapshot_in(folder).is_some() || last_of_trainer(folder).is_some();
+    checkpoint::find(folder) == folder && !is_checkpoint(folder) && (has_own || has_inner)
 }
 
 fn in_folder(import: &Import, folder: &Path) -> Result<(PathBuf, Holder), ImportError> {
@@ -152,15 +184,73 @@ fn in_folder(import: &Import, folder: &Path) -> Result<(PathBuf, Holder), Import
     if checkpoint != folder || is_checkpoint(folder) {
         return Ok((checkpoint.join(STATE_FILE), Holder::Checkpoint(checkpoint)));
     }
-    let mut files = WEIGHTS.iter().map(|name| folder.join(name));
-    match files.find(|file| file.exists()) {
-        Some(file) => Ok((file, model_in(import, folder)?)),
-        None => Err(import.refuse(&format!(
+    let folder = &snapshot_in(folder).unwrap_or_else(|| folder.to_owned());
+    if let Some(file) = weights_in(folder) {
+        return Ok((file, model_in(import, folder)?));
+    }
+    Err(match last_of_trainer(folder) {
+        _ if folder.join(ADAPTER).exists() => import.refuse_adapter(),
+        Some(last) => import.refuse(&format!(
+            "holds the checkpoints of a training; name one of them, such as {}",
+            import.file.join(last).display()
+        )),
+        None => import.refuse(&format!(
             "is a folder without {} or a checkpoint of m2t; name the file of weights itself (the folder has: {})",
             WEIGHTS.join(", "),
             some_of(names_in(folder).iter())
-        ))),
-    }
+        )),
+    })
+}
+
+fn usual_weights() -> impl Iterator<Item = String> {
+    let indexes = WEIGHTS.map(|name| format!("{name}{INDEX}"));
+    WEIGHTS.map(str::to_owned).into_iter().chain(indexes)
+}
+
+/// Returns the usual file of weights, or else the only variant, such as `model.fp16.safetensors`.
+fn weights_in(folder: &Path) -> Option<PathBuf> {
+    let usual = usual_weights().find(|name| folder.join(name).exists());
+    let variants = || names_in(folder).into_iter().filter(|name| is_variant(name));
+    Some(folder.join(usual.or_else(|| variants().exactly_one().ok())?))
+}
+
+/// Returns what a name has between the stem and the extension of a usual file of weights, and that file.
+fn infix(name: &str) -> Option<(&str, &'static str)> {
+    WEIGHTS.iter().find_map(|usual| {
+        let (stem, extension) = usual.split_at(usual.find('.')?);
+        Some((name.strip_prefix(stem)?.strip_suffix(extension)?, *usual))
+    })
+}
+
+fn is_variant(name: &str) -> bool {
+    infix(name).is_some_and(|(variant, _)| variant.starts_with('.') && !variant.contains("-of-"))
+}
+
+/// Returns the index that lists a file such as `model-00001-of-00002.safetensors`.
+fn index_of_shard(file: &Path) -> Option<PathBuf> {
+    let (numbers, usual) = infix(file.file_name()?.to_str()?)?;
+    let index = file.with_file_name(format!("{usual}{INDEX}"));
+    (numbers.starts_with('-') && numbers.contains("-of-") && index.exists()).then_some(index)
+}
+
+/// Returns the files of the main branch, if `folder` is that of a model in the hub's cache.
+fn snapshot_in(folder: &Path) -> Option<PathBuf> {
+    let snapshots = folder.join("snapshots");
+    let commits = names_in(&snapshots);
+    let main = fs::read_to_string(folder.join("refs/main")).unwrap_or_default();
+    let commit = commits
+        .get(main.trim())
+        .or_else(|| commits.iter().exactly_one().ok())?;
+    Some(snapshots.join(commit)).filter(|snapshot| snapshot.is_dir() && weights_in(folder).is_none())
+}
+
+/// Returns the name of the newest checkpoint, if `folder` is the output of transformers' `Trainer`.
+fn last_of_trainer(folder: &Path) -> Option<String> {
+    let step = |name: &String| name.strip_prefix("checkpoint-")?.parse::<u64>().ok();
+    names_in(folder)
+        .into_iter()
+        .filter(|name| step(name).is_some())
+        .max_by_key(step)
 }
 
 fn names_in(folder: &Path) -> BTreeSet<String> {
@@ -173,7 +263,8 @@ fn names_in(folder: &Path) -> BTreeSet<String> {
 /// A file that is named directly is still described by the files beside it.
 fn holder_of(import: &Import, file: &Path) -> Result<Holder, ImportError> {
     let folder = file.parent().unwrap_or(file);
-    if WEIGHTS.iter().any(|name| file.ends_with(name)) {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    if usual_weights().any(|usual| usual == name) || is_variant(&name) || name.starts_with("adapter_model.") {
         model_in(import, folder)
     } else if file.ends_with(STATE_FILE) && import.wants_encoder_only() && is_checkpoint(folder) {
         Ok(Holder::Checkpoint(folder.to_owned()))
@@ -188,11 +279,8 @@ fn is_checkpoint(folder: &Path) -> bool {
 
 fn model_in(import: &Import, folder: &Path) -> Result<Holder, ImportError> {
     // A broken link counts, so that it is reported.
-    let existing = |name| Some(folder.join(name)).filter(|file| fs::symlink_metadata(file).is_ok());
-    let config = ModelConfig::read(
-        import,
-        existing(CONFIG).as_deref(),
-        existing(PREPROCESSOR).as_deref(),
-    )?;
-    Ok(Holder::Model(config))
+    let existing = |name: &str| Some(folder.join(name)).filter(|file| fs::symlink_metadata(file).is_ok());
+    Ok(Holder::Model(Box::new(ModelConfig::read(import, |name| {
+        Ok(existing(name))
+    })?)))
 }

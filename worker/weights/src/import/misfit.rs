@@ -19,6 +19,7 @@ impl Import {
         let others: Vec<String> = others.map(|set| format!("--set {set}")).collect();
         let cure = match mismatch {
             TensorMismatch::NoFloats(..) => "give the weights as they were before quantisation".to_owned(),
+            TensorMismatch::Unreadable(_) => "check the disk, and try again".to_owned(),
             TensorMismatch::NotFinite(_) => "give an earlier checkpoint of that training".to_owned(),
             _ if !others.is_empty() => {
                 format!("the recipe names another network, so add {}", others.join(" "))

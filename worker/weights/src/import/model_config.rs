@@ -3,21 +3,24 @@
 //! Some variants of ResNet have the tensors of a plain one and compute something else. Only `config.json` tells.
 
 use std::fs;
-use std::ops::RangeInclusive;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
-use m2t_common::recipe::{Arch, Augment};
+use m2t_common::recipe::Arch;
 use serde_json::Value;
 
-use super::vit::VitConfig;
+use super::content::unreadable;
+use super::processor::{StatedView, setting};
+use super::vit::{TimmVit, VitConfig, VitDescription};
 use super::{Import, ImportError};
 
 pub(super) const CONFIG: &str = "config.json";
-pub(super) const PREPROCESSOR: &str = "preprocessor_config.json";
+/// Describes LoRA or another adapter of PEFT, which transformers applies to the weights beside it.
+pub(super) const ADAPTER: &str = "adapter_config.json";
+const PREPROCESSOR: &str = "preprocessor_config.json";
+/// Its key `image_processor` takes the place of [`PREPROCESSOR`].
+const PROCESSOR: &str = "processor_config.json";
 
-/// Any other size is a placeholder, such as -1.
-const SIDES: RangeInclusive<u32> = 8..=4096;
 /// Keys, beside `architecture`, by which the configurations of timm are recognised.
 const OF_TIMM: [&str; 3] = ["pretrained_cfg", "num_features", "first_conv"];
 /// Arguments of timm's ResNets that leave the encoder as it is, or that show in the shapes.
@@ -36,113 +39,93 @@ const HARMLESS_ARGUMENTS: [&str; 9] = [
 pub(super) struct ModelConfig {
     /// Whether there is a `config.json`.
     pub(super) is_checked: bool,
-    pub(super) normalisation: Option<Normalisation>,
-    /// Side of the images that the weights were made for.
-    pub(super) pixels: Option<u32>,
-    pub(super) vit: Option<VitConfig>,
-}
-
-/// Of red, green and blue between 0 and 1.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Normalisation {
-    pub(super) mean: [f64; 3],
-    pub(super) std: [f64; 3],
+    /// Its `model_type`, unless that is one which m2t computes.
+    pub(super) other_type: Option<String>,
+    pub(super) view: StatedView,
+    pub(super) vit: Option<VitDescription>,
 }
 
 impl ModelConfig {
-    /// Reads the files that exist, and refuses a network that m2t does not compute.
+    /// Reads the files that exist, and refuses a network that m2t does not compute. `find` returns the path of a file.
     pub(super) fn read(
         import: &Import,
-        config: Option<&Path>,
-        preprocessor: Option<&Path>,
+        mut find: impl FnMut(&str) -> Result<Option<PathBuf>, ImportError>,
     ) -> Result<Self, ImportError> {
-        let config = config.map(read_json).transpose()?;
-        let preprocessor = preprocessor.map(read_json).transpose()?;
-        if let Some(difference) = config.as_ref().and_then(difference) {
-            return Err(import.refuse(&format!(
-                "is another network than m2t computes: its {CONFIG} has {difference}; choose one of the plain networks {}",
-                Arch::ALL.iter().format(", ")
-            )));
+        let mut read = |name| find(name)?.as_deref().map(read_json).transpose();
+        let config = read(CONFIG)?;
+        let is_checked = config.is_some();
+        let config = &config.unwrap_or_default();
+        let mut processor = read(PREPROCESSOR)?;
+        let model_type = config["model_type"].as_str();
+        if model_type.is_some() {
+            if read(ADAPTER)?.is_some() {
+                return Err(import.refuse_adapter());
+            }
+            let nested = read(PROCESSOR)?.map(|all| all["image_processor"].clone());
+            processor = nested.filter(Value::is_object).or(processor);
         }
-        let vit = config.as_ref().and_then(VitConfig::of);
+        let unknown = |key: &str, setting| {
+            match import.is_frozen {
+            true => import.refuse_model(&format!("is another network than m2t computes: its {key} has {setting}")),
+            false => import.refuse(&format!(
+                "is another network than m2t computes: its {key} has {setting}; choose one of the plain networks {}",
+                Arch::ALL.iter().format(", ")
+            )),
+        }
+        };
+        let of_config = |setting| unknown(CONFIG, setting);
+        let vit = match timm_architecture(config) {
+            Some(architecture) => TimmVit::of(architecture, config).map(|vit| vit.map(VitDescription::Timm)),
+            None => VitConfig::of(config).map(|vit| vit.map(VitDescription::Transformers)),
+        };
         if vit.is_some() && !import.is_frozen {
             return Err(import.refuse(
                 "is a ViT, and m2t trains only ResNets; give the weights of one, or use the ViT with --distill, m2t knn, probe or features",
             ));
         }
-        let of_preprocessor = preprocessor.as_ref().and_then(Normalisation::of_preprocessor);
-        let pixels = preprocessor.as_ref().and_then(side_of_preprocessor);
+        let vit = vit.transpose().map_err(of_config)?;
+        let view = match (&vit, &processor, timm_inputs(config)) {
+            (Some(VitDescription::Timm(_)), _, Some(inputs)) => {
+                StatedView::of_timm_vit(inputs).map_err(of_config)?
+            }
+            (Some(VitDescription::Transformers(vit)), Some(processor), _) => {
+                let view = StatedView::of_vit_processor(processor, vit.usually_crops());
+                view.map_err(|setting| unknown("image processor", setting))?
+            }
+            (Some(_), ..) => StatedView::default(),
+            (None, processor, inputs) => {
+                difference(config).map(of_config).map_or(Ok(()), Err)?;
+                let own = processor
+                    .as_ref()
+                    .map(StatedView::of_processor)
+                    .unwrap_or_default();
+                let of_timm = inputs.map(StatedView::of_timm).unwrap_or_default();
+                StatedView {
+                    normalisation: own.normalisation.or(of_timm.normalisation),
+                    pixels: own.pixels.or(of_timm.pixels),
+                    ..own
+                }
+            }
+        };
+        let other_type = model_type
+            .filter(|name| vit.is_none() && *name != "resnet")
+            .map(str::to_owned);
         Ok(Self {
-            vit: vit.transpose().map_err(|problem| import.refuse(&problem))?,
-            pixels: pixels.or_else(|| side(&timm_inputs(config.as_ref()?)?["input_size"])),
-            is_checked: config.is_some(),
-            normalisation: of_preprocessor.or_else(|| Normalisation::of_timm(config.as_ref()?)),
+            is_checked,
+            other_type,
+            view,
+            vit,
         })
     }
 }
 
-impl Normalisation {
-    pub(super) fn of_recipe(augment: &Augment) -> Self {
-        Self {
-            mean: augment.mean,
-            std: augment.std,
-        }
+impl Import {
+    pub(super) fn refuse_adapter(&self) -> ImportError {
+        self.refuse(
+            "has an adapter of PEFT, such as LoRA, which m2t does not apply; merge it with merge_and_unload(), and \
+             save the result into another folder",
+        )
     }
-
-    /// Returns the settings for `--set`.
-    pub(super) fn sets(self) -> [String; 2] {
-        [
-            format!("augment.mean={:?}", self.mean),
-            format!("augment.std={:?}", self.std),
-        ]
-    }
-
-    fn of_timm(config: &Value) -> Option<Self> {
-        let stated = timm_inputs(config)?;
-        Some(Self {
-            mean: channels(&stated["mean"])?,
-            std: channels(&stated["std"])?,
-        })
-    }
-
-    /// transformers multiplies bytes by `rescale_factor`, then subtracts the mean and divides.
-    fn of_preprocessor(config: &Value) -> Option<Self> {
-        let (mean, std) = match config["do_normalize"].as_bool() {
-            Some(false) => ([0.0; 3], [1.0; 3]),
-            _ => (channels(&config["image_mean"])?, channels(&config["image_std"])?),
-        };
-        let white = match config["do_rescale"].as_bool() {
-            Some(false) => 255.0,
-            _ => config["rescale_factor"]
-                .as_f64()
-                .map_or(1.0, |factor| 255.0 * factor),
-        };
-        // 1/255 is written with few digits at times.
-        let white = if (white - 1.0).abs() < 1e-4 { 1.0 } else { white };
-        Some(Self {
-            mean: mean.map(|value| value / white),
-            std: std.map(|value| value / white),
-        })
-    }
-}
-
-/// Reads the shorter side of a size: a number, a list that ends with height and width, or a dict of transformers.
-pub(super) fn side(size: &Value) -> Option<u32> {
-    let side = match size {
-        Value::Array(sides) => sides.iter().rev().take(2).filter_map(Value::as_u64).min(),
-        Value::Object(_) => ["shortest_edge", "height", "width"]
-            .iter()
-            .filter_map(|key| size[key].as_u64())
-            .min(),
-        _ => size.as_u64(),
-    };
-    u32::try_from(side?).ok().filter(|side| SIDES.contains(side))
-}
-
-/// The network sees the crop, if there is one.
-fn side_of_preprocessor(config: &Value) -> Option<u32> {
-    let crop = side(&config["crop_size"]).filter(|_| config["do_center_crop"] != false);
-    crop.or_else(|| side(&config["size"]))
 }
 
 /// Returns the part of a configuration of timm that describes the images.
@@ -153,10 +136,7 @@ fn timm_inputs(config: &Value) -> Option<&Value> {
 }
 
 fn read_json(file: &Path) -> Result<Value, ImportError> {
-    let bytes = fs::read(file).map_err(|source| ImportError::Read {
-        file: file.to_owned(),
-        source,
-    })?;
+    let bytes = fs::read(file).map_err(unreadable(file))?;
     serde_json::from_slice(&bytes).map_err(|error| {
         let file = file.display();
         ImportError::Content(format!("{file} is not valid JSON: {error}; correct or remove it"))
@@ -165,7 +145,7 @@ fn read_json(file: &Path) -> Result<Value, ImportError> {
 
 /// Returns the setting by which the network differs from a plain ResNet, if any.
 fn difference(config: &Value) -> Option<String> {
-    let stated = |key: &str| Some(format!("{key} = {}", config[key]));
+    let stated = |key: &str| Some(setting(config, key));
     let is_plain = |name: &str| Arch::ALL.iter().any(|arch| arch.to_string() == name);
     if let Some(architecture) = timm_architecture(config) {
         if !is_plain(architecture) {
@@ -192,8 +172,11 @@ fn difference(config: &Value) -> Option<String> {
         };
     }
     if model_type != "resnet" {
-        // Such a model may contain a plain ResNet. Its tensors decide.
-        return None;
+        // Unless it is a transformer, such a model may contain a plain ResNet. Its tensors decide.
+        let has_patches = [config, &config["vision_config"]]
+            .iter()
+            .any(|part| !part["patch_size"].is_null());
+        return stated("model_type").filter(|_| has_patches);
     }
     if config["downsample_in_first_stage"] == true {
         stated("downsample_in_first_stage")
@@ -211,12 +194,4 @@ fn timm_architecture(config: &Value) -> Option<&str> {
     let name = config["architecture"].as_str()?;
     // timm names all its variants like resnet50d or resnetblur50.
     (is_timm || name.starts_with("resnet")).then_some(name)
-}
-
-/// Reads three numbers, or one for all channels.
-fn channels(value: &Value) -> Option<[f64; 3]> {
-    match value.as_f64() {
-        Some(all) => Some([all; 3]),
-        None => serde_json::from_value(value.clone()).ok(),
-    }
 }

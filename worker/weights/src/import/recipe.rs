@@ -46,15 +46,15 @@ pub(super) fn choose(import: &Import, source: &ImportSource) -> Result<(Recipe, 
 
 /// Returns the source's network and normalisation as settings for `--set`.
 pub(super) fn stated_sets(import: &Import, source: &ImportSource) -> Result<Vec<String>, ImportError> {
-    let or_vit = match import.is_frozen {
-        true => ", or the folder of a ViT or DINOv2 of transformers",
-        false => "",
-    };
     source.sets().map_err(|problem| {
-        import.refuse(&format!(
-            "has none of the networks {} with the names of torchvision, timm or transformers: {problem}; give the weights of one of them{or_vit}",
+        let lack = format!(
+            "has none of the networks {} with the names of torchvision, timm or transformers: {problem}",
             Arch::ALL.iter().format(", ")
-        ))
+        );
+        match import.is_frozen {
+            true => import.refuse_model(&lack),
+            false => import.refuse(&format!("{lack}; give the weights of one of them")),
+        }
     })
 }
 

@@ -7,6 +7,7 @@ use m2t_common::some_of;
 
 use super::state_dicts::USUAL_KEYS;
 use super::tensors::SourceTensors;
+use super::vit::TimmVit;
 use super::{Import, names};
 
 /// Prefixes of both networks in the published `M2Teacher`.
@@ -81,6 +82,17 @@ pub(super) fn candidates(tensors: &SourceTensors, key: Option<&str>, within: &st
     let single = prefixes.iter().filter(|prefix| !grouped.contains(**prefix));
     found.extend(single.map(|prefix| candidate(prefix, SourceKind::Encoder)));
     found
+}
+
+/// Returns the ViTs of a state dict whose prefix begins with `within`.
+pub(super) fn vit_candidates(tensors: &SourceTensors, key: Option<&str>, within: &str) -> Vec<Candidate> {
+    let prefixes = TimmVit::prefixes(tensors).filter(|prefix| prefix.starts_with(within));
+    let candidate = |prefix: &str| Candidate {
+        key: key.map(str::to_owned),
+        prefix: prefix.to_owned(),
+        ..Candidate::default()
+    };
+    prefixes.map(candidate).collect()
 }
 
 /// Returns the one candidate that is meant, or `None` if there is none. The error follows the file's name.

@@ -10,7 +10,8 @@ use m2t_common::recipe::{Recipe, ValueRanges};
 use super::content::{About, Content};
 use super::inputs::{self, Inputs};
 use super::location::{Holder, Location};
-use super::model_config::{CONFIG, Normalisation, side};
+use super::model_config::CONFIG;
+use super::processor::{Normalisation, side};
 use super::selection::{self, OWN, PUBLISHED, Selection, SourceKind};
 use super::state_dicts::{self, StateDict, USUAL_KEYS};
 use super::tensors::{self, SourceTensors, take_prefix};
@@ -107,7 +108,7 @@ impl ImportSource {
         self.image_sets = image_sets(&manifest.recipe).into();
         self.notes
             .push(format!("took the checkpoint of step {}", manifest.step));
-        self.add_flat(import, tensors::of_snapshot(snapshot))
+        self.add_flat(import, tensors::in_memory(snapshot.tensors))
     }
 
     fn add_file(&mut self, import: &Import, file: &Path) -> Result<Selection, ImportError> {
@@ -177,6 +178,10 @@ impl ImportSource {
             integer: json(about, "integer_range"),
             float: json(about, "float_range"),
         };
+        if about.contains_key("projector") {
+            let warning = "the export has a projector, which m2t leaves out; for its outputs, give the run and --projector";
+            self.warnings.push(warning.to_owned());
+        }
         if about.contains_key("m2t_version") {
             let stated = json(about, "mean").zip(json(about, "std"));
             self.normalisation = stated.map(|(mean, std)| Normalisation { mean, std });
@@ -191,8 +196,8 @@ impl ImportSource {
         let is_checked = match holder {
             Holder::Model(config) => {
                 let is_export = self.normalisation.is_some();
-                self.normalisation = config.normalisation.or(self.normalisation);
-                self.pixels = config.pixels.or(self.pixels);
+                self.normalisation = config.view.normalisation.or(self.normalisation);
+                self.pixels = config.view.pixels.or(self.pixels);
                 config.is_checked || is_export
             }
             _ => !self.tensors.contains_key(names::TRANSFORMERS_STEM),
@@ -302,7 +307,7 @@ fn json<T: serde::de::DeserializeOwned>(about: &About, key: &str) -> Option<T> {
 }
 
 /// Returns the dict that `--key` names, and those below it.
-fn under_key<'a, 'b>(all: &'a [StateDict<'b>], key: Option<&str>) -> Vec<&'a StateDict<'b>> {
+pub(super) fn under_key<'a, 'b>(all: &'a [StateDict<'b>], key: Option<&str>) -> Vec<&'a StateDict<'b>> {
     let Some(key) = key else {
         return all.iter().collect();
     };

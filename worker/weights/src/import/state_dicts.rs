@@ -67,8 +67,8 @@ impl StateDict<'_> {
         for (name, value) in entries(self.node) {
             if let Some(shape) = value.shape() {
                 let (archive, id) = (Rc::clone(archive), value.id);
-                let read = Box::new(move || archive.node(id).tensor().expect("it has a shape"));
-                tensors.insert(key_name(name), SourceTensor { shape, read });
+                let read = move || Ok(archive.node(id).tensor().expect("it has a shape"));
+                tensors.insert(key_name(name), SourceTensor::new(shape, read));
             }
         }
         tensors

@@ -1,23 +1,28 @@
-//! The file in which a run keeps its frozen teacher: safetensors in float32, whose metadata describe the network.
+//! The file in which a run keeps its frozen teacher: safetensors in float32, whose metadata describe the network, or a
+//! [table of features](crate::features).
 //!
 //! It has only what the features depend on. Equal networks therefore have equal files, whatever their source, and the
 //! file's digest stands for the teacher in a recipe.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io::{self, Write};
+use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-use m2t_common::recipe::{Distillation, Recipe, TeacherCost, TeacherFacts};
+use m2t_common::recipe::{
+    Distillation, Framing, Recipe, TeacherCost, TeacherFacts, TeacherView, USUAL_PIXELS,
+};
+use m2t_data::Index;
+use safetensors::Dtype;
 use serde::{Deserialize, Serialize};
 
-use super::content::Content;
-use super::frozen::{self, Frozen, FrozenNetwork, NO_HEADS};
-use super::location::{CARD, Holder, Location};
-use super::model_config::Normalisation;
+use super::content::{Content, unreadable};
+use super::frozen::{self, Frozen, FrozenNetwork, ModelView, NO_HEADS};
+use super::location::Location;
 use super::source::image_sets;
+use super::tensors::{self, SourceTensors};
 use super::vit::{Vit, VitConfig};
 use super::{BoxedError, Import, ImportError, recipe};
+use crate::features::{FeatureFile, FeaturesError, LOST};
 use crate::hub::HubSettings;
 use crate::layout::StateSpec;
 use crate::snapshot::{NamedBytes, Snapshot};
@@ -25,8 +30,8 @@ use crate::{output_path, safetensors_file};
 
 /// The key of the metadata, with the version of the format.
 const KEY: &str = "m2t_teacher_1";
-/// The name of a licence is cut to so many characters.
-const LONGEST_LICENCE: usize = 80;
+/// From this size on, the user is told what a ViT costs.
+const COSTLY_PIXELS: u32 = 2 * USUAL_PIXELS;
 
 #[derive(Serialize, Deserialize)]
 struct Network {
@@ -35,98 +40,165 @@ struct Network {
     vit: Option<VitConfig>,
 }
 
-/// A teacher in memory, ready to be written.
+/// A teacher that was checked, and can be written. Its numbers stay in the source until then.
 pub struct Teacher {
     pub facts: TeacherFacts,
-    network: Network,
-    tensors: Vec<(String, NamedBytes)>,
+    content: TeacherContent,
+}
+
+enum TeacherContent {
+    Network(Box<Network>, SourceTensors),
+    Features(Box<FeatureFile>),
 }
 
 impl Teacher {
-    /// Reads the model that `source` names. `spec` and `initial` are as for [`super::import`].
+    /// Reads the model or the features that `source` names. `spec` and `initial` are as for [`super::import`].
     pub fn of_source(
         source: &str,
         spec: impl Fn(&Recipe) -> StateSpec,
         initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
     ) -> Result<Self, ImportError> {
-        let mut import = Import::frozen(Path::new(source)).with_choices()?;
-        import.wants_card = true;
-        let location = Location::find(&import, HubSettings::from_environment)?;
-        let mut tensors = Vec::new();
-        let model = frozen::read_at(&import, &location, spec, initial, |name, tensor| {
-            let shape = tensor.shape.clone();
-            tensors.push((name.to_owned(), tensor));
-            shape
-        })?;
-        let recipe = &model.recipe;
-        let mut sets = Vec::from(Normalisation::of_recipe(&recipe.augment).sets());
-        let warnings = warnings(&import, &model);
-        let pixels = recipe.training.pixels;
+        let import = &Import::frozen(Path::new(source)).with_choices()?;
+        let location = Location::find(import, HubSettings::from_environment)?;
+        let mut teacher = match FeatureFile::open(&location.file)? {
+            Some(features) => Self::of_features(features),
+            None => Self::of_model(
+                import,
+                frozen::read_at(import, &location, spec, initial, |tensor| tensor.shape)?,
+            ),
+        };
+        source.clone_into(&mut teacher.facts.source);
+        teacher.facts.licence = location.licence().unwrap_or_default();
+        teacher.facts.digest =
+            teacher
+                .write_to(io::sink())
+                .map_err(|error| match error.downcast::<FeaturesError>() {
+                    Ok(of_features) => of_features.into(),
+                    Err(error) => unreadable(&location.file)(error),
+                })?;
+        Ok(teacher)
+    }
+
+    fn of_features(features: FeatureFile) -> Self {
+        let facts = TeacherFacts {
+            view: TeacherView::None,
+            ..facts(
+                features.width() as u32,
+                USUAL_PIXELS,
+                Framing::USUAL,
+                TeacherCost::default(),
+            )
+        };
+        let content = TeacherContent::Features(Box::new(features));
+        Self { facts, content }
+    }
+
+    /// `model` has the shapes of a ViT's tensors.
+    fn of_model(import: &Import, model: Frozen<Vec<usize>>) -> Self {
+        let mut sets = Vec::from(model.view.normalisation.sets());
+        let warnings = warnings(import, &model);
+        let (vit, mut tensors) = model.vit_source.unzip();
         let (width, cost) = match model.network {
             FrozenNetwork::Vit(vit) => (vit.class_token[2] as u32, cost_of_vit(&vit)),
-            FrozenNetwork::Resnet(snapshot) => {
-                tensors = encoder_of(snapshot);
+            FrozenNetwork::Resnet(recipe, snapshot) => {
+                tensors = Some(encoder_of(snapshot));
                 sets.push(format!("arch={}", recipe.model.arch));
                 sets.push(format!("channels={}", recipe.model.channels));
                 sets.push(format!("stem={}", recipe.model.stem));
-                (recipe.model.feature_width() as u32, cost_of_resnet(recipe))
+                (recipe.model.feature_width() as u32, cost_of_resnet(&recipe))
             }
         };
-        let mut teacher = Self {
+        Self {
             facts: TeacherFacts {
-                source: source.to_owned(),
-                digest: String::new(),
-                width,
-                pixels,
-                cost,
-                licence: licence(&location).unwrap_or_default(),
                 warnings,
+                ..facts(width, model.view.pixels, model.view.framing, cost)
             },
-            network: Network {
-                sets,
-                vit: model.vit_config,
-            },
-            tensors,
-        };
-        let mut hasher = blake3::Hasher::new();
-        teacher
-            .write_to(&mut hasher)
-            .expect("a hasher takes what is written");
-        teacher.facts.digest = hasher.finalize().to_string();
-        Ok(teacher)
+            content: TeacherContent::Network(Box::new(Network { sets, vit }), tensors.unwrap_or_default()),
+        }
+    }
+
+    /// Refuses a file of features that lacks an image of `train`, which is called only for such a file.
+    pub fn check_images(
+        &mut self,
+        train: impl FnOnce() -> Result<Index, ImportError>,
+    ) -> Result<(), ImportError> {
+        if let TeacherContent::Features(features) = &self.content {
+            self.facts.warnings.extend(features.check(&train()?)?);
+        }
+        Ok(())
     }
 
     /// Writes the file into `folder`, completely or not at all. Fails unless it has this `digest`.
     pub fn write(&self, folder: &Path, digest: &str) -> Result<(), ImportError> {
+        let changed = format!(
+            "{} is no longer the teacher that the recipe names; restore it, or use another output folder",
+            self.facts.source
+        );
         if self.facts.digest != digest {
-            return Err(ImportError::Content(format!(
-                "{} is no longer the teacher that the recipe names; restore it, or use another output folder",
-                self.facts.source
-            )));
+            return Err(ImportError::Content(changed));
         }
-        let distill = Distillation {
-            digest: digest.to_owned(),
-            pixels: self.facts.pixels,
-        };
-        let path = folder.join(distill.file_name());
-        Ok(output_path::write_atomically(&path, |file| self.write_to(file))?)
+        let path = folder.join(Distillation::file_of_digest(digest));
+        Ok(output_path::write_atomically(&path, |file| {
+            match self.write_to(file)? == digest {
+                true => Ok(()),
+                false => Err(io::Error::new(io::ErrorKind::InvalidData, changed)),
+            }
+        })?)
     }
 
-    fn write_to(&self, into: impl Write) -> io::Result<()> {
-        let about = BTreeMap::from([(KEY, serde_json::to_string(&self.network)?)]);
-        safetensors_file::write(&self.tensors, &about, into)
+    /// Returns the digest of what was written.
+    fn write_to(&self, into: impl Write) -> io::Result<String> {
+        let (mut into, mut hasher) = (BufWriter::with_capacity(1 << 20, into), blake3::Hasher::new());
+        let mut write = |bytes: &[u8]| {
+            hasher.update(bytes);
+            into.write_all(bytes)
+        };
+        match &self.content {
+            TeacherContent::Features(features) => features.write_table(&mut write)?,
+            TeacherContent::Network(network, tensors) => {
+                let about = BTreeMap::from([(KEY, serde_json::to_string(network)?)]);
+                let shapes = tensors
+                    .iter()
+                    .map(|(name, tensor)| (&**name, Dtype::F32, &*tensor.shape));
+                write(&safetensors_file::header(shapes, &about)?)?;
+                tensors
+                    .values()
+                    .try_for_each(|tensor| write(&tensor.floats()?.bytes))?;
+            }
+        }
+        into.flush()?;
+        Ok(hasher.finalize().to_string())
     }
 }
 
-/// Reads the teacher's file in `folder`. The other arguments are as for [`frozen::read`].
+fn facts(width: u32, pixels: u32, framing: Framing, cost: TeacherCost) -> TeacherFacts {
+    TeacherFacts {
+        source: String::new(),
+        digest: String::new(),
+        width,
+        pixels,
+        view: if framing.is_squeezed {
+            TeacherView::Squeezed
+        } else {
+            TeacherView::Centre
+        },
+        crop: framing.crop,
+        cost,
+        licence: String::new(),
+        warnings: Vec::new(),
+    }
+}
+
+/// Reads the file of a teacher that is a network, in `folder`. Of its view, only the normalisation is the teacher's own. The
+/// other arguments are as for [`frozen::read`].
 pub fn read<T>(
     folder: &Path,
     distill: &Distillation,
     initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
     tensor: impl Fn(NamedBytes) -> T,
-) -> Result<(Recipe, FrozenNetwork<T>), ImportError> {
+) -> Result<(FrozenNetwork<T>, ModelView), ImportError> {
     let import = &Import::frozen(&folder.join(distill.file_name()));
-    let damaged = || import.refuse("is lost or damaged; start the coordinator again, which restores it");
+    let damaged = || import.refuse(LOST);
     let (tensors, about) = match Content::read(import, &import.file) {
         Ok((Content::Safetensors(tensors, about), digest)) if digest == distill.digest => (tensors, about),
         Err(ImportError::Read { file, source }) if source.kind() != io::ErrorKind::NotFound => {
@@ -138,41 +210,53 @@ pub fn read<T>(
     let Network { mut sets, vit } = network.ok_or_else(damaged)?;
     sets.extend(NO_HEADS.map(str::to_owned));
     let recipe = recipe::of_sets(import, &sets)?;
+    let view = ModelView::of(&recipe);
     if let Some(config) = vit {
-        let vit = config
-            .read(tensors, |_, bytes| tensor(bytes))
-            .map_err(|_| damaged())?;
-        return Ok((recipe, FrozenNetwork::Vit(Box::new(vit))));
+        let vit = config.read(tensors, tensor).map_err(|_| damaged())?;
+        return Ok((FrozenNetwork::Vit(Box::new(vit)), view));
     }
     let mut snapshot = initial(&recipe).map_err(ImportError::State)?;
     for (name, tensor) in tensors {
-        *snapshot.tensors.get_mut(&name).ok_or_else(damaged)? = (tensor.read)();
+        *snapshot.tensors.get_mut(&name).ok_or_else(damaged)? =
+            (tensor.read)().map_err(unreadable(&import.file))?;
     }
-    Ok((recipe, FrozenNetwork::Resnet(snapshot)))
+    Ok((FrozenNetwork::Resnet(Box::new(recipe), snapshot), view))
 }
 
-fn encoder_of(snapshot: Snapshot) -> Vec<(String, NamedBytes)> {
+fn encoder_of(snapshot: Snapshot) -> SourceTensors {
     let is_of_encoder = |name: &str| name.starts_with("teacher.") && !name.starts_with("teacher.fc.");
-    snapshot
-        .tensors
-        .into_iter()
-        .filter(|(name, _)| is_of_encoder(name))
-        .collect()
+    tensors::in_memory(
+        snapshot
+            .tensors
+            .into_iter()
+            .filter(|(name, _)| is_of_encoder(name)),
+    )
 }
 
-fn warnings<T>(import: &Import, model: &Frozen<T>) -> Vec<String> {
+fn warnings(import: &Import, model: &Frozen<Vec<usize>>) -> Vec<String> {
     let mut warnings = model.warnings.clone();
-    let (file, pixels) = (import.file.display(), model.recipe.training.pixels);
+    let (file, pixels) = (import.file.display(), model.view.pixels);
     if !model.states_pixels {
         warnings.push(format!(
             "{file} does not state its image size, so it sees {pixels} pixels unless --set distill.pixels=N says otherwise"
         ));
     }
-    let mut own = Vec::from(image_sets(&model.recipe));
+    let recipe = match &model.network {
+        FrozenNetwork::Resnet(recipe, _) => recipe,
+        FrozenNetwork::Vit(vit) => {
+            let [own, usual] = [pixels, USUAL_PIXELS].map(|pixels| cost_of_vit(vit).at(pixels));
+            warnings.extend((pixels >= COSTLY_PIXELS).then(|| format!(
+                "{file} states {pixels} pixels, which cost {:.0} times as much as --set distill.pixels={USUAL_PIXELS}",
+                own / usual
+            )));
+            return warnings;
+        }
+    };
+    let mut own = Vec::from(image_sets(recipe));
     if let Ok(usual) = recipe::of_sets(import, &[]) {
         own.retain(|set| !image_sets(&usual).contains(set));
     }
-    let ranges = model.recipe.value_ranges().by_key();
+    let ranges = recipe.value_ranges().by_key();
     own.extend(ranges.map(|(key, range)| format!("images.{key}={range}")));
     if !own.is_empty() {
         warnings.push(format!(
@@ -209,22 +293,4 @@ fn cost_of_vit(vit: &Vit<Vec<usize>>) -> TeacherCost {
         // Once for the attention's weights, and once for its values.
         a_pair: (2 * vit.class_token[2] * vit.blocks.len()) as f64,
     }
-}
-
-/// Returns the licence in the front matter of the model's card.
-fn licence(location: &Location) -> Option<String> {
-    let Holder::Model(_) = location.holder else {
-        return None;
-    };
-    let card = fs::read_to_string(location.file.with_file_name(CARD)).ok()?;
-    let (front, _) = card
-        .trim_start_matches('\u{feff}')
-        .strip_prefix("---")?
-        .split_once("\n---")?;
-    let value = |key: &str| front.lines().find_map(|line| line.strip_prefix(key));
-    // A licence that the hub does not list is `other`, and has its name in a second key.
-    let name = value("license_name:").or_else(|| value("license:"))?;
-    let is_plain = |c: &char| c.is_alphanumeric() || " .,+_-".contains(*c);
-    let plain: String = name.chars().filter(is_plain).take(LONGEST_LICENCE).collect();
-    Some(plain.trim().to_owned())
 }

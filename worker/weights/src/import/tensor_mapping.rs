@@ -40,6 +40,8 @@ pub(super) enum TensorMismatch {
     },
     #[error("{} tensors have other shapes than the recipe's network: {}", .0.len(), some_of(.0.iter()))]
     Shapes(Vec<String>),
+    #[error("it cannot be read at {0}")]
+    Unreadable(String),
     #[error("it lacks {} tensors of the network: {}", .0.len(), .0.join(", "))]
     Missing(Vec<String>),
     #[error("it has {} tensors that the network does not know: {}", .0.len(), .0.join(", "))]
@@ -109,7 +111,7 @@ impl TensorMapping {
     /// Copies the file's tensors to the state.
     pub(super) fn copy(&self, source: &ImportSource, state: &mut Snapshot) -> Result<(), TensorMismatch> {
         for TensorTarget { from, to, .. } in &self.taken {
-            let found = (source.tensors[from].read)();
+            let found = read(source, from)?;
             for name in to {
                 let tensor = checked(from, &found, state.tensors[name].dtype)?;
                 state.tensors.insert(name.clone(), tensor);
@@ -121,10 +123,14 @@ impl TensorMapping {
     /// Checks the values as [`Self::copy`] does, without a state.
     pub(super) fn check(&self, source: &ImportSource) -> Result<(), TensorMismatch> {
         for TensorTarget { from, .. } in &self.taken {
-            checked(from, &(source.tensors[from].read)(), Dtype::F32)?;
+            checked(from, &read(source, from)?, Dtype::F32)?;
         }
         Ok(())
     }
+}
+
+fn read(source: &ImportSource, name: &str) -> Result<NamedBytes, TensorMismatch> {
+    (source.tensors[name].read)().map_err(|error| TensorMismatch::Unreadable(format!("{name} ({error})")))
 }
 
 fn checked(name: &str, found: &NamedBytes, dtype: Dtype) -> Result<NamedBytes, TensorMismatch> {

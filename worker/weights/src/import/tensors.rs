@@ -1,45 +1,109 @@
 //! Named tensors of a source, whatever its format.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
 use std::rc::Rc;
 
-use safetensors::tensor::Metadata;
+use safetensors::Dtype;
+use safetensors::tensor::{Metadata, TensorInfo};
 
-use crate::snapshot::{NamedBytes, Snapshot};
+use crate::snapshot::NamedBytes;
+use crate::values::converted;
 
 /// Tensors by name.
 pub(super) type SourceTensors = BTreeMap<String, SourceTensor>;
 
-/// A tensor of the file. Its elements are copied only when they are needed, because any number of tensors may
-/// share the same bytes.
+/// A tensor of the file. Its elements are read only when they are needed, because a file may be larger than the memory,
+/// and any number of tensors may share the same bytes.
+#[derive(Clone)]
 pub(super) struct SourceTensor {
     pub(super) shape: Vec<usize>,
-    pub(super) read: Box<dyn Fn() -> NamedBytes>,
+    pub(super) read: Rc<dyn Fn() -> io::Result<NamedBytes>>,
+}
+
+impl SourceTensor {
+    pub(super) fn new(shape: Vec<usize>, read: impl Fn() -> io::Result<NamedBytes> + 'static) -> Self {
+        let read = Rc::new(read);
+        Self { shape, read }
+    }
+
+    /// `compute` returns the elements in float32.
+    pub(super) fn computed(shape: Vec<usize>, compute: impl Fn() -> io::Result<Vec<u8>> + 'static) -> Self {
+        Self::new(shape.clone(), move || {
+            Ok(NamedBytes {
+                dtype: Dtype::F32,
+                shape: shape.clone(),
+                bytes: compute()?,
+            })
+        })
+    }
+
+    /// Returns the elements in float32.
+    pub(super) fn floats(&self) -> io::Result<NamedBytes> {
+        let quantised = || io::Error::new(io::ErrorKind::InvalidData, "it is quantised");
+        converted(&(self.read)()?, Dtype::F32).ok_or_else(quantised)
+    }
+
+    /// Returns 0 if there is no such side.
+    pub(super) fn side(&self, dimension: usize) -> usize {
+        self.shape.get(dimension).copied().unwrap_or(0)
+    }
+
+    /// Returns a `range` of the side `dimension`, which the tensor must have. All sides before it must be 1.
+    pub(super) fn part(&self, dimension: usize, range: Range<usize>) -> Self {
+        let (whole, mut shape) = (self.clone(), self.shape.clone());
+        shape[dimension] = range.len();
+        let step = size_of::<f32>() * shape[dimension + 1..].iter().product::<usize>();
+        Self::computed(shape, move || {
+            Ok(whole.floats()?.bytes[range.start * step..range.end * step].to_vec())
+        })
+    }
+
+    /// Appends `other` along `dimension`, before which all sides are 1. Returns `None` if the other sides differ.
+    pub(super) fn joined(&self, other: &Self, dimension: usize) -> Option<Self> {
+        let mut shape = self.shape.clone();
+        *shape.get_mut(dimension)? = other.side(dimension);
+        if shape != other.shape {
+            return None;
+        }
+        shape[dimension] += self.shape[dimension];
+        let (first, second) = (self.clone(), other.clone());
+        Some(Self::computed(shape, move || {
+            Ok([first.floats()?.bytes, second.floats()?.bytes].concat())
+        }))
+    }
 }
 
 /// Returns the tensors of a file whose header is verified.
-pub(super) fn of_safetensors(header: &Metadata, file: &Rc<Vec<u8>>) -> SourceTensors {
-    let data = file.len() - header.data_len();
+pub(super) fn of_safetensors(
+    header: &Metadata,
+    bytes: impl Fn(&TensorInfo) -> io::Result<Vec<u8>> + 'static,
+) -> SourceTensors {
+    let bytes = Rc::new(bytes);
     let mut tensors = SourceTensors::new();
     for (name, info) in header.tensors() {
-        let (file, info, shape) = (Rc::clone(file), info.clone(), info.shape.clone());
-        let read = Box::new(move || NamedBytes {
-            dtype: info.dtype,
-            shape: info.shape.clone(),
-            bytes: file[data..][info.data_offsets.0..info.data_offsets.1].to_vec(),
-        });
-        tensors.insert(name, SourceTensor { shape, read });
+        let (bytes, info, shape) = (Rc::clone(&bytes), info.clone(), info.shape.clone());
+        let read = move || {
+            Ok(NamedBytes {
+                dtype: info.dtype,
+                shape: info.shape.clone(),
+                bytes: bytes(&info)?,
+            })
+        };
+        tensors.insert(name, SourceTensor::new(shape, read));
     }
     tensors
 }
 
-pub(super) fn of_snapshot(snapshot: Snapshot) -> SourceTensors {
+pub(super) fn in_memory(tensors: impl IntoIterator<Item = (String, NamedBytes)>) -> SourceTensors {
     let named = |(name, tensor): (String, NamedBytes)| {
-        let shape = tensor.shape.clone();
-        let read = Box::new(move || tensor.clone());
-        (name, SourceTensor { shape, read })
+        (
+            name,
+            SourceTensor::new(tensor.shape.clone(), move || Ok(tensor.clone())),
+        )
     };
-    snapshot.tensors.into_iter().map(named).collect()
+    tensors.into_iter().map(named).collect()
 }
 
 /// Removes the tensors whose names begin with `prefix`, and returns them without it.

@@ -1,36 +1,75 @@
-//! Reads a vision transformer in the layouts of transformers' `ViTModel`, `Dinov2Model` and `Dinov2WithRegistersModel`.
+//! Reads a vision transformer: ViT, DINOv2 or DINOv3.
 //!
-//! `config.json` says what no tensor shows. Every tensor of the file must be used, or be known not to matter.
+//! Each layout is first translated to the names of transformers 4, and described by a [`VitConfig`], which says what no
+//! tensor shows. Every tensor of the file must be used, or be known not to matter.
+
+mod config;
+mod timm;
+mod transformers;
+
+use std::collections::BTreeSet;
 
 use m2t_common::some_of;
-use safetensors::Dtype;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-use super::tensors::{SourceTensors, take_prefix};
+use super::tensors::SourceTensors;
 use crate::snapshot::NamedBytes;
-use crate::values::converted;
+use config::Family;
+pub(super) use config::VitConfig;
+pub(super) use timm::TimmVit;
 
-/// Beginnings of the names of tensors that the class token does not depend on.
-const UNUSED: [&str; 3] = ["classifier.", "embeddings.mask_token", "pooler."];
+const PATCHES: &str = "embeddings.patch_embeddings.projection";
+const CLASS_TOKEN: &str = "embeddings.cls_token";
+const POSITIONS: &str = "embeddings.position_embeddings";
+const REGISTERS: &str = "embeddings.register_tokens";
+
+/// What the `config.json` of a ViT says.
+#[derive(Clone, Debug)]
+pub(super) enum VitDescription {
+    Transformers(VitConfig),
+    Timm(TimmVit),
+}
 
 /// A ViT with tensors of type `T`. D is its width.
 #[derive(Debug)]
 pub struct Vit<T> {
     pub n_heads: u32,
     pub epsilon: f64,
-    /// Whether the position embeddings are smoothed when they are resized.
-    pub is_antialiased: bool,
+    pub activation: Activation,
     /// A convolution whose stride is its side: [D, 3, P, P].
     pub patches: Layer<T>,
     /// [1, 1, D].
     pub class_token: T,
     /// [1, R, D].
     pub registers: Option<T>,
-    /// [1, 1 + G², D], for the class token and a grid of patches.
-    pub positions: T,
+    pub positions: Positions<T>,
     pub blocks: Vec<Block<T>>,
     pub norm: Layer<T>,
+}
+
+/// Of the MLP's first layer; with a gate, of the first half of its outputs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Activation {
+    Gelu,
+    Silu,
+}
+
+#[derive(Debug)]
+pub enum Positions<T> {
+    /// [1, 1 + G², D], added to the class token and to a grid of patches.
+    Learnt(T, Resizing),
+    /// Queries and keys of the patches are rotated, with frequencies that are powers of this base.
+    Rotary(f64),
+}
+
+/// How learnt positions are resized to another grid. All three are bicubic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Resizing {
+    Plain,
+    Antialiased,
+    /// As if the grid were larger by a tenth of a patch, as in DINOv2's own code.
+    Offset,
 }
 
 #[derive(Debug)]
@@ -59,75 +98,39 @@ pub struct Layer<T> {
     pub bias: Option<T>,
 }
 
-/// The keys of `config.json` that matter. Those that it lacks have transformers' defaults. A teacher's file has them
-/// all, so a new one changes the digests of teachers unless serde skips its default.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct VitConfig {
-    pub(super) model_type: Family,
-    hidden_size: Option<u32>,
-    num_hidden_layers: Option<u32>,
-    num_attention_heads: Option<u32>,
-    hidden_act: Option<String>,
-    layer_norm_eps: Option<f64>,
-    qkv_bias: Option<bool>,
-    use_swiglu_ffn: Option<bool>,
-    pub(super) image_size: Option<Value>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Family {
-    Vit,
-    Dinov2,
-    Dinov2WithRegisters,
-}
-
 /// Takes tensors out of a file.
 struct Reader<'a, F> {
     config: &'a VitConfig,
     tensors: SourceTensors,
+    /// The [`kind_of`] each tensor. What one block has, all must have.
+    kinds: BTreeSet<String>,
     make: F,
 }
 
+impl VitDescription {
+    /// Returns the network, and its tensors under their names in transformers 4. The error is a clause about the file.
+    pub(super) fn translate(
+        &self,
+        tensors: SourceTensors,
+        heads: Option<u32>,
+    ) -> Result<(VitConfig, SourceTensors), String> {
+        match self {
+            Self::Transformers(config) => Ok((config.clone(), transformers::translate(config, tensors)?)),
+            Self::Timm(vit) => vit.translate(tensors, heads),
+        }
+    }
+}
+
 impl VitConfig {
-    /// Returns `None` for the configuration of another kind of model. The error follows the model's name.
-    pub(super) fn of(config: &Value) -> Option<Result<Self, String>> {
-        Family::deserialize(config.get("model_type")?).ok()?;
-        let invalid = |error| format!("has an invalid config.json: {error}; download it again");
-        Some(Self::deserialize(config).map_err(invalid).and_then(Self::checked))
-    }
-
-    fn checked(self) -> Result<Self, String> {
-        let difference = match self.hidden_act.as_deref() {
-            Some(other) if other != "gelu" && !self.is_gated() => format!("hidden_act = {other:?}"),
-            _ if self.n_heads() == 0 || !self.width().is_multiple_of(self.n_heads() as usize) => {
-                format!("{} heads for a width of {}", self.n_heads(), self.width())
-            }
-            _ if self.width() == 0 || self.n_blocks() == 0 => "no layer".to_owned(),
-            _ if self.layer_norm_eps.is_some_and(|epsilon| epsilon <= 0.0) => {
-                "a layer_norm_eps that is not positive".to_owned()
-            }
-            _ => return Ok(self),
-        };
-        Err(format!(
-            "is another network than m2t computes: its config.json has {difference}; choose a plain ViT or DINOv2"
-        ))
-    }
-
-    /// `make` gets each tensor with its name, in float32. The error is a clause about the file.
+    /// `make` gets each of the translated `tensors` in float32. The error is a clause about the file.
     pub(super) fn read<T>(
         &self,
-        mut tensors: SourceTensors,
-        make: impl FnMut(&str, NamedBytes) -> T,
+        tensors: SourceTensors,
+        make: impl FnMut(NamedBytes) -> T,
     ) -> Result<Vit<T>, String> {
-        // A model with a head has the network below its family's name.
-        for prefix in ["vit.", "dinov2.", "dinov2_with_registers."] {
-            let inner = take_prefix(&mut tensors, prefix);
-            tensors.extend(inner);
-        }
-        tensors.retain(|name, _| !UNUSED.iter().any(|unused| name.starts_with(unused)));
         let mut reader = Reader {
             config: self,
+            kinds: tensors.keys().map(|name| kind_of(name).to_owned()).collect(),
             tensors,
             make,
         };
@@ -138,50 +141,38 @@ impl VitConfig {
         }
         Ok(vit)
     }
-
-    fn width(&self) -> usize {
-        self.hidden_size.unwrap_or(768) as usize
-    }
-
-    fn n_heads(&self) -> u32 {
-        self.num_attention_heads.unwrap_or(12)
-    }
-
-    fn n_blocks(&self) -> u32 {
-        self.num_hidden_layers.unwrap_or(12)
-    }
-
-    fn is_gated(&self) -> bool {
-        self.model_type != Family::Vit && self.use_swiglu_ffn == Some(true)
-    }
 }
 
-impl<T, F: FnMut(&str, NamedBytes) -> T> Reader<'_, F> {
+impl<T, F: FnMut(NamedBytes) -> T> Reader<'_, F> {
     fn vit(&mut self) -> Result<Vit<T>, String> {
-        const PATCHES: &str = "embeddings.patch_embeddings.projection";
-        const POSITIONS: &str = "embeddings.position_embeddings";
-        const REGISTERS: &str = "embeddings.register_tokens";
         let config = self.config;
         let width = config.width();
         let patch = self.side(&format!("{PATCHES}.weight"), 2).max(1);
+        if let n_channels @ (1 | 2 | 4..) = self.side(&format!("{PATCHES}.weight"), 1) {
+            return Err(format!(
+                "its images have {}, not red, green and blue",
+                m2t_common::counted(n_channels as u64, "channel")
+            ));
+        }
         let grid = self.side(POSITIONS, 1).saturating_sub(1).isqrt().max(1);
-        let has_registers = config.model_type == Family::Dinov2WithRegisters;
+        let has_registers = self.has(REGISTERS, config.model_type == Family::Dinov2WithRegisters);
         let n_registers = self.side(REGISTERS, 1);
-        let usual_epsilon = if config.model_type == Family::Vit {
-            1e-12
-        } else {
-            1e-6
-        };
         Ok(Vit {
             n_heads: config.n_heads(),
-            epsilon: config.layer_norm_eps.unwrap_or(usual_epsilon),
-            is_antialiased: has_registers,
+            epsilon: config.epsilon(),
+            activation: config.activation(),
             patches: self.layer(PATCHES, &[width, 3, patch, patch], true)?,
-            class_token: self.tensor("embeddings.cls_token", &[1, 1, width])?,
+            class_token: self.tensor(CLASS_TOKEN, &[1, 1, width])?,
             registers: has_registers
                 .then(|| self.tensor(REGISTERS, &[1, n_registers, width]))
                 .transpose()?,
-            positions: self.tensor(POSITIONS, &[1, 1 + grid * grid, width])?,
+            positions: match config.rotary_base() {
+                Some(base) => Positions::Rotary(base),
+                None => Positions::Learnt(
+                    self.tensor(POSITIONS, &[1, 1 + grid * grid, width])?,
+                    config.resizing(),
+                ),
+            },
             blocks: (0..config.n_blocks())
                 .map(|number| self.block(&format!("encoder.layer.{number}")))
                 .collect::<Result<_, _>>()?,
@@ -230,12 +221,13 @@ impl<T, F: FnMut(&str, NamedBytes) -> T> Reader<'_, F> {
     }
 
     fn scale(&mut self, name: &str) -> Result<Option<T>, String> {
-        let has_scales = self.config.model_type != Family::Vit;
+        let has_scales = self.has(name, self.config.model_type != Family::Vit);
         let width = self.config.width();
         has_scales.then(|| self.tensor(name, &[width])).transpose()
     }
 
     fn layer(&mut self, name: &str, shape: &[usize], has_bias: bool) -> Result<Layer<T>, String> {
+        let has_bias = self.has(&format!("{name}.bias"), has_bias);
         Ok(Layer {
             weight: self.tensor(&format!("{name}.weight"), shape)?,
             bias: has_bias
@@ -244,13 +236,22 @@ impl<T, F: FnMut(&str, NamedBytes) -> T> Reader<'_, F> {
         })
     }
 
+    /// Whether the network has a tensor, which is as `expected` unless its family leaves that to the file.
+    fn has(&self, name: &str, expected: bool) -> bool {
+        let is_open = match self.config.model_type {
+            Family::Timm => true,
+            Family::Dinov3Vit => !name.ends_with("lambda1"),
+            _ => false,
+        };
+        match is_open && !name.contains("norm") {
+            true => self.kinds.contains(kind_of(name)),
+            false => expected,
+        }
+    }
+
     /// Returns 0 if there is no such side. [`Self::tensor`] then refuses the tensor.
     fn side(&self, name: &str, dimension: usize) -> usize {
-        let side = self
-            .tensors
-            .get(name)
-            .and_then(|tensor| tensor.shape.get(dimension));
-        side.copied().unwrap_or(0)
+        self.tensors.get(name).map_or(0, |tensor| tensor.side(dimension))
     }
 
     fn tensor(&mut self, name: &str, shape: &[usize]) -> Result<T, String> {
@@ -261,11 +262,21 @@ impl<T, F: FnMut(&str, NamedBytes) -> T> Reader<'_, F> {
         if found.shape != shape {
             return Err(format!("{name} has the shape {:?}, not {shape:?}", found.shape));
         }
-        let tensor = converted(&(found.read)(), Dtype::F32).ok_or_else(|| format!("{name} is quantised"))?;
+        let tensor = found
+            .floats()
+            .map_err(|error| format!("{name} cannot be read, because {error}"))?;
         let (values, _) = tensor.bytes.as_chunks();
         if !values.iter().all(|bytes| f32::from_le_bytes(*bytes).is_finite()) {
             return Err(format!("{name} has values that are not finite"));
         }
-        Ok((self.make)(name, tensor))
+        Ok((self.make)(tensor))
     }
+}
+
+/// Returns the name without its block.
+fn kind_of(name: &str) -> &str {
+    let in_block = name
+        .strip_prefix("encoder.layer.")
+        .and_then(|rest| rest.split_once('.'));
+    in_block.map_or(name, |(_, kind)| kind)
 }

@@ -4,7 +4,7 @@
 use itertools::{Itertools, iproduct};
 use m2t_common::recipe::Recipe;
 
-use super::model_config::Normalisation;
+use super::processor::Normalisation;
 use super::source::{ImportSource, image_sets};
 use super::{Import, InputKind, recipe};
 use crate::values::floats;
@@ -134,7 +134,7 @@ fn other_scale(import: &Import, source: &ImportSource, used: Normalisation) -> O
 /// Estimates the standard deviation of the values that the encoder was trained on: the variance that the first BatchNorm
 /// has recorded, over that which its convolution makes of photographs with a variance of 1.
 fn learnt_deviation(source: &ImportSource) -> Option<f64> {
-    let read = |name: &str| floats(&(source.tensors.get(name)?.read)());
+    let read = |name: &str| floats(&(source.tensors.get(name)?.read)().ok()?);
     let variances = read("bn1.running_var")?;
     // They were never measured, or were folded into the weights.
     if variances.iter().all_equal() {

@@ -55,11 +55,16 @@ impl Canvas {
 
     /// Starts with the centre of `image`, resized so that its shorter side is 256/224 of the canvas. Pixels
     /// beside the centre count, as if the whole image had been resized and then cropped.
-    pub(super) fn resized_center(&mut self, image: &Image) {
+    pub(super) fn resized_center(&mut self, image: &Image, framing: m2t_common::recipe::Framing) {
         let side = u64::from(self.side);
-        let short = super::resized_side(self.side);
+        let short = framing.resized_side(self.side);
         let centre = |old: u32| {
-            let new = short * u64::from(old) / u64::from(image.width.min(image.height));
+            let shorter = if framing.is_squeezed {
+                old
+            } else {
+                image.width.min(image.height)
+            };
+            let new = short * u64::from(old) / u64::from(shorter);
             let first = ((new - side) as f64 / 2.0).round_ties_even() as u64;
             AxisResize {
                 from: 0..old,

@@ -180,7 +180,12 @@ fn views_are_normalised_channel_by_channel() {
         pixels: [255, 0, 51].repeat(4),
     };
     let mut out = [0.0; 12];
-    center_view(&image, &mut Canvas::new(2, Normalization::default()), &mut out);
+    center_view(
+        &image,
+        Framing::USUAL,
+        &mut Canvas::new(2, Normalization::default()),
+        &mut out,
+    );
     let expected = [(1.0 - 0.485) / 0.229, -0.456 / 0.224, (0.2 - 0.406) / 0.225];
     for (plane, expected) in out.chunks(4).zip(expected) {
         assert!(
@@ -193,7 +198,12 @@ fn views_are_normalised_channel_by_channel() {
         std: [1.0; 3],
         ..Augment::published()
     };
-    center_view(&image, &mut Canvas::new(2, Normalization::of(&plain)), &mut out);
+    center_view(
+        &image,
+        Framing::USUAL,
+        &mut Canvas::new(2, Normalization::of(&plain)),
+        &mut out,
+    );
     for (plane, expected) in out.chunks(4).zip([1.0, 0.0, 0.2]) {
         assert!(
             plane.iter().all(|value| (value - expected).abs() < 1e-6),
@@ -211,7 +221,7 @@ fn the_centre_view_is_the_resized_picture_cut() {
         pixels: gradient(150, 100, 0),
     };
     let mut canvas = Canvas::new(56, Normalization::default());
-    canvas.resized_center(&image);
+    canvas.resized_center(&image, Framing::USUAL);
     let whole = |old, new| AxisResize {
         from: 0..old,
         to: new,
@@ -242,7 +252,7 @@ fn pictures_of_any_size_give_a_view() {
         for pixels in [1, 2, 8] {
             let mut canvas = Canvas::new(pixels, Normalization::default());
             let mut out = vec![f32::NAN; 3 * (pixels as usize).pow(2)];
-            center_view(&image, &mut canvas, &mut out);
+            center_view(&image, Framing::USUAL, &mut canvas, &mut out);
             assert!(out.iter().all(|value| value.is_finite()));
             for sample in 0..20 {
                 let view = ViewParameters::draw(&Augment::published(), (width, height), key(sample, 1));

@@ -17,4 +17,5 @@ Load the file in Python:
     import numpy
     numpy.load("val.npy"), numpy.load("val.labels.npy")  # and val.classes.txt, val.files.txt, one name per line
 
-Row i belongs to image i of the folder, sorted by class and path. Each image is cropped at its centre, as in `m2t knn`."#;
+Row i belongs to image i of the folder, sorted by class and path. Each image is seen as in `m2t knn`. `m2t train --distill`
+takes the file as a teacher; write it with --all-images."#;

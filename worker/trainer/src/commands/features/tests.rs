@@ -5,7 +5,7 @@ use std::fs;
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::{Rank, Step};
-use m2t_data::loader::center_views;
+use m2t_data::loader::{CenterCrop, center_views};
 use m2t_data::synth::{Synth, generate};
 use m2t_torch::collective::SingleDevice;
 use safetensors::SafeTensors;
@@ -16,7 +16,7 @@ use super::*;
 use crate::model::Network;
 use crate::model::norm::FrozenNorm;
 use crate::state::State;
-use crate::state::checkpoint::CheckpointMetadata;
+use crate::state::checkpoint::{self, CheckpointMetadata};
 
 /// Creates a run with a checkpoint, and 69 training photographs of 3 classes, which is more than a chunk.
 fn stage() -> (TempDir, State) {
@@ -59,15 +59,13 @@ fn stage() -> (TempDir, State) {
 
 fn question(folder: &TempDir, to: &str, side: ExportEncoder) -> FeaturesOptions {
     FeaturesOptions {
-        best: false,
-        pixels: None,
+        projector: false,
         all_images: false,
-        range: RangeOption::default(),
+        encoder: EncoderOptions::default(),
         run: folder.path().join("run"),
         data: vec![folder.path().join("photographs/train")],
         to: folder.path().join(to),
         side,
-        threads: 1,
     }
 }
 

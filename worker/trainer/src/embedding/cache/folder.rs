@@ -1,11 +1,17 @@
 //! Where cached features lie, and how much of the disk they may take. Checkpoints come first.
+//!
+//! A run keeps them in its output folder, as far as the disk has room. A machine keeps those of teachers for later runs,
+//! within a limit, and drops those that were not used for the longest time.
 
+use std::cmp::Reverse;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_data::Cache;
 use m2t_system::free_bytes;
 
 pub(super) const FOLDER: &str = "features";
@@ -14,10 +20,15 @@ const ENDING: &str = "records";
 const HALF: usize = 8;
 /// Room for the journal and the other records of a run.
 const FOR_RECORDS: u64 = 16 << 20;
+/// What a machine keeps at most, unless the user has chosen the size of its cache.
+const USUAL_LIMIT: u64 = 8 << 30;
 
 #[derive(Clone, Debug)]
 pub struct CacheSettings {
-    pub output: PathBuf,
+    /// The output folder, or the machine's cache folder.
+    pub root: PathBuf,
+    /// Bytes that all features in the machine's cache may take; `None` in an output folder.
+    pub limit: Option<u64>,
     /// The text by which a shared output folder is recognised. Nothing is created in a folder that lacks it.
     pub probe: Option<String>,
     /// Bytes of the disk that the cache leaves free.
@@ -38,11 +49,23 @@ impl CacheSettings {
         // The usual number, the best one, and the one that is being written. For any more, the cache is given up.
         let n_checkpoints = u64::from(recipe.run.keep_checkpoints).min(3) + 2;
         Self {
-            output: config.output.clone(),
+            root: config.output.clone(),
+            limit: None,
             probe: config.probe.clone(),
             reserve: n_checkpoints * recipe.most_state_bytes() + FOR_RECORDS,
             timeout: recipe.run.read_timeout,
         }
+    }
+
+    /// Returns `None` if the machine has no cache folder.
+    pub fn of_machine(config: &GenerationConfig) -> Option<Self> {
+        let cache = Cache::usual();
+        Some(Self {
+            root: cache.folder()?.to_owned(),
+            limit: Some(cache.size().ok()?.unwrap_or(USUAL_LIMIT)),
+            probe: None,
+            ..Self::of(config)
+        })
     }
 }
 
@@ -50,17 +73,28 @@ impl CacheFolder {
     pub(super) fn of(settings: CacheSettings, network: &str, fingerprint: &str) -> Self {
         let half = |text: &str| blake3::hash(text.as_bytes()).to_hex()[..HALF].to_owned();
         let name = half(&format!("{fingerprint}\n{}", env!("CARGO_PKG_VERSION"))) + &half(network);
-        let path = settings.output.join(FOLDER).join(name);
+        let path = settings.root.join(FOLDER).join(name);
         Self { settings, path }
     }
 
-    /// Removes the caches of other releases and data sets. That of another network may serve another kind of device.
-    pub(super) fn remove_outdated(&self) {
+    pub(super) fn is_of_run(&self) -> bool {
+        self.settings.limit.is_none()
+    }
+
+    /// In an output folder, removes the caches of other releases and data sets. That of another network may serve another
+    /// kind of device. In the machine's folder, marks this one as used.
+    pub(super) fn prepare(&self) {
+        if !self.is_of_run() {
+            // Without the folder, nothing is kept.
+            let _ = fs::create_dir_all(&self.settings.root);
+            let _ = File::open(&self.path).and_then(|folder| folder.set_modified(SystemTime::now()));
+            return;
+        }
         let half = |path: &Path| {
             path.file_name()
                 .map(|name| name.as_encoded_bytes()[..HALF].to_vec())
         };
-        for cache in caches(&self.settings.output).filter(|cache| half(cache) != half(&self.path)) {
+        for cache in caches(&self.settings.root).filter(|cache| half(cache) != half(&self.path)) {
             remove(&cache);
         }
     }
@@ -69,18 +103,51 @@ impl CacheFolder {
         files(&self.path)
     }
 
+    /// Returns the bytes that the disk can still take.
+    pub(super) fn room(&self) -> io::Result<u64> {
+        Ok(free_bytes(&self.settings.root)?.saturating_sub(self.settings.reserve))
+    }
+
     pub(super) fn require_room(&self, n_bytes: usize) -> io::Result<()> {
-        if free_bytes(&self.settings.output)? < self.settings.reserve + n_bytes as u64 {
+        let n_bytes = n_bytes as u64;
+        if self.room()? < n_bytes
+            || self
+                .settings
+                .limit
+                .is_some_and(|limit| !self.make_room(limit.checked_sub(n_bytes)))
+        {
             let reason = "the rest of the disk is kept for checkpoints";
             return Err(io::Error::new(ErrorKind::StorageFull, reason));
         }
         Ok(())
     }
 
+    /// Removes other caches until all take at most `most` bytes. Returns whether they do.
+    fn make_room(&self, most: Option<u64>) -> bool {
+        let size = |cache: &Path| {
+            files(cache)
+                .filter_map(|file| file.metadata().ok())
+                .map(|about| about.len())
+                .sum::<u64>()
+        };
+        let Some(mut left) = most.and_then(|most| most.checked_sub(size(&self.path))) else {
+            return false;
+        };
+        let mut others = Vec::from_iter(caches(&self.settings.root).filter(|cache| *cache != self.path));
+        others.sort_by_cached_key(|cache| Reverse(cache.metadata().and_then(|about| about.modified()).ok()));
+        for cache in others {
+            match left.checked_sub(size(&cache)) {
+                Some(rest) => left = rest,
+                None => remove(&cache),
+            }
+        }
+        true
+    }
+
     /// Creates this process's file, with the first unused number.
     pub(super) fn create_file(&self) -> io::Result<(PathBuf, File)> {
         if let Some(probe) = &self.settings.probe {
-            m2t_run_files::probe::require(&self.settings.output, probe)?;
+            m2t_run_files::probe::require(&self.settings.root, probe)?;
         }
         fs::create_dir_all(&self.path)?;
         let mut options = File::options();
@@ -95,13 +162,19 @@ impl CacheFolder {
     }
 }
 
-/// Removes all cached features of an output folder, and frees their room even if processes have them open.
-pub fn give_up_room(output: &Path) {
-    caches(output).for_each(|cache| remove(&cache));
+/// Removes all cached features on the disk of an output folder, and frees their room even if processes have them open.
+pub fn give_up_room(output: &Path, machine: &Cache) {
+    let disk = |folder: &Path| folder.metadata().map(|about| about.dev()).ok();
+    let roots = machine
+        .folder()
+        .filter(|folder| disk(folder) == disk(output))
+        .into_iter()
+        .chain([output]);
+    roots.flat_map(caches).for_each(|cache| remove(&cache));
 }
 
-fn caches(output: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    entries(&output.join(FOLDER)).filter(|path| {
+fn caches(root: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    entries(&root.join(FOLDER)).filter(|path| {
         let name = path.file_name().unwrap_or_default().as_encoded_bytes();
         name.len() == 2 * HALF && name.iter().all(u8::is_ascii_hexdigit)
     })

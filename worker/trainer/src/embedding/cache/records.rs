@@ -11,11 +11,14 @@ use m2t_common::sampler::Sample;
 use m2t_data::Content;
 
 use super::folder::CacheFolder;
+use crate::progress;
 
 /// Bytes of a record's head: the epoch of the view, the sample, its content and its class, eight bytes each.
 const HEAD: usize = 32;
 /// Bytes of a record's checksum: the first ones of the BLAKE3 of head and features.
 const CHECK: usize = 8;
+/// Bytes that are read at once to find records.
+const BLOCK: usize = 4 << 20;
 /// How often to look for records of other processes while one is missing.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to look for deleted files, whose room is free only when they are closed.
@@ -94,6 +97,7 @@ impl Records {
         }
         if !bytes.is_empty()
             && let Err(error) = self.append(&bytes)
+            && self.folder.is_of_run()
             && !std::mem::replace(&mut self.has_warned, true)
         {
             tracing::warn!(
@@ -103,23 +107,27 @@ impl Records {
         }
     }
 
-    pub(super) fn contains(&mut self, epoch: u64, sample: Sample) -> bool {
+    /// Returns a content for which the view has a record.
+    pub(super) fn content(&mut self, epoch: u64, sample: Sample) -> Option<Content> {
         let with = |content| ViewKey {
             epoch,
             sample,
             content: Content(content),
         };
-        let has = |records: &Self| {
-            records
-                .places
-                .range(with(i64::MIN)..=with(i64::MAX))
-                .next()
-                .is_some()
+        let find = |records: &Self| {
+            Some(
+                records
+                    .places
+                    .range(with(i64::MIN)..=with(i64::MAX))
+                    .next()?
+                    .0
+                    .content,
+            )
         };
-        if !has(self) {
+        if find(self).is_none() {
             self.refresh_after(REFRESH_INTERVAL);
         }
-        has(self)
+        find(self)
     }
 
     pub(super) fn get(&mut self, key: ViewKey) -> Option<Record> {
@@ -147,8 +155,18 @@ impl Records {
         })
     }
 
+    /// NFS sends what was written when a file is flushed, and learns of it when one is opened.
+    pub(super) fn synchronise(&mut self) {
+        if let Some(own) = self.own {
+            // What is not written is computed again.
+            let _ = self.files[own].file.sync_data();
+        }
+        self.files.iter().for_each(|known| drop(File::open(&known.path)));
+        self.refresh();
+    }
+
     /// Closes deleted files, and finds the records written since the last refresh.
-    pub(super) fn refresh(&mut self) {
+    fn refresh(&mut self) {
         let is_deleted = |of: &CacheFile| !of.file.metadata().is_ok_and(|about| about.nlink() > 0);
         if self.files.iter().any(is_deleted) {
             self.files.clear();
@@ -205,18 +223,23 @@ impl Records {
         let (source, size) = (&mut self.files[file], self.size as u64);
         let length = source.file.metadata().map_or(0, |about| about.len());
         let n_records = u32::try_from(length / size).unwrap_or(u32::MAX);
-        for number in source.n_known..n_records {
-            let mut bytes = [0; HEAD];
+        let n_at_once = BLOCK.div_ceil(self.size) as u32;
+        for first in (source.n_known..n_records).step_by(n_at_once as usize) {
+            let mut block = vec![0; (n_records - first).min(n_at_once) as usize * self.size];
             if source
                 .file
-                .read_exact_at(&mut bytes, u64::from(number) * size)
+                .read_exact_at(&mut block, u64::from(first) * size)
                 .is_ok()
             {
-                let (key, _) = head(&bytes);
-                let file = file as u32;
-                // The first record counts, because a damaged one may have the key of another image.
-                self.places.entry(key).or_insert(RecordLocation { file, number });
+                for (number, record) in (first..).zip(block.chunks(self.size)) {
+                    let file = file as u32;
+                    // The first record counts, because a damaged one may have the key of another image.
+                    self.places
+                        .entry(head(record).0)
+                        .or_insert(RecordLocation { file, number });
+                }
             }
+            progress::made();
         }
         source.n_known = source.n_known.max(n_records);
     }

@@ -27,7 +27,8 @@ fn kept_with(output: &Path, reserve: u64) -> FeatureCache {
     }
     let index = Index::open(&data, &Cache::none()).unwrap();
     let settings = CacheSettings {
-        output: output.to_owned(),
+        root: output.to_owned(),
+        limit: None,
         probe: None,
         reserve,
         timeout: Duration::from_secs(600),
@@ -104,7 +105,7 @@ fn what_is_cut_or_damaged_is_not_there_and_the_rest_is() {
     keep(&writer, 0, &[0, 1, 2]);
     let file = folder_of(&writer).join("0.records");
     let whole = fs::read(&file).unwrap();
-    let record = writer.record();
+    let record = records::size(4 * WIDTH);
     assert_eq!(whole.len(), 3 * record);
     for at in 0..record {
         let mut bytes = whole.clone();
@@ -169,7 +170,7 @@ fn the_reserve_stays_free_and_a_cache_that_is_given_up_frees_its_room_at_once() 
     let cache = kept(output.path());
     keep(&cache, 0, &[1]);
     let open = fs::File::open(folder_of(&cache).join("0.records")).unwrap();
-    give_up_room(output.path());
+    give_up_room(output.path(), &Cache::none());
     assert_eq!(open.metadata().unwrap().len(), 0);
     assert!(!are_there(&cache, 0, &[1]));
     keep(&cache, 0, &[1, 2]);
@@ -208,4 +209,31 @@ fn a_disk_that_hangs_holds_nobody_up() {
         std::thread::yield_now();
     }
     assert!(are_there(&cache, 0, &[1]));
+}
+
+#[test]
+fn a_machine_keeps_the_features_that_were_used_last_within_its_limit() {
+    let root = tempfile::tempdir().unwrap();
+    let index = kept(root.path()).index;
+    let open = |network| {
+        let settings = CacheSettings {
+            root: root.path().join("machine"),
+            limit: Some(5 * records::size(4 * WIDTH) as u64),
+            probe: None,
+            reserve: 0,
+            timeout: Duration::from_secs(600),
+        };
+        // Times of files are coarse.
+        std::thread::sleep(Duration::from_millis(20));
+        let cache = FeatureCache::of(settings, network, &index, WIDTH as i64, Kind::Float);
+        cache.look_again();
+        cache
+    };
+    keep(&open("first"), 0, &[0, 1]);
+    keep(&open("second"), 0, &[0, 1]);
+    assert!(are_there(&open("first"), 0, &[0, 1]));
+    keep(&open("third"), 0, &[0, 1]);
+    keep(&open("too large"), 0, &[0, 1, 2, 3, 4, 5]);
+    let kept = ["first", "second", "third", "too large"].map(|network| are_there(&open(network), 0, &[0, 1]));
+    assert_eq!(kept, [true, false, true, false]);
 }

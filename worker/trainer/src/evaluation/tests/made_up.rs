@@ -20,11 +20,7 @@ fn telling(images: &ImageSet, chunk: u64) -> ChunkFeatures {
 
 #[test]
 fn the_search_finds_the_nearest_images_that_decode_and_the_first_of_equally_near_ones() {
-    let dir = tempfile::tempdir().unwrap();
-    pictures(dir.path());
-    let mut evaluator = new_evaluator(dir.path(), &recipe(""));
-    evaluator.settings.k = 7;
-    let n_images = evaluator.memory.n_images();
+    let n_images = 150u64;
     // Every query has this cosine to an image, and many images share one.
     let cosine = |image: u64| (image % 31) as f32 / 32.0;
     let is_damaged = |image: u64| image == 61;
@@ -32,7 +28,9 @@ fn the_search_finds_the_nearest_images_that_decode_and_the_first_of_equally_near
         let images = chunk * CHUNK..n_images.min((chunk + 1) * CHUNK);
         ChunkFeatures {
             chunk,
-            rows: Tensor::from_slice(&images.clone().map(cosine).collect::<Vec<_>>()).view([-1, 1]),
+            rows: Tensor::from_slice(&images.clone().map(cosine).collect::<Vec<_>>())
+                .view([-1, 1])
+                .to_device(Hardware::of_tests().device()),
             labels: ChunkLabels(images.map(|image| (!is_damaged(image)).then_some(0)).collect()),
         }
     };
@@ -43,13 +41,15 @@ fn the_search_finds_the_nearest_images_that_decode_and_the_first_of_equally_near
     };
     let features = DeviceFeatures {
         width: 1,
-        memory: (0..evaluator.memory.n_chunks()).map(chunk).collect(),
+        memory: (0..n_images.div_ceil(CHUNK)).map(chunk).collect(),
         held_out: vec![queries],
+        classes: vec![0; n_images as usize],
+        n_held_out: CHUNK,
     };
     let mut expected: Vec<u64> = (0..n_images).filter(|&image| !is_damaged(image)).collect();
     expected.sort_by_key(|image| std::cmp::Reverse(image % 31));
     let mut found = Vec::new();
-    NeighbourSearch::new(&evaluator, &features, &SingleDevice::default())
+    NeighbourSearch::new(&features, 7, &SingleDevice::default())
         .for_each(|nearest, _| found.push(nearest.iter().map(|near| near.image).collect::<Vec<_>>()))
         .unwrap();
     assert_eq!(found, vec![expected[..7].to_vec(); CHUNK as usize]);
@@ -61,24 +61,25 @@ fn features_that_say_the_class_are_understood() {
     pictures(dir.path());
     let evaluator = new_evaluator(dir.path(), &recipe(""));
     let group = SingleDevice::default();
-    let n_memory = evaluator.memory.n_chunks();
-    let memory = (0..n_memory).map(|chunk| telling(&evaluator.memory, chunk));
-    let held_out = (0..evaluator.held_out.n_chunks()).map(|chunk| ChunkFeatures {
-        chunk: n_memory + chunk,
-        ..telling(&evaluator.held_out, chunk)
-    });
-    let features = DeviceFeatures::new(memory.chain(held_out).collect(), n_memory, &group).unwrap();
+    let chunks = [&evaluator.memory, &evaluator.held_out]
+        .map(|set| Vec::from_iter((0..set.n_chunks()).map(|chunk| telling(set, chunk))));
+    let classes = evaluator
+        .memory
+        .index()
+        .entries()
+        .map(|entry| entry.class)
+        .collect();
+    let features = DeviceFeatures::new(chunks, classes, 81, &group).unwrap();
     let all_right = Counts {
         n_images: 81,
         n_correct: 81,
         n_correct5: 81,
     };
-    assert_eq!(
-        NeighbourSearch::new(&evaluator, &features, &group)
-            .tally()
-            .unwrap()
-            .total(),
-        all_right
-    );
-    assert_eq!(evaluator.probe(&features, &group).unwrap().total(), all_right);
+    for by in evaluator.classifiers {
+        assert_eq!(
+            by.classify(&features, 3, &group).unwrap().total(),
+            all_right,
+            "{by:?}"
+        );
+    }
 }

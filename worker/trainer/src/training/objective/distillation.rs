@@ -2,7 +2,6 @@
 //!
 //! The state's own teacher makes no forward pass. It follows the student's weights as always, and takes its statistics.
 
-use anyhow::Context;
 use m2t_common::recipe::Recipe;
 use m2t_common::trainer_protocol::GenerationConfig;
 use m2t_data::Index;
@@ -13,7 +12,6 @@ use tch::Tensor;
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
 use super::momentum2_teacher::distance;
 use super::{Backward, Loading, Objective, RankOutput, StepModel};
-use crate::embedding::teacher::FrozenTeacher;
 use crate::model::Network;
 use crate::model::norm::{BatchNorm, PartlyFixedNorm};
 use crate::training::rank_images::RankImages;
@@ -22,16 +20,14 @@ use crate::training::rank_images::RankImages;
 pub struct Distillation {
     network: Network,
     fixed: LayoutPrefix,
-    teacher: Option<FrozenTeacher>,
 }
 
 impl Distillation {
-    pub fn new(recipe: &Recipe, teacher: Option<FrozenTeacher>) -> Self {
+    pub fn new(recipe: &Recipe) -> Self {
         let network = Network::new(&recipe.model);
         Self {
             fixed: network.with_fixed_statistics(recipe),
             network,
-            teacher,
         }
     }
 }
@@ -44,17 +40,9 @@ impl Objective for Distillation {
         }
     }
 
-    /// Returns the view [B, 3, H, W], and the targets [B, z].
-    fn inputs(&self, images: &RankImages<'_>) -> anyhow::Result<Vec<Tensor>> {
-        let teacher = self.teacher.as_ref().context("the frozen teacher is missing")?;
-        Ok(vec![
-            images.view(0),
-            teacher.targets(&images.shown(), images.load)?,
-        ])
-    }
-
-    fn frozen_teacher(&self) -> Option<&FrozenTeacher> {
-        self.teacher.as_ref()
+    /// Returns the view [B, 3, H, W]. The training loop adds the targets [B, z].
+    fn inputs(&self, images: &RankImages<'_>) -> Vec<Tensor> {
+        vec![images.view(0)]
     }
 
     fn forward_backward(

@@ -4,35 +4,36 @@
 
 use std::sync::{Arc, OnceLock};
 
-use anyhow::ensure;
+use anyhow::{Context, bail, ensure};
 use m2t_common::evaluation::EncoderKind;
 use m2t_common::recipe::{LinearHead, Recipe};
 use m2t_common::sampler::ViewCycle;
 use m2t_common::trainer_protocol::GenerationConfig;
 use m2t_data::Index;
+use m2t_data::loader::CenterCrop;
 use tch::{Device, Kind, Tensor};
 
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
 use super::{Backward, Candidates, Loading, Objective, RankOutput, StepModel};
 use crate::embedding::cache::{CacheSettings, FeatureCache};
-use crate::embedding::resnet::FrozenEncoder;
+use crate::embedding::{Choice, Encoder, Opened, Origin};
 use crate::model::classifier::Classifier;
 use crate::model::labels;
 use crate::model::norm::{BatchNorm, FrozenNorm, Statistics};
-use crate::state::{State, StatisticsSet};
+use crate::state::{State, StatisticsSet, activations, checkpoint, kind};
 use crate::training::rank_images::RankImages;
 
 #[derive(Debug)]
 pub struct LinearProbe {
     classifier: Classifier,
-    pub encoder: FrozenEncoder,
+    pub encoder: Encoder,
     side: EncoderKind,
     /// Features of earlier epochs, if the recipe repeats views.
     cache: OnceLock<Arc<FeatureCache>>,
 }
 
 impl LinearProbe {
-    pub fn new(recipe: &Recipe, linear: &LinearHead, encoder: FrozenEncoder) -> Self {
+    pub fn new(recipe: &Recipe, linear: &LinearHead, encoder: Encoder) -> Self {
         Self {
             classifier: Classifier::new(&recipe.model, linear.classes),
             encoder,
@@ -50,7 +51,7 @@ impl LinearProbe {
             train.root().display(),
             linear.classes
         );
-        let encoder = FrozenEncoder::of_linear(recipe, linear, train, device)?;
+        let encoder = open_encoder(recipe, linear, train, device)?;
         Ok(Self::new(recipe, linear, encoder))
     }
 
@@ -77,16 +78,16 @@ impl Objective for LinearProbe {
     }
 
     /// Returns the features [B, d] and int64 labels `[B]`.
-    fn inputs(&self, images: &RankImages<'_>) -> anyhow::Result<Vec<Tensor>> {
+    fn inputs(&self, images: &RankImages<'_>) -> Vec<Tensor> {
         let cache = self.cache.get();
         if let (Some(cache), Some(known)) = (cache, &images.rank.precomputed) {
-            return Ok(cache.tensors(known).into());
+            return cache.tensors(known).into();
         }
         let (features, classes) = (self.encoder.features(&images.view(0)), images.classes());
         if let Some(cache) = cache {
             cache.insert(images.view_epoch(), &images.rank.samples, &features, &classes);
         }
-        Ok(vec![features, labels(&classes)])
+        vec![features, labels(&classes)]
     }
 
     fn forward_backward(
@@ -114,6 +115,47 @@ impl Objective for LinearProbe {
             move |images: &Tensor| self.logits(state, &statistics.student, &self.encoder.features(images));
         Candidates::Classifier(self.side, Box::new(logits))
     }
+}
+
+/// Loads the encoder that a linear recipe names. Fails if the recipe was written for another checkpoint.
+fn open_encoder(
+    recipe: &Recipe,
+    linear: &LinearHead,
+    train: &Index,
+    device: Device,
+) -> anyhow::Result<Encoder> {
+    let folder = checkpoint::find(&recipe.run.encoder);
+    let choice = Choice {
+        side: Some(linear.side),
+        ..Choice::default()
+    };
+    let Opened {
+        mut encoder,
+        origin: Origin::Checkpoint(manifest),
+        ..
+    } = Encoder::open_run(&folder, choice).context("cannot read the encoder to evaluate")?
+    else {
+        bail!("{} is no checkpoint", folder.display());
+    };
+    ensure!(
+        manifest.state_digest == linear.digest,
+        "{} has the state {}, but the evaluation was started with {}; use the same checkpoint",
+        folder.display(),
+        manifest.state_digest,
+        linear.digest
+    );
+    let (theirs, ours) = (&manifest.recipe.model, &recipe.model);
+    ensure!(
+        (theirs.arch, theirs.channels, theirs.stem) == (ours.arch, ours.channels, ours.stem),
+        "the encoder of {} is {theirs:?}, but the recipe says {ours:?}; change the recipe",
+        folder.display()
+    );
+    encoder.view = CenterCrop::of(recipe);
+    if linear.side == EncoderKind::Random {
+        encoder.calibrate(train)?;
+    }
+    // With bfloat16 activations, normalisation stays in float32.
+    Ok(encoder.cast(activations(recipe), kind(recipe), device))
 }
 
 /// Returns the mean over the images, in float32 at least.

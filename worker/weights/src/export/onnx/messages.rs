@@ -6,6 +6,7 @@ use prost::Message;
 pub(super) const FLOAT: i32 = 1;
 /// Values of `AttributeProto.AttributeType`.
 const ONE_FLOAT: i32 = 1;
+const ONE_INTEGER: i32 = 2;
 const INTEGERS: i32 = 7;
 
 /// `ModelProto`.
@@ -78,6 +79,8 @@ pub(super) struct Attribute {
     name: String,
     #[prost(float, optional, tag = "2")]
     f: Option<f32>,
+    #[prost(int64, optional, tag = "3")]
+    i: Option<i64>,
     #[prost(int64, repeated, packed = "false", tag = "8")]
     ints: Vec<i64>,
     #[prost(int32, tag = "20")]
@@ -141,19 +144,30 @@ struct Shape {
 impl Attribute {
     pub(super) fn float(name: &str, value: f32) -> Self {
         Self {
-            name: name.to_owned(),
             f: Some(value),
-            ints: Vec::new(),
-            kind: ONE_FLOAT,
+            ..Self::of(name, ONE_FLOAT)
+        }
+    }
+
+    pub(super) fn integer(name: &str, value: i64) -> Self {
+        Self {
+            i: Some(value),
+            ..Self::of(name, ONE_INTEGER)
         }
     }
 
     pub(super) fn integers(name: &str, ints: Vec<i64>) -> Self {
         Self {
-            name: name.to_owned(),
-            f: None,
             ints,
-            kind: INTEGERS,
+            ..Self::of(name, INTEGERS)
+        }
+    }
+
+    fn of(name: &str, kind: i32) -> Self {
+        Self {
+            name: name.to_owned(),
+            kind,
+            ..Self::default()
         }
     }
 }

@@ -68,6 +68,7 @@ fn order(run: &Path, to: &Path, side: ExportEncoder) -> Export {
         names: None,
         no_card: true,
         best: false,
+        projector: false,
     }
 }
 

@@ -10,8 +10,8 @@ use m2t_common::Step;
 use m2t_common::manifest::{MANIFEST_FILE, Manifest};
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource as From;
+use m2t_run_files::imported::ImportRecord;
 use m2t_weights::export::{Export, ExportEncoder, ExportScope};
-use m2t_weights::import_record::ImportRecord;
 use m2t_weights::pth;
 use m2t_weights::snapshot::NamedBytes;
 use safetensors::Dtype;
@@ -64,7 +64,7 @@ fn run(recipe: &Recipe) -> (TempDir, Snapshot) {
 
 fn order(file: &Path, to: &Path) -> Import {
     Import {
-        wants_card: false,
+        heads: None,
         file: file.to_owned(),
         to: Some(to.to_owned()),
         recipe: None,
@@ -96,6 +96,7 @@ fn exported(run: &Path, to: &Path, scope: ExportScope) {
         names: None,
         no_card: true,
         best: false,
+        projector: false,
     };
     export(&order).unwrap();
 }
@@ -457,6 +458,7 @@ fn a_card_says_from_which_file_the_weights_were_imported() {
         names: None,
         no_card: false,
         best: false,
+        projector: false,
     };
     export(&card).unwrap();
     let text = fs::read_to_string(folder.path().join("out.md")).unwrap();

@@ -1,0 +1,104 @@
+"""Computes features with a model of any library. Importing this file imports torch."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+import numpy
+import torch
+from numpy.typing import NDArray
+from PIL import Image
+
+from ._errors import InputError
+
+Model = Callable[..., Any]
+Features = NDArray[numpy.float32]
+
+# Their `pooler_output` comes from a layer that the published weights lack, and that is then random.
+_WITHOUT_POOLER = ("vit", "deit")
+
+
+@contextlib.contextmanager
+def embedding(model: Model, preprocess: Model | None) -> Iterator[Callable[[list[Image.Image]], Features]]:
+    """Yields a function from images to their features. A module computes in evaluation mode, on a GPU if there is one,
+    and is then left as it was."""
+    owner = getattr(model, "__self__", model)
+    module = owner if isinstance(owner, torch.nn.Module) else None
+    prepare = preprocess if preprocess is not None else getattr(module, "preprocessing", None)
+    if module is model and prepare is None:
+        raise InputError(f"{type(model).__name__} needs its preprocessing; give that as preprocess=…")
+    # The models of CLIP and its kind also take texts.
+    forward = getattr(model, "get_image_features", None) or getattr(model, "encode_image", None) or model
+    has_pooler = getattr(getattr(module, "config", None), "model_type", None) not in _WITHOUT_POOLER
+    with _ready(module) as place:
+
+        def embed(images: list[Image.Image]) -> Features:
+            with torch.no_grad():
+                inputs = images if prepare is None else _prepared(prepare, images)
+                output = forward(**place(inputs)) if isinstance(inputs, Mapping) else forward(place(inputs))
+            return _rows(output, len(images), has_pooler=has_pooler)
+
+        yield embed
+
+
+@contextlib.contextmanager
+def _ready(module: torch.nn.Module | None) -> Iterator[Callable[[Any], Any]]:
+    """Yields a function that gives inputs the device and the type of the module's weights."""
+    if module is None:
+        yield lambda inputs: inputs
+        return
+    modes = {part: part.training for part in module.modules()}
+    weights = [weight for weight in module.parameters() if weight.is_floating_point()] or [torch.zeros(0)]
+    is_moved = torch.cuda.is_available() and all(weight.device.type == "cpu" for weight in weights)
+    device, kind = torch.device("cuda") if is_moved else weights[0].device, weights[0].dtype
+
+    def place(inputs: Any) -> Any:
+        if isinstance(inputs, Mapping):
+            return {name: place(value) for name, value in inputs.items()}
+        if isinstance(inputs, torch.Tensor):
+            return inputs.to(device, kind if inputs.is_floating_point() else inputs.dtype)
+        return inputs
+
+    try:
+        module.eval()
+        if is_moved:
+            module.to(device)
+        yield place
+    finally:
+        for part, mode in modes.items():
+            part.training = mode
+        if is_moved:
+            module.cpu()
+            # The run needs the GPU for itself.
+            torch.cuda.empty_cache()
+
+
+def _prepared(preprocess: Model, images: list[Image.Image]) -> Any:
+    if hasattr(preprocess, "save_pretrained"):  # a processor of transformers
+        return preprocess(images=images, return_tensors="pt")
+    views = [preprocess(image) for image in images]
+    if not all(isinstance(view, torch.Tensor | numpy.ndarray) for view in views):
+        raise InputError(f"preprocess returns {type(views[0]).__name__}; let it return one image as a tensor")
+    if any(view.shape != views[0].shape for view in views):
+        raise InputError("preprocess returns tensors of different shapes; let it resize or crop to one size")
+    return torch.stack([torch.as_tensor(view) for view in views])
+
+
+def _rows(output: Any, n_images: int, *, has_pooler: bool) -> Features:
+    if getattr(output, "image_embeds", None) is not None:
+        output = output.image_embeds
+    elif has_pooler and getattr(output, "pooler_output", None) is not None:
+        output = output.pooler_output
+    elif getattr(output, "last_hidden_state", None) is not None:
+        output = output.last_hidden_state[:, 0] if output.last_hidden_state.ndim == 3 else output.last_hidden_state
+    cure = "give a function that returns one vector for each image"
+    try:
+        rows = output if isinstance(output, torch.Tensor) else torch.as_tensor(numpy.asarray(output))
+    except (TypeError, ValueError, RuntimeError):
+        raise InputError(f"the model returns {type(output).__name__}; {cure}") from None
+    if rows.ndim < 2 or len(rows) != n_images or any(side != 1 for side in rows.shape[2:]):
+        raise InputError(f"the model returns the shape {list(rows.shape)} for {n_images} images; {cure}")
+    features: Features = rows.flatten(1).float().cpu().numpy()
+    return features

@@ -1,0 +1,199 @@
+//! Images as encoders with fixed weights see them: each once, without augmentation, in chunks.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use m2t_common::sampler::Sample;
+use m2t_data::loader::{CenterCrop, CenterViews, center_views};
+use m2t_data::{Index, LoadError};
+use parking_lot::Mutex;
+use tch::Tensor;
+
+/// Images per forward pass. Part of the result, because libtorch may sum other batch sizes in another order.
+pub const CHUNK: u64 = 64;
+
+#[derive(Clone, Debug)]
+pub struct ImageSet {
+    index: Index,
+    /// Whether these are other images than the run trains on.
+    pub is_held_out: bool,
+    /// Damaged images that the log has named; `None` if it names none.
+    named: Option<Arc<Mutex<BTreeSet<Sample>>>>,
+}
+
+type LoadingThread = JoinHandle<Result<CenterViews, LoadError>>;
+
+/// A chunk of a set in one view, which is yet to be loaded.
+#[derive(Clone, Debug)]
+pub struct Chunk {
+    pub set: ImageSet,
+    pub number: u64,
+    view: CenterCrop,
+    started: Arc<Mutex<Option<LoadingThread>>>,
+}
+
+/// Loads a chunk of images. May wait until they can be read.
+pub type LoadChunk<'a> = &'a dyn Fn(&Chunk) -> anyhow::Result<ChunkImages>;
+
+/// Images of a chunk.
+#[derive(Debug)]
+pub struct ChunkImages {
+    /// float32 [n, 3, H, W]. Zeros stand for an image that cannot be decoded.
+    pub images: Tensor,
+    pub labels: ChunkLabels,
+    /// A positive hash of each image's pixels; `None` if the image cannot be decoded.
+    pub hashes: Vec<Option<i64>>,
+}
+
+/// Label of each image of a chunk; `None` if the image cannot be decoded.
+#[derive(Clone, Debug)]
+pub struct ChunkLabels(pub Vec<Option<u32>>);
+
+impl ChunkLabels {
+    /// Returns the numbers of the images that were decoded, if these are the labels of `chunk`.
+    pub fn decoded(&self, chunk: u64) -> impl Iterator<Item = Sample> {
+        let images = (chunk * CHUNK..).zip(&self.0);
+        images.filter_map(|(image, label)| label.map(|_| Sample(image)))
+    }
+
+    /// Selects the rows of the images that were decoded, and returns them with their labels.
+    pub fn known(&self, rows: &Tensor) -> (Tensor, Vec<u32>) {
+        let known = (0i64..).zip(&self.0);
+        let (places, labels): (Vec<i64>, Vec<u32>) = known
+            .filter_map(|(place, label)| Some((place, (*label)?)))
+            .unzip();
+        let places = Tensor::from_slice(&places).to_device(rows.device());
+        (rows.index_select(0, &places), labels)
+    }
+}
+
+impl Chunk {
+    /// Begins to load the images on a thread, for the next call of [`Self::load`].
+    pub fn start(self) -> Self {
+        // The thread may outlive `main`, so it does not touch libtorch.
+        let (index, range, view) = (self.set.index.clone(), self.set.range(self.number), self.view);
+        *self.started.lock() = Some(std::thread::spawn(move || center_views(&index, range, view)));
+        self
+    }
+
+    /// Names the images that cannot be decoded in the log. An error names the first unreadable file.
+    pub fn load(&self) -> anyhow::Result<ChunkImages> {
+        let started = self.started.lock().take();
+        let loaded = match started {
+            Some(thread) => thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            None => center_views(&self.set.index, self.set.range(self.number), self.view),
+        };
+        Ok(self.set.images(self.number, &loaded?, self.view.pixels))
+    }
+
+    pub fn samples(&self) -> impl Iterator<Item = Sample> + use<> {
+        self.set.range(self.number).map(Sample)
+    }
+}
+
+impl ImageSet {
+    /// Takes all images in index order.
+    pub fn all(index: &Index) -> Self {
+        Self {
+            index: index.clone(),
+            is_held_out: false,
+            named: Some(Arc::default()),
+        }
+    }
+
+    /// Takes at most `n` images from all classes, always the same ones.
+    pub fn sampled(index: &Index, n: u64) -> Self {
+        Self::all(&index.pick(index.some(n).into_iter()))
+    }
+
+    /// Leaves out damaged images without a word, for training images, which training itself reports.
+    pub fn quiet(self) -> Self {
+        Self { named: None, ..self }
+    }
+
+    pub fn chunk(&self, number: u64, view: CenterCrop) -> Chunk {
+        Chunk {
+            set: self.clone(),
+            number,
+            view,
+            started: Arc::default(),
+        }
+    }
+
+    pub fn index(&self) -> &Index {
+        &self.index
+    }
+
+    pub fn root(&self) -> &Path {
+        self.index.root()
+    }
+
+    pub fn n_images(&self) -> u64 {
+        self.index.n_samples()
+    }
+
+    /// The last chunk may be shorter.
+    pub fn n_chunks(&self) -> u64 {
+        self.n_images().div_ceil(CHUNK)
+    }
+
+    fn range(&self, chunk: u64) -> std::ops::Range<u64> {
+        chunk * CHUNK..self.n_images().min((chunk + 1) * CHUNK)
+    }
+
+    fn images(&self, chunk: u64, loaded: &CenterViews, pixels: u32) -> ChunkImages {
+        let (n, side) = (self.range(chunk).count() as i64, i64::from(pixels));
+        let mut labels: Vec<Option<u32>> = self.labels(chunk).into_iter().map(Some).collect();
+        for (image, file) in &loaded.damaged {
+            labels[(image.0 - self.range(chunk).start) as usize] = None;
+            if self
+                .named
+                .as_ref()
+                .is_some_and(|named| named.lock().insert(*image))
+            {
+                let (path, reason) = (self.root().join(&file.path), &file.reason);
+                tracing::warn!(
+                    "leaving out {}, which cannot be decoded: {reason}",
+                    path.display()
+                );
+            }
+        }
+        let images = Tensor::from_slice(&loaded.views).view([n, 3, side, side]);
+        let views = (0..).zip(&labels);
+        let hashes = views.map(|(i, label)| label.map(|_| hash_of(&images.get(i))));
+        ChunkImages {
+            hashes: hashes.collect(),
+            images,
+            labels: ChunkLabels(labels),
+        }
+    }
+
+    pub fn labels(&self, chunk: u64) -> Vec<u32> {
+        self.range(chunk)
+            .map(|image| self.index.entry(Sample(image)).class)
+            .collect()
+    }
+
+    /// Returns a hash of the images' names and sizes, with which devices compare their images.
+    pub fn fingerprint(&self) -> i64 {
+        let mut hasher = blake3::Hasher::new();
+        for entry in self.index.entries() {
+            hasher.update(entry.path().as_os_str().as_encoded_bytes());
+            hasher.update(&[0]);
+            hasher.update(&entry.size.to_le_bytes());
+        }
+        let mut first = [0; 8];
+        hasher.finalize_xof().fill(&mut first);
+        i64::from_le_bytes(first) >> 1
+    }
+}
+
+fn hash_of(view: &Tensor) -> i64 {
+    let hash = blake3::hash(&m2t_torch::bytes_of(view));
+    let first = hash.as_bytes().first_chunk().expect("a hash has 32 bytes");
+    (u64::from_le_bytes(*first) >> 1 | 1).cast_signed()
+}

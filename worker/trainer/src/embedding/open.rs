@@ -1,0 +1,230 @@
+//! Opens the encoder of a run, a checkpoint, an export or a pretrained model.
+
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use m2t_common::evaluation::EncoderKind;
+use m2t_common::manifest::Manifest;
+use m2t_common::recipe::Distillation;
+use m2t_common::{Rank, Recipe};
+use m2t_data::loader::CenterCrop;
+use m2t_program::log::warn_user;
+use m2t_run_files::quality::best_folder;
+use m2t_weights::import::frozen::{self, FrozenNetwork, ModelView};
+use m2t_weights::import::teacher;
+use m2t_weights::snapshot::{NamedBytes, Snapshot};
+use tch::{Device, Kind, Tensor};
+
+use super::encoder::{Encoder, FixedNetwork};
+use super::resnet::FrozenResnet;
+use crate::model::vit;
+use crate::state::{self, State, checkpoint};
+
+/// Which encoder of a source is wanted. The default is a run's result, as the run computes it, on the CPU.
+#[derive(Clone, Copy, Debug)]
+pub struct Choice {
+    /// Whether a run stands for its best checkpoint, and not for its newest.
+    pub best: bool,
+    /// `None` for the pixels themselves. A random encoder must then be [calibrated](Encoder::calibrate).
+    pub side: Option<EncoderKind>,
+    pub has_projector: bool,
+    pub pixels: Option<u32>,
+    /// That decode. By default those of the run's devices, or for a model all cores.
+    pub threads: Option<u32>,
+    pub device: Device,
+}
+
+pub struct Opened {
+    pub encoder: Encoder,
+    /// What the encoder's view follows from.
+    pub view: ModelView,
+    pub origin: Origin,
+}
+
+pub enum Origin {
+    Checkpoint(Box<Manifest>),
+    /// `arch` is such as `resnet50`, or `vit`. `blake3` is the digest of the file.
+    Model {
+        arch: String,
+        blake3: String,
+    },
+}
+
+impl Default for Choice {
+    fn default() -> Self {
+        Self {
+            best: false,
+            side: Some(EncoderKind::Teacher),
+            has_projector: false,
+            pixels: None,
+            threads: None,
+            device: Device::Cpu,
+        }
+    }
+}
+
+impl Encoder {
+    /// Opens whatever the command line names. Tells the user the warnings about a model.
+    pub fn open(source: &Path, choice: Choice) -> anyhow::Result<Opened> {
+        match frozen::is_model(source) {
+            true => Self::open_model(source, choice),
+            false => Self::open_run(source, choice),
+        }
+    }
+
+    /// Opens a run or a checkpoint. With per-rank statistics the encoder has those of rank 0, as in every evaluation.
+    pub fn open_run(run: &Path, choice: Choice) -> anyhow::Result<Opened> {
+        let best = choice.best.then(|| best_folder(run)).transpose()?;
+        let folder = checkpoint::find(best.as_deref().unwrap_or(run));
+        let (manifest, snapshot) = checkpoint::read(&folder)?;
+        let (recipe, shown) = (&manifest.recipe, folder.display());
+        ensure!(
+            recipe.training.linear.is_none() || choice.side.is_none(),
+            "{shown} has a linear head and no encoder; give the run whose encoder it evaluates"
+        );
+        let network =
+            resnet(recipe, &snapshot, choice, state::kind(recipe)).with_context(|| shown.to_string())?;
+        let (view, threads) = (ModelView::of(recipe), recipe.training.threads_per_device);
+        Ok(Opened::new(
+            network,
+            view,
+            Origin::Checkpoint(Box::new(manifest)),
+            choice,
+            threads,
+        ))
+    }
+
+    fn open_model(path: &Path, choice: Choice) -> anyhow::Result<Opened> {
+        let shown = path.display();
+        ensure!(
+            !choice.best && matches!(choice.side, None | Some(EncoderKind::Teacher)),
+            "{shown} holds one encoder; leave out --best and --side, or give a run"
+        );
+        ensure!(
+            !choice.has_projector,
+            "{shown} is read without a projector; leave out --projector, or give a run"
+        );
+        let initial = |recipe: &Recipe| Ok(state::initial_snapshot(recipe)?);
+        let model = frozen::read(path, state::spec, initial, |bytes| {
+            tensor(&bytes, Kind::Float, choice.device)
+        })?;
+        let arch = match &model.network {
+            FrozenNetwork::Resnet(recipe, _) => recipe.model.arch.to_string(),
+            FrozenNetwork::Vit(vit) => {
+                let patch = vit::patch_pixels(vit);
+                ensure!(
+                    i64::from(choice.pixels.unwrap_or(model.view.pixels)) >= patch,
+                    "{shown} cuts images into patches of {patch} pixels; give at least --pixels {patch}"
+                );
+                "vit".to_owned()
+            }
+        };
+        let network = of_model(model.network, choice, Kind::Float)?;
+        model.warnings.iter().for_each(|warning| warn_user(warning));
+        if choice.pixels.is_none() && !model.states_pixels {
+            let pixels = model.view.pixels;
+            warn_user(&format!(
+                "{shown} does not state its image size, so m2t assumes {pixels} pixels; --pixels gives another"
+            ));
+        }
+        let n_cores = u32::try_from(std::thread::available_parallelism().map_or(1, usize::from))?;
+        let origin = Origin::Model {
+            arch,
+            blake3: model.blake3,
+        };
+        Ok(Opened::new(network, model.view, origin, choice, n_cores))
+    }
+
+    /// Opens the run's copy of a teacher that is a network, to compute on `device` in the type of the run's state.
+    pub(super) fn open_teacher(
+        run: &Recipe,
+        distill: &Distillation,
+        folder: &Path,
+        device: Device,
+    ) -> anyhow::Result<Self> {
+        let (initial, kind) = (
+            |recipe: &Recipe| Ok(state::initial_snapshot(recipe)?),
+            state::kind(run),
+        );
+        let (network, own) = teacher::read(folder, distill, initial, |bytes| tensor(&bytes, kind, device))?;
+        Ok(Self {
+            network: of_model(
+                network,
+                Choice {
+                    device,
+                    ..Choice::default()
+                },
+                kind,
+            )?,
+            view: CenterCrop {
+                pixels: distill.pixels,
+                framing: distill.framing().context("the teacher is a file of features")?,
+                normalization: own.crop(1).normalization,
+                ..CenterCrop::of(run)
+            },
+        })
+    }
+
+    /// Returns the encoder with which a run of `recipe` begins without weights. It must be [calibrated](Self::calibrate).
+    pub fn random(recipe: &Recipe) -> Self {
+        let state = State::initial(recipe, &[Rank(0)], Device::Cpu);
+        Self::of_state(
+            recipe,
+            &state,
+            EncoderKind::Random,
+            state.statistics.for_rank(Rank(0)),
+        )
+    }
+}
+
+impl Opened {
+    fn new(
+        network: FixedNetwork,
+        mut view: ModelView,
+        origin: Origin,
+        choice: Choice,
+        usual_threads: u32,
+    ) -> Self {
+        view.pixels = choice.pixels.unwrap_or(view.pixels);
+        let encoder = Encoder {
+            network,
+            view: view.crop(choice.threads.unwrap_or(usual_threads)),
+        };
+        Self {
+            encoder,
+            view,
+            origin,
+        }
+    }
+}
+
+fn of_model(network: FrozenNetwork<Tensor>, choice: Choice, kind: Kind) -> anyhow::Result<FixedNetwork> {
+    match network {
+        FrozenNetwork::Resnet(recipe, snapshot) => resnet(&recipe, &snapshot, choice, kind),
+        FrozenNetwork::Vit(vit) => Ok(choice
+            .side
+            .map_or(FixedNetwork::Pixels, |_| FixedNetwork::Vit(vit))),
+    }
+}
+
+fn resnet(recipe: &Recipe, snapshot: &Snapshot, choice: Choice, kind: Kind) -> anyhow::Result<FixedNetwork> {
+    let (side, state) = match choice.side {
+        None => return Ok(FixedNetwork::Pixels),
+        Some(side @ EncoderKind::Random) => (side, State::initial(recipe, &[Rank(0)], Device::Cpu)),
+        Some(side) => (side, State::restored(recipe, snapshot)?),
+    };
+    let mut resnet = FrozenResnet::of(recipe, &state, side, state.statistics.for_rank(Rank(0)));
+    resnet.projected = choice.has_projector.then_some(recipe.model.low_dim.into());
+    Ok(FixedNetwork::Resnet(Box::new(resnet.cast(
+        kind,
+        kind,
+        choice.device,
+    ))))
+}
+
+fn tensor(floats: &NamedBytes, kind: Kind, device: Device) -> Tensor {
+    let size: Vec<i64> = floats.shape.iter().map(|side| *side as i64).collect();
+    Tensor::from_data_size(&floats.bytes, &size, Kind::Float)
+        .to_kind(kind)
+        .to_device(device)
+}

@@ -1,0 +1,210 @@
+//! A teacher that is a network. It has one view of an image, whose features are cached, and computed whenever the caches
+//! lack them. A CPU computes one image at a time, so that no bit depends on which others were missing.
+
+use itertools::Itertools;
+use m2t_common::recipe::Distillation;
+use m2t_common::sampler::Sample;
+use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_data::loader::CenterCrop;
+use m2t_data::{Content, Index};
+use m2t_torch::cuda;
+use tch::{Device, Kind, Tensor};
+
+use crate::embedding::cache::{CacheSettings, FeatureCache};
+use crate::embedding::encoder::{Embedder, Encoder};
+use crate::embedding::images::{CHUNK, Chunk, ChunkImages, ImageSet, LoadChunk};
+use crate::progress;
+
+/// In place of an epoch, records say how their images are numbered: as the run's samples, or within some other set. Their
+/// contents keep the images of such sets apart.
+pub(super) const TRAINING: u64 = 0;
+const OTHER: u64 = 1;
+
+/// An image's number and, if that is known, its content.
+pub(super) type Image = (Sample, Option<Content>);
+
+pub struct CachedNetwork {
+    pub(super) encoder: Encoder,
+    pub(super) index: Index,
+    /// That of the run, and then that of the machine if it has one.
+    pub(super) caches: Vec<FeatureCache>,
+    device: Device,
+    /// Most images of a forward pass.
+    batch: i64,
+    uses_tf32: bool,
+}
+
+impl CachedNetwork {
+    pub(super) fn open(
+        config: &GenerationConfig,
+        distill: &Distillation,
+        train: &Index,
+        device: Device,
+    ) -> anyhow::Result<Self> {
+        let recipe = &config.recipe;
+        let encoder = Encoder::open_teacher(recipe, distill, &config.output, device)?;
+        let ((width, kind), threads) = (encoder.shape(), recipe.training.threads_per_device);
+        let is_exact = !device.is_cuda() || recipe.run.deterministic;
+        let uses_tf32 = device.is_cuda() && recipe.run.uses_tf32();
+        // Another seed or length has the same features.
+        let arithmetic = format!("{kind:?} {} {threads}", device.is_cuda());
+        let name = serde_json::to_string(&(distill, &recipe.images, recipe.measured, arithmetic))?;
+        // Machines of all kinds may share a home folder.
+        let (libtorch, processor) = (m2t_torch::facts::libtorch(), m2t_system::instruction_set());
+        let on_machine = format!(
+            "{name} {} {} {processor} {is_exact} {uses_tf32}",
+            libtorch.release, libtorch.instruction_set
+        );
+        let mut caches = vec![FeatureCache::of(
+            CacheSettings::of(config),
+            &name,
+            train,
+            width,
+            kind,
+        )];
+        caches.extend(
+            CacheSettings::of_machine(config)
+                .map(|settings| FeatureCache::of(settings, &on_machine, train, width, kind)),
+        );
+        Ok(Self {
+            batch: if is_exact { 1 } else { CHUNK as i64 },
+            index: train.clone(),
+            encoder,
+            caches,
+            device,
+            uses_tf32,
+        })
+    }
+
+    /// Computes the largest batch, to see whether it fits into the device's memory.
+    pub fn try_a_batch(&self) -> anyhow::Result<()> {
+        let side = i64::from(self.encoder.view.pixels);
+        self.compute(&Tensor::zeros(
+            [self.batch, 3, side, side],
+            (Kind::Float, Device::Cpu),
+        ))
+        .map(drop)
+    }
+
+    /// Returns the features `[z]` of each training image, on the CPU; `None` if it cannot be decoded.
+    pub(super) fn features(
+        &self,
+        samples: &[Sample],
+        load: LoadChunk<'_>,
+    ) -> anyhow::Result<Vec<Option<Tensor>>> {
+        let images = samples
+            .iter()
+            .map(|sample| (*sample, self.index.content(*sample)))
+            .collect_vec();
+        let mut rows = self.cached(TRAINING, &images);
+        let missing: Vec<usize> = rows.iter().positions(Option::is_none).collect();
+        let set = ImageSet::all(&self.index.pick(missing.iter().map(|place| samples[*place]))).quiet();
+        for (number, places) in (0..).zip(missing.chunks(CHUNK as usize)) {
+            let chunk = set.chunk(number, self.encoder.view);
+            for (place, row) in places.iter().zip(self.of_loaded(&chunk, &load(&chunk)?)?) {
+                rows[*place] = row;
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Images that were just read may turn out to be cached, because only now their content is known.
+    pub(super) fn of_loaded(
+        &self,
+        chunk: &Chunk,
+        loaded: &ChunkImages,
+    ) -> anyhow::Result<Vec<Option<Tensor>>> {
+        let index = chunk.set.index();
+        let own: Option<Vec<Sample>> = chunk
+            .samples()
+            .map(|sample| index.number_in(&self.index, sample))
+            .collect();
+        let (numbering, numbers) =
+            own.map_or_else(|| (OTHER, chunk.samples().collect()), |own| (TRAINING, own));
+        let images = numbers
+            .into_iter()
+            .zip(chunk.samples().map(|sample| index.content(sample)))
+            .collect_vec();
+        let mut rows = self.cached(numbering, &images);
+        let is_new = |place: &usize| rows[*place].is_none() && loaded.labels.0[*place].is_some();
+        let new = (0..images.len()).filter(is_new).collect_vec();
+        if !new.is_empty() {
+            let views = new
+                .iter()
+                .map(|place| loaded.images.get(*place as i64))
+                .collect_vec();
+            let features = self.compute(&Tensor::stack(&views, 0))?;
+            let named = new.iter().map(|place| images[*place]).collect_vec();
+            for cache in &self.caches {
+                cache.insert_as(numbering, &named, &features, &vec![0; named.len()]);
+            }
+            for (place, row) in new.into_iter().zip(features.unbind(0)) {
+                rows[place] = Some(row);
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Returns the features of those images whose content is known, and has a record.
+    fn cached(&self, numbering: u64, images: &[Image]) -> Vec<Option<Tensor>> {
+        let records = self.records(numbering, images, |image| image.1.is_some());
+        records.into_iter().map(|record| Some(record?.1)).collect()
+    }
+
+    /// Returns the first record that a cache has of each image that is wanted.
+    pub(super) fn records(
+        &self,
+        numbering: u64,
+        images: &[Image],
+        is_wanted: impl Fn(&Image) -> bool,
+    ) -> Vec<Option<(Content, Tensor)>> {
+        let mut records = Vec::from_iter(images.iter().map(|_| None));
+        for cache in &self.caches {
+            let open = (0..images.len())
+                .filter(|place| records[*place].is_none() && is_wanted(&images[*place]))
+                .collect_vec();
+            if !open.is_empty() {
+                let found = cache.rows(numbering, &open.iter().map(|place| images[*place]).collect_vec());
+                open.into_iter()
+                    .zip(found)
+                    .for_each(|(place, record)| records[place] = record);
+            }
+        }
+        records
+    }
+
+    /// Returns the features of images [n, 3, H, W], on the CPU.
+    fn compute(&self, images: &Tensor) -> anyhow::Result<Tensor> {
+        let of_batch = |some: &Tensor| {
+            progress::made();
+            // cuDNN tunes itself anew for each size of a batch, so there are few. A copy is aligned in memory wherever the
+            // images lay, and some kernels round by that.
+            let n = some.size()[0];
+            let n_added = n.unsigned_abs().next_power_of_two() as i64 - n;
+            let padded = Tensor::cat(&[some, &some.narrow(0, 0, n_added)], 0);
+            self.encoder.features(&padded).narrow(0, 0, n)
+        };
+        let of_all = || {
+            Tensor::cat(&images.split(self.batch, 0).iter().map(of_batch).collect_vec(), 0)
+                .to_device(Device::Cpu)
+        };
+        Ok(if self.uses_tf32 {
+            cuda::with_tf32_products(of_all)?
+        } else {
+            of_all()
+        })
+    }
+}
+
+impl Embedder for &CachedNetwork {
+    fn view(&self) -> CenterCrop {
+        self.encoder.view
+    }
+
+    fn embed_chunk(&self, chunk: &Chunk, loaded: &ChunkImages) -> anyhow::Result<Tensor> {
+        let (width, kind) = self.encoder.shape();
+        let rows = self.of_loaded(chunk, loaded)?.into_iter();
+        let rows = rows.map(|row| row.unwrap_or_else(|| Tensor::zeros([width], (kind, Device::Cpu))));
+        Ok(Tensor::stack(&rows.collect_vec(), 0).to_device(self.device))
+    }
+}

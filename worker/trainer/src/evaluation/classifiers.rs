@@ -1,0 +1,76 @@
+//! Classifies the held-out images of an evaluation by the features of those whose classes are known.
+
+use m2t_common::evaluation::{KnnSettings, Method};
+use m2t_torch::collective::Collective;
+
+use super::accuracy::Accuracy;
+use super::neighbours::{ChunkFeatures, DeviceFeatures, Neighbour, NeighbourSearch, vote};
+use super::probe::{N_CHOOSING, RidgeErrors, RidgeSums};
+use crate::embedding::{CHUNK, PassError};
+
+#[derive(Clone, Copy, Debug)]
+pub enum FeatureClassifier {
+    /// Weighted vote of the nearest training images.
+    Knn(KnnSettings),
+    /// Ridge regression from features to classes, in closed form. `ridge` is its regularisation λ, as a share of the
+    /// mean variance of a feature; by default, cross-validation on the training images chooses it.
+    Probe { ridge: Option<f64> },
+}
+
+impl FeatureClassifier {
+    pub fn method(self) -> Method {
+        match self {
+            Self::Knn(_) => Method::Knn,
+            Self::Probe { .. } => Method::Probe,
+        }
+    }
+
+    /// Classifies the held-out images of this device's chunks. Every device of the group must call this.
+    pub(super) fn classify(
+        self,
+        features: &DeviceFeatures,
+        n_classes: u32,
+        group: &dyn Collective,
+    ) -> Result<Accuracy, PassError> {
+        let settings = match self {
+            Self::Knn(settings) => settings,
+            Self::Probe { ridge } => return probe(features, n_classes, ridge, group),
+        };
+        let mut accuracy = Accuracy::none(n_classes);
+        let label_of = |near: &Neighbour| features.classes[near.image as usize];
+        NeighbourSearch::new(features, settings.k, group)
+            .for_each(|nearest, label| accuracy.count(&vote(nearest, label_of, settings), label))?;
+        Ok(accuracy)
+    }
+}
+
+/// Fits the probe on all devices together, and classifies this device's chunks of held-out images.
+fn probe(
+    features: &DeviceFeatures,
+    n_classes: u32,
+    ridge: Option<f64>,
+    group: &dyn Collective,
+) -> Result<Accuracy, PassError> {
+    let mut sums = RidgeSums::none(features.width, n_classes);
+    for ChunkFeatures { rows, labels, .. } in &features.memory {
+        let (rows, labels) = labels.known(rows);
+        sums.add(&rows, &labels);
+    }
+    let path = sums.over(group)?.decompose().map_err(PassError::Useless)?;
+    let stride = (features.classes.len() as u64)
+        .div_ceil(CHUNK)
+        .div_ceil(N_CHOOSING / CHUNK)
+        .max(1);
+    let mut errors = RidgeErrors::default();
+    for ChunkFeatures { rows, labels, .. } in features.memory.iter().filter(|of| of.chunk % stride == 0) {
+        let (rows, labels) = labels.known(rows);
+        errors.add(path.errors(&rows, &labels));
+    }
+    let probe = path.probe(ridge.unwrap_or(errors.over(group)?.best_ridge()));
+    let mut accuracy = Accuracy::none(n_classes);
+    for ChunkFeatures { rows, labels, .. } in &features.held_out {
+        let (rows, labels) = labels.known(rows);
+        accuracy.add(&probe.scores(&rows), &labels);
+    }
+    Ok(accuracy)
+}

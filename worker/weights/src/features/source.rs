@@ -1,0 +1,300 @@
+//! The files in which users have features: those of `m2t features`, and NumPy's `.npz` with an array of names.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use itertools::Itertools;
+use m2t_common::some_of;
+use m2t_data::Index;
+use safetensors::Dtype;
+
+use super::names::{Names, NamesBuilder};
+use super::numpy::{Array, Element};
+use super::{FEATURES, FeaturesError, KEY, NAMES, Naming};
+use crate::safetensors_file::{self, SafetensorsFile};
+use crate::snapshot::NamedBytes;
+use crate::values::converted;
+
+const HOW: &str = "save both with numpy.savez(FILE, features=ROWS, files=[str(path) for path in PATHS])";
+/// The recipe's limit for `low_dim`.
+const WIDEST: usize = 65_536;
+
+pub struct FeatureFile {
+    path: PathBuf,
+    /// [N, d].
+    features: Array,
+    dtype: Dtype,
+    names: Names,
+    /// Of the images, if `m2t features` wrote the file.
+    fingerprint: Option<String>,
+}
+
+/// What a file has, before it is checked.
+struct Found {
+    features: Array,
+    names: NamesBuilder,
+    fingerprint: Option<String>,
+}
+
+impl FeatureFile {
+    /// Returns `None` for a file that holds no features, and may hold a model.
+    pub fn open(path: &Path) -> Result<Option<Self>, FeaturesError> {
+        if !path.is_file() {
+            return Ok(None);
+        }
+        let found = match SafetensorsFile::open(path).map_err(explain(path))? {
+            Some(file) => of_safetensors(path, &file)?,
+            None => Array::all_in(path)
+                .map_err(explain(path))?
+                .map(|arrays| of_numpy(path, &arrays))
+                .transpose()?,
+        };
+        found.map(|found| Self::checked(path, found)).transpose()
+    }
+
+    fn checked(path: &Path, found: Found) -> Result<Self, FeaturesError> {
+        let refuse = |problem: String| Err(FeaturesError::content(path.display(), problem));
+        let (features, names) = (found.features, found.names.finish());
+        let &[n_rows @ 2..=usize::MAX, 1..=WIDEST] = &features.shape[..] else {
+            return refuse(format!(
+                "has features of the shape {:?}; give one row of at most {WIDEST} numbers for each image",
+                features.shape
+            ));
+        };
+        let Element::Float(dtype @ (Dtype::F16 | Dtype::BF16 | Dtype::F32 | Dtype::F64)) = features.element
+        else {
+            return refuse(
+                "has features that are no floats; convert them with astype(\"float32\")".to_owned(),
+            );
+        };
+        if names.len() != n_rows {
+            return refuse(format!(
+                "has {n_rows} rows and {} names; give each row one name",
+                names.len()
+            ));
+        }
+        if names.doubled().next().is_some() {
+            return refuse(format!(
+                "has several rows for {}; keep one for each image, and name it by its path",
+                some_of(names.doubled())
+            ));
+        }
+        Ok(Self {
+            path: path.to_owned(),
+            fingerprint: found.fingerprint,
+            features,
+            dtype,
+            names,
+        })
+    }
+
+    pub fn width(&self) -> usize {
+        self.features.shape[1]
+    }
+
+    /// Fails unless each image has a row. Returns a sentence if the rows may be those of other images.
+    pub fn check(&self, train: &Index) -> Result<Option<String>, FeaturesError> {
+        let (file, root) = (self.path.display().to_string(), train.root().display());
+        let naming = Naming::of_training(&self.names, train, &file)?;
+        if let Some(folder) = naming.other_folder(train) {
+            return Ok(Some(format!(
+                "the rows of {file} below {folder} are taken for the images of {root}"
+            )));
+        }
+        let is_other = self
+            .fingerprint
+            .as_ref()
+            .is_some_and(|own| *own != train.facts().fingerprint);
+        Ok((is_other && self.names.len() as u64 == train.n_samples()).then(|| {
+            format!("{file} has the names of the images of {root}, but was computed from other files; compute it again unless they show the same")
+        }))
+    }
+
+    /// Writes the table that a run keeps. What is wrong with the numbers is a [`FeaturesError`] in the error.
+    pub(crate) fn write_table(&self, write: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        let names = self.names.text().as_bytes();
+        let tensors = [
+            (FEATURES, Dtype::F32, &*self.features.shape),
+            (NAMES, Dtype::U8, &[names.len()]),
+        ];
+        write(&safetensors_file::header(
+            tensors,
+            &BTreeMap::from([(KEY, String::new())]),
+        )?)?;
+        let (mut not_finite, mut first, mut are_equal) = (Vec::new(), None, true);
+        let mut unwritten = None;
+        let read = self.for_each_row(|number, row| {
+            if !row
+                .as_chunks()
+                .0
+                .iter()
+                .all(|value| f32::from_le_bytes(*value).is_finite())
+            {
+                not_finite.push(number);
+            }
+            are_equal &= first.get_or_insert_with(|| row.to_vec()) == row;
+            unwritten = unwritten.take().or_else(|| write(row).err());
+        });
+        read.map_err(|error| io::Error::other(explain(&self.path)(error)))?;
+        unwritten.map_or(Ok(()), Err)?;
+        let problem = if !not_finite.is_empty() {
+            let names = some_of(not_finite.iter().map(|row| self.names.get(*row)));
+            format!("has features that are not finite for {names}; compute them again, in float32")
+        } else if are_equal {
+            "has the same features for all images, which teach nothing; check the program that computed them"
+                .to_owned()
+        } else {
+            return write(names);
+        };
+        Err(io::Error::other(FeaturesError::content(
+            self.path.display(),
+            problem,
+        )))
+    }
+
+    /// Calls `look` with each row in float32.
+    fn for_each_row(&self, mut look: impl FnMut(usize, &[u8])) -> io::Result<()> {
+        let (n_rows, width, size) = (self.names.len(), self.width(), self.dtype.bitsize() / 8);
+        self.features.read(&self.path, |bytes| {
+            // The columns are stored one after the other.
+            let mut whole = Vec::new();
+            if self.features.is_fortran
+                && bytes
+                    .take((n_rows * width * size) as u64)
+                    .read_to_end(&mut whole)?
+                    < n_rows * width * size
+            {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            let mut row = NamedBytes {
+                dtype: self.dtype,
+                shape: vec![width],
+                bytes: vec![0; width * size],
+            };
+            for number in 0..n_rows {
+                if self.features.is_fortran {
+                    for (column, value) in row.bytes.chunks_mut(size).enumerate() {
+                        value.copy_from_slice(&whole[(column * n_rows + number) * size..][..size]);
+                    }
+                } else {
+                    bytes.read_exact(&mut row.bytes)?;
+                }
+                look(
+                    number,
+                    &converted(&row, Dtype::F32).expect("they are floats").bytes,
+                );
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Reads what `m2t features` writes, and a run's own table.
+fn of_safetensors(path: &Path, file: &SafetensorsFile) -> Result<Option<Found>, FeaturesError> {
+    let Some(info) = file.header.info(FEATURES) else {
+        return Ok(None);
+    };
+    let mut names = NamesBuilder::default();
+    if let Some(own) = file.header.info(NAMES).filter(|_| file.about(KEY).is_some()) {
+        let text = file.bytes(own).map_err(explain(path))?;
+        String::from_utf8_lossy(&text)
+            .split_terminator('\0')
+            .for_each(|name| names.push(name));
+    } else {
+        let listed = file
+            .about("files")
+            .and_then(|json| serde_json::from_str::<Vec<String>>(json).ok());
+        let listed = listed.ok_or_else(|| {
+            FeaturesError::content(
+                path.display(),
+                format!("has features without the names of their images; {HOW}"),
+            )
+        })?;
+        listed.iter().for_each(|name| names.push(name));
+    }
+    let range = file.start + info.data_offsets.0 as u64..file.start + info.data_offsets.1 as u64;
+    Ok(Some(Found {
+        features: Array::plain(Element::Float(info.dtype), info.shape.clone(), range),
+        fingerprint: file.about("data_fingerprint").cloned(),
+        names,
+    }))
+}
+
+fn of_numpy(path: &Path, arrays: &[Array]) -> Result<Found, FeaturesError> {
+    let refuse = |problem: &str| FeaturesError::content(path.display(), format!("{problem}; {HOW}"));
+    let one_of = |usual: &[&str], fits: fn(&Array) -> bool| {
+        let named = arrays.iter().find(|array| usual.contains(&&*array.name));
+        named.or_else(|| arrays.iter().filter(|array| fits(array)).exactly_one().ok())
+    };
+    let features = one_of(&[FEATURES, ""], |array| array.shape.len() > 1);
+    let features = features.ok_or_else(|| refuse("does not show which of its arrays are the features"))?;
+    let is_text = |array: &Array| matches!(array.element, Element::Characters(_) | Element::Bytes(_));
+    let mut names = NamesBuilder::default();
+    if features.name.is_empty() {
+        let beside = path.with_extension("files.txt");
+        let text = m2t_run_files::if_found(std::fs::read(&beside)).map_err(FeaturesError::read(&beside))?;
+        let text = text.ok_or_else(|| {
+            refuse(&format!(
+                "has no names of images, which belong into {}, one a line",
+                beside.display()
+            ))
+        })?;
+        String::from_utf8_lossy(&text)
+            .trim_start_matches('\u{feff}')
+            .trim_end_matches(['\r', '\n'])
+            .lines()
+            .for_each(|name| names.push(name));
+    } else {
+        let listed = one_of(&["files", NAMES, "paths"], is_text)
+            .filter(|array| is_text(array) && array.shape.len() == 1);
+        let listed = listed.ok_or_else(|| refuse("has no array of texts that clearly names the images"))?;
+        listed
+            .read(path, |bytes| read_texts(listed, bytes, &mut names))
+            .map_err(explain(path))?;
+    }
+    Ok(Found {
+        features: features.clone(),
+        names,
+        fingerprint: None,
+    })
+}
+
+fn read_texts(array: &Array, bytes: &mut dyn Read, names: &mut NamesBuilder) -> io::Result<()> {
+    let mut one = match array.element {
+        Element::Characters(n) => vec![0; size_of::<char>() * n],
+        Element::Bytes(n) => vec![0; n],
+        _ => return Err(io::ErrorKind::InvalidData.into()),
+    };
+    for _ in 0..array.shape[0] {
+        bytes.read_exact(&mut one)?;
+        if let Element::Bytes(_) = array.element {
+            names.push(&String::from_utf8_lossy(&one));
+        } else {
+            let codes = one
+                .as_chunks()
+                .0
+                .iter()
+                .map(|code| u32::from_le_bytes(*code))
+                .take_while(|code| *code > 0);
+            names.push(&String::from_iter(
+                codes.map(|code| char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Tells damage from a disk that fails.
+fn explain(path: &Path) -> impl Fn(io::Error) -> FeaturesError {
+    move |error| match error.kind() {
+        io::ErrorKind::UnexpectedEof => {
+            FeaturesError::content(path.display(), "ends too early; write or copy it again")
+        }
+        io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => FeaturesError::content(
+            path.display(),
+            format!("is damaged ({error}); write or copy it again"),
+        ),
+        _ => FeaturesError::read(path)(error),
+    }
+}
