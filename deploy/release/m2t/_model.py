@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from typing import Any, TypeAlias
 
 import numpy
 import torch
@@ -14,7 +14,7 @@ from PIL import Image
 from ._errors import InputError
 
 Model = Callable[..., Any]
-Features = NDArray[numpy.float32]
+Features: TypeAlias = NDArray[numpy.float32]
 
 # Their `pooler_output` comes from a layer that the published weights lack, and that is then random.
 _WITHOUT_POOLER = ("vit", "deit")
