@@ -25,6 +25,7 @@ mod lease;
 mod objects;
 mod restore;
 mod store;
+mod teacher;
 #[cfg(test)]
 mod tests;
 mod upload;

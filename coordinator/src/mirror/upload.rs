@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -16,7 +15,6 @@ use m2t_bucket::BucketError;
 use m2t_common::Generation;
 use m2t_common::journal::JournalState;
 use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
-use m2t_common::recipe::Distillation;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::seal::SEAL;
 use m2t_run_files::{if_found, is_record, record_names};
@@ -30,6 +28,7 @@ use super::head::{Content, JOURNAL, Snapshot, hash, in_checkpoint, segment};
 use super::lease::Lease;
 use super::objects::Objects;
 use super::store::{Store, if_stored};
+use super::teacher::{KnownTeacher, Stamp};
 use crate::output::LockedFolder;
 
 pub(super) struct Uploader {
@@ -49,12 +48,8 @@ pub(super) struct Uploader {
     /// Why the run's newest checkpoint cannot be copied.
     pub(super) obstacle: Option<String>,
     flaws: Flaws,
-    /// The frozen teacher as it was last read.
-    teacher: Option<(Stamp, Vec<String>)>,
+    teacher: KnownTeacher,
 }
-
-/// Inode, size and time of the last change of a file.
-type Stamp = (u64, u64, i64, i64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pass {
@@ -95,7 +90,7 @@ impl Uploader {
             newest: None,
             obstacle: None,
             flaws: Flaws::new(store.url().to_string()),
-            teacher: None,
+            teacher: KnownTeacher::default(),
         }
     }
 
@@ -244,8 +239,8 @@ impl Uploader {
         // The seal is written before its record, while the other files may still change.
         names.retain(|name| name != SEAL || journalled.seal.is_some());
         for name in names {
-            let stamp = self.stamp_of_teacher(&name);
-            let hashes = if let Some(hashes) = self.unchanged_teacher(stamp)? {
+            let stamp = Stamp::of_teacher(&self.output, &name);
+            let hashes = if let Some(hashes) = self.teacher.unchanged(stamp, &mut self.objects)? {
                 hashes
             } else if let Some(content) = comparison.mended(&name)? {
                 let size = self.flaws.sound_size(&name, io::Cursor::new(&content), view)?;
@@ -262,31 +257,10 @@ impl Uploader {
             } else {
                 continue;
             };
-            if let Some(stamp) = stamp {
-                self.teacher = Some((stamp, hashes.clone()));
-            }
+            self.teacher.note(stamp, &hashes);
             snapshot.files.insert(name, hashes);
         }
         Ok(snapshot)
-    }
-
-    fn stamp_of_teacher(&self, name: &str) -> Option<Stamp> {
-        Distillation::digest_of_file(name)?;
-        let file = self.output.join(name).metadata().ok()?;
-        Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
-    }
-
-    /// Returns the segments of a teacher that has not changed here or in the mirror. It may take gigabytes to read.
-    fn unchanged_teacher(&mut self, stamp: Option<Stamp>) -> Result<Option<Vec<String>>, BucketError> {
-        let Some((_, hashes)) = self.teacher.as_ref().filter(|(then, _)| Some(*then) == stamp) else {
-            return Ok(None);
-        };
-        for hash in hashes {
-            if !self.objects.has(&segment(hash), hash)? {
-                return Ok(None);
-            }
-        }
-        Ok(Some(hashes.clone()))
     }
 
     /// Uploads a checkpoint's state, unless the mirror has it or the folder's is damaged.

@@ -46,8 +46,9 @@ fn a_run_from_the_features_of_a_model_has_its_losses_and_survives_a_killed_machi
         .unwrap()
         .unwrap();
     fs::write(class.path().join("0.png"), "no image").unwrap();
+    // The run's threads, because another number rounds differently.
     fixture.run(
-        "m2t features vit --data set --all-images --to rows.safetensors",
+        "m2t features vit --data set --all-images --threads 1 --to rows.safetensors",
         0,
     );
     let keys = "--set steps=40 --set world=4 --set run.evaluate=full --set run.evaluate_every=9";
