@@ -2,6 +2,7 @@
 //!
 //! An evaluation never changes the training state, so a run has the same digest with and without it.
 
+mod chance;
 mod outcomes;
 
 use std::time::Duration;
@@ -10,6 +11,7 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Generation, Step};
+pub use chance::Difference;
 pub use outcomes::Outcomes;
 
 /// From this share of copies among the held-out images on, an accuracy gets a warning. Public data sets have a few.
@@ -103,10 +105,12 @@ impl AccuracyContext {
 
 impl std::fmt::Display for AccuracyContext {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if let Some(error) = shown_error(self.standard_error) {
+            write!(f, "standard error {error}, ")?;
+        }
         write!(
             f,
-            "standard error {:.1}, mean over classes {:.1} %, largest class {:.1} %",
-            100.0 * self.standard_error,
+            "mean over classes {:.1} %, largest class {:.1} %",
             100.0 * self.mean_class_top1,
             100.0 * self.largest_class_share
         )?;
@@ -119,6 +123,12 @@ impl std::fmt::Display for AccuracyContext {
         }
         Ok(())
     }
+}
+
+/// Returns a standard error in points; `None` for one that would read 0.0. All images then agree, which does not make the
+/// figure exact.
+pub fn shown_error(error: f64) -> Option<String> {
+    Some(format!("{:.1}", 100.0 * error)).filter(|shown| shown != "0.0")
 }
 
 /// Returns the context as the end of a sentence about an accuracy; nothing if it is unknown.
@@ -249,6 +259,31 @@ impl EvaluationLine {
             outcomes: None,
             ..self
         }
+    }
+
+    /// Whether both come from the same images and settings. No others may be ranked or subtracted.
+    pub fn is_comparable(&self, other: &Self) -> bool {
+        let setting = |line: &Self| (line.method, line.n_images, line.n_memory, line.settings);
+        let both = self.outcomes.as_ref().zip(other.outcomes.as_ref());
+        setting(self) == setting(other) && both.is_none_or(|(own, others)| own.images == others.images)
+    }
+
+    /// Returns `None` if the two are not comparable. Lines of earlier releases lack the outcomes, and get the larger error
+    /// of independent samples.
+    pub fn difference_from(&self, other: &Self) -> Option<Difference> {
+        if !self.is_comparable(other) {
+            return None;
+        }
+        if let (Some(own), Some(others)) = (&self.outcomes, &other.outcomes) {
+            return own.difference_from(others, self.n_images);
+        }
+        let variance = |line: &Self| line.top1 * (1.0 - line.top1) / line.n_images.max(1) as f64;
+        Some(Difference {
+            gain: self.top1 - other.top1,
+            standard_error: (variance(self) + variance(other)).sqrt(),
+            chance: None,
+            n_draws: self.n_images,
+        })
     }
 
     pub fn is_same_series(&self, encoder: EncoderKind, method: Method) -> bool {

@@ -2,7 +2,9 @@
 //! began from, and which state is the best. Coordinator, report and export all judge by these rules.
 
 mod comparison;
+mod finding;
 mod sentence;
+mod weighing;
 
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
@@ -11,9 +13,10 @@ use crate::evaluation::{EncoderKind, EvaluationLine, Method};
 use crate::measures::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
 use crate::recipe::EncoderStatistics;
 use crate::{Recipe, Step};
-use comparison::Finding;
 pub use comparison::{Change, Comparison, Figure};
 pub use sentence::{LABELS_NEEDED, without_evaluations};
+pub use weighing::Outset;
+use weighing::Weighing;
 
 /// Features with less spread are collapsed. The thresholds are heuristics; see `docs/evaluation.md`.
 const LEAST_SPREAD: f64 = 0.1;
@@ -48,6 +51,29 @@ pub struct Verdict {
 pub enum Stage {
     Ongoing,
     Ended,
+}
+
+/// What a verdict must know besides the evaluations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Circumstances {
+    pub stage: Stage,
+    /// Whether the judged state has collapsed.
+    pub is_collapsed: bool,
+    /// Number of states among which the judged one was picked for its accuracy.
+    pub n_choices: usize,
+    /// The step that the run has reached, if the verdict is to be on that; 0 otherwise.
+    pub last_step: Step,
+}
+
+impl From<Stage> for Circumstances {
+    fn from(stage: Stage) -> Self {
+        Self {
+            stage,
+            is_collapsed: false,
+            n_choices: 1,
+            last_step: Step(0),
+        }
+    }
 }
 
 /// Judges `measures` against the `initial` ones of step 0, which runs of earlier releases lack.
@@ -120,33 +146,50 @@ fn cure(recipe: &Recipe) -> String {
     format!("begin again with {}", cures.join(", or "))
 }
 
-/// Compares the teacher's newest k-NN accuracy with the best that the user has without the run. Returns `None` if there
-/// is no such accuracy.
-pub fn compare(evaluations: &[EvaluationLine], recipe: &Recipe, stage: Stage) -> Option<Comparison> {
-    let finding = Finding::of(evaluations.iter(), Method::Knn, recipe)?;
-    let text = match stage {
-        Stage::Ongoing => sentence::so_far(&finding, recipe),
-        Stage::Ended => sentence::with_advice(&finding, recipe),
-    };
-    let is_frozen = |line: &&EvaluationLine| line.is_same_series(EncoderKind::Frozen, Method::Knn);
+/// Compares the teacher's newest accuracies with the best that the user has without the run. Returns `None` if there is
+/// no k-NN accuracy after step 0.
+pub fn compare(
+    evaluations: &[EvaluationLine],
+    recipe: &Recipe,
+    circumstances: impl Into<Circumstances>,
+) -> Option<Comparison> {
+    let weighing = Weighing::of(evaluations, |_| true, recipe, circumstances.into())?;
+    let is_frozen =
+        |line: &&EvaluationLine| line.encoder == EncoderKind::Frozen && line.is_comparable(weighing.knn.end);
     let teacher = evaluations.iter().find(is_frozen);
-    Some(finding.with_text(text, teacher.map(|line| Figure::of(line, recipe))))
-}
-
-/// Returns a verdict if the teacher is measurably worse by k-NN or by the probe. While the run goes on, it may still
-/// catch up with the weights at other sizes, so only its own start counts.
-pub fn below_start(evaluations: &[EvaluationLine], recipe: &Recipe, stage: Stage) -> Option<Verdict> {
-    [Method::Knn, Method::Probe].into_iter().find_map(|method| {
-        let counts = |line: &&EvaluationLine| stage == Stage::Ended || !line.encoder.is_reference();
-        let finding = Finding::of(evaluations.iter().filter(counts), method, recipe)?;
-        (finding.change == Change::Worse).then(|| Verdict {
-            kind: VerdictKind::BelowStart,
-            text: sentence::with_advice(&finding, recipe),
-        })
+    Some(Comparison {
+        change: weighing.change(),
+        text: match weighing.circumstances.stage {
+            Stage::Ongoing => sentence::so_far(&weighing, recipe),
+            Stage::Ended => sentence::with_advice(&weighing, recipe),
+        },
+        result: weighing.knn.result,
+        standard_error: weighing
+            .knn
+            .difference
+            .map(|difference| difference.standard_error),
+        baselines: weighing.knn.baselines,
+        teacher: teacher.map(|line| Figure::of(line, recipe)),
     })
 }
 
-/// The teacher's accuracy by one method over a run.
+/// Returns a verdict if the teacher is measurably worse by k-NN or by the probe. While the run goes on, it may still
+/// catch up with the weights at other sizes, so only its own start counts. In the end it has the text of [`compare`].
+pub fn below_start(
+    evaluations: &[EvaluationLine],
+    recipe: &Recipe,
+    circumstances: impl Into<Circumstances>,
+) -> Option<Verdict> {
+    let circumstances = circumstances.into();
+    let counted = |line: &EvaluationLine| circumstances.stage == Stage::Ended || !line.encoder.is_reference();
+    let weighing = Weighing::of(evaluations, counted, recipe, circumstances)?;
+    (weighing.leading().change == Change::Worse).then(|| Verdict {
+        kind: VerdictKind::BelowStart,
+        text: sentence::with_advice(&weighing, recipe),
+    })
+}
+
+/// The teacher's accuracy by one method over a run, as far as it was evaluated like the last state.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Course<'a> {
     /// Of step 0, which earlier releases did not evaluate.
@@ -159,17 +202,18 @@ pub struct Course<'a> {
 impl<'a> Course<'a> {
     /// Returns `None` if the teacher was never evaluated by this method.
     pub fn of(evaluations: &'a [EvaluationLine], method: Method) -> Option<Self> {
-        let own = || of_teacher(evaluations, method);
+        let end = of_teacher(evaluations, method).max_by_key(|line| line.step)?;
+        let own = || of_teacher(evaluations, method).filter(|line| line.is_comparable(end));
         Some(Self {
             start: own().find(|line| line.step == Step(0)),
-            end: own().max_by_key(|line| line.step)?,
+            end,
             best: most_accurate(own())?,
         })
     }
 }
 
 /// Returns the evaluation of the best state among those that `has_checkpoint`, by the teacher's k-NN accuracy; in a
-/// linear evaluation, by that of the head.
+/// linear evaluation, by that of the head. Only states that were evaluated like the newest of them count.
 pub fn best(
     evaluations: &[EvaluationLine],
     has_checkpoint: impl Fn(Step) -> bool,
@@ -177,12 +221,14 @@ pub fn best(
     let counts = |line: &&EvaluationLine| {
         line.method == Method::Linear || line.is_same_series(EncoderKind::Teacher, Method::Knn)
     };
-    most_accurate(
+    let kept = Vec::from_iter(
         evaluations
             .iter()
             .filter(counts)
             .filter(|line| has_checkpoint(line.step)),
-    )
+    );
+    let newest = *kept.iter().max_by_key(|line| line.step)?;
+    most_accurate(kept.into_iter().filter(|line| line.is_comparable(newest)))
 }
 
 fn of_teacher(evaluations: &[EvaluationLine], method: Method) -> impl Iterator<Item = &EvaluationLine> {

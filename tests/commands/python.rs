@@ -17,6 +17,11 @@ fn onnxruntime_timm_and_transformers_compute_the_trainers_features() {
 }
 
 #[test]
+fn a_few_labels_give_predictions_and_the_same_classifier_in_every_format() {
+    client(&CommandFixture::new(), "predictions.py", &[]);
+}
+
+#[test]
 fn pretrained_models_are_judged_and_used_without_a_run() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();

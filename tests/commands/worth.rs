@@ -70,6 +70,17 @@ fn a_run_at_a_crippling_size_is_worse_than_its_weights_in_plan_ending_report_and
     let weights = offline(&fixture.run("m2t knn first --data set", 0));
     assert_eq!(comparison["baselines"][0]["top1"], weights["top1"]);
     assert_eq!(comparison["change"], "worse");
+    let status = offline(&fixture.run("m2t status run --json", 0));
+    assert_eq!(status["phase"], "finished");
+    assert_eq!(status["comparison"], comparison);
+    let afterwards = offline(&fixture.run("m2t knn run --data set --against first", 0));
+    assert_eq!(afterwards["against"]["change"], "worse");
+    assert_eq!(
+        afterwards["against"]["standard_error"],
+        comparison["standard_error"]
+    );
+    let itself = offline(&fixture.run("m2t probe run --data set --against run --folds 3", 0));
+    assert_eq!(itself["against"]["change"], "not_measurable");
     fixture.run("m2t export run --to result.safetensors", 0);
     let card = std::fs::read_to_string(fixture.path("result.md")).unwrap();
     assert!(card.contains(worse), "{card}");
@@ -198,4 +209,35 @@ fn held_out_images_that_are_training_images_get_a_warning_and_others_none() {
         let said = fixture.run(&format!("m2t {command} run --data set --folds 5"), 0);
         assert!(!said.contains("too high"), "{said}");
     }
+}
+
+#[test]
+fn held_out_images_may_lack_a_class_and_their_one_clip_is_one_draw() {
+    let fixture = CommandFixture::new();
+    fixture.run(
+        "m2t data synth set --classes 5 --train-per-class 8 --val-per-class 12 --pixels 16",
+        0,
+    );
+    fixture.run(&format!("{TRAIN} --data set/train --output run"), 0);
+    let by_pixels = || offline(&fixture.run("m2t knn run --data set --side pixels --k 1", 0));
+    let classes = sorted(&fixture.path("set/val"));
+    // A class that is numbered wrongly would miss its copies.
+    for class in &classes {
+        let known = fixture.path("set/train").join(class.file_name().unwrap());
+        std::fs::remove_dir_all(class).unwrap();
+        std::fs::create_dir_all(class.join("clip")).unwrap();
+        for image in sorted(&known) {
+            std::fs::copy(&image, class.join("clip").join(image.file_name().unwrap())).unwrap();
+        }
+    }
+    std::fs::remove_dir_all(&classes[0]).unwrap();
+    let found = by_pixels();
+    assert_eq!((&found["n"], &found["n_correct"]), (&32.into(), &32.into()));
+
+    // Two of the four clips change places, which is the error of four draws.
+    std::fs::rename(&classes[1], fixture.path("aside")).unwrap();
+    std::fs::rename(&classes[2], &classes[1]).unwrap();
+    std::fs::rename(fixture.path("aside"), &classes[2]).unwrap();
+    let error = by_pixels()["standard_error"].as_f64().unwrap();
+    assert!((error - (0.25f64 / 3.0).sqrt()).abs() < 1e-9, "{error}");
 }

@@ -46,7 +46,7 @@ const CALLS: [&str; 28] = [
 ];
 /// The other commands of `m2t`. They write no file, or those of `m2t train`, or one for each command.
 const WITHOUT_CALL: &str = "audit, checkpoint, checkpoint digest, completions, data, data check, demo, doctor, drain, knn, \
-                            launch, man, pause, probe, readmit, recipe, recipe diff, resume, status, stop";
+                            launch, man, pause, predict, probe, readmit, recipe, recipe diff, resume, status, stop";
 
 #[test]
 fn each_call_does_what_it_did_or_is_listed_as_an_exception() {

@@ -8,7 +8,7 @@ use m2t_common::evaluation::{EvaluationLine, Method, context_clause};
 use m2t_common::manifest::CheckpointName;
 use m2t_common::measures::{Measures, shown};
 use m2t_common::recipe::EvaluationMode;
-use m2t_common::verdict::{self, Comparison, Course, Stage, Verdict, VerdictKind};
+use m2t_common::verdict::{self, Change, Circumstances, Comparison, Course, Stage, Verdict};
 use m2t_common::{Recipe, Step};
 
 use crate::checkpoints::CheckpointFolder;
@@ -24,6 +24,9 @@ pub struct Ending {
     pub rows: Vec<(&'static str, String)>,
     /// Names of the rows that add little to the comparison.
     details: Vec<&'static str>,
+    /// What the rows say, for programs.
+    pub comparison: Option<Comparison>,
+    pub verdicts: Vec<Verdict>,
 }
 
 /// The evaluations and measures of a run.
@@ -33,6 +36,8 @@ pub struct Quality<'a> {
     pub measures: &'a MeasureSeries,
     /// Without it there are no verdicts.
     pub recipe: Option<&'a Recipe>,
+    /// The step that the run has reached.
+    pub last_step: Step,
 }
 
 impl Quality<'_> {
@@ -73,7 +78,17 @@ impl Quality<'_> {
     }
 
     pub fn comparison(&self, stage: Stage) -> Option<Comparison> {
-        verdict::compare(self.evaluations, self.recipe?, stage)
+        verdict::compare(self.evaluations, self.recipe?, self.circumstances(stage))
+    }
+
+    fn circumstances(&self, stage: Stage) -> Circumstances {
+        Circumstances {
+            is_collapsed: self
+                .recipe
+                .is_some_and(|recipe| self.measures.is_collapsed(recipe)),
+            last_step: self.last_step,
+            ..stage.into()
+        }
     }
 
     /// Returns one sentence on whether the run was worth it; `None` if that is not known yet, or is no question.
@@ -96,8 +111,9 @@ impl Quality<'_> {
         (!courses.is_empty()).then(|| courses.join(", "))
     }
 
-    /// Returns a warning if the newest measures are of an earlier state than that of `last_step`.
-    fn unmeasured(&self, last_step: u64) -> Option<String> {
+    /// Returns a warning if the newest measures are of an earlier state than the last.
+    fn unmeasured(&self) -> Option<String> {
+        let last_step = self.last_step.0;
         let (measured, _) = self.measures.by_step().pop_last()?;
         (measured < last_step).then(|| {
             format!(
@@ -123,8 +139,20 @@ impl Quality<'_> {
         let collapsed = collapse(&self.measures.newest()).or_else(passed);
         collapsed
             .into_iter()
-            .chain(verdict::below_start(self.evaluations, recipe, stage))
+            .chain(verdict::below_start(
+                self.evaluations,
+                recipe,
+                self.circumstances(stage),
+            ))
             .collect()
+    }
+}
+
+impl MeasureSeries {
+    /// Whether the newest measures show a collapse.
+    pub fn is_collapsed(&self, recipe: &Recipe) -> bool {
+        let initial = self.by_step().remove(&0).unwrap_or_default();
+        verdict::collapse(&self.newest(), &initial, recipe).is_some()
     }
 }
 
@@ -150,9 +178,14 @@ pub fn best_checkpoint(folder: &Path) -> io::Result<Option<(CheckpointName, Eval
 
 /// Returns the lines with which the finished run in `folder` ends. `typed` is the folder as a word of a command.
 pub fn ending(folder: &Path, typed: &str) -> io::Result<String> {
-    let rows = Ending::read(folder, typed)?.rows;
-    let lines = Vec::from_iter(rows.iter().map(|(name, text)| format!("{name:<10}{text}")));
-    Ok(lines.join("\n"))
+    Ok(Ending::read(folder, typed)?.to_string())
+}
+
+impl std::fmt::Display for Ending {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let lines = Vec::from_iter(self.rows.iter().map(|(name, text)| format!("{name:<10}{text}")));
+        f.write_str(&lines.join("\n"))
+    }
 }
 
 impl Ending {
@@ -171,6 +204,7 @@ impl Ending {
             evaluations: &crate::evaluations(folder, &mut warnings)?,
             measures: &measures,
             recipe: recipe.as_ref(),
+            last_step: Step(last_step),
         };
         let mut rows = vec![
             (
@@ -182,7 +216,8 @@ impl Ending {
             ("features", quality.features()),
         ];
         let mut details = Vec::new();
-        if let Some(comparison) = quality.comparison(Stage::Ended) {
+        let comparison = quality.comparison(Stage::Ended);
+        if let Some(comparison) = &comparison {
             rows.extend(
                 comparison
                     .rows()
@@ -200,15 +235,20 @@ impl Ending {
         rows.push(("verdict", quality.worth(Stage::Ended).filter(is_no_warning)));
         rows.extend(
             verdicts
-                .into_iter()
-                .map(|verdict| ("warning", Some(verdict.text))),
+                .iter()
+                .map(|verdict| ("warning", Some(verdict.text.clone()))),
         );
         rows.push(("warning", quality.copies()));
-        rows.push(("warning", quality.unmeasured(last_step)));
+        rows.push(("warning", quality.unmeasured()));
         let mut rows = Vec::from_iter(rows.into_iter().filter_map(|(name, text)| Some((name, text?))));
         rows.push(("report", format!("m2t report {typed} --pictures")));
         rows.push(what_to_use(&quality, folder, typed)?);
-        Ok(Self { rows, details })
+        Ok(Self {
+            rows,
+            details,
+            comparison,
+            verdicts,
+        })
     }
 
     /// Returns the rows for a reader who has seen each evaluation.
@@ -222,11 +262,12 @@ impl Ending {
 /// Returns the command that exports the encoder or, if no state of the run is worth it, what to use instead.
 fn what_to_use(quality: &Quality<'_>, folder: &Path, typed: &str) -> io::Result<(&'static str, String)> {
     let best = best_checkpoint(folder)?.map(|(_, line)| line);
-    let is_worse = |verdict: &Verdict| verdict.kind == VerdictKind::BelowStart;
-    if quality.verdicts(Stage::Ended).iter().any(is_worse)
-        && let Some(Comparison {
-            result, baselines, ..
-        }) = quality.comparison(Stage::Ended)
+    if let Some(Comparison {
+        change: Change::Worse,
+        result,
+        baselines,
+        ..
+    }) = quality.comparison(Stage::Ended)
         && let Some(baseline) = baselines.first()
         && !best
             .as_ref()

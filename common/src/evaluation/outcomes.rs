@@ -6,6 +6,8 @@
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
+use super::chance::{self, Difference};
+
 /// The result of each held-out image that decodes, in the order of their paths.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcomes {
@@ -43,10 +45,30 @@ impl Outcomes {
         self.error_of_mean(&self.values(n_images)?)
     }
 
-    /// Returns the standard error of the difference between this accuracy and that of `other` on the same images.
-    pub fn paired_error(&self, other: &Self, n_images: u64) -> Option<f64> {
+    /// Compares this accuracy with that of `other` on the same images.
+    pub fn difference_from(&self, other: &Self, n_images: u64) -> Option<Difference> {
         let pairs = self.values(n_images)?.into_iter().zip(other.values(n_images)?);
-        self.error_of_mean(&pairs.map(|(own, other)| own - other).collect_vec())
+        let values = pairs.map(|(own, other)| own - other).collect_vec();
+        let sum = |draw: &&[f64]| draw.iter().sum::<f64>() as i64;
+        let sums = self.draws(&values)?.iter().map(sum).collect_vec();
+        Some(Difference {
+            gain: sums.iter().sum::<i64>() as f64 / n_images.max(1) as f64,
+            standard_error: self.error_of_mean(&values)?,
+            chance: Some(chance::one_sided(&sums)),
+            n_draws: sums.len() as u64,
+        })
+    }
+
+    /// Splits a value for each image into those of each folder.
+    fn draws<'a>(&self, mut values: &'a [f64]) -> Option<Vec<&'a [f64]>> {
+        if self.folders.is_empty() {
+            return Some(values.chunks(1).collect());
+        }
+        let draws = self
+            .folders
+            .iter()
+            .map(|length| values.split_off(..*length as usize));
+        draws.collect::<Option<_>>().filter(|_| values.is_empty())
     }
 
     /// Returns 0 or 1 for each image.
@@ -67,20 +89,14 @@ impl Outcomes {
     fn error_of_mean(&self, values: &[f64]) -> Option<f64> {
         let n = values.len().max(1) as f64;
         let mean = values.iter().sum::<f64>() / n;
-        if self.folders.is_empty() {
-            let squares: f64 = values.iter().map(|value| (value - mean).powi(2)).sum();
-            // The sum of no numbers is −0.
-            return Some(squares.abs().sqrt() / n);
-        }
-        let mut rest = values;
-        let mut squares = 0.0;
-        for length in &self.folders {
-            let folder = rest.split_off(..*length as usize)?;
-            squares += folder.iter().map(|value| value - mean).sum::<f64>().powi(2);
-        }
-        let n_folders = self.folders.len() as f64;
-        let correction = n_folders / (n_folders - 1.0).max(1.0);
-        rest.is_empty().then(|| (correction * squares).sqrt() / n)
+        let square = |draw: &&[f64]| draw.iter().map(|value| value - mean).sum::<f64>().powi(2);
+        let squares: f64 = self.draws(values)?.iter().map(square).sum();
+        let correction = match self.folders.len() as f64 {
+            0.0 => 1.0,
+            n_folders => n_folders / (n_folders - 1.0).max(1.0),
+        };
+        // The sum of no numbers is −0.
+        Some((correction * squares).abs().sqrt() / n)
     }
 }
 
@@ -114,8 +130,8 @@ mod tests {
         assert!((after.standard_error(10).unwrap() - binomial).abs() < 1e-12);
         // Three images were won, and one was lost.
         let paired = (4.0f64 - 2.0 * 2.0 / 10.0).sqrt() / 10.0;
-        assert!((after.paired_error(&before, 10).unwrap() - paired).abs() < 1e-12);
-        assert_eq!(after.paired_error(&after, 10), Some(0.0));
+        assert!((after.difference_from(&before, 10).unwrap().standard_error - paired).abs() < 1e-12);
+        assert_eq!(after.difference_from(&after, 10).unwrap().chance, Some(1.0));
     }
 
     #[test]

@@ -1,8 +1,14 @@
 //! Puts a comparison into one sentence, with advice that fits the run's recipe.
 
-use super::comparison::{Change, ERRORS_OF_CHANCE, Figure, Finding};
+use std::fmt;
+
+use itertools::Itertools;
+
+use super::comparison::{Change, Figure};
+use super::finding::Finding;
+use super::weighing::{Doubt, Outset, Weighing};
 use crate::Recipe;
-use crate::evaluation::Method;
+use crate::evaluation::{Method, shown_error};
 use crate::recipe::{EncoderStatistics, automatic};
 
 /// What a run without labels would need. A fifth of these images is held out, and two encoders differ on about 15 %.
@@ -12,77 +18,184 @@ pub const LABELS_NEEDED: &str =
 const COARSE: f64 = 0.05;
 /// An encoder that costs at most this share of the baseline is worth keeping at equal accuracy.
 const CHEAPER: f64 = 0.75;
+const CANNOT_TELL: &str = "m2t cannot tell whether the encoder got better";
 
 /// Returns the sentence for a run that has no accuracy.
 pub fn without_evaluations(recipe: &Recipe) -> String {
-    let cannot = "m2t cannot tell whether the encoder got better";
-    if recipe.name == automatic::NAME {
-        format!("{cannot}, because it evaluated no labelled images; {LABELS_NEEDED}")
+    let why = if recipe.name == automatic::NAME {
+        ", because it evaluated no labelled images"
     } else {
-        format!("{cannot}: that takes run.evaluate = \"light\" and labels; {LABELS_NEEDED}")
-    }
+        ": that takes run.evaluate = \"light\" and labels"
+    };
+    let (pixels, weights_pixels) = (recipe.training.pixels, recipe.run.weights_pixels);
+    let risk = if 2 * pixels <= weights_pixels {
+        format!(
+            "; it may be worse at {pixels} pixels than the untouched weights, which are made for {weights_pixels}"
+        )
+    } else {
+        String::new()
+    };
+    format!("{CANNOT_TELL}{why}{risk}; {LABELS_NEEDED}")
 }
 
 /// Returns the sentence for a run that goes on.
-pub(super) fn so_far(finding: &Finding, recipe: &Recipe) -> String {
-    let sentence = format!("at step {}, {}", finding.result.step, statement(finding, recipe));
-    with_caveat(sentence, finding)
+pub(super) fn so_far(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
+    format!(
+        "at step {}, {}",
+        weighing.knn.result.step,
+        statement(weighing, recipe)
+    )
 }
 
-pub(super) fn with_advice(finding: &Finding, recipe: &Recipe) -> String {
-    let sentence = format!("{}; {}", statement(finding, recipe), advice(finding, recipe));
-    with_caveat(sentence, finding)
+pub(super) fn with_advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
+    let (step, last_step) = (weighing.knn.result.step, weighing.circumstances.last_step);
+    let when = if step < last_step {
+        format!("the state of step {last_step} was not evaluated; at step {step}, ")
+    } else {
+        String::new()
+    };
+    format!(
+        "{when}{}; {}",
+        statement(weighing, recipe),
+        advice(weighing, recipe)
+    )
 }
 
-fn with_caveat(sentence: String, finding: &Finding) -> String {
-    match finding.caveat {
-        Some(_) => format!("{sentence}; copies among the held-out images make this comparison unreliable"),
-        None => sentence,
+fn statement(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
+    let mut clauses = vec![main_clause(weighing, recipe)];
+    if let Some(probe) = &weighing.probe
+        && let Some(difference) = probe.difference
+    {
+        let gain = 100.0 * difference.gain;
+        match (weighing.knn.change, probe.change) {
+            (Change::Better, Change::NotMeasurable) => {
+                clauses.push(format!(
+                    "a linear probe shows no measurable change ({gain:+.1} points)"
+                ));
+            }
+            (Change::NotMeasurable, Change::Better) => {
+                clauses.push(format!("a linear probe gains {gain:.1} points"));
+            }
+            _ => {}
+        }
     }
+    if let n @ 2.. = weighing.circumstances.n_choices {
+        clauses.push(format!(
+            "this state was picked as the best of {n} on the same images, so its accuracy is optimistic"
+        ));
+    }
+    clauses.extend(weighing.doubts.iter().map(Doubt::to_string));
+    clauses.iter().join("; ")
 }
 
-fn statement(finding: &Finding, recipe: &Recipe) -> String {
-    let cannot = "m2t cannot tell whether the encoder got better";
+fn main_clause(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
+    let finding = weighing.leading();
     let Some(baseline) = finding.baselines.first() else {
-        return format!("{cannot}, because its start was not evaluated");
+        return format!("{CANNOT_TELL}, because its start was not evaluated");
     };
-    let Some(error) = finding.standard_error else {
-        return format!("{cannot}, because its start was evaluated on other images or with other settings");
-    };
-    let method = match finding.method {
-        Method::Knn => "k-NN".to_owned(),
-        other => other.to_string(),
-    };
-    let figures = format!(
-        "{method} accuracy {:.1} % against {:.1} %, {:+.1} points at a standard error of {:.1}",
-        100.0 * finding.result.top1,
-        100.0 * baseline.top1,
-        100.0 * (finding.result.top1 - baseline.top1),
-        100.0 * error
-    );
+    if finding.difference.is_none() {
+        return format!(
+            "{CANNOT_TELL}, because its start was evaluated on other images or with other settings"
+        );
+    }
     let weights = format!("the untouched weights at {} pixels", baseline.pixels);
     let start = if recipe.is_from_weights() {
         &weights
     } else {
         "its random start"
     };
+    if let Some(probe) = weighing.contradiction() {
+        let [knn, probe] = [&weighing.knn, probe].map(figures);
+        return format!("k-NN and probe disagree on whether the encoder got better ({knn}; {probe})");
+    }
+    let figures = figures(finding);
     match finding.change {
-        Change::Better => format!("the encoder is better than {start} ({figures})"),
+        Change::Better if weighing.doubts.is_empty() => {
+            format!("the encoder is better than {start} ({figures})")
+        }
+        Change::Better => format!("{CANNOT_TELL}, although it scores higher than {start} ({figures})"),
         Change::NotMeasurable => format!("there is no measurable change from {start} ({figures})"),
         Change::Worse if baseline.pixels == finding.result.pixels => {
             format!("the encoder is worse than at the start ({figures})")
         }
         Change::Worse => format!("the encoder is worse: {weights} are better ({figures})"),
         Change::Unknown => format!(
-            "{cannot}, because the untouched weights were not evaluated at the size that they were made for"
+            "{CANNOT_TELL}, because the untouched weights were not evaluated at the size that they were made for"
         ),
     }
 }
 
-fn advice(finding: &Finding, recipe: &Recipe) -> String {
+fn figures(finding: &Finding<'_>) -> String {
+    let method = match finding.end.method {
+        Method::Knn => "k-NN".to_owned(),
+        other => other.to_string(),
+    };
+    let baseline = finding.baselines.first().map_or(0.0, |baseline| baseline.top1);
+    let error = finding
+        .difference
+        .and_then(|difference| shown_error(difference.standard_error));
+    format!(
+        "{method} accuracy {:.1} % against {:.1} %, {:+.1} points{}",
+        100.0 * finding.result.top1,
+        100.0 * baseline,
+        100.0 * (finding.result.top1 - baseline),
+        error.map_or_else(String::new, |error| format!(" at a standard error of {error}"))
+    )
+}
+
+impl fmt::Display for Doubt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Collapsed => write!(f, "its features have collapsed"),
+            Self::Copies => write!(
+                f,
+                "copies among the held-out images make this comparison unreliable"
+            ),
+            Self::TrainedOn => write!(
+                f,
+                "it trained on the images that judge it, which may explain the gain"
+            ),
+            Self::Guess(share) => write!(
+                f,
+                "k-NN does no better than always guessing the largest class ({:.1} %)",
+                100.0 * share
+            ),
+        }
+    }
+}
+
+impl fmt::Display for Outset {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [teacher, baseline] = [self.teacher, self.baseline].map(|figure| 100.0 * figure.top1);
+        let pixels = self.baseline.pixels;
+        let figures = format!("k-NN accuracy {teacher:.1} % against {baseline:.1} % at {pixels} pixels");
+        if self.is_teacher_ahead() {
+            write!(
+                f,
+                "the frozen teacher is ahead of the untouched weights ({figures})"
+            )
+        } else {
+            write!(
+                f,
+                "the frozen teacher is not more accurate than the untouched weights ({figures}), so try another teacher"
+            )
+        }
+    }
+}
+
+fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
+    let finding = weighing.leading();
     let result = &finding.result;
-    match (finding.change, finding.baselines.first()) {
-        (Change::Unknown, _) | (_, None) => match finding.missing_size(recipe) {
+    let weak_teacher = weighing.outset.filter(|outset| !outset.is_teacher_ahead());
+    let has = |doubt| weighing.doubts.contains(&doubt);
+    match (finding.change, finding.baselines.first(), weak_teacher) {
+        _ if weighing.contradiction().is_some() && weighing.knn.change == Change::Better => {
+            "use it to search by similarity, but not for a classifier".to_owned()
+        }
+        _ if weighing.contradiction().is_some() => {
+            "use it for a classifier, but not to search by similarity".to_owned()
+        }
+        (Change::Unknown, ..) | (_, None, _) => match finding.missing_size(recipe) {
             Some(pixels) => {
                 format!(
                     "give them to m2t import, and compare both with m2t knn, the weights with --pixels {pixels}"
@@ -90,28 +203,46 @@ fn advice(finding: &Finding, recipe: &Recipe) -> String {
             }
             None => "compare it with m2t knn --side random".to_owned(),
         },
-        (Change::Better, _) if recipe.is_from_weights() => format!("use it at {} pixels", result.pixels),
-        (Change::Better, _) => {
+        (Change::Better | Change::NotMeasurable, ..) if has(Doubt::Collapsed) => "do not use it".to_owned(),
+        (Change::Better, ..) if has(Doubt::Copies) || has(Doubt::TrainedOn) => {
+            "compare both with m2t knn --val on new images".to_owned()
+        }
+        (Change::Better, ..) if !weighing.doubts.is_empty() => {
+            "label more images of the rare classes".to_owned()
+        }
+        (Change::Better, ..) if recipe.is_from_weights() => format!("use it at {} pixels", result.pixels),
+        (Change::Better, ..) => {
             "pretrained weights may still be better, which a run with --init shows".to_owned()
         }
-        (Change::NotMeasurable, Some(baseline)) => for_no_change(finding, baseline, recipe),
-        (Change::Worse, Some(baseline)) => for_worse(result, baseline, recipe),
+        (Change::NotMeasurable, ..) if finding.resolution() > COARSE => {
+            let teacher = weak_teacher.filter(|outset| outset.teacher.top1 < outset.baseline.top1);
+            too_few(finding) + &teacher.map_or_else(String::new, |outset| format!("; {outset}"))
+        }
+        (Change::NotMeasurable | Change::Worse, _, Some(outset)) => outset.to_string(),
+        (Change::NotMeasurable, Some(baseline), None) => for_no_change(result, baseline, recipe),
+        (Change::Worse, Some(baseline), None) => for_worse(result, baseline, recipe),
     }
 }
 
-fn for_no_change(finding: &Finding, baseline: &Figure, recipe: &Recipe) -> String {
-    let measurable = ERRORS_OF_CHANCE * finding.standard_error.unwrap_or(0.0);
-    let cost = finding.result.multiply_adds / baseline.multiply_adds;
-    if measurable > COARSE {
-        format!(
-            "{} held-out images cannot reveal a difference below {:.0} points, so label more",
-            finding.n_images,
-            100.0 * measurable
-        )
-    } else if cost <= CHEAPER {
+fn too_few(finding: &Finding<'_>) -> String {
+    let images = match finding.difference.map(|difference| difference.n_draws) {
+        Some(n) if n < finding.end.n_images => {
+            format!("{} held-out images in {n} folders", finding.end.n_images)
+        }
+        _ => format!("{} held-out images", finding.end.n_images),
+    };
+    match 100.0 * finding.resolution() {
+        100.0.. => format!("{images} cannot reveal any difference, so label more"),
+        points => format!("{images} cannot reveal a difference below {points:.0} points, so label more"),
+    }
+}
+
+fn for_no_change(result: &Figure, baseline: &Figure, recipe: &Recipe) -> String {
+    let cost = result.multiply_adds / baseline.multiply_adds;
+    if cost <= CHEAPER {
         format!(
             "at {} pixels it needs {:.0} % of their computation, so use it if speed matters",
-            finding.result.pixels,
+            result.pixels,
             100.0 * cost
         )
     } else if recipe.is_from_weights() {

@@ -1,5 +1,7 @@
 //! Tests of the verdicts on measures and evaluations.
 
+mod weighing;
+
 use std::time::Duration;
 
 use super::*;
@@ -133,12 +135,12 @@ fn weights_that_begin_collapsed_point_to_the_normalisation_and_not_to_the_rate()
 }
 
 #[test]
-fn a_difference_within_two_paired_errors_is_neither_better_nor_worse() {
+fn a_difference_that_chance_explains_is_neither_better_nor_worse() {
     let start = paired(0, EncoderKind::Teacher, 224, 100..300);
     for (right, expected) in [
         (100..300, Change::NotMeasurable),
         (103..300, Change::NotMeasurable),
-        (100..303, Change::NotMeasurable),
+        (100..305, Change::NotMeasurable),
         // Six images are a difference if no other changes, but not among 100 that do.
         (100..306, Change::Better),
         (106..300, Change::Worse),

@@ -6,7 +6,7 @@
 use m2t_common::evaluation::{EncoderKind, Evaluation, EvaluationLine, Method};
 use m2t_common::measures::Measures;
 use m2t_common::report::{StepReport, TeacherPass};
-use m2t_common::verdict::{self, Comparison, Stage, Verdict};
+use m2t_common::verdict::{self, Circumstances, Comparison, Outset, Stage, Verdict};
 use m2t_common::{Recipe, Step};
 
 use crate::output::Output;
@@ -94,6 +94,12 @@ impl Core {
                 evaluation: Box::new(evaluation),
                 result,
             });
+            // The frozen teacher is the last that step 0 evaluates.
+            if line.is_same_series(EncoderKind::Frozen, Method::Knn)
+                && let Some(outset) = Outset::of(&self.evaluations.lines, &self.settings.recipe)
+            {
+                self.notify(Notice::TeacherCompared { outset });
+            }
             self.out.push(Effect::WriteEvaluation(Box::new(line)));
             if !was_below && let Some(verdict) = self.below_start() {
                 self.notify(Notice::Judged { verdict });
@@ -110,11 +116,26 @@ impl Core {
     }
 
     pub(crate) fn comparison(&self) -> Option<Comparison> {
-        verdict::compare(&self.evaluations.lines, &self.settings.recipe, self.stage())
+        verdict::compare(
+            &self.evaluations.lines,
+            &self.settings.recipe,
+            self.circumstances(),
+        )
     }
 
     fn below_start(&self) -> Option<Verdict> {
-        verdict::below_start(&self.evaluations.lines, &self.settings.recipe, self.stage())
+        verdict::below_start(
+            &self.evaluations.lines,
+            &self.settings.recipe,
+            self.circumstances(),
+        )
+    }
+
+    fn circumstances(&self) -> Circumstances {
+        Circumstances {
+            is_collapsed: self.evaluations.collapse(&self.settings.recipe).is_some(),
+            ..self.stage().into()
+        }
     }
 
     /// Returns whether the run's last state is evaluated by both methods. The probe comes second.

@@ -8,7 +8,7 @@ use m2t_common::manifest::CheckpointName;
 use m2t_common::operator_command::OperatorCommand;
 use m2t_common::pace::StepTimes;
 use m2t_common::report::{CheckpointCost, ReplacedFile};
-use m2t_common::verdict::Verdict;
+use m2t_common::verdict::{Outset, Verdict};
 use m2t_common::{DeviceId, Generation, MachineName, Step, counted};
 
 use crate::reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LossCause, RunFailure, list, start_of};
@@ -120,6 +120,8 @@ pub enum Notice {
     },
     #[error("{verdict}")]
     Judged { verdict: Verdict },
+    #[error("{outset}")]
+    TeacherCompared { outset: Outset },
     #[error("the state of step {step} could not be evaluated, training continues: {reason}")]
     EvaluationFailed {
         step: Step,

@@ -12,6 +12,7 @@ from importlib import metadata
 from ._errors import Error, InputError, Stopped
 from ._features import embed
 from ._images import image_options, is_image, load_image
+from ._predictions import Predictions, predict
 from ._preprocessing import Preprocessing
 from ._run import Run, read_metrics
 from ._teacher import save_features
@@ -21,6 +22,7 @@ from ._weights import load_encoder
 __all__ = [
     "Error",
     "InputError",
+    "Predictions",
     "Preprocessing",
     "Run",
     "Stopped",
@@ -31,6 +33,7 @@ __all__ = [
     "is_image",
     "load_encoder",
     "load_image",
+    "predict",
     "read_metrics",
     "save_features",
     "train",

@@ -39,7 +39,8 @@ class Encoder(ResNet):  # type: ignore[misc, unused-ignore]
             (hidden, n_features), n_outputs = weights["fc.0.weight"].shape, len(weights["fc.3.weight"])
             layers = nn.Linear(n_features, hidden), nn.BatchNorm1d(hidden), nn.ReLU(), nn.Linear(hidden, n_outputs)
             self.fc = nn.Sequential(*layers)
-        self.load_state_dict(weights)
+        # Those of a classifier, from m2t export --labels.
+        self.load_state_dict({name: weights[name] for name in weights if name not in ("fc.weight", "fc.bias")})
         if preprocessing is not None:
             self.preprocessing = preprocessing
 

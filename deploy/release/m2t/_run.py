@@ -52,7 +52,8 @@ class Run:
         return sorted(newest.values(), key=lambda line: line["step"])
 
     def status(self) -> dict[str, Any]:
-        """Returns the fields of `m2t status --json`. Of a run that has ended, only `phase` and `reason` remain.
+        """Returns the fields of `m2t status --json`. Of a run that has ended, `phase` and `reason` remain, and of a
+        finished one `comparison` and `verdicts`.
 
         Raises Error if the run has not ended and its coordinator does not answer.
         """
@@ -79,12 +80,14 @@ class Run:
         best: bool = False,
         side: Side | None = None,
         projector: bool = False,
+        labels: AnyPath | None = None,
     ) -> Path:
         """Writes the encoder and its card as `m2t export` does, and returns `to`.
 
-        The extension sets the format of a file. The formats `timm` and `transformers` are folders.
+        The extension sets the format of a file. The formats `timm` and `transformers` are folders. With `labels`,
+        a folder with one folder per class, it writes the classifier of `m2t.predict`.
         """
-        options = _programs.options(to=to, format=format, best=best, side=side, projector=projector)
+        options = _programs.options(to=to, format=format, best=best, side=side, projector=projector, labels=labels)
         _programs.call(["export", *options, "--", str(self.path)])
         return Path(to)
 

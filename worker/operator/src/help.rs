@@ -14,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         &["report", "metrics", "knn", "probe", "eval", "audit"],
     ),
     ("For weights", &["export", "features", "import", "checkpoint"]),
-    ("For images", &["data"]),
+    ("For images", &["data", "predict"]),
     ("For your shell", &["completions", "man"]),
 ];
 

@@ -86,6 +86,8 @@ enum Command {
     Export(TrainerArgs),
     /// Write the features of every image in a folder to a file for other tools
     Features(TrainerArgs),
+    /// Label a folder of images with a classifier that is fitted to a few labelled ones
+    Predict(TrainerArgs),
     /// Turn weights of the published implementation, torchvision or timm into a run's output folder
     Import(TrainerArgs),
 }
@@ -197,6 +199,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Probe(arguments) => arguments.run("probe"),
         Command::Export(arguments) => arguments.run("export"),
         Command::Features(arguments) => arguments.run("features"),
+        Command::Predict(arguments) => arguments.run("predict"),
         Command::Import(arguments) => arguments.run("import"),
     }
 }

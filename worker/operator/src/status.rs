@@ -7,9 +7,12 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Args;
 use m2t_common::machine_protocol::RunOutcome;
-use m2t_common::status::Status;
+use m2t_common::status::{PhaseName, Status};
+use m2t_common::verdict::{Comparison, Verdict};
 use m2t_proto::wire;
+use m2t_run_files::quality::Ending;
 use m2t_worker::endpoint::CoordinatorAddress;
+use serde::Serialize;
 
 use super::client::{connect, convert, did_not_answer, subscribe};
 use super::{CoordinatorArgs, event_loop, help, table, watch};
@@ -37,10 +40,10 @@ pub fn run(options: &StatusOptions, out: &mut impl Write) -> anyhow::Result<Exit
 
 async fn show(options: &StatusOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     if let Some(run) = &options.whom.run
-        && !options.json
         && let Some(outcome) = CoordinatorAddress::OfRun(run.clone()).outcome()
+        && (!options.json || matches!(outcome, RunOutcome::Finished | RunOutcome::Stopped))
     {
-        writeln!(out, "{}", at_rest(run, outcome)?)?;
+        writeln!(out, "{}", at_rest(run, outcome, options.json)?)?;
         return Ok(ExitCode::SUCCESS);
     }
     let coordinator = &options.whom.endpoint()?;
@@ -67,15 +70,40 @@ async fn show(options: &StatusOptions, out: &mut impl Write) -> anyhow::Result<E
     Ok(ExitCode::SUCCESS)
 }
 
+/// The fields of a status that outlast the coordinator.
+#[derive(Serialize)]
+struct StatusAtRest {
+    phase: PhaseName,
+    reason: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    comparison: Option<Comparison>,
+    verdicts: Vec<Verdict>,
+}
+
 /// Describes a run whose coordinator has ended, from its files.
-fn at_rest(run: &Path, outcome: RunOutcome) -> anyhow::Result<String> {
+fn at_rest(run: &Path, outcome: RunOutcome, as_json: bool) -> anyhow::Result<String> {
     let shown = run.to_string_lossy();
-    if outcome != RunOutcome::Finished {
-        return Ok(format!(
-            "the run in {shown} is stopped; the command that began it continues it"
-        ));
+    let mut status = StatusAtRest {
+        phase: PhaseName::Stopped,
+        reason: format!("the run in {shown} is stopped; the command that began it continues it"),
+        comparison: None,
+        verdicts: Vec::new(),
+    };
+    let mut rows = String::new();
+    if outcome == RunOutcome::Finished {
+        let ending = Ending::read(run, &shlex::try_quote(&shown)?);
+        let ending = ending.with_context(|| format!("cannot read the run in {shown}"))?;
+        rows = format!("\n{ending}");
+        status = StatusAtRest {
+            phase: PhaseName::Finished,
+            reason: format!("the run in {shown} is finished"),
+            comparison: ending.comparison,
+            verdicts: ending.verdicts,
+        };
     }
-    let ending = m2t_run_files::quality::ending(run, &shlex::try_quote(&shown)?);
-    let ending = ending.with_context(|| format!("cannot read the run in {shown}"))?;
-    Ok(format!("the run in {shown} is finished\n{ending}"))
+    Ok(if as_json {
+        serde_json::to_string(&status)?
+    } else {
+        status.reason + &rows
+    })
 }

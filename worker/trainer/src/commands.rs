@@ -8,5 +8,6 @@ pub mod encoder_options;
 pub mod features;
 pub mod measure_checkpoint;
 pub mod measure_step;
+pub mod predict;
 pub mod sample_features;
 pub mod weights;

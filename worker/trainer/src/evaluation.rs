@@ -11,6 +11,7 @@
 //! sums are exact. An offline evaluation runs this code with a group of one device.
 
 pub mod accuracy;
+pub mod calibrated;
 mod classifiers;
 pub mod folders;
 pub mod folds;
@@ -24,7 +25,7 @@ use m2t_common::evaluation::{AccuracyContext, Method, Outcomes};
 use m2t_common::recipe::{EvaluationMode, RunConfig};
 use m2t_common::sampler::{Permutation, Sample};
 use m2t_data::Index;
-use m2t_data::held_out::require_same_classes;
+use m2t_data::held_out::require_known_classes;
 use m2t_data::loader::CenterCrop;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
@@ -99,10 +100,11 @@ impl EvaluationSettings {
 }
 
 impl Evaluator {
-    /// Fails if the two folders have different classes.
+    /// Fails if the held-out images have a class that the others lack.
     pub fn new(settings: EvaluationSettings, train: &Index, held_out: &Index) -> anyhow::Result<Self> {
-        let parts = [train.labelled(), held_out.labelled()];
-        require_same_classes(&parts[0], &parts[1])?;
+        let mut parts = [train.labelled(), held_out.labelled()];
+        require_known_classes(&parts[0], &parts[1])?;
+        parts[1] = parts[1].with_classes_of(&parts[0]);
         let [memory, mut held_out] = [0, 1].map(|part| match settings.limits {
             Some(limits) => ImageSet::sampled(&parts[part], limits[part]),
             None => ImageSet::all(&parts[part]),
@@ -110,7 +112,7 @@ impl Evaluator {
         held_out.is_held_out = true;
         Ok(Self {
             n_classes: u32::try_from(parts[0].classes().count()).context("too many classes")?,
-            folders: Folders::of(&[&parts[1]]),
+            folders: Folders::of(&[&parts[0], &parts[1]]),
             classifiers: settings.classifiers,
             memory,
             held_out,

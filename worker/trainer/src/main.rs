@@ -20,6 +20,7 @@ use m2t_trainer::commands::check_gpu::{check_gpu, connect};
 use m2t_trainer::commands::classify::{ClassifyOptions, classify};
 use m2t_trainer::commands::features;
 use m2t_trainer::commands::measure_step::{GroupOptions, StepBenchOptions, measure};
+use m2t_trainer::commands::predict;
 use m2t_trainer::commands::sample_features;
 use m2t_trainer::commands::weights;
 use m2t_trainer::commands::{doctor, measure_checkpoint};
@@ -148,7 +149,7 @@ enum Command {
     MeasureCheckpoint(measure_checkpoint::CheckpointBenchOptions),
     /// Write a checkpoint's encoder or whole state for PyTorch, timm, transformers or ONNX, with a model card
     #[command(after_long_help = export::LOADING)]
-    Export(export::Export),
+    Export(weights::ExportOptions),
     /// Create a run folder with a checkpoint from weights in a file, a folder or on the Hugging Face hub
     #[command(after_long_help = import::HELP)]
     Import(import::Import),
@@ -169,6 +170,9 @@ enum Command {
     /// Write the features of every image of a folder to a safetensors or .npy file
     #[command(after_long_help = features::HELP)]
     Features(features::FeaturesOptions),
+    /// Label a folder of images with a classifier that is fitted to a few labelled ones
+    #[command(after_long_help = predict::HELP)]
+    Predict(predict::PredictOptions),
     /// Print the features of some images as a line of JSON, for `m2t report`
     #[command(hide = true)]
     SampleFeatures { request: String },
@@ -191,6 +195,7 @@ fn main() -> ExitCode {
             | Command::Import(_)
             | Command::Teacher { .. }
             | Command::Features(_)
+            | Command::Predict(_)
     );
     match catch_failure(|| run(arguments.command)).unwrap_or_else(|error| Err(error.into())) {
         Ok(()) => ExitCode::SUCCESS,
@@ -266,11 +271,15 @@ fn run(command: Command) -> anyhow::Result<()> {
             print_json(&teacher.facts)
         }
         Command::Features(options) => Ok(writeln!(Messages, "{}", features::write(&options)?)?),
+        Command::Predict(options) => match predict::write(&options)? {
+            predicted if options.json => print_json(&predicted),
+            predicted => Ok(writeln!(Messages, "{predicted}")?),
+        },
         Command::SampleFeatures { request } => {
             print_json(&sample_features::compute(&serde_json::from_str(&request)?)?)
         }
         Command::Export(order) => {
-            let exported = weights::export(&order)?;
+            let exported = order.write()?;
             if let Some(misfit) = exported.misfit {
                 m2t_program::log::write_stderr(&format!("{PROGRAM}: {misfit}"));
             }

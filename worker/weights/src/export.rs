@@ -10,16 +10,19 @@
 mod about;
 mod folder;
 mod format;
+mod head;
 mod help;
 mod model_card;
 mod onnx;
+mod places;
 mod timm;
 mod transformers;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use m2t_common::manifest::{MANIFEST_FILE, Manifest};
+use m2t_common::evaluation::EncoderKind;
+use m2t_common::manifest::Manifest;
 use m2t_common::recipe::Recipe;
 use m2t_run_files::quality;
 use safetensors::Dtype;
@@ -30,8 +33,11 @@ use crate::output_path::{self, OutputPathError};
 use crate::snapshot::{NamedBytes, Snapshot};
 use crate::{tensor_table, values};
 use about::{metadata, misfit};
+use format::Contents;
 pub use format::ExportFormat;
+pub use head::Head;
 pub use help::EXPORT as LOADING;
+use places::Places;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum ExportEncoder {
@@ -118,6 +124,8 @@ pub enum ExportError {
         "--projector needs one encoder in .safetensors, .pth or .onnx; leave it out, or choose such a format"
     )]
     NoProjector,
+    #[error("--labels adds a classifier to one encoder; leave out --what all and --projector")]
+    NoHead,
     #[error("the format {0} has its own names; leave out --names")]
     OwnNames(ExportFormat),
     #[error(
@@ -149,14 +157,24 @@ impl ExportEncoder {
     pub fn adjective(self, manifest: &Manifest) -> &'static str {
         match self {
             Self::Student => "student's",
-            Self::Teacher if manifest.recipe.training.distill.is_some() => "distilled",
-            Self::Teacher => "teacher's",
+            Self::Teacher if manifest.recipe.training.distill.is_none() => "teacher's",
+            Self::Teacher if manifest.step.0 == 0 => "untouched",
+            Self::Teacher => "distilled",
+        }
+    }
+}
+
+impl From<ExportEncoder> for EncoderKind {
+    fn from(side: ExportEncoder) -> Self {
+        match side {
+            ExportEncoder::Student => Self::Student,
+            ExportEncoder::Teacher => Self::Teacher,
         }
     }
 }
 
 impl Export {
-    fn side(&self) -> ExportEncoder {
+    pub fn side(&self) -> ExportEncoder {
         self.side.unwrap_or(ExportEncoder::Teacher)
     }
 
@@ -168,21 +186,32 @@ impl Export {
 /// Writes the export and its card, each file completely or not at all. `spec` returns what the state of a recipe
 /// consists of.
 pub fn export(export: &Export, spec: impl Fn(&Recipe) -> StateSpec) -> Result<Exported, ExportError> {
-    let format = settle_format(export)?;
-    let card = (!export.no_card)
-        .then(|| model_card::place(&export.to, format))
-        .transpose()?;
-    let folder = if export.best {
-        quality::best_folder(&export.run)?
-    } else {
-        checkpoint::find(&export.run)
-    };
-    if !folder.join(MANIFEST_FILE).is_file() && folder == export.run {
-        return Err(ExportError::NoCheckpoint { run: folder });
+    write(export, spec, Places::of(export)?, None)
+}
+
+/// Like [`export`], with the classifier that `fit` returns for the folder of the checkpoint.
+pub fn export_classifier<E: From<ExportError>>(
+    export: &Export,
+    spec: impl Fn(&Recipe) -> StateSpec,
+    fit: impl FnOnce(&Path) -> Result<Head, E>,
+) -> Result<Exported, E> {
+    if export.projector || export.what == ExportScope::All {
+        return Err(ExportError::NoHead.into());
     }
+    let places = Places::of(export)?;
+    let head = fit(&places.folder)?;
+    Ok(write(export, spec, places, Some(&head))?)
+}
+
+fn write(
+    export: &Export,
+    spec: impl Fn(&Recipe) -> StateSpec,
+    Places { format, card, folder }: Places,
+    head: Option<&Head>,
+) -> Result<Exported, ExportError> {
     let (manifest, snapshot) = checkpoint::read(&folder)?;
     let recipe = &manifest.recipe;
-    let tensors = match export.what {
+    let mut tensors = match export.what {
         ExportScope::All => snapshot.tensors.into_iter().collect(),
         _ if recipe.training.linear.is_some() => return Err(ExportError::LinearHead { checkpoint: folder }),
         ExportScope::Encoder => match encoder(recipe, &spec(recipe), snapshot, export) {
@@ -190,40 +219,26 @@ pub fn export(export: &Export, spec: impl Fn(&Recipe) -> StateSpec) -> Result<Ex
             Err(source) => return Err(ExportError::Foreign { folder, source }),
         },
     };
-    let about = metadata(&manifest, export, format);
-    let summary = summary(export, &manifest, &tensors, card.as_deref());
-    format.write(recipe, tensors, &about, &export.to)?;
+    let mut about = metadata(&manifest, export, format);
+    tensors.extend(head.into_iter().flat_map(Head::tensors));
+    about.extend(head.map(Head::about));
+    let mut summary = summary(export, &manifest, &tensors, card.as_deref());
+    summary.extend(head.map(|head| format!("\nit ends with a classifier: {}", head.expectation)));
+    let contents = Contents {
+        recipe,
+        tensors,
+        about: &about,
+        head,
+    };
+    format.write(contents, &export.to)?;
     if let Some(place) = &card {
-        let text = model_card::write(export, format, &manifest, &folder);
+        let text = model_card::write(export, format, &manifest, &folder, head);
         output_path::write_atomically(place, |file| file.write_all(text.as_bytes()))?;
     }
     Ok(Exported {
         summary,
         misfit: misfit_of(export, format, &manifest),
     })
-}
-
-/// Returns the format, after checking that it fits the place and the other options.
-fn settle_format(export: &Export) -> Result<ExportFormat, ExportError> {
-    let format = export.format.or_else(|| ExportFormat::by_ending(&export.to));
-    if format.is_some_and(ExportFormat::is_folder) {
-        folder::check_writable(&export.to)?;
-    } else {
-        output_path::check_writable(&export.to)?;
-    }
-    if export.what == ExportScope::All && (export.side.is_some() || export.names.is_some()) {
-        return Err(ExportError::AllHasNoSide);
-    }
-    let format = format.ok_or_else(|| ExportError::Format(export.to.clone()))?;
-    if export.projector && (format.is_folder() || export.what == ExportScope::All) {
-        return Err(ExportError::NoProjector);
-    }
-    match (format, export.names) {
-        (ExportFormat::Safetensors | ExportFormat::Pth, _) => Ok(format),
-        _ if export.what == ExportScope::All => Err(ExportError::OnlyEncoder(format)),
-        (_, None) | (ExportFormat::Timm, Some(NamingScheme::Timm)) => Ok(format),
-        (_, Some(_)) => Err(ExportError::OwnNames(format)),
-    }
 }
 
 /// Returns the encoder's tensors as float32, with torchvision's names and order.

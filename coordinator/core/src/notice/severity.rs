@@ -65,6 +65,8 @@ impl Notice {
                 VerdictKind::Collapsed => ("collapsed", Warning),
                 VerdictKind::BelowStart => ("below_start", Warning),
             },
+            Self::TeacherCompared { outset } if outset.is_teacher_ahead() => ("teacher_ahead", Info),
+            Self::TeacherCompared { .. } => ("teacher_not_ahead", Warning),
             Self::EvaluationFailed { .. } => ("evaluation_failed", Warning),
             Self::Attached { .. } => ("machine_attached", Info),
             Self::SlowNetwork { .. } => ("network_slow", Warning),

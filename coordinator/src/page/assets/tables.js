@@ -27,7 +27,7 @@ export function showNumbers(status) {
   tile("Images per second", at && at.images_per_second > 0 ? short(at.images_per_second) : "–", `batch of ${whole(status.world * status.batch_per_rank)}`);
   tile("Learning rate", short(at?.learning_rate), at ? `momentum ${at.parameter_momentum.toFixed(4)}` : "");
   tile("Waiting for data", at ? percent(at.data_wait) : "–", at?.bottleneck ? `slowest stage: ${at.bottleneck}` : "highest of all devices");
-  tile("Devices", `${hosting} / ${devices.length}`, `for ${status.world} ranks; minimum ${status.min_devices}`);
+  tile("Devices", `${hosting} / ${devices.length}`, `for ${status.world} ${status.world === 1 ? "rank" : "ranks"}; minimum ${status.min_devices}`);
   tile("Generation", String(status.generation), status.generation === 0 ? "none yet" : "placements of ranks so far");
   const checkpoint = status.checkpoint;
   const behind = checkpoint && at ? at.step - checkpoint.step : 0;

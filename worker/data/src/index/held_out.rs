@@ -70,8 +70,17 @@ pub fn of_run(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<In
         .with_rules(train.about.rules)
         .open(&folder)?
         .labelled();
-    require_same_classes(train, &held_out)?;
+    require_known_classes(train, &held_out)?;
     Ok(Some(held_out))
+}
+
+/// Returns where the recipe's held-out images are if they have classes that its runs cannot use, because `train` has none.
+pub fn unused_labels(recipe: &Recipe, train: &Index, cache: &Cache) -> Option<PathBuf> {
+    if train.has_labels() || recipe.run.evaluates_within_data() {
+        return None;
+    }
+    let folder = folder(train, &recipe.run.evaluate_on).ok()?;
+    open(&folder, cache).ok()?.has_labels().then_some(folder)
 }
 
 /// Whether the recipe gives a bucket's address for the held-out images.
@@ -129,12 +138,14 @@ pub fn require_labels(index: &Index) -> Result<(), HeldOutError> {
     }
 }
 
-pub fn require_same_classes(train: &Index, held_out: &Index) -> Result<(), HeldOutError> {
+/// The held-out images may lack rare classes, as long as they have two.
+pub fn require_known_classes(train: &Index, held_out: &Index) -> Result<(), HeldOutError> {
     require_labels(train)?;
     if held_out.n_class_folders() == 0 {
         return Err(HeldOutError::NoLabels(held_out.root().to_owned()));
     }
-    for (with, without) in [(train, held_out), (held_out, train)] {
+    let lacking = (!held_out.has_labels()).then_some((train, held_out));
+    for (with, without) in lacking.into_iter().chain([(held_out, train)]) {
         let known: BTreeSet<&str> = without.classes().collect();
         if let Some(class) = with
             .classes()
@@ -279,15 +290,31 @@ mod tests {
         let train = folder("train", &["cat", "dog"]);
         for (held_out, expected) in [
             (folder("less", &["cat"]), "the class dog has a folder in"),
-            (folder("other", &["cat", "emu"]), "the class dog has a folder in"),
+            (folder("other", &["cat", "emu"]), "the class emu has a folder in"),
             (
                 folder("more", &["cat", "dog", "emu"]),
                 "the class emu has a folder in",
             ),
         ] {
-            let error = require_same_classes(&train, &held_out).unwrap_err().to_string();
+            let error = require_known_classes(&train, &held_out).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
-        require_same_classes(&train, &folder("same", &["cat", "dog"])).unwrap();
+        let (all, some) = (
+            folder("all", &["ant", "cat", "dog"]),
+            folder("some", &["cat", "dog"]),
+        );
+        require_known_classes(&all, &some).unwrap();
+        let numbered = some.with_classes_of(&all);
+        assert!(
+            numbered
+                .entries()
+                .map(|entry| entry.path())
+                .eq(some.entries().map(|entry| entry.path()))
+        );
+        assert!(
+            numbered
+                .entries()
+                .all(|entry| all.classes().nth(entry.class as usize) == Some(entry.class_name))
+        );
     }
 }

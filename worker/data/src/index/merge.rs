@@ -23,11 +23,26 @@ impl Index {
         let has_class = |sample: &Sample| self.entry(*sample).class > 0;
         let n_without = self.n_samples() - all.clone().filter(has_class).count() as u64;
         let note = Note::Warning(format!(
-            "leaving out {} without a class, such as {}; to use them, move them into the folders of their classes",
+            "leaving out {} without a class, such as {}, when classes are learnt or evaluated; pretraining uses them",
             counted(n_without, "image"),
             self.columns.entry(0).below.display()
         ));
         self.only(all.filter(has_class), note)
+    }
+
+    /// Returns these images with the numbers that `all` gives its classes, which must include theirs.
+    pub fn with_classes_of(&self, all: &Self) -> Self {
+        if self.classes().eq(all.classes()) {
+            return self.clone();
+        }
+        let mut rows = Rows::default();
+        for class in all.classes() {
+            rows.class(class);
+        }
+        for sample in (0..self.n_samples()).map(Sample) {
+            add(&mut rows, self, 0, sample);
+        }
+        assemble(rows, std::slice::from_ref(self), About::clone(&self.about))
     }
 
     /// Returns the index that these samples alone would have. `why` tells of the others.

@@ -77,6 +77,7 @@ impl RunReport {
             evaluations: &self.evaluations,
             measures: &self.series.measures,
             recipe: self.recipe.as_ref().and_then(|record| record.recipe.as_ref()),
+            last_step: m2t_common::Step(self.last_step),
         }
     }
 

@@ -44,10 +44,12 @@ impl Images {
         let index = index.map_err(UsageError::of)?;
         if let Some(bound) = stored.data.as_ref().filter(|bound| **bound != index.facts()) {
             refuse!(
-                "{} differs from the data of the run in {}: {}; restore the data, or begin another run with --experiment-name",
+                "{} differs from the data of the run in {}: {}; restore the data, or begin another run with a new --output, where \
+                 --init {} keeps what this one has learnt",
                 data.display(),
                 output.display(),
-                preflight::difference(&index, output, bound)
+                preflight::difference(&index, output, bound),
+                output.display()
             );
         }
         Ok(Self {
@@ -76,14 +78,24 @@ impl Images {
         let side = self.typical_side(&recipe)?;
         recipe.run.evaluate = EvaluationMode::Light;
         let held_out = match self.find_held_out(&recipe) {
-            Ok(held_out) => held_out,
+            Ok(held_out) => {
+                if let Some(folder) = held_out::unused_labels(&recipe, &self.index, &Cache::usual()) {
+                    self.leave_unused(format!(
+                        "the labels in {} are not used, because the training images have none; afterwards, give them \
+                         to m2t knn --folds 5 or to m2t predict",
+                        folder.display()
+                    ));
+                }
+                held_out
+            }
             Err(HeldOutError::Index(error @ (IndexError::Store(_) | IndexError::Bucket(_)))) => {
                 return Err(UsageError::of(error));
             }
             Err(error) => {
-                let warning = format!("the held-out images are not used: {}", error_chain(&error));
-                write_stderr(&format!("warning: {warning}"));
-                self.unused = Some(warning);
+                self.leave_unused(format!(
+                    "the held-out images are not used: {}",
+                    error_chain(&error)
+                ));
                 HeldOut::WithinData
             }
         };
@@ -92,6 +104,11 @@ impl Images {
             side: Some(side),
             held_out,
         })
+    }
+
+    fn leave_unused(&mut self, warning: String) {
+        write_stderr(&format!("warning: {warning}"));
+        self.unused = Some(warning);
     }
 
     pub(super) fn plan(&self, recipe: &Recipe) -> Result<TrainingPlan, UsageError> {

@@ -88,6 +88,7 @@ impl Screen {
                 "stopping",
                 "after this step, with a checkpoint; a second Ctrl-C stops at once, without one",
             ),
+            (_, "teacher_ahead") => ("outlook", line.message.as_str()),
             (_, "recovered") => ("note", "training continues"),
             (_, log::UNFORMATTED) => ("trainer", line.message.as_str()),
             (_, "run_stopped" | "paused" | "ordered" | "could_be_faster" | "waiting" | "data_readable")

@@ -4,18 +4,19 @@
 //! ([`crate::evaluation`]). With folds, train and val are merged and split again, and each part is held out
 //! once. This estimate has a smaller error than that of one small val folder.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use m2t_common::evaluation::{AccuracyContext, EncoderKind, Method};
+use m2t_common::verdict::Change;
 use m2t_data::held_out::HeldOutError;
 use m2t_data::{Cache, held_out};
 use serde::Serialize;
 
 use super::data_notes;
 use super::encoder_options::EncoderOptions;
-use crate::embedding::Pass;
-use crate::evaluation::{EvaluationSettings, Evaluator, FeatureClassifier};
+use crate::embedding::{Encoder, Pass};
+use crate::evaluation::{EvaluationSettings, Evaluator, FeatureClassifier, Score};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -56,6 +57,9 @@ pub struct ClassifyOptions {
     /// Merge train and val, split them into N parts, and hold out each part once
     #[arg(long, default_value_t = 0, value_name = "N", hide_default_value = true)]
     folds: u32,
+    /// Compare with another run or model on the same images. It sees them at its own size
+    #[arg(long, value_name = "OTHER")]
+    against: Option<PathBuf>,
     #[command(flatten)]
     encoder: EncoderOptions,
 }
@@ -81,6 +85,51 @@ pub struct KnnResult {
     /// `top1` of each fold.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub folds: Vec<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub against: Option<Against>,
+}
+
+/// The comparison with another encoder.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Against {
+    /// Of the other one.
+    pub top1: f64,
+    /// Of the difference.
+    pub standard_error: f64,
+    pub change: Change,
+    pub text: String,
+}
+
+impl Against {
+    fn of(own: &Score, other: &Score, name: &Path) -> anyhow::Result<Self> {
+        let (name, n_images) = (name.display(), own.counts.n_images);
+        let difference = (n_images == other.counts.n_images)
+            .then(|| own.outcomes.difference_from(&other.outcomes, n_images));
+        let difference = difference.flatten().with_context(|| {
+            format!("{name} cannot read the same images; give both the same --bands and --range")
+        })?;
+        let (change, relation) = match difference.is_measurable(1) {
+            true if difference.gain < 0.0 => (Change::Worse, "is worse than"),
+            true if own.context.warning(n_images).is_some() => {
+                (Change::Unknown, "scores higher, perhaps by copies, than")
+            }
+            true => (Change::Better, "is better than"),
+            false => (Change::NotMeasurable, "does not differ measurably from"),
+        };
+        let top1 = other.counts.top1();
+        let text = format!(
+            "the encoder {relation} {name} ({:.1} % against {:.1} %; {n_images} images reveal a difference of {:.0} points)",
+            100.0 * own.counts.top1(),
+            100.0 * top1,
+            100.0 * difference.resolution().clamp(0.01, 1.0)
+        );
+        Ok(Self {
+            top1,
+            standard_error: difference.standard_error,
+            change,
+            text,
+        })
+    }
 }
 
 pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Result<KnnResult> {
@@ -116,13 +165,27 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
     if side == Some(EncoderKind::Random) {
         encoder.calibrate(&train)?;
     }
-    let (score, folds) = match options.folds {
-        0 => (
+    let judge = |encoder: &Encoder| match options.folds {
+        0 => Ok((
             evaluator.evaluate(&[encoder], Pass::alone())?.concat().remove(0),
             Vec::new(),
-        ),
-        n_folds => evaluator.cross_validate(encoder, n_folds as usize)?,
+        )),
+        n_folds => evaluator.cross_validate(encoder, n_folds as usize),
     };
+    let (score, folds) = judge(encoder)?;
+    drop(own);
+    let mut against = None;
+    if let Some(name) = &options.against {
+        let as_it_is = EncoderOptions {
+            best: false,
+            pixels: None,
+            ..options.encoder.clone()
+        };
+        let mut other = as_it_is.open(name, Some(EncoderKind::Teacher), false)?;
+        as_it_is.settle(&mut other.opened, &indexes)?;
+        let compared = against.insert(Against::of(&score, &judge(&other.opened.encoder)?.0, name)?);
+        tracing::info!("{}", compared.text);
+    }
     if let Some(warning) = score.context.warning(score.counts.n_images) {
         tracing::warn!("{warning}");
     }
@@ -141,5 +204,6 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
         k: knn.map(|knn| knn.k),
         temperature: knn.map(|knn| knn.temperature),
         folds,
+        against,
     })
 }

@@ -13,7 +13,6 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
-use m2t_common::evaluation::EncoderKind;
 use m2t_common::sampler::Sample;
 use m2t_data::Index;
 use m2t_torch::bytes_of;
@@ -21,7 +20,7 @@ use m2t_weights::export::ExportEncoder;
 use m2t_weights::import::frozen::ModelView;
 use m2t_weights::output_path;
 use serde_json::{Value, json};
-use tch::{Device, Kind};
+use tch::{Device, Kind, Tensor};
 
 use super::data_notes;
 use super::encoder_options::EncoderOptions;
@@ -62,13 +61,9 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
     for file in format.files(&options.to) {
         output_path::check_writable(&file)?;
     }
-    let side = match options.side {
-        ExportEncoder::Student => EncoderKind::Student,
-        ExportEncoder::Teacher => EncoderKind::Teacher,
-    };
     let mut own = options
         .encoder
-        .open(&options.run, Some(side), options.projector)?;
+        .open(&options.run, Some(options.side.into()), options.projector)?;
     let index = match options.all_images {
         true => data_notes::open_all(&options.data)?,
         false => data_notes::open_for_rows(&options.data)?,
@@ -82,7 +77,7 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
     let written = output_path::write_atomically(&options.to, |file| {
         let header = table.header(&index, 0)?;
         file.write_all(&header)?;
-        decoded = fill(file, encoder, &ImageSet::all(&index)).map(|some| index.pick(some.into_iter()));
+        decoded = fill(file, encoder, &index).map(|some| index.pick(some.into_iter()));
         // Any error removes the file. That of `fill` is reported below, with its causes.
         let decoded = decoded.as_ref().map_err(|_| io::ErrorKind::Other)?;
         table.finish(file, header.len(), decoded)
@@ -145,16 +140,25 @@ fn describe(options: &FeaturesOptions, origin: &Origin) -> (String, Value) {
 }
 
 /// Writes the features of all images that decode, and returns these images.
-fn fill(file: &mut File, encoder: &Encoder, images: &ImageSet) -> anyhow::Result<Vec<Sample>> {
+fn fill(file: &mut File, encoder: &Encoder, index: &Index) -> anyhow::Result<Vec<Sample>> {
+    for_each_rows(encoder, index, |rows| Ok(file.write_all(&bytes_of(&rows))?))
+}
+
+/// Passes on the features of all images that decode, chunk by chunk as float32 [n, d], and returns these images.
+pub(super) fn for_each_rows(
+    encoder: &Encoder,
+    index: &Index,
+    mut take: impl FnMut(Tensor) -> anyhow::Result<()>,
+) -> anyhow::Result<Vec<Sample>> {
     let mut decoded = Vec::new();
-    Pass::alone().for_each_chunk(&[images], encoder.view, |_, chunk, loaded| {
+    Pass::alone().for_each_chunk(&[&ImageSet::all(index)], encoder.view, |_, chunk, loaded| {
         let (features, _) = loaded
             .labels
             .known(&encoder.features(&loaded.images).to_device(Device::Cpu));
         decoded.extend(loaded.labels.decoded(chunk.number));
-        Ok(file.write_all(&bytes_of(&features.to_kind(Kind::Float)))?)
+        take(features.to_kind(Kind::Float))
     })?;
-    let root = images.root().display();
+    let root = index.root().display();
     ensure!(!decoded.is_empty(), "no image in {root} can be decoded");
     Ok(decoded)
 }

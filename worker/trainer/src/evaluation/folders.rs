@@ -49,9 +49,14 @@ impl Folders {
         })
     }
 
-    /// Returns a fold for each image, such that no folder has two, and each class is spread evenly. Returns `None` if no
-    /// image lies in a folder.
+    /// Returns [`Self::stratified`] folds; `None` if no image lies in a folder.
     pub fn folds(&self, entries: &[EntryRef<'_>], n_folds: usize) -> Option<Vec<usize>> {
+        let has_folders = entries.iter().any(|entry| self.find(*entry).is_some());
+        has_folders.then(|| self.stratified(entries, n_folds))
+    }
+
+    /// Returns a fold for each image, such that no folder has two, and each class is spread evenly.
+    pub fn stratified(&self, entries: &[EntryRef<'_>], n_folds: usize) -> Vec<usize> {
         let mut groups: Vec<Vec<usize>> = Vec::new();
         let mut known = HashMap::new();
         for (image, entry) in entries.iter().enumerate() {
@@ -64,9 +69,6 @@ impl Folders {
             }
             groups[group].push(image);
         }
-        if known.is_empty() {
-            return None;
-        }
         let mut folds = vec![0; entries.len()];
         let mut sizes: HashMap<u32, Vec<usize>> = HashMap::new();
         let permutation = Permutation::new(groups.len() as u64, 0, 1);
@@ -75,13 +77,13 @@ impl Folders {
             let sizes = sizes
                 .entry(entries[group[0]].class)
                 .or_insert_with(|| vec![0; n_folds]);
-            let smallest = (0..n_folds).min_by_key(|fold| sizes[*fold])?;
+            let smallest = (0..n_folds).min_by_key(|fold| sizes[*fold]).unwrap_or(0);
             sizes[smallest] += group.len();
             for image in group {
                 folds[*image] = smallest;
             }
         }
-        Some(folds)
+        folds
     }
 }
 

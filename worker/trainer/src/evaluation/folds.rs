@@ -68,7 +68,7 @@ impl Evaluator {
             copies.n_near += overlap::count_near_copies(&split(&thumbnails)?, pass.group)?;
             results.extend(
                 held.iter()
-                    .map(|image| folders.find(entries[*image]))
+                    .map(|image| (folders.find(entries[*image]), *image))
                     .zip(own.hits().iter().copied()),
             );
             folds.push(own.total().top1());
@@ -80,7 +80,13 @@ impl Evaluator {
                 folds.len()
             );
         }
+        // An order that does not depend on the encoder, so that two can be compared.
         results.sort_unstable();
+        let results = Vec::from_iter(
+            results
+                .into_iter()
+                .map(|((folder, _), is_right)| (folder, is_right)),
+        );
         let outcomes = Outcomes::new(String::new(), &results);
         let score = Score {
             method: by.method(),

@@ -61,9 +61,9 @@ pub struct RidgeErrors([i64; RIDGES.len()]);
 #[derive(Debug)]
 pub struct RidgeProbe {
     /// [D, classes].
-    weight: Tensor,
+    pub(super) weight: Tensor,
     /// `[classes]`.
-    bias: Tensor,
+    pub(super) bias: Tensor,
 }
 
 impl RidgeSums {
@@ -77,7 +77,7 @@ impl RidgeSums {
         }
     }
 
-    /// Adds images with unit-length features [n, D].
+    /// Adds images with features [n, D] of about unit length.
     pub fn add(&mut self, rows: &Tensor, classes: &[u32]) {
         let (rows, labels) = (rounded(rows), labels(classes));
         let ones = rows.new_ones([rows.size()[0]], (Kind::Double, Device::Cpu));

@@ -7,7 +7,7 @@ use m2t_common::Recipe;
 use serde_json::json;
 
 use super::about::About;
-use super::{ExportError, NamedTensor, onnx, timm, transformers};
+use super::{ExportError, Head, NamedTensor, onnx, timm, transformers};
 use crate::output_path::write_atomically;
 use crate::pth;
 use crate::safetensors_file;
@@ -35,6 +35,15 @@ pub(super) const ENDINGS: [(&str, ExportFormat); 5] = [
     (".onnx", ExportFormat::Onnx),
 ];
 
+/// What an export holds.
+pub(super) struct Contents<'a> {
+    pub(super) recipe: &'a Recipe,
+    /// Those of the head are among them.
+    pub(super) tensors: Vec<NamedTensor>,
+    pub(super) about: &'a About,
+    pub(super) head: Option<&'a Head>,
+}
+
 impl ExportFormat {
     pub fn by_ending(file: &Path) -> Option<Self> {
         let name = file.file_name()?.to_str()?;
@@ -46,13 +55,13 @@ impl ExportFormat {
         matches!(self, Self::Timm | Self::Transformers)
     }
 
-    pub(super) fn write(
-        self,
-        recipe: &Recipe,
-        tensors: Vec<NamedTensor>,
-        about: &About,
-        to: &Path,
-    ) -> Result<(), ExportError> {
+    pub(super) fn write(self, contents: Contents<'_>, to: &Path) -> Result<(), ExportError> {
+        let Contents {
+            recipe,
+            tensors,
+            about,
+            head,
+        } = contents;
         let written = match self {
             Self::Safetensors => write_atomically(to, |file| safetensors_file::write(&tensors, about, file)),
             Self::Pth => write_atomically(to, |file| {
@@ -60,10 +69,10 @@ impl ExportFormat {
                 pth::write(into, "archive", &tensors, &format!("{:#}", json!(about)))
             }),
             Self::Onnx => write_atomically(to, |file| {
-                file.write_all(&onnx::encode(&recipe.model, tensors, about))
+                file.write_all(&onnx::encode(&recipe.model, tensors, about, head))
             }),
-            Self::Timm => timm::folder(recipe, tensors)?.write(about, to),
-            Self::Transformers => transformers::folder(recipe, tensors)?.write(about, to),
+            Self::Timm => timm::folder(recipe, tensors, head)?.write(about, to),
+            Self::Transformers => transformers::folder(recipe, tensors, head)?.write(about, to),
         };
         Ok(written?)
     }

@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use m2t_common::evaluation::EvaluationLine;
+use m2t_common::evaluation::{EncoderKind, EvaluationLine, Method};
 use m2t_common::manifest::Manifest;
 use m2t_common::recipe::Framing;
 use m2t_common::recipe::{Arch, Augment, Length, TeacherNormKind};
-use m2t_common::verdict::{self, Stage};
+use m2t_common::verdict::{self, Circumstances, Stage};
 use m2t_common::{Step, counted};
 use m2t_run_files::imported::{ImportRecord, model_name};
-use m2t_run_files::{MetricsLine, Warnings, evaluations};
+use m2t_run_files::{MeasureSeries, MetricsLine, Warnings, evaluations};
 
 use super::about::CARD_BEGINNING;
 use super::folder::CARD;
 use super::format::ENDINGS;
-use super::{Export, ExportFormat, ExportScope};
+use super::{Export, ExportFormat, ExportScope, Head};
 use crate::output_path::{self, OutputPathError};
 
 /// Returns the path of a file's card: the file with the extension `.md`, or with `.md` after its own
@@ -55,7 +55,13 @@ fn card_owner(card: &Path) -> Result<Option<String>, OutputPathError> {
 }
 
 /// Returns the card. The run's files may be missing, because a checkpoint may have been copied away from them.
-pub(super) fn write(export: &Export, format: ExportFormat, manifest: &Manifest, checkpoint: &Path) -> String {
+pub(super) fn write(
+    export: &Export,
+    format: ExportFormat,
+    manifest: &Manifest,
+    checkpoint: &Path,
+    head: Option<&Head>,
+) -> String {
     let run = m2t_run_files::checkpoints::run_of(checkpoint);
     // A folder may be named `.`.
     let to = export.to.canonicalize().unwrap_or_else(|_| export.to.clone());
@@ -84,13 +90,16 @@ pub(super) fn write(export: &Export, format: ExportFormat, manifest: &Manifest, 
     };
     let (origin, loading) = (
         origin(manifest, imported.as_ref()),
-        loading(export, format, &file, arch),
+        match head {
+            Some(head) => head.loading(format, &file, arch),
+            None => loading(export, format, &file, arch),
+        },
     );
-    let results = run.and_then(|run| results(run, manifest));
+    let results = run.and_then(|run| results(run, manifest, export.best));
     let results = results.unwrap_or_else(|| "The run's metrics were not beside the checkpoint.\n".to_owned());
     let note = super::misfit_of(export, format, manifest)
         .map_or_else(String::new, |why| format!("\nNote: {why}.\n"));
-    let note = note + space(export, manifest);
+    let note = note + head.map_or_else(|| space(export, manifest), |_| "");
     let Augment { mean, std, .. } = manifest.recipe.augment;
     let pixels = manifest.recipe.training.pixels;
     let resize = Framing::USUAL.resized_side(pixels);
@@ -201,12 +210,14 @@ fn origin(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {
 }
 
 /// Returns the verdict on the checkpoint, and a table of the run's newest metrics and evaluations up to its step; `None`
-/// if there are none.
-fn results(run: &Path, manifest: &Manifest) -> Option<String> {
+/// if there are none. `is_picked` says that the checkpoint was chosen for its accuracy.
+fn results(run: &Path, manifest: &Manifest, is_picked: bool) -> Option<String> {
     let upto = manifest.step;
     let (mut metrics, mut skipped) = (None, Warnings::default());
+    let mut measures = MeasureSeries::default();
     let _ = MetricsLine::each(run, &mut skipped, |line| {
         if line.step <= upto.0 {
+            measures.add(line);
             metrics = Some((line.step, line.loss, line.learning_rate));
         }
     });
@@ -216,7 +227,15 @@ fn results(run: &Path, manifest: &Manifest) -> Option<String> {
         rows.extend(rate.map(|rate| format!("| learning rate | {step} | {rate:.6} |\n")));
     }
     let mut lines = evaluations(run, &mut skipped).unwrap_or_default();
-    let worth = worth(&lines, manifest);
+    let is_choice = |line: &&EvaluationLine| {
+        is_picked && line.step > Step(0) && line.is_same_series(EncoderKind::Teacher, Method::Knn)
+    };
+    let circumstances = Circumstances {
+        is_collapsed: measures.is_collapsed(&manifest.recipe),
+        n_choices: lines.iter().filter(is_choice).count(),
+        ..Stage::Ended.into()
+    };
+    let worth = worth(&lines, manifest, circumstances);
     lines.retain(|line| line.step <= upto);
     let name = |line: &EvaluationLine| line.encoder_name(manifest.recipe.result_name());
     let key = |line: &EvaluationLine| (line.encoder, name(line), line.method);
@@ -236,10 +255,10 @@ fn results(run: &Path, manifest: &Manifest) -> Option<String> {
 }
 
 /// Returns a list that compares the checkpoint's teacher with what the run began with.
-fn worth(evaluations: &[EvaluationLine], manifest: &Manifest) -> String {
+fn worth(evaluations: &[EvaluationLine], manifest: &Manifest, circumstances: Circumstances) -> String {
     let compared = |line: &&EvaluationLine| [Step(0), manifest.step].contains(&line.step);
     let lines: Vec<EvaluationLine> = evaluations.iter().filter(compared).cloned().collect();
-    let Some(comparison) = verdict::compare(&lines, &manifest.recipe, Stage::Ended) else {
+    let Some(comparison) = verdict::compare(&lines, &manifest.recipe, circumstances) else {
         return match manifest.step {
             Step(0) => "This is the state before the first step: training has not changed it.\n\n".to_owned(),
             step => {

@@ -1,4 +1,5 @@
-//! An encoder as a graph of ONNX: normalised `images` [N, 3, H, W] to `features` [N, d], for any N, H and W.
+//! An encoder as a graph of ONNX: normalised `images` [N, 3, H, W] to `features` [N, d], for any N, H and W. A classifier
+//! gives `logits` [N, classes] instead.
 //!
 //! BatchNorm is not folded into the convolutions. Runtimes do so when they load the file.
 
@@ -8,12 +9,13 @@ use m2t_common::recipe::{BlockShape, ConvShape, Model, Stem};
 use prost::Message;
 use safetensors::Dtype;
 
-use super::NamedTensor;
 use super::about::About;
+use super::{Head, NamedTensor};
 use messages::{Attribute, Entry, FLOAT, Graph, ModelFile, Node, OperatorSet, Side, Tensor, ValueInfo};
 
 const INPUT: &str = "images";
 const OUTPUT: &str = "features";
+const LOGITS: &str = "logits";
 /// Operators and file format of ONNX 1.12, which runtimes have read since 2022.
 const OPERATOR_SET: i64 = 17;
 const IR_VERSION: i64 = 8;
@@ -21,7 +23,12 @@ const IR_VERSION: i64 = 8;
 const EPSILON: f32 = 1e-5;
 
 /// Returns the bytes of the file. `tensors` are float32, with torchvision's names.
-pub(super) fn encode(model: &Model, tensors: Vec<NamedTensor>, about: &About) -> Vec<u8> {
+pub(super) fn encode(
+    model: &Model,
+    tensors: Vec<NamedTensor>,
+    about: &About,
+    head: Option<&Head>,
+) -> Vec<u8> {
     let has_projector = about.contains_key("projector");
     let width = if has_projector {
         model.low_dim.into()
@@ -39,13 +46,18 @@ pub(super) fn encode(model: &Model, tensors: Vec<NamedTensor>, about: &About) ->
         raw_data: tensor.bytes,
     });
     let images = [Side::free("N"), Side::fixed(3), Side::free("H"), Side::free("W")];
-    let features = [Side::free("N"), Side::fixed(width)];
+    let mut nodes = Nodes::of(model, has_projector);
+    let (output, width) = match head {
+        Some(head) => (nodes.linear(OUTPUT, "fc", LOGITS), head.classes.len() as i64),
+        None => (OUTPUT.to_owned(), width),
+    };
+    let rows = [Side::free("N"), Side::fixed(width)];
     let graph = Graph {
-        node: Nodes::of(model, has_projector).0,
+        node: nodes.0,
         name: model.arch.to_string(),
         initializer: initializer.collect(),
         input: vec![ValueInfo::floats(INPUT, images.into())],
-        output: vec![ValueInfo::floats(OUTPUT, features.into())],
+        output: vec![ValueInfo::floats(&output, rows.into())],
     };
     // `format` describes files of tensors.
     let about = about.iter().filter(|(key, _)| **key != "format");

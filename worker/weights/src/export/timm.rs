@@ -7,10 +7,14 @@ use serde_json::json;
 
 use super::about::PUBLISHED_CHANNELS;
 use super::folder::{CONFIG, ModelFolder};
-use super::{ExportError, ExportFormat, NamedTensor};
+use super::{ExportError, ExportFormat, Head, NamedTensor};
 
 /// Fails if timm cannot build the network.
-pub(super) fn folder(recipe: &Recipe, tensors: Vec<NamedTensor>) -> Result<ModelFolder, ExportError> {
+pub(super) fn folder(
+    recipe: &Recipe,
+    tensors: Vec<NamedTensor>,
+    head: Option<&Head>,
+) -> Result<ModelFolder, ExportError> {
     let model = &recipe.model;
     let lacks = |setting| ExportError::NoSuchNetwork {
         library: ExportFormat::Timm,
@@ -24,9 +28,10 @@ pub(super) fn folder(recipe: &Recipe, tensors: Vec<NamedTensor>) -> Result<Model
     }
     let pixels = recipe.training.pixels;
     let pooled = pixels.div_ceil(32);
-    let config = json!({
+    let n_classes = head.map_or(0, |head| head.classes.len());
+    let mut config = json!({
         "architecture": model.arch.to_string(),
-        "num_classes": 0,
+        "num_classes": n_classes,
         "num_features": model.feature_width(),
         "pretrained_cfg": {
             "input_size": [3, pixels, pixels],
@@ -36,12 +41,15 @@ pub(super) fn folder(recipe: &Recipe, tensors: Vec<NamedTensor>) -> Result<Model
             "crop_mode": "center",
             "mean": recipe.augment.mean,
             "std": recipe.augment.std,
-            "num_classes": 0,
+            "num_classes": n_classes,
             "pool_size": [pooled, pooled],
             "first_conv": "conv1",
             "classifier": "fc",
         },
     });
+    if let Some(head) = head {
+        config["label_names"] = json!(head.classes);
+    }
     let configs = vec![(CONFIG, config)];
     Ok(ModelFolder { tensors, configs })
 }

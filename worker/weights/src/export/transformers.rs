@@ -1,4 +1,4 @@
-//! An encoder as a `ResNetModel` of transformers, with its image processor.
+//! An encoder as a `ResNetModel` of transformers, or as a `ResNetForImageClassification`, with its image processor.
 
 use m2t_common::Recipe;
 use m2t_common::recipe::Framing;
@@ -6,13 +6,17 @@ use m2t_common::recipe::{BlockKind, Stem};
 use serde_json::{Value, json};
 
 use super::folder::{CONFIG, ModelFolder, PREPROCESSOR};
-use super::{ExportError, ExportFormat, NamedTensor};
+use super::{ExportError, ExportFormat, Head, NamedTensor};
 
 /// Pillow's number for the filter.
 const BILINEAR: u8 = 2;
 
 /// Fails if transformers cannot build the network.
-pub(super) fn folder(recipe: &Recipe, tensors: Vec<NamedTensor>) -> Result<ModelFolder, ExportError> {
+pub(super) fn folder(
+    recipe: &Recipe,
+    tensors: Vec<NamedTensor>,
+    head: Option<&Head>,
+) -> Result<ModelFolder, ExportError> {
     let model = &recipe.model;
     if model.stem != Stem::Imagenet {
         return Err(ExportError::NoSuchNetwork {
@@ -21,7 +25,7 @@ pub(super) fn folder(recipe: &Recipe, tensors: Vec<NamedTensor>) -> Result<Model
         });
     }
     let shape = model.arch.shape();
-    let config = json!({
+    let mut config = json!({
         "architectures": ["ResNetModel"],
         "model_type": "resnet",
         "num_channels": 3,
@@ -36,8 +40,19 @@ pub(super) fn folder(recipe: &Recipe, tensors: Vec<NamedTensor>) -> Result<Model
         "downsample_in_first_stage": false,
         "downsample_in_bottleneck": false,
     });
+    if let Some(head) = head {
+        config["architectures"] = json!(["ResNetForImageClassification"]);
+        for (number, class) in head.classes.iter().enumerate() {
+            config["id2label"][number.to_string()] = json!(class);
+            config["label2id"][class] = json!(number);
+        }
+    }
+    let backbone = if head.is_some() { "resnet." } else { "" };
     let rename = |(name, tensor): NamedTensor| {
-        let name = translated(&name).expect("an encoder has torchvision's names");
+        let name = match name.strip_prefix("fc.") {
+            Some(part) => format!("classifier.1.{part}"),
+            None => backbone.to_owned() + &translated(&name).expect("an encoder has torchvision's names"),
+        };
         (name, tensor)
     };
     Ok(ModelFolder {

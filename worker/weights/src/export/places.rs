@@ -1,0 +1,57 @@
+//! What an export reads and where it writes, checked before any work is done.
+
+use std::path::PathBuf;
+
+use m2t_common::manifest::MANIFEST_FILE;
+use m2t_run_files::quality;
+
+use super::{Export, ExportError, ExportFormat, ExportScope, NamingScheme, folder, model_card};
+use crate::{checkpoint, output_path};
+
+pub(super) struct Places {
+    pub(super) format: ExportFormat,
+    pub(super) card: Option<PathBuf>,
+    /// Of the checkpoint.
+    pub(super) folder: PathBuf,
+}
+
+impl Places {
+    pub(super) fn of(export: &Export) -> Result<Self, ExportError> {
+        let format = settle_format(export)?;
+        let card = (!export.no_card)
+            .then(|| model_card::place(&export.to, format))
+            .transpose()?;
+        let folder = if export.best {
+            quality::best_folder(&export.run)?
+        } else {
+            checkpoint::find(&export.run)
+        };
+        if !folder.join(MANIFEST_FILE).is_file() && folder == export.run {
+            return Err(ExportError::NoCheckpoint { run: folder });
+        }
+        Ok(Self { format, card, folder })
+    }
+}
+
+/// Returns the format, after checking that it fits the place and the other options.
+fn settle_format(export: &Export) -> Result<ExportFormat, ExportError> {
+    let format = export.format.or_else(|| ExportFormat::by_ending(&export.to));
+    if format.is_some_and(ExportFormat::is_folder) {
+        folder::check_writable(&export.to)?;
+    } else {
+        output_path::check_writable(&export.to)?;
+    }
+    if export.what == ExportScope::All && (export.side.is_some() || export.names.is_some()) {
+        return Err(ExportError::AllHasNoSide);
+    }
+    let format = format.ok_or_else(|| ExportError::Format(export.to.clone()))?;
+    if export.projector && (format.is_folder() || export.what == ExportScope::All) {
+        return Err(ExportError::NoProjector);
+    }
+    match (format, export.names) {
+        (ExportFormat::Safetensors | ExportFormat::Pth, _) => Ok(format),
+        _ if export.what == ExportScope::All => Err(ExportError::OnlyEncoder(format)),
+        (_, None) | (ExportFormat::Timm, Some(NamingScheme::Timm)) => Ok(format),
+        (_, Some(_)) => Err(ExportError::OwnNames(format)),
+    }
+}
