@@ -203,7 +203,7 @@ fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
             }
             None => "compare it with m2t knn --side random".to_owned(),
         },
-        (Change::Better | Change::NotMeasurable, ..) if has(Doubt::Collapsed) => "do not use it".to_owned(),
+        (Change::Better, ..) if has(Doubt::Collapsed) => "do not use it".to_owned(),
         (Change::Better, ..) if has(Doubt::Copies) || has(Doubt::TrainedOn) => {
             "compare both with m2t knn --val on new images".to_owned()
         }
@@ -219,6 +219,7 @@ fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
             too_few(finding) + &teacher.map_or_else(String::new, |outset| format!("; {outset}"))
         }
         (Change::NotMeasurable | Change::Worse, _, Some(outset)) => outset.to_string(),
+        (Change::NotMeasurable, ..) if has(Doubt::Collapsed) => "do not use it".to_owned(),
         (Change::NotMeasurable, Some(baseline), None) => for_no_change(result, baseline, recipe),
         (Change::Worse, Some(baseline), None) => for_worse(result, baseline, recipe),
     }

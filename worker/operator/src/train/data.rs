@@ -77,7 +77,7 @@ impl Images {
     pub(super) fn survey(&mut self, mut recipe: Recipe) -> Result<DataFacts, UsageError> {
         let side = self.typical_side(&recipe)?;
         recipe.run.evaluate = EvaluationMode::Light;
-        let held_out = match self.find_held_out(&recipe) {
+        let mut held_out = match self.find_held_out(&recipe) {
             Ok(held_out) => {
                 if let Some(folder) = held_out::unused_labels(&recipe, &self.index, &Cache::usual()) {
                     self.leave_unused(format!(
@@ -99,6 +99,13 @@ impl Images {
                 HeldOut::WithinData
             }
         };
+        if let (HeldOut::WithinData, Some(name)) = (held_out, classes::named_unlabelled(&self.index)) {
+            self.leave_unused(format!(
+                "no accuracy is measured, because the folder {name} is no class; afterwards, give the labelled images to \
+                 m2t knn --folds 5 or to m2t predict"
+            ));
+            held_out = HeldOut::None;
+        }
         Ok(DataFacts {
             n_samples: self.index.n_samples(),
             side: Some(side),
