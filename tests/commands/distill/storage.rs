@@ -23,7 +23,7 @@ fn with_cached_features_a_teacher_costs_no_requests() {
             // An epoch has 8 steps. An image in the cache of buckets would need no request.
             let line = format!("{TRAIN} {option} --output {run} --set run.measured_images=0")
                 .replace("set/train", &data);
-            fixture.run(&format!("{variables}{line} --set steps=8"), 0);
+            fixture.run(&format!("M2T_CACHE=cache {variables}{line} --set steps=8"), 0);
             let before = s3.proxy.n_requests();
             fixture.run(
                 &format!("M2T_CACHE= {variables}{line} --set steps=24 --extend"),

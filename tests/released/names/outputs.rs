@@ -52,7 +52,7 @@ const BY_CHANCE: [&str; 7] = [
     ".nccl.",
 ];
 
-/// A run that has evaluated its encoders, and is paused.
+/// A run that has evaluated its encoders, has a verdict, and is paused.
 pub(super) struct Run {
     _processes: [Process; 2],
     folder: Folder,
@@ -63,8 +63,10 @@ pub(super) struct Run {
 impl Run {
     pub(super) fn start() -> Self {
         let folder = Folder::of_oldest_release();
+        // These rates ruin the encoder, so that the status has a verdict.
         let coordinator = folder.start(
             "m2t-coordinator --experiment tiny.toml --set epochs=10000 --set run.evaluate_every=1 \
+             --set lr256=10 --set weight_decay=0.05 --set parameter_momentum=0.5 \
              --set run.keep_checkpoints=1000 --data data/train --output outputs/run --start-devices 1 --listen 127.0.0.1:0",
         );
         let page = page_of(&coordinator);
@@ -76,11 +78,20 @@ impl Run {
             folder,
             page,
         };
-        run.wait_for("the evaluation of an epoch", |status| {
-            status["evaluations"][0]["epoch"].as_u64() > Some(0)
+        let is_judged = |status: &Value| {
+            status["evaluations"][0]["epoch"].as_u64() > Some(0) && status["verdicts"][0].is_object()
+        };
+        // A verdict may pass before the run has paused.
+        wait_for("a pause with a verdict", || {
+            run.wait_for("a verdict on an epoch", is_judged);
+            run.folder.run("m2t pause --coordinator outputs/run");
+            run.wait_for("the pause", |status| status["phase"] == "paused");
+            if is_judged(&run.get("/api/status")) {
+                return Some(());
+            }
+            run.folder.run("m2t resume --coordinator outputs/run");
+            None
         });
-        run.folder.run("m2t pause --coordinator outputs/run");
-        run.wait_for("the pause", |status| status["phase"] == "paused");
         run
     }
 

@@ -1,6 +1,6 @@
 //! Reads a vision transformer: ViT, DINOv2 or DINOv3.
 //!
-//! Each layout is first translated to the names of transformers 4, and described by a [`VitConfig`], which says what no
+//! Each layout is first translated to the names of transformers 4, and described by a `VitConfig`, which says what no
 //! tensor shows. Every tensor of the file must be used, or be known not to matter.
 
 mod config;
