@@ -81,6 +81,9 @@ def the_table_has_no_formula_and_replaces_no_other_file():
     for _ in range(2):
         said = command(*line, "predictions.csv")
     assert "3 images; no class for 1" in said and "by cross-validation" in said, said
+    assert "copies" not in said, said
+    shutil.copy(Path("few", NAMES[0], "0.png"), Path("few", NAMES[0], "again.png"))
+    assert "copies make up 1 of the 13" in command(*line, "predictions.csv")
     with open("predictions.csv", newline="") as file:
         assert not any(cell.startswith(tuple("=+-@")) for row in csv.reader(file) for cell in row)
     Path("labels.csv").write_text("file,class,confidence\n")

@@ -102,7 +102,8 @@ pub struct Against {
 
 impl Against {
     fn of(own: &Score, other: &Score, name: &Path) -> anyhow::Result<Self> {
-        let (name, n_images) = (name.display(), own.counts.n_images);
+        let name = name.display();
+        let n_images = own.counts.n_images;
         let difference = (n_images == other.counts.n_images)
             .then(|| own.outcomes.difference_from(&other.outcomes, n_images));
         let difference = difference.flatten().with_context(|| {

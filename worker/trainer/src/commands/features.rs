@@ -24,7 +24,7 @@ use tch::{Device, Kind, Tensor};
 
 use super::data_notes;
 use super::encoder_options::EncoderOptions;
-use crate::embedding::{Encoder, ImageSet, Origin, Pass};
+use crate::embedding::{ChunkImages, Encoder, ImageSet, Origin, Pass};
 pub use help::FEATURES as HELP;
 use table::{FeaturesFormat, FeaturesTable};
 
@@ -141,14 +141,14 @@ fn describe(options: &FeaturesOptions, origin: &Origin) -> (String, Value) {
 
 /// Writes the features of all images that decode, and returns these images.
 fn fill(file: &mut File, encoder: &Encoder, index: &Index) -> anyhow::Result<Vec<Sample>> {
-    for_each_rows(encoder, index, |rows| Ok(file.write_all(&bytes_of(&rows))?))
+    for_each_rows(encoder, index, |rows, _| Ok(file.write_all(&bytes_of(&rows))?))
 }
 
 /// Passes on the features of all images that decode, chunk by chunk as float32 [n, d], and returns these images.
 pub(super) fn for_each_rows(
     encoder: &Encoder,
     index: &Index,
-    mut take: impl FnMut(Tensor) -> anyhow::Result<()>,
+    mut take: impl FnMut(Tensor, &ChunkImages) -> anyhow::Result<()>,
 ) -> anyhow::Result<Vec<Sample>> {
     let mut decoded = Vec::new();
     Pass::alone().for_each_chunk(&[&ImageSet::all(index)], encoder.view, |_, chunk, loaded| {
@@ -156,7 +156,7 @@ pub(super) fn for_each_rows(
             .labels
             .known(&encoder.features(&loaded.images).to_device(Device::Cpu));
         decoded.extend(loaded.labels.decoded(chunk.number));
-        take(features.to_kind(Kind::Float))
+        take(features.to_kind(Kind::Float), &loaded)
     })?;
     let root = index.root().display();
     ensure!(!decoded.is_empty(), "no image in {root} can be decoded");

@@ -2,6 +2,7 @@
 
 mod table;
 
+use std::collections::HashSet;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -98,10 +99,20 @@ impl Labelled {
 
     pub(super) fn fit(&self, encoder: &Encoder) -> anyhow::Result<Classifier> {
         let mut chunks = Vec::new();
-        let decoded = for_each_rows(encoder, &self.0, |rows| {
+        let mut distinct: HashSet<i64> = HashSet::new();
+        let decoded = for_each_rows(encoder, &self.0, |rows, loaded| {
             chunks.push(rows);
+            distinct.extend(loaded.hashes.iter().flatten());
             Ok(())
         })?;
+        if let n_copies @ 1.. = decoded.len() - distinct.len() {
+            tracing::warn!(
+                "{}: accuracy and confidence may be too high, because copies make up {n_copies} of the {} labelled \
+                 images; remove the copies",
+                self.0.root().display(),
+                decoded.len()
+            );
+        }
         let entries = Vec::from_iter(decoded.into_iter().map(|sample| self.0.entry(sample)));
         let classes = Vec::from_iter(entries.iter().map(|entry| entry.class));
         let names = Vec::from_iter(self.0.classes().map(str::to_owned));
@@ -159,7 +170,7 @@ pub fn write(options: &PredictOptions) -> anyhow::Result<Predicted> {
         .settle(&mut own.opened, &[labelled.index(), &images])?;
     let Classifier { probe, expectation } = labelled.fit(&own.opened.encoder)?;
     let mut answers = Vec::new();
-    let decoded = for_each_rows(&own.opened.encoder, &images, |rows| {
+    let decoded = for_each_rows(&own.opened.encoder, &images, |rows, _| {
         answers.extend(probe.classify(&rows));
         Ok(())
     })?;
