@@ -68,7 +68,7 @@ async fn listen(opened: OpenedRun, args: &Args) -> anyhow::Result<RunOutcome> {
     let stop = stop_on_signal(args)?;
     let listeners = Listeners::bind(args).await?;
     let greeting = opened
-        .startup_message(args, &listeners)
+        .announce(args, &listeners)
         .context("could not read the listening address")?;
     // Scripts that pass port 0 read the port from the last line.
     writeln!(m2t_program::log::Messages, "{greeting}")?;

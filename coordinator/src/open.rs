@@ -278,10 +278,12 @@ impl OpenedRun {
         mirror.start(None, &self.history)?.finish()
     }
 
-    /// Writes the addresses of a coordinator that listens on `address` to the output folder.
-    pub(crate) fn announce(&self, address: SocketAddr) {
-        let listening = CoordinatorFile::Listening(addresses(address));
+    /// Writes the coordinator's addresses to the output folder, and then returns the message that it listens. Whoever has
+    /// read the message can therefore reach it through the folder.
+    pub fn announce(&self, args: &Args, listeners: &crate::Listeners) -> std::io::Result<String> {
+        let listening = CoordinatorFile::Listening(addresses(listeners.grpc.local_addr()?));
         self.output.announce(Some(&listening));
+        self.startup_message(args, listeners)
     }
 }
 

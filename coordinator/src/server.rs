@@ -47,7 +47,6 @@ pub async fn serve(
 ) -> anyhow::Result<RunOutcome> {
     let address = listeners.grpc.local_addr();
     let address = address.context("could not read the listening address")?;
-    opened.announce(address);
     // Handles are weak, so the driver ends with this function at the latest.
     let (queue, commands) = mpsc::channel(QUEUE);
     let handle = DriverHandle(queue.downgrade());

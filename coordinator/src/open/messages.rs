@@ -45,7 +45,7 @@ impl OpenedRun {
     }
 
     /// Returns the text that is printed at the start: the run in a few lines, and how to join it.
-    pub fn startup_message(&self, args: &Args, listeners: &Listeners) -> io::Result<String> {
+    pub(super) fn startup_message(&self, args: &Args, listeners: &Listeners) -> io::Result<String> {
         let address = listeners.grpc.local_addr()?;
         if is_brief() && address.ip().is_loopback() {
             return self.brief_message(address, listeners);
