@@ -16,6 +16,8 @@ pub use outcomes::Outcomes;
 
 /// From this share of copies among the held-out images on, an accuracy gets a warning. Public data sets have a few.
 const MANY_COPIES: f64 = 0.05;
+/// The same for images in several classes.
+const MANY_AMBIGUOUS: f64 = 0.01;
 
 /// The encoder that is evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
@@ -88,9 +90,24 @@ pub struct AccuracyContext {
     /// Held-out images that are copies or near copies of images on which the classifier is based.
     #[serde(default)]
     pub n_copies: u64,
+    /// Images that the evaluation found in more than one class, with the same pixels.
+    #[serde(default)]
+    pub n_in_several_classes: u64,
 }
 
 impl AccuracyContext {
+    /// Returns [`Self::warning`], and one if the labels contradict each other.
+    pub fn warnings(&self, n_images: u64) -> Vec<String> {
+        let n = self.n_in_several_classes;
+        let ambiguity = (share(n, n_images) >= MANY_AMBIGUOUS).then(|| {
+            format!(
+                "the accuracy is too low: the labels put {} into several classes; give each image one class",
+                crate::counted(n, "image")
+            )
+        });
+        self.warning(n_images).into_iter().chain(ambiguity).collect()
+    }
+
     /// Returns a sentence if so many of the `n_images` held-out images are copies that their accuracy means little.
     pub fn warning(&self, n_images: u64) -> Option<String> {
         (share(self.n_copies, n_images) >= MANY_COPIES).then(|| {

@@ -226,6 +226,8 @@ pub struct GroupSpec {
     pub start_from: StateSource,
     /// Digest of the state in the checkpoint to start from, if the journal has one.
     pub start_digest: Option<String>,
+    /// Whether an earlier generation has evaluated the state of step 0.
+    pub is_start_evaluated: bool,
     /// `None` until the first device has created it.
     pub rendezvous: Option<Rendezvous>,
     pub stop_request: StopRequest,

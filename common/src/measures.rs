@@ -14,6 +14,21 @@ pub const FEATURE_SPREAD: &str = "feature_spread";
 /// RankMe (arXiv 2210.02885) of the teacher's features: the exponential of the entropy of their singular values,
 /// divided by their sum. It lies between 1 and the number of features or images.
 pub const EFFECTIVE_RANK: &str = "effective_rank";
+/// Of a distillation: the share of the frozen teacher's nearest neighbours that the encoder finds too, among images that it
+/// does not train on. An image's neighbours are the nearest tenth of these images.
+pub const TEACHER_NEIGHBOURS: &str = "teacher_neighbours";
+/// The standard error of that share. At step 0, it is the largest of all sizes.
+pub const TEACHER_NEIGHBOURS_ERROR: &str = "teacher_neighbours_error";
+
+/// Names the same share of the untouched weights at another size than the run's. Only step 0 has it.
+pub fn teacher_neighbours_at(pixels: u32) -> String {
+    format!("{TEACHER_NEIGHBOURS}_at_{pixels}")
+}
+
+/// Whether a measure has a course that is worth showing. The others only serve a verdict.
+pub fn is_shown(name: &str) -> bool {
+    name == TEACHER_NEIGHBOURS || !name.starts_with(TEACHER_NEIGHBOURS)
+}
 
 /// Returns a measure for people: `feature spread 0.612`.
 pub fn describe(name: &str, value: f64) -> String {

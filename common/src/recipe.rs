@@ -68,7 +68,8 @@ pub use resnet::{Arch, BlockKind, BlockShape, ConvShape, ResnetShape, SizedConv}
 pub use resolve::{load, resolve, resolve_with_origins};
 pub use resolved::{ResolvedEntry, ResolvedRecipe};
 pub use run_config::{
-    EvaluationMode, LedgerDetail, MAX_SKIPPED_STEPS, MixedArithmetic, OnNotFinite, REPLACED_LIMIT, RunConfig,
+    EvaluationMode, LEAST_COMPARED, LedgerDetail, MAX_SKIPPED_STEPS, MixedArithmetic, OnNotFinite,
+    REPLACED_LIMIT, RunConfig, USUAL_FOLDS,
 };
 pub use teacher_norm::TeacherNormKind;
 pub use warm_start::{EncoderStatistics, WarmStart};
@@ -213,6 +214,9 @@ pub struct Training {
     pub threads_per_device: u32,
     /// Seed of initialisation, sample order and augmentation.
     pub seed: u64,
+    /// Images of the data set that no step trains on, so that they can judge the run.
+    #[serde(default, skip_serializing_if = "crate::sampler::is_zero")]
+    pub kept_out: u64,
     /// How the residual blocks of a random encoder begin.
     #[serde(default, skip_serializing_if = "InitialBlocks::is_random")]
     pub initial_blocks: InitialBlocks,
@@ -245,6 +249,8 @@ pub enum PlanError {
         "the data set has {n_samples} images, fewer than one global batch of {batch}; choose a smaller batch with --set batch=N, or give more data"
     )]
     NoFullBatch { n_samples: u64, batch: u64 },
+    #[error("`kept_out` leaves less than one global batch of the {0} images; lower it")]
+    TooManyKeptOut(u64),
     #[error(
         "the warm-up of {warmup_steps} steps is longer than the run of {total_steps} steps; lower `warmup_epochs` or train longer"
     )]
@@ -326,10 +332,14 @@ impl Recipe {
         let sampler = DistributedSampler {
             seed: training.seed,
             n_samples,
+            n_kept_out: training.kept_out,
             world: training.world,
             batch_per_rank: training.batch_per_rank,
         };
         let steps_per_epoch = sampler.steps_per_epoch();
+        if steps_per_epoch == 0 && n_samples >= sampler.global_batch() && training.kept_out > 0 {
+            return Err(PlanError::TooManyKeptOut(n_samples));
+        }
         if steps_per_epoch == 0 {
             return Err(PlanError::NoFullBatch {
                 n_samples,

@@ -5,6 +5,9 @@
 //! last `N mod B` positions are dropped, as published. Epoch and step therefore determine which samples are
 //! done, in any placement, and a run resumes exactly even within an epoch.
 //!
+//! A recipe may keep K samples out of training. They are spread evenly over `0..N`, and so over the classes. The epochs
+//! then permute the other N − K.
+//!
 //! The permutation is a Feistel network, because it gives the sample at any position in constant memory,
 //! without building the whole permutation. A device that joins at step 4,000 of an epoch of 1,281,167 images
 //! starts at once.
@@ -87,20 +90,47 @@ pub struct DistributedSampler {
     pub seed: u64,
     /// N, the number of images in the data set.
     pub n_samples: u64,
+    /// K, those of them that no step trains on.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub n_kept_out: u64,
     pub world: u32,
     /// b, the images of a rank in a step. The global batch is B = world · b.
     pub batch_per_rank: u32,
 }
 
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+pub(crate) fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
 impl DistributedSampler {
+    /// Returns N − K.
+    pub fn n_trained(&self) -> u64 {
+        self.n_samples.saturating_sub(self.n_kept_out)
+    }
+
+    /// Returns the samples that no step trains on, in ascending order: each ends one of K equal parts of the data set.
+    pub fn kept_out(&self) -> impl Iterator<Item = Sample> + use<> {
+        let (n, k) = (
+            u128::from(self.n_samples),
+            u128::from(self.n_kept_out.min(self.n_samples)),
+        );
+        (1..=k).map(move |part| Sample(((part * n).div_ceil(k) - 1) as u64))
+    }
+
+    /// Returns the sample at `place` among the others.
+    fn trained(&self, place: u64) -> Sample {
+        Sample((u128::from(place) * u128::from(self.n_samples) / u128::from(self.n_trained())) as u64)
+    }
+
     /// Returns B, the images of a step over all ranks.
     pub fn global_batch(&self) -> u64 {
         u64::from(self.world) * u64::from(self.batch_per_rank)
     }
 
-    /// Returns ⌊N / B⌋, or 0 if the batch is empty.
+    /// Returns ⌊(N − K) / B⌋, or 0 if the batch is empty.
     pub fn steps_per_epoch(&self) -> u64 {
-        self.n_samples.checked_div(self.global_batch()).unwrap_or(0)
+        self.n_trained().checked_div(self.global_batch()).unwrap_or(0)
     }
 
     /// Returns the epoch of `step`, the step about to be taken. Both count from 0.
@@ -121,11 +151,11 @@ impl DistributedSampler {
     /// Returns the epoch of `step`, and the samples of `rank` in batch order.
     pub fn samples(&self, step: Step, rank: Rank) -> (u64, Vec<Sample>) {
         let epoch = self.epoch(step);
-        let permutation = Permutation::new(self.n_samples, self.seed, epoch);
+        let permutation = Permutation::new(self.n_trained(), self.seed, epoch);
         let first = self.step_in_epoch(step) * self.global_batch();
         let samples = self
             .positions_in_batch(rank)
-            .map(|i| Sample(permutation.at(first + i)))
+            .map(|i| self.trained(permutation.at(first + i)))
             .collect();
         (epoch, samples)
     }
@@ -159,7 +189,7 @@ mod tests {
         #[test]
         fn an_epoch_takes_each_position_once(world in 1u32..9, batch_per_rank in 1u32..5, spare in 0u64..20, seed: u64) {
             let b = u64::from(world * batch_per_rank);
-            let sampler = DistributedSampler { seed, n_samples: b * 3 + spare % b, world, batch_per_rank };
+            let sampler = DistributedSampler { seed, n_samples: b * 3 + spare % b, n_kept_out: 0, world, batch_per_rank };
             prop_assert_eq!(sampler.steps_per_epoch(), 3);
             for epoch in 0..2u64 {
                 let mut seen = BTreeSet::new();
@@ -182,6 +212,7 @@ mod tests {
             let sampler = DistributedSampler {
                 seed: 7,
                 n_samples: 1_000,
+                n_kept_out: 0,
                 world,
                 batch_per_rank,
             };
@@ -200,5 +231,23 @@ mod tests {
         // The mean distance of neighbours in a random order is n/3.
         let mean = (1..n).map(|i| first.at(i).abs_diff(first.at(i - 1))).sum::<u64>() / (n - 1);
         assert!((3_100..3_550).contains(&mean), "{mean}");
+    }
+
+    #[test]
+    fn an_epoch_and_the_samples_that_are_kept_out_are_all_samples() {
+        for (n_samples, n_kept_out) in (2..60).flat_map(|n| (0..n).map(move |k| (n, k))) {
+            let sampler = DistributedSampler {
+                seed: 3,
+                n_samples,
+                n_kept_out,
+                world: 1,
+                batch_per_rank: 1,
+            };
+            let steps = (0..sampler.steps_per_epoch()).map(Step);
+            let mut all = Vec::from_iter(steps.flat_map(|step| sampler.samples(step, Rank(0)).1));
+            all.extend(sampler.kept_out());
+            all.sort_unstable();
+            assert!(all.into_iter().eq((0..n_samples).map(Sample)), "{sampler:?}");
+        }
     }
 }

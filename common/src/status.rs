@@ -12,7 +12,7 @@ use crate::measures::Measures;
 use crate::pace::StepTimes;
 use crate::report::{CheckpointReport, LoaderStage};
 use crate::timeouts::RunTimeouts;
-use crate::verdict::{Comparison, Verdict};
+use crate::verdict::{Closeness, Comparison, Verdict};
 
 /// The status of a run at one moment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -34,6 +34,9 @@ pub struct Status {
     /// Whether the devices evaluate the encoder, and commit no steps meanwhile.
     #[serde(default)]
     pub is_evaluating: bool,
+    /// How much of that evaluation is done, 0 to 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evaluated_share: Option<f64>,
     /// Present while the frozen teacher of a distillation computes its features. No step is committed meanwhile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub teacher_pass: Option<crate::report::TeacherPass>,
@@ -69,6 +72,9 @@ pub struct Status {
     /// Whether the encoder is better than what the run began with; absent until a later state is evaluated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<Comparison>,
+    /// Whether a distillation has brought the encoder closer to its teacher; absent unless `run.compared_images` measures it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub closeness: Option<Closeness>,
     /// The newest events, oldest first.
     pub events: Vec<RunEvent>,
 }

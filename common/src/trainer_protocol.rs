@@ -125,6 +125,9 @@ pub struct GenerationConfig {
     /// The trainer refuses a checkpoint with another state, which somebody may have put there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_digest: Option<String>,
+    /// Whether an earlier generation has evaluated the state of step 0.
+    #[serde(default)]
+    pub is_start_evaluated: bool,
     /// Address at which the other machines reach this one.
     pub address: IpAddr,
 }

@@ -1,6 +1,7 @@
 //! What measures and evaluations say about a run's encoder: whether it collapsed, how it compares with what the run
 //! began from, and which state is the best. Coordinator, report and export all judge by these rules.
 
+mod closeness;
 mod comparison;
 mod finding;
 mod sentence;
@@ -13,8 +14,9 @@ use crate::evaluation::{EncoderKind, EvaluationLine, Method};
 use crate::measures::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
 use crate::recipe::EncoderStatistics;
 use crate::{Recipe, Step};
+pub use closeness::{Approach, Closeness};
 pub use comparison::{Change, Comparison, Figure};
-pub use sentence::{LABELS_NEEDED, without_evaluations};
+pub use sentence::{GAINFUL_STEPS, LABELS_NEEDED, without_evaluations};
 pub use weighing::Outset;
 use weighing::Weighing;
 

@@ -104,6 +104,7 @@ fn to_trainer() -> Vec<ToTrainer> {
     let start = |start_from| {
         ToTrainer::Start(Box::new(GenerationConfig {
             start_digest: None,
+            is_start_evaluated: false,
             generation,
             device: device(0),
             bound: None,

@@ -1,5 +1,6 @@
 //! `bench distill`: accuracy over the cost of an image, of distilled encoders and of what a user has without them.
 
+mod agreement;
 mod figures;
 mod race;
 

@@ -1,6 +1,7 @@
 //! `--distill`: a run learns the features of a frozen teacher, and keeps every promise of other runs.
 
 mod features;
+mod judged;
 mod storage;
 mod views;
 

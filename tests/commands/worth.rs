@@ -241,29 +241,3 @@ fn held_out_images_may_lack_a_class_and_their_one_clip_is_one_draw() {
     let error = by_pixels()["standard_error"].as_f64().unwrap();
     assert!((error - (0.25f64 / 3.0).sqrt()).abs() < 1e-9, "{error}");
 }
-
-#[test]
-fn labels_that_a_run_cannot_use_are_named_and_unlabelled_is_no_class() {
-    let fixture = CommandFixture::new();
-    fixture.run(
-        "m2t data synth set --classes 2 --train-per-class 8 --val-per-class 2 --pixels 16",
-        0,
-    );
-    let rename = |from: &Path, to: &str| std::fs::rename(from, fixture.path(to)).unwrap();
-    let classes = sorted(&fixture.path("set/train"));
-    rename(&classes[0], "flat");
-    rename(&classes[1], "other");
-    std::fs::remove_dir(fixture.path("set/train")).unwrap();
-    rename(&fixture.path("flat"), "set/train");
-    let said = fixture.run("m2t recipe set", 0);
-    assert!(said.contains("set/val are not used"), "{said}");
-
-    std::fs::create_dir(fixture.path("both")).unwrap();
-    rename(&fixture.path("other"), "both/unlabelled");
-    rename(&fixture.path("set/val"), "both/labelled");
-    let said = fixture.run("m2t recipe both", 0);
-    assert!(
-        said.contains("unlabelled is no class") && said.contains("evaluate = \"off\""),
-        "{said}"
-    );
-}

@@ -125,6 +125,7 @@ fn start(
     for index in members {
         trainers[*index as usize].tell(&ToTrainer::Start(Box::new(GenerationConfig {
             start_digest: None,
+            is_start_evaluated: false,
             generation,
             device: device(*index),
             placement: placement.clone(),
@@ -248,6 +249,7 @@ fn one_that_waits_for_its_group_leaves_it_and_has_no_state_to_keep() {
     let generation = Generation(5);
     trainers[1].tell(&ToTrainer::Start(Box::new(GenerationConfig {
         start_digest: None,
+        is_start_evaluated: false,
         generation,
         device: device(1),
         placement,
@@ -272,6 +274,7 @@ fn start_alone_without_state(trainer: &mut Trainer, folder: &Path) {
     let placement = Placement::place(4, &[device(0)], &std::collections::BTreeMap::new()).unwrap();
     trainer.tell(&ToTrainer::Start(Box::new(GenerationConfig {
         start_digest: None,
+        is_start_evaluated: false,
         generation: Generation(6),
         device: device(0),
         placement,

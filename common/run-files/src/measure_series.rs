@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use m2t_common::Step;
-use m2t_common::measures::Measures;
+use m2t_common::measures::{Measures, is_shown};
 use serde::Serialize;
 
 use crate::MetricsLine;
@@ -11,8 +11,8 @@ use crate::MetricsLine;
 /// Points that a curve has at most, whether of a measure or of the steps.
 pub const MAX_BUCKETS: usize = 1024;
 
-/// A curve for each measure, by name.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+/// A curve for each measure, by name. Its JSON is for charts, and has the [shown](Self::shown) ones.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct MeasureSeries(pub BTreeMap<String, MeasureCurve>);
 
 /// Values at ascending steps. A long curve is thinned out, and keeps its first and last point.
@@ -25,7 +25,17 @@ pub struct MeasureCurve {
     spacing: u64,
 }
 
+impl Serialize for MeasureSeries {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.shown())
+    }
+}
+
 impl MeasureSeries {
+    pub fn shown(&self) -> impl Iterator<Item = (&String, &MeasureCurve)> {
+        self.0.iter().filter(|(name, _)| is_shown(name))
+    }
+
     /// Adds a step, which must be later than all before.
     pub fn add(&mut self, line: &MetricsLine) {
         for (step, measures) in [(0, &line.initial_measures), (line.step, &line.measures)] {

@@ -8,7 +8,9 @@ use m2t_common::evaluation::{EvaluationLine, Method, context_clause};
 use m2t_common::manifest::CheckpointName;
 use m2t_common::measures::{Measures, shown};
 use m2t_common::recipe::EvaluationMode;
-use m2t_common::verdict::{self, Change, Circumstances, Comparison, Course, Stage, Verdict};
+use m2t_common::verdict::{
+    self, Approach, Change, Circumstances, Closeness, Comparison, Course, Figure, Stage, Verdict,
+};
 use m2t_common::{Recipe, Step};
 
 use crate::checkpoints::CheckpointFolder;
@@ -26,6 +28,7 @@ pub struct Ending {
     details: Vec<&'static str>,
     /// What the rows say, for programs.
     pub comparison: Option<Comparison>,
+    pub closeness: Option<Closeness>,
     pub verdicts: Vec<Verdict>,
 }
 
@@ -71,14 +74,27 @@ impl Quality<'_> {
         Some(format!("{} images{}", end.n_images, context_clause(end.context)))
     }
 
-    /// Returns a warning if many held-out images are copies of training images.
+    /// Returns a warning if many held-out images are copies of training images, or are in several classes.
     pub fn copies(&self) -> Option<String> {
         let end = Course::of(self.evaluations, Method::Knn)?.end;
-        end.context?.warning(end.n_images)
+        Some(end.context?.warnings(end.n_images).join("; ")).filter(|text| !text.is_empty())
     }
 
     pub fn comparison(&self, stage: Stage) -> Option<Comparison> {
         verdict::compare(self.evaluations, self.recipe?, self.circumstances(stage))
+    }
+
+    /// Of the newest measured state. A run is judged only by the measures of its last state.
+    pub fn closeness(&self, stage: Stage) -> Option<Closeness> {
+        let mut by_step = self.measures.by_step();
+        let initial = by_step.remove(&0)?;
+        let (step, measures) = by_step.pop_last()?;
+        let stage = if step < self.last_step.0 {
+            Stage::Ongoing
+        } else {
+            stage
+        };
+        Closeness::of(&measures, &initial, self.recipe?, self.circumstances(stage))
     }
 
     fn circumstances(&self, stage: Stage) -> Circumstances {
@@ -96,9 +112,15 @@ impl Quality<'_> {
         if let Some(comparison) = self.comparison(stage) {
             return Some(comparison.text);
         }
+        if let Some(closeness) = self.closeness(stage) {
+            return Some(closeness.text);
+        }
         let recipe = self.recipe.filter(|recipe| recipe.training.linear.is_none())?;
-        let never_will = stage == Stage::Ended || recipe.run.evaluate == EvaluationMode::Off;
-        never_will.then(|| verdict::without_evaluations(recipe))
+        let is_unjudged = recipe.run.evaluate == EvaluationMode::Off && recipe.run.compared_images == 0;
+        match stage {
+            Stage::Ended => Some(verdict::without_evaluations(recipe, self.last_step)),
+            Stage::Ongoing => is_unjudged.then(|| verdict::without_evaluations(recipe, Step(0))),
+        }
     }
 
     /// Returns the first and last value of each measure: `feature spread 0.412 → 0.635`.
@@ -107,7 +129,7 @@ impl Quality<'_> {
             let [first, last] = [curve.values.first()?, curve.values.last()?].map(|value| shown(*value));
             Some(format!("{} {first} → {last}", name.replace('_', " ")))
         };
-        let courses: Vec<String> = self.measures.0.iter().filter_map(course).collect();
+        let courses: Vec<String> = self.measures.shown().filter_map(course).collect();
         (!courses.is_empty()).then(|| courses.join(", "))
     }
 
@@ -230,6 +252,11 @@ impl Ending {
                 details.push("k-NN");
             }
         }
+        let closeness = quality.closeness(Stage::Ended);
+        if let (Some(comparison), Some(closeness)) = (&comparison, &closeness) {
+            rows.push(("closeness", Some(closeness.text.clone())));
+            details.extend((comparison.change != Change::Unknown).then_some("closeness"));
+        }
         let verdicts = quality.verdicts(Stage::Ended);
         let is_no_warning = |text: &String| verdicts.iter().all(|verdict| verdict.text != *text);
         rows.push(("verdict", quality.worth(Stage::Ended).filter(is_no_warning)));
@@ -247,6 +274,7 @@ impl Ending {
             rows,
             details,
             comparison,
+            closeness,
             verdicts,
         })
     }
@@ -262,18 +290,30 @@ impl Ending {
 /// Returns the command that exports the encoder or, if no state of the run is worth it, what to use instead.
 fn what_to_use(quality: &Quality<'_>, folder: &Path, typed: &str) -> io::Result<(&'static str, String)> {
     let best = best_checkpoint(folder)?.map(|(_, line)| line);
-    if let Some(Comparison {
-        change: Change::Worse,
-        result,
-        baselines,
-        ..
-    }) = quality.comparison(Stage::Ended)
-        && let Some(baseline) = baselines.first()
-        && !best
-            .as_ref()
-            .is_some_and(|best| best.step < result.step && best.top1 > baseline.top1)
-    {
-        let pixels = baseline.pixels;
+    let baseline_pixels = match quality.comparison(Stage::Ended) {
+        Some(Comparison {
+            change: Change::Worse,
+            result,
+            baselines,
+            ..
+        }) => {
+            let is_unbeaten = |baseline: &&Figure| {
+                !best
+                    .as_ref()
+                    .is_some_and(|best| best.step < result.step && best.top1 > baseline.top1)
+            };
+            baselines
+                .first()
+                .filter(is_unbeaten)
+                .map(|baseline| baseline.pixels)
+        }
+        Some(_) => None,
+        None => quality
+            .closeness(Stage::Ended)
+            .filter(|closeness| closeness.change == Approach::Further)
+            .map(|closeness| closeness.baseline_pixels),
+    };
+    if let Some(pixels) = baseline_pixels {
         let instead = match InitRecord::of(folder).ok().flatten() {
             Some(init) => format!("use {} as it is, at {pixels} pixels", init.source),
             None if quality.recipe.is_some_and(Recipe::is_from_weights) => {

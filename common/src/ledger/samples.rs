@@ -112,6 +112,7 @@ mod tests {
 
     /// 2 ranks of 2 images, from a data set of 9: two steps per epoch.
     const SHARDS: DistributedSampler = DistributedSampler {
+        n_kept_out: 0,
         seed: 3,
         n_samples: 9,
         world: 2,

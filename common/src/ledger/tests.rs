@@ -7,6 +7,7 @@ use crate::ids::{DeviceId, DeviceIndex};
 
 /// 4 ranks of 2 images, from a data set of 43: 5 steps and 40 positions per epoch, 3 images dropped.
 const SHARDS: DistributedSampler = DistributedSampler {
+    n_kept_out: 0,
     seed: 7,
     n_samples: 43,
     world: 4,

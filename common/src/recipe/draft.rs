@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use super::TeacherView;
 use super::choice::Choice;
 use super::error::RecipeError;
-use super::facts::{Facts, Situation, Weights};
+use super::facts::{DataFacts, Facts, Situation, Weights};
 use super::layers::{Layers, leaves, parse_set};
 use super::origin::ValueOrigin;
 use super::request::Base;
@@ -37,7 +37,21 @@ impl<'a> Draft<'a> {
 
     /// Returns the situation if m2t is to choose the recipe, and knows enough for that.
     pub(super) fn automatic(&self) -> Option<Situation> {
-        self.facts.situation().filter(|_| *self.base == Base::Automatic)
+        let situation = self.facts.situation().filter(|_| *self.base == Base::Automatic)?;
+        Some(Situation {
+            data: self.data()?,
+            ..situation
+        })
+    }
+
+    /// Returns the facts about the images that are trained on.
+    pub(super) fn data(&self) -> Option<DataFacts> {
+        let all = self.facts.data?;
+        let kept_out = self.count("kept_out").filter(|n| *n < all.n_samples);
+        Some(DataFacts {
+            n_samples: all.n_samples - kept_out.unwrap_or(0),
+            ..all
+        })
     }
 
     /// Whether the run begins with pretrained weights, and has not recorded its keys for them yet.

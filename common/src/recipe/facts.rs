@@ -40,6 +40,10 @@ pub enum HeldOut {
     Apart(u64),
     /// Only the training images have labels.
     WithinData,
+    /// Only so many of the training images have labels.
+    PartOfData(u64),
+    /// The training images have no labels, but so many others do.
+    OnlyApart(u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,13 +114,12 @@ impl DataFacts {
 
     /// Returns the numbers of training images and of held-out images that an evaluation can have.
     pub fn labelled(&self) -> [u64; 2] {
+        let fifth = |n: u64| [n - n.div_ceil(5), n.div_ceil(5)];
         match self.held_out {
             HeldOut::None => [0, 0],
             HeldOut::Apart(n) => [self.n_samples, n],
-            HeldOut::WithinData => [
-                self.n_samples - self.n_samples.div_ceil(5),
-                self.n_samples.div_ceil(5),
-            ],
+            HeldOut::WithinData => fifth(self.n_samples),
+            HeldOut::PartOfData(n) | HeldOut::OnlyApart(n) => fifth(n),
         }
     }
 }

@@ -41,7 +41,9 @@ impl Recipe {
         let cost = self.cost_of_an_image(side);
         let n_epochs = plan.schedule.total_steps.div_ceil(plan.sampler.steps_per_epoch());
         let n_measured = plan.sampler.n_samples.min(run.measured_images.into());
-        let measures = ((1 + n_epochs.div_ceil(run.measure_every)) * n_measured) as f64 * cost.pass;
+        let n_later = n_epochs.div_ceil(run.measure_every) as f64;
+        let measures = (1.0 + n_later) * n_measured as f64 * cost.pass
+            + f64::from(run.compared_images) * (cost.start + n_later * cost.pass);
         let [n_training, n_held_out] = match run.evaluate {
             EvaluationMode::Off => [0, 0],
             EvaluationMode::Light => [

@@ -8,6 +8,7 @@ mod budget;
 mod devices;
 mod evaluation;
 mod images;
+mod kept_out;
 mod length;
 mod network;
 mod rates;
@@ -21,6 +22,7 @@ use super::draft::Draft;
 pub(super) fn apply(draft: &mut Draft<'_>) {
     images::apply(draft);
     teacher::apply(draft);
+    kept_out::apply(draft);
     network::apply(draft);
     batch::apply(draft);
     devices::apply(draft);

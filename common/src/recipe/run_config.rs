@@ -55,6 +55,12 @@ const MOST_LOADER_THREADS: usize = 32;
 /// Default of `replaced_limit`.
 pub const REPLACED_LIMIT: f64 = 0.001;
 
+/// With fewer images, a tenth of them would be no neighbourhood.
+pub const LEAST_COMPARED: u64 = 20;
+
+/// The value that m2t gives `run.folds`.
+pub const USUAL_FOLDS: u32 = 5;
+
 /// After more steps in a row that are not finite, the run pauses.
 pub const MAX_SKIPPED_STEPS: u32 = 10;
 
@@ -104,6 +110,10 @@ pub struct RunConfig {
     pub evaluate_every: u64,
     /// Held-out images, a folder per class. Relative to each machine's data folder.
     pub evaluate_on: PathBuf,
+    /// Folds of a cross-validation over all labelled images; 0 for none.
+    pub folds: u32,
+    /// Whether a sample of images has every class.
+    pub stratified: bool,
     /// Whether the student is evaluated beside the teacher.
     pub evaluate_student: bool,
     /// The most training images of a light evaluation.
@@ -114,6 +124,8 @@ pub struct RunConfig {
     pub weights_pixels: u32,
     /// Training images whose features are measured; below 8: none.
     pub measured_images: u32,
+    /// Unseen images on which a distillation is compared with its teacher; below [`LEAST_COMPARED`]: none.
+    pub compared_images: u32,
     /// Epochs between measurements. The first and the last state are always measured.
     pub measure_every: u64,
     /// Number of neighbours that vote.
@@ -191,6 +203,8 @@ pub(super) fn with_defaults<'de, D: Deserializer<'de>>(deserializer: D) -> Resul
         "heartbeat_timeout",
     ];
     let mut keys = Map::<String, Value>::deserialize(deserializer)?;
+    // Its samples must stay those of the run's first evaluation.
+    keys.entry("stratified").or_insert(json!(false));
     for (key, default) in presets::defaults()["run"].as_table().into_iter().flatten() {
         if !IN_EVERY_FILE.contains(&key.as_str()) {
             keys.entry(key).or_insert_with(|| json!(default));

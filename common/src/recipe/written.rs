@@ -61,6 +61,7 @@ struct RawRecipe {
     augment_on: AugmentOn,
     threads_per_device: u32,
     seed: u64,
+    kept_out: u64,
     initial_blocks: InitialBlocks,
     encoder_statistics: EncoderStatistics,
     frozen_steps: u64,
@@ -133,6 +134,7 @@ impl RawRecipe {
                 augment_on: self.augment_on,
                 threads_per_device: self.threads_per_device,
                 seed: self.seed,
+                kept_out: self.kept_out,
                 initial_blocks: self.initial_blocks,
                 warm_start: WarmStart {
                     encoder_statistics: self.encoder_statistics,
@@ -154,6 +156,13 @@ impl RawRecipe {
             let problem =
                 "belongs to a linear evaluation, which does not distil; leave out --distill and [distill]";
             return check.refuse("linear.side", &[], problem);
+        }
+        if self.run.folds == 1 {
+            return check.refuse(
+                "run.folds",
+                &[],
+                "leaves no images to learn from; write 5, or 0 for none",
+            );
         }
         entries.iter().try_for_each(|entry| check.within_bounds(entry))?;
         self.check_batch(check)?;

@@ -4,16 +4,19 @@ use std::fmt;
 
 use itertools::Itertools;
 
+use super::Stage;
 use super::comparison::{Change, Figure};
 use super::finding::Finding;
 use super::weighing::{Doubt, Outset, Weighing};
-use crate::Recipe;
 use crate::evaluation::{Method, shown_error};
 use crate::recipe::{EncoderStatistics, automatic};
+use crate::{Recipe, Step, counted};
 
-/// What a run without labels would need. A fifth of these images is held out, and two encoders differ on about 15 %.
+/// What a run without labels would need. They are cross-validated, and two encoders differ on about 15 %.
 pub const LABELS_NEEDED: &str =
-    "500 of the images in a folder per class would show a difference of 8 points, and 2,000 one of 4";
+    "125 of the images in a folder per class would show a difference of 8 points, and 500 one of 4";
+/// Pretrained weights gain too little to measure in fewer steps.
+pub const GAINFUL_STEPS: u64 = 150;
 /// A smallest measurable difference above this one is worth more labels.
 const COARSE: f64 = 0.05;
 /// An encoder that costs at most this share of the baseline is worth keeping at equal accuracy.
@@ -21,21 +24,36 @@ const CHEAPER: f64 = 0.75;
 const CANNOT_TELL: &str = "m2t cannot tell whether the encoder got better";
 
 /// Returns the sentence for a run that has no accuracy.
-pub fn without_evaluations(recipe: &Recipe) -> String {
+pub fn without_evaluations(recipe: &Recipe, last_step: Step) -> String {
     let why = if recipe.name == automatic::NAME {
         ", because it evaluated no labelled images"
     } else {
         ": that takes run.evaluate = \"light\" and labels"
     };
+    let prospect = prospect(recipe, last_step).map_or_else(String::new, |text| format!("; {text}"));
+    format!("{CANNOT_TELL}{why}{prospect}; {LABELS_NEEDED}")
+}
+
+/// Repeats why a run from pretrained weights that ended at `last_step` was not expected to beat them.
+pub(super) fn prospect(recipe: &Recipe, last_step: Step) -> Option<String> {
     let (pixels, weights_pixels) = (recipe.training.pixels, recipe.run.weights_pixels);
-    let risk = if 2 * pixels <= weights_pixels {
-        format!(
-            "; it may be worse at {pixels} pixels than the untouched weights, which are made for {weights_pixels}"
-        )
-    } else {
-        String::new()
+    let is_short = weights_pixels > 0 && (1..GAINFUL_STEPS).contains(&last_step.0);
+    let is_small = match recipe.training.distill {
+        Some(_) => 2 * pixels <= weights_pixels,
+        None => pixels < weights_pixels,
     };
-    format!("{CANNOT_TELL}{why}{risk}; {LABELS_NEEDED}")
+    if is_small {
+        Some(format!(
+            "it may be worse at {pixels} pixels than the untouched weights, which are made for {weights_pixels}"
+        ))
+    } else {
+        is_short.then(|| {
+            format!(
+                "expect no gain over the untouched weights in {}",
+                counted(last_step.0, "step")
+            )
+        })
+    }
 }
 
 /// Returns the sentence for a run that goes on.
@@ -221,6 +239,11 @@ fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
         (Change::NotMeasurable | Change::Worse, _, Some(outset)) => outset.to_string(),
         (Change::NotMeasurable, ..) if has(Doubt::Collapsed) => "do not use it".to_owned(),
         (Change::NotMeasurable, Some(baseline), None) => for_no_change(result, baseline, recipe),
+        (Change::Worse, ..)
+            if !recipe.is_from_weights() && weighing.circumstances.stage == Stage::Ongoing =>
+        {
+            "from random weights the accuracy often falls first, so let the run go on".to_owned()
+        }
         (Change::Worse, Some(baseline), None) => for_worse(result, baseline, recipe),
     }
 }

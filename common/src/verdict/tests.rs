@@ -249,3 +249,31 @@ fn the_best_state_is_the_latest_of_the_teachers_most_accurate_with_a_checkpoint(
     assert_eq!(step(&[0, 30]), Some(30));
     assert_eq!(step(&[5]), None);
 }
+
+#[test]
+fn closeness_is_to_the_weights_at_their_best_size_and_never_says_better() {
+    use crate::measures::{TEACHER_NEIGHBOURS, TEACHER_NEIGHBOURS_ERROR, teacher_neighbours_at};
+    use crate::recipe::resolve::{RecipeSource, resolve};
+    let sets = ["pixels=128", "run.weights_pixels=224"].map(str::to_owned);
+    let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, None).unwrap();
+    let measures = |share| {
+        Measures::from([
+            (TEACHER_NEIGHBOURS.into(), share),
+            (TEACHER_NEIGHBOURS_ERROR.into(), 0.01),
+        ])
+    };
+    let mut initial = measures(0.2);
+    let of =
+        |share, initial: &Measures| Closeness::of(&measures(share), initial, &recipe, Stage::Ended.into());
+    assert_eq!(of(0.4, &initial), None);
+    initial.insert(teacher_neighbours_at(224), 0.3);
+    for (share, expected) in [
+        (0.33, Approach::Closer),
+        (0.325, Approach::NotMeasurable),
+        (0.25, Approach::Further),
+    ] {
+        let found = of(share, &initial).unwrap();
+        assert_eq!((found.change, found.baseline_pixels), (expected, 224));
+        assert!(!found.text.contains("better"), "{}", found.text);
+    }
+}

@@ -75,7 +75,8 @@ impl Core {
 
     /// Waits for the newest generation, if it may still be training. `written` is the last step of the metrics file.
     fn await_generation(&mut self, written: Step) {
-        let Some(group) = LiveGroup::of(&self.journal) else {
+        let Some(group) = LiveGroup::of(&self.journal, self.evaluations.has_start(&self.settings.recipe))
+        else {
             return;
         };
         self.progress.resume(group.start(), written);

@@ -4,9 +4,9 @@
 //! step is committed meanwhile, so its completed rounds show that the group does not hang.
 
 use m2t_common::evaluation::{EncoderKind, Evaluation, EvaluationLine, Method};
-use m2t_common::measures::Measures;
+use m2t_common::measures::{self, Measures};
 use m2t_common::report::{StepReport, TeacherPass};
-use m2t_common::verdict::{self, Circumstances, Comparison, Outset, Stage, Verdict};
+use m2t_common::verdict::{self, Circumstances, Closeness, Comparison, Outset, Stage, Verdict};
 use m2t_common::{Recipe, Step};
 
 use crate::output::Output;
@@ -32,7 +32,32 @@ pub(crate) struct EvaluationProgress {
     pub(crate) of: u64,
 }
 
+impl EvaluationProgress {
+    pub(crate) fn share(self) -> f64 {
+        (self.done as f64 / self.of.max(1) as f64).min(1.0)
+    }
+}
+
 impl Evaluations {
+    pub(crate) fn shown_measures(&self) -> Measures {
+        let mut shown = self.measures.clone();
+        shown.retain(|name, _| measures::is_shown(name));
+        shown
+    }
+
+    /// Whether all that a run evaluates at step 0 is known, so that a new generation need not repeat it.
+    pub(crate) fn has_start(&self, recipe: &Recipe) -> bool {
+        let n_probed = |encoder| {
+            let is_it =
+                |line: &&EvaluationLine| line.step == Step(0) && line.is_same_series(encoder, Method::Probe);
+            self.lines.iter().filter(is_it).count()
+        };
+        n_probed(EncoderKind::Teacher) > 0
+            && n_probed(EncoderKind::Student) >= usize::from(recipe.run.evaluate_student)
+            && n_probed(EncoderKind::Untouched) >= recipe.baseline_sizes().len()
+            && n_probed(EncoderKind::Frozen) >= usize::from(recipe.training.distill.is_some())
+    }
+
     /// Forgets the evaluations after step `after`, because the next generation repeats them.
     pub(crate) fn truncate_after(&mut self, after: Step) {
         self.running = None;
@@ -121,6 +146,24 @@ impl Core {
             &self.settings.recipe,
             self.circumstances(),
         )
+    }
+
+    pub(crate) fn closeness(&self) -> Option<Closeness> {
+        let (
+            Evaluations {
+                measures, initial, ..
+            },
+            step,
+        ) = (&self.evaluations, self.progress.committed);
+        let circumstances = Circumstances {
+            stage: match self.progress.last_step() {
+                Some(last) if last == step => Stage::Ended,
+                _ => Stage::Ongoing,
+            },
+            last_step: step,
+            ..self.circumstances()
+        };
+        Closeness::of(measures, initial, &self.settings.recipe, circumstances)
     }
 
     fn below_start(&self) -> Option<Verdict> {

@@ -203,7 +203,8 @@ impl Core {
         if let Some(timer) = &mut self.regroup.timer {
             timer.placed = now;
         }
-        let group = LiveGroup::of(&self.journal).expect("a run with a plan has data, and now a generation");
+        let group = LiveGroup::of(&self.journal, self.evaluations.has_start(&self.settings.recipe))
+            .expect("a run with a plan has data, and now a generation");
         self.checkpoints.damaged = None;
         self.checkpoints.loading.begin(&group);
         self.phase.form(group, until);

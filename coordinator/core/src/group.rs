@@ -19,6 +19,7 @@ pub(crate) struct LiveGroup {
     pub(crate) n_samples: u64,
     pub(crate) start_from: StateSource,
     start_digest: Option<String>,
+    is_start_evaluated: bool,
     /// `None` until the first device reports it.
     pub(crate) rendezvous: Option<Rendezvous>,
     /// Digest of the run's final state; `None` until a device has done the last step.
@@ -81,7 +82,7 @@ impl Member {
 
 impl LiveGroup {
     /// Returns the newest generation of the journal, as it starts; `None` if it is over.
-    pub(crate) fn of(journal: &JournalState) -> Option<Self> {
+    pub(crate) fn of(journal: &JournalState, is_start_evaluated: bool) -> Option<Self> {
         let start_from = match journal.start_from.clone()? {
             // A record that was rebuilt from the ledger tells only the step.
             StateSource::Initial if !journal.began_at_random() => {
@@ -114,6 +115,7 @@ impl LiveGroup {
             n_samples: journal.data.as_ref()?.n_samples,
             start_from,
             start_digest,
+            is_start_evaluated,
             rendezvous: None,
             final_digest: None,
             digests: DigestComparison::default(),
@@ -173,6 +175,7 @@ impl LiveGroup {
             n_samples: self.n_samples,
             start_from: self.start_from.clone(),
             start_digest: self.start_digest.clone(),
+            is_start_evaluated: self.is_start_evaluated,
             rendezvous: self.rendezvous.clone(),
             stop_request,
         }

@@ -29,6 +29,11 @@ impl Core {
             reason: self.reason(),
             paused_by: self.journal.paused_by,
             is_evaluating: self.phase.group().is_some() && self.evaluations.running.is_some(),
+            evaluated_share: self
+                .phase
+                .group()
+                .and(self.evaluations.running)
+                .map(EvaluationProgress::share),
             teacher_pass: self.phase.group().and(self.evaluations.teacher_pass),
             generation: self.journal.generation,
             world: training.world,
@@ -40,9 +45,10 @@ impl Core {
             checkpoint: self.journal.newest_checkpoint().cloned(),
             mirror: None,
             evaluations: self.evaluations.newest(),
-            measures: self.evaluations.measures.clone(),
+            measures: self.evaluations.shown_measures(),
             verdicts: self.verdicts(),
             comparison: self.comparison(),
+            closeness: self.closeness(),
             events: self.out.events.clone().into(),
         }
     }

@@ -81,6 +81,8 @@ fn status() -> Status {
         mirror: None,
         verdicts: Vec::new(),
         comparison: None,
+        closeness: None,
+        evaluated_share: None,
     }
 }
 

@@ -103,6 +103,7 @@ message!(
         rendezvous,
         stop_request,
         start_digest,
+        is_start_evaluated,
         start_from
     }
 );

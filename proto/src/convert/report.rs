@@ -18,7 +18,7 @@ use m2t_common::status::{
     DeviceStatus, MachineActivity, MachineStatus, MirrorStatus, PauseCause, PhaseName, RunEvent, RunProgress,
     Status,
 };
-use m2t_common::verdict::{Change, Comparison, Figure, Verdict, VerdictKind};
+use m2t_common::verdict::{Approach, Change, Closeness, Comparison, Figure, Verdict, VerdictKind};
 
 use super::{Field, enumeration, message, name, one_of, value, wrapper};
 use crate::error::{WireError, invalid};
@@ -167,7 +167,7 @@ message!(
 );
 
 message!(AccuracyContext = AccuracyContext {
-    standard_error, mean_class_top1, largest_class_share, n_also_trained, n_copies
+    standard_error, mean_class_top1, largest_class_share, n_also_trained, n_copies, n_in_several_classes
 } check_shares);
 
 fn check_shares(sent: &wire::AccuracyContext) -> Result<(), WireError> {
@@ -207,7 +207,8 @@ value!(Option<KnnSettings> => (Option<u32>, Option<f64>);
 
 message!(Status = RunStatus {
     experiment, phase, reason, generation, world, batch_per_rank, min_devices, waits, machines, progress, checkpoint,
-    events, evaluations, name, measures, verdicts, paused_by, is_evaluating, mirror, comparison, teacher_pass;
+    events, evaluations, name, measures, verdicts, paused_by, is_evaluating, mirror, comparison, teacher_pass,
+    closeness, evaluated_share;
     at = at_unix_ms
 });
 
@@ -253,6 +254,18 @@ message!(
     }
 );
 enumeration!(Change = Change { Better, NotMeasurable, Worse } else Unknown);
+
+message!(
+    Closeness = Closeness {
+        change,
+        text,
+        result,
+        baseline,
+        baseline_pixels,
+        standard_error
+    }
+);
+enumeration!(Approach = Approach { Closer, Further } else NotMeasurable);
 
 message!(Verdict = Verdict { kind, text });
 enumeration!(

@@ -226,6 +226,7 @@ fn group() -> GroupSpec {
     };
     GroupSpec {
         start_digest: Some("digest".to_owned()),
+        is_start_evaluated: true,
         placement: Placement {
             devices: vec![placed("a", &[0, 1]), placed("b", &[2])],
         },
@@ -377,6 +378,15 @@ fn status(phase: PhaseName) -> Status {
             kind: VerdictKind::Collapsed,
             text: "it has".into(),
         }],
+        evaluated_share: Some(0.25),
+        closeness: Some(m2t_common::verdict::Closeness {
+            change: m2t_common::verdict::Approach::Further,
+            text: "further".to_owned(),
+            result: 0.2,
+            baseline: 0.3,
+            baseline_pixels: 224,
+            standard_error: 0.01,
+        }),
         comparison: Some(Comparison {
             teacher: Some(at_size(224)),
             change: Change::NotMeasurable,
@@ -408,6 +418,7 @@ fn evaluation(method: Method) -> Evaluation {
         n_memory: 3409,
         duration: Duration::from_millis(1234),
         context: Some(AccuracyContext {
+            n_in_several_classes: 2,
             standard_error: 0.02,
             mean_class_top1: 0.2,
             largest_class_share: 0.3,

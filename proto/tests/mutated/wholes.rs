@@ -185,6 +185,7 @@ fn to_machine() -> Vec<ToMachine> {
         };
         Work::Train(GroupSpec {
             start_digest: Some("digest".to_owned()),
+            is_start_evaluated: true,
             placement: Placement {
                 devices: vec![placed(0, &[0, 1]), placed(1, &[2])],
             },

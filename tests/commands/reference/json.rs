@@ -22,7 +22,7 @@ file whose name ends in `.jsonl` has one object per line.
 
 const STATUS_TEXT: &str = "\
 `m2t status --json` prints the status as one line. With `--watch` it prints a new line after each change. Of a run
-that has stopped or finished, `m2t status RUN --json` has `phase`, `reason`, `verdicts` and `comparison`. The web
+that has stopped or finished, `m2t status RUN --json` has `phase`, `reason`, `verdicts`, `comparison` and `closeness`. The web
 page serves the status at `/api/status`. In gRPC it is the message `m2t.v1.RunStatus`.";
 const LOG_TEXT: &str = "\
 With `--log json` or `M2T_LOG=json`, `m2t-coordinator`, `m2t-worker` and `m2t-trainer` write each log line as an
@@ -80,6 +80,8 @@ const PARTS: [Part; 4] = [
             ("common/src/verdict/comparison.rs", "Comparison"),
             ("common/src/verdict/comparison.rs", "Change"),
             ("common/src/verdict/comparison.rs", "Figure"),
+            ("common/src/verdict/closeness.rs", "Closeness"),
+            ("common/src/verdict/closeness.rs", "Approach"),
             ("common/src/status.rs", "RunEvent"),
         ],
     ),

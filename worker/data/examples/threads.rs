@@ -27,6 +27,7 @@ fn load(folder: &Path, threads: u32, seed: u64) -> f64 {
     let index = Arc::new(Index::read(folder).unwrap());
     let settings = LoaderSettings {
         shards: DistributedSampler {
+            n_kept_out: 0,
             seed,
             n_samples: index.n_samples(),
             world: 1,

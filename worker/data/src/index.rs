@@ -12,6 +12,7 @@ mod cache;
 mod columns;
 mod contents;
 mod cost;
+pub mod few_labels;
 pub mod held_out;
 pub mod listing;
 mod merge;
@@ -110,6 +111,29 @@ impl Index {
         (0..n.min(self.n_samples()))
             .map(|place| Sample(permutation.at(place)))
             .collect()
+    }
+
+    /// Like [`Self::some`], but each class gets an image before any gets a second, and then its share of the `n`.
+    pub fn stratified(&self, n: u64) -> Vec<Sample> {
+        let mut samples = self.some(self.n_samples());
+        if n >= self.n_samples() {
+            return samples;
+        }
+        let class = |sample: &Sample| self.entry(*sample).class as usize;
+        let mut sizes = vec![0u32; self.n_classes() as usize];
+        let mut with_ranks = Vec::with_capacity(samples.len());
+        for sample in samples.drain(..) {
+            with_ranks.push((sample, class(&sample), sizes[class(&sample)]));
+            sizes[class(&sample)] += 1;
+        }
+        with_ranks.sort_by_key(|(_, class, rank)| (u64::from(*rank) << 32) / u64::from(sizes[*class]));
+        samples.extend(with_ranks.iter().take(n as usize).map(|(sample, ..)| *sample));
+        samples
+    }
+
+    /// Returns the number that a sample has in the index from which this one was picked, or else its own.
+    pub fn unpicked(&self, sample: Sample) -> Sample {
+        Sample(self.row(sample))
     }
 
     /// Returns the number that a sample has in `whole`, if this index is that one or was picked from it.

@@ -55,7 +55,7 @@ pub use base::file_names;
 pub use base::note::Note;
 pub use base::shared_listings::SharedListings;
 pub use index::versions::{Versions, VersionsError};
-pub use index::{Content, EntryRef, Index, Opener, held_out, listing};
+pub use index::{Content, EntryRef, Index, Opener, few_labels, held_out, listing};
 pub use loader::{Batch, ElementType, LoadError, Loader, LoaderSettings, Stopper, is_storage_away};
 pub use m2t_bucket::data_paths;
 pub use names::labels;

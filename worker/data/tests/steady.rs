@@ -76,6 +76,7 @@ fn settings(index: &Arc<Index>, batch: u32) -> LoaderSettings {
         decoding: DecodeRules::default(),
         augment: Augment::published(),
         shards: DistributedSampler {
+            n_kept_out: 0,
             seed: 3,
             n_samples: u64::from(N_FILES),
             world: 1,

@@ -27,6 +27,7 @@ pub(crate) fn loader_speed(index: &Index, recipe: &Recipe, n_devices: u32) -> Re
         decoding: DecodeRules::of(&recipe),
         augment: recipe.augment.clone(),
         shards: DistributedSampler {
+            n_kept_out: 0,
             seed: recipe.training.seed,
             n_samples,
             world: 1,

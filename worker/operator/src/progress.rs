@@ -105,16 +105,25 @@ impl Default for RunProgressBar {
 
 /// Summarises a status in a few words. It names the share of a step spent waiting for data from `least_wait` on.
 fn headline(status: &Status, least_wait: f64) -> String {
+    let is_alone = status.min_devices <= 1 && status.generation.0 <= 1 && status.machines.len() <= 1;
     let progress = status
         .progress
         .as_ref()
         .filter(|_| status.phase == PhaseName::Training);
     let Some(progress) = progress else {
+        // A run on one machine has nobody to wait for while its trainers start.
+        let is_starting = matches!(status.phase, PhaseName::Gathering | PhaseName::Forming);
+        if is_starting && is_alone {
+            return "starting the trainers".to_owned();
+        }
         let phase = phase_name(status.phase);
         return format!("{phase}: {}", status.reason);
     };
     if status.is_evaluating {
-        return "evaluating the encoder".to_owned();
+        return format!(
+            "evaluating the encoder: {:.0} %",
+            100.0 * status.evaluated_share.unwrap_or(0.0)
+        );
     }
     if progress.loss.is_none() {
         return "computing the first step".to_owned();

@@ -8,7 +8,7 @@ use anyhow::Context;
 use clap::Args;
 use m2t_common::machine_protocol::RunOutcome;
 use m2t_common::status::{PhaseName, Status};
-use m2t_common::verdict::{Comparison, Verdict};
+use m2t_common::verdict::{Closeness, Comparison, Verdict};
 use m2t_proto::wire;
 use m2t_run_files::quality::Ending;
 use m2t_worker::endpoint::CoordinatorAddress;
@@ -77,6 +77,8 @@ struct StatusAtRest {
     reason: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     comparison: Option<Comparison>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    closeness: Option<Closeness>,
     verdicts: Vec<Verdict>,
 }
 
@@ -87,6 +89,7 @@ fn at_rest(run: &Path, outcome: RunOutcome, as_json: bool) -> anyhow::Result<Str
         phase: PhaseName::Stopped,
         reason: format!("the run in {shown} is stopped; the command that began it continues it"),
         comparison: None,
+        closeness: None,
         verdicts: Vec::new(),
     };
     let mut rows = String::new();
@@ -98,6 +101,7 @@ fn at_rest(run: &Path, outcome: RunOutcome, as_json: bool) -> anyhow::Result<Str
             phase: PhaseName::Finished,
             reason: format!("the run in {shown} is finished"),
             comparison: ending.comparison,
+            closeness: ending.closeness,
             verdicts: ending.verdicts,
         };
     }

@@ -112,9 +112,25 @@ fn comparison(status: &Status) -> Vec<(&'static str, String)> {
             rows.push(("verdict", comparison.text.clone()));
         }
     }
+    let name = if status.comparison.is_some() {
+        "closeness"
+    } else {
+        "verdict"
+    };
+    rows.extend(
+        status
+            .closeness
+            .iter()
+            .map(|closeness| (name, closeness.text.clone())),
+    );
     let newest = status.evaluations.first();
-    let copies = newest.and_then(|line| line.context?.warning(line.n_images));
-    rows.extend(copies.map(|warning| ("warning", format!("{BAD} {warning}"))));
+    let warnings = newest.and_then(|line| Some(line.context?.warnings(line.n_images)));
+    rows.extend(
+        warnings
+            .into_iter()
+            .flatten()
+            .map(|warning| ("warning", format!("{BAD} {warning}"))),
+    );
     rows
 }
 

@@ -194,6 +194,7 @@ fn device(machine: &str, index: u32) -> DeviceId {
 fn group(devices: &[DeviceId]) -> GroupSpec {
     GroupSpec {
         start_digest: None,
+        is_start_evaluated: false,
         placement: Placement::place(4, devices, &BTreeMap::new()).unwrap(),
         n_samples: 100,
         start_from: StateSource::Checkpoint(CheckpointName::new(Step(5))),

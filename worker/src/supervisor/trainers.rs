@@ -76,6 +76,7 @@ impl Supervisor {
                     versions,
                     start_from: group.start_from.clone(),
                     start_digest: group.start_digest.clone(),
+                    is_start_evaluated: group.is_start_evaluated,
                     address: self.address.ip(),
                 };
                 slot.start(start, group, &mut self.out);

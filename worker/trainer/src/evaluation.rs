@@ -19,13 +19,11 @@ pub mod measures;
 pub mod neighbours;
 pub mod overlap;
 pub mod probe;
+mod splits;
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use m2t_common::evaluation::{AccuracyContext, Method, Outcomes};
-use m2t_common::recipe::{EvaluationMode, RunConfig};
-use m2t_common::sampler::{Permutation, Sample};
-use m2t_data::Index;
-use m2t_data::held_out::require_known_classes;
+use m2t_common::sampler::Sample;
 use m2t_data::loader::CenterCrop;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
@@ -38,16 +36,7 @@ pub use classifiers::FeatureClassifier;
 use folders::Folders;
 use neighbours::{ChunkFeatures, DeviceFeatures};
 use overlap::{Copies, Overlap};
-
-/// One of so many training images is held out if there are no others.
-const N_PARTS: usize = 5;
-
-#[derive(Clone, Debug)]
-pub struct EvaluationSettings {
-    pub classifiers: Vec<FeatureClassifier>,
-    /// The most images with known classes, and the most held-out ones.
-    pub limits: Option<[u64; 2]>,
-}
+pub use splits::EvaluationSettings;
 
 #[derive(Clone, Debug)]
 pub struct Evaluator {
@@ -57,6 +46,10 @@ pub struct Evaluator {
     pub held_out: ImageSet,
     /// Of the held-out images.
     folders: Folders,
+    /// Held-out images that are known to be trained on, without a look at their pixels.
+    n_trained: u64,
+    /// If not 0, both sets are merged, and each of so many parts is held out once.
+    n_folds: usize,
     n_classes: u32,
     classifiers: Vec<FeatureClassifier>,
 }
@@ -68,6 +61,8 @@ pub struct Score {
     pub counts: Counts,
     pub context: AccuracyContext,
     pub outcomes: Outcomes,
+    /// The top-1 accuracy of each fold of a cross-validation.
+    pub folds: Vec<f64>,
 }
 
 /// What one device has classified.
@@ -82,64 +77,11 @@ struct Embedded {
     /// By encoder.
     features: Vec<DeviceFeatures>,
     thumbnails: DeviceFeatures,
-    /// Held-out images that pretraining sees, too.
-    n_also_trained: u64,
-}
-
-impl EvaluationSettings {
-    pub fn of(run: &RunConfig) -> Self {
-        Self {
-            classifiers: vec![
-                FeatureClassifier::Knn(run.knn_settings()),
-                FeatureClassifier::Probe { ridge: None },
-            ],
-            limits: (run.evaluate == EvaluationMode::Light)
-                .then_some([run.light_training_images, run.light_held_out_images]),
-        }
-    }
+    /// Without the near ones.
+    copies: Copies,
 }
 
 impl Evaluator {
-    /// Fails if the held-out images have a class that the others lack.
-    pub fn new(settings: EvaluationSettings, train: &Index, held_out: &Index) -> anyhow::Result<Self> {
-        let mut parts = [train.labelled(), held_out.labelled()];
-        require_known_classes(&parts[0], &parts[1])?;
-        parts[1] = parts[1].with_classes_of(&parts[0]);
-        let [memory, mut held_out] = [0, 1].map(|part| match settings.limits {
-            Some(limits) => ImageSet::sampled(&parts[part], limits[part]),
-            None => ImageSet::all(&parts[part]),
-        });
-        held_out.is_held_out = true;
-        Ok(Self {
-            n_classes: u32::try_from(parts[0].classes().count()).context("too many classes")?,
-            folders: Folders::of(&[&parts[0], &parts[1]]),
-            classifiers: settings.classifiers,
-            memory,
-            held_out,
-        })
-    }
-
-    /// Creates an evaluation that classifies a fifth of the training images by the others. Pretraining sees no label,
-    /// so that is a fair test of the features, although not on new images. A folder below a class stays on one side.
-    pub fn within(settings: EvaluationSettings, train: &Index) -> anyhow::Result<Self> {
-        let train = train.labelled();
-        let n = train.n_samples();
-        let folders = Folders::of(&[&train]);
-        // Another order than that of the samples of a light evaluation.
-        let permutation = Permutation::new(n, 0, 1);
-        let mut samples: Vec<Sample> = (0..n).map(|place| Sample(permutation.at(place))).collect();
-        let mut n_held_out = samples.len().div_ceil(N_PARTS);
-        if let Some(folds) = folders.folds(&Vec::from_iter(train.entries()), N_PARTS) {
-            samples.sort_by_key(|sample| folds[sample.0 as usize] != 0);
-            n_held_out = folds.iter().filter(|fold| **fold == 0).count();
-        }
-        let (held_out, known) = samples.split_at(n_held_out);
-        let part = |samples: &[Sample]| train.pick(samples.iter().copied());
-        let mut evaluator = Self::new(settings, &part(known), &part(held_out))?;
-        evaluator.held_out.is_held_out = false;
-        Ok(Self { folders, ..evaluator })
-    }
-
     /// Fails on all devices of the group unless they have the same held-out images.
     pub fn require_same_images(&self, group: &dyn Collective) -> Result<(), PassError> {
         let own = self.held_out.fingerprint();
@@ -155,9 +97,12 @@ impl Evaluator {
     /// Returns the scores of each of the `encoders`, which have one view.
     pub fn evaluate(&self, encoders: &[&dyn Embedder], pass: Pass<'_>) -> Result<Vec<Vec<Score>>, PassError> {
         let (embedded, group) = (self.embed(encoders, pass)?, pass.group);
+        if self.n_folds > 0 {
+            return self.cross_validate(&embedded, group);
+        }
         let copies = Copies {
-            n_also_trained: embedded.n_also_trained,
             n_near: overlap::count_near_copies(&embedded.thumbnails, group)?,
+            ..embedded.copies
         };
         let judge = |features: &DeviceFeatures, by: &FeatureClassifier| {
             let own = Counted {
@@ -198,17 +143,12 @@ impl Evaluator {
     fn embed(&self, encoders: &[&dyn Embedder], pass: Pass<'_>) -> Result<Embedded, PassError> {
         let mut features = Vec::from_iter(encoders.iter().map(|_| [Vec::new(), Vec::new()]));
         let mut thumbnails = [Vec::new(), Vec::new()];
-        let mut overlap = Overlap::new(self.held_out.n_images());
+        let mut overlap = Overlap::new([&self.memory, &self.held_out]);
         pass.for_each_chunk(
             &[&self.memory, &self.held_out],
             encoders[0].view(),
             |set, chunk, loaded| {
-                if !chunk.set.is_held_out {
-                    overlap.add_training(&loaded);
-                }
-                if set == 1 {
-                    overlap.add_held_out(chunk.number, &loaded);
-                }
+                overlap.add(set, chunk.number, &loaded);
                 let of_rows = |rows| ChunkFeatures {
                     chunk: chunk.number,
                     rows,
@@ -221,7 +161,8 @@ impl Evaluator {
                 Ok(())
             },
         )?;
-        let n_also_trained = overlap.count(pass.group)?;
+        let mut copies = overlap.count(pass.group)?;
+        copies.n_also_trained = copies.n_also_trained.max(self.n_trained);
         let mut rows = Vec::from_iter(thumbnails.iter_mut().flatten().map(|chunk| &mut chunk.rows));
         overlap::standardise(&mut rows, pass.group)?;
         let classes = Vec::from_iter(self.memory.index().entries().map(|entry| entry.class));
@@ -230,7 +171,7 @@ impl Evaluator {
         Ok(Embedded {
             thumbnails: of_chunks(thumbnails)?,
             features: features.into_iter().map(of_chunks).collect::<Result<_, _>>()?,
-            n_also_trained,
+            copies,
         })
     }
 
@@ -255,15 +196,35 @@ impl Evaluator {
             .into_iter()
             .map(|(entry, mark)| (self.folders.find(entry), mark == 2))
             .collect();
-        let fingerprint = self.memory.fingerprint() ^ self.held_out.fingerprint().rotate_left(1);
-        let outcomes = Outcomes::new(format!("{fingerprint:016x}"), &results);
+        let outcomes = Outcomes::new(self.fingerprint(), &results);
         let accuracy = own.accuracy.over(group)?;
         Ok(Score {
             method,
             counts: accuracy.total(),
             context: accuracy.context(&outcomes, copies),
             outcomes,
+            folds: Vec::new(),
         })
+    }
+
+    /// Returns the number of images on which the classifiers are based, over all folds.
+    pub fn n_known(&self) -> u64 {
+        self.memory.n_images()
+            + if self.n_folds > 0 {
+                self.held_out.n_images()
+            } else {
+                0
+            }
+    }
+
+    /// Returns the held-out images unless the run trains on some of them.
+    pub fn unseen(&self) -> Option<&ImageSet> {
+        Some(&self.held_out).filter(|_| self.n_trained == 0)
+    }
+
+    fn fingerprint(&self) -> String {
+        let of_images = self.memory.fingerprint() ^ self.held_out.fingerprint().rotate_left(1);
+        format!("{:016x}", of_images ^ self.n_folds as i64)
     }
 }
 

@@ -17,7 +17,7 @@ use m2t_common::trainer_protocol::{GenerationConfig, UNVERSIONED, VERSION, Versi
 use m2t_program::log::{Audience, LogOptions, Messages, Results};
 use m2t_torch::cuda::{CudaError, catch_failure};
 use m2t_trainer::commands::check_gpu::{check_gpu, connect};
-use m2t_trainer::commands::classify::{ClassifyOptions, classify};
+use m2t_trainer::commands::classify::{ClassifyOptions, KnnResult, classify};
 use m2t_trainer::commands::features;
 use m2t_trainer::commands::measure_step::{GroupOptions, StepBenchOptions, measure};
 use m2t_trainer::commands::predict;
@@ -241,9 +241,9 @@ fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::Knn { of, k, temperature } => {
             let settings = KnnSettings { k, temperature };
-            print_json(&classify(&of, FeatureClassifier::Knn(settings))?)
+            print_accuracy(&classify(&of, FeatureClassifier::Knn(settings))?)
         }
-        Command::Probe { of, ridge } => print_json(&classify(&of, FeatureClassifier::Probe { ridge })?),
+        Command::Probe { of, ridge } => print_accuracy(&classify(&of, FeatureClassifier::Probe { ridge })?),
         Command::Doctor => print_json(&doctor::torch_info()),
         Command::Libtorch => Ok(writeln!(Results, "{}", doctor::libtorch_build())?),
         Command::Measure(options) => print_json(&measure(&options, announce)?),
@@ -294,6 +294,16 @@ fn announce(line: impl std::fmt::Display) {
 }
 
 /// Prints a line of JSON.
+/// A terminal gets fewer digits and a sentence. It keeps the JSON, because programs may read that through one.
+fn print_accuracy(result: &KnnResult) -> anyhow::Result<()> {
+    if !std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+        return print_json(result);
+    }
+    print_json(&result.rounded())?;
+    m2t_program::log::write_stderr(&result.to_string());
+    Ok(())
+}
+
 fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
     Ok(writeln!(Results, "{}", serde_json::to_string(value)?)?)
 }

@@ -76,10 +76,14 @@ impl TrainingLoop<'_> {
         }
         // A group that only saves its state must not need data for another step.
         let mut stop_request = self.agree()?;
+        let evaluates_first = self.is_evaluation_the_shorter_pass();
+        if stop_request == StopRequest::Continue && evaluates_first {
+            stop_request = self.evaluate()?;
+        }
         if stop_request == StopRequest::Continue {
             stop_request = self.fill_teachers_cache()?;
         }
-        if stop_request == StopRequest::Continue || self.is_last() {
+        if !evaluates_first && (stop_request == StopRequest::Continue || self.is_last()) {
             // The evaluation of this step may have been interrupted in an earlier generation.
             stop_request = stop_request.max(self.evaluate()?);
         }

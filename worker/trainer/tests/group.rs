@@ -70,6 +70,7 @@ impl Devices {
         };
         let config = GenerationConfig {
             start_digest: None,
+            is_start_evaluated: false,
             generation: Generation(7),
             device: id(0),
             placement: Placement::place(4, &devices, &PreferredRanks::new()).unwrap(),

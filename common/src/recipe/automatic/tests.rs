@@ -316,7 +316,7 @@ fn pretrained_weights_get_their_size_before_epochs() {
 }
 
 #[test]
-fn judging_a_run_of_the_usual_length_takes_at_most_15_percent() {
+fn start_and_end_are_judged_on_all_images_and_others_only_within_15_percent() {
     for n_samples in [300, 2556, 10_000, 50_000, 1_281_167] {
         for (arch, side, sets) in [
             ("resnet18", 400, ""),
@@ -335,7 +335,13 @@ fn judging_a_run_of_the_usual_length_takes_at_most_15_percent() {
                 let judging = recipe.judging_cost(&plan, [n_samples, n_samples / 2], side);
                 let training = (plan.schedule.total_steps * recipe.global_batch()) as f64;
                 let share = judging / (judging + training);
-                assert!(share <= 0.15, "{share} for {situation:?} {sets}");
+                let (run, n_steps) = (&recipe.run, plan.schedule.total_steps);
+                let has_others = run.evaluate_every * plan.sampler.steps_per_epoch() < n_steps;
+                assert!(share <= 0.15 || !has_others, "{share} for {situation:?} {sets}");
+                assert_eq!(
+                    [run.light_training_images, run.light_held_out_images],
+                    [10_000, 2000]
+                );
             }
         }
     }

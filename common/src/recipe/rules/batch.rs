@@ -75,7 +75,7 @@ fn follow_world(draft: &mut Draft<'_>) -> Option<()> {
 
 /// A batch is no larger than the data set.
 fn follow_data(draft: &mut Draft<'_>) -> Option<()> {
-    let n_samples = draft.facts.data?.n_samples;
+    let n_samples = draft.data()?.n_samples;
     if n_samples >= draft.count("batch")? || draft.is_users("batch") {
         return None;
     }

@@ -24,7 +24,7 @@ pub(super) fn n_steps(draft: &Draft<'_>) -> Option<u64> {
     let Some(epochs) = draft.count("epochs") else {
         return draft.count("steps");
     };
-    match draft.facts.data {
+    match draft.data() {
         Some(data) => Some(epochs.saturating_mul(data.steps_per_epoch(draft.count("batch")?))),
         None => Some(ASSUMED_STEPS),
     }

@@ -37,7 +37,7 @@ fn follow_epochs(draft: &mut Draft<'_>) -> Option<()> {
 /// So does a warm-up that has more steps than the run.
 fn follow_steps(draft: &mut Draft<'_>) -> Option<()> {
     let steps = draft.count("steps")?;
-    let per_epoch = draft.facts.data?.n_samples / draft.count("batch")?;
+    let per_epoch = draft.data()?.n_samples / draft.count("batch")?;
     let warms_up = draft.get("lr_schedule") == Some(LearningRateSchedule::WarmupCosine);
     if warms_up && draft.count(KEY)?.saturating_mul(per_epoch) > steps {
         let shorter = of_begun_run(draft, Length::Steps(steps)).unwrap_or(steps / 10 / per_epoch);

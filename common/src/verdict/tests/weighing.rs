@@ -63,6 +63,7 @@ fn neighbours_and_probe_give_one_verdict() {
 #[test]
 fn a_gain_that_has_another_explanation_is_not_called_better() {
     let sound = AccuracyContext {
+        n_in_several_classes: 0,
         standard_error: 0.02,
         mean_class_top1: 0.75,
         largest_class_share: 0.25,

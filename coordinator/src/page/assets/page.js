@@ -26,14 +26,14 @@ function showComparison(comparison, warnings) {
   const place = byId("comparison");
   place.hidden = !comparison || warnings.includes(comparison.text);
   if (place.hidden) return;
-  place.className = `banner ${comparison.change === "worse" ? "so-far" : comparison.change}`;
+  place.className = `banner ${["worse", "further"].includes(comparison.change) ? "so-far" : comparison.change}`;
   say(place, `${capital(comparison.text)}.`);
 }
 
 function showHead(status) {
   say(byId("experiment"), status.name);
   const warnings = status.verdicts.map(({ text }) => text);
-  showComparison(status.comparison, warnings);
+  showComparison(status.comparison ?? status.closeness, warnings);
   if (status.mirror?.problem) warnings.push(`the mirror ${status.mirror.url} falls behind: ${status.mirror.problem}`);
   byId("verdicts").hidden = warnings.length === 0;
   say(byId("verdicts"), warnings.map((text) => `${capital(text)}.`).join(" "));

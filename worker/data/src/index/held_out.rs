@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use m2t_bucket::BucketUrl;
 use m2t_common::recipe::{EvaluationMode, Recipe};
 
-use super::{Index, Opener};
+use super::{Index, Opener, few_labels};
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
 use crate::base::metadata::FileKind;
@@ -51,10 +51,21 @@ pub enum HeldOutError {
 }
 
 /// Opens the held-out images with which a run on `train` evaluates its encoders. Returns `None` if the recipe
-/// turns evaluations off. Pretraining on images without labels has none, either.
+/// turns evaluations off. Pretraining on images without labels has none either, unless it cross-validates on others.
 pub fn of_run(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<Index>, HeldOutError> {
-    let is_off = recipe.run.evaluate == EvaluationMode::Off;
-    if is_off || (recipe.training.linear.is_none() && !train.has_labels()) {
+    let (run, is_pretraining) = (&recipe.run, recipe.training.linear.is_none());
+    if run.evaluate == EvaluationMode::Off {
+        return Ok(None);
+    }
+    if is_pretraining && run.folds > 0 && !few_labels::has_classes(train) {
+        let labelled = match run.evaluates_within_data() {
+            true => few_labels::within(train, cache)?,
+            false => open(&labelled_folder(train, &run.evaluate_on)?, cache)?,
+        };
+        require_labels(&labelled)?;
+        return Ok(Some(labelled));
+    }
+    if is_pretraining && !train.has_labels() {
         return Ok(None);
     }
     require_labels(train)?;
@@ -74,13 +85,23 @@ pub fn of_run(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<In
     Ok(Some(held_out))
 }
 
-/// Returns where the recipe's held-out images are if they have classes that its runs cannot use, because `train` has none.
-pub fn unused_labels(recipe: &Recipe, train: &Index, cache: &Cache) -> Option<PathBuf> {
-    if train.has_labels() || recipe.run.evaluates_within_data() {
-        return None;
+/// Whether the recipe leaves it to m2t to find the held-out images.
+pub fn is_default(recipe: &Recipe) -> bool {
+    recipe.run.evaluate_on == Path::new(DEFAULT)
+}
+
+/// Like [`folder`], for a `train` without labels. By default it also finds a folder that is called `labelled`.
+fn labelled_folder(train: &Index, evaluate_on: &Path) -> Result<PathBuf, HeldOutError> {
+    let found = folder(train, evaluate_on);
+    if found.is_err() && evaluate_on == Path::new(DEFAULT) {
+        for name in few_labels::LABELLED {
+            let beside = train.root().with_file_name(name);
+            if beside != train.root() && Location::exists(&beside, &train.about.cache)? {
+                return Ok(beside);
+            }
+        }
     }
-    let folder = folder(train, &recipe.run.evaluate_on).ok()?;
-    open(&folder, cache).ok()?.has_labels().then_some(folder)
+    found
 }
 
 /// Whether the recipe gives a bucket's address for the held-out images.

@@ -21,6 +21,7 @@ const PIXELS: u32 = 16;
 fn settings(index: Index) -> LoaderSettings {
     LoaderSettings {
         shards: DistributedSampler {
+            n_kept_out: 0,
             seed: 5,
             n_samples: index.n_samples(),
             world: 4,

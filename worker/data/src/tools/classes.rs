@@ -46,12 +46,6 @@ pub fn describe(index: &Index) -> Option<String> {
     Some(Note::Info(format!("{}, {origin}: {names}", index.n_class_folders())).to_string())
 }
 
-/// Returns the name of a folder that counts as a class, although it says that its images have none.
-pub fn named_unlabelled(index: &Index) -> Option<&str> {
-    let says_so = |name: &&str| ["unlabelled", "unlabeled"].contains(&name.to_lowercase().as_str());
-    index.classes().find(says_so)
-}
-
 /// Returns a warning if the class folders look like something else.
 pub fn doubt(index: &Index) -> Option<String> {
     if !index.has_labels() || index.labels_note().is_some() {

@@ -118,7 +118,9 @@ fn world(run: &RunReport) -> Option<String> {
 
 fn data(run: &RunReport) -> Option<String> {
     let (n_images, n_steps) = (run.account.as_ref()?.n_samples, run.steps_per_epoch()?);
-    Some(format!("{n_images} images, {n_steps} steps per epoch"))
+    let kept_out = run.number("kept_out").filter(|n| *n > 0);
+    let kept_out = kept_out.map_or_else(String::new, |n| format!(", {n} of them kept out of training"));
+    Some(format!("{n_images} images{kept_out}, {n_steps} steps per epoch"))
 }
 
 fn steps(run: &RunReport) -> Option<String> {

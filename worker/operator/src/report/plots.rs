@@ -40,7 +40,11 @@ pub(super) fn write(folder: &Path, runs: &[RunReport], views: &[FeatureView]) ->
         let curves = own.map(|run| quantity(run, name, factor)).collect();
         plots.push((name.to_owned(), over_steps(title, curves, runs)));
     }
-    let measures: BTreeSet<&String> = runs.iter().flat_map(|run| run.series.measures.0.keys()).collect();
+    let measures: BTreeSet<&String> = runs
+        .iter()
+        .flat_map(|run| run.series.measures.shown())
+        .map(|(name, _)| name)
+        .collect();
     for name in measures {
         let curves = runs.iter().filter_map(|run| measure(run, name)).collect();
         plots.push((

@@ -132,7 +132,8 @@ impl RunReport {
 
     pub(super) fn steps_per_epoch(&self) -> Option<u64> {
         let n_samples = self.account.as_ref()?.n_samples;
-        n_samples.checked_div(self.number("batch")?).filter(|&n| n > 0)
+        let n_trained = n_samples.saturating_sub(self.number("kept_out").unwrap_or(0));
+        n_trained.checked_div(self.number("batch")?).filter(|&n| n > 0)
     }
 
     fn add_step(&mut self, line: &MetricsLine, batch: u64) {

@@ -115,6 +115,8 @@ pub(crate) fn status() -> Status {
         measures: Measures::new(),
         verdicts: Vec::new(),
         comparison: None,
+        closeness: None,
+        evaluated_share: None,
     }
 }
 

@@ -5,11 +5,11 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use m2t_common::recipe::facts::{DataFacts, HeldOut};
-use m2t_common::recipe::{EvaluationMode, TrainingPlan};
+use m2t_common::recipe::{EvaluationMode, TrainingPlan, USUAL_FOLDS};
 use m2t_common::{Recipe, UsageError, error_chain, refuse, usage};
 use m2t_data::decode::DecodeRules;
 use m2t_data::held_out::{self, HeldOutError};
-use m2t_data::{Cache, Index, IndexError, Note, Opener, Versions, classes, survey};
+use m2t_data::{Cache, Index, IndexError, Note, Opener, Versions, classes, few_labels, survey};
 use m2t_program::log::write_stderr;
 use m2t_worker::daemon::preflight;
 
@@ -65,10 +65,23 @@ impl Images {
 
     /// Returns the facts that a named recipe needs.
     pub(super) fn count(&mut self, recipe: &Recipe) -> Result<DataFacts, UsageError> {
+        let held_out = match self.find_held_out(recipe) {
+            // Such a run needs no held-out images.
+            Err(error)
+                if recipe.training.linear.is_none() && !self.index.has_labels() && recipe.run.folds == 0 =>
+            {
+                self.leave_unused(format!(
+                    "the held-out images are not used: {}",
+                    error_chain(&error)
+                ));
+                HeldOut::None
+            }
+            found => found.map_err(UsageError::of)?,
+        };
         Ok(DataFacts {
             n_samples: self.index.n_samples(),
             side: None,
-            held_out: self.find_held_out(recipe).map_err(UsageError::of)?,
+            held_out,
         })
     }
 
@@ -78,16 +91,7 @@ impl Images {
         let side = self.typical_side(&recipe)?;
         recipe.run.evaluate = EvaluationMode::Light;
         let mut held_out = match self.find_held_out(&recipe) {
-            Ok(held_out) => {
-                if let Some(folder) = held_out::unused_labels(&recipe, &self.index, &Cache::usual()) {
-                    self.leave_unused(format!(
-                        "the labels in {} are not used, because the training images have none; afterwards, give them \
-                         to m2t knn --folds 5 or to m2t predict",
-                        folder.display()
-                    ));
-                }
-                held_out
-            }
+            Ok(held_out) => held_out,
             Err(HeldOutError::Index(error @ (IndexError::Store(_) | IndexError::Bucket(_)))) => {
                 return Err(UsageError::of(error));
             }
@@ -96,15 +100,15 @@ impl Images {
                     "the held-out images are not used: {}",
                     error_chain(&error)
                 ));
-                HeldOut::WithinData
+                match few_labels::has_classes(&self.index) {
+                    true => HeldOut::WithinData,
+                    false => HeldOut::None,
+                }
             }
         };
-        if let (HeldOut::WithinData, Some(name)) = (held_out, classes::named_unlabelled(&self.index)) {
-            self.leave_unused(format!(
-                "no accuracy is measured, because the folder {name} is no class; afterwards, give the labelled images to \
-                 m2t knn --folds 5 or to m2t predict"
-            ));
-            held_out = HeldOut::None;
+        let n_labelled = self.index.labelled().n_samples();
+        if held_out == HeldOut::WithinData && 10 * n_labelled < 9 * self.index.n_samples() {
+            held_out = HeldOut::PartOfData(n_labelled);
         }
         Ok(DataFacts {
             n_samples: self.index.n_samples(),
@@ -175,10 +179,49 @@ impl Images {
     }
 
     fn judged(&self, recipe: &Recipe) -> Option<&Index> {
-        (recipe.run.evaluate != EvaluationMode::Off).then_some(&self.index)
+        let few = self
+            .held_out
+            .as_ref()
+            .filter(|_| recipe.run.folds > 0 && !few_labels::has_classes(&self.index));
+        (recipe.run.evaluate != EvaluationMode::Off).then_some(few.unwrap_or(&self.index))
+    }
+
+    /// Returns where the labelled images are that judge the run.
+    pub(super) fn place_of_labels(&self) -> &Path {
+        self.held_out.as_ref().unwrap_or(&self.index).root()
+    }
+
+    /// Looks for labels beside training images that have none, and then in a folder among them.
+    fn find_few_labels(&mut self, recipe: &Recipe) -> Result<HeldOut, HeldOutError> {
+        let mut folded = recipe.clone();
+        folded.run.folds = USUAL_FOLDS;
+        let of = |folded: &Recipe| held_out::of_run(folded, &self.index, &Cache::usual());
+        let mut found = of(&folded);
+        let is_absent = |found: &Result<_, _>| {
+            use HeldOutError::{Missing, NoLabels, TrainedOn};
+            matches!(found, Err(Missing(_) | NoLabels(_) | TrainedOn(_)))
+        };
+        if held_out::is_default(recipe) && is_absent(&found) {
+            folded.run.evaluate_on = ".".into();
+            found = of(&folded);
+        }
+        let is_within = folded.run.evaluates_within_data();
+        self.held_out = if is_within && is_absent(&found) {
+            None
+        } else {
+            found?
+        };
+        Ok(match &self.held_out {
+            None => HeldOut::None,
+            Some(labelled) if is_within => HeldOut::PartOfData(labelled.n_samples()),
+            Some(labelled) => HeldOut::OnlyApart(labelled.n_samples()),
+        })
     }
 
     fn find_held_out(&mut self, recipe: &Recipe) -> Result<HeldOut, HeldOutError> {
+        if recipe.training.linear.is_none() && !few_labels::has_classes(&self.index) {
+            return self.find_few_labels(recipe);
+        }
         self.held_out = match held_out::of_run(recipe, &self.index, &Cache::usual()) {
             Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) => return Ok(HeldOut::WithinData),
             found => found?,

@@ -85,6 +85,10 @@ impl Decision {
         Some(loader_speed(index, &recipe, n_devices).ok()? / f64::from(n_devices))
     }
 
+    pub(super) fn place_of_labels(&self) -> &Path {
+        self.images.place_of_labels()
+    }
+
     pub(super) fn doubt_about_classes(&self) -> Option<String> {
         self.images.doubt_about_classes(&self.resolved.recipe)
     }

@@ -1,13 +1,14 @@
 //! The lines that tell what an automatic recipe has chosen, and how long it will take.
 
 use std::fmt;
+use std::path::Path;
 use std::time::Duration;
 
 use itertools::Itertools;
 use m2t_common::recipe::facts::{HeldOut, Situation};
 use m2t_common::recipe::presets::DEFAULT_FILE;
-use m2t_common::recipe::{EncoderStatistics, EvaluationMode, TrainingPlan, suited_pixels};
-use m2t_common::verdict::LABELS_NEEDED;
+use m2t_common::recipe::{EncoderStatistics, EvaluationMode, LEAST_COMPARED, TrainingPlan, suited_pixels};
+use m2t_common::verdict::{GAINFUL_STEPS, LABELS_NEEDED};
 use m2t_common::{Recipe, counted};
 use m2t_worker::devices::Devices;
 use serde_json::{Value, json};
@@ -17,8 +18,6 @@ use super::invocation::Invocation;
 use crate::rows::{self, Row};
 use crate::table::span;
 
-/// Pretrained weights gain too little to measure in fewer steps.
-const GAINFUL_STEPS: u64 = 150;
 const LESS_GREY: &str = "--set augment.grayscale_p=0.2";
 const LESS_HUE: &str = "--set augment.hue=0.1";
 const NO_SOLARISATION: &str = "--set 'augment.solarize_p=[0,0]'";
@@ -51,7 +50,7 @@ impl Overview {
             ("length", length(plan, duration)),
             ("views", views(recipe)),
             ("rates", rates(recipe, plan)),
-            ("judged by", judges(situation, recipe)),
+            ("judged by", judges(situation, recipe, decision.place_of_labels())),
         ]);
         rows.extend(outlook(situation, recipe, plan).map(|text| ("outlook", text)));
         Some(Self { rows, duration })
@@ -203,22 +202,42 @@ fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {
     text
 }
 
-fn judges(situation: &Situation, recipe: &Recipe) -> String {
-    let images = match situation.data.held_out {
+fn judges(situation: &Situation, recipe: &Recipe, labels: &Path) -> String {
+    let (run, labels, kept_out) = (&recipe.run, labels.display(), recipe.training.kept_out);
+    let is_compared =
+        recipe.training.distill.is_some() && kept_out.min(run.compared_images.into()) >= LEAST_COMPARED;
+    let closeness = format!("closeness to the teacher on {kept_out} images that are kept out of training");
+    let held_out = situation.data.held_out;
+    let images = match held_out {
+        _ if is_compared && (held_out == HeldOut::None || run.evaluate == EvaluationMode::Off) => closeness,
         HeldOut::None => {
             return format!(
                 "spread and rank of the features; without labels, m2t cannot tell whether the encoder gets better; \
                  {LABELS_NEEDED}"
             );
         }
-        _ if recipe.run.evaluate == EvaluationMode::Off => {
-            return "spread and rank of the features".to_owned();
+        _ if run.evaluate == EvaluationMode::Off => return "spread and rank of the features".to_owned(),
+        HeldOut::Apart(n) => format!("accuracy on the held-out images, {n} in {labels}"),
+        HeldOut::PartOfData(n) | HeldOut::OnlyApart(n) => {
+            let also = if is_compared {
+                format!(", and {closeness}")
+            } else {
+                String::new()
+            };
+            format!("accuracy on the {n} labelled images in {labels}, by cross-validation{also}")
         }
-        HeldOut::Apart(_) => "accuracy on the held-out images",
-        HeldOut::WithinData => "accuracy on a fifth of the training images, because none are held out",
+        HeldOut::WithinData if run.folds > 0 => {
+            "accuracy on the training images by cross-validation, because none are held out".to_owned()
+        }
+        HeldOut::WithinData if kept_out > 0 => {
+            format!("accuracy on {kept_out} images that are kept out of training")
+        }
+        HeldOut::WithinData => {
+            "accuracy on a fifth of the training images, because none are held out".to_owned()
+        }
     };
     if !situation.is_pretrained {
-        return images.to_owned();
+        return images;
     }
     let sizes = recipe
         .baseline_sizes()
@@ -234,7 +253,9 @@ fn outlook(situation: &Situation, recipe: &Recipe, plan: &TrainingPlan) -> Optio
     let suited = suited_pixels(weights_pixels, situation.side);
     let pixels = recipe.training.pixels;
     let n_steps = plan.schedule.total_steps;
-    if 2 * pixels <= suited {
+    // A distillation of the usual length gains even at 64 pixels.
+    let is_distilled = recipe.training.distill.is_some() && n_steps >= GAINFUL_STEPS;
+    if pixels * if is_distilled { 4 } else { 2 } <= suited {
         Some(format!(
             "expect a worse encoder than the weights, which are made for {weights_pixels} pixels; --set pixels={suited} \
              keeps their accuracy"

@@ -4,6 +4,8 @@
 //! ([`crate::evaluation`]). With folds, train and val are merged and split again, and each part is held out
 //! once. This estimate has a smaller error than that of one small val folder.
 
+use std::collections::HashSet;
+use std::fmt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -89,6 +91,42 @@ pub struct KnnResult {
     pub against: Option<Against>,
 }
 
+impl KnnResult {
+    /// Keeps four decimals of each share.
+    pub fn rounded(&self) -> Self {
+        let mut short = self.clone();
+        let context = &mut short.context;
+        let own = [
+            &mut short.top1,
+            &mut short.top5,
+            &mut context.standard_error,
+            &mut context.mean_class_top1,
+            &mut context.largest_class_share,
+        ];
+        let against = short
+            .against
+            .iter_mut()
+            .flat_map(|other| [&mut other.top1, &mut other.standard_error]);
+        for share in own.into_iter().chain(&mut short.folds).chain(against) {
+            *share = (*share * 1e4).round() / 1e4;
+        }
+        short
+    }
+}
+
+/// For a terminal.
+impl fmt::Display for KnnResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let method = if self.method == Method::Knn {
+            "k-NN"
+        } else {
+            "probe"
+        };
+        let (top1, n) = (100.0 * self.top1, self.n);
+        write!(f, "{method} accuracy {top1:.1} % on {n} images; {}", self.context)
+    }
+}
+
 /// The comparison with another encoder.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Against {
@@ -147,7 +185,7 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
     let val = match &options.val {
         Some(val) => Some(held_out::open(val, &cache)?),
         None => match held_out::beside(&train, &cache) {
-            Err(HeldOutError::Missing(_)) if options.folds > 0 => None,
+            Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) if options.folds > 0 => None,
             found => Some(found?),
         },
     };
@@ -157,23 +195,34 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
     let settings = EvaluationSettings {
         classifiers: vec![by],
         limits: None,
+        is_stratified: true,
+        n_folds: options.folds,
     };
+    let (n_folds, n) = (
+        options.folds,
+        indexes.iter().map(|index| index.n_samples()).sum::<u64>(),
+    );
+    anyhow::ensure!(
+        u64::from(n_folds) <= n,
+        "{n_folds} folds of {n} images are too many; give fewer"
+    );
     let evaluator = match &val {
         Some(val) => Evaluator::new(settings, &train, val)?,
-        None => Evaluator::within(settings, &train)?,
+        None => Evaluator::within(settings, &train, &HashSet::new())?,
     };
     let encoder = &mut own.opened.encoder;
     if side == Some(EncoderKind::Random) {
         encoder.calibrate(&train)?;
     }
-    let judge = |encoder: &Encoder| match options.folds {
-        0 => Ok((
-            evaluator.evaluate(&[encoder], Pass::alone())?.concat().remove(0),
-            Vec::new(),
-        )),
-        n_folds => evaluator.cross_validate(encoder, n_folds as usize),
-    };
-    let (score, folds) = judge(encoder)?;
+    let judge =
+        |encoder: &Encoder| anyhow::Ok(evaluator.evaluate(&[encoder], Pass::alone())?.concat().remove(0));
+    let score = judge(encoder)?;
+    if score.folds.len() < n_folds as usize {
+        tracing::warn!(
+            "only {} of the {n_folds} folds have images, because each folder below a class stays in one fold",
+            score.folds.len()
+        );
+    }
     drop(own);
     let mut against = None;
     if let Some(name) = &options.against {
@@ -184,10 +233,10 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
         };
         let mut other = as_it_is.open(name, Some(EncoderKind::Teacher), false)?;
         as_it_is.settle(&mut other.opened, &indexes)?;
-        let compared = against.insert(Against::of(&score, &judge(&other.opened.encoder)?.0, name)?);
+        let compared = against.insert(Against::of(&score, &judge(&other.opened.encoder)?, name)?);
         tracing::info!("{}", compared.text);
     }
-    if let Some(warning) = score.context.warning(score.counts.n_images) {
+    for warning in score.context.warnings(score.counts.n_images) {
         tracing::warn!("{warning}");
     }
     let knn = match by {
@@ -204,7 +253,7 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
         context: score.context,
         k: knn.map(|knn| knn.k),
         temperature: knn.map(|knn| knn.temperature),
-        folds,
+        folds: score.folds,
         against,
     })
 }

@@ -2,7 +2,6 @@
 
 mod table;
 
-use std::collections::HashSet;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -19,6 +18,7 @@ use super::features::for_each_rows;
 use crate::embedding::Encoder;
 use crate::evaluation::calibrated::CalibratedProbe;
 use crate::evaluation::folders::Folders;
+use crate::evaluation::overlap;
 use crate::model::to_vec;
 
 /// Each probe of the cross-validation then knows nearly as many images as the one that is kept.
@@ -99,15 +99,15 @@ impl Labelled {
 
     pub(super) fn fit(&self, encoder: &Encoder) -> anyhow::Result<Classifier> {
         let mut chunks = Vec::new();
-        let mut distinct: HashSet<i64> = HashSet::new();
+        let mut thumbnails = Vec::new();
         let decoded = for_each_rows(encoder, &self.0, |rows, loaded| {
             chunks.push(rows);
-            distinct.extend(loaded.hashes.iter().flatten());
+            thumbnails.push(loaded.labels.known(&overlap::thumbnails(&loaded.images)).0);
             Ok(())
         })?;
-        if let n_copies @ 1.. = decoded.len() - distinct.len() {
+        if let n_copies @ 1.. = overlap::count_repeated(Tensor::cat(&thumbnails, 0))? {
             tracing::warn!(
-                "{}: accuracy and confidence may be too high, because copies make up {n_copies} of the {} labelled \
+                "{}: accuracy and confidence may be too high, because copies or near copies make up {n_copies} of the {} labelled \
                  images; remove the copies",
                 self.0.root().display(),
                 decoded.len()
@@ -171,6 +171,11 @@ pub fn write(options: &PredictOptions) -> anyhow::Result<Predicted> {
     let Classifier { probe, expectation } = labelled.fit(&own.opened.encoder)?;
     let mut answers = Vec::new();
     let decoded = for_each_rows(&own.opened.encoder, &images, |rows, _| {
+        let is_finite = rows.isfinite().all().int64_value(&[]) == 1;
+        anyhow::ensure!(
+            is_finite,
+            "the encoder's features of some images are not finite; check them with m2t data check"
+        );
         answers.extend(probe.classify(&rows));
         Ok(())
     })?;

@@ -110,6 +110,14 @@ impl ImageSet {
         Self::all(&index.pick(index.some(n).into_iter()))
     }
 
+    /// Returns a part of this set.
+    pub fn pick(&self, samples: impl IntoIterator<Item = Sample>) -> Self {
+        Self {
+            is_held_out: self.is_held_out,
+            ..Self::all(&self.index.pick(samples.into_iter()))
+        }
+    }
+
     /// Leaves out damaged images without a word, for training images, which training itself reports.
     pub fn quiet(self) -> Self {
         Self { named: None, ..self }

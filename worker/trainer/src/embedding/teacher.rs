@@ -15,6 +15,8 @@ use m2t_common::sampler::Sample;
 use m2t_common::trainer_protocol::GenerationConfig;
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
+use m2t_torch::TorchError;
+use m2t_torch::collective::{Collective, ReduceOp};
 use m2t_weights::features::{FeatureTable, Naming};
 use tch::{Device, Kind, Tensor};
 
@@ -114,17 +116,23 @@ impl Teacher {
         }
     }
 
-    /// Returns what an evaluation on these images can judge of the teacher; `None` if a table lacks the held-out ones.
-    /// `view` is the run's.
+    /// Returns what can be judged of the teacher on the training images and on `held_out`; `None` if a table lacks those
+    /// for any device, whose machines may call their folder differently. `view` is the run's. Every device of the group
+    /// must call this.
     pub fn for_evaluation(
         &self,
-        memory: &ImageSet,
         held_out: &ImageSet,
         view: CenterCrop,
-    ) -> Option<Box<dyn Embedder + '_>> {
+        group: &dyn Collective,
+    ) -> Result<Option<Box<dyn Embedder + '_>>, TorchError> {
+        let judged = self.judged(held_out, view);
+        let any_lacks = group.combine(&[i64::from(judged.is_none())], ReduceOp::Max)?[0] > 0;
+        Ok(judged.filter(|_| !any_lacks))
+    }
+
+    fn judged(&self, held_out: &ImageSet, view: CenterCrop) -> Option<Box<dyn Embedder + '_>> {
         match &self.source {
             Source::Network(network) => {
-                memory.index().note_contents();
                 held_out.index().note_contents();
                 Some(Box::new(&**network))
             }

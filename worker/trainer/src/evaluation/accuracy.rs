@@ -104,8 +104,9 @@ impl Accuracy {
             // The sum of no numbers is −0.
             mean_class_top1: sum.abs() / present.len().max(1) as f64,
             largest_class_share: largest.unwrap_or(0) as f64 / total.n_images.max(1) as f64,
-            n_also_trained: copies.n_also_trained,
+            n_also_trained: copies.n_also_trained.min(total.n_images),
             n_copies: copies.n_near,
+            n_in_several_classes: copies.n_in_several_classes,
         }
     }
 }

@@ -1,116 +1,117 @@
 //! Cross-validation: the images of an evaluation are merged and split again, and each part is held out once.
+//!
+//! Every device gets the features of all images, and computes all folds.
 
-use anyhow::ensure;
+use anyhow::anyhow;
 use m2t_common::evaluation::Outcomes;
-use m2t_common::sampler::Permutation;
 use m2t_data::EntryRef;
+use m2t_torch::collective::Collective;
 use tch::Tensor;
 
 use super::accuracy::Accuracy;
-use super::folders::Folders;
-use super::neighbours::{ChunkFeatures, DeviceFeatures};
-use super::overlap::{self, Copies};
-use super::{Evaluator, Score};
-use crate::embedding::{CHUNK, ChunkLabels, Embedder, Pass};
+use super::neighbours::{ChunkFeatures, DeviceFeatures, on_every_device};
+use super::overlap;
+use super::{Embedded, Evaluator, FeatureClassifier, Score};
+use crate::embedding::{CHUNK, ChunkLabels, Pass, PassError};
+use crate::progress;
+
+/// The images of a fold, and the others, by their places among all that were decoded.
+struct Fold {
+    held_out: Vec<usize>,
+    known: Vec<usize>,
+}
 
 impl Evaluator {
-    /// Returns the score of the first classifier over all folds, and the top-1 accuracy of each, on one device.
-    pub fn cross_validate(
+    /// Returns the scores of each encoder over all folds.
+    pub(super) fn cross_validate(
         &self,
-        encoder: &dyn Embedder,
-        n_folds: usize,
-    ) -> anyhow::Result<(Score, Vec<f64>)> {
-        ensure!(
-            n_folds > 1,
-            "one fold leaves no images to learn from; use --folds 5, or leave it out"
-        );
-        let (pass, by) = (Pass::alone(), self.classifiers[0]);
-        let embedded = self.embed(&[encoder], pass)?;
-        let all = &embedded.features[0];
-        let [known, held_out] =
-            [(&self.memory, &all.memory), (&self.held_out, &all.held_out)].map(|(set, chunks)| {
-                let decoded = chunks.iter().flat_map(|of| of.labels.decoded(of.chunk));
-                Vec::from_iter(decoded.map(|sample| set.index().entry(sample)))
-            });
-        let mut copies = Copies {
-            // Each training image is held out once.
-            n_also_trained: embedded.n_also_trained + known.len() as u64,
-            n_near: 0,
+        embedded: &Embedded,
+        group: &dyn Collective,
+    ) -> Result<Vec<Vec<Score>>, PassError> {
+        let (thumbnails, entries) = self.merged(&embedded.thumbnails, group)?;
+        let (folds, alone) = (self.folds(&entries)?, Pass::alone().group);
+        let split = |rows: &Tensor, fold: &Fold| {
+            progress::made();
+            let chunks = [&fold.known, &fold.held_out].map(|images| in_chunks(rows, &entries, images));
+            let classes = fold.known.iter().map(|image| entries[*image].class).collect();
+            DeviceFeatures::new(chunks, classes, fold.held_out.len() as u64, alone)
         };
-        let entries = [known, held_out].concat();
-        let n = entries.len();
-        ensure!(
-            n_folds <= n,
-            "{n_folds} folds of {n} images are too many; give fewer"
-        );
-        let folders = Folders::of(&[self.memory.index(), self.held_out.index()]);
-        let fold_of = folders
-            .folds(&entries, n_folds)
-            .unwrap_or_else(|| shuffled(n, n_folds));
-        let (rows, thumbnails) = (decoded_rows(all), decoded_rows(&embedded.thumbnails));
-        let (mut accuracy, mut results, mut folds) = (Accuracy::none(self.n_classes), Vec::new(), Vec::new());
-        for fold in 0..n_folds {
-            let (held, known): (Vec<usize>, Vec<usize>) = (0..n).partition(|image| fold_of[*image] == fold);
-            // The classes may have fewer folders than there are folds.
-            if held.is_empty() {
-                continue;
+        let mut copies = embedded.copies;
+        // Each training image is held out once.
+        copies.n_also_trained += self.memory.n_images();
+        for fold in &folds {
+            copies.n_near += overlap::count_near_copies(&split(&thumbnails, fold)?, alone)?;
+        }
+        let judge = |rows: &Tensor, by: &FeatureClassifier| {
+            let (mut accuracy, mut results, mut by_fold) =
+                (Accuracy::none(self.n_classes), Vec::new(), Vec::new());
+            for fold in &folds {
+                let own = by.classify(&split(rows, fold)?, self.n_classes, alone)?;
+                let draws = fold
+                    .held_out
+                    .iter()
+                    .map(|image| (self.folders.find(entries[*image]), *image));
+                results.extend(draws.zip(own.hits().iter().copied()));
+                by_fold.push(own.total().top1());
+                accuracy.merge(&own);
             }
-            ensure!(
-                !known.is_empty(),
-                "no image is left to learn from; give each class more images"
+            // An order that does not depend on the encoder, so that two can be compared.
+            results.sort_unstable();
+            let results = Vec::from_iter(
+                results
+                    .into_iter()
+                    .map(|((folder, _), is_right)| (folder, is_right)),
             );
-            let split = |rows| {
-                let chunks = [&known, &held].map(|images| in_chunks(rows, &entries, images));
-                let classes = known.iter().map(|image| entries[*image].class).collect();
-                DeviceFeatures::new(chunks, classes, held.len() as u64, pass.group)
-            };
-            let own = by.classify(&split(&rows)?, self.n_classes, pass.group)?;
-            copies.n_near += overlap::count_near_copies(&split(&thumbnails)?, pass.group)?;
-            results.extend(
-                held.iter()
-                    .map(|image| (folders.find(entries[*image]), *image))
-                    .zip(own.hits().iter().copied()),
-            );
-            folds.push(own.total().top1());
-            accuracy.merge(&own);
-        }
-        if folds.len() < n_folds {
-            tracing::warn!(
-                "only {} of the {n_folds} folds have images, because each folder below a class stays in one fold",
-                folds.len()
-            );
-        }
-        // An order that does not depend on the encoder, so that two can be compared.
-        results.sort_unstable();
-        let results = Vec::from_iter(
-            results
-                .into_iter()
-                .map(|((folder, _), is_right)| (folder, is_right)),
-        );
-        let outcomes = Outcomes::new(String::new(), &results);
-        let score = Score {
-            method: by.method(),
-            counts: accuracy.total(),
-            context: accuracy.context(&outcomes, copies),
-            outcomes,
+            let outcomes = Outcomes::new(self.fingerprint(), &results);
+            Ok(Score {
+                method: by.method(),
+                counts: accuracy.total(),
+                context: accuracy.context(&outcomes, copies),
+                outcomes,
+                folds: by_fold,
+            })
         };
-        Ok((score, folds))
+        let of_encoder = |features| {
+            let (rows, _) = self.merged(features, group)?;
+            self.classifiers.iter().map(|by| judge(&rows, by)).collect()
+        };
+        embedded.features.iter().map(of_encoder).collect()
     }
-}
 
-/// Returns the fold of each of `n` images.
-fn shuffled(n: usize, n_folds: usize) -> Vec<usize> {
-    let permutation = Permutation::new(n as u64, 0, 0);
-    let mut folds = vec![0; n];
-    for place in 0..n {
-        folds[permutation.at(place as u64) as usize] = place % n_folds;
+    /// Returns the rows and the entries of the images of both sets that were decoded.
+    fn merged(
+        &self,
+        of: &DeviceFeatures,
+        group: &dyn Collective,
+    ) -> Result<(Tensor, Vec<EntryRef<'_>>), PassError> {
+        let (mut all, mut entries) = (Vec::new(), Vec::new());
+        for (set, chunks) in [(&self.memory, &of.memory), (&self.held_out, &of.held_out)] {
+            let (rows, images) = on_every_device(chunks, set.n_images(), group)?;
+            all.push(rows.reshape([images.len() as i64, of.width]));
+            entries.extend(images.into_iter().map(|image| set.index().entry(image)));
+        }
+        Ok((Tensor::cat(&all, 0), entries))
     }
-    folds
-}
 
-fn decoded_rows(features: &DeviceFeatures) -> Tensor {
-    let chunks = features.memory.iter().chain(&features.held_out);
-    Tensor::cat(&Vec::from_iter(chunks.map(|of| of.labels.known(&of.rows).0)), 0)
+    /// Leaves out the empty folds: the classes may have fewer images or folders than there are folds.
+    fn folds(&self, entries: &[EntryRef<'_>]) -> Result<Vec<Fold>, PassError> {
+        let fold_of = self.folders.stratified(entries, self.n_folds);
+        let fold = |number| {
+            let (held_out, known) = (0..entries.len()).partition(|image| fold_of[*image] == number);
+            Fold { held_out, known }
+        };
+        let folds = Vec::from_iter(
+            (0..self.n_folds)
+                .map(fold)
+                .filter(|fold| !fold.held_out.is_empty()),
+        );
+        if folds.len() < 2 {
+            return Err(PassError::Failed(anyhow!(
+                "no image is left to learn from; give each class more images"
+            )));
+        }
+        Ok(folds)
+    }
 }
 
 fn in_chunks(rows: &Tensor, entries: &[EntryRef<'_>], images: &[usize]) -> Vec<ChunkFeatures> {

@@ -6,27 +6,58 @@
 
 use anyhow::anyhow;
 use m2t_common::measures::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
-use m2t_torch::collective::ReduceOp;
-use tch::{Device, Kind, Tensor};
+use tch::{Kind, Tensor};
 
-use crate::embedding::{CHUNK, Encoder, ImageSet, Pass, PassError};
+use super::neighbours::{ChunkFeatures, on_every_device};
+use crate::embedding::{Embedder, Encoder, ImageSet, Pass, PassError};
 use crate::model::unit;
 
 /// Measures `encoder` on `images`. Every device of the group must call this, and gets the same result.
 pub fn measure(encoder: &Encoder, images: &ImageSet, pass: Pass<'_>) -> Result<Measures, PassError> {
-    let (width, _) = encoder.shape();
-    // The last column is 1 for an image that was decoded.
-    let mut all = Tensor::zeros([images.n_images() as i64, width + 1], (Kind::Float, Device::Cpu));
-    pass.for_each_chunk(&[images], encoder.view, |_, chunk, loaded| {
-        let (rows, labels) = loaded.labels.known(&encoder.features(&loaded.images));
-        let own = all.narrow(0, (chunk.number * CHUNK) as i64, labels.len() as i64);
-        own.narrow(1, 0, width).copy_(&rows.to_device(Device::Cpu));
-        let _ = own.narrow(1, width, 1).fill_(1.0);
+    of_features(&features(encoder, images, pass)?)
+}
+
+/// Returns the features [n, d] of the `images` that can be decoded. Every device of the group must call this.
+pub fn features(encoder: &dyn Embedder, images: &ImageSet, pass: Pass<'_>) -> Result<Tensor, PassError> {
+    let mut chunks = Vec::new();
+    pass.for_each_chunk(&[images], encoder.view(), |_, chunk, loaded| {
+        chunks.push(ChunkFeatures {
+            chunk: chunk.number,
+            rows: encoder.embed_chunk(chunk, &loaded)?,
+            labels: loaded.labels,
+        });
         Ok(())
     })?;
-    pass.group.all_reduce_blocking(&mut all, ReduceOp::Sum)?;
-    let decoded = all.select(1, width).nonzero().squeeze_dim(1);
-    of_features(&all.index_select(0, &decoded).narrow(1, 0, width))
+    Ok(on_every_device(&chunks, images.n_images(), pass.group)?.0)
+}
+
+/// For each image, the nearest tenth of the others by centred features, as [n, n] with a 1 for each neighbour.
+pub struct Neighbourhoods(Tensor);
+
+impl Neighbourhoods {
+    /// Takes `features` [n, d].
+    pub fn of(features: &Tensor) -> Self {
+        let features = features.to_kind(Kind::Double);
+        let centred = unit(&(&features - features.mean_dim(0, true, Kind::Double)));
+        let cosines = centred.matmul(&centred.tr()).fill_diagonal_(-2.0, false);
+        let k = (features.size()[0] / 10).max(1).min(features.size()[0]);
+        let nearest = cosines.argsort_stable(true, 1, true).narrow(1, 0, k);
+        Self(cosines.zeros_like().scatter_value(1, &nearest, 1.0))
+    }
+
+    /// Returns the share of the neighbours that `other` has too, and its standard error.
+    pub fn shared_with(&self, other: &Self) -> Result<[f64; 2], PassError> {
+        let n = self.0.size()[0];
+        if n < 2 || other.0.size()[0] != n {
+            return Err(PassError::Failed(anyhow!(
+                "too few of the compared images can be decoded"
+            )));
+        }
+        let count = |marks: &Tensor| marks.sum_dim_intlist(1, false, Kind::Double);
+        let shares = count(&(&self.0 * &other.0)) / count(&self.0);
+        let error = shares.std(true).double_value(&[]) / (n as f64).sqrt();
+        Ok([shares.mean(Kind::Double).double_value(&[]), error])
+    }
 }
 
 /// Returns the measures of `features` [n, d].
@@ -72,6 +103,8 @@ fn effective_rank(features: &Tensor) -> Result<f64, tch::TchError> {
 
 #[cfg(test)]
 mod tests {
+    use tch::Device;
+
     use super::*;
 
     fn spread_and_rank(features: &Tensor) -> [f64; 2] {
@@ -94,6 +127,31 @@ mod tests {
                 "{found:?} {expected:?}"
             );
         }
+    }
+
+    #[test]
+    fn encoders_that_are_equally_close_seldom_differ_by_two_standard_errors() {
+        tch::manual_seed(0);
+        let noise = |rows: i64| Tensor::randn([rows, 16], tch::kind::FLOAT_CPU);
+        let mut n_told = 0;
+        for trial in 0..200 {
+            let n = [20, 50, 100, 300][trial % 4];
+            let classes = Tensor::randint(5, [n], tch::kind::INT64_CPU);
+            let teacher = noise(5).index_select(0, &classes) * (trial % 3) as f64 + noise(n);
+            let teachers = Neighbourhoods::of(&teacher);
+            let near = |noisiness: f64| Neighbourhoods::of(&(&teacher + noise(n) * noisiness));
+            let [one, other, far] = [1.0, 1.0, 30.0].map(|by| teachers.shared_with(&near(by)).unwrap());
+            n_told += i32::from((one[0] - other[0]).abs() > 2.0 * one[1].hypot(other[1]));
+            assert!(
+                n < 100 || one[0] - far[0] > 2.0 * one[1].hypot(far[1]),
+                "{one:?} {far:?}"
+            );
+            // Neither the origin nor the scale counts.
+            let same =
+                teachers.shared_with(&Neighbourhoods::of(&(teacher.to_kind(Kind::Double) * 4.0 + 8.0)));
+            assert!(same.unwrap()[0] > 0.999);
+        }
+        assert!(n_told <= 14, "{n_told} of 200");
     }
 
     #[test]

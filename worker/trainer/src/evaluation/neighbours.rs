@@ -7,6 +7,7 @@ use std::cmp::Ordering;
 
 use itertools::Itertools;
 use m2t_common::evaluation::KnnSettings;
+use m2t_common::sampler::Sample;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Device, Kind, Tensor};
@@ -65,6 +66,39 @@ impl DeviceFeatures {
             n_held_out,
         })
     }
+}
+
+/// Gives every device the float32 rows of all devices' `chunks` of `n_images`, on the CPU, with the images that they are
+/// of. Those that cannot be decoded have none. The rows travel as a sum with zeros.
+pub fn on_every_device(
+    chunks: &[ChunkFeatures],
+    n_images: u64,
+    group: &dyn Collective,
+) -> Result<(Tensor, Vec<Sample>), TorchError> {
+    let own_width = chunks.first().map_or(0, |of| of.rows.size()[1]);
+    let width = group.combine(&[own_width], ReduceOp::Max)?[0];
+    // The last column is 1 for an image that was decoded.
+    let mut all = Tensor::zeros([n_images as i64, width + 1], tch::kind::FLOAT_CPU);
+    for ChunkFeatures { chunk, rows, labels } in chunks {
+        let places = labels.decoded(*chunk).map(|image| image.0 as i64).collect_vec();
+        let known = labels.known(rows).0.to_device(Device::Cpu).to_kind(Kind::Float);
+        let _ = all.index_copy_(
+            0,
+            &Tensor::from_slice(&places),
+            &known.pad([0, 1], "constant", 1.0),
+        );
+    }
+    if n_images > 0 {
+        group.all_reduce_blocking(&mut all, ReduceOp::Sum)?;
+    }
+    let decoded = all.select(1, width).nonzero().squeeze_dim(1);
+    let images = to_vec::<i64>(&decoded)
+        .into_iter()
+        .map(|image| Sample(image.cast_unsigned()));
+    Ok((
+        all.narrow(1, 0, width).index_select(0, &decoded),
+        images.collect(),
+    ))
 }
 
 /// A training image near a held-out one.

@@ -3,14 +3,15 @@
 //! Images are compared by the pixels that the evaluation sees, so a copy counts whatever its name and format. A hash
 //! finds equal images. Thumbnails find those that were saved again, resized, or taken a frame later.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
+use itertools::Itertools;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Kind, Tensor};
 
 use super::neighbours::{DeviceFeatures, NeighbourSearch};
-use crate::embedding::{CHUNK, ChunkImages};
+use crate::embedding::{CHUNK, ChunkImages, ImageSet, Pass};
 use crate::model::unit;
 
 /// Thumbnails with this cosine show the same picture. Of the held-out images of CIFAR-10 and of photographs of clothing,
@@ -22,51 +23,52 @@ const THUMBNAIL_WIDTH: i64 = 3 * THUMBNAIL * THUMBNAIL;
 /// Thumbnails are summed as whole multiples of one over this, so that the sum does not depend on the placement.
 const RESOLUTION: f64 = 4096.0;
 
-/// Numbers of held-out images.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Copies {
-    /// Those that pretraining sees, too.
+    /// Held-out images that pretraining sees, too.
     pub n_also_trained: u64,
-    /// Those with a near copy among the images on which the classifier is based.
+    /// Held-out images with a near copy among the images on which the classifier is based.
     pub n_near: u64,
+    pub n_in_several_classes: u64,
 }
 
-/// Hashes of the images that this device has read.
+/// Hashes of the images with known classes, and of the held-out ones. An image that another device has, or that cannot be
+/// decoded, has 0.
 #[derive(Debug)]
-pub struct Overlap {
-    training: BTreeSet<i64>,
-    /// By position; 0 for an image that another device has, or that cannot be decoded.
-    held_out: Vec<i64>,
+pub struct Overlap<'a> {
+    sets: [&'a ImageSet; 2],
+    hashes: [Vec<i64>; 2],
 }
 
-impl Overlap {
-    pub fn new(n_held_out: u64) -> Self {
-        Self {
-            training: BTreeSet::new(),
-            held_out: vec![0; n_held_out as usize],
-        }
+impl<'a> Overlap<'a> {
+    pub fn new(sets: [&'a ImageSet; 2]) -> Self {
+        let hashes = sets.map(|set| vec![0; set.n_images() as usize]);
+        Self { sets, hashes }
     }
 
-    pub fn add_training(&mut self, images: &ChunkImages) {
-        self.training.extend(images.hashes.iter().flatten());
-    }
-
-    pub fn add_held_out(&mut self, chunk: u64, images: &ChunkImages) {
-        let places = &mut self.held_out[(chunk * CHUNK) as usize..];
+    pub fn add(&mut self, set: usize, chunk: u64, images: &ChunkImages) {
+        let places = &mut self.hashes[set][(chunk * CHUNK) as usize..];
         for (place, hash) in places.iter_mut().zip(&images.hashes) {
             *place = hash.unwrap_or(0);
         }
     }
 
     /// Counts the equal images over all devices. Every device of the group must call this.
-    pub fn count(&self, group: &dyn Collective) -> Result<u64, TorchError> {
-        let held_out = group.combine(&self.held_out, ReduceOp::Sum)?;
-        let own: Vec<i64> = held_out
+    pub fn count(&self, group: &dyn Collective) -> Result<Copies, TorchError> {
+        let all = group.combine(&self.hashes.concat(), ReduceOp::Sum)?;
+        let (known, held_out) = all.split_at(self.hashes[0].len());
+        let known: HashSet<&i64> = known.iter().filter(|hash| **hash != 0).collect();
+        let classes = self
+            .sets
             .iter()
-            .map(|hash| i64::from(self.training.contains(hash)))
-            .collect();
-        let found = group.combine(&own, ReduceOp::Max)?;
-        Ok(found.iter().sum::<i64>().cast_unsigned())
+            .flat_map(|set| set.index().entries())
+            .map(|entry| entry.class);
+        let labelled = all.iter().zip(classes).filter(|(hash, _)| **hash != 0).unique();
+        Ok(Copies {
+            n_also_trained: held_out.iter().filter(|hash| known.contains(hash)).count() as u64,
+            n_near: 0,
+            n_in_several_classes: labelled.map(|(hash, _)| hash).duplicates().count() as u64,
+        })
     }
 }
 
@@ -95,6 +97,22 @@ pub fn standardise(thumbnails: &mut [&mut Tensor], group: &dyn Collective) -> Re
         **rows = unit(&(&**rows - &mean));
     }
     Ok(())
+}
+
+/// Counts the images that are near copies of an earlier one, by their [`thumbnails`].
+pub fn count_repeated(mut thumbnails: Tensor) -> Result<u64, TorchError> {
+    standardise(&mut [&mut thumbnails], Pass::alone().group)?;
+    let (n, mut n_repeated) = (thumbnails.size()[0], 0);
+    for first in (0..n).step_by(CHUNK as usize) {
+        let some = thumbnails.narrow(0, first, (n - first).min(CHUNK as i64));
+        let is_near = some
+            .matmul(&thumbnails.tr())
+            .tril(first - 1)
+            .ge(NEAR)
+            .any_dim(1, false);
+        n_repeated += is_near.sum(Kind::Int64).int64_value(&[]).cast_unsigned();
+    }
+    Ok(n_repeated)
 }
 
 /// Counts the held-out images with a near copy among the others. Every device of the group must call this.

@@ -15,6 +15,8 @@ use m2t_data::synth::{Synth, generate};
 use m2t_torch::collective::{Handle, Operation, Proof, SingleDevice};
 use tch::Device;
 
+use m2t_data::Index;
+
 use super::*;
 use crate::embedding::{CHUNK, ChunkLabels, Encoder, NoObserver, PassObserver};
 use crate::evaluation::neighbours::{Neighbour, NeighbourSearch, vote};

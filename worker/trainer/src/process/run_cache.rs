@@ -10,7 +10,7 @@ use m2t_data::{Cache, Index, Opener, Versions, held_out, survey};
 use parking_lot::Mutex;
 
 use crate::embedding::teacher::Teacher;
-use crate::evaluation::{EvaluationSettings, Evaluator};
+use crate::evaluation::Evaluator;
 use crate::link::input_error::{self, BACKOFF};
 use crate::state::State;
 use crate::training::objective::Objective;
@@ -120,12 +120,10 @@ impl RunData {
             return Ok(None);
         }
         let train = self.index()?;
-        let settings = EvaluationSettings::of(&recipe.run);
-        match self.held_out(recipe, &train)? {
-            None => Ok(None),
-            Some(_) if recipe.run.evaluates_within_data() => Evaluator::within(settings, &train).map(Some),
-            Some(held_out) => Evaluator::new(settings, &train, &held_out).map(Some),
-        }
+        let labelled = self.held_out(recipe, &train)?;
+        labelled
+            .map(|labelled| Evaluator::of_run(recipe, &train, &labelled))
+            .transpose()
     }
 }
 

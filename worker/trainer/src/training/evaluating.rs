@@ -7,7 +7,6 @@ use m2t_common::Step;
 use m2t_common::evaluation::{EncoderKind, Evaluation};
 use m2t_common::recipe::Recipe;
 use m2t_data::loader::CenterCrop;
-use m2t_torch::collective::ReduceOp;
 
 use super::objective::{Candidates, Objective};
 use crate::embedding::teacher::Teacher;
@@ -121,17 +120,9 @@ impl StateEvaluation<'_> {
         let Some(teacher) = self.teacher else {
             return Ok(None);
         };
-        let judged = teacher.for_evaluation(
-            &self.evaluator.memory,
-            &self.evaluator.held_out,
-            CenterCrop::of(self.recipe),
-        );
-        // Machines may call the folder of the held-out images differently.
-        let any_lacks = pass
-            .group
-            .combine(&[i64::from(judged.is_none())], ReduceOp::Max)?[0]
-            > 0;
-        let Some(judged) = judged.filter(|_| !any_lacks) else {
+        self.evaluator.memory.index().note_contents();
+        let view = CenterCrop::of(self.recipe);
+        let Some(judged) = teacher.for_evaluation(&self.evaluator.held_out, view, pass.group)? else {
             return Ok(None);
         };
         Ok(Some(Scored {
@@ -152,7 +143,7 @@ impl StateEvaluation<'_> {
             n_images: score.counts.n_images,
             n_correct: score.counts.n_correct,
             n_correct5: score.counts.n_correct5,
-            n_memory: self.evaluator.memory.n_images(),
+            n_memory: self.evaluator.n_known(),
             duration,
             context: Some(score.context),
             pixels: scored.pixels,

@@ -3,9 +3,11 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use m2t_common::Step;
 use m2t_common::evaluation::EncoderKind;
 use m2t_common::machine_protocol::StopRequest;
-use m2t_common::measures::Measures;
+use m2t_common::measures::{Measures, TEACHER_NEIGHBOURS, TEACHER_NEIGHBOURS_ERROR, teacher_neighbours_at};
+use m2t_common::recipe::LEAST_COMPARED;
 use m2t_common::report::DeviceEvent;
 use m2t_data::LoadError;
 
@@ -13,8 +15,8 @@ use super::TrainingLoop;
 use super::context::GenerationContext;
 use super::evaluating::StateEvaluation;
 use super::group_exit::GroupExit;
-use crate::embedding::{Chunk, ChunkImages, Encoder, ImageSet, Pass, PassError, PassObserver};
-use crate::evaluation::measures;
+use crate::embedding::{Chunk, ChunkImages, Embedder, Encoder, ImageSet, Pass, PassError, PassObserver};
+use crate::evaluation::measures::{self, Neighbourhoods};
 use crate::link::input_error::BACKOFF;
 use crate::progress;
 
@@ -26,13 +28,17 @@ impl TrainingLoop<'_> {
     /// evaluation, if any. The evaluation of the last step is never interrupted.
     pub(super) fn evaluate(&self) -> Result<StopRequest, GroupExit> {
         let (step, recipe) = (self.step(), &self.context.config.recipe);
-        let is_due = recipe.is_evaluation(step, &self.context.plan);
+        let is_known = step == Step(0) && self.context.config.is_start_evaluated;
+        let is_due = recipe.is_evaluation(step, &self.context.plan) && !is_known;
         let Some(evaluator) = self.evaluator.filter(|_| is_due) else {
             return Ok(StopRequest::Continue);
         };
         let group = self.trainer.group();
+        let n_references = recipe.baseline_sizes().len() + usize::from(self.teacher.is_some());
         let observer = &ProgressReporter {
             training: self,
+            n_passes: 1 + if step == Step(0) { n_references as u64 } else { 0 },
+            n_passed: Cell::new(0),
             last_report: Cell::new(Instant::now()),
         };
         let evaluation = StateEvaluation {
@@ -53,6 +59,11 @@ impl TrainingLoop<'_> {
             Err(PassError::Useless(error)) => return Err(error.into()),
         };
         if group.index() == 0 {
+            // A file of features may lack the images, and a failure ends the passes early.
+            if observer.n_passed.get() < observer.n_passes {
+                self.context
+                    .send(DeviceEvent::Evaluating { step, done: 1, of: 1 });
+            }
             events.into_iter().for_each(|event| self.context.send(event));
         }
         Ok(StopRequest::Continue)
@@ -122,7 +133,51 @@ impl TrainingLoop<'_> {
         let n_images = recipe.run.measured_images.into();
         let images = ImageSet::sampled(&self.context.index, n_images).quiet();
         let observer = &Impatient(self.context);
-        measures::measure(&teacher, &images, Pass { group, observer })
+        let pass = Pass { group, observer };
+        let mut all = measures::measure(&teacher, &images, pass)?;
+        all.extend(self.compare_with_frozen_teacher(teacher, pass)?);
+        Ok(all)
+    }
+
+    /// Measures how many of the frozen teacher's neighbours `encoder` finds; at step 0, at the baselines' sizes too.
+    fn compare_with_frozen_teacher(
+        &self,
+        mut encoder: Encoder,
+        pass: Pass<'_>,
+    ) -> Result<Measures, PassError> {
+        let (Some(frozen), Some(images)) = (self.teacher, self.compared_images()) else {
+            return Ok(Measures::new());
+        };
+        let Some(frozen) = frozen.for_evaluation(&images, encoder.view, pass.group)? else {
+            return Ok(Measures::new());
+        };
+        let of = |encoder: &dyn Embedder| {
+            measures::features(encoder, &images, pass).map(|all| Neighbourhoods::of(&all))
+        };
+        let wanted = of(&*frozen)?;
+        let [share, mut error] = wanted.shared_with(&of(&encoder)?)?;
+        let mut all = Measures::from([(TEACHER_NEIGHBOURS.to_owned(), share)]);
+        if self.step() == Step(0) {
+            for pixels in self.context.config.recipe.baseline_sizes() {
+                encoder.view.pixels = pixels;
+                let [share, own_error] = wanted.shared_with(&of(&encoder)?)?;
+                all.insert(teacher_neighbours_at(pixels), share);
+                error = error.max(own_error);
+            }
+        }
+        all.insert(TEACHER_NEIGHBOURS_ERROR.to_owned(), error);
+        Ok(all)
+    }
+
+    /// Returns images that the run does not train on, if it is to be compared on some.
+    fn compared_images(&self) -> Option<ImageSet> {
+        let mut unseen = ImageSet::all(&self.context.index).pick(self.context.plan.sampler.kept_out());
+        if unseen.n_images() == 0 {
+            unseen = self.evaluator?.unseen()?.clone();
+        }
+        let n = self.context.config.recipe.run.compared_images;
+        let images = unseen.pick(unseen.index().some(n.into())).quiet();
+        (images.n_images() >= LEAST_COMPARED).then_some(images)
     }
 }
 
@@ -147,14 +202,19 @@ impl PassObserver for Impatient<'_> {
 
 struct ProgressReporter<'a> {
     training: &'a TrainingLoop<'a>,
+    /// Passes over the images, and those that are complete.
+    n_passes: u64,
+    n_passed: Cell<u64>,
     /// Time of the last progress event.
     last_report: Cell<Instant>,
 }
 
 impl PassObserver for ProgressReporter<'_> {
-    fn progress(&self, done: u64, of: u64) {
+    fn progress(&self, round: u64, n_rounds: u64) {
+        let (done, of) = (self.n_passed.get() * n_rounds + round, self.n_passes * n_rounds);
+        self.n_passed.set(done / n_rounds);
         let is_first = self.training.trainer.group().index() == 0;
-        if is_first && (done == of || self.last_report.get().elapsed() > PROGRESS_INTERVAL) {
+        if is_first && (round == n_rounds || self.last_report.get().elapsed() > PROGRESS_INTERVAL) {
             let step = self.training.step();
             self.training
                 .context

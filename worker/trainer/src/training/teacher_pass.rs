@@ -1,5 +1,6 @@
 //! Lets a frozen teacher see the images before the first step of a generation, and reports how far it is.
 
+use m2t_common::Step;
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::report::{DeviceEvent, TeacherPass};
 
@@ -13,6 +14,16 @@ struct PassReporter<'a> {
 }
 
 impl TrainingLoop<'_> {
+    /// Whether the teacher can be judged in less than half the time of its pass, so that a user who learns that it is weak
+    /// can stop early. The pass keeps what the evaluation has computed.
+    pub(super) fn is_evaluation_the_shorter_pass(&self) -> bool {
+        let (Some(_), Some(evaluator)) = (self.teacher, self.evaluator) else {
+            return false;
+        };
+        let n_judged = evaluator.memory.n_images() + evaluator.held_out.n_images();
+        self.step() == Step(0) && 2 * n_judged < self.context.index.n_samples()
+    }
+
     /// Returns the stop request that interrupted the pass, if any.
     pub(super) fn fill_teachers_cache(&self) -> Result<StopRequest, GroupExit> {
         let teacher = self.teacher.filter(|_| !self.is_last());

@@ -72,6 +72,7 @@ impl Run {
     ) -> GenerationConfig {
         GenerationConfig {
             start_digest: None,
+            is_start_evaluated: false,
             generation: Generation(generation),
             device: id(device),
             placement: placement.clone(),

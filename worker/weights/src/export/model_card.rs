@@ -11,6 +11,7 @@ use m2t_common::recipe::{Arch, Augment, Length, TeacherNormKind};
 use m2t_common::verdict::{self, Circumstances, Stage};
 use m2t_common::{Step, counted};
 use m2t_run_files::imported::{ImportRecord, model_name};
+use m2t_run_files::quality::Quality;
 use m2t_run_files::{MeasureSeries, MetricsLine, Warnings, evaluations};
 
 use super::about::CARD_BEGINNING;
@@ -177,7 +178,8 @@ fn origin(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {
         Length::Steps(steps) => row("step", &format!("{step} of {steps} steps")),
     }
     let batch = recipe.global_batch();
-    if let Some(per_epoch @ 1..) = manifest.n_samples.checked_div(batch) {
+    let n_trained = manifest.n_samples.saturating_sub(recipe.training.kept_out);
+    if let Some(per_epoch @ 1..) = n_trained.checked_div(batch) {
         let epochs = step.0 as f64 / per_epoch as f64;
         row("epochs", &format!("{epochs:.2}, of {per_epoch} steps each"));
     }
@@ -187,6 +189,9 @@ fn origin(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {
     match manifest.n_samples {
         0 => row("images in the data set", "not known"),
         n => row("images in the data set", &n.to_string()),
+    }
+    if let n @ 1.. = recipe.training.kept_out {
+        row("images kept out of training", &n.to_string());
     }
     if let Some(distill) = &recipe.training.distill {
         let name = model_name(&recipe.run.distill_source);
@@ -243,7 +248,15 @@ fn results(run: &Path, manifest: &Manifest, is_picked: bool) -> Option<String> {
     if newest.is_empty() {
         let lack = "The run has no evaluations, so it is not known whether it made the encoder better; `m2t knn` \
                     evaluates a checkpoint.";
-        return metrics.map(|_| format!("{rows}\n{lack}\n"));
+        let quality = Quality {
+            evaluations: &[],
+            measures: &measures,
+            recipe: Some(&manifest.recipe),
+            last_step: upto,
+        };
+        let closeness = quality.closeness(Stage::Ended);
+        let closeness = closeness.map(|closeness| format!("Without labels: {}.\n\n", closeness.text));
+        return metrics.map(|_| format!("{}{rows}\n{lack}\n", closeness.unwrap_or_default()));
     }
     for ((_, encoder, method), line) in newest {
         for (name, share) in [("top-1", line.top1), ("top-5", line.top5)] {

@@ -75,6 +75,14 @@ impl Content {
             }
             Err(error) => error,
         };
+        if file
+            .extension()
+            .is_some_and(|ending| ending.eq_ignore_ascii_case("onnx"))
+        {
+            return Err(import.refuse(
+                "is for onnxruntime, and m2t does not read ONNX; give the run, or its export to .safetensors or .pth",
+            ));
+        }
         let content = content_of(&bytes);
         match Archive::parse(bytes) {
             Ok(archive) => Ok((Self::Pth(Rc::new(archive)), blake3)),

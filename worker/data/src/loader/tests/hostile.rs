@@ -41,6 +41,7 @@ fn hostile_pictures_are_replaced_and_told_once_for_each_place() {
     assert!(decodes.contains(&true) && decodes.contains(&false));
 
     let sampler = DistributedSampler {
+        n_kept_out: 0,
         seed: 5,
         n_samples: n as u64,
         world: 1,

@@ -119,8 +119,13 @@ impl CachedNetwork {
             .samples()
             .map(|sample| index.number_in(&self.index, sample))
             .collect();
-        let (numbering, numbers) =
-            own.map_or_else(|| (OTHER, chunk.samples().collect()), |own| (TRAINING, own));
+        let (numbering, numbers) = match own {
+            Some(own) => (TRAINING, own),
+            None => (
+                OTHER,
+                chunk.samples().map(|sample| index.unpicked(sample)).collect(),
+            ),
+        };
         let images = numbers
             .into_iter()
             .zip(chunk.samples().map(|sample| index.content(sample)))

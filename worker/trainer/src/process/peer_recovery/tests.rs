@@ -172,6 +172,7 @@ fn device(index: u32) -> DeviceId {
 fn start() -> GenerationConfig {
     GenerationConfig {
         start_digest: None,
+        is_start_evaluated: false,
         generation: Generation(2),
         device: device(0),
         placement: Placement::place(1, &[device(0)], &PreferredRanks::new()).unwrap(),

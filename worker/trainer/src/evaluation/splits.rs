@@ -1,0 +1,151 @@
+//! Which labelled images an evaluation learns from, and which it classifies.
+
+use std::collections::HashSet;
+
+use anyhow::{Context, ensure};
+use m2t_common::recipe::{EvaluationMode, Recipe, RunConfig};
+use m2t_common::sampler::{Permutation, Sample};
+use m2t_data::held_out::require_known_classes;
+use m2t_data::{Index, few_labels};
+
+use super::folders::Folders;
+use super::{Evaluator, FeatureClassifier};
+use crate::embedding::ImageSet;
+
+/// One of so many training images is held out if there are no others.
+const N_PARTS: usize = 5;
+
+#[derive(Clone, Debug)]
+pub struct EvaluationSettings {
+    pub classifiers: Vec<FeatureClassifier>,
+    /// The most images with known classes, and the most held-out ones.
+    pub limits: Option<[u64; 2]>,
+    /// Whether samples have every class.
+    pub is_stratified: bool,
+    /// Of a cross-validation; 0 for none.
+    pub n_folds: u32,
+}
+
+impl EvaluationSettings {
+    pub fn of(run: &RunConfig) -> Self {
+        Self {
+            classifiers: vec![
+                FeatureClassifier::Knn(run.knn_settings()),
+                FeatureClassifier::Probe { ridge: None },
+            ],
+            limits: (run.evaluate == EvaluationMode::Light)
+                .then_some([run.light_training_images, run.light_held_out_images]),
+            is_stratified: run.stratified,
+            n_folds: run.folds,
+        }
+    }
+
+    fn sample(&self, index: &Index, limit: Option<u64>) -> ImageSet {
+        let mut samples = match limit {
+            None => return ImageSet::all(index),
+            Some(n) if self.is_stratified => index.stratified(n),
+            Some(n) => index.some(n),
+        };
+        // The folds follow from the order, and are to be those of `m2t knn`.
+        if self.n_folds > 0 {
+            samples.sort_unstable();
+        }
+        ImageSet::all(index).pick(samples)
+    }
+}
+
+impl Evaluator {
+    /// Creates the evaluation of a run on `train`. `labelled` is what [`m2t_data::held_out::of_run`] has found.
+    pub fn of_run(recipe: &Recipe, train: &Index, labelled: &Index) -> anyhow::Result<Self> {
+        let mut settings = EvaluationSettings::of(&recipe.run);
+        if recipe.training.linear.is_some() {
+            settings.n_folds = 0;
+        }
+        if settings.n_folds > 0 && !few_labels::has_classes(train) {
+            let mut evaluator = Self::folded(settings, labelled)?;
+            evaluator.held_out.is_held_out = labelled.root() != train.root();
+            evaluator.n_trained = few_labels::n_copied_from(evaluator.held_out.index(), train);
+            Ok(evaluator)
+        } else if !recipe.run.evaluates_within_data() {
+            Self::new(settings, train, labelled)
+        } else {
+            // The images without a class come first.
+            let n_without = train.n_samples() - labelled.n_samples();
+            let kept_out = recipe.plan(train.n_samples())?.sampler.kept_out();
+            let kept_out = kept_out.filter_map(|sample| sample.0.checked_sub(n_without).map(Sample));
+            Self::within(settings, labelled, &kept_out.collect())
+        }
+    }
+
+    /// Fails if the held-out images have a class that the others lack.
+    pub fn new(settings: EvaluationSettings, train: &Index, held_out: &Index) -> anyhow::Result<Self> {
+        let mut parts = [train.labelled(), held_out.labelled()];
+        require_known_classes(&parts[0], &parts[1])?;
+        parts[1] = parts[1].with_classes_of(&parts[0]);
+        let [memory, mut held_out] =
+            [0, 1].map(|part| settings.sample(&parts[part], settings.limits.map(|limits| limits[part])));
+        held_out.is_held_out = true;
+        let (n_folds, n) = (settings.n_folds, memory.n_images() + held_out.n_images());
+        ensure!(
+            n_folds != 1,
+            "one fold leaves no images to learn from; use --folds 5, or leave it out"
+        );
+        Ok(Self {
+            n_classes: u32::try_from(parts[0].classes().count()).context("too many classes")?,
+            folders: Folders::of(&[&parts[0], &parts[1]]),
+            classifiers: settings.classifiers,
+            n_trained: 0,
+            n_folds: u64::from(n_folds).min(n) as usize,
+            memory,
+            held_out,
+        })
+    }
+
+    /// Creates an evaluation in which the training images classify each other: by cross-validation, or else those that are
+    /// `kept_out` of training, or a fifth. Pretraining sees no label, so that is a fair test of the features, although
+    /// not on new images. A folder below a class stays on one side.
+    pub fn within(
+        settings: EvaluationSettings,
+        train: &Index,
+        kept_out: &HashSet<Sample>,
+    ) -> anyhow::Result<Self> {
+        let train = train.labelled();
+        if settings.n_folds > 0 {
+            return Self::folded(settings, &train);
+        }
+        let (n, folders) = (train.n_samples(), Folders::of(&[&train]));
+        let entries = Vec::from_iter(train.entries());
+        // Another order than that of the samples of a light evaluation.
+        let permutation = Permutation::new(n, 0, 1);
+        let samples = Vec::from_iter((0..n).map(|place| Sample(permutation.at(place))));
+        let mut folds = folders.folds(&entries, N_PARTS);
+        let are_unseen = folds.is_none() && !kept_out.is_empty();
+        if settings.is_stratified {
+            folds = folds.or_else(|| Some(folders.stratified(&entries, N_PARTS)));
+        }
+        let (held_out, known): (Vec<Sample>, Vec<Sample>) = match folds {
+            _ if are_unseen => samples.iter().partition(|sample| kept_out.contains(sample)),
+            Some(folds) => samples.iter().partition(|sample| folds[sample.0 as usize] == 0),
+            None => {
+                let (first, others) = samples.split_at(samples.len().div_ceil(N_PARTS));
+                (first.to_vec(), others.to_vec())
+            }
+        };
+        let [known, held_out] = [known, held_out].map(|samples| train.pick(samples.into_iter()));
+        let mut evaluator = Self::new(settings, &known, &held_out)?;
+        evaluator.held_out.is_held_out = false;
+        if !are_unseen {
+            evaluator.n_trained = evaluator.held_out.n_images();
+        }
+        Ok(Self { folders, ..evaluator })
+    }
+
+    /// Creates a cross-validation over training images.
+    fn folded(mut settings: EvaluationSettings, labelled: &Index) -> anyhow::Result<Self> {
+        settings.limits = settings.limits.map(|[known, held_out]| [0, known + held_out]);
+        let mut evaluator = Self::new(settings, &labelled.pick(std::iter::empty()), labelled)?;
+        evaluator.held_out.is_held_out = false;
+        evaluator.n_trained = evaluator.held_out.n_images();
+        Ok(evaluator)
+    }
+}
