@@ -30,9 +30,9 @@ mod judging_cost;
 mod layers;
 mod linear_head;
 mod nearest;
+pub mod network;
 mod origin;
 mod request;
-mod resnet;
 mod resolved;
 mod rules;
 mod run_config;
@@ -62,9 +62,9 @@ pub use facts::Facts;
 pub use images::{Auto, Bands, ImageRules, RangeSetting, RulesVersion, ValueRange, ValueRanges};
 pub use initial_blocks::InitialBlocks;
 pub use linear_head::LinearHead;
+pub use network::Arch;
 pub use origin::ValueOrigin;
 pub use request::{Base, Request};
-pub use resnet::{Arch, BlockKind, BlockShape, ConvShape, ResnetShape, SizedConv};
 pub use resolve::{load, resolve, resolve_with_origins};
 pub use resolved::{ResolvedEntry, ResolvedRecipe};
 pub use run_config::{
@@ -106,7 +106,7 @@ pub enum Stem {
 pub struct Model {
     /// The encoder's architecture.
     pub arch: Arch,
-    /// Channels after the stem, 64 as published. All other widths are multiples of it.
+    /// 64 as published; all widths are in proportion to it. A ResNet has so many channels after its stem.
     pub channels: u32,
     /// The encoder's first layers.
     pub stem: Stem,

@@ -12,11 +12,12 @@ const PANEL_PIXELS: (u32, u32) = (460, 340);
 pub(crate) const ACCURACY: &str = "k-NN accuracy, %";
 const FONT: &str = "sans-serif";
 /// Okabe and Ito's, which people with any kind of colour vision tell apart.
-const COLOURS: [RGBColor; 4] = [
+const COLOURS: [RGBColor; 5] = [
     RGBColor(0, 114, 178),
     RGBColor(213, 94, 0),
     RGBColor(0, 158, 115),
     RGBColor(204, 121, 167),
+    RGBColor(230, 159, 0),
 ];
 const GREY: RGBColor = RGBColor(110, 110, 110);
 

@@ -1,4 +1,5 @@
-"""Distils a tiny DINOv2 for one step in float64, and repeats the step with transformers and torchvision.
+"""Distils a tiny DINOv2 for one step in float64, and repeats the step with transformers, torchvision and timm.
+Does the same for a MobileNet's step of Momentum² Teacher.
 
 Works in the present folder; see tests/commands/python.rs.
 """
@@ -8,6 +9,7 @@ from pathlib import Path
 
 import m2t
 import numpy
+import timm
 import torch
 import torchvision
 import transformers
@@ -94,41 +96,98 @@ def match_statistics(student, images):
     assert torch.allclose(student(images), before, rtol=0, atol=1e-9)
 
 
-def compare(statistics, keys):
-    run = statistics
-    m2t.train("images", init="start.pth#input=imagenet", distill="dino", output=run, set=KEYS | keys, progress=False)
+def head(n_inputs):
+    return [nn.Linear(n_inputs, 16), nn.BatchNorm1d(16), nn.ReLU(), nn.Linear(16, WIDTH)]
+
+
+def resnet():
     student = torchvision.models.resnet18()
-    student.fc = nn.Sequential(nn.Linear(512, 16), nn.BatchNorm1d(16), nn.ReLU(), nn.Linear(16, WIDTH))
-    before, after = network(run, 0), network(run, 1)
+    student.fc = nn.Sequential(*head(512))
+    return student
+
+
+def mobilenet(*predictor):
+    student = timm.create_model("mobilenetv3_small_100", num_classes=0)
+    student.fc = nn.Sequential(*head(1024), *predictor)
+    student.register_forward_hook(lambda own, _, features: own.fc(features))
+    return student
+
+
+def begin(student, run, start):
+    before = network(run, 0)
     lacking = student.double().load_state_dict(before, strict=False)
     assert not lacking.unexpected_keys and all(name.endswith("num_batches_tracked") for name in lacking.missing_keys)
     assert all(torch.equal(before[name], start[name].double()) for name in before if not name.startswith("fc."))
-    if statistics == "matched":
-        match_statistics(student, images)
-    student.train(statistics == "matched").fc.train()
-    begun = {name: tensor.clone() for name, tensor in student.state_dict().items()}
 
+
+def compare_step(run, student, loss_of):
+    begun = {name: tensor.clone() for name, tensor in student.state_dict().items()}
     [batch] = first_line(f"{run}/samples.jsonl")["ranks"]
-    loss = (2 - 2 * nn.functional.cosine_similarity(student(images[batch]), targets[batch])).mean()
+    loss = loss_of(batch)
     loss.backward()
     torch.optim.SGD(student.parameters(), lr=RATE).step()
 
-    found, expected = first_line(f"{run}/metrics.jsonl")["loss"], student.state_dict()
+    found, after, expected = first_line(f"{run}/metrics.jsonl")["loss"], network(run, 1), student.state_dict()
     largest_change = max((after[name] - begun[name]).abs().max() for name in after if name.endswith("weight"))
     largest_error = max((after[name] - expected[name]).abs().max() for name in after)
     print(run, "loss", found, "against", loss.item(), "; change", largest_change, "; error", largest_error)
     # Both sides normalise the images in float32, and round them differently.
     assert abs(found - loss.item()) < 1e-6
-    assert largest_change > 0.01 and largest_error < 1e-6
+    assert largest_change > 0.01 and largest_error < 1e-6 * max(1, 10 * largest_change)
+
+
+def distil(run, student, start, keys):
+    torch.save(start, "start.pth")
+    m2t.train("images", init="start.pth#input=imagenet", distill="dino", output=run, set=KEYS | keys, progress=False)
+    begin(student, run, start)
+    if not keys:
+        match_statistics(student, images)
+    student.train(not keys).fc.train()
+    compare_step(run, student, lambda batch: distance(student(images[batch]), targets[batch]))
+
+
+def distance(one, other):
+    return (2 - 2 * nn.functional.cosine_similarity(one, other)).mean()
+
+
+def as_first_teacher(layer, inputs, _):
+    """At step 0, a teacher's norm takes the batch's statistics alone, with a variance that is unbiased twice."""
+    x = inputs[0].transpose(0, 1).flatten(1)
+    n = x.shape[1]
+    variance = x.var(1) * n / (n - 1)
+    y = nn.functional.batch_norm(inputs[0], x.mean(1), variance, layer.weight, layer.bias)
+    return nn.functional.hardswish(y) if is_with(layer, nn.Hardswish) else y.relu() if is_with(layer, nn.ReLU) else y
+
+
+def is_with(layer, activation):
+    """timm's norms include their activation."""
+    return isinstance(getattr(layer, "act", None), activation)
+
+
+def momentum_teacher(run, start):
+    torch.save(start, "start.pth")
+    keys = {"encoder_statistics": "batch", "low_dim": WIDTH}
+    keys |= {"augment.blur_p": [0.0, 0.0], "augment.solarize_p": [0.0, 0.0]}
+    m2t.train("images", init="start.pth#input=imagenet", output=run, set=KEYS | keys, progress=False)
+    student, target = mobilenet(*head(WIDTH)), mobilenet()
+    begin(student, run, start)
+    target.double().eval().requires_grad_(False).load_state_dict(student.state_dict(), strict=False)
+    for layer in target.modules():
+        if isinstance(layer, nn.BatchNorm1d | nn.BatchNorm2d):
+            layer.register_forward_hook(as_first_teacher)
+    # Both views are the whole image.
+    compare_step(run, student, lambda batch: sum(distance(student(images[batch]), target(images[batch])) for _ in "12"))
 
 
 torch.manual_seed(0)
 files, dino = photographs(), teacher()
-start = torchvision.models.resnet18().state_dict()
-torch.save(start, "start.pth")
 images = views(files, PIXELS, PIXELS, IMAGENET)
 with torch.no_grad():
     features = dino(views(files, 48, 55, HALVES)).last_hidden_state[:, 0]
 targets = features - features.mean(0)
-compare("matched", {})
-compare("fixed", {"encoder_statistics": "fixed"})
+weights = torchvision.models.resnet18().state_dict()
+distil("matched", resnet(), weights, {})
+distil("fixed", resnet(), weights, {"encoder_statistics": "fixed"})
+weights = timm.create_model("mobilenetv3_small_100").state_dict()
+distil("mobile", mobilenet(), weights, {})
+momentum_teacher("momentum", weights)

@@ -2,6 +2,7 @@
 
 mod features;
 mod judged;
+mod mobilenet;
 mod storage;
 mod views;
 
@@ -360,9 +361,14 @@ fn a_teacher_that_cannot_be_used_gets_one_sentence_and_no_folder() {
 
 #[test]
 fn gpus_in_float64_have_the_losses_of_the_cpu() {
+    assert_gpus_have_the_losses_of_the_cpu("");
+}
+
+fn assert_gpus_have_the_losses_of_the_cpu(network: &str) {
     let fixture = with_teacher();
-    let keys = "--set steps=2 --set dtype=float64 --set run.evaluate=full --distill vit \
-                --set encoder_statistics=matched";
+    let keys = format!(
+        "{network}--set steps=2 --set dtype=float64 --set run.evaluate=full --distill vit --set encoder_statistics=matched"
+    );
     fixture.run(&format!("{TRAIN} {keys} --output cpu"), 0);
     let gpus = FakeGpus::new(fixture.path("gpus"));
     let mut train = gpus.command(&testbed::Binaries::get().path("m2t"));

@@ -34,6 +34,11 @@ fn vits_in_every_layout_equal_their_libraries() {
 }
 
 #[test]
+fn mobilenets_equal_timm_and_torchvision_on_the_way_in_and_out() {
+    client(&CommandFixture::new(), "mobilenet.py", &[]);
+}
+
+#[test]
 fn any_model_is_a_teacher_through_its_features() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();

@@ -94,8 +94,8 @@ impl JudgingCost {
     pub(super) fn of(judged: &Judged<'_>) -> Self {
         let Judged { model, pixels, .. } = *judged;
         let decoding = DECODING_A_PIXEL * f64::from(judged.side).powi(2);
-        let training = passes_an_image(judged.teacher.is_some()) * model.multiply_adds(pixels) + decoding;
-        let pass_at = |size| (INFERENCE_SHARE * model.multiply_adds(size) + decoding) / training;
+        let training = passes_an_image(judged.teacher.is_some()) * model.work(pixels) + decoding;
+        let pass_at = |size| (INFERENCE_SHARE * model.work(size) + decoding) / training;
         let of_teacher = |multiply_adds| (TEACHER_SHARE * multiply_adds + decoding) / training;
         let others = baseline::other_sizes(pixels, judged.weights_pixels);
         Self {

@@ -63,14 +63,17 @@ impl Recipe {
                 Counts::default(),
             ];
         }
-        let mut convolutions = vec![model.first_convolution()];
-        for block in model.stages().into_iter().flatten() {
-            convolutions.extend(block.convolutions.into_iter().chain(block.downsample));
-        }
-        let encoder = convolutions.iter().fold(Counts::default(), |counts, shape| {
-            let n_weights = shape.from * shape.to * shape.kernel * shape.kernel;
-            counts.and_normalised(n_weights.unsigned_abs(), shape.to.unsigned_abs())
-        });
+        let encoder = model
+            .convolutions()
+            .iter()
+            .fold(Counts::default(), |counts, convolution| {
+                let (n_weights, n_outputs) =
+                    (convolution.shape.n_weights(), convolution.shape.to.unsigned_abs());
+                match convolution.norm {
+                    Some(_) => counts.and_normalised(n_weights, n_outputs),
+                    None => counts.and_plain(n_weights + n_outputs),
+                }
+            });
         let [hidden, low] = [model.hidden_dim, model.low_dim].map(u64::from);
         let and_head = |counts: Counts, n_inputs: u64| {
             let first = counts.and_normalised((n_inputs + 1) * hidden, hidden);

@@ -165,10 +165,25 @@ impl RawRecipe {
             );
         }
         entries.iter().try_for_each(|entry| check.within_bounds(entry))?;
+        self.check_network(check)?;
         self.check_batch(check)?;
         self.check_schedule(check)?;
         self.check_images(check)?;
         self.check_durations(check)
+    }
+
+    fn check_network(&self, check: &Validator<'_>) -> Checked {
+        let (traits, arch) = (self.arch.traits(), self.arch);
+        if !self.channels.is_multiple_of(traits.channel_step) {
+            let problem = format!("must be a multiple of {} for a {arch}", traits.channel_step);
+            check.refuse("channels", &["arch"], problem)
+        } else if self.stem == Stem::Small && !traits.has_small_stem {
+            let problem =
+                format!("does not exist for a {arch}; write \"imagenet\", and raise pixels instead");
+            check.refuse("stem", &["arch"], problem)
+        } else {
+            Ok(())
+        }
     }
 
     fn check_images(&self, check: &Validator<'_>) -> Checked {

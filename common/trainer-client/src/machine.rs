@@ -75,7 +75,7 @@ impl Trainer {
         let training = &recipe.training;
         let mut command = self.command(["measure", "--steps=2"]);
         // A few large images keep a CPU as busy as a whole batch, and the user waits for this.
-        let enough = (CPU_WORK / recipe.model.multiply_adds(training.pixels)).max(4.0) as u32;
+        let enough = (CPU_WORK / recipe.model.work(training.pixels)).max(4.0) as u32;
         let n_images = gpu.map_or(enough, |_| u32::MAX).min(training.batch_per_rank);
         command.arg(format!("--batch={n_images}"));
         command.args(gpu.map(|gpu| format!("--gpu={gpu}")));

@@ -1,4 +1,4 @@
-"""torchvision's ResNet in the shapes that m2t trains. Importing this file imports torch."""
+"""torchvision's ResNet and MobileNetV3 in the shapes that m2t trains. Importing this file imports torch."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -7,17 +7,32 @@ from typing import Any
 import safetensors.torch
 import torch
 from torch import nn
+from torchvision.models.mobilenetv3 import (  # type: ignore[import-untyped, unused-ignore]
+    MobileNetV3,
+    _mobilenet_v3_conf,
+)
 from torchvision.models.resnet import BasicBlock, Bottleneck, ResNet  # type: ignore[import-untyped, unused-ignore]
 
 from . import _metadata
 from ._errors import InputError
 from ._preprocessing import Preprocessing
 
+Weights = Mapping[str, torch.Tensor]
 
-class Encoder(ResNet):  # type: ignore[misc, unused-ignore]
-    """A ResNet without classifier. Its attribute `preprocessing` makes its input."""
 
-    def __init__(self, weights: Mapping[str, torch.Tensor], preprocessing: Preprocessing | None) -> None:
+class Encoder(nn.Module):
+    """A network without classifier. Its attribute `preprocessing` makes its input."""
+
+    preprocessing: Preprocessing
+
+    def __getattr__(self, name: str) -> Any:
+        if name == "preprocessing":
+            raise AttributeError("m2t did not write this encoder's file, so its preprocessing is not known")
+        return super().__getattr__(name)
+
+
+class ResNetEncoder(ResNet, Encoder):  # type: ignore[misc, unused-ignore]
+    def __init__(self, weights: Weights) -> None:
         blocks = {tuple(name.split(".")[:2]) for name in weights if name.startswith("layer")}
         depths = [sum(stage == f"layer{number}" for stage, _ in blocks) for number in range(1, 5)]
         block = Bottleneck if "layer1.0.conv3.weight" in weights else BasicBlock
@@ -34,20 +49,54 @@ class Encoder(ResNet):  # type: ignore[misc, unused-ignore]
             for stage, depth in enumerate(depths):
                 layer = self._make_layer(block, width << stage, depth, stride=1 if stage == 0 else 2)
                 setattr(self, f"layer{stage + 1}", layer)
-        self.fc: nn.Module = nn.Identity()
-        if "fc.3.weight" in weights:  # m2t export --projector
-            (hidden, n_features), n_outputs = weights["fc.0.weight"].shape, len(weights["fc.3.weight"])
-            layers = nn.Linear(n_features, hidden), nn.BatchNorm1d(hidden), nn.ReLU(), nn.Linear(hidden, n_outputs)
-            self.fc = nn.Sequential(*layers)
+        self.fc: nn.Module = _projector(weights)
         # Those of a classifier, from m2t export --labels.
         self.load_state_dict({name: weights[name] for name in weights if name not in ("fc.weight", "fc.bias")})
-        if preprocessing is not None:
-            self.preprocessing = preprocessing
 
-    def __getattr__(self, name: str) -> Any:
-        if name == "preprocessing":
-            raise AttributeError("m2t did not write this encoder's file, so its preprocessing is not known")
-        return super().__getattr__(name)
+
+class MobileNetEncoder(MobileNetV3, Encoder):  # type: ignore[misc, unused-ignore]
+    def __init__(self, weights: Weights) -> None:
+        of_timm = "conv_stem.weight" in weights
+        is_large = ("blocks.6.0.conv.weight" if of_timm else "features.16.0.weight") in weights
+        n_features = len(weights["conv_head.bias" if of_timm else "classifier.0.bias"])
+        arch, published = ("mobilenet_v3_large", 1280) if is_large else ("mobilenet_v3_small", 1024)
+        blocks, _ = _mobilenet_v3_conf(arch, width_mult=n_features / published)
+        # torchvision's own BatchNorm has another epsilon than timm's.
+        super().__init__(blocks, n_features, norm_layer=nn.BatchNorm2d if of_timm else None)
+        self.classifier[2] = self.classifier[3] = nn.Identity()
+        if of_timm:
+            layers = [name for name, layer in self.named_modules() if list(layer.parameters(recurse=False))]
+            names = dict(zip(layers, _layers_of_timm(weights), strict=True))
+            parts = {name: name.rpartition(".") for name in self.state_dict()}
+            own = {name: weights[f"{names[layer]}.{part}"] for name, (layer, _, part) in parts.items()}
+            own["classifier.0.weight"] = own["classifier.0.weight"].flatten(1)
+        else:
+            own = {name: weights[name] for name in weights if not name.startswith(("fc.", "classifier.3."))}
+        self.load_state_dict(own)
+        self.fc = _projector(weights)
+        self.fc.load_state_dict({name: weights[f"fc.{name}"] for name in self.fc.state_dict()})
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        features: torch.Tensor = self.fc(super().forward(x))
+        return features
+
+
+def _layers_of_timm(weights: Weights) -> list[str]:
+    """Returns the layers of a MobileNetV3 in the order of the forward pass."""
+    blocks = sorted({name[: len("blocks.0.0")] for name in weights if name.startswith("blocks.")})
+    gate = ["se.conv_reduce", "se.conv_expand"]
+    widening = ["conv_pw", "bn1", "conv_dw", "bn2", *gate, "conv_pwl", "bn3"]
+    others = ["conv", "conv_dw", "bn1", *gate, "conv_pw", "bn2"]
+    layers = [f"{at}.{name}" for at in blocks for name in (widening if f"{at}.bn3.bias" in weights else others)]
+    return ["conv_stem", "bn1", *(layer for layer in layers if f"{layer}.weight" in weights), "conv_head"]
+
+
+def _projector(weights: Weights) -> nn.Module:
+    """Returns the layers of m2t export --projector, if the file has them."""
+    if "fc.3.weight" not in weights:
+        return nn.Identity()
+    (hidden, n_features), n_outputs = weights["fc.0.weight"].shape, len(weights["fc.3.weight"])
+    return nn.Sequential(nn.Linear(n_features, hidden), nn.BatchNorm1d(hidden), nn.ReLU(), nn.Linear(hidden, n_outputs))
 
 
 def read(file: Path) -> Encoder:
@@ -64,8 +113,14 @@ def read(file: Path) -> Encoder:
         raise
     except Exception as error:  # torch raises almost anything for a file of another format
         raise InputError(refusal) from error
-    if not isinstance(weights, Mapping) or "conv1.weight" not in weights:
+    encoder: Encoder
+    if isinstance(weights, Mapping) and "conv1.weight" in weights:
+        encoder = ResNetEncoder(weights)
+    elif isinstance(weights, Mapping) and about.get("arch", "").startswith("mobilenet") and about["what"] == "encoder":
+        encoder = MobileNetEncoder(weights)
+    else:
         raise InputError(refusal)
-    encoder = Encoder(weights, Preprocessing.of_metadata(about) if "m2t_version" in about else None)
+    if "m2t_version" in about:
+        encoder.preprocessing = Preprocessing.of_metadata(about)
     encoder.eval()
     return encoder

@@ -17,11 +17,12 @@ Side = Literal["teacher", "student"]
 
 
 def load_encoder(path: _programs.AnyPath, *, best: bool = False, side: Side | None = None) -> Encoder:
-    """Returns torchvision's ResNet with the weights of a run, of a checkpoint, or of what `m2t export` wrote.
+    """Returns torchvision's ResNet or MobileNetV3 with the weights of a run, a checkpoint or an export.
 
-    The network is in evaluation mode and has no classifier. It maps images [N, 3, H, W] to features: [N, 512], or
-    [N, 2048] from ResNet-50 on. Its attribute `preprocessing` turns a file or an image into one of these images, with
-    the size, mean and standard deviation of the training.
+    The network is in evaluation mode and has no classifier. It maps images [N, 3, H, W] to features: [N, 512],
+    [N, 2048] from ResNet-50 on, and [N, 1280] or [N, 1024] for a large or small MobileNetV3. Its attribute
+    `preprocessing` turns a file or an image into one of these images, with the size, mean and standard deviation of
+    the training.
 
     Of a run it takes the teacher of the newest checkpoint, unless `best` or `side` say otherwise.
 

@@ -12,7 +12,7 @@ use testbed::measurement::{Mean, Measurement, n_cores, rounded};
 
 use crate::data_sets::DataSet;
 use crate::plot::Point;
-use crate::programs::{self, Accuracy, m2t, succeed};
+use crate::programs::{Accuracy, m2t, succeed};
 use crate::{json_lines, numbers, script};
 
 /// Held-out images of an effective rank. It cannot be higher.
@@ -58,19 +58,33 @@ impl<'a> Judge<'a> {
         Ok(Self { data, folder, sample })
     }
 
+    /// Returns the figures of the last state of a run.
     pub(super) fn run(&self, output: &Path, pixels: u32) -> Result<Figures> {
-        Ok(Figures {
-            pixels,
-            knn: programs::accuracy("knn", output, self.data, &[])?,
-            probe: programs::accuracy("probe", output, self.data, &[])?.top1,
-            effective_rank: self.effective_rank(output, pixels)?,
-        })
+        let is_later = |line: &EvaluationLine| line.step > Step(0) && line.encoder == EncoderKind::Teacher;
+        let all = self.figures(output, &output.to_string_lossy(), &is_later)?;
+        all.into_iter()
+            .find(|of| of.pixels == pixels)
+            .context("the end of a run is not evaluated")
     }
 
-    /// Returns the figures of `model` at each size at which the folder has its accuracies of step 0.
-    pub(super) fn evaluated(&self, model: &str, is_it: &dyn Fn(EncoderKind) -> bool) -> Result<Vec<Figures>> {
-        let mut lines = evaluations(self.folder, &mut Warnings::default())?;
-        lines.retain(|line| line.step == Step(0) && is_it(line.encoder));
+    /// Returns the figures of `model` at each size at which the run in `output` has its accuracies of step 0.
+    pub(super) fn evaluated(
+        &self,
+        output: &Path,
+        model: &str,
+        is_it: &dyn Fn(EncoderKind) -> bool,
+    ) -> Result<Vec<Figures>> {
+        self.figures(output, model, &|line| line.step == Step(0) && is_it(line.encoder))
+    }
+
+    fn figures(
+        &self,
+        output: &Path,
+        model: &str,
+        is_it: &dyn Fn(&EvaluationLine) -> bool,
+    ) -> Result<Vec<Figures>> {
+        let mut lines = evaluations(output, &mut Warnings::default())?;
+        lines.retain(is_it);
         let figures = |knn: &EvaluationLine| {
             let is_probe = |line: &&EvaluationLine| line.method == Method::Probe && line.pixels == knn.pixels;
             let probe = lines

@@ -4,15 +4,15 @@
 //! [`Encoder`] is a network with its view of images, and [`Pass`] is the loop over the chunks of an [`ImageSet`].
 
 pub mod cache;
+mod convnet;
 mod encoder;
 mod images;
 mod open;
 mod pass;
-mod resnet;
 pub mod teacher;
 
+pub use convnet::FrozenConvnet;
 pub use encoder::{Embedder, Encoder};
 pub use images::{CHUNK, Chunk, ChunkImages, ChunkLabels, ImageSet, LoadChunk};
 pub use open::{Choice, Opened, Origin};
 pub use pass::{NoObserver, Pass, PassError, PassObserver};
-pub use resnet::FrozenResnet;

@@ -5,11 +5,11 @@
 //! before the predictor. Shapes: B images per rank, C channels, d features, h hidden, z projected.
 
 pub mod classifier;
+pub mod encoder;
 pub mod head;
 pub mod initial;
 pub mod norm;
 mod product;
-pub mod resnet;
 pub mod view;
 pub mod vit;
 
@@ -18,9 +18,9 @@ use m2t_weights::layout::{LayoutPrefix, ParameterLayout};
 use tch::Tensor;
 use tch::kind::Element;
 
+use encoder::Encoder;
 use head::Head;
 pub use norm::Normalise;
-use resnet::Encoder;
 
 #[derive(Debug)]
 pub struct Network {
@@ -87,7 +87,7 @@ impl Network {
         self.projector.forward(&features, weights, norm)
     }
 
-    /// Returns the encoder's features [B, d] after global pooling.
+    /// Returns the encoder's features [B, d].
     pub fn features(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
         self.encoder.forward(images, weights, norm) // [B, d]
     }
@@ -139,6 +139,8 @@ mod tests {
             (Arch::Resnet50, 23_508_032),
             (Arch::Resnet101, 42_500_160),
             (Arch::Resnet152, 58_143_808),
+            (Arch::MobilenetV3Large, 4_202_032),
+            (Arch::MobilenetV3Small, 1_517_856),
         ] {
             let network = published(arch);
             assert_eq!(

@@ -4,8 +4,7 @@
 //! that loads the file computes the trainer's own features. With per-rank statistics, those of rank 0 are
 //! exported, as in every evaluation. The run may continue during the export.
 //!
-//! The trainer's tensors have torchvision's names, which timm uses for these ResNets, too. `--names`
-//! therefore only sets the library that the metadata and the warnings refer to.
+//! The trainer's tensors have timm's names. torchvision has the same for ResNets, and gets the others translated.
 
 mod about;
 mod folder;
@@ -13,6 +12,7 @@ mod format;
 mod head;
 mod help;
 mod model_card;
+mod naming;
 mod onnx;
 mod places;
 mod timm;
@@ -52,7 +52,7 @@ pub enum ExportEncoder {
 pub enum NamingScheme {
     /// `torchvision.models`
     Torchvision,
-    /// `timm`, whose names for these networks are torchvision's
+    /// `timm`, whose names for ResNets are torchvision's
     Timm,
 }
 
@@ -129,7 +129,7 @@ pub enum ExportError {
     #[error("the format {0} has its own names; leave out --names")]
     OwnNames(ExportFormat),
     #[error(
-        "{library} has no ResNet with {setting}; export to .onnx, or to .safetensors for m2t.load_encoder"
+        "{library} has no network with {setting}; export to .onnx, or to .safetensors for m2t.load_encoder"
     )]
     NoSuchNetwork { library: ExportFormat, setting: String },
     #[error(transparent)]
@@ -181,6 +181,14 @@ impl Export {
     fn names(&self) -> NamingScheme {
         self.names.unwrap_or(NamingScheme::Torchvision)
     }
+
+    /// The other formats start from m2t's own names.
+    fn names_in(&self, format: ExportFormat) -> NamingScheme {
+        match format {
+            ExportFormat::Safetensors | ExportFormat::Pth => self.names(),
+            _ => NamingScheme::Timm,
+        }
+    }
 }
 
 /// Writes the export and its card, each file completely or not at all. `spec` returns what the state of a recipe
@@ -220,7 +228,15 @@ fn write(
         },
     };
     let mut about = metadata(&manifest, export, format);
-    tensors.extend(head.into_iter().flat_map(Head::tensors));
+    let names = export.names_in(format);
+    if export.what == ExportScope::Encoder && names == NamingScheme::Torchvision {
+        naming::for_torchvision(&recipe.model, &mut tensors);
+    }
+    let classifier = match format {
+        ExportFormat::Onnx => "fc",
+        _ => names.classifier(recipe.model.arch),
+    };
+    tensors.extend(head.into_iter().flat_map(|head| head.tensors(classifier)));
     about.extend(head.map(Head::about));
     let mut summary = summary(export, &manifest, &tensors, card.as_deref());
     summary.extend(head.map(|head| format!("\nit ends with a classifier: {}", head.expectation)));
@@ -241,7 +257,7 @@ fn write(
     })
 }
 
-/// Returns the encoder's tensors as float32, with torchvision's names and order.
+/// Returns the encoder's tensors as float32, with m2t's names.
 fn encoder(
     recipe: &Recipe,
     spec: &StateSpec,

@@ -16,6 +16,7 @@
 
 mod choices;
 mod content;
+mod described;
 pub mod frozen;
 mod help;
 mod inputs;
@@ -195,7 +196,7 @@ impl Import {
     /// Refuses a model that m2t does not compute, and names the way around that. `what` follows its name.
     fn refuse_model(&self, what: &str) -> ImportError {
         self.refuse(&format!(
-            "{what}; m2t computes plain ResNets, ViTs, DINOv2 and DINOv3, and distils any other model from its features: \
+            "{what}; m2t computes plain ResNets, MobileNetV3, ViTs, DINOv2 and DINOv3, and distils any other model from its features: \
              give --distill a file of them, or call m2t.train(DATA, distill=model, preprocess=…) in Python"
         ))
     }

@@ -16,8 +16,9 @@ pub struct NormId(pub usize);
 /// Decides how a parameter is initialised and whether LARS adapts its rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ParameterRole {
-    /// `[out, in, k, k]`.
+    /// `[out, in / groups, k, k]`.
     Convolution,
+    ConvolutionBias,
     /// `[out, in]`.
     Linear,
     LinearBias {
@@ -32,7 +33,7 @@ pub enum ParameterRole {
 
 #[derive(Clone, Debug)]
 pub struct Parameter {
-    /// torchvision's name in the encoder, the published name in the heads.
+    /// timm's name in the encoder, the published name in the heads.
     pub name: String,
     pub shape: Vec<i64>,
     pub role: ParameterRole,

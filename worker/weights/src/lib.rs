@@ -11,4 +11,5 @@ pub mod pth;
 mod safetensors_file;
 pub mod snapshot;
 pub mod tensor_table;
+mod torchvision;
 mod values;

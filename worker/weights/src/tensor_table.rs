@@ -1,6 +1,6 @@
 //! The table of a state's tensors. Digests, snapshots, checkpoints and peer recovery iterate it.
 //!
-//! Names are torchvision's in the encoder and the published ones in the heads, after `student.`,
+//! Names are timm's in the encoder and the published ones in the heads, after `student.`,
 //! `teacher.` or the name of an optimizer's buffer. Statistics are a layer's `running_mean` and `running_var`,
 //! after `rank3.` if each rank has its own.
 

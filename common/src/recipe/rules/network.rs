@@ -2,6 +2,7 @@
 //! network.
 
 use super::budget::affordable_images;
+use crate::recipe::Arch;
 use crate::recipe::baseline::{STRIDE, suited_pixels, weights_pixels};
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::Weights;
@@ -81,7 +82,8 @@ fn choose_network(draft: &mut Draft<'_>) -> Option<()> {
     let is_large = is_gpu && situation.data.n_samples >= MANY_IMAGES;
     let arch = if is_large { "resnet50" } else { "resnet18" };
     draft.choose("arch", arch, "for the data and the devices");
-    let has_small_stem = is_gpu && draft.count("pixels")? < 64;
+    let has_small_stem =
+        is_gpu && draft.count("pixels")? < 64 && draft.get::<Arch>("arch")?.traits().has_small_stem;
     let stem = if has_small_stem { "small" } else { "imagenet" };
     draft.choose("stem", stem, "for the size of the views and the devices");
     let hidden_dim = if is_large { 4096 } else { 1024 };

@@ -50,9 +50,9 @@ struct Sizes {
 impl Sizes {
     fn of_encoder(model: &Model, pixels: u32) -> Self {
         let mut sizes = Self::default();
-        for conv in model.convolutions(pixels) {
+        for conv in model.sized_convolutions(pixels) {
             let channels = conv.shape.to as f64;
-            sizes.parameters += conv.n_weights() + 2.0 * channels;
+            sizes.parameters += conv.shape.n_weights() as f64 + 2.0 * channels;
             sizes.activations += channels * conv.side * conv.side;
         }
         sizes

@@ -49,7 +49,7 @@ pub struct TrainOptions {
     /// old.pth#key=student#input=caffe
     #[arg(long, value_name = "WEIGHTS", help_heading = RECIPE)]
     pub(crate) init: Option<String>,
-    /// Distil a frozen model instead of training with Momentum² Teacher: a ViT, DINOv2, DINOv3 or ResNet, as a file, a
+    /// Distil a frozen model instead of training with Momentum² Teacher: a ViT, DINOv2, DINOv3, ResNet or MobileNetV3, as a file, a
     /// folder, a run, or owner/name on the Hugging Face hub; or any model's features of the images, as a file
     #[arg(long, value_name = "MODEL", help_heading = RECIPE)]
     pub(crate) distill: Option<String>,

@@ -30,7 +30,7 @@ use table::{FeaturesFormat, FeaturesTable};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct FeaturesOptions {
-    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a pretrained ResNet, ViT, DINOv2 or
+    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a pretrained ResNet, MobileNetV3, ViT, DINOv2 or
     /// DINOv3: a file, a folder, or owner/name on the Hugging Face hub
     pub run: PathBuf,
     /// Images: a folder, a pack or an archive. May be given several times

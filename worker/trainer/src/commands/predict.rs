@@ -33,7 +33,7 @@ class. `m2t export --labels` writes the same classifier as a model.";
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PredictOptions {
-    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a pretrained ResNet, ViT, DINOv2 or
+    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a pretrained ResNet, MobileNetV3, ViT, DINOv2 or
     /// DINOv3: a file, a folder, or owner/name on the Hugging Face hub
     #[arg(value_name = "ENCODER")]
     source: PathBuf,

@@ -7,8 +7,8 @@ use m2t_data::loader::CenterCrop;
 use m2t_weights::import::vit::Vit;
 use tch::{Device, Kind, Tensor};
 
+use super::convnet::FrozenConvnet;
 use super::images::{CHUNK, Chunk, ChunkImages, ImageSet};
-use super::resnet::FrozenResnet;
 use crate::model::vit;
 use crate::state::{State, StatisticsSet};
 
@@ -30,7 +30,7 @@ pub struct Encoder {
 
 #[derive(Debug)]
 pub(super) enum FixedNetwork {
-    Resnet(Box<FrozenResnet>),
+    Convnet(Box<FrozenConvnet>),
     Vit(Box<Vit<Tensor>>),
     /// The pixels are the features.
     Pixels,
@@ -40,7 +40,7 @@ impl Encoder {
     /// Returns an encoder of `state`. It shares the state's memory, so it must not outlive the next step.
     pub fn of_state(recipe: &Recipe, state: &State, side: EncoderKind, statistics: &StatisticsSet) -> Self {
         Self {
-            network: FixedNetwork::Resnet(Box::new(FrozenResnet::of(recipe, state, side, statistics))),
+            network: FixedNetwork::Convnet(Box::new(FrozenConvnet::of(recipe, state, side, statistics))),
             view: CenterCrop::of(recipe),
         }
     }
@@ -48,7 +48,7 @@ impl Encoder {
     /// Returns d, the number of features, and their element type.
     pub fn shape(&self) -> (i64, Kind) {
         match &self.network {
-            FixedNetwork::Resnet(resnet) => resnet.shape(),
+            FixedNetwork::Convnet(convnet) => convnet.shape(),
             FixedNetwork::Vit(vit) => (vit::width(vit), vit.class_token.kind()),
             FixedNetwork::Pixels => (3 * i64::from(self.view.pixels).pow(2), Kind::Float),
         }
@@ -57,7 +57,7 @@ impl Encoder {
     /// Computes features [n, d] from images [n, 3, H, W] of any type on any device.
     pub fn features(&self, images: &Tensor) -> Tensor {
         match &self.network {
-            FixedNetwork::Resnet(resnet) => resnet.features(images),
+            FixedNetwork::Convnet(convnet) => convnet.features(images),
             FixedNetwork::Vit(vit) => {
                 let (like, device) = (&vit.class_token, vit.class_token.device());
                 // On a CPU, no bit may depend on the other images. A copy is aligned in memory wherever the image lay, and
@@ -71,28 +71,28 @@ impl Encoder {
         }
     }
 
-    /// Whether both are ResNets with the same weights and statistics.
+    /// Whether both are convolutional networks with the same weights and statistics.
     pub fn is_same(&self, other: &Self) -> bool {
-        matches!((&self.network, &other.network), (FixedNetwork::Resnet(own), FixedNetwork::Resnet(other)) if own.is_same(other))
+        matches!((&self.network, &other.network), (FixedNetwork::Convnet(own), FixedNetwork::Convnet(other)) if own.is_same(other))
     }
 
-    /// Copies a ResNet to `device`; see [`FrozenResnet::cast`].
+    /// Copies a convolutional network to `device`; see [`FrozenConvnet::cast`].
     pub fn cast(mut self, activations: Kind, statistics: Kind, device: Device) -> Self {
-        if let FixedNetwork::Resnet(resnet) = self.network {
-            self.network = FixedNetwork::Resnet(Box::new(resnet.cast(activations, statistics, device)));
+        if let FixedNetwork::Convnet(convnet) = self.network {
+            self.network = FixedNetwork::Convnet(Box::new(convnet.cast(activations, statistics, device)));
         }
         self
     }
 
-    /// Gives a randomly initialised ResNet the statistics of the images of `train`.
+    /// Gives a randomly initialised network the statistics of the images of `train`.
     pub fn calibrate(&mut self, train: &Index) -> anyhow::Result<()> {
-        let FixedNetwork::Resnet(resnet) = &mut self.network else {
+        let FixedNetwork::Convnet(convnet) = &mut self.network else {
             return Ok(());
         };
         // Neighbouring files have the same class, so the images are sampled from the whole set.
         let some = ImageSet::sampled(train, CALIBRATION);
         // A partial chunk may be too small to have a variance.
-        resnet.calibrate((0..(some.n_images() / CHUNK).max(1)).map(|number| {
+        convnet.calibrate((0..(some.n_images() / CHUNK).max(1)).map(|number| {
             let ChunkImages { images, labels, .. } = some.chunk(number, self.view).load()?;
             Ok(labels.known(&images).0)
         }))

@@ -15,8 +15,8 @@ use m2t_weights::import::teacher;
 use m2t_weights::snapshot::{NamedBytes, Snapshot};
 use tch::{Device, Kind, Tensor};
 
+use super::convnet::FrozenConvnet;
 use super::encoder::{Encoder, FixedNetwork};
-use super::resnet::FrozenResnet;
 use crate::model::vit;
 use crate::state::{self, State, checkpoint};
 
@@ -83,7 +83,7 @@ impl Encoder {
             "{shown} has a linear head and no encoder; give the run whose encoder it evaluates"
         );
         let network =
-            resnet(recipe, &snapshot, choice, state::kind(recipe)).with_context(|| shown.to_string())?;
+            convnet(recipe, &snapshot, choice, state::kind(recipe)).with_context(|| shown.to_string())?;
         let (view, threads) = (ModelView::of(recipe), recipe.training.threads_per_device);
         Ok(Opened::new(
             network,
@@ -109,7 +109,7 @@ impl Encoder {
             tensor(&bytes, Kind::Float, choice.device)
         })?;
         let arch = match &model.network {
-            FrozenNetwork::Resnet(recipe, _) => recipe.model.arch.to_string(),
+            FrozenNetwork::Convnet(recipe, _) => recipe.model.arch.to_string(),
             FrozenNetwork::Vit(vit) => {
                 let patch = vit::patch_pixels(vit);
                 ensure!(
@@ -200,22 +200,22 @@ impl Opened {
 
 fn of_model(network: FrozenNetwork<Tensor>, choice: Choice, kind: Kind) -> anyhow::Result<FixedNetwork> {
     match network {
-        FrozenNetwork::Resnet(recipe, snapshot) => resnet(&recipe, &snapshot, choice, kind),
+        FrozenNetwork::Convnet(recipe, snapshot) => convnet(&recipe, &snapshot, choice, kind),
         FrozenNetwork::Vit(vit) => Ok(choice
             .side
             .map_or(FixedNetwork::Pixels, |_| FixedNetwork::Vit(vit))),
     }
 }
 
-fn resnet(recipe: &Recipe, snapshot: &Snapshot, choice: Choice, kind: Kind) -> anyhow::Result<FixedNetwork> {
+fn convnet(recipe: &Recipe, snapshot: &Snapshot, choice: Choice, kind: Kind) -> anyhow::Result<FixedNetwork> {
     let (side, state) = match choice.side {
         None => return Ok(FixedNetwork::Pixels),
         Some(side @ EncoderKind::Random) => (side, State::initial(recipe, &[Rank(0)], Device::Cpu)),
         Some(side) => (side, State::restored(recipe, snapshot)?),
     };
-    let mut resnet = FrozenResnet::of(recipe, &state, side, state.statistics.for_rank(Rank(0)));
-    resnet.projected = choice.has_projector.then_some(recipe.model.low_dim.into());
-    Ok(FixedNetwork::Resnet(Box::new(resnet.cast(
+    let mut convnet = FrozenConvnet::of(recipe, &state, side, state.statistics.for_rank(Rank(0)));
+    convnet.projected = choice.has_projector.then_some(recipe.model.low_dim.into());
+    Ok(FixedNetwork::Convnet(Box::new(convnet.cast(
         kind,
         kind,
         choice.device,

@@ -1,6 +1,6 @@
 //! Initial parameters, drawn from the seed alone and not by libtorch, so that they are equal on all devices.
 //!
-//! Convolutions: Kaiming normal, fan_out. Linear layers: uniform ±1/√fan_in, PyTorch's
+//! Convolutions: Kaiming normal, fan_out; bias 0. Linear layers: uniform ±1/√fan_in, PyTorch's
 //! default. Normalisation: weight 1, bias 0, also in the last layer of a block, unless the recipe has
 //! `initial_blocks = "identity"`. Linear head: normal with σ 0.01, bias 0.
 
@@ -40,7 +40,7 @@ fn value(parameter: &Parameter, stream: &mut RandomStream) -> f64 {
         ParameterRole::LinearBias { fan_in } => uniform(stream, fan_in),
         ParameterRole::ClassifierWeight => 0.01 * stream.normal(),
         ParameterRole::NormWeight => 1.0,
-        ParameterRole::ClassifierBias | ParameterRole::NormBias => 0.0,
+        ParameterRole::ConvolutionBias | ParameterRole::ClassifierBias | ParameterRole::NormBias => 0.0,
     }
 }
 

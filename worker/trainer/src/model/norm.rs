@@ -2,13 +2,13 @@
 //!
 //! None of them changes the state. The caller keeps the statistics of a forward pass until the step commits.
 
+pub use m2t_common::recipe::network::EPSILON;
 use m2t_torch::norm::{self, Affine, Blend, Epilogue};
 use m2t_weights::layout::{LayoutPrefix, NormId, ParameterId, ParameterLayout};
 use tch::{Device, Kind, Tensor};
 
 use crate::progress;
 
-pub const EPSILON: f64 = 1e-5;
 /// Momentum of the running statistics of a [`BatchNorm`].
 pub const RUNNING_MOMENTUM: f64 = 0.1;
 

@@ -11,6 +11,7 @@ use tch::{Kind, Tensor};
 static HAS_AVX512: LazyLock<bool> =
     LazyLock::new(|| m2t_torch::facts::libtorch().instruction_set == "AVX512");
 
+/// A weight with fewer input channels than `x` makes it a grouped convolution.
 pub(super) fn conv2d(x: &Tensor, weight: &Tensor, stride: i64, padding: i64) -> Tensor {
     let mut input = operand(x);
     let mut weight = operand(weight);
@@ -22,7 +23,8 @@ pub(super) fn conv2d(x: &Tensor, weight: &Tensor, stride: i64, padding: i64) -> 
         input = input.constant_pad_nd(after_channels);
         weight = weight.constant_pad_nd(after_channels);
     }
-    let y = input.conv2d(&weight, None::<Tensor>, [stride; 2], [padding; 2], [1, 1], 1);
+    let groups = input.size()[1] / weight.size()[1];
+    let y = input.conv2d(&weight, None::<Tensor>, [stride; 2], [padding; 2], [1, 1], groups);
     y.to_kind(x.kind())
 }
 

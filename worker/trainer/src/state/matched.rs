@@ -73,7 +73,7 @@ mod tests {
     use tch::Device;
 
     use super::*;
-    use crate::embedding::FrozenResnet;
+    use crate::embedding::FrozenConvnet;
 
     fn noise(shape: &[i64], seed: u64) -> Tensor {
         let mut random = RandomStream::new("matched", &[seed]);
@@ -114,7 +114,7 @@ mod tests {
         };
         let digest_before = digest(&state);
         let encoder = |state: &State, side, rank| {
-            FrozenResnet::of(&recipe, state, side, state.statistics.for_rank(Rank(rank)))
+            FrozenConvnet::of(&recipe, state, side, state.statistics.for_rank(Rank(rank)))
         };
         let untouched = encoder(&state, EncoderKind::Student, 0);
         let views = noise(&[16, 3, 64, 64], 0) * 0.5 + 1.0;

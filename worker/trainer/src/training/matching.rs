@@ -10,7 +10,7 @@ use m2t_data::loader::PrecomputedFeatures;
 use tch::Tensor;
 
 use super::TrainingLoop;
-use crate::embedding::FrozenResnet;
+use crate::embedding::FrozenConvnet;
 use crate::state::running_statistics::add_as_integers;
 use crate::training::feed::{DeviceBatch, Feed};
 use crate::training::group_exit::GroupExit;
@@ -31,7 +31,7 @@ impl TrainingLoop<'_> {
         let stored = state.statistics.of_rank_0(self.world(), group)?;
         // One device measures, because two GPUs may round differently.
         let own = if group.index() == 0 {
-            FrozenResnet::of(recipe, state, EncoderKind::Student, &stored).moments(&self.first_views()?)
+            FrozenConvnet::of(recipe, state, EncoderKind::Student, &stored).moments(&self.first_views()?)
         } else {
             stored.student.map(Tensor::zeros_like)
         };

@@ -288,9 +288,10 @@ fn spread(parameter: &Parameter) -> (f64, f64) {
     match parameter.role {
         ParameterRole::Convolution => ((24.0 / (shape[0] * shape[2] * shape[3]) as f64).sqrt(), 0.0),
         ParameterRole::Linear | ParameterRole::ClassifierWeight => (2.0 / (shape[1] as f64).sqrt(), 0.0),
-        ParameterRole::LinearBias { .. } | ParameterRole::NormBias | ParameterRole::ClassifierBias => {
-            (0.2, 0.0)
-        }
+        ParameterRole::LinearBias { .. }
+        | ParameterRole::ConvolutionBias
+        | ParameterRole::NormBias
+        | ParameterRole::ClassifierBias => (0.2, 0.0),
         ParameterRole::NormWeight => (0.4, 1.0),
     }
 }

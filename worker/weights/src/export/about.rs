@@ -4,19 +4,31 @@ use std::collections::BTreeMap;
 
 use m2t_common::manifest::Manifest;
 use m2t_common::recipe::Framing;
-use m2t_common::recipe::{Model, Stem};
+use m2t_common::recipe::network::PUBLISHED_CHANNELS;
+use m2t_common::recipe::{Arch, Model, Stem};
 
 use super::{Export, ExportFormat, ExportScope, NamingScheme};
 
 /// The key by which an export is recognised.
 pub(super) const VERSION_KEY: &str = "m2t_version";
-/// First lines of every card. A file that begins differently is not a card, and is not replaced.
-pub(super) const CARD_BEGINNING: &str = "---\ntags: [self-supervised, resnet, momentum2-teacher]\n---\n";
-/// Channels of the first convolution in the classes of torchvision and timm.
-pub(super) const PUBLISHED_CHANNELS: u32 = 64;
 
 /// Texts by key.
 pub(super) type About = BTreeMap<&'static str, String>;
+
+/// Returns the first lines of a card.
+pub(super) fn card_beginning(arch: Arch) -> String {
+    format!(
+        "---\ntags: [self-supervised, {}, momentum2-teacher]\n---\n",
+        arch.traits().tag
+    )
+}
+
+/// Returns `None` for a file that begins otherwise. It is no card, and is not replaced.
+pub(super) fn card_body(text: &str) -> Option<&str> {
+    Arch::ALL
+        .iter()
+        .find_map(|arch| text.strip_prefix(&card_beginning(*arch)))
+}
 
 /// Returns the metadata. Numbers and lists are JSON.
 pub(super) fn metadata(manifest: &Manifest, export: &Export, format: ExportFormat) -> About {
@@ -24,6 +36,7 @@ pub(super) fn metadata(manifest: &Manifest, export: &Export, format: ExportForma
     let json = serde_json::to_string(recipe).expect("a recipe is plain data");
     let names = match format {
         _ if format.is_folder() => format.to_string(),
+        ExportFormat::Onnx if recipe.model.arch.resnet().is_none() => NamingScheme::Timm.to_string(),
         _ => export.names().to_string(),
     };
     let of = match export.what {

@@ -9,7 +9,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::NamedTensor;
-use super::about::{About, CARD_BEGINNING, VERSION_KEY};
+use super::about::{About, VERSION_KEY, card_body};
 use crate::output_path::{self, OutputPathError, write_atomically};
 use crate::safetensors_file;
 
@@ -74,7 +74,7 @@ fn clear(folder: &Path) -> io::Result<()> {
         m2t_run_files::if_found(fs::remove_file(folder.join(name)))?;
     }
     let card = folder.join(CARD);
-    if fs::read(&card).is_ok_and(|text| text.starts_with(CARD_BEGINNING.as_bytes())) {
+    if fs::read(&card).is_ok_and(|text| card_body(&String::from_utf8_lossy(&text)).is_some()) {
         fs::remove_file(card)?;
     }
     Ok(())

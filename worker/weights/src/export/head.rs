@@ -1,10 +1,10 @@
-//! A linear classifier after the encoder, which an export holds as torchvision's `fc`.
+//! A linear classifier after the encoder, which an export holds as the last layer of its library's network.
 
 use m2t_common::recipe::Arch;
 use safetensors::Dtype;
 use serde_json::json;
 
-use super::{ExportFormat, NamedTensor};
+use super::{ExportFormat, NamedTensor, NamingScheme};
 use crate::snapshot::NamedBytes;
 
 #[derive(Clone, Debug)]
@@ -19,7 +19,7 @@ pub struct Head {
 }
 
 impl Head {
-    pub(super) fn tensors(&self) -> [NamedTensor; 2] {
+    pub(super) fn tensors(&self, layer: &str) -> [NamedTensor; 2] {
         let tensor = |values: &[f32], shape| NamedBytes {
             dtype: Dtype::F32,
             shape,
@@ -28,10 +28,10 @@ impl Head {
         let n = self.classes.len();
         [
             (
-                "fc.weight".to_owned(),
+                format!("{layer}.weight"),
                 tensor(&self.weight, vec![n, self.weight.len() / n]),
             ),
-            ("fc.bias".to_owned(), tensor(&self.bias, vec![n])),
+            (format!("{layer}.bias"), tensor(&self.bias, vec![n])),
         ]
     }
 
@@ -42,21 +42,25 @@ impl Head {
 
     /// Returns the part of the card that describes and loads the classifier. The code is indented, because a class's name
     /// could end a fence.
-    pub(super) fn loading(&self, format: ExportFormat, file: &str, arch: Arch) -> String {
+    pub(super) fn loading(
+        &self,
+        format: ExportFormat,
+        file: &str,
+        arch: Arch,
+        names: NamingScheme,
+    ) -> String {
         // A string of JSON is one of Python, whatever the name contains.
         let (in_timm, file) = (json!(format!("local-dir:{file}")), json!(file));
-        let in_torchvision = |module: &str, weights: String| {
-            format!(
-                "import {module}, torchvision\nmodel = torchvision.models.{arch}(num_classes=len(classes)).eval()\n\
-                 model.load_state_dict({weights})"
-            )
+        let from_weights = |module: &str, weights: String| {
+            let (library, model) = names.new_classifier(arch);
+            format!("import {module}, {library}\nmodel = {model}.eval()\nmodel.load_state_dict({weights})")
         };
         let load = match format {
-            ExportFormat::Safetensors => in_torchvision(
+            ExportFormat::Safetensors => from_weights(
                 "safetensors.torch",
                 format!("safetensors.torch.load_file({file})"),
             ),
-            ExportFormat::Pth => in_torchvision("torch", format!("torch.load({file}, weights_only=True)")),
+            ExportFormat::Pth => from_weights("torch", format!("torch.load({file}, weights_only=True)")),
             ExportFormat::Onnx => format!(
                 "import onnxruntime\nsession = onnxruntime.InferenceSession({file})\n\
                  # logits, = session.run([\"logits\"], {{\"images\": images}})  # float32 [N, 3, H, W], normalised"

@@ -21,6 +21,8 @@ Load encoder.safetensors in Python:
     encoder = timm.create_model("resnet50", num_classes=0)
     encoder.load_state_dict(weights)
 
+The two libraries have other names for the tensors of a MobileNetV3, so --names chooses one. Its model card has the code.
+
 Load encoder.pth:
 
     weights = torch.load("encoder.pth", weights_only=True)

@@ -14,7 +14,7 @@ use m2t_run_files::imported::{ImportRecord, model_name};
 use m2t_run_files::quality::Quality;
 use m2t_run_files::{MeasureSeries, MetricsLine, Warnings, evaluations};
 
-use super::about::CARD_BEGINNING;
+use super::about::{card_beginning, card_body};
 use super::folder::CARD;
 use super::format::ENDINGS;
 use super::{Export, ExportFormat, ExportScope, Head};
@@ -48,7 +48,7 @@ fn card_owner(card: &Path) -> Result<Option<String>, OutputPathError> {
         return Ok(None);
     };
     let text = String::from_utf8_lossy(&text);
-    let Some(body) = text.strip_prefix(CARD_BEGINNING) else {
+    let Some(body) = card_body(&text) else {
         return Err(OutputPathError::NoCard { card: card.into() });
     };
     let title = body.lines().find_map(|line| line.strip_prefix("# "));
@@ -92,7 +92,7 @@ pub(super) fn write(
     let (origin, loading) = (
         origin(manifest, imported.as_ref()),
         match head {
-            Some(head) => head.loading(format, &file, arch),
+            Some(head) => head.loading(format, &file, arch, export.names()),
             None => loading(export, format, &file, arch),
         },
     );
@@ -106,8 +106,9 @@ pub(super) fn write(
     let resize = Framing::USUAL.resized_side(pixels);
     let options = image_options(&manifest.recipe);
     let recipe = serde_json::to_string_pretty(&manifest.recipe).expect("a recipe is plain data");
+    let beginning = card_beginning(arch);
     format!(
-        "{CARD_BEGINNING}\n# {file}\n\nThis is {what}, {made}.\n\n\
+        "{beginning}\n# {file}\n\nThis is {what}, {made}.\n\n\
          ## Origin\n\n{origin}\n\
          ## Results\n\n{results}\n\
          ## How to load it\n\n{loading}{note}\n\
@@ -312,12 +313,9 @@ fn loading(export: &Export, format: ExportFormat, file: &str, arch: Arch) -> Str
         (_, ExportFormat::Safetensors | ExportFormat::Pth) if export.projector => {
             format!("\n\nimport m2t\nencoder = m2t.load_encoder({file})  # the projector is its fc")
         }
-        (ExportScope::Encoder, ExportFormat::Safetensors | ExportFormat::Pth) => format!(
-            "\n\nimport torch, torchvision\nencoder = torchvision.models.{arch}()\n\
-             encoder.load_state_dict(weights, strict=False)  # misses fc.weight and fc.bias only\n\
-             encoder.fc = torch.nn.Identity()\nencoder.eval()\n\n\
-             import timm\nencoder = timm.create_model(\"{arch}\", num_classes=0)\nencoder.load_state_dict(weights)"
-        ),
+        (ExportScope::Encoder, ExportFormat::Safetensors | ExportFormat::Pth) => {
+            format!("\n\n{}", export.names().encoder_from_weights(arch))
+        }
         _ => String::new(),
     };
     format!("```python\n{load}{network}\n```\n")

@@ -5,7 +5,8 @@
 
 mod messages;
 
-use m2t_common::recipe::{BlockShape, ConvShape, Model, Stem};
+use m2t_common::recipe::Model;
+use m2t_common::recipe::network::{Activation, Convolution, EPSILON, Layer};
 use prost::Message;
 use safetensors::Dtype;
 
@@ -19,10 +20,8 @@ const LOGITS: &str = "logits";
 /// Operators and file format of ONNX 1.12, which runtimes have read since 2022.
 const OPERATOR_SET: i64 = 17;
 const IR_VERSION: i64 = 8;
-/// That of the trainer's BatchNorm, and of torchvision's.
-const EPSILON: f32 = 1e-5;
 
-/// Returns the bytes of the file. `tensors` are float32, with torchvision's names.
+/// Returns the bytes of the file. `tensors` are float32, with m2t's names.
 pub(super) fn encode(
     model: &Model,
     tensors: Vec<NamedTensor>,
@@ -84,17 +83,7 @@ struct Nodes(Vec<Node>);
 impl Nodes {
     fn of(model: &Model, has_projector: bool) -> Self {
         let mut nodes = Self(Vec::new());
-        let mut x = nodes.conv_norm(INPUT, ["conv1", "bn1"], &model.first_convolution());
-        x = nodes.relu(&x);
-        if model.stem == Stem::Imagenet {
-            x = nodes.add("MaxPool", "maxpool", &[&x], window(3, 2));
-        }
-        for (stage, blocks) in (1..).zip(model.stages()) {
-            for (i, shape) in blocks.iter().enumerate() {
-                x = nodes.block(&x, &format!("layer{stage}.{i}"), shape);
-            }
-        }
-        x = nodes.add("GlobalAveragePool", "avgpool", &[&x], Vec::new());
+        let mut x = nodes.layers(INPUT, &model.layers());
         x = nodes.add(
             "Flatten",
             if has_projector { "flatten" } else { OUTPUT },
@@ -104,7 +93,7 @@ impl Nodes {
         if has_projector {
             x = nodes.linear(&x, "fc.0", "fc.0");
             x = nodes.norm(&x, "fc.1");
-            x = nodes.relu(&x);
+            x = nodes.activate(&x, Activation::Relu);
             nodes.linear(&x, "fc.3", OUTPUT);
         }
         nodes
@@ -120,36 +109,54 @@ impl Nodes {
         )
     }
 
-    fn block(&mut self, x: &str, name: &str, shape: &BlockShape) -> String {
-        let mut y = x.to_owned();
-        for (i, convolution) in (1..).zip(&shape.convolutions) {
-            if i > 1 {
-                y = self.relu(&y);
-            }
-            let [conv, norm] = ["conv", "bn"].map(|kind| format!("{name}.{kind}{i}"));
-            y = self.conv_norm(&y, [&conv, &norm], convolution);
+    fn layers(&mut self, input: &str, layers: &[Layer]) -> String {
+        let mut x = input.to_owned();
+        for layer in layers {
+            x = match layer {
+                Layer::Convolution(convolution) => self.convolution(&x, convolution),
+                Layer::MaxPool => self.add("MaxPool", "maxpool", &[&x], window(3, 2)),
+                Layer::AveragePool { name } => self.add("GlobalAveragePool", name, &[&x], Vec::new()),
+                Layer::Residual {
+                    name,
+                    branch,
+                    shortcut,
+                    activation,
+                } => {
+                    let y = self.layers(&x, branch);
+                    let shortcut = shortcut
+                        .as_ref()
+                        .map(|convolution| self.convolution(&x, convolution));
+                    let sum = self.add("Add", name, &[&y, &shortcut.unwrap_or(x)], Vec::new());
+                    self.activate(&sum, *activation)
+                }
+                Layer::Gate { name, layers } => {
+                    let scale = self.layers(&x, layers);
+                    self.add("Mul", name, &[&x, &scale], Vec::new())
+                }
+            };
         }
-        let shortcut = match &shape.downsample {
-            Some(convolution) => {
-                let [conv, norm] = [0, 1].map(|i| format!("{name}.downsample.{i}"));
-                self.conv_norm(x, [&conv, &norm], convolution)
-            }
-            None => x.to_owned(),
-        };
-        let sum = self.add("Add", name, &[&y, &shortcut], Vec::new());
-        self.relu(&sum)
+        x
     }
 
-    fn conv_norm(&mut self, x: &str, [conv, norm]: [&str; 2], shape: &ConvShape) -> String {
-        let weight = format!("{conv}.weight");
-        let y = self.add("Conv", conv, &[x, &weight], window(shape.kernel, shape.stride));
-        self.norm(&y, norm)
+    fn convolution(&mut self, x: &str, convolution: &Convolution) -> String {
+        let (name, shape) = (&convolution.name.own, convolution.shape);
+        let [weight, bias] = ["weight", "bias"].map(|tensor| format!("{name}.{tensor}"));
+        let mut attributes = window(shape.kernel, shape.stride);
+        attributes.extend((shape.groups > 1).then(|| Attribute::integer("group", shape.groups)));
+        let y = match &convolution.norm {
+            Some(norm) => {
+                let y = self.add("Conv", name, &[x, &weight], attributes);
+                self.norm(&y, &norm.own)
+            }
+            None => self.add("Conv", name, &[x, &weight, &bias], attributes),
+        };
+        self.activate(&y, convolution.activation)
     }
 
     fn norm(&mut self, x: &str, norm: &str) -> String {
         let [scale, bias, mean, var] =
             ["weight", "bias", "running_mean", "running_var"].map(|tensor| format!("{norm}.{tensor}"));
-        let epsilon = vec![Attribute::float("epsilon", EPSILON)];
+        let epsilon = vec![Attribute::float("epsilon", EPSILON as f32)];
         self.add(
             "BatchNormalization",
             norm,
@@ -158,8 +165,20 @@ impl Nodes {
         )
     }
 
-    fn relu(&mut self, x: &str) -> String {
-        self.add("Relu", &format!("{x}.relu"), &[x], Vec::new())
+    fn activate(&mut self, x: &str, activation: Activation) -> String {
+        let (operator, attributes) = match activation {
+            Activation::None => return x.to_owned(),
+            Activation::Relu => ("Relu", Vec::new()),
+            Activation::HardSwish => ("HardSwish", Vec::new()),
+            // The default slope is 0.2.
+            Activation::HardSigmoid => ("HardSigmoid", vec![Attribute::float("alpha", 1.0 / 6.0)]),
+        };
+        self.add(
+            operator,
+            &format!("{x}.{}", operator.to_lowercase()),
+            &[x],
+            attributes,
+        )
     }
 
     fn add(&mut self, operator: &str, name: &str, inputs: &[&str], attribute: Vec<Attribute>) -> String {

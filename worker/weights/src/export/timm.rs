@@ -1,11 +1,11 @@
-//! An encoder as a model of timm, which has torchvision's names for the tensors.
+//! An encoder as a model of timm, whose names the tensors have.
 
 use m2t_common::Recipe;
 use m2t_common::recipe::Framing;
 use m2t_common::recipe::Stem;
+use m2t_common::recipe::network::PUBLISHED_CHANNELS;
 use serde_json::json;
 
-use super::about::PUBLISHED_CHANNELS;
 use super::folder::{CONFIG, ModelFolder};
 use super::{ExportError, ExportFormat, Head, NamedTensor};
 
@@ -30,7 +30,7 @@ pub(super) fn folder(
     let pooled = pixels.div_ceil(32);
     let n_classes = head.map_or(0, |head| head.classes.len());
     let mut config = json!({
-        "architecture": model.arch.to_string(),
+        "architecture": model.arch.timm_name(),
         "num_classes": n_classes,
         "num_features": model.feature_width(),
         "pretrained_cfg": {
@@ -43,8 +43,8 @@ pub(super) fn folder(
             "std": recipe.augment.std,
             "num_classes": n_classes,
             "pool_size": [pooled, pooled],
-            "first_conv": "conv1",
-            "classifier": "fc",
+            "first_conv": model.convolutions()[0].name.own,
+            "classifier": model.arch.traits().timm_classifier,
         },
     });
     if let Some(head) = head {

@@ -2,7 +2,8 @@
 
 use m2t_common::Recipe;
 use m2t_common::recipe::Framing;
-use m2t_common::recipe::{BlockKind, Stem};
+use m2t_common::recipe::Stem;
+use m2t_common::recipe::network::BlockKind;
 use serde_json::{Value, json};
 
 use super::folder::{CONFIG, ModelFolder, PREPROCESSOR};
@@ -24,7 +25,10 @@ pub(super) fn folder(
             setting: format!("stem = \"{}\"", model.stem),
         });
     }
-    let shape = model.arch.shape();
+    let shape = model.arch.resnet().ok_or_else(|| ExportError::NoSuchNetwork {
+        library: ExportFormat::Transformers,
+        setting: format!("arch = \"{}\"", model.arch),
+    })?;
     let mut config = json!({
         "architectures": ["ResNetModel"],
         "model_type": "resnet",

@@ -39,7 +39,7 @@ pub struct Frozen<T> {
 
 pub enum FrozenNetwork<T> {
     /// A state of the recipe, whose teacher has the weights.
-    Resnet(Box<Recipe>, Snapshot),
+    Convnet(Box<Recipe>, Snapshot),
     Vit(Box<Vit<T>>),
 }
 
@@ -116,15 +116,15 @@ pub(super) fn read_at<T>(
     let model = match &location.holder {
         Holder::Model(model) => Some(&**model),
         Holder::Nothing => None,
-        Holder::Checkpoint(_) => return read_resnet(import, location, spec, initial),
+        Holder::Checkpoint(_) => return read_convnet(import, location, spec, initial),
     };
     if let Some((model, vit)) = model.and_then(|model| Some((model, model.vit.as_ref()?))) {
         return vit_source::described(import, location, vit, &model.view, tensor);
     }
-    match (read_resnet(import, location, spec, initial), model) {
+    match (read_convnet(import, location, spec, initial), model) {
         (Err(error @ ImportError::Content(_)), Some(model)) if model.is_checked => {
             Err(match &model.other_type {
-                Some(other) if has_no_resnet(import, location) => {
+                Some(other) if has_no_convnet(import, location) => {
                     import.refuse_model(&format!("is a model of the type {other:?}"))
                 }
                 _ => error,
@@ -137,11 +137,11 @@ pub(super) fn read_at<T>(
     }
 }
 
-fn has_no_resnet(import: &Import, location: &Location) -> bool {
+fn has_no_convnet(import: &Import, location: &Location) -> bool {
     ImportSource::read(import, location).is_ok_and(|source| source.sets().is_err())
 }
 
-fn read_resnet<T>(
+fn read_convnet<T>(
     import: &Import,
     location: &Location,
     spec: impl Fn(&Recipe) -> StateSpec,
@@ -166,7 +166,7 @@ fn read_resnet<T>(
     }
     Ok(Frozen {
         view: ModelView::of(&recipe),
-        network: FrozenNetwork::Resnet(Box::new(recipe), snapshot),
+        network: FrozenNetwork::Convnet(Box::new(recipe), snapshot),
         blake3: source.blake3,
         states_pixels: source.pixels.is_some(),
         vit_source: None,

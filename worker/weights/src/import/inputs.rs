@@ -4,11 +4,10 @@ use clap::ValueEnum;
 use itertools::Itertools;
 use m2t_common::recipe::Augment;
 
+use super::names::OWN_STEMS;
 use super::processor::Normalisation;
 use super::selection::{OWN, PUBLISHED};
 use super::tensors::{SourceTensor, SourceTensors};
-
-const STEM: &str = "conv1.weight";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, derive_more::Display)]
 pub enum InputKind {
@@ -90,8 +89,13 @@ impl Inputs {
 
 /// Reverses the input channels of the first convolution. A network for BGR then computes the same from RGB.
 pub(super) fn reverse_channels(tensors: &mut SourceTensors) {
-    for prefix in [""].into_iter().chain(PUBLISHED).chain(OWN) {
-        let name = format!("{prefix}{STEM}");
+    for (prefix, stem) in [""]
+        .into_iter()
+        .chain(PUBLISHED)
+        .chain(OWN)
+        .cartesian_product(OWN_STEMS)
+    {
+        let name = format!("{prefix}{stem}");
         let Some(SourceTensor { shape, read }) = tensors.remove(&name) else {
             continue;
         };

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use m2t_common::recipe::{Arch, BlockKind, Recipe, ResnetShape};
+use m2t_common::recipe::network::{BlockKind, ResnetShape};
+use m2t_common::recipe::{Arch, Recipe};
 use m2t_common::{counted, some_of};
 
+use super::described;
 use super::processor::Normalisation;
 use super::selection::{PUBLISHED, SourceKind};
 use super::source::ImportSource;
@@ -25,6 +27,27 @@ pub(super) fn network(source: &ImportSource) -> Result<Vec<String>, String> {
         SourceKind::Published => PUBLISHED[0],
         SourceKind::Whole => "student.",
     };
+    let shape = |name: &str| Some(source.tensors.get(&format!("{prefix}{name}"))?.shape.as_slice());
+    let mut sets = match described::network(&source.tensors, prefix, |name| &name.own) {
+        Some(model) => vec![
+            format!("arch={}", model.arch),
+            format!("channels={}", model.channels),
+            format!("stem={}", model.stem),
+        ],
+        None => resnet(source, prefix)?,
+    };
+    if source.kind != SourceKind::Encoder {
+        for (key, name) in [("hidden_dim", "fc.0.weight"), ("low_dim", "fc.3.weight")] {
+            if let Some([width, ..]) = shape(name) {
+                sets.push(format!("{key}={width}"));
+            }
+        }
+    }
+    Ok(sets)
+}
+
+/// A ResNet is recognised by its blocks, so that a refusal can say how it differs.
+fn resnet(source: &ImportSource, prefix: &str) -> Result<Vec<String>, String> {
     let shape = |name: &str| Some(source.tensors.get(&format!("{prefix}{name}"))?.shape.as_slice());
     let Some(first) = shape("conv1.weight") else {
         let some = source.tensors.iter().take(3);
@@ -52,22 +75,14 @@ pub(super) fn network(source: &ImportSource) -> Result<Vec<String>, String> {
         None => BlockKind::Basic,
     };
     let found = ResnetShape { depths, block };
-    let Some(arch) = Arch::ALL.iter().find(|arch| arch.shape() == found) else {
+    let Some(arch) = Arch::ALL.iter().find(|arch| arch.resnet() == Some(found)) else {
         return Err(format!("its four stages have {depths:?} blocks"));
     };
-    let mut sets = vec![
+    Ok(vec![
         format!("arch={arch}"),
         format!("channels={channels}"),
         format!("stem={stem}"),
-    ];
-    if source.kind != SourceKind::Encoder {
-        for (key, name) in [("hidden_dim", "fc.0.weight"), ("low_dim", "fc.3.weight")] {
-            if let Some([width, ..]) = shape(name) {
-                sets.push(format!("{key}={width}"));
-            }
-        }
-    }
-    Ok(sets)
+    ])
 }
 
 /// Returns the settings that [`network`] gives for the network of a recipe.

@@ -26,8 +26,13 @@ impl Import {
             }
             TensorMismatch::NoEncoder { .. } => "give the weights of the recipe's network".to_owned(),
             TensorMismatch::Shapes(_) => format!(
-                "give the weights of a plain {} for RGB images, which a wide ResNet or a ResNeXt is not",
-                recipe.model.arch
+                "give the weights of a plain {} for RGB images{}",
+                recipe.model.arch,
+                recipe
+                    .model
+                    .arch
+                    .resnet()
+                    .map_or("", |_| ", which a wide ResNet or a ResNeXt is not")
             ),
             TensorMismatch::Missing(_) => {
                 format!(

@@ -1,6 +1,6 @@
 //! Reads what timm and transformers write beside the weights: the network, and the size and normalisation of its images.
 //!
-//! Some variants of ResNet have the tensors of a plain one and compute something else. Only `config.json` tells.
+//! Some variants of a network have the tensors of the plain one and compute something else. Only `config.json` tells.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -69,7 +69,7 @@ impl ModelConfig {
             true => import.refuse_model(&format!("is another network than m2t computes: its {key} has {setting}")),
             false => import.refuse(&format!(
                 "is another network than m2t computes: its {key} has {setting}; choose one of the plain networks {}",
-                Arch::ALL.iter().format(", ")
+                Arch::ALL.iter().map(|arch| arch.timm_name()).format(", ")
             )),
         }
         };
@@ -80,7 +80,7 @@ impl ModelConfig {
         };
         if vit.is_some() && !import.is_frozen {
             return Err(import.refuse(
-                "is a ViT, and m2t trains only ResNets; give the weights of one, or use the ViT with --distill, m2t knn, probe or features",
+                "is a ViT, and m2t trains only ResNets and MobileNetV3; give the weights of one, or use the ViT with --distill, m2t knn, probe or features",
             ));
         }
         let vit = vit.transpose().map_err(of_config)?;
@@ -143,13 +143,21 @@ fn read_json(file: &Path) -> Result<Value, ImportError> {
     })
 }
 
-/// Returns the setting by which the network differs from a plain ResNet, if any.
+/// Returns the setting by which the network differs from those that m2t trains, if any.
 fn difference(config: &Value) -> Option<String> {
     let stated = |key: &str| Some(setting(config, key));
-    let is_plain = |name: &str| Arch::ALL.iter().any(|arch| arch.to_string() == name);
+    let is_plain = |name: &str| Arch::ALL.iter().any(|arch| arch.timm_name() == name);
     if let Some(architecture) = timm_architecture(config) {
         if !is_plain(architecture) {
             return stated("architecture");
+        }
+        // Its last layer has learnt from the pooling.
+        let poolings = [&config["global_pool"], &config["model_args"]["global_pool"]];
+        let other = poolings
+            .into_iter()
+            .find(|pooling| pooling.as_str().is_some_and(|name| !["avg", ""].contains(&name)));
+        if let Some(pooling) = other.filter(|_| !architecture.starts_with("resnet")) {
+            return Some(format!("global_pool = {pooling}"));
         }
         let mut arguments = config["model_args"].as_object()?.iter();
         let (key, value) = arguments.find(|(key, _)| !HARMLESS_ARGUMENTS.contains(&key.as_str()))?;
@@ -193,5 +201,5 @@ fn timm_architecture(config: &Value) -> Option<&str> {
     let is_timm = OF_TIMM.iter().any(|key| config.get(key).is_some());
     let name = config["architecture"].as_str()?;
     // timm names all its variants like resnet50d or resnetblur50.
-    (is_timm || name.starts_with("resnet")).then_some(name)
+    (is_timm || name.starts_with("resnet") || name.contains("mobilenet")).then_some(name)
 }

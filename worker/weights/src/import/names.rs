@@ -1,4 +1,4 @@
-//! The names that libraries give the tensors of a ResNet, and their translation to torchvision's.
+//! The names that libraries give the tensors of an encoder, and the translation of a ResNet's to torchvision's.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,20 +9,30 @@ use super::tensors::SourceTensors;
 /// Parts that wrappers of PyTorch put into names, at any depth.
 const WRAPPERS: [&str; 3] = ["_orig_mod", "_checkpoint_wrapped_module", "_fsdp_wrapped_module"];
 /// Tensors of early blocks, by which an encoder is found: in torchvision, in `torch.nn.Sequential` and in
-/// transformers. `#` is any number.
-const LANDMARKS: [&str; 4] = [
+/// transformers; and of a MobileNet, in timm and in torchvision. `#` is any number.
+const LANDMARKS: [&str; 6] = [
     "layer1.0.conv1.weight",
     "layer2.0.conv1.weight",
     "#.0.conv1.weight",
     "encoder.stages.#.layers.0.layer.0.convolution.weight",
+    "blocks.0.0.conv_dw.weight",
+    "features.1.block.0.0.weight",
 ];
-/// The first convolution in the same three schemes.
-const STEMS: [&str; 3] = ["conv1.weight", "0.weight", TRANSFORMERS_STEM];
+/// The first convolution after the translation.
+pub(super) const OWN_STEMS: [&str; 2] = ["conv1.weight", "conv_stem.weight"];
+/// The same in all schemes.
+const STEMS: [&str; 5] = [
+    OWN_STEMS[0],
+    OWN_STEMS[1],
+    "0.weight",
+    TRANSFORMERS_STEM,
+    "features.0.0.weight",
+];
 pub(super) const TRANSFORMERS_STEM: &str = "embedder.embedder.convolution.weight";
 /// Parts of a ResNet that have tensors, in their order. The last may be missing.
 const PARTS: [&str; 7] = ["conv1", "bn1", "layer1", "layer2", "layer3", "layer4", "fc"];
 
-/// Returns the prefixes under which there are blocks of a ResNet.
+/// Returns the prefixes under which there are blocks of an encoder.
 pub(super) fn encoder_prefixes(tensors: &SourceTensors) -> BTreeSet<&str> {
     let pairs = tensors.keys().cartesian_product(LANDMARKS);
     pairs

@@ -15,7 +15,7 @@ use super::processor::{Normalisation, side};
 use super::selection::{self, OWN, PUBLISHED, Selection, SourceKind};
 use super::state_dicts::{self, StateDict, USUAL_KEYS};
 use super::tensors::{self, SourceTensors, take_prefix};
-use super::{Import, ImportError, InputKind, names};
+use super::{Import, ImportError, InputKind, described, names};
 use crate::checkpoint;
 use crate::pth::Archive;
 
@@ -33,7 +33,7 @@ pub(super) struct ExportedRun {
 #[derive(Default)]
 pub(super) struct ImportSource {
     pub(super) kind: SourceKind,
-    /// With torchvision's names.
+    /// With m2t's names.
     pub(super) tensors: SourceTensors,
     /// Entries of the file that are not tensors, and tensors without the prefix.
     pub(super) beside: Vec<String>,
@@ -68,8 +68,16 @@ impl ImportSource {
             Holder::Nothing | Holder::Model(_) => source.add_file(import, &location.file)?,
         };
         source.take(import, &selection)?;
+        let is_own = source.pixels.is_some();
         source.add_config(&location.holder);
         source.tensors = names::translated(source.tensors);
+        let is_unchecked = match &location.holder {
+            Holder::Model(config) => !config.is_checked,
+            _ => true,
+        };
+        if !described::from_torchvision(&mut source.tensors) && is_unchecked && !is_own {
+            source.doubt_padding(import)?;
+        }
         source.expect(import.input.map(InputKind::inputs));
         if source.is_bgr {
             inputs::reverse_channels(&mut source.tensors);
@@ -84,6 +92,24 @@ impl ImportSource {
             source.exported_run = None;
         }
         Ok(source)
+    }
+
+    /// timm's MobileNets from TensorFlow have the tensors of the others, but pad on one side only.
+    fn doubt_padding(&mut self, import: &Import) -> Result<(), ImportError> {
+        let Some(model) = described::network(&self.tensors, "", |name| &name.own) else {
+            return Ok(());
+        };
+        let (name, file) = (model.arch.timm_name(), import.file.display());
+        if file.to_string().contains("tf_mobilenet") {
+            return Err(import.refuse(&format!(
+                "has the name of a model with TensorFlow's padding, which m2t does not compute; give the weights of timm's {name}"
+            )));
+        }
+        self.warnings.push(format!(
+            "no {CONFIG} came with {file}, so m2t takes it for timm's {name}; the features of a tf_{name} would be wrong, \
+             so give the model's folder to be sure"
+        ));
+        Ok(())
     }
 
     fn expect(&mut self, inputs: Option<Inputs>) {
@@ -157,7 +183,9 @@ impl ImportSource {
                     "holds no state dict under {key}: it has {found}; leave out {}",
                     import.spelled(&format!("key={key}"))
                 ),
-                None => format!("holds no ResNet: it has {found}; give a file with the state dict of one"),
+                None => format!(
+                    "holds no ResNet or MobileNetV3: it has {found}; give a file with the state dict of one"
+                ),
             }));
         };
         self.tensors = dict.tensors(archive);
@@ -202,7 +230,7 @@ impl ImportSource {
             }
             _ => !self.tensors.contains_key(names::TRANSFORMERS_STEM),
         };
-        if !is_checked {
+        if !is_checked && !self.tensors.contains_key(names::OWN_STEMS[1]) {
             self.notes.push(format!(
                 "no {CONFIG} came with the weights, so they are taken for a plain ResNet with ReLU and torchvision's strides"
             ));

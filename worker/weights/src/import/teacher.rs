@@ -35,7 +35,7 @@ const COSTLY_PIXELS: u32 = 2 * USUAL_PIXELS;
 
 #[derive(Serialize, Deserialize)]
 struct Network {
-    /// The normalisation, and the network if it is a ResNet, as for `--set`.
+    /// The normalisation, and the network unless it is a ViT, as for `--set`.
     sets: Vec<String>,
     vit: Option<VitConfig>,
 }
@@ -100,12 +100,12 @@ impl Teacher {
         let (vit, mut tensors) = model.vit_source.unzip();
         let (width, cost) = match model.network {
             FrozenNetwork::Vit(vit) => (vit.class_token[2] as u32, cost_of_vit(&vit)),
-            FrozenNetwork::Resnet(recipe, snapshot) => {
+            FrozenNetwork::Convnet(recipe, snapshot) => {
                 tensors = Some(encoder_of(snapshot));
                 sets.push(format!("arch={}", recipe.model.arch));
                 sets.push(format!("channels={}", recipe.model.channels));
                 sets.push(format!("stem={}", recipe.model.stem));
-                (recipe.model.feature_width() as u32, cost_of_resnet(&recipe))
+                (recipe.model.feature_width() as u32, cost_of_convnet(&recipe))
             }
         };
         Self {
@@ -220,7 +220,7 @@ pub fn read<T>(
         *snapshot.tensors.get_mut(&name).ok_or_else(damaged)? =
             (tensor.read)().map_err(unreadable(&import.file))?;
     }
-    Ok((FrozenNetwork::Resnet(Box::new(recipe), snapshot), view))
+    Ok((FrozenNetwork::Convnet(Box::new(recipe), snapshot), view))
 }
 
 fn encoder_of(snapshot: Snapshot) -> SourceTensors {
@@ -242,7 +242,7 @@ fn warnings(import: &Import, model: &Frozen<Vec<usize>>) -> Vec<String> {
         ));
     }
     let recipe = match &model.network {
-        FrozenNetwork::Resnet(recipe, _) => recipe,
+        FrozenNetwork::Convnet(recipe, _) => recipe,
         FrozenNetwork::Vit(vit) => {
             let [own, usual] = [pixels, USUAL_PIXELS].map(|pixels| cost_of_vit(vit).at(pixels));
             warnings.extend((pixels >= COSTLY_PIXELS).then(|| format!(
@@ -268,7 +268,7 @@ fn warnings(import: &Import, model: &Frozen<Vec<usize>>) -> Vec<String> {
     warnings
 }
 
-fn cost_of_resnet(recipe: &Recipe) -> TeacherCost {
+fn cost_of_convnet(recipe: &Recipe) -> TeacherCost {
     let pixels = recipe.training.pixels;
     TeacherCost {
         patch: 1,

@@ -9,7 +9,6 @@ use std::io::{Cursor, Read};
 
 use clap::Parser;
 use m2t_common::error_chain;
-use m2t_common::recipe::ConvShape;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use safetensors::Dtype;
 use safetensors::tensor::TensorView;
@@ -115,32 +114,20 @@ fn narrow(sets: &[&str]) -> Recipe {
 /// Returns the layout of the recipe's encoder, with a head of one tensor.
 fn spec(recipe: &Recipe) -> StateSpec {
     let mut layout = ParameterLayout::default();
-    let mut add = |convolution: String, norm: String, shape: ConvShape| {
-        let sides = [shape.to, shape.from, shape.kernel, shape.kernel];
+    for convolution in recipe.model.convolutions() {
+        let (name, shape, norm) = (
+            convolution.name.own,
+            convolution.shape,
+            convolution.norm.unwrap().own,
+        );
         layout.parameter(
-            format!("{convolution}.weight"),
-            &sides,
+            format!("{name}.weight"),
+            &shape.sides(),
             ParameterRole::Convolution,
         );
         layout.parameter(format!("{norm}.weight"), &[shape.to], ParameterRole::NormWeight);
         layout.parameter(format!("{norm}.bias"), &[shape.to], ParameterRole::NormBias);
         layout.norm(norm, shape.to);
-    };
-    add(
-        "conv1".to_owned(),
-        "bn1".to_owned(),
-        recipe.model.first_convolution(),
-    );
-    for (stage, blocks) in (1..).zip(recipe.model.stages()) {
-        for (i, block) in blocks.into_iter().enumerate() {
-            let at = format!("layer{stage}.{i}");
-            for (k, shape) in (1..).zip(block.convolutions) {
-                add(format!("{at}.conv{k}"), format!("{at}.bn{k}"), shape);
-            }
-            if let Some(shape) = block.downsample {
-                add(format!("{at}.downsample.0"), format!("{at}.downsample.1"), shape);
-            }
-        }
     }
     let encoder = layout.prefix();
     layout.parameter("fc.0.bias".to_owned(), &[3], ParameterRole::NormBias);

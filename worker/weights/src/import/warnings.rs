@@ -4,6 +4,7 @@
 use itertools::{Itertools, iproduct};
 use m2t_common::recipe::Recipe;
 
+use super::names::OWN_STEMS;
 use super::processor::Normalisation;
 use super::source::{ImportSource, image_sets};
 use super::{Import, InputKind, recipe};
@@ -140,7 +141,10 @@ fn learnt_deviation(source: &ImportSource) -> Option<f64> {
     if variances.iter().all_equal() {
         return None;
     }
-    let &[_, 3, height, width] = &source.tensors.get("conv1.weight")?.shape[..] else {
+    let stem = OWN_STEMS
+        .into_iter()
+        .find(|name| source.tensors.contains_key(*name))?;
+    let &[_, 3, height, width] = &source.tensors.get(stem)?.shape[..] else {
         return None;
     };
     let places = iproduct!(0..3, 0..height, 0..width).collect_vec();
@@ -155,9 +159,6 @@ fn learnt_deviation(source: &ImportSource) -> Option<f64> {
             .map(|((one, other), correlation)| one * other * correlation)
             .sum()
     };
-    let expected: f64 = read("conv1.weight")?
-        .chunks_exact(places.len())
-        .map(variance)
-        .sum();
+    let expected: f64 = read(stem)?.chunks_exact(places.len()).map(variance).sum();
     Some((variances.iter().sum::<f64>() / expected).sqrt()).filter(|deviation| deviation.is_normal())
 }

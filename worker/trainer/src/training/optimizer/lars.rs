@@ -108,6 +108,7 @@ fn is_adapted(parameter: &Parameter) -> bool {
         ParameterRole::Convolution | ParameterRole::Linear | ParameterRole::ClassifierWeight => true,
         ParameterRole::NormWeight
         | ParameterRole::NormBias
+        | ParameterRole::ConvolutionBias
         | ParameterRole::LinearBias { .. }
         | ParameterRole::ClassifierBias => false,
     }

@@ -1,4 +1,4 @@
-//! A ResNet with fixed weights and statistics.
+//! A convolutional network with fixed weights and statistics.
 
 use m2t_common::evaluation::EncoderKind;
 use m2t_common::recipe::Recipe;
@@ -10,7 +10,7 @@ use crate::model::{Network, Normalise};
 use crate::state::{State, StatisticsSet, kind};
 
 #[derive(Debug)]
-pub struct FrozenResnet {
+pub struct FrozenConvnet {
     network: Network,
     weights: Vec<Tensor>,
     statistics: Statistics,
@@ -20,7 +20,7 @@ pub struct FrozenResnet {
     pub(super) projected: Option<i64>,
 }
 
-impl FrozenResnet {
+impl FrozenConvnet {
     /// Returns the encoder of `state`. It shares the state's memory, so it must not outlive the next step.
     pub fn of(recipe: &Recipe, state: &State, side: EncoderKind, history: &StatisticsSet) -> Self {
         let network = Network::new(&recipe.model);
@@ -45,7 +45,7 @@ impl FrozenResnet {
         let parameters = self.network.layout.parameters[..self.extent().n_parameters].iter();
         let there = |(own, parameter): (&Tensor, &Parameter)| {
             let kind = match parameter.role {
-                ParameterRole::Convolution => activations,
+                ParameterRole::Convolution | ParameterRole::ConvolutionBias => activations,
                 ParameterRole::NormWeight | ParameterRole::NormBias => statistics,
                 _ => own.kind(),
             };

@@ -1,0 +1,181 @@
+//! The encoder: the layers that [`m2t_common::recipe::network`] describes, with their places among the parameters.
+
+use m2t_common::recipe::Model;
+use m2t_common::recipe::network::{Activation, ConvShape, Convolution, Layer};
+use m2t_torch::norm::{Epilogue, fork};
+use m2t_weights::layout::{ParameterId, ParameterLayout, ParameterRole};
+use tch::Tensor;
+
+use super::norm::{Norm, Normalise};
+use super::product::{conv2d, linear};
+
+/// Maps images [B, 3, H, W] to features [B, d].
+#[derive(Debug)]
+pub struct Encoder(Vec<Part>);
+
+/// See [`Layer`].
+#[derive(Debug)]
+enum Part {
+    Convolution(Conv),
+    MaxPool,
+    /// Leaves [B, C].
+    AveragePool,
+    Residual(Box<Residual>),
+    Gate(Encoder),
+}
+
+#[derive(Debug)]
+struct Conv {
+    weight: ParameterId,
+    shape: ConvShape,
+    offset: Offset,
+    activation: Activation,
+}
+
+#[derive(Debug)]
+enum Offset {
+    Norm(Norm),
+    /// Only after the pooling.
+    Bias(ParameterId),
+}
+
+#[derive(Debug)]
+struct Residual {
+    /// The branch without its last convolution.
+    first: Encoder,
+    last: Conv,
+    shortcut: Option<Conv>,
+    activation: Activation,
+}
+
+impl Encoder {
+    pub fn new(model: &Model, layout: &mut ParameterLayout) -> Self {
+        Self::of(&model.layers(), layout)
+    }
+
+    fn of(layers: &[Layer], layout: &mut ParameterLayout) -> Self {
+        let part = |layer: &Layer| match layer {
+            Layer::Convolution(convolution) => Part::Convolution(Conv::new(convolution, layout)),
+            Layer::MaxPool => Part::MaxPool,
+            Layer::AveragePool { .. } => Part::AveragePool,
+            Layer::Gate { layers, .. } => Part::Gate(Self::of(layers, layout)),
+            Layer::Residual {
+                branch,
+                shortcut,
+                activation,
+                ..
+            } => {
+                let [first @ .., Layer::Convolution(last)] = &branch[..] else {
+                    unreachable!("a branch ends with a convolution");
+                };
+                Part::Residual(Box::new(Residual {
+                    first: Self::of(first, layout),
+                    last: Conv::new(last, layout),
+                    shortcut: shortcut.as_ref().map(|shortcut| Conv::new(shortcut, layout)),
+                    activation: *activation,
+                }))
+            }
+        };
+        Self(layers.iter().map(part).collect())
+    }
+
+    pub fn forward(&self, input: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
+        let mut x = input.shallow_clone();
+        for part in &self.0 {
+            x = match part {
+                Part::Convolution(conv) => conv.forward(&x, weights, norm),
+                Part::MaxPool => x.max_pool2d([3, 3], [2, 2], [1, 1], [1, 1], false),
+                Part::AveragePool => x.mean_dim([2, 3].as_slice(), false, None),
+                Part::Residual(block) => block.forward(&x, weights, norm),
+                Part::Gate(gate) => &x * gate.forward(&x, weights, norm).unsqueeze(2).unsqueeze(3),
+            };
+        }
+        x
+    }
+
+    /// Returns the last BatchNorm weight of each block whose shortcut is its input. Zeros there make it the identity.
+    pub fn branch_scales(&self) -> Vec<ParameterId> {
+        let scale = |part: &Part| match part {
+            Part::Residual(block) if block.shortcut.is_none() => match block.last.offset {
+                Offset::Norm(norm) => Some(norm.weight),
+                Offset::Bias(_) => None,
+            },
+            _ => None,
+        };
+        self.0.iter().filter_map(scale).collect()
+    }
+}
+
+impl Conv {
+    fn new(convolution: &Convolution, layout: &mut ParameterLayout) -> Self {
+        let (name, shape) = (&convolution.name.own, convolution.shape);
+        let weight = layout.parameter(
+            format!("{name}.weight"),
+            &shape.sides(),
+            ParameterRole::Convolution,
+        );
+        let offset = match &convolution.norm {
+            Some(norm) => Offset::Norm(Norm::new(layout, &norm.own, shape.to)),
+            None => Offset::Bias(layout.parameter(
+                format!("{name}.bias"),
+                &[shape.to],
+                ParameterRole::ConvolutionBias,
+            )),
+        };
+        Self {
+            weight,
+            shape,
+            offset,
+            activation: convolution.activation,
+        }
+    }
+
+    fn forward(&self, x: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
+        match (&self.offset, self.activation) {
+            (Offset::Norm(_), Activation::Relu) => self.with_epilogue(x, weights, norm, Epilogue::Relu),
+            (_, other) => activate(self.with_epilogue(x, weights, norm, Epilogue::Nothing), other),
+        }
+    }
+
+    /// Only a norm has an epilogue.
+    fn with_epilogue(
+        &self,
+        x: &Tensor,
+        weights: &[Tensor],
+        norm: &mut impl Normalise,
+        epilogue: Epilogue<'_>,
+    ) -> Tensor {
+        let (weight, ConvShape { stride, kernel, .. }) = (&weights[self.weight.0], self.shape);
+        match self.offset {
+            Offset::Norm(own) => own.forward(conv2d(x, weight, stride, kernel / 2), weights, norm, epilogue),
+            Offset::Bias(bias) => linear(x, &weight.flatten(1, -1), &weights[bias.0]),
+        }
+    }
+}
+
+impl Residual {
+    fn forward(&self, x: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
+        let y = self.first.forward(x, weights, norm);
+        let x = fork(x).expect("any tensor can have a second use");
+        let shortcut = match &self.shortcut {
+            Some(shortcut) => shortcut.forward(&x, weights, norm),
+            None => x,
+        };
+        match self.activation {
+            Activation::Relu => self
+                .last
+                .with_epilogue(&y, weights, norm, Epilogue::AddRelu(&shortcut)),
+            other => activate(self.last.forward(&y, weights, norm) + shortcut, other),
+        }
+    }
+}
+
+fn activate(mut x: Tensor, activation: Activation) -> Tensor {
+    match activation {
+        Activation::None => x,
+        Activation::Relu => x.relu(),
+        Activation::HardSwish if x.requires_grad() => x.hardswish(),
+        Activation::HardSwish => x.hardswish_(),
+        Activation::HardSigmoid => x.hardsigmoid(),
+    }
+}

@@ -1,0 +1,83 @@
+//! The names that an exported encoder has for torchvision and for timm, and the Python that loads it there.
+
+use m2t_common::recipe::network::EPSILON;
+use m2t_common::recipe::{Arch, Model};
+use safetensors::Dtype;
+
+use super::{NamedTensor, NamingScheme};
+use crate::torchvision::{NamedLayer, for_other_epsilon, renamed_layers};
+use crate::values::converted;
+
+impl NamingScheme {
+    /// Returns the name of a classifier's last layer.
+    pub(super) fn classifier(self, arch: Arch) -> &'static str {
+        match self {
+            Self::Torchvision => arch.traits().torchvision_classifier,
+            Self::Timm => arch.traits().timm_classifier,
+        }
+    }
+
+    /// Returns the lines that make an `encoder` from `weights`.
+    pub(super) fn encoder_from_weights(self, arch: Arch) -> String {
+        let in_timm = format!(
+            "import timm\nencoder = timm.create_model(\"{}\", num_classes=0)\nencoder.load_state_dict(weights)",
+            arch.timm_name()
+        );
+        let in_torchvision = format!("import torch, torchvision\nencoder = torchvision.models.{arch}()\n");
+        match self {
+            _ if arch.resnet().is_some() => format!(
+                "{in_torchvision}encoder.load_state_dict(weights, strict=False)  # misses fc.weight and fc.bias only\n\
+                 encoder.fc = torch.nn.Identity()\nencoder.eval()\n\n{in_timm}"
+            ),
+            Self::Torchvision => format!(
+                "{in_torchvision}encoder.set_submodule(\"{}\", torch.nn.Identity())\n\
+                 encoder.load_state_dict(weights)\nencoder.eval()",
+                self.classifier(arch)
+            ),
+            Self::Timm => format!("{in_timm}\nencoder.eval()"),
+        }
+    }
+
+    /// Returns the library, and the call that makes a classifier for `classes` with it.
+    pub(super) fn new_classifier(self, arch: Arch) -> (&'static str, String) {
+        match self {
+            Self::Timm if arch.resnet().is_none() => (
+                "timm",
+                format!(
+                    "timm.create_model(\"{}\", num_classes=len(classes))",
+                    arch.timm_name()
+                ),
+            ),
+            _ => (
+                "torchvision",
+                format!("torchvision.models.{arch}(num_classes=len(classes))"),
+            ),
+        }
+    }
+}
+
+/// Gives the float32 `tensors` of an encoder the names, shapes and ε that torchvision has for it.
+pub(super) fn for_torchvision(model: &Model, tensors: &mut [NamedTensor]) {
+    let epsilons = [EPSILON, model.arch.traits().torchvision_epsilon];
+    for NamedLayer { name, .. } in renamed_layers(model) {
+        let prefix = format!("{}.", name.own);
+        let variance = tensors
+            .iter()
+            .find(|(own, _)| own.strip_prefix(&prefix) == Some("running_var"));
+        let variance = variance.map(|(_, variance)| variance.clone());
+        for (own, tensor) in tensors.iter_mut() {
+            let Some(part) = own.strip_prefix(&prefix) else {
+                continue;
+            };
+            if part == "weight" && name.is_linear_there {
+                tensor.shape.truncate(2);
+            }
+            if let Some(variance) = variance.as_ref().filter(|_| part == "weight") {
+                let scaled = for_other_epsilon(tensor, variance, epsilons)
+                    .and_then(|exact| converted(&exact, Dtype::F32));
+                *tensor = scaled.expect("a norm has a float for each channel");
+            }
+            *own = format!("{}.{part}", name.torchvision);
+        }
+    }
+}
