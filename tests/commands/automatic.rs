@@ -95,10 +95,10 @@ fn images_without_labels_or_without_held_out_ones_are_judged_as_far_as_they_can_
         0,
     );
     assert!(
-        said.contains("held out  10 images; ") && !said.contains("among the training images"),
+        said.contains("held out  48 images; ") && !said.contains("among the training images"),
         "{said}"
     );
-    assert_eq!(fixture.json("some/where/evaluations.jsonl")[0]["n_memory"], 38);
+    assert_eq!(fixture.json("some/where/evaluations.jsonl")[0]["n_memory"], 48);
 
     let class = std::fs::read_dir(fixture.path("set/train"))
         .unwrap()
@@ -108,7 +108,7 @@ fn images_without_labels_or_without_held_out_ones_are_judged_as_far_as_they_can_
     std::fs::rename(class.path(), fixture.path("loose")).unwrap();
     let said = fixture.run(&format!("m2t train loose --epochs 1 {SMALL}"), 0);
     for line in [
-        "without labels, m2t cannot tell whether the encoder gets better; 500 of the images",
+        "without labels, m2t cannot tell whether the encoder gets better; 200 of the images",
         "k-NN      unknown",
         "verdict   m2t cannot tell whether the encoder got better",
         "features  effective rank ",

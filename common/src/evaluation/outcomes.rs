@@ -18,6 +18,9 @@ pub struct Outcomes {
     /// Lengths of the runs of images that share a folder below their class; absent if no two images do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub folders: Vec<u32>,
+    /// Whether the images classified each other, in folds; absent if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cross_validated: bool,
 }
 
 impl Outcomes {
@@ -37,6 +40,7 @@ impl Outcomes {
             images,
             correct: format!("{:02x}", results.chunks(8).map(byte).format("")),
             folders,
+            is_cross_validated: false,
         }
     }
 
@@ -51,9 +55,15 @@ impl Outcomes {
         let values = pairs.map(|(own, other)| own - other).collect_vec();
         let sum = |draw: &&[f64]| draw.iter().sum::<f64>() as i64;
         let sums = self.draws(&values)?.iter().map(sum).collect_vec();
+        // Two images that are each other's neighbours are right or wrong together, which may double the variance.
+        let dependence = if self.is_cross_validated {
+            std::f64::consts::SQRT_2
+        } else {
+            1.0
+        };
         Some(Difference {
             gain: sums.iter().sum::<i64>() as f64 / n_images.max(1) as f64,
-            standard_error: self.error_of_mean(&values)?,
+            standard_error: dependence * self.error_of_mean(&values)?,
             chance: Some(chance::one_sided(&sums)),
             n_draws: sums.len() as u64,
         })
@@ -132,6 +142,12 @@ mod tests {
         let paired = (4.0f64 - 2.0 * 2.0 / 10.0).sqrt() / 10.0;
         assert!((after.difference_from(&before, 10).unwrap().standard_error - paired).abs() < 1e-12);
         assert_eq!(after.difference_from(&after, 10).unwrap().chance, Some(1.0));
+        let folded = Outcomes {
+            is_cross_validated: true,
+            ..after
+        };
+        let error = folded.difference_from(&before, 10).unwrap().standard_error;
+        assert!((error.powi(2) - 2.0 * paired.powi(2)).abs() < 1e-12);
     }
 
     #[test]

@@ -27,6 +27,7 @@ pub struct Closeness {
     pub standard_error: f64,
 }
 
+/// Which way the encoder has moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Approach {

@@ -14,7 +14,7 @@ use crate::{Recipe, Step, counted};
 
 /// What a run without labels would need. They are cross-validated, and two encoders differ on about 15 %.
 pub const LABELS_NEEDED: &str =
-    "125 of the images in a folder per class would show a difference of 8 points, and 500 one of 4";
+    "200 of the images in a folder per class would show a difference of 8 points, and 750 one of 4";
 /// Pretrained weights gain too little to measure in fewer steps.
 pub const GAINFUL_STEPS: u64 = 150;
 /// A smallest measurable difference above this one is worth more labels.

@@ -162,7 +162,8 @@ message!(
     Outcomes = Outcomes {
         images,
         correct,
-        folders
+        folders,
+        is_cross_validated
     }
 );
 

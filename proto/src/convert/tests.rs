@@ -427,6 +427,7 @@ fn evaluation(method: Method) -> Evaluation {
         }),
         pixels: Some(64),
         outcomes: Some(Outcomes {
+            is_cross_validated: true,
             images: "0123".into(),
             correct: "f0".into(),
             folders: vec![5, 3],

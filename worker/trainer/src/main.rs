@@ -1,7 +1,7 @@
 //! `m2t-trainer`: the process that trains on one device. It also does the work of `m2t` that needs libtorch,
 //! such as export, import and offline evaluation.
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::mpsc::channel;
@@ -296,7 +296,7 @@ fn announce(line: impl std::fmt::Display) {
 /// Prints a line of JSON.
 /// A terminal gets fewer digits and a sentence. It keeps the JSON, because programs may read that through one.
 fn print_accuracy(result: &KnnResult) -> anyhow::Result<()> {
-    if !std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+    if !std::io::stdout().is_terminal() {
         return print_json(result);
     }
     print_json(&result.rounded())?;

@@ -129,9 +129,13 @@ pub enum ExportError {
     #[error("the format {0} has its own names; leave out --names")]
     OwnNames(ExportFormat),
     #[error(
-        "{library} has no network with {setting}; export to .onnx, or to .safetensors for m2t.load_encoder"
+        "{library} has no {network} with {setting}; export to .onnx, or to .safetensors for m2t.load_encoder"
     )]
-    NoSuchNetwork { library: ExportFormat, setting: String },
+    NoSuchNetwork {
+        library: ExportFormat,
+        network: &'static str,
+        setting: String,
+    },
     #[error(transparent)]
     Place(#[from] OutputPathError),
 }

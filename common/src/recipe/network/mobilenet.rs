@@ -8,7 +8,7 @@ use crate::recipe::Model;
 pub(super) const TRAITS: FamilyTraits = FamilyTraits {
     tag: "mobilenet",
     // Depthwise convolutions, norms and activations are bound by memory.
-    slowness: 4.0,
+    slowness: 3.0,
     // The width of the features then tells the number of channels.
     channel_step: 8,
     // The tensors would not show the other stride.

@@ -5,7 +5,7 @@ use crate::recipe::LEAST_COMPARED;
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::HeldOut;
 
-/// These show a difference of about 2 points in closeness, and of 4 in accuracy.
+/// These show a difference of about 3 points in closeness, and of 4 in accuracy.
 const ENOUGH: u64 = 500;
 /// A small data set gives up a fifth rather than fewer.
 const FEW: u64 = 100;

@@ -166,3 +166,29 @@ fn a_fall_below_step_0_is_told_once_and_stands_in_the_status_while_it_lasts() {
     assert_eq!(evaluate(2, 1), ("evaluated".to_owned(), 1));
     assert_eq!(evaluate(3, 9), ("evaluated".to_owned(), 0));
 }
+
+#[test]
+fn a_new_generation_repeats_the_evaluation_of_the_start_only_if_that_is_incomplete() {
+    for (encoders, expected) in [
+        (&[EncoderKind::Teacher][..], false),
+        (&[EncoderKind::Teacher, EncoderKind::Student], true),
+    ] {
+        let mut story = Story::training(4);
+        for &encoder in encoders {
+            let probed = Evaluation {
+                encoder,
+                ..evaluation(0, Method::Probe, 5)
+            };
+            story.news(1, 0, DeviceEvent::Evaluated(probed));
+        }
+        story.fail(1, 0, "killed");
+        story.hold(&[(1, 1), (2, 0), (2, 1)], 0);
+        story.warm(1, 2);
+        let group = story.core.phase.group().unwrap();
+        let spec = group.to_spec(
+            group.placement.clone(),
+            m2t_common::machine_protocol::StopRequest::Continue,
+        );
+        assert_eq!((group.generation.0, spec.is_start_evaluated), (2, expected));
+    }
+}

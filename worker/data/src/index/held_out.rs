@@ -62,8 +62,10 @@ pub fn of_run(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<In
             true => few_labels::within(train, cache)?,
             false => open(&labelled_folder(train, &run.evaluate_on)?, cache)?,
         };
-        require_labels(&labelled)?;
-        return Ok(Some(labelled));
+        if !run.evaluates_within_data() {
+            require_labels(&labelled)?;
+        }
+        return Ok(Some(labelled).filter(Index::has_labels));
     }
     if is_pretraining && !train.has_labels() {
         return Ok(None);

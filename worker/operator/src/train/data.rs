@@ -65,19 +65,14 @@ impl Images {
 
     /// Returns the facts that a named recipe needs.
     pub(super) fn count(&mut self, recipe: &Recipe) -> Result<DataFacts, UsageError> {
-        let held_out = match self.find_held_out(recipe) {
-            // Such a run needs no held-out images.
-            Err(error)
-                if recipe.training.linear.is_none() && !self.index.has_labels() && recipe.run.folds == 0 =>
-            {
-                self.leave_unused(format!(
-                    "the held-out images are not used: {}",
-                    error_chain(&error)
-                ));
-                HeldOut::None
-            }
-            found => found.map_err(UsageError::of)?,
-        };
+        let mut held_out = HeldOut::None;
+        if recipe.training.linear.is_none() && !few_labels::has_classes(&self.index) {
+            held_out = self.find_few_labels(recipe)?;
+        }
+        // A named recipe then takes the folders as they are, as a run of an earlier release did.
+        if held_out == HeldOut::None {
+            held_out = self.find_held_out(recipe).map_err(UsageError::of)?;
+        }
         Ok(DataFacts {
             n_samples: self.index.n_samples(),
             side: None,
@@ -90,21 +85,12 @@ impl Images {
     pub(super) fn survey(&mut self, mut recipe: Recipe) -> Result<DataFacts, UsageError> {
         let side = self.typical_side(&recipe)?;
         recipe.run.evaluate = EvaluationMode::Light;
-        let mut held_out = match self.find_held_out(&recipe) {
-            Ok(held_out) => held_out,
-            Err(HeldOutError::Index(error @ (IndexError::Store(_) | IndexError::Bucket(_)))) => {
-                return Err(UsageError::of(error));
-            }
-            Err(error) => {
-                self.leave_unused(format!(
-                    "the held-out images are not used: {}",
-                    error_chain(&error)
-                ));
-                match few_labels::has_classes(&self.index) {
-                    true => HeldOut::WithinData,
-                    false => HeldOut::None,
-                }
-            }
+        let mut held_out = match few_labels::has_classes(&self.index) {
+            true => match self.find_held_out(&recipe) {
+                Ok(held_out) => held_out,
+                Err(error) => self.leave_unused(error).map(|()| HeldOut::WithinData)?,
+            },
+            false => self.find_few_labels(&recipe)?,
         };
         let n_labelled = self.index.labelled().n_samples();
         if held_out == HeldOut::WithinData && 10 * n_labelled < 9 * self.index.n_samples() {
@@ -117,9 +103,15 @@ impl Images {
         })
     }
 
-    fn leave_unused(&mut self, warning: String) {
+    /// Fails if a bucket is at fault, and not the images.
+    fn leave_unused(&mut self, error: HeldOutError) -> Result<(), UsageError> {
+        if let HeldOutError::Index(error @ (IndexError::Store(_) | IndexError::Bucket(_))) = error {
+            return Err(UsageError::of(error));
+        }
+        let warning = format!("the held-out images are not used: {}", error_chain(&error));
         write_stderr(&format!("warning: {warning}"));
         self.unused = Some(warning);
+        Ok(())
     }
 
     pub(super) fn plan(&self, recipe: &Recipe) -> Result<TrainingPlan, UsageError> {
@@ -192,25 +184,21 @@ impl Images {
     }
 
     /// Looks for labels beside training images that have none, and then in a folder among them.
-    fn find_few_labels(&mut self, recipe: &Recipe) -> Result<HeldOut, HeldOutError> {
+    fn find_few_labels(&mut self, recipe: &Recipe) -> Result<HeldOut, UsageError> {
         let mut folded = recipe.clone();
         folded.run.folds = USUAL_FOLDS;
         let of = |folded: &Recipe| held_out::of_run(folded, &self.index, &Cache::usual());
         let mut found = of(&folded);
-        let is_absent = |found: &Result<_, _>| {
-            use HeldOutError::{Missing, NoLabels, TrainedOn};
-            matches!(found, Err(Missing(_) | NoLabels(_) | TrainedOn(_)))
-        };
-        if held_out::is_default(recipe) && is_absent(&found) {
+        let is_absent = matches!(
+            found,
+            Err(HeldOutError::Missing(_) | HeldOutError::NoLabels(_) | HeldOutError::TrainedOn(_))
+        );
+        if is_absent && held_out::is_default(recipe) {
             folded.run.evaluate_on = ".".into();
             found = of(&folded);
         }
         let is_within = folded.run.evaluates_within_data();
-        self.held_out = if is_within && is_absent(&found) {
-            None
-        } else {
-            found?
-        };
+        self.held_out = found.or_else(|error| self.leave_unused(error).map(|()| None))?;
         Ok(match &self.held_out {
             None => HeldOut::None,
             Some(labelled) if is_within => HeldOut::PartOfData(labelled.n_samples()),
@@ -219,9 +207,6 @@ impl Images {
     }
 
     fn find_held_out(&mut self, recipe: &Recipe) -> Result<HeldOut, HeldOutError> {
-        if recipe.training.linear.is_none() && !few_labels::has_classes(&self.index) {
-            return self.find_few_labels(recipe);
-        }
         self.held_out = match held_out::of_run(recipe, &self.index, &Cache::usual()) {
             Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) => return Ok(HeldOut::WithinData),
             found => found?,

@@ -62,7 +62,10 @@ impl Evaluator {
                     .into_iter()
                     .map(|((folder, _), is_right)| (folder, is_right)),
             );
-            let outcomes = Outcomes::new(self.fingerprint(), &results);
+            let outcomes = Outcomes {
+                is_cross_validated: true,
+                ..Outcomes::new(self.fingerprint(), &results)
+            };
             Ok(Score {
                 method: by.method(),
                 counts: accuracy.total(),

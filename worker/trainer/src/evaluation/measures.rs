@@ -55,7 +55,8 @@ impl Neighbourhoods {
         }
         let count = |marks: &Tensor| marks.sum_dim_intlist(1, false, Kind::Double);
         let shares = count(&(&self.0 * &other.0)) / count(&self.0);
-        let error = shares.std(true).double_value(&[]) / (n as f64).sqrt();
+        // Most neighbours are mutual, so the shares are worth half as many independent ones.
+        let error = shares.std(true).double_value(&[]) / (n as f64 / 2.0).sqrt();
         Ok([shares.mean(Kind::Double).double_value(&[]), error])
     }
 }

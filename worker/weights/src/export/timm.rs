@@ -18,6 +18,7 @@ pub(super) fn folder(
     let model = &recipe.model;
     let lacks = |setting| ExportError::NoSuchNetwork {
         library: ExportFormat::Timm,
+        network: model.arch.resnet().map_or("network", |_| "ResNet"),
         setting,
     };
     if model.stem != Stem::Imagenet {

@@ -22,11 +22,13 @@ pub(super) fn folder(
     if model.stem != Stem::Imagenet {
         return Err(ExportError::NoSuchNetwork {
             library: ExportFormat::Transformers,
+            network: "ResNet",
             setting: format!("stem = \"{}\"", model.stem),
         });
     }
     let shape = model.arch.resnet().ok_or_else(|| ExportError::NoSuchNetwork {
         library: ExportFormat::Transformers,
+        network: "network",
         setting: format!("arch = \"{}\"", model.arch),
     })?;
     let mut config = json!({
