@@ -10,6 +10,8 @@ use crate::Recipe;
 use crate::evaluation::{Difference, shown_error};
 use crate::measures::{Measures, TEACHER_NEIGHBOURS, TEACHER_NEIGHBOURS_ERROR, teacher_neighbours_at};
 
+const LABELS_DECIDE: &str = "only labels can show whether it is more accurate";
+
 /// How many of the frozen teacher's nearest neighbours the encoder finds, among images that it did not train on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Closeness {
@@ -110,15 +112,16 @@ impl Closeness {
         };
         match self.change {
             _ if circumstances.is_collapsed => "its features have collapsed, so do not use it".to_owned(),
-            Approach::Closer => "only labels can show whether it is more accurate".to_owned(),
+            Approach::Closer => LABELS_DECIDE.to_owned(),
             Approach::Further if self.baseline_pixels > recipe.training.pixels => {
                 format!("{keep} --set pixels={}", self.baseline_pixels)
             }
             Approach::Further => format!("{keep} a third of lr256"),
-            Approach::NotMeasurable => {
-                let prospect = prospect(recipe, circumstances.last_step).map(|text| format!("{text}; "));
-                format!("{}{keep} more --epochs", prospect.unwrap_or_default())
-            }
+            // An encoder can gain accuracy without getting closer to a teacher that is not ahead of it.
+            Approach::NotMeasurable => match prospect(recipe, circumstances.last_step) {
+                Some(prospect) => format!("{prospect}; {keep} more --epochs"),
+                None => LABELS_DECIDE.to_owned(),
+            },
         }
     }
 }

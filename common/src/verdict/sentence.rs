@@ -97,6 +97,14 @@ fn statement(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
             _ => {}
         }
     }
+    let end = weighing.knn.end;
+    let are_unseen = end.context.is_some_and(|context| context.n_also_trained == 0);
+    if recipe.training.kept_out > 0 && recipe.run.evaluates_within_data() && are_unseen {
+        clauses.push(format!(
+            "this is on {} of the data that it has not trained on",
+            counted(end.n_images, "image")
+        ));
+    }
     if let n @ 2.. = weighing.circumstances.n_choices {
         clauses.push(format!(
             "this state was picked as the best of {n} on the same images, so its accuracy is optimistic"

@@ -20,10 +20,8 @@ from ._preprocessing import Preprocessing
 Weights = Mapping[str, torch.Tensor]
 
 
-class Encoder(nn.Module):
+class AnyEncoder(nn.Module):
     """A network without classifier. Its attribute `preprocessing` makes its input."""
-
-    preprocessing: Preprocessing
 
     def __getattr__(self, name: str) -> Any:
         if name == "preprocessing":
@@ -31,7 +29,9 @@ class Encoder(nn.Module):
         return super().__getattr__(name)
 
 
-class ResNetEncoder(ResNet, Encoder):  # type: ignore[misc, unused-ignore]
+class Encoder(ResNet, AnyEncoder):  # type: ignore[misc, unused-ignore]
+    """A ResNet. Pickles of earlier releases have this name."""
+
     def __init__(self, weights: Weights) -> None:
         blocks = {tuple(name.split(".")[:2]) for name in weights if name.startswith("layer")}
         depths = [sum(stage == f"layer{number}" for stage, _ in blocks) for number in range(1, 5)]
@@ -54,7 +54,7 @@ class ResNetEncoder(ResNet, Encoder):  # type: ignore[misc, unused-ignore]
         self.load_state_dict({name: weights[name] for name in weights if name not in ("fc.weight", "fc.bias")})
 
 
-class MobileNetEncoder(MobileNetV3, Encoder):  # type: ignore[misc, unused-ignore]
+class MobileNetEncoder(MobileNetV3, AnyEncoder):  # type: ignore[misc, unused-ignore]
     def __init__(self, weights: Weights) -> None:
         of_timm = "conv_stem.weight" in weights
         is_large = ("blocks.6.0.conv.weight" if of_timm else "features.16.0.weight") in weights
@@ -77,7 +77,7 @@ class MobileNetEncoder(MobileNetV3, Encoder):  # type: ignore[misc, unused-ignor
         self.fc.load_state_dict({name: weights[f"fc.{name}"] for name in self.fc.state_dict()})
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
-        features: torch.Tensor = self.fc(super().forward(x))
+        features: torch.Tensor = self.fc(self._forward_impl(x))
         return features
 
 
@@ -99,7 +99,7 @@ def _projector(weights: Weights) -> nn.Module:
     return nn.Sequential(nn.Linear(n_features, hidden), nn.BatchNorm1d(hidden), nn.ReLU(), nn.Linear(hidden, n_outputs))
 
 
-def read(file: Path) -> Encoder:
+def read(file: Path) -> AnyEncoder:
     about = _metadata.read(file)
     if about.get("names") == "transformers":
         raise InputError(f"{file} has the names of transformers; load it with that library, or give the run")
@@ -113,14 +113,14 @@ def read(file: Path) -> Encoder:
         raise
     except Exception as error:  # torch raises almost anything for a file of another format
         raise InputError(refusal) from error
-    encoder: Encoder
+    encoder: AnyEncoder
     if isinstance(weights, Mapping) and "conv1.weight" in weights:
-        encoder = ResNetEncoder(weights)
+        encoder = Encoder(weights)
     elif isinstance(weights, Mapping) and about.get("arch", "").startswith("mobilenet") and about["what"] == "encoder":
         encoder = MobileNetEncoder(weights)
     else:
         raise InputError(refusal)
     if "m2t_version" in about:
-        encoder.preprocessing = Preprocessing.of_metadata(about)
+        encoder.preprocessing = Preprocessing.of_metadata(about)  # type: ignore[assignment, unused-ignore]
     encoder.eval()
     return encoder

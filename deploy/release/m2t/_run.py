@@ -15,7 +15,7 @@ from ._programs import AnyPath
 from ._weights import Side, load_encoder
 
 if TYPE_CHECKING:
-    from ._network import Encoder
+    from ._network import AnyEncoder
 
 Format = Literal["safetensors", "pth", "onnx", "timm", "transformers"]
 
@@ -68,7 +68,7 @@ class Run:
                 raise
             return {"phase": _PHASE_AFTER[turns[-1]["kind"]], "reason": turns[-1]["text"]}
 
-    def encoder(self, *, best: bool = False, side: Side | None = None) -> Encoder:
+    def encoder(self, *, best: bool = False, side: Side | None = None) -> AnyEncoder:
         """Returns the encoder with its preprocessing; see `load_encoder`."""
         return load_encoder(self, best=best, side=side)
 

@@ -11,12 +11,12 @@ from . import _metadata, _programs
 from ._errors import InputError
 
 if TYPE_CHECKING:
-    from ._network import Encoder
+    from ._network import AnyEncoder
 
 Side = Literal["teacher", "student"]
 
 
-def load_encoder(path: _programs.AnyPath, *, best: bool = False, side: Side | None = None) -> Encoder:
+def load_encoder(path: _programs.AnyPath, *, best: bool = False, side: Side | None = None) -> AnyEncoder:
     """Returns torchvision's ResNet or MobileNetV3 with the weights of a run, a checkpoint or an export.
 
     The network is in evaluation mode and has no classifier. It maps images [N, 3, H, W] to features: [N, 512],

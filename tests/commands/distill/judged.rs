@@ -88,9 +88,13 @@ fn without_labels_unseen_images_tell_whether_the_encoder_came_closer_to_its_teac
 fn with_labels_but_no_held_out_folder_the_images_that_judge_are_not_trained_on() {
     let fixture = with_teacher();
     fs::rename(fixture.path("set/train"), fixture.path("sorted")).unwrap();
-    fixture.run(
+    let said = fixture.run(
         &format!("{AUTOMATIC} sorted --distill vit --set steps=2 -d cpu:1 -o run"),
         0,
+    );
+    assert!(
+        said.contains("28 images of the data that it has not trained on"),
+        "{said}"
     );
     let end = last(&fixture, "run", "knn");
     assert_eq!([&end["n_images"], &end["n_memory"]], [28, 112]);

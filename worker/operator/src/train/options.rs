@@ -17,7 +17,7 @@ use crate::launch::{MACHINES, RECIPE, RunArgs};
 const EXAMPLES: &str = "\
 Examples:
   m2t train photos/ --init timm/resnet50.a1_in1k
-  m2t train photos/ --init timm/resnet18.a1_in1k --distill facebook/dinov2-small
+  m2t train photos/ --init timm/mobilenetv3_large_100.ra_in1k --distill facebook/dinov2-small
   m2t train photos/ --epochs 20 --output runs/try
   m2t train -b 256 -d 0-7 --experiment-name my_run -f 8x_2080ti_100e
   m2t train -d cpu:2 --experiment-name try -f my.toml --data photographs/train
