@@ -47,7 +47,10 @@ pub(crate) fn open_all(data: &[PathBuf]) -> Result<Index, IndexError> {
 
 pub(crate) fn tell(index: &Index) {
     let data = index.root().display();
-    for note in index.notes() {
+    // `tell_classes` names those of the training images, with their origin.
+    let of_classes = format!("{} classes: ", index.n_class_folders());
+    let is_other = |note: &&Note| !note.to_string().starts_with(&of_classes);
+    for note in index.notes().iter().filter(is_other) {
         match note {
             Note::Info(_) => tracing::info!("{data}: {note}"),
             Note::Warning(_) => tracing::warn!("{data}: {note}"),
