@@ -14,7 +14,7 @@ use crate::{names, releases, root};
 
 const FILE: &str = "calls.txt";
 /// They run one after the other in the folder of a release. `m2t train` and `m2t eval` also get [`HERE_ONLY`].
-const CALLS: [&str; 28] = [
+const CALLS: [&str; 29] = [
     "m2t data synth drawn --classes 2 --train-per-class 1 --val-per-class 1 --pixels 16",
     "m2t data pack plain packed",
     "m2t data unpack packed again",
@@ -36,6 +36,7 @@ const CALLS: [&str; 28] = [
     "m2t import encoder.pth --to outputs/again -f tiny.toml",
     "m2t features outputs/finished --data plain --to f.safetensors",
     "m2t features outputs/finished --data plain --to g.npy",
+    "m2t predict outputs/finished unpacked --labels plain --to predicted.csv",
     "m2t metrics outputs/finished --csv h.csv",
     "m2t metrics outputs/finished --tensorboard board",
     "m2t report outputs/new",
@@ -46,7 +47,7 @@ const CALLS: [&str; 28] = [
 ];
 /// The other commands of `m2t`. They write no file, or those of `m2t train`, or one for each command.
 const WITHOUT_CALL: &str = "audit, checkpoint, checkpoint digest, completions, data, data check, demo, doctor, drain, knn, \
-                            launch, man, pause, predict, probe, readmit, recipe, recipe diff, resume, status, stop";
+                            launch, man, pause, probe, readmit, recipe, recipe diff, resume, status, stop";
 
 #[test]
 fn each_call_does_what_it_did_or_is_listed_as_an_exception() {

@@ -26,7 +26,10 @@ fn releases() -> Vec<PathBuf> {
         .filter(|path| path.join(folder::ARCHIVE).is_file())
         .collect();
     assert!(!releases.is_empty(), "no release is stored");
-    releases.sort();
+    releases.sort_by_key(|path| {
+        let version = path.file_name().unwrap().to_str().unwrap();
+        Vec::from_iter(version.split('.').map(|number| number.parse::<u32>().unwrap()))
+    });
     releases
 }
 

@@ -91,6 +91,13 @@ grep -v '^low_dim' tiny.toml >distilled.toml
 finish_and_stop finished-distilled distilled train -f distilled.toml --distill encoder.safetensors "${here_only[@]}"
 rm outputs/finished-distilled/checkpoints/*/state.safetensors
 
+{
+    printf 'arch = "mobilenet_v3_small"\nkept_out = 4\nbatch = 10\n'
+    grep -v -e '^arch' -e '^stem' -e '^batch' distilled.toml
+} >mobilenet.toml
+finish_and_stop finished-mobilenet mobilenet train -f mobilenet.toml --distill encoder.safetensors "${here_only[@]}"
+rm outputs/finished-mobilenet/checkpoints/*/state.safetensors
+
 coproc store { "$python" -u "$here/../clients/s3_server.py" runs; }
 read -r port <&"${store[0]}"
 unset "${!AWS_@}"

@@ -62,13 +62,22 @@ fn a_stopped_automatic_run_continues_with_its_recipe_and_without_its_weights() {
 
 #[test]
 fn a_stopped_distillation_continues_without_the_source_of_its_teacher() {
+    assert_distillations_continue("distilled");
+}
+
+#[test]
+fn a_stopped_mobilenet_continues_and_keeps_the_same_images_out() {
+    assert_distillations_continue("mobilenet");
+}
+
+fn assert_distillations_continue(name: &str) {
     let mut folders: Vec<Folder> = releases().iter().map(|release| Folder::of(release)).collect();
-    folders.retain(|folder| folder.path("distilled.toml").exists());
-    assert!(!folders.is_empty(), "no distillation is stored");
+    folders.retain(|folder| folder.path(&format!("{name}.toml")).exists());
+    assert!(!folders.is_empty(), "no such run is stored");
     for folder in folders {
         fs::remove_file(folder.path("encoder.safetensors")).unwrap();
-        let line = "m2t train -f distilled.toml --data data/train";
-        assert_continues(&folder, line, "distilled", "finished-distilled");
+        let line = format!("m2t train -f {name}.toml --data data/train");
+        assert_continues(&folder, &line, name, &format!("finished-{name}"));
     }
 }
 
