@@ -123,6 +123,16 @@ impl DistributedSampler {
         Sample((u128::from(place) * u128::from(self.n_samples) / u128::from(self.n_trained())) as u64)
     }
 
+    /// Returns the samples that a run of `n_steps` may train on.
+    pub fn trained_in(&self, n_steps: u64) -> impl Iterator<Item = Sample> {
+        let n = match n_steps > self.steps_per_epoch() {
+            true => self.n_trained(),
+            false => n_steps * self.global_batch(),
+        };
+        let first_epoch = Permutation::new(self.n_trained(), self.seed, 0);
+        (0..n).map(move |place| self.trained(first_epoch.at(place)))
+    }
+
     /// Returns B, the images of a step over all ranks.
     pub fn global_batch(&self) -> u64 {
         u64::from(self.world) * u64::from(self.batch_per_rank)

@@ -108,6 +108,11 @@ fn a_few_labels_are_cross_validated_wherever_they_are() {
     flatten(&fixture, "set/train", "beside/train");
     flatten(&fixture, "set/train", "both/unlabelled");
     flatten(&fixture, "set/val", "copied");
+    // Neither names, sizes nor bytes tell these copies.
+    for name in (0..10).map(|i| format!("copied/s{i:03}.jpg")) {
+        fixture.run(&format!("m2t data decode {name} --to {name}.png"), 0);
+        fs::remove_file(fixture.path(&name)).unwrap();
+    }
     fs::remove_dir_all(fixture.path("set/train")).unwrap();
     let mut labels = "set/val";
     for (data, to, keys, n_trained) in [
@@ -117,7 +122,7 @@ fn a_few_labels_are_cross_validated_wherever_they_are() {
         (
             "copied",
             "checked",
-            "--set run.evaluate_on=../checked -d cpu:1",
+            "--set run.evaluate_on=../checked --set batch=40 --set world=2 -d cpu:2",
             40,
         ),
     ] {

@@ -21,6 +21,8 @@ pub mod overlap;
 pub mod probe;
 mod splits;
 
+use std::sync::{Arc, OnceLock};
+
 use anyhow::anyhow;
 use m2t_common::evaluation::{AccuracyContext, Method, Outcomes};
 use m2t_common::sampler::Sample;
@@ -46,8 +48,10 @@ pub struct Evaluator {
     pub held_out: ImageSet,
     /// Of the held-out images.
     folders: Folders,
-    /// Held-out images that are known to be trained on, without a look at their pixels.
-    n_trained: u64,
+    /// Held-out images that are trained on, as far as the evaluation's own images do not show it.
+    n_trained: Arc<OnceLock<u64>>,
+    /// Whether they lie apart from training images without labels, so that [`Self::look_for_copies`] must find that number.
+    pub may_be_copied: bool,
     /// If not 0, both sets are merged, and each of so many parts is held out once.
     n_folds: usize,
     n_classes: u32,
@@ -162,7 +166,7 @@ impl Evaluator {
             },
         )?;
         let mut copies = overlap.count(pass.group)?;
-        copies.n_also_trained = copies.n_also_trained.max(self.n_trained);
+        copies.n_also_trained = copies.n_also_trained.max(self.n_trained());
         let mut rows = Vec::from_iter(thumbnails.iter_mut().flatten().map(|chunk| &mut chunk.rows));
         overlap::standardise(&mut rows, pass.group)?;
         let classes = Vec::from_iter(self.memory.index().entries().map(|entry| entry.class));
@@ -219,7 +223,32 @@ impl Evaluator {
 
     /// Returns the held-out images unless the run trains on some of them.
     pub fn unseen(&self) -> Option<&ImageSet> {
-        Some(&self.held_out).filter(|_| self.n_trained == 0)
+        Some(&self.held_out).filter(|_| self.n_trained() == 0)
+    }
+
+    /// Images count as trained on until a search has shown that they are not.
+    fn n_trained(&self) -> u64 {
+        self.n_trained.get().copied().unwrap_or(self.held_out.n_images())
+    }
+
+    /// Counts the held-out images with a copy among the `trained` ones, unless a device knows their number: people often
+    /// copy the images that they label. Every device of the group must call this.
+    pub fn look_for_copies(
+        &self,
+        trained: impl FnOnce() -> ImageSet,
+        view: CenterCrop,
+        pass: Pass<'_>,
+    ) -> Result<(), PassError> {
+        let own = self.n_trained.get().map_or(-1, |n| n.cast_signed());
+        let n = match u64::try_from(pass.group.combine(&[own], ReduceOp::Max)?[0]) {
+            Ok(known) => known,
+            Err(_) => {
+                self.require_same_images(pass.group)?;
+                overlap::count_copied(&self.held_out, &trained(), view, pass)?
+            }
+        };
+        self.n_trained.get_or_init(|| n);
+        Ok(())
     }
 
     fn fingerprint(&self) -> String {

@@ -76,6 +76,9 @@ impl TrainingLoop<'_> {
         }
         // A group that only saves its state must not need data for another step.
         let mut stop_request = self.agree()?;
+        if stop_request == StopRequest::Continue || self.is_last() {
+            stop_request = stop_request.max(self.look_for_copies()?);
+        }
         let evaluates_first = self.is_evaluation_the_shorter_pass();
         if stop_request == StopRequest::Continue && evaluates_first {
             stop_request = self.evaluate()?;

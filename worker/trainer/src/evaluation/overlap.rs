@@ -6,17 +6,20 @@
 use std::collections::HashSet;
 
 use itertools::Itertools;
+use m2t_data::loader::CenterCrop;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Kind, Tensor};
 
-use super::neighbours::{DeviceFeatures, NeighbourSearch};
-use crate::embedding::{CHUNK, ChunkImages, ImageSet, Pass};
-use crate::model::unit;
+use super::neighbours::{ChunkFeatures, DeviceFeatures, NeighbourSearch, on_every_device};
+use crate::embedding::{CHUNK, ChunkImages, ImageSet, Pass, PassError};
+use crate::model::{to_vec, unit};
 
 /// Thumbnails with this cosine show the same picture. Of the held-out images of CIFAR-10 and of photographs of clothing,
 /// less than 0.5 % reach it; of pictures that moved by a sixty-fourth of their width, 93 %.
 const NEAR: f64 = 0.95;
+/// Thumbnails with this cosine come from one picture, which may have been resized or saved again.
+const SAME: f64 = 0.985;
 const THUMBNAIL: i64 = 16;
 /// Numbers in a thumbnail.
 const THUMBNAIL_WIDTH: i64 = 3 * THUMBNAIL * THUMBNAIL;
@@ -122,4 +125,40 @@ pub fn count_near_copies(thumbnails: &DeviceFeatures, group: &dyn Collective) ->
         n_own += i64::from(nearest.first().is_some_and(|near| near.cosine >= NEAR));
     })?;
     Ok(group.combine(&[n_own], ReduceOp::Sum)?[0].cast_unsigned())
+}
+
+/// Counts the `labelled` images with a copy among the `trained` ones, of which no device holds more than a chunk. Every
+/// device of the group must call this.
+pub fn count_copied(
+    labelled: &ImageSet,
+    trained: &ImageSet,
+    mut view: CenterCrop,
+    pass: Pass<'_>,
+) -> Result<u64, PassError> {
+    view.pixels = 4 * THUMBNAIL as u32;
+    let mut own = Vec::new();
+    pass.for_each_chunk(&[labelled], view, |_, chunk, loaded| {
+        own.push(ChunkFeatures {
+            chunk: chunk.number,
+            rows: thumbnails(&loaded.images),
+            labels: loaded.labels,
+        });
+        Ok(())
+    })?;
+    let (wanted, decoded) = on_every_device(&own, labelled.n_images(), pass.group)?;
+    if decoded.is_empty() {
+        return Ok(0);
+    }
+    let mean = wanted.mean_dim(0, false, None);
+    let wanted = unit(&(wanted - &mean));
+    let mut is_copied = Tensor::zeros([decoded.len() as i64], tch::kind::INT64_CPU);
+    pass.for_each_chunk(&[trained], view, |_, _, loaded| {
+        let (rows, _) = loaded.labels.known(&thumbnails(&loaded.images));
+        let is_same = wanted.matmul(&unit(&(rows - &mean)).tr()).ge(SAME);
+        is_copied = is_copied.maximum(&is_same.any_dim(1, false).to_kind(Kind::Int64));
+        crate::progress::made();
+        Ok(())
+    })?;
+    let on_any = pass.group.combine(&to_vec::<i64>(&is_copied), ReduceOp::Max)?;
+    Ok(on_any.iter().sum::<i64>().cast_unsigned())
 }

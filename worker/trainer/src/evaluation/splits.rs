@@ -1,6 +1,7 @@
 //! Which labelled images an evaluation learns from, and which it classifies.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use m2t_common::recipe::{EvaluationMode, Recipe, RunConfig};
@@ -64,7 +65,10 @@ impl Evaluator {
         if settings.n_folds > 0 && !few_labels::has_classes(train) {
             let mut evaluator = Self::folded(settings, labelled)?;
             evaluator.held_out.is_held_out = labelled.root() != train.root();
-            evaluator.n_trained = few_labels::n_copied_from(evaluator.held_out.index(), train);
+            if !recipe.run.evaluates_within_data() {
+                evaluator.n_trained = Arc::default();
+                evaluator.may_be_copied = true;
+            }
             Ok(evaluator)
         } else if !recipe.run.evaluates_within_data() {
             Self::new(settings, train, labelled)
@@ -94,7 +98,8 @@ impl Evaluator {
             n_classes: u32::try_from(parts[0].classes().count()).context("too many classes")?,
             folders: Folders::of(&[&parts[0], &parts[1]]),
             classifiers: settings.classifiers,
-            n_trained: 0,
+            n_trained: Arc::new(0.into()),
+            may_be_copied: false,
             n_folds: u64::from(n_folds).min(n) as usize,
             memory,
             held_out,
@@ -135,7 +140,7 @@ impl Evaluator {
         let mut evaluator = Self::new(settings, &known, &held_out)?;
         evaluator.held_out.is_held_out = false;
         if !are_unseen {
-            evaluator.n_trained = evaluator.held_out.n_images();
+            evaluator.n_trained = Arc::new(evaluator.held_out.n_images().into());
         }
         Ok(Self { folders, ..evaluator })
     }
@@ -145,7 +150,7 @@ impl Evaluator {
         settings.limits = settings.limits.map(|[known, held_out]| [0, known + held_out]);
         let mut evaluator = Self::new(settings, &labelled.pick(std::iter::empty()), labelled)?;
         evaluator.held_out.is_held_out = false;
-        evaluator.n_trained = evaluator.held_out.n_images();
+        evaluator.n_trained = Arc::new(evaluator.held_out.n_images().into());
         Ok(evaluator)
     }
 }

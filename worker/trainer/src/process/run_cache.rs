@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use m2t_common::machine_protocol::{DatasetInfo, ObjectVersions};
-use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest, ValueRanges};
+use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest, RunConfig, ValueRanges};
 use m2t_data::{Cache, Index, Opener, Versions, held_out, survey};
 use parking_lot::Mutex;
 
@@ -59,6 +59,8 @@ pub struct RunData {
     measured: Mutex<Option<ValueRanges>>,
     /// `Some(None)` if the images have no labels.
     held_out: Mutex<Option<Option<Index>>>,
+    /// With the keys for which it was made. It remembers what it has found out about the images.
+    evaluator: Mutex<Option<(RunConfig, Option<Evaluator>)>>,
     versions: Mutex<Option<Arc<Versions>>>,
 }
 
@@ -71,6 +73,7 @@ impl RunData {
             index: Mutex::default(),
             measured: Mutex::default(),
             held_out: Mutex::default(),
+            evaluator: Mutex::default(),
             versions: Mutex::default(),
         })
     }
@@ -114,16 +117,26 @@ impl RunData {
         })
     }
 
-    /// Creates the evaluator, if the recipe evaluates during training.
+    /// Returns the evaluator, if the recipe evaluates during training.
     pub fn evaluator(&self, recipe: &Recipe) -> anyhow::Result<Option<Evaluator>> {
         if recipe.run.evaluate == EvaluationMode::Off {
             return Ok(None);
         }
+        if let Some((_, kept)) = self
+            .evaluator
+            .lock()
+            .as_ref()
+            .filter(|(run, _)| *run == recipe.run)
+        {
+            return Ok(kept.clone());
+        }
         let train = self.index()?;
         let labelled = self.held_out(recipe, &train)?;
-        labelled
+        let evaluator = labelled
             .map(|labelled| Evaluator::of_run(recipe, &train, &labelled))
-            .transpose()
+            .transpose()?;
+        *self.evaluator.lock() = Some((recipe.run.clone(), evaluator.clone()));
+        Ok(evaluator)
     }
 }
 

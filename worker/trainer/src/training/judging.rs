@@ -10,6 +10,7 @@ use m2t_common::measures::{Measures, TEACHER_NEIGHBOURS, TEACHER_NEIGHBOURS_ERRO
 use m2t_common::recipe::LEAST_COMPARED;
 use m2t_common::report::DeviceEvent;
 use m2t_data::LoadError;
+use m2t_data::loader::CenterCrop;
 
 use super::TrainingLoop;
 use super::context::GenerationContext;
@@ -35,12 +36,8 @@ impl TrainingLoop<'_> {
         };
         let group = self.trainer.group();
         let n_references = recipe.baseline_sizes().len() + usize::from(self.teacher.is_some());
-        let observer = &ProgressReporter {
-            training: self,
-            n_passes: 1 + if step == Step(0) { n_references as u64 } else { 0 },
-            n_passed: Cell::new(0),
-            last_report: Cell::new(Instant::now()),
-        };
+        let n_passes = 1 + if step == Step(0) { n_references as u64 } else { 0 };
+        let observer = &ProgressReporter::new(self, n_passes);
         let evaluation = StateEvaluation {
             evaluator,
             recipe,
@@ -58,13 +55,38 @@ impl TrainingLoop<'_> {
             Err(PassError::Collective(error)) => return Err(error.into()),
             Err(PassError::Useless(error)) => return Err(error.into()),
         };
+        observer.finish();
         if group.index() == 0 {
-            // A file of features may lack the images, and a failure ends the passes early.
-            if observer.n_passed.get() < observer.n_passes {
-                self.context
-                    .send(DeviceEvent::Evaluating { step, done: 1, of: 1 });
-            }
             events.into_iter().for_each(|event| self.context.send(event));
+        }
+        Ok(StopRequest::Continue)
+    }
+
+    /// Lets the evaluator look for its labelled images among those that the run trains on. Returns the stop request that
+    /// interrupted it, if any.
+    pub(super) fn look_for_copies(&self) -> Result<StopRequest, GroupExit> {
+        let Some(evaluator) = self.evaluator.filter(|evaluator| evaluator.may_be_copied) else {
+            return Ok(StopRequest::Continue);
+        };
+        let GenerationContext {
+            config, plan, index, ..
+        } = self.context;
+        let trained = || {
+            ImageSet::all(index)
+                .pick(plan.sampler.trained_in(plan.schedule.total_steps))
+                .quiet()
+        };
+        let (group, observer) = (self.trainer.group(), &ProgressReporter::new(self, 2));
+        match evaluator.look_for_copies(trained, CenterCrop::of(&config.recipe), Pass { group, observer }) {
+            Err(PassError::Interrupted(stop_request)) => return Ok(stop_request),
+            Err(PassError::Collective(error)) => return Err(error.into()),
+            Err(error) => {
+                tracing::warn!(
+                    "the labelled images count as trained on, because the search for copies failed: {error:#}"
+                );
+                observer.finish();
+            }
+            Ok(()) => {}
         }
         Ok(StopRequest::Continue)
     }
@@ -207,6 +229,27 @@ struct ProgressReporter<'a> {
     n_passed: Cell<u64>,
     /// Time of the last progress event.
     last_report: Cell<Instant>,
+}
+
+impl<'a> ProgressReporter<'a> {
+    fn new(training: &'a TrainingLoop<'a>, n_passes: u64) -> Self {
+        Self {
+            training,
+            n_passes,
+            n_passed: Cell::new(0),
+            last_report: Cell::new(Instant::now()),
+        }
+    }
+
+    /// A file of features may lack the images, and a failure ends the passes early.
+    fn finish(&self) {
+        if self.training.trainer.group().index() == 0 && self.n_passed.get() < self.n_passes {
+            let step = self.training.step();
+            self.training
+                .context
+                .send(DeviceEvent::Evaluating { step, done: 1, of: 1 });
+        }
+    }
 }
 
 impl PassObserver for ProgressReporter<'_> {
