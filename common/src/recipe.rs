@@ -16,6 +16,7 @@ pub mod resolve;
 mod augment;
 mod baseline;
 mod choice;
+mod cpu_kernels;
 mod decide;
 mod diagnostics;
 mod differences;
@@ -54,6 +55,7 @@ use crate::schedule::{LearningRateSchedule, Schedule, is_one, one};
 pub use augment::{Augment, AugmentOn};
 pub use baseline::{USUAL_PIXELS, suited_pixels, weights_pixels};
 pub use choice::Choice;
+pub use cpu_kernels::CpuKernels;
 pub use decide::decide;
 pub use diagnostics::key_of_option;
 pub use distillation::{Distillation, Framing, TeacherCost, TeacherFacts, TeacherView};
@@ -210,6 +212,9 @@ pub struct Training {
     /// Where views are computed.
     #[serde(default, skip_serializing_if = "AugmentOn::is_cpu")]
     pub augment_on: AugmentOn,
+    /// Whose code computes the encoder on a CPU.
+    #[serde(default, skip_serializing_if = "CpuKernels::is_libtorch")]
+    pub cpu_kernels: CpuKernels,
     /// CPU threads of each trainer. They affect rounding, and so the result.
     pub threads_per_device: u32,
     /// Seed of initialisation, sample order and augmentation.

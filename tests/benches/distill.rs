@@ -46,7 +46,7 @@ pub(crate) struct Options {
     /// Add a run on the first data set that is made to fail, to see whether both verdicts say so
     #[arg(long)]
     failing: bool,
-    /// Time the step against tuned eager PyTorch, instead of measuring accuracies
+    /// Time the step against PyTorch, eager and compiled, instead of measuring accuracies
     #[arg(long, value_parser = ["pytorch"])]
     against: Option<String>,
     /// Draw the accuracies over the cost of an image

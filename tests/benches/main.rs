@@ -8,6 +8,7 @@ mod accuracy;
 mod bucket;
 mod busy;
 mod claim;
+mod command;
 mod data_sets;
 mod distill;
 mod gpu_counts;
@@ -16,6 +17,7 @@ mod noise;
 mod plot;
 mod programs;
 mod recovery;
+mod rival;
 mod scale;
 mod series;
 mod speed;
@@ -69,6 +71,8 @@ enum Benchmark {
     Bucket,
     /// Training step
     Step(step::Options),
+    /// Whole commands: the README's distillation, and m2t knn
+    Command(command::Options),
     /// Speed of a run beside a busy process
     Busy,
     /// Saving and loading the training state
@@ -126,6 +130,7 @@ fn run(options: Options) -> Result<()> {
         Benchmark::Index => index::run(folder, runs),
         Benchmark::Bucket => bucket::run(folder, runs),
         Benchmark::Step(options) => step::run(runs, &options),
+        Benchmark::Command(options) => command::run(folder, &options),
         Benchmark::Checkpoint { against } => speed::checkpoint(folder, runs, against.as_deref()),
         Benchmark::Transfer(options) => transfer::run(runs, &options),
         Benchmark::GpuCounts => gpu_counts::run(folder),

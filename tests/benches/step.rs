@@ -1,9 +1,7 @@
 //! `bench step`: the speed of a training step, against PyTorch's and against what the processor can do.
-//!
-//! The speed of a shared machine changes from one minute to the next, so the sides take turns step by step.
 
-use std::io::{BufRead, BufReader, Lines, Write};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use m2t_common::recipe::automatic::passes_an_image;
@@ -13,16 +11,19 @@ use serde_json::Value;
 use testbed::Binaries;
 use testbed::measurement::{Measurement, median, processor, rounded};
 
+use crate::rival::Rival;
 use crate::{json_lines, largest, numbers, script};
 
 /// Images per step, over all devices.
 const BATCH: u32 = 16;
+const TWO_DEVICES: &str = "two_devices";
 const N_THREADS: &str = "2";
 const PRECISIONS: [Precision; 2] = [
     Precision {
         dtype: "float32",
         cases: &[
             ("float32", "dtype=float32"),
+            ("float32_own_kernels", "cpu_kernels=m2t"),
             ("float32_float_sum", "reduction=float"),
         ],
     },
@@ -53,6 +54,14 @@ const PEERS: [Peer; 3] = [
 pub(crate) struct Options {
     #[arg(long, value_delimiter = ',', value_parser = PEERS.map(|peer| peer.name))]
     against: Vec<String>,
+    /// Measure only these cases
+    #[arg(long, value_delimiter = ',', value_parser = case_names())]
+    cases: Vec<String>,
+}
+
+fn case_names() -> Vec<&'static str> {
+    let cases = PRECISIONS.iter().flat_map(|precision| precision.cases);
+    cases.map(|(name, _)| *name).chain([TWO_DEVICES]).collect()
 }
 
 struct Precision {
@@ -68,50 +77,53 @@ struct Peer {
     bfloat16: &'static str,
 }
 
-/// A peer's process, which takes a step whenever it is told to.
-struct Rival {
-    name: &'static str,
-    process: Child,
-    lines: Lines<BufReader<ChildStdout>>,
-    steps: Vec<Value>,
-}
-
 pub(crate) fn run(runs: u32, options: &Options) -> Result<()> {
+    let is_wanted = |case: &str| options.cases.is_empty() || options.cases.iter().any(|name| name == case);
     for precision in &PRECISIONS {
+        let cases = Vec::from_iter(
+            precision
+                .cases
+                .iter()
+                .copied()
+                .filter(|(name, _)| is_wanted(name)),
+        );
+        if cases.is_empty() {
+            continue;
+        }
         let peers = PEERS
             .iter()
             .filter(|peer| options.against.iter().any(|name| name == peer.name));
-        let rivals = peers.map(|peer| Rival::start(peer, precision, runs));
-        race(precision, rivals.collect::<Result<_>>()?, runs)?;
+        let rivals = peers.map(|peer| peer.start(precision, runs));
+        race(precision.dtype, &cases, rivals.collect::<Result<_>>()?, runs)?;
+    }
+    if !is_wanted(TWO_DEVICES) {
+        return Ok(());
     }
     let apart = on_two_cores(runs, 1)?;
     let group = on_two_cores(runs, 2)?;
     let speed = numbers(&apart, "images_per_second").iter().sum();
-    let line =
-        step_line("two_devices", &group[..1], &apart).against("two runs without an exchange", &[speed]);
+    let line = step_line(TWO_DEVICES, &group[..1], &apart).against("two runs without an exchange", &[speed]);
     println!("{}", line.with("baseline_runs", runs));
     Ok(())
 }
 
-fn race(precision: &Precision, mut rivals: Vec<Rival>, runs: u32) -> Result<()> {
+fn race(dtype: &str, cases: &[(&str, &str)], mut rivals: Vec<Rival>, runs: u32) -> Result<()> {
     let n_turns = if rivals.is_empty() { 1 } else { runs };
     let threads = format!("--set=threads_per_device={N_THREADS}");
-    let mut ours = vec![Vec::new(); precision.cases.len()];
+    let mut ours = vec![Vec::new(); cases.len()];
     let mut peaks = Vec::new();
     for _ in 0..n_turns {
-        for ((_, set), lines) in precision.cases.iter().zip(&mut ours) {
+        for ((_, set), lines) in cases.iter().zip(&mut ours) {
             lines.extend(json_lines(
                 measure(runs / n_turns, BATCH).args([&threads, "--set", set]),
             )?);
         }
         if !rivals.is_empty() {
-            peaks.extend(json_lines(
-                script("pytorch_peak")?.args([N_THREADS, precision.dtype]),
-            )?);
+            peaks.extend(json_lines(script("pytorch_peak")?.args([N_THREADS, dtype]))?);
         }
         rivals.iter_mut().try_for_each(Rival::step)?;
     }
-    for ((case, _), ours) in precision.cases.iter().zip(&ours) {
+    for ((case, _), ours) in cases.iter().zip(&ours) {
         if rivals.is_empty() {
             println!("{}", step_line(case, ours, &[]));
         }
@@ -128,52 +140,15 @@ fn race(precision: &Precision, mut rivals: Vec<Rival>, runs: u32) -> Result<()> 
     Ok(())
 }
 
-impl Rival {
-    /// Returns after a first step, which compiles and does not count.
-    fn start(peer: &Peer, precision: &Precision, runs: u32) -> Result<Self> {
+impl Peer {
+    fn start(&self, precision: &Precision, runs: u32) -> Result<Rival> {
         let case = if precision.dtype == "float32" {
-            peer.float32
+            self.float32
         } else {
-            peer.bfloat16
+            self.bfloat16
         };
         let arguments = format!("{BATCH} 224 {N_THREADS} --steps={runs} --case={case} --in-turns");
-        let mut python = script("pytorch_step")?;
-        python
-            .args(arguments.split(' '))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped());
-        let mut process = python.spawn()?;
-        let output = process.stdout.take().expect("standard output is piped");
-        let mut rival = Self {
-            name: peer.name,
-            process,
-            lines: BufReader::new(output).lines(),
-            steps: Vec::new(),
-        };
-        rival.next_line()?;
-        Ok(rival)
-    }
-
-    fn step(&mut self) -> Result<()> {
-        writeln!(self.process.stdin.as_ref().expect("standard input is piped"))?;
-        let line = self.next_line()?;
-        self.steps.push(line);
-        Ok(())
-    }
-
-    fn next_line(&mut self) -> Result<Value> {
-        let line = self
-            .lines
-            .next()
-            .with_context(|| format!("{} failed", self.name))?;
-        Ok(line?.parse()?)
-    }
-}
-
-impl Drop for Rival {
-    fn drop(&mut self) {
-        // Waiting closes its input, at which it ends. A failure has shown in its lines.
-        let _ = self.process.wait();
+        Rival::start(self.name, script("pytorch_step")?.args(arguments.split(' ')))
     }
 }
 

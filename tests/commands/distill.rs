@@ -168,7 +168,7 @@ fn three_devices_with_a_killed_machine_and_a_deleted_cache_end_at_the_digest_of_
     )
     .unwrap();
     fixture.run(&format!("{TRAIN} --set steps=2 --output start"), 0);
-    let keys = "--init start --distill vit --set steps=40 --set world=4";
+    let keys = "--init start --distill vit --set steps=40 --set world=4 --set cpu_kernels=m2t";
     fixture.run(&format!("M2T_CACHE= {TRAIN} {keys} --output calm"), 0);
     assert_eq!(n_cached(&fixture, "calm"), 140);
 

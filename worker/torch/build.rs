@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-/// kernels.cpp is compiled for each of these. The shim uses the set that libtorch uses.
+/// kernels.cpp and convolutions.cpp are compiled for each of these. The shim uses the set that libtorch uses.
 const INSTRUCTION_SETS: [(&str, &str); 3] = [
     ("plain", ""),
     ("avx2", "-mavx2 -mfma"),
@@ -42,7 +42,8 @@ fn main() {
             .flags(flags.split_whitespace())
             .flags(["-O3", "-fno-math-errno", "-fno-trapping-math"])
             .define("M2T_KERNELS", format!("kernels_{name}").as_str())
-            .file("cpp/kernels.cpp")
+            .define("M2T_CONVOLUTIONS", format!("convolutions_{name}").as_str())
+            .files(["cpp/kernels.cpp", "cpp/convolutions.cpp"])
             .compile(&format!("m2t_kernels_{name}"));
     }
 }

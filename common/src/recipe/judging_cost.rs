@@ -5,7 +5,7 @@ use super::{Dtype, EvaluationMode, Model, Recipe, TrainingPlan, baseline};
 
 /// A pass without gradients takes about this share of the time of the average pass in training.
 const INFERENCE_SHARE: f64 = 0.72;
-/// The same for a frozen teacher, which takes one image at a time.
+/// The same for a frozen teacher.
 const TEACHER_SHARE: f64 = 0.9;
 /// Decoding a pixel takes as long as so many multiply-adds.
 const DECODING_A_PIXEL: f64 = 600.0;

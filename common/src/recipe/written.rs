@@ -10,9 +10,9 @@ use super::layers::{Layers, leaves};
 use super::resolved::{ResolvedEntry, ResolvedRecipe};
 use super::validate::{Checked, Validator};
 use super::{
-    Arch, Augment, AugmentOn, Distillation, Dtype, EncoderStatistics, ImageRules, InitialBlocks, Length,
-    LinearHead, Model, OptimizerKind, Recipe, Reduction, RulesVersion, RunConfig, Stem, TeacherNormKind,
-    TeacherStatistics, Training, ValueRanges, WarmStart, diagnostics, presets,
+    Arch, Augment, AugmentOn, CpuKernels, Distillation, Dtype, EncoderStatistics, ImageRules, InitialBlocks,
+    Length, LinearHead, Model, OptimizerKind, Recipe, Reduction, RulesVersion, RunConfig, Stem,
+    TeacherNormKind, TeacherStatistics, Training, ValueRanges, WarmStart, diagnostics, presets,
 };
 use crate::schedule::LearningRateSchedule;
 use crate::timeouts::RunTimeouts;
@@ -59,6 +59,7 @@ struct RawRecipe {
     teacher_statistics: TeacherStatistics,
     reduction: Reduction,
     augment_on: AugmentOn,
+    cpu_kernels: CpuKernels,
     threads_per_device: u32,
     seed: u64,
     kept_out: u64,
@@ -132,6 +133,7 @@ impl RawRecipe {
                 linear: self.linear,
                 distill: self.distill,
                 augment_on: self.augment_on,
+                cpu_kernels: self.cpu_kernels,
                 threads_per_device: self.threads_per_device,
                 seed: self.seed,
                 kept_out: self.kept_out,

@@ -16,8 +16,7 @@ use sources::Sources;
 
 const WARNINGS: &str = "-Wall -Wextra -Werror";
 /// What `worker/torch/build.rs` gives the shim.
-const SHIM_FLAGS: &str =
-    "-std=c++17 -Iworker/torch/cpp -DM2T_X86 -DUSE_C10D_GLOO -DM2T_KERNELS=kernels_plain";
+const SHIM_FLAGS: &str = "-std=c++17 -Iworker/torch/cpp -DM2T_X86 -DUSE_C10D_GLOO -DM2T_KERNELS=kernels_plain -DM2T_CONVOLUTIONS=convolutions_plain";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Linter {

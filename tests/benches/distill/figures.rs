@@ -85,6 +85,8 @@ impl<'a> Judge<'a> {
     ) -> Result<Vec<Figures>> {
         let mut lines = evaluations(output, &mut Warnings::default())?;
         lines.retain(is_it);
+        // The last evaluation at each size counts.
+        lines.reverse();
         let figures = |knn: &EvaluationLine| {
             let is_probe = |line: &&EvaluationLine| line.method == Method::Probe && line.pixels == knn.pixels;
             let probe = lines

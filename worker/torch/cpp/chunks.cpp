@@ -26,17 +26,22 @@ void in_chunks(int64_t n, c10::function_ref<void(int64_t)> body) {
       1);
 }
 
-const Kernels& kernels() {
 #ifdef M2T_X86
-  static const Kernels& chosen = [&]() -> const Kernels& {
+template <typename Table>
+static const Table& of_libtorchs_set(const Table& (*plain)(), const Table& (*avx2)(), const Table& (*avx512)()) {
+  static const Table& chosen = [&]() -> const Table& {
     const std::string set = at::get_cpu_capability();
-    if (set.rfind("AVX512", 0) == 0 || set.rfind("AMX", 0) == 0) return kernels_avx512();
-    return set.rfind("AVX2", 0) == 0 ? kernels_avx2() : kernels_plain();
+    if (set.rfind("AVX512", 0) == 0 || set.rfind("AMX", 0) == 0) return avx512();
+    return set.rfind("AVX2", 0) == 0 ? avx2() : plain();
   }();
   return chosen;
-#else
-  return kernels_plain();
-#endif
 }
+
+const Kernels& kernels() { return of_libtorchs_set(kernels_plain, kernels_avx2, kernels_avx512); }
+const ConvKernels& convolutions() { return of_libtorchs_set(convolutions_plain, convolutions_avx2, convolutions_avx512); }
+#else
+const Kernels& kernels() { return kernels_plain(); }
+const ConvKernels& convolutions() { return convolutions_plain(); }
+#endif
 
 }  // namespace m2t

@@ -3,6 +3,7 @@
 #include <ATen/core/Tensor.h>
 #include <c10/util/FunctionRef.h>
 
+#include "convolutions.h"
 #include "kernels.h"
 
 namespace m2t {
@@ -11,6 +12,7 @@ namespace m2t {
 void in_chunks(int64_t n, c10::function_ref<void(int64_t)> body);
 
 const Kernels& kernels();
+const ConvKernels& convolutions();
 
 // Elements per chunk. Fixed, so that the number of threads changes no bit of a result.
 constexpr int64_t kChunk = 1 << 18;

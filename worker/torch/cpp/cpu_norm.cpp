@@ -4,8 +4,10 @@
 #include "cpu_norm.h"
 
 #include <ATen/ATen.h>
+#include <ATen/Parallel.h>
 #include <torch/csrc/autograd/custom_function.h>
 
+#include <algorithm>
 #include <cmath>
 #include <vector>
 
@@ -26,6 +28,9 @@ struct Stored<at::BFloat16> {
   using Type = m2t::BFloat16;
 };
 
+// Fewer elements are not worth waking a thread.
+constexpr int64_t kLeastShare = 1 << 15;
+
 // The shape of an activation, [rows, channels] in memory, and its chunks.
 struct Activation {
   int64_t rows, channels, rows_a_chunk, n_chunks;
@@ -42,6 +47,16 @@ struct Activation {
     m2t::in_chunks(n_chunks, [&](int64_t chunk) {
       const int64_t row = chunk * rows_a_chunk;
       body(row * channels, std::min(rows_a_chunk, rows - row), chunk);
+    });
+  }
+
+  // Calls body(first element, rows) with an equal share for each thread. No bit may depend on the shares.
+  template <typename Body>
+  void each_share(Body body) const {
+    const int64_t n_shares = std::clamp<int64_t>(rows * channels / kLeastShare, 1, at::get_num_threads());
+    m2t::in_chunks(n_shares, [&](int64_t share) {
+      const int64_t row = rows * share / n_shares;
+      body(row * channels, rows * (share + 1) / n_shares - row);
     });
   }
 };
@@ -138,15 +153,15 @@ struct Scaling {
 
 // y may be x.
 void normalise_into(const Tensor& y, const Tensor& x, const Tensor& weight, const Tensor& bias, const Moments& by, double epsilon,
-                    const Tensor& residual, bool rectified) {
+                    const Tensor& residual, m2t::Activation activation) {
   const Activation shape(x);
   by_kind(x, [&](const auto& loops, auto element, auto accumulator) {
     using T = decltype(element);
     const Scaling<decltype(accumulator)> scaling(values(weight), values(bias), by.mean, by.variance, epsilon);
-    shape.each([&](int64_t at, int64_t rows, int64_t) {
+    shape.each_share([&](int64_t at, int64_t rows) {
       const auto* beside = data<T>(residual);
       loops.normalise(data<T>(x) + at, beside ? beside + at : nullptr, data<T>(y) + at, rows, shape.channels, scaling.affine(),
-                      rectified);
+                      activation);
     });
   });
 }
@@ -168,19 +183,20 @@ class BatchNorm : public torch::autograd::Function<BatchNorm> {
  public:
   static Tensor forward(torch::autograd::AutogradContext* context, const Tensor& input, const Tensor& weight, const Tensor& bias,
                         const std::optional<Tensor>& beside, const Tensor& running_mean, const Tensor& running_variance,
-                        std::optional<double> momentum, double epsilon, bool rectified) {
+                        std::optional<double> momentum, double epsilon, int64_t then) {
+    const auto activation = static_cast<m2t::Activation>(then);
     const Tensor x = dense(input);
     const Tensor residual = beside ? dense(*beside) : Tensor();
     const Moments found = momentum ? moments_of(x) : Moments{values(running_mean), values(running_variance)};
     Tensor y = at::empty_like(x);
-    normalise_into(y, x, weight, bias, found, epsilon, residual, rectified);
+    normalise_into(y, x, weight, bias, found, epsilon, residual, activation);
     if (momentum) follow(running_mean, running_variance, found, static_cast<double>(x.numel()) / x.size(1), *momentum);
 
-    // The backward pass computes the ReLU's mask from x, unless a residual was added: then it needs y.
-    const bool keeps_y = rectified && residual.defined();
+    // The backward pass computes the activation's slope from x. After a residual only a ReLU may follow, which needs y.
+    const bool keeps_y = activation == m2t::Activation::kRelu && residual.defined();
     context->save_for_backward({x, weight, bias, keeps_y ? y : Tensor(), as_tensor(found.mean), as_tensor(found.variance)});
     context->saved_data["epsilon"] = epsilon;
-    context->saved_data["rectified"] = rectified;
+    context->saved_data["activation"] = then;
     context->saved_data["residual"] = residual.defined();
     context->saved_data["by_batch"] = momentum.has_value();
     return y;
@@ -195,7 +211,8 @@ class BatchNorm : public torch::autograd::Function<BatchNorm> {
     TORCH_CHECK(dense(x).is_same(x) && (!y.defined() || dense(y).is_same(y)), "an activation was replaced after the forward pass");
     const Moments found{values(saved[4]), values(saved[5])};
     const double epsilon = context->saved_data["epsilon"].toDouble();
-    const bool rectified = context->saved_data["rectified"].toBool(), has_residual = context->saved_data["residual"].toBool();
+    const auto activation = static_cast<m2t::Activation>(context->saved_data["activation"].toInt());
+    const bool has_residual = context->saved_data["residual"].toBool();
     const bool is_by_batch = context->saved_data["by_batch"].toBool();
     const Tensor dy = dense(gradients[0]);
     const Tensor g = y.defined() ? at::empty_like(x) : Tensor();
@@ -212,7 +229,7 @@ class BatchNorm : public torch::autograd::Function<BatchNorm> {
         double* to = sums.chunk(chunk);
         const auto *from = data<T>(y), *into = data<T>(g);
         loops.sums_back(data<T>(dy) + at, from ? from + at : nullptr, data<T>(x) + at, const_cast<typename Stored<T>::Type*>(into ? into + at : nullptr),
-                        rows, shape.channels, scaling.affine(), mean.data(), rectified, to, to + shape.channels);
+                        rows, shape.channels, scaling.affine(), mean.data(), activation, to, to + shape.channels);
       });
       sums.add_up();
       std::vector<A> slope(shape.channels), level(shape.channels);
@@ -226,9 +243,9 @@ class BatchNorm : public torch::autograd::Function<BatchNorm> {
         sums.second[c] *= inverse;
       }
       const Tensor& upper = g.defined() ? g : dy;
-      shape.each([&](int64_t at, int64_t rows, int64_t) {
+      shape.each_share([&](int64_t at, int64_t rows) {
         loops.input_back(data<T>(upper) + at, data<T>(x) + at, data<T>(dx) + at, rows, shape.channels, scaling.affine(), mean.data(),
-                         slope.data(), level.data(), rectified && !g.defined());
+                         slope.data(), level.data(), g.defined() ? m2t::Activation::kNone : activation);
       });
       dweight = std::move(sums.second);
       dbias = std::move(sums.first);
@@ -266,13 +283,13 @@ void moments(const Tensor& x, Tensor* mean, Tensor* variance) {
 Tensor normalise(const gpu::Layer& of) {
   const Tensor y = dense(of.x);
   const Tensor residual = of.residual.defined() ? dense(of.residual) : Tensor();
-  normalise_into(y, y, of.weight, of.bias, {values(of.mean), values(of.variance)}, of.epsilon, residual, of.rectified);
+  normalise_into(y, y, of.weight, of.bias, {values(of.mean), values(of.variance)}, of.epsilon, residual, of.activation);
   return y;
 }
 
 Tensor batch_norm(const gpu::Layer& of, std::optional<double> momentum) {
   const auto beside = of.residual.defined() ? std::optional<Tensor>(of.residual) : std::nullopt;
-  return BatchNorm::apply(of.x, of.weight, of.bias, beside, of.mean, of.variance, momentum, of.epsilon, of.rectified);
+  return BatchNorm::apply(of.x, of.weight, of.bias, beside, of.mean, of.variance, momentum, of.epsilon, static_cast<int64_t>(of.activation));
 }
 
 }  // namespace m2t::cpu

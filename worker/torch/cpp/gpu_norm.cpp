@@ -97,7 +97,7 @@ Pass forward_pass(const Layer& layer, const Tensor& y) {
   a.weight = floats(layer.weight);
   a.bias = floats(layer.bias);
   a.epsilon = static_cast<float>(layer.epsilon);
-  a.is_rectified = layer.rectified;
+  a.is_rectified = layer.is_rectified();
   return pass;
 }
 
@@ -140,9 +140,9 @@ class FusedNorm : public torch::autograd::Function<FusedNorm> {
     pass.arguments.used = floats(used);
     pass.launch(kNormalise);
 
-    const bool keeps_y = layer.rectified && layer.residual.defined();
+    const bool keeps_y = layer.is_rectified() && layer.residual.defined();
     context->save_for_backward({layer.x, used, keeps_y ? y : Tensor()});
-    context->saved_data["rectified"] = layer.rectified;
+    context->saved_data["rectified"] = layer.is_rectified();
     context->saved_data["residual"] = layer.residual.defined();
     context->saved_data["by_batch"] = momentum.has_value();
     context->set_materialize_grads(false);
@@ -199,7 +199,7 @@ Tensor with_backward(const Layer& layer, std::optional<double> momentum) {
 
 bool serves(Operation operation, const Layer& layer) {
   const Module* module = layer.x.is_cuda() ? module_of(layer.x.scalar_type()) : nullptr;
-  if (!module || !(module->operations >> static_cast<int>(operation) & 1)) return false;
+  if (!module || !(module->operations >> static_cast<int>(operation) & 1) || layer.activation == Activation::kHardSwish) return false;
   const auto is_plain = [](const Tensor& vector) { return vector.scalar_type() == at::kFloat && vector.is_contiguous(); };
   const bool has_shape = layer.x.numel() > 0 && layer.x.size(1) <= INT_MAX / 2;
   return has_shape && is_plain(layer.weight) && is_plain(layer.bias) && is_plain(layer.mean) && is_plain(layer.variance);

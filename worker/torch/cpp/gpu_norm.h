@@ -2,6 +2,8 @@
 #pragma once
 #include <ATen/core/Tensor.h>
 
+#include "kernels.h"
+
 namespace m2t {
 
 // Returns x with its channels last and without gaps.
@@ -16,7 +18,9 @@ enum class Operation { kNormalise, kBlendedNorm, kBatchNorm, kFixedNorm };
 struct Layer {
   at::Tensor x, weight, bias, mean, variance, residual;
   double epsilon;
-  bool rectified;
+  Activation activation;
+
+  bool is_rectified() const { return activation == Activation::kRelu; }
 };
 
 // What a layer adds of the batch's moments to its own mean and variance.

@@ -77,7 +77,37 @@ void moments(const T* x, int64_t rows, int64_t channels, const A* around, double
   });
 }
 
-template <bool kRectified, bool kResidual, typename T, typename A>
+// The comparisons are false for a NaN, which is kept.
+template <Activation kActivation, typename A>
+inline A activated(A value) {
+  if (kActivation == Activation::kRelu) return value < A(0) ? A(0) : value;
+  if (kActivation == Activation::kNone) return value;
+  const A gate = value * A(1.0 / 6) + A(0.5), above = gate < A(0) ? A(0) : gate;
+  return value * (above > A(1) ? A(1) : above);
+}
+
+// Returns the gradient before the activation of `value`.
+template <Activation kActivation, typename A>
+inline A before(A value, A gradient) {
+  if (kActivation == Activation::kRelu) return value > A(0) ? gradient : A(0);
+  if (kActivation == Activation::kNone) return gradient;
+  const A inside = value * A(1.0 / 3) + A(0.5), slope = value < A(3) ? inside : A(1);
+  return value > A(-3) ? gradient * slope : A(0);
+}
+
+template <Activation kActivation>
+struct Constant {
+  static constexpr Activation kValue = kActivation;
+};
+
+template <typename Body>
+inline void with_constant(Activation activation, Body body) {
+  if (activation == Activation::kNone) body(Constant<Activation::kNone>());
+  else if (activation == Activation::kRelu) body(Constant<Activation::kRelu>());
+  else body(Constant<Activation::kHardSwish>());
+}
+
+template <Activation kActivation, bool kResidual, typename T, typename A>
 inline void normalise_as(const T* x, const T* residual, T* y, int64_t rows, int64_t channels, Affine<A> affine) {
   const A* __restrict scale = affine.scale;
   const A* __restrict shift = affine.shift;
@@ -89,39 +119,31 @@ inline void normalise_as(const T* x, const T* residual, T* y, int64_t rows, int6
     for (int64_t c = 0; c < channels; ++c) {
       A value = widen(from[c]) * scale[c] + shift[c];
       if (kResidual) value += widen(beside[c]);
-      // The comparison is false for a NaN, which is kept.
-      if (kRectified) value = value < A(0) ? A(0) : value;
-      narrow(value, to + c);
+      narrow(activated<kActivation>(value), to + c);
     }
   }
 }
 
 template <typename T, typename A>
-void normalise(const T* x, const T* residual, T* y, int64_t rows, int64_t channels, Affine<A> affine, bool rectified) {
-  if (rectified) {
-    residual ? normalise_as<true, true>(x, residual, y, rows, channels, affine)
-             : normalise_as<true, false>(x, residual, y, rows, channels, affine);
-  } else {
-    residual ? normalise_as<false, true>(x, residual, y, rows, channels, affine)
-             : normalise_as<false, false>(x, residual, y, rows, channels, affine);
-  }
+void normalise(const T* x, const T* residual, T* y, int64_t rows, int64_t channels, Affine<A> affine, Activation activation) {
+  with_constant(activation, [=](auto as) {
+    residual ? normalise_as<decltype(as)::kValue, true>(x, residual, y, rows, channels, affine)
+             : normalise_as<decltype(as)::kValue, false>(x, residual, y, rows, channels, affine);
+  });
 }
 
 template <typename T, typename A>
 void sums_back(const T* dy, const T* y, const T* x, T* g, int64_t rows, int64_t channels, Affine<A> affine, const A* mean,
-               bool rectified, double* sum, double* along) {
+               Activation activation, double* sum, double* along) {
   const A* scale = affine.scale;
   const A* shift = affine.shift;
-  if (!rectified) {
-    sum_channels<A>(rows, channels, sum, along, [=](int64_t row, int64_t c) {
-      const A value = widen(dy[row + c]);
-      return Terms<A>{value, value * (widen(x[row + c]) - mean[c])};
-    });
-  } else if (y == nullptr) {
-    sum_channels<A>(rows, channels, sum, along, [=](int64_t row, int64_t c) {
-      const A from = widen(x[row + c]);
-      const A value = from * scale[c] + shift[c] > A(0) ? widen(dy[row + c]) : A(0);
-      return Terms<A>{value, value * (from - mean[c])};
+  if (y == nullptr) {
+    with_constant(activation, [=](auto as) {
+      sum_channels<A>(rows, channels, sum, along, [=](int64_t row, int64_t c) {
+        const A from = widen(x[row + c]);
+        const A value = before<decltype(as)::kValue>(from * scale[c] + shift[c], widen(dy[row + c]));
+        return Terms<A>{value, value * (from - mean[c])};
+      });
     });
   } else {
     sum_channels<A>(rows, channels, sum, along, [=](int64_t row, int64_t c) {
@@ -132,7 +154,7 @@ void sums_back(const T* dy, const T* y, const T* x, T* g, int64_t rows, int64_t 
   }
 }
 
-template <bool kRectified, typename T, typename A>
+template <Activation kActivation, typename T, typename A>
 inline void input_back_as(const T* dy, const T* x, T* dx, int64_t rows, int64_t channels, Affine<A> affine, const A* mean,
                           const A* slope, const A* level) {
   for (int64_t r = 0; r < rows; ++r) {
@@ -142,8 +164,7 @@ inline void input_back_as(const T* dy, const T* x, T* dx, int64_t rows, int64_t 
 #pragma GCC ivdep
     for (int64_t c = 0; c < channels; ++c) {
       const A value = widen(beside[c]);
-      A g = widen(from[c]);
-      if (kRectified) g = value * affine.scale[c] + affine.shift[c] > A(0) ? g : A(0);
+      const A g = before<kActivation>(value * affine.scale[c] + affine.shift[c], widen(from[c]));
       narrow(g * affine.scale[c] - (value - mean[c]) * slope[c] - level[c], to + c);
     }
   }
@@ -151,9 +172,8 @@ inline void input_back_as(const T* dy, const T* x, T* dx, int64_t rows, int64_t 
 
 template <typename T, typename A>
 void input_back(const T* dy, const T* x, T* dx, int64_t rows, int64_t channels, Affine<A> affine, const A* mean, const A* slope,
-                const A* level, bool rectified) {
-  rectified ? input_back_as<true>(dy, x, dx, rows, channels, affine, mean, slope, level)
-            : input_back_as<false>(dy, x, dx, rows, channels, affine, mean, slope, level);
+                const A* level, Activation activation) {
+  with_constant(activation, [=](auto as) { input_back_as<decltype(as)::kValue>(dy, x, dx, rows, channels, affine, mean, slope, level); });
 }
 
 // Compares the bits of |x| as integers: their order is that of |x|, with NaN as the largest.

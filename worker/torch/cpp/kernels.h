@@ -14,6 +14,8 @@ struct BFloat16 {
   uint16_t bits;
 };
 
+enum class Activation : uint8_t { kNone, kRelu, kHardSwish };
+
 template <typename A>
 struct Affine {
   const A* scale;
@@ -25,15 +27,15 @@ template <typename T, typename A>
 struct ChannelsLast {
   // sum[c] += Σ(x − around[c]), squares[c] += Σ(x − around[c])².
   void (*moments)(const T* x, int64_t rows, int64_t channels, const A* around, double* sum, double* squares);
-  // y = affine(x) + residual, then a ReLU if `rectified`. `residual` may be null, and y may be x.
-  void (*normalise)(const T* x, const T* residual, T* y, int64_t rows, int64_t channels, Affine<A> affine, bool rectified);
-  // g = dy, or 0 where the ReLU was inactive if `rectified`: where y ≤ 0, or affine(x) ≤ 0 if y is null.
+  // y = affine(x) + residual, then the activation. `residual` may be null, and y may be x.
+  void (*normalise)(const T* x, const T* residual, T* y, int64_t rows, int64_t channels, Affine<A> affine, Activation activation);
+  // g = dy times the activation's slope at affine(x). If y is not null, it is the result of a ReLU, and gives the slope.
   // sum[c] += Σg, along[c] += Σg·(x − mean[c]). Stores g only if y is not null.
   void (*sums_back)(const T* dy, const T* y, const T* x, T* g, int64_t rows, int64_t channels, Affine<A> affine, const A* mean,
-                    bool rectified, double* sum, double* along);
+                    Activation activation, double* sum, double* along);
   // dx = g·scale − (x − mean)·slope − level, for each channel. g is that of `sums_back` for a null y.
   void (*input_back)(const T* dy, const T* x, T* dx, int64_t rows, int64_t channels, Affine<A> affine, const A* mean, const A* slope,
-                     const A* level, bool rectified);
+                     const A* level, Activation activation);
 };
 
 template <typename A>

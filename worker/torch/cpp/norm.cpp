@@ -1,4 +1,4 @@
-// Batch normalisation fused with the residual addition and ReLU that follow it.
+// Batch normalisation fused with the residual addition and the activation that follow it.
 //
 // The entries check their tensors and decide who computes: cpu_norm.h or gpu_norm.h where they serve, and otherwise
 // libtorch's operations.
@@ -24,9 +24,9 @@ using m2t::gpu::Layer;
 using m2t::gpu::Operation;
 
 Layer checked_layer(Tensor* x, Tensor* weight, Tensor* bias, Tensor* mean, Tensor* variance, double epsilon, Tensor* residual,
-                    uint8_t rectified) {
+                    uint8_t activation) {
   check_layer(*x, *weight, *bias, *mean, *variance, residual);
-  return {*x, *weight, *bias, *mean, *variance, residual ? *residual : Tensor(), epsilon, rectified != 0};
+  return {*x, *weight, *bias, *mean, *variance, residual ? *residual : Tensor(), epsilon, static_cast<m2t::Activation>(activation)};
 }
 
 void find_moments(const Tensor& x, Tensor* mean, Tensor* variance) {
@@ -34,15 +34,15 @@ void find_moments(const Tensor& x, Tensor* mean, Tensor* variance) {
   std::tie(*mean, *variance) = at::batch_norm_update_stats(x, {}, {}, 0.0);
 }
 
-Tensor with_what_follows(Tensor y, const Tensor& residual, bool rectified) {
-  if (residual.defined()) y.add_(residual);
-  return rectified ? y.relu_() : y;
+Tensor with_what_follows(Tensor y, const Layer& of) {
+  if (of.residual.defined()) y.add_(of.residual);
+  return of.activation == m2t::Activation::kHardSwish ? at::hardswish(y) : of.is_rectified() ? y.relu_() : y;
 }
 
 // Without a momentum it normalises by the layer's statistics.
 Tensor by_libtorch(const Layer& of, std::optional<double> momentum) {
   const Tensor y = at::batch_norm(of.x, of.weight, of.bias, of.mean, of.variance, momentum.has_value(), momentum.value_or(0), of.epsilon, true);
-  return with_what_follows(y, of.residual, of.rectified);
+  return with_what_follows(y, of);
 }
 
 Tensor plain_norm(const Layer& of) { return has_loops(of.x) ? m2t::cpu::normalise(of) : by_libtorch(of, std::nullopt); }
@@ -71,11 +71,11 @@ char* m2t_moments(at::Tensor* x, at::Tensor* mean, at::Tensor* variance) {
 
 // Has no backward pass and may overwrite x. `residual` may be null.
 char* m2t_normalise(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Tensor* mean, at::Tensor* variance, double epsilon,
-                    at::Tensor* residual, uint8_t rectified, at::Tensor** out) {
+                    at::Tensor* residual, uint8_t activation, at::Tensor** out) {
   return m2t::guarded([&] {
     at::NoGradGuard no_gradient;
     RECORD_FUNCTION("m2t::normalise", c10::ArrayRef<const c10::IValue>{});
-    const Layer layer = checked_layer(x, weight, bias, mean, variance, epsilon, residual, rectified);
+    const Layer layer = checked_layer(x, weight, bias, mean, variance, epsilon, residual, activation);
     *out = new Tensor(serves(Operation::kNormalise, layer) ? m2t::gpu::normalise(layer) : plain_norm(layer));
   });
 }
@@ -83,12 +83,12 @@ char* m2t_normalise(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Ten
 // As m2t_normalise, after it has added shares of the batch's moments to `mean` and `variance`, which it may overwrite.
 // Replaces `batch_mean` and `batch_variance` as m2t_moments does.
 char* m2t_blended_norm(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Tensor* mean, at::Tensor* variance, double mean_share,
-                       double variance_share, double epsilon, at::Tensor* residual, uint8_t rectified, at::Tensor* batch_mean,
+                       double variance_share, double epsilon, at::Tensor* residual, uint8_t activation, at::Tensor* batch_mean,
                        at::Tensor* batch_variance, at::Tensor** out) {
   return m2t::guarded([&] {
     at::NoGradGuard no_gradient;
     RECORD_FUNCTION("m2t::blended_norm", c10::ArrayRef<const c10::IValue>{});
-    const Layer layer = checked_layer(x, weight, bias, mean, variance, epsilon, residual, rectified);
+    const Layer layer = checked_layer(x, weight, bias, mean, variance, epsilon, residual, activation);
     check_values_a_channel(*x, 1);
     if (serves(Operation::kBlendedNorm, layer)) {
       *out = new Tensor(m2t::gpu::blended_norm(layer, {mean_share, variance_share}, batch_mean, batch_variance));
@@ -102,10 +102,10 @@ char* m2t_blended_norm(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::
 }
 
 char* m2t_batch_norm(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Tensor* running_mean, at::Tensor* running_variance,
-                     double momentum, double epsilon, at::Tensor* residual, uint8_t rectified, at::Tensor** out) {
+                     double momentum, double epsilon, at::Tensor* residual, uint8_t activation, at::Tensor** out) {
   return m2t::guarded([&] {
     RECORD_FUNCTION("m2t::batch_norm", c10::ArrayRef<const c10::IValue>{});
-    const Layer layer = checked_layer(x, weight, bias, running_mean, running_variance, epsilon, residual, rectified);
+    const Layer layer = checked_layer(x, weight, bias, running_mean, running_variance, epsilon, residual, activation);
     // The unbiased variance divides by one less.
     check_values_a_channel(*x, 2);
     *out = new Tensor(serves(Operation::kBatchNorm, layer) ? m2t::gpu::batch_norm(layer, momentum) : trainable_norm(layer, momentum));
@@ -114,10 +114,10 @@ char* m2t_batch_norm(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Te
 
 // As m2t_normalise, with a backward pass.
 char* m2t_fixed_norm(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Tensor* mean, at::Tensor* variance, double epsilon,
-                     at::Tensor* residual, uint8_t rectified, at::Tensor** out) {
+                     at::Tensor* residual, uint8_t activation, at::Tensor** out) {
   return m2t::guarded([&] {
     RECORD_FUNCTION("m2t::fixed_norm", c10::ArrayRef<const c10::IValue>{});
-    const Layer layer = checked_layer(x, weight, bias, mean, variance, epsilon, residual, rectified);
+    const Layer layer = checked_layer(x, weight, bias, mean, variance, epsilon, residual, activation);
     *out = new Tensor(serves(Operation::kFixedNorm, layer) ? m2t::gpu::fixed_norm(layer) : trainable_norm(layer, std::nullopt));
   });
 }

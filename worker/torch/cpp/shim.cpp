@@ -2,6 +2,7 @@
 #include "arithmetic.cpp"
 #include "autograd.cpp"
 #include "chunks.cpp"
+#include "cpu_convolution.cpp"
 #include "cpu_norm.cpp"
 #include "exit.cpp"
 #include "facts.cpp"

@@ -1,4 +1,4 @@
-//! Batch normalisation fused with the residual addition and ReLU that follow it, to save passes over memory.
+//! Batch normalisation fused with the residual addition and the activation that follow it, to save passes over memory.
 //!
 //! CPU tensors use the loops of `cpp/cpu_norm.cpp`, which work channels last and give equal bits for any number
 //! of threads. GPUs use libtorch's operations, until [`selection`] has found [`kernels`] right and faster.
@@ -46,15 +46,21 @@ pub enum Epilogue<'a> {
     Relu,
     /// Adds this tensor, which has the shape and kind of the activations, then applies a ReLU.
     AddRelu(&'a Tensor),
+    /// Adds such a tensor.
+    Add(&'a Tensor),
+    /// The kernels of GPUs lack it, and leave the whole norm to libtorch.
+    HardSwish,
 }
 
 impl Epilogue<'_> {
-    /// Returns the residual or null, and whether a ReLU follows. The shim only reads the residual.
+    /// Returns the residual or null, and the `Activation` of `cpp/kernels.h`. The shim only reads the residual.
     fn raw(self) -> (*const torch_sys::C_tensor, u8) {
         match self {
             Self::Nothing => (ptr::null(), 0),
             Self::Relu => (ptr::null(), 1),
             Self::AddRelu(residual) => (residual.as_ptr(), 1),
+            Self::Add(residual) => (residual.as_ptr(), 0),
+            Self::HardSwish => (ptr::null(), 2),
         }
     }
 }
@@ -76,7 +82,7 @@ pub fn normalise(
     epsilon: f64,
     epilogue: Epilogue<'_>,
 ) -> Result<Tensor, TorchError> {
-    let (residual, rectified) = epilogue.raw();
+    let (residual, activation) = epilogue.raw();
     let mut out = ptr::null_mut();
     // SAFETY: all pointers are to live tensors or null, and the shim keeps none. `x` is owned, so it may be
     // overwritten. The shim checks the shapes. On success `out` is a new tensor without another owner.
@@ -89,7 +95,7 @@ pub fn normalise(
             by.variance.as_ptr().cast_mut(),
             epsilon,
             residual,
-            rectified,
+            activation,
             &raw mut out,
         ))?;
         Ok(Tensor::from_ptr(out))
@@ -104,7 +110,7 @@ pub fn blended_norm(
     epsilon: f64,
     epilogue: Epilogue<'_>,
 ) -> Result<(Tensor, [Tensor; 2]), TorchError> {
-    let (residual, rectified) = epilogue.raw();
+    let (residual, activation) = epilogue.raw();
     let [mut mean, mut variance] = blend.base;
     let mut moments = [Tensor::new(), Tensor::new()];
     let mut out = ptr::null_mut();
@@ -121,7 +127,7 @@ pub fn blended_norm(
             blend.variance_share,
             epsilon,
             residual,
-            rectified,
+            activation,
             moments[0].as_mut_ptr(),
             moments[1].as_mut_ptr(),
             &raw mut out,
@@ -139,7 +145,7 @@ pub fn batch_norm(
     (momentum, epsilon): (f64, f64),
     epilogue: Epilogue<'_>,
 ) -> Result<Tensor, TorchError> {
-    let (residual, rectified) = epilogue.raw();
+    let (residual, activation) = epilogue.raw();
     let mut out = ptr::null_mut();
     // SAFETY: all pointers are to live tensors or null, and the shim counts its references for the backward
     // pass. It checks the shapes. On success `out` is a new tensor without another owner.
@@ -153,7 +159,7 @@ pub fn batch_norm(
             momentum,
             epsilon,
             residual,
-            rectified,
+            activation,
             &raw mut out,
         ))?;
         Ok(Tensor::from_ptr(out))
@@ -168,7 +174,7 @@ pub fn fixed_norm(
     epsilon: f64,
     epilogue: Epilogue<'_>,
 ) -> Result<Tensor, TorchError> {
-    let (residual, rectified) = epilogue.raw();
+    let (residual, activation) = epilogue.raw();
     let mut out = ptr::null_mut();
     // SAFETY: all pointers are to live tensors or null, and the shim counts its references for the backward
     // pass. It checks the shapes. On success `out` is a new tensor without another owner.
@@ -181,7 +187,7 @@ pub fn fixed_norm(
             by.variance.as_ptr(),
             epsilon,
             residual,
-            rectified,
+            activation,
             &raw mut out,
         ))?;
         Ok(Tensor::from_ptr(out))

@@ -103,7 +103,7 @@ unsafe extern "C" {
         variance: *mut C_tensor,
         epsilon: f64,
         residual: *const C_tensor,
-        rectified: u8,
+        activation: u8,
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
     pub(crate) fn m2t_blended_norm(
@@ -116,7 +116,7 @@ unsafe extern "C" {
         variance_share: f64,
         epsilon: f64,
         residual: *const C_tensor,
-        rectified: u8,
+        activation: u8,
         batch_mean: *mut C_tensor,
         batch_variance: *mut C_tensor,
         out: *mut *mut C_tensor,
@@ -130,7 +130,7 @@ unsafe extern "C" {
         momentum: f64,
         epsilon: f64,
         residual: *const C_tensor,
-        rectified: u8,
+        activation: u8,
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
     pub(crate) fn m2t_fixed_norm(
@@ -141,7 +141,7 @@ unsafe extern "C" {
         variance: *const C_tensor,
         epsilon: f64,
         residual: *const C_tensor,
-        rectified: u8,
+        activation: u8,
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
     pub(crate) fn m2t_fork(y: *const C_tensor, second: *mut C_tensor) -> *mut c_char;
@@ -151,6 +151,14 @@ unsafe extern "C" {
         launch: unsafe extern "C" fn(*const c_void, *const RawLaunch, *mut u8, usize) -> c_int,
         module: *const c_void,
     );
+
+    pub(crate) fn m2t_convolve(
+        x: *const C_tensor,
+        weight: *const C_tensor,
+        stride: i64,
+        method: u8,
+        y: *mut C_tensor,
+    ) -> *mut c_char;
 
     pub(crate) fn m2t_largest(x: *const C_tensor, out: *mut f64) -> *mut c_char;
     pub(crate) fn m2t_square(x: *const C_tensor, out: *mut f64) -> *mut c_char;

@@ -41,7 +41,7 @@ fn main() -> Result<()> {
     let (manifest, snapshot) = checkpoint::read(&checkpoint::find(&options.run))?;
     let recipe = manifest.recipe;
     let state = State::restored(&recipe, &snapshot)?;
-    let network = Network::new(&recipe.model);
+    let network = Network::new(&recipe);
     let [earlier, views] = two_batches(&recipe, &options.data)?;
 
     let _no_gradients = tch::no_grad_guard();

@@ -13,7 +13,7 @@ mod product;
 pub mod view;
 pub mod vit;
 
-use m2t_common::recipe::{EncoderStatistics, Model, Recipe};
+use m2t_common::recipe::{CpuKernels, EncoderStatistics, Model, Recipe};
 use m2t_weights::layout::{LayoutPrefix, ParameterLayout};
 use tch::Tensor;
 use tch::kind::Element;
@@ -38,9 +38,13 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn new(model: &Model) -> Self {
+    pub fn new(recipe: &Recipe) -> Self {
+        Self::of(&recipe.model, recipe.training.cpu_kernels)
+    }
+
+    fn of(model: &Model, kernels: CpuKernels) -> Self {
         let mut layout = ParameterLayout::default();
-        let encoder = Encoder::new(model, &mut layout);
+        let encoder = Encoder::new(&model.layers(), kernels, &mut layout);
         let encoder_extent = layout.prefix();
         let [hidden, low] = [model.hidden_dim, model.low_dim].map(i64::from);
         let width = model.feature_width();
@@ -115,13 +119,14 @@ mod tests {
     use super::*;
 
     fn published(arch: Arch) -> Network {
-        Network::new(&Model {
+        let model = Model {
             arch,
             channels: 64,
             stem: Stem::Imagenet,
             hidden_dim: 4096,
             low_dim: 256,
-        })
+        };
+        Network::of(&model, CpuKernels::Libtorch)
     }
 
     fn n_elements(network: &Network, n_parameters: usize) -> i64 {

@@ -50,7 +50,7 @@ impl State {
         let options = (kind(recipe), Device::Cpu);
         let flat = initial::parameters(&spec.layout, recipe.training.seed, options);
         if recipe.training.initial_blocks == InitialBlocks::Identity && recipe.training.linear.is_none() {
-            initial::zero_branches(&Network::new(&recipe.model), &flat);
+            initial::zero_branches(&Network::new(recipe), &flat);
         }
         Self::from_parameters(recipe, &spec, ranks, &flat.to_device(device))
     }
@@ -229,7 +229,7 @@ pub fn spec(recipe: &Recipe) -> StateSpec {
     let nothing = ParameterLayout::default().prefix();
     match &recipe.training.linear {
         None => {
-            let network = Network::new(&recipe.model);
+            let network = Network::new(recipe);
             StateSpec {
                 layout: match recipe.training.distill {
                     Some(_) => network.without_predictor,

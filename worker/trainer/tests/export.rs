@@ -154,7 +154,7 @@ fn features(recipe: &Recipe, weights: &[Tensor], statistics: &Statistics, images
             .map(|weight| weight.to_kind(Kind::Double))
             .collect();
         let mut norm = FrozenNorm { statistics };
-        Network::new(&recipe.model).features(&images.to_kind(Kind::Double), &weights, &mut norm)
+        Network::new(recipe).features(&images.to_kind(Kind::Double), &weights, &mut norm)
     })
 }
 

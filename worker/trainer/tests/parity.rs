@@ -26,9 +26,16 @@ use std::path::{Path, PathBuf};
 use case::Case;
 use device::{Outcome, Ways};
 use libtest_mimic::{Arguments, Failed, Trial};
-use m2t_common::recipe::{Dtype, Reduction};
+use m2t_common::recipe::{CpuKernels, Dtype, Reduction};
 use variants::Variants;
 
+/// They have both kinds of block, and the published width as well as a small one.
+const WITH_OWN_KERNELS: [&str; 4] = [
+    "resnet18_sgd_1rank",
+    "resnet50_lars_2ranks_global",
+    "warm_sgd_3ranks_global",
+    "byol_lars_2ranks_local",
+];
 const TOLERANCE: f64 = 1e-6;
 const TOLERANCE_OF_FLOAT32: f64 = 1e-3;
 const TOLERANCE_OF_BFLOAT16: f64 = 3e-2;
@@ -56,6 +63,12 @@ fn trials() -> Vec<Trial> {
             .into_owned();
         // The small cases have every kind of placement and sum, one of them at the published width.
         let has_float_sum = !Case::read(&path).is_large() || Variants::asked_for().takes(number, 4);
+        if WITH_OWN_KERNELS.contains(&name.as_str()) {
+            let path = path.clone();
+            trials.push(Trial::test(format!("{name}::own_kernels"), move || {
+                own_kernels(&path)
+            }));
+        }
         let (exact, float, single, mixed) = (path.clone(), path.clone(), path.clone(), path);
         trials.push(Trial::test(format!("{name}::float64"), move || float64(&exact)));
         if has_float_sum {
@@ -113,6 +126,7 @@ fn float64(path: &Path) -> Result<(), Failed> {
     let settings = device::Settings {
         dtype: Dtype::Float64,
         reduction: Reduction::Exact,
+        kernels: CpuKernels::Libtorch,
         n_steps: case.steps(),
     };
     let mut digests = Vec::new();
@@ -127,11 +141,25 @@ fn float64(path: &Path) -> Result<(), Failed> {
     Ok(())
 }
 
+/// Its last placement has several devices wherever the case has several ranks.
+fn own_kernels(path: &Path) -> Result<(), Failed> {
+    let case = Case::read(path);
+    let settings = device::Settings {
+        dtype: Dtype::Float64,
+        reduction: Reduction::Exact,
+        kernels: CpuKernels::M2t,
+        n_steps: case.steps(),
+    };
+    let way = Ways::of(case.ranks()).pop().unwrap();
+    print_and_check(&case, way.name(), &device::run(path, settings, &way), TOLERANCE)
+}
+
 fn float_sum(path: &Path) -> Result<(), Failed> {
     let case = Case::read(path);
     let settings = device::Settings {
         dtype: Dtype::Float64,
         reduction: Reduction::Float,
+        kernels: CpuKernels::Libtorch,
         n_steps: case.steps(),
     };
     for way in placements(&case) {
@@ -145,6 +173,7 @@ fn float32(path: &Path) -> Result<(), Failed> {
     let settings = device::Settings {
         dtype: Dtype::Float32,
         reduction: Reduction::Exact,
+        kernels: CpuKernels::Libtorch,
         n_steps: 1,
     };
     let outcome = device::run(path, settings, &Ways::of(case.ranks())[0]);
@@ -156,6 +185,7 @@ fn bfloat16(path: &Path) -> Result<(), Failed> {
     let settings = device::Settings {
         dtype: Dtype::Bfloat16,
         reduction: Reduction::Exact,
+        kernels: CpuKernels::Libtorch,
         n_steps: 1,
     };
     let mut digests = Vec::new();

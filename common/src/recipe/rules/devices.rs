@@ -1,4 +1,4 @@
-//! `dtype`, `reduction`, `run.mixed_arithmetic`, and the threads of trainers and loaders.
+//! `dtype`, `cpu_kernels`, `reduction`, `run.mixed_arithmetic`, and the threads of trainers and loaders.
 
 use crate::recipe::draft::Draft;
 
@@ -16,6 +16,9 @@ fn choose_arithmetic(draft: &mut Draft<'_>) -> Option<()> {
         "float32"
     };
     draft.choose("dtype", dtype, "for the devices' instructions");
+    if !processor.is_gpu() {
+        draft.choose("cpu_kernels", "m2t", "they are faster");
+    }
     if processor.is_gpu() && draft.get("run.deterministic") != Some(true) {
         draft.choose("reduction", "float", "exact sums gain GPUs no equal bits");
     }

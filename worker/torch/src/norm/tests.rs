@@ -41,7 +41,7 @@ impl Way {
             &[2, 8, 150, 160],
         ] {
             for (kind, within) in [(Kind::Double, 1e-11), (Kind::Float, 2e-5), (Kind::BFloat16, 0.02)] {
-                for then in ["nothing", "relu", "add"] {
+                for then in ["nothing", "relu", "add", "add and relu", "hardswish"] {
                     let shape = shape.to_vec();
                     all.push(Self {
                         shape,
@@ -92,6 +92,8 @@ fn then<'a>(name: &str, residual: &'a Tensor) -> Epilogue<'a> {
     match name {
         "nothing" => Epilogue::Nothing,
         "relu" => Epilogue::Relu,
+        "add" => Epilogue::Add(residual),
+        "hardswish" => Epilogue::HardSwish,
         _ => Epilogue::AddRelu(residual),
     }
 }
@@ -100,6 +102,8 @@ fn what_follows(y: Tensor, name: &str, residual: &Tensor) -> Tensor {
     match name {
         "nothing" => y,
         "relu" => y.relu(),
+        "add" => y + residual,
+        "hardswish" => y.hardswish(),
         _ => (y + residual).relu(),
     }
 }
@@ -167,7 +171,7 @@ fn there_and_back_it_is_libtorchs() {
         way.check(&rx.grad(), &x.grad(), "the gradient of x");
         way.check(&rw.grad(), &weight.grad(), "the gradient of the weight");
         way.check(&rb.grad(), &bias.grad(), "the gradient of the bias");
-        if way.then == "add" {
+        if way.then.starts_with("add") {
             way.check(&rr.grad(), &residual.grad(), "the gradient of the residual");
         }
     }
@@ -292,7 +296,12 @@ fn every_instruction_set_passes() {
     for set in instruction_sets() {
         let program = std::env::current_exe().unwrap();
         let output = Command::new(program)
-            .args(["norm::tests", "flat::tests", "--test-threads=1"])
+            .args([
+                "norm::tests",
+                "flat::tests",
+                "convolution::tests::each_method",
+                "--test-threads=1",
+            ])
             .envs([("ATEN_CPU_CAPABILITY", set), (INNER, "1")])
             .output()
             .unwrap();

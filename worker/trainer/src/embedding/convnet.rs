@@ -23,7 +23,7 @@ pub struct FrozenConvnet {
 impl FrozenConvnet {
     /// Returns the encoder of `state`. It shares the state's memory, so it must not outlive the next step.
     pub fn of(recipe: &Recipe, state: &State, side: EncoderKind, history: &StatisticsSet) -> Self {
-        let network = Network::new(&recipe.model);
+        let network = Network::new(recipe);
         let (parameters, statistics) = match side {
             EncoderKind::Student => (&state.student, &history.student),
             EncoderKind::Teacher | EncoderKind::Random | EncoderKind::Untouched | EncoderKind::Frozen => {

@@ -2,6 +2,7 @@
 
 use m2t_common::Recipe;
 use m2t_common::evaluation::EncoderKind;
+use m2t_common::recipe::CpuKernels;
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
 use m2t_weights::import::vit::Vit;
@@ -31,7 +32,7 @@ pub struct Encoder {
 #[derive(Debug)]
 pub(super) enum FixedNetwork {
     Convnet(Box<FrozenConvnet>),
-    Vit(Box<Vit<Tensor>>),
+    Vit(Box<Vit<Tensor>>, CpuKernels),
     /// The pixels are the features.
     Pixels,
 }
@@ -49,7 +50,7 @@ impl Encoder {
     pub fn shape(&self) -> (i64, Kind) {
         match &self.network {
             FixedNetwork::Convnet(convnet) => convnet.shape(),
-            FixedNetwork::Vit(vit) => (vit::width(vit), vit.class_token.kind()),
+            FixedNetwork::Vit(vit, _) => (vit::width(vit), vit.class_token.kind()),
             FixedNetwork::Pixels => (3 * i64::from(self.view.pixels).pow(2), Kind::Float),
         }
     }
@@ -58,16 +59,31 @@ impl Encoder {
     pub fn features(&self, images: &Tensor) -> Tensor {
         match &self.network {
             FixedNetwork::Convnet(convnet) => convnet.features(images),
-            FixedNetwork::Vit(vit) => {
+            FixedNetwork::Vit(vit, kernels) => {
                 let (like, device) = (&vit.class_token, vit.class_token.device());
                 // On a CPU, no bit may depend on the other images. A copy is aligned in memory wherever the image lay, and
                 // some kernels round by that.
-                let batch = if device.is_cuda() { CHUNK as i64 } else { 1 };
+                let batch = if device.is_cuda() {
+                    CHUNK as i64
+                } else {
+                    self.exact_batch()
+                };
                 let batches = images.to_device(device).to_kind(like.kind()).split(batch, 0);
-                let features = batches.iter().map(|batch| vit::features(vit, &batch.copy()));
+                let features = batches
+                    .iter()
+                    .map(|batch| vit::features(vit, &batch.copy(), *kernels));
                 tch::no_grad(|| Tensor::cat(&features.collect::<Vec<_>>(), 0))
             }
             FixedNetwork::Pixels => images.flatten(1, -1),
+        }
+    }
+
+    /// Returns how many images it computes at a time if no bit of one may depend on the others.
+    pub fn exact_batch(&self) -> i64 {
+        match self.network {
+            // So many share the time that it takes to rearrange the weights.
+            FixedNetwork::Vit(_, CpuKernels::M2t) => 8,
+            _ => 1,
         }
     }
 

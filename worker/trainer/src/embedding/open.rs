@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use m2t_common::evaluation::EncoderKind;
 use m2t_common::manifest::Manifest;
-use m2t_common::recipe::Distillation;
+use m2t_common::recipe::{CpuKernels, Distillation};
 use m2t_common::{Rank, Recipe};
 use m2t_data::loader::CenterCrop;
 use m2t_program::log::warn_user;
@@ -119,7 +119,7 @@ impl Encoder {
                 "vit".to_owned()
             }
         };
-        let network = of_model(model.network, choice, Kind::Float)?;
+        let network = of_model(model.network, choice, Kind::Float, CpuKernels::Libtorch)?;
         model.warnings.iter().for_each(|warning| warn_user(warning));
         if choice.pixels.is_none() && !model.states_pixels {
             let pixels = model.view.pixels;
@@ -155,6 +155,11 @@ impl Encoder {
                     ..Choice::default()
                 },
                 kind,
+                if device.is_cuda() {
+                    CpuKernels::Libtorch
+                } else {
+                    run.training.cpu_kernels
+                },
             )?,
             view: CenterCrop {
                 pixels: distill.pixels,
@@ -198,12 +203,20 @@ impl Opened {
     }
 }
 
-fn of_model(network: FrozenNetwork<Tensor>, choice: Choice, kind: Kind) -> anyhow::Result<FixedNetwork> {
+fn of_model(
+    network: FrozenNetwork<Tensor>,
+    choice: Choice,
+    kind: Kind,
+    kernels: CpuKernels,
+) -> anyhow::Result<FixedNetwork> {
     match network {
-        FrozenNetwork::Convnet(recipe, snapshot) => convnet(&recipe, &snapshot, choice, kind),
+        FrozenNetwork::Convnet(mut recipe, snapshot) => {
+            recipe.training.cpu_kernels = kernels;
+            convnet(&recipe, &snapshot, choice, kind)
+        }
         FrozenNetwork::Vit(vit) => Ok(choice
             .side
-            .map_or(FixedNetwork::Pixels, |_| FixedNetwork::Vit(vit))),
+            .map_or(FixedNetwork::Pixels, |_| FixedNetwork::Vit(vit, kernels))),
     }
 }
 

@@ -1,13 +1,13 @@
 //! The encoder: the layers that [`m2t_common::recipe::network`] describes, with their places among the parameters.
 
-use m2t_common::recipe::Model;
+use m2t_common::recipe::CpuKernels;
 use m2t_common::recipe::network::{Activation, ConvShape, Convolution, Layer};
 use m2t_torch::norm::{Epilogue, fork};
 use m2t_weights::layout::{ParameterId, ParameterLayout, ParameterRole};
 use tch::Tensor;
 
 use super::norm::{Norm, Normalise};
-use super::product::{conv2d, linear};
+use super::product::{conv2d, linear, own_conv2d};
 
 /// Maps images [B, 3, H, W] to features [B, d].
 #[derive(Debug)]
@@ -19,7 +19,7 @@ enum Part {
     Convolution(Conv),
     MaxPool,
     /// Leaves [B, C].
-    AveragePool,
+    AveragePool(CpuKernels),
     Residual(Box<Residual>),
     Gate(Encoder),
 }
@@ -30,6 +30,7 @@ struct Conv {
     shape: ConvShape,
     offset: Offset,
     activation: Activation,
+    kernels: CpuKernels,
 }
 
 #[derive(Debug)]
@@ -49,16 +50,12 @@ struct Residual {
 }
 
 impl Encoder {
-    pub fn new(model: &Model, layout: &mut ParameterLayout) -> Self {
-        Self::of(&model.layers(), layout)
-    }
-
-    fn of(layers: &[Layer], layout: &mut ParameterLayout) -> Self {
+    pub fn new(layers: &[Layer], kernels: CpuKernels, layout: &mut ParameterLayout) -> Self {
         let part = |layer: &Layer| match layer {
-            Layer::Convolution(convolution) => Part::Convolution(Conv::new(convolution, layout)),
+            Layer::Convolution(convolution) => Part::Convolution(Conv::new(convolution, kernels, layout)),
             Layer::MaxPool => Part::MaxPool,
-            Layer::AveragePool { .. } => Part::AveragePool,
-            Layer::Gate { layers, .. } => Part::Gate(Self::of(layers, layout)),
+            Layer::AveragePool { .. } => Part::AveragePool(kernels),
+            Layer::Gate { layers, .. } => Part::Gate(Self::new(layers, kernels, layout)),
             Layer::Residual {
                 branch,
                 shortcut,
@@ -69,9 +66,11 @@ impl Encoder {
                     unreachable!("a branch ends with a convolution");
                 };
                 Part::Residual(Box::new(Residual {
-                    first: Self::of(first, layout),
-                    last: Conv::new(last, layout),
-                    shortcut: shortcut.as_ref().map(|shortcut| Conv::new(shortcut, layout)),
+                    first: Self::new(first, kernels, layout),
+                    last: Conv::new(last, kernels, layout),
+                    shortcut: shortcut
+                        .as_ref()
+                        .map(|shortcut| Conv::new(shortcut, kernels, layout)),
                     activation: *activation,
                 }))
             }
@@ -85,7 +84,11 @@ impl Encoder {
             x = match part {
                 Part::Convolution(conv) => conv.forward(&x, weights, norm),
                 Part::MaxPool => x.max_pool2d([3, 3], [2, 2], [1, 1], [1, 1], false),
-                Part::AveragePool => x.mean_dim([2, 3].as_slice(), false, None),
+                // The gradient of a sum is a view, where that of a mean fills as much memory as x.
+                Part::AveragePool(CpuKernels::M2t) if !x.device().is_cuda() => {
+                    x.sum_dim_intlist([2, 3].as_slice(), false, None) / (x.size()[2] * x.size()[3])
+                }
+                Part::AveragePool(_) => x.mean_dim([2, 3].as_slice(), false, None),
                 Part::Residual(block) => block.forward(&x, weights, norm),
                 Part::Gate(gate) => &x * gate.forward(&x, weights, norm).unsqueeze(2).unsqueeze(3),
             };
@@ -107,7 +110,7 @@ impl Encoder {
 }
 
 impl Conv {
-    fn new(convolution: &Convolution, layout: &mut ParameterLayout) -> Self {
+    fn new(convolution: &Convolution, kernels: CpuKernels, layout: &mut ParameterLayout) -> Self {
         let (name, shape) = (&convolution.name.own, convolution.shape);
         let weight = layout.parameter(
             format!("{name}.weight"),
@@ -127,12 +130,20 @@ impl Conv {
             shape,
             offset,
             activation: convolution.activation,
+            kernels,
         }
+    }
+
+    fn uses_own_kernels(&self, x: &Tensor) -> bool {
+        self.kernels == CpuKernels::M2t && !x.device().is_cuda()
     }
 
     fn forward(&self, x: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
         match (&self.offset, self.activation) {
             (Offset::Norm(_), Activation::Relu) => self.with_epilogue(x, weights, norm, Epilogue::Relu),
+            (Offset::Norm(_), Activation::HardSwish) if self.uses_own_kernels(x) => {
+                self.with_epilogue(x, weights, norm, Epilogue::HardSwish)
+            }
             (_, other) => activate(self.with_epilogue(x, weights, norm, Epilogue::Nothing), other),
         }
     }
@@ -147,7 +158,14 @@ impl Conv {
     ) -> Tensor {
         let (weight, ConvShape { stride, kernel, .. }) = (&weights[self.weight.0], self.shape);
         match self.offset {
-            Offset::Norm(own) => own.forward(conv2d(x, weight, stride, kernel / 2), weights, norm, epilogue),
+            Offset::Norm(own) => {
+                let y = self
+                    .uses_own_kernels(x)
+                    .then(|| own_conv2d(x, weight, stride))
+                    .flatten();
+                let y = y.unwrap_or_else(|| conv2d(x, weight, stride, kernel / 2));
+                own.forward(y, weights, norm, epilogue)
+            }
             Offset::Bias(bias) => linear(x, &weight.flatten(1, -1), &weights[bias.0]),
         }
     }
@@ -165,6 +183,10 @@ impl Residual {
             Activation::Relu => self
                 .last
                 .with_epilogue(&y, weights, norm, Epilogue::AddRelu(&shortcut)),
+            Activation::None if self.last.uses_own_kernels(&y) => {
+                self.last
+                    .with_epilogue(&y, weights, norm, Epilogue::Add(&shortcut))
+            }
             other => activate(self.last.forward(&y, weights, norm) + shortcut, other),
         }
     }

@@ -6,10 +6,14 @@
 use std::sync::LazyLock;
 
 use itertools::iproduct;
+use m2t_torch::convolution::{Method, convolve};
 use tch::{Kind, Tensor};
 
 static HAS_AVX512: LazyLock<bool> =
     LazyLock::new(|| m2t_torch::facts::libtorch().instruction_set == "AVX512");
+
+/// With fewer channels, the transforms cost more than they save.
+const LEAST_WINOGRAD_CHANNELS: i64 = 8;
 
 /// A weight with fewer input channels than `x` makes it a grouped convolution.
 pub(super) fn conv2d(x: &Tensor, weight: &Tensor, stride: i64, padding: i64) -> Tensor {
@@ -26,6 +30,33 @@ pub(super) fn conv2d(x: &Tensor, weight: &Tensor, stride: i64, padding: i64) -> 
     let groups = input.size()[1] / weight.size()[1];
     let y = input.conv2d(&weight, None::<Tensor>, [stride; 2], [padding; 2], [1, 1], groups);
     y.to_kind(x.kind())
+}
+
+/// Computes [`conv2d`] on a CPU, padded by half the kernel, unless libtorch is faster.
+pub(super) fn own_conv2d(x: &Tensor, weight: &Tensor, stride: i64) -> Option<Tensor> {
+    let method = fastest_method(x, weight, stride)?;
+    Some(convolve(x, weight, stride, method).expect("the method suits the shapes"))
+}
+
+/// Neither the number of images nor a timing counts, so that an image has the same bits in every batch and on every day.
+fn fastest_method(x: &Tensor, weight: &Tensor, stride: i64) -> Option<Method> {
+    let ([_, channels, height, width], [to, from, kernel, _]) =
+        (x.size4().ok()?.into(), weight.size4().ok()?.into());
+    if x.kind() == Kind::BFloat16 || x.numel() == 0 {
+        return None;
+    }
+    if from < channels {
+        return (from == 1 && to == channels && matches!((kernel, stride), (3 | 5, 1 | 2)))
+            .then_some(Method::Depthwise);
+    }
+    // A tile of 4 × 4 outputs takes 36 multiplications, as many as 4 outputs take directly.
+    let n_tiles = ((height + 3) / 4) * ((width + 3) / 4);
+    if (kernel, stride) == (3, 1) && from >= LEAST_WINOGRAD_CHANNELS && height * width >= 6 * n_tiles {
+        return Some(Method::Winograd);
+    }
+    // That product leaves out the taps that see only padding.
+    let is_one_window = height <= stride && width <= stride;
+    (!is_one_window || !is_faster_as_product(x, weight, stride)).then_some(Method::Direct)
 }
 
 pub(super) fn linear(x: &Tensor, weight: &Tensor, bias: &Tensor) -> Tensor {
@@ -116,6 +147,32 @@ mod tests {
                 assert!(
                     found.allclose(expected, 0.0, 1e-12, false),
                     "{stride} {height} {width}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn the_shape_alone_chooses_the_method() {
+        use Method::{Depthwise, Direct, Winograd};
+        for (channels, side, weight, stride, expected) in [
+            (64, 32, [64, 64, 3, 3], 1, Some(Winograd)),
+            (512, 3, [512, 512, 3, 3], 1, Some(Winograd)),
+            (512, 2, [512, 512, 3, 3], 1, Some(Direct)),
+            (512, 1, [512, 512, 3, 3], 1, None),
+            (64, 32, [128, 64, 3, 3], 2, Some(Direct)),
+            (3, 32, [64, 3, 3, 3], 1, Some(Direct)),
+            (72, 8, [72, 1, 5, 5], 2, Some(Depthwise)),
+            (72, 8, [72, 1, 7, 7], 1, None),
+            (72, 8, [72, 2, 3, 3], 1, None),
+        ] {
+            for (n, kind) in iproduct!([1, 9], [Kind::Float, Kind::Double, Kind::BFloat16]) {
+                let [x, weight] =
+                    [[n, channels, side, side], weight].map(|size| Tensor::empty(size, (kind, Device::Cpu)));
+                assert_eq!(
+                    fastest_method(&x, &weight, stride),
+                    expected.filter(|_| kind != Kind::BFloat16),
+                    "{x:?} {weight:?}"
                 );
             }
         }

@@ -1,5 +1,7 @@
 //! The forward pass of a frozen vision transformer, as transformers computes it. Shapes: B images, T tokens, D channels.
 
+use m2t_common::recipe::CpuKernels;
+use m2t_torch::convolution::{Method, convolve};
 use m2t_weights::import::vit::{Activation, Block, Branch, Layer, Positions, Resizing, Vit};
 use tch::Tensor;
 
@@ -13,9 +15,11 @@ pub fn patch_pixels(vit: &Vit<Tensor>) -> i64 {
     vit.patches.weight.size()[2]
 }
 
-/// Returns the class token after the last norm, [B, D], of square images [B, 3, H, W].
-pub fn features(vit: &Vit<Tensor>, images: &Tensor) -> Tensor {
-    let mut tokens = embed(vit, images);
+/// Returns the class token after the last norm, [B, D], of square images [B, 3, H, W]. m2t's own kernels need a CPU,
+/// and with them no bit of an image's features depends on the other images.
+pub fn features(vit: &Vit<Tensor>, images: &Tensor, kernels: CpuKernels) -> Tensor {
+    let products = Products(kernels);
+    let mut tokens = embed(vit, images, products);
     let rotation = Rotation::of(vit, &tokens, images.size()[2] / patch_pixels(vit));
     for (number, block) in (1..).zip(&vit.blocks) {
         // Of the last block's results, only the class token is read.
@@ -24,16 +28,27 @@ pub fn features(vit: &Vit<Tensor>, images: &Tensor) -> Tensor {
         } else {
             tokens.size()[1]
         };
-        tokens = forward(vit, block, &tokens, rotation.as_ref(), n_wanted);
+        let queries = Queries {
+            rotation: rotation.as_ref(),
+            n_wanted,
+        };
+        tokens = mix(
+            vit,
+            block,
+            &attend(vit, block, &tokens, queries, products),
+            products,
+        );
         crate::progress::made();
     }
     normalise(vit, &vit.norm, &tokens.select(1, 0))
 }
 
 /// Returns the class token, the registers and the patches, [B, T, D].
-fn embed(vit: &Vit<Tensor>, images: &Tensor) -> Tensor {
+fn embed(vit: &Vit<Tensor>, images: &Tensor, products: Products) -> Tensor {
     let Layer { weight, bias } = &vit.patches;
-    let patches = images.conv2d(weight, bias.as_ref(), [patch_pixels(vit); 2], [0, 0], [1, 1], 1);
+    let patches = products.by_image([images], |[images]| {
+        images.conv2d(weight, bias.as_ref(), [patch_pixels(vit); 2], [0, 0], [1, 1], 1)
+    });
     let (n_images, grid) = (patches.size()[0], patches.size()[2]);
     let for_each_image = |tokens: &Tensor| tokens.expand([n_images, -1, -1], false);
     let (class_token, patches) = match &vit.positions {
@@ -103,61 +118,124 @@ impl Rotation {
     }
 }
 
-/// Returns the first `n_wanted` tokens after a block.
-fn forward(
+/// The first tokens, whose results are wanted.
+#[derive(Clone, Copy)]
+struct Queries<'a> {
+    rotation: Option<&'a Rotation>,
+    n_wanted: i64,
+}
+
+/// Returns the wanted tokens after a block's attention.
+fn attend(
     vit: &Vit<Tensor>,
     block: &Block<Tensor>,
     tokens: &Tensor,
-    rotation: Option<&Rotation>,
-    n_wanted: i64,
+    queries: Queries<'_>,
+    products: Products,
 ) -> Tensor {
+    let Queries { rotation, n_wanted } = queries;
     let normalised = normalise(vit, &block.attention.norm, tokens);
     let [query, key, value] = &block.projections;
-    // [B, heads, T, D / heads].
-    let heads = |layer, x: &Tensor| {
-        linear(layer, x)
-            .unflatten(2, [i64::from(vit.n_heads), -1])
-            .transpose(1, 2)
-    };
-    let rotated = |x: Tensor| rotation.map_or_else(|| x.shallow_clone(), |rotation| rotation.apply(&x));
-    let attended = Tensor::scaled_dot_product_attention(
-        &rotated(heads(query, &normalised.narrow(1, 0, n_wanted))),
-        &rotated(heads(key, &normalised)),
-        &heads(value, &normalised),
-        None::<Tensor>,
-        0.0,
-        false,
-        None,
-        false,
-    );
-    let attended = attended.transpose(1, 2).flatten(2, -1);
-    let tokens = add(&block.attention, &attended, &tokens.narrow(1, 0, n_wanted));
-    let hidden = linear(&block.hidden, &normalise(vit, &block.mlp.norm, &tokens));
-    let activated = |x: &Tensor| match vit.activation {
-        Activation::Gelu => x.gelu("none"),
-        Activation::Silu => x.silu(),
-    };
-    let hidden = if block.is_gated {
-        let halves = hidden.chunk(2, -1);
-        activated(&halves[0]) * &halves[1]
-    } else {
-        activated(&hidden)
-    };
-    add(&block.mlp, &hidden, &tokens)
+    let query = products.linear(query, &normalised.narrow(1, 0, n_wanted));
+    let [key, value] = [key, value].map(|layer| products.linear(layer, &normalised));
+    let attended = products.by_image([&query, &key, &value], |all| {
+        // [B, heads, T, D / heads].
+        let [query, key, value] = all.map(|x| x.unflatten(2, [i64::from(vit.n_heads), -1]).transpose(1, 2));
+        let [query, key] =
+            [query, key].map(|x| rotation.map_or_else(|| x.shallow_clone(), |rotation| rotation.apply(&x)));
+        let attended = Tensor::scaled_dot_product_attention(
+            &query,
+            &key,
+            &value,
+            None::<Tensor>,
+            0.0,
+            false,
+            None,
+            false,
+        );
+        attended.transpose(1, 2).flatten(2, -1)
+    });
+    products.add(&block.attention, &attended, &tokens.narrow(1, 0, n_wanted))
 }
 
-/// Ends a branch whose last layer gets `x`.
-fn add(branch: &Branch<Tensor>, x: &Tensor, shortcut: &Tensor) -> Tensor {
-    let mut sum = linear(&branch.output, x);
-    if let Some(scale) = &branch.scale {
-        sum *= scale;
+/// Returns the tokens after a block's MLP.
+fn mix(vit: &Vit<Tensor>, block: &Block<Tensor>, tokens: &Tensor, products: Products) -> Tensor {
+    let hidden = products.linear(&block.hidden, &normalise(vit, &block.mlp.norm, tokens));
+    let halves = hidden.chunk(if block.is_gated { 2 } else { 1 }, -1);
+    let hidden = match (&halves[..], vit.activation) {
+        ([gate, values], Activation::Gelu) => products.by_image([gate], |[x]| x.gelu("none")) * values,
+        ([gate, values], Activation::Silu) => products.by_image([gate], |[x]| x.silu()) * values,
+        (_, activation) => {
+            // The elements that fill no vector are rounded differently, so each image is activated alone.
+            for mut part in products.parts(&hidden) {
+                let _ = match activation {
+                    Activation::Gelu => part.gelu_("none"),
+                    Activation::Silu => part.silu_(),
+                };
+            }
+            hidden
+        }
+    };
+    products.add(&block.mlp, &hidden, tokens)
+}
+
+/// Who multiplies. m2t's kernels take all images at once, and libtorch then gets one image at a time for the rest.
+#[derive(Clone, Copy)]
+struct Products(CpuKernels);
+
+impl Products {
+    /// `x` is [B, T, D].
+    fn linear(self, layer: &Layer<Tensor>, x: &Tensor) -> Tensor {
+        if self.0 == CpuKernels::Libtorch {
+            return x.linear(&layer.weight, layer.bias.as_ref());
+        }
+        let [pixels, weight] =
+            [x.flatten(0, 1), layer.weight.shallow_clone()].map(|rows| rows.unsqueeze(2).unsqueeze(3));
+        let y = convolve(&pixels, &weight, 1, Method::Direct).expect("a layer has the width of its input");
+        let mut y = y.view([x.size()[0], x.size()[1], -1]);
+        if let Some(bias) = &layer.bias {
+            y += bias;
+        }
+        y
     }
-    sum += shortcut;
-    sum
-}
 
-fn linear(layer: &Layer<Tensor>, x: &Tensor) -> Tensor {
-    x.linear(&layer.weight, layer.bias.as_ref())
+    /// Ends a branch whose last layer gets `x`.
+    fn add(self, branch: &Branch<Tensor>, x: &Tensor, shortcut: &Tensor) -> Tensor {
+        let mut sum = self.linear(&branch.output, x);
+        if let Some(scale) = &branch.scale {
+            sum *= scale;
+        }
+        sum += shortcut;
+        sum
+    }
+
+    /// Returns views of the parts of a batch that libtorch gets at a time.
+    fn parts(self, x: &Tensor) -> Vec<Tensor> {
+        match self.0 {
+            CpuKernels::Libtorch => vec![x.shallow_clone()],
+            CpuKernels::M2t => x.split(1, 0),
+        }
+    }
+
+    fn by_image<const N: usize>(
+        self,
+        inputs: [&Tensor; N],
+        compute: impl Fn([Tensor; N]) -> Tensor,
+    ) -> Tensor {
+        if self.0 == CpuKernels::Libtorch {
+            return compute(inputs.map(Tensor::shallow_clone));
+        }
+        // Some kernels round by where in a cache line their input begins.
+        let aligned = |part: Tensor| {
+            if part.data_ptr().addr().is_multiple_of(64) {
+                part
+            } else {
+                part.copy()
+            }
+        };
+        let of_image = |image| compute(inputs.map(|x| aligned(x.narrow(0, image, 1))));
+        Tensor::cat(&Vec::from_iter((0..inputs[0].size()[0]).map(of_image)), 0)
+    }
 }
 
 fn normalise(vit: &Vit<Tensor>, norm: &Layer<Tensor>, x: &Tensor) -> Tensor {

@@ -131,7 +131,7 @@ mod tests {
             let found = encoder(&matched, side, rank).features(&others);
             assert!(error(&found, &untouched.features(&others)) < 1e-5, "{side:?}");
         }
-        let network = crate::model::Network::new(&recipe.model);
+        let network = crate::model::Network::new(&recipe);
         let in_training = |state: &State| {
             let running = &state.statistics.for_rank(Rank(0)).student.map(Tensor::copy);
             let mut norm = crate::model::norm::BatchNorm { running };

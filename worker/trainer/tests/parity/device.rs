@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use m2t_common::Rank;
 use m2t_common::machine_protocol::StopRequest;
-use m2t_common::recipe::{Dtype, Reduction};
+use m2t_common::recipe::{CpuKernels, Dtype, Reduction};
 use m2t_torch::collective::{Collective, Gloo, GlooTimeouts, RendezvousStore, SingleDevice};
 use m2t_torch::norm::kernels::Operation;
 use m2t_trainer::model::Network;
@@ -26,6 +26,7 @@ use crate::case::{Case, worse};
 pub(crate) struct Settings {
     pub dtype: Dtype,
     pub reduction: Reduction,
+    pub kernels: CpuKernels,
     pub n_steps: usize,
 }
 
@@ -169,6 +170,7 @@ pub(crate) fn be_one_of_several(job: &Job) {
 fn train(path: &Path, settings: Settings, ranks: &[Rank], group: &Arc<dyn Collective>) -> Outcome {
     let case = Case::read(path);
     let mut recipe = case.recipe(settings.dtype, settings.reduction);
+    recipe.training.cpu_kernels = settings.kernels;
     recipe.run.deterministic = true;
     let mut norms = FusedNorms::default();
     Hardware::of_tests().configure(&recipe, &mut norms).unwrap();
@@ -177,7 +179,7 @@ fn train(path: &Path, settings: Settings, ranks: &[Rank], group: &Arc<dyn Collec
         norms.used.len(),
         if has_kernels { Operation::ALL.len() } else { 0 }
     );
-    let network = Network::new(&recipe.model);
+    let network = Network::new(&recipe);
     let kind = kind(&recipe);
     let flat = case
         .parameters(&network.layout, kind)

@@ -81,7 +81,7 @@ fn own(folder: &TempDir, state: &State, side: ExportEncoder, i: u64) -> Vec<f32>
         ExportEncoder::Teacher => (&state.teacher.views, &history.teacher),
     };
     let mut norm = FrozenNorm { statistics };
-    let network = Network::new(&manifest.recipe.model);
+    let network = Network::new(&manifest.recipe);
     let features = tch::no_grad(|| network.features(&images, weights, &mut norm));
     Vec::try_from(features.reshape([-1])).unwrap()
 }

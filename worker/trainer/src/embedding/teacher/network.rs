@@ -1,8 +1,8 @@
 //! A teacher that is a network. It has one view of an image, whose features are cached, and computed whenever the caches
-//! lack them. A CPU computes one image at a time, so that no bit depends on which others were missing.
+//! lack them. On a CPU, no bit of them depends on which other images were missing.
 
 use itertools::Itertools;
-use m2t_common::recipe::Distillation;
+use m2t_common::recipe::{CpuKernels, Distillation};
 use m2t_common::sampler::Sample;
 use m2t_common::trainer_protocol::GenerationConfig;
 use m2t_data::loader::CenterCrop;
@@ -47,7 +47,9 @@ impl CachedNetwork {
         let is_exact = !device.is_cuda() || recipe.run.deterministic;
         let uses_tf32 = device.is_cuda() && recipe.run.uses_tf32();
         // Another seed or length has the same features.
-        let arithmetic = format!("{kind:?} {} {threads}", device.is_cuda());
+        let has_own_kernels = recipe.training.cpu_kernels == CpuKernels::M2t && !device.is_cuda();
+        let kernels = if has_own_kernels { " m2t" } else { "" };
+        let arithmetic = format!("{kind:?} {} {threads}{kernels}", device.is_cuda());
         let name = serde_json::to_string(&(distill, &recipe.images, recipe.measured, arithmetic))?;
         // Machines of all kinds may share a home folder.
         let (libtorch, processor) = (m2t_torch::facts::libtorch(), m2t_system::instruction_set());
@@ -67,7 +69,11 @@ impl CachedNetwork {
                 .map(|settings| FeatureCache::of(settings, &on_machine, train, width, kind)),
         );
         Ok(Self {
-            batch: if is_exact { 1 } else { CHUNK as i64 },
+            batch: if is_exact {
+                encoder.exact_batch()
+            } else {
+                CHUNK as i64
+            },
             index: train.clone(),
             encoder,
             caches,
@@ -185,7 +191,11 @@ impl CachedNetwork {
             // cuDNN tunes itself anew for each size of a batch, so there are few. A copy is aligned in memory wherever the
             // images lay, and some kernels round by that.
             let n = some.size()[0];
-            let n_added = n.unsigned_abs().next_power_of_two() as i64 - n;
+            let n_added = if self.device.is_cuda() {
+                n.unsigned_abs().next_power_of_two() as i64 - n
+            } else {
+                0
+            };
             let padded = Tensor::cat(&[some, &some.narrow(0, 0, n_added)], 0);
             self.encoder.features(&padded).narrow(0, 0, n)
         };

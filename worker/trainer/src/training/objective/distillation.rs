@@ -24,7 +24,7 @@ pub struct Distillation {
 
 impl Distillation {
     pub fn new(recipe: &Recipe) -> Self {
-        let network = Network::new(&recipe.model);
+        let network = Network::new(recipe);
         Self {
             fixed: network.with_fixed_statistics(recipe),
             network,

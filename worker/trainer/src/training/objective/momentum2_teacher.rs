@@ -19,7 +19,7 @@ pub struct Momentum2Teacher {
 
 impl Momentum2Teacher {
     pub fn new(recipe: &Recipe) -> Self {
-        let network = Network::new(&recipe.model);
+        let network = Network::new(recipe);
         Self {
             fixed: network.with_fixed_statistics(recipe),
             network,

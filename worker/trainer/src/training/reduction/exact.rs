@@ -17,6 +17,8 @@ use super::{RankVectors, Summation};
 
 /// Largest exponent of a scale. It keeps the scale and its inverse finite, even for tiny values.
 const MAX_EXPONENT: i32 = 1000;
+/// A CPU without peers sums so many elements at a time, whose integers stay in its cache.
+const PIECE: i64 = 1 << 19;
 const HOSTS_A_RANK: &str = "a device hosts at least one rank";
 
 /// Returns the sum in the kind of the parts.
@@ -43,13 +45,24 @@ pub fn mean(parts: RankVectors<'_>, summation: &Summation, into: &mut Tensor) ->
         .iter()
         .map(|(_, part)| flat::largest(part).map(nan_as_infinity));
     let scale = scales(maxima.collect::<Result<_, _>>()?, summation)?;
-    let mut total = Tensor::empty(into.size(), (Kind::Int64, into.device()));
-    flat::quantise(&parts[0].1, &scale, Accumulation::Replace, &mut total)?;
-    for (_, part) in &parts[1..] {
-        flat::quantise(part, &scale, Accumulation::Add, &mut total)?;
+    let inverse = (&scale * f64::from(summation.world)).reciprocal_();
+    let length = into.size()[0];
+    let is_alone = summation.group.size() == 1 && !into.device().is_cuda();
+    let piece = if is_alone { PIECE } else { length.max(1) };
+    for start in (0..length).step_by(piece as usize) {
+        let cut = |flat: &Tensor| match piece < length {
+            true => flat.narrow(0, start, piece.min(length - start)),
+            false => flat.shallow_clone(),
+        };
+        let mut total = Tensor::empty(cut(into).size(), (Kind::Int64, into.device()));
+        flat::quantise(&cut(&parts[0].1), &scale, Accumulation::Replace, &mut total)?;
+        for (_, part) in &parts[1..] {
+            flat::quantise(&cut(part), &scale, Accumulation::Add, &mut total)?;
+        }
+        summation.all_reduce(&total, ReduceOp::Sum)?;
+        flat::dequantise(&total, &inverse, &mut cut(into))?;
     }
-    summation.all_reduce(&total, ReduceOp::Sum)?;
-    flat::dequantise(&total, &(scale * f64::from(summation.world)).reciprocal_(), into)
+    Ok(())
 }
 
 /// Returns for each segment the power of two at which a sum over all ranks stays within ±2⁶², or NaN if a value is
