@@ -1,8 +1,8 @@
 """The work of a whole m2t command in plain PyTorch, with timm, transformers and torchvision's loader.
 
-`knn` classifies the held-out images. `train` distils as the run in a folder has, with the teacher's pass and with the same
-evaluations; it leaves out checkpoints, matched statistics, the measures of collapse and the search for copies. Both print
-the last k-NN accuracy as a line of JSON.
+`knn` classifies the held-out images. `train` distils as the run in a folder has, with the teacher's pass and with the
+same evaluations; it leaves out checkpoints, matched statistics, the measures of collapse and the search for copies.
+Both print the last k-NN accuracy as a line of JSON.
 """
 
 import argparse

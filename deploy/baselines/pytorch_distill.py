@@ -1,8 +1,8 @@
-"""m2t's step of distillation in tuned PyTorch. As a program, it takes a step for each line of its input, after a first one,
-and prints the seconds of each as a line of JSON.
+"""m2t's step of distillation in tuned PyTorch. As a program, it takes a step for each line of its input, after a
+first one, and prints the seconds of each as a line of JSON.
 
-The student is timm's, with batch statistics and channels last. Its targets are given, as if they were cached. LARS and the
-average of the weights use PyTorch's operations on lists of tensors.
+The student is timm's, with batch statistics and channels last. Its targets are given, as if they were cached. LARS
+and the average of the weights use PyTorch's operations on lists of tensors.
 """
 
 import argparse
