@@ -69,6 +69,8 @@ pub struct FamilyTraits {
     /// `channels` must be a multiple of this.
     pub channel_step: u32,
     pub has_small_stem: bool,
+    /// The largest image size of a distillation on CPUs. A step takes about the same time in every family.
+    pub distilled_pixels: u32,
     /// The last layer of a classifier in timm, and in torchvision.
     pub timm_classifier: &'static str,
     pub torchvision_classifier: &'static str,

@@ -2,10 +2,11 @@
 
 use super::*;
 use crate::recipe::facts::{DataFacts, DeviceFacts, HeldOut, Pretrained, Processor};
-use crate::recipe::presets;
+use crate::recipe::{Framing, TeacherCost, TeacherFacts, TeacherView, presets};
 
 /// Each row has a command, the facts, and keys of the result. A command is a preset, `automatic` or `-`, then values of
-/// `--set` and `--world=N`. Facts are a number of images, `apart` or `within` for the held-out ones, a machine, and `init`.
+/// `--set` and `--world=N`. Facts are a number of images, `apart` or `within` for the held-out ones, a machine, `init`,
+/// and `teacher`.
 const TABLE: &str = "
 automatic | 48 apart laptop | pixels=64 batch=16 world=1 epochs=100 warmup_epochs=10 lr256=8.0 augment.hue=0.5
 automatic | 48 within laptop | run.evaluate=light run.evaluate_on=. run.evaluate_every=5 threads_per_device=2
@@ -17,6 +18,9 @@ automatic | 1281167 apart gpus | arch=resnet50 pixels=224 batch=2048 world=32 lr
 automatic run.loader_threads=3 | 3409 gpus | arch=resnet18 batch=1120 world=32 run.more_loader_threads=false
 automatic | 3409 apart laptop init | arch=resnet34 low_dim=128 epochs=1 warmup_epochs=0 encoder_lr_share=0.2
 automatic steps=70 lr256=0.2 | 3409 laptop init | frozen_steps=10 lr256=0.2 optimizer=lars augment.crop_area=[0.5,1.0]
+automatic | 3409 laptop init teacher | pixels=128
+automatic arch=mobilenet_v3_large | 3409 laptop init teacher | pixels=160
+automatic arch=mobilenet_v3_large | 3409 gpus init teacher | pixels=224
 automatic epochs=3 | | arch=resnet50 batch=1024 warmup_epochs=1
 demo | 4000 apart laptop | batch=64 world=4 threads_per_device=1 lr256=0.4
 demo | 6 | batch=6 world=3
@@ -73,6 +77,22 @@ fn facts(words: &str) -> Facts {
                     sets: vec!["arch=resnet34".to_owned()],
                     ..Pretrained::default()
                 }));
+            }
+            "teacher" => {
+                facts.teacher = Some(TeacherFacts {
+                    source: "a/teacher".to_owned(),
+                    digest: "0".repeat(64),
+                    width: 384,
+                    pixels: 224,
+                    view: TeacherView::default(),
+                    crop: Framing::USUAL.crop,
+                    cost: TeacherCost {
+                        patch: 14,
+                        ..TeacherCost::default()
+                    },
+                    licence: String::new(),
+                    warnings: Vec::new(),
+                });
             }
             n_samples => {
                 facts.data = Some(DataFacts {

@@ -13,6 +13,7 @@ pub(super) const TRAITS: FamilyTraits = FamilyTraits {
     channel_step: 8,
     // The tensors would not show the other stride.
     has_small_stem: false,
+    distilled_pixels: 160,
     timm_classifier: "classifier",
     torchvision_classifier: "classifier.3",
     torchvision_epsilon: 1e-3,

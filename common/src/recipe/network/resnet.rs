@@ -9,6 +9,8 @@ pub(super) const TRAITS: FamilyTraits = FamilyTraits {
     slowness: 1.0,
     channel_step: 1,
     has_small_stem: true,
+    // A teacher gives back more than this size costs, and a step takes a third of the time that it takes at 224 pixels.
+    distilled_pixels: 128,
     timm_classifier: "fc",
     torchvision_classifier: "fc",
     torchvision_epsilon: EPSILON,

@@ -11,8 +11,6 @@ use crate::recipe::facts::Weights;
 const MANY_IMAGES: u64 = 100_000;
 /// A run from pretrained weights gives up image size only to train on so many images, over all epochs.
 const LEAST_IMAGES: u64 = 4096;
-/// A teacher gives back more than this size costs, and a step takes a third of the time that it takes at 224 pixels.
-const DISTILLED_PIXELS: u32 = 128;
 const WEIGHTS_PIXELS: &str = "run.weights_pixels";
 
 pub(super) fn apply(draft: &mut Draft<'_>) {
@@ -51,7 +49,7 @@ fn choose_pixels_for_weights(draft: &mut Draft<'_>) -> Option<()> {
     let weights_pixels = draft.get(WEIGHTS_PIXELS).filter(|pixels| *pixels >= 8)?;
     let mut suited = suited_pixels(weights_pixels, situation.side);
     if draft.distils() && !situation.devices.processor.is_gpu() {
-        suited = suited.min(DISTILLED_PIXELS);
+        suited = suited.min(draft.get::<Arch>("arch")?.traits().distilled_pixels);
     }
     let mut pixels = suited;
     while affordable_images(draft, pixels)? < LEAST_IMAGES && pixels > suited / 2 + STRIDE {
