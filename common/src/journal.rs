@@ -4,6 +4,7 @@
 //! Heartbeats, streams and single steps are not journalled. After a restart the machines repeat their reports
 //! of the steps since the last record.
 
+mod checks;
 mod copies;
 mod record;
 
@@ -17,6 +18,7 @@ use crate::report::{CheckpointReport, ReplacedFile};
 use crate::sampler::Sample;
 use crate::status::PauseCause;
 use crate::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
+pub use checks::{Checks, FaultyDevice, Ruling};
 use copies::PastStates;
 pub use record::{DropReason, JournalRecord};
 
@@ -42,6 +44,8 @@ pub struct JournalState {
     /// Which generation did which steps, for the steps that count.
     pub ledger: Ledger,
     pub damaged: BTreeMap<Sample, ReplacedFile>,
+    /// For each of them, a step after which it was found.
+    damaged_after: BTreeMap<Sample, Step>,
     /// Steps that changed nothing, because they were not finite.
     pub skipped: BTreeSet<Step>,
     pub preferred_ranks: PreferredRanks,
@@ -55,6 +59,10 @@ pub struct JournalState {
     pub last_differed: Generation,
     /// Devices that may keep a wrong state: they differed from the majority, or there was none.
     pub desynced: BTreeSet<DeviceId>,
+    /// Devices that may keep the state of a step that was undone, until they have received another.
+    pub outdated: BTreeSet<DeviceId>,
+    ever_placed: BTreeSet<DeviceId>,
+    pub checks: Checks,
     /// Whether the run is to be paused. The phase follows once the state is saved.
     pub paused: bool,
     /// `None` if an operator paused it.
@@ -129,6 +137,7 @@ impl JournalState {
             }
             JournalRecord::Replaced(file) => {
                 self.damaged.insert(file.sample, file.clone());
+                self.damaged_after.insert(file.sample, self.ledger.end());
             }
             JournalRecord::Skipped { step } => {
                 self.skipped.insert(*step);
@@ -151,15 +160,28 @@ impl JournalState {
                 self.note_difference();
                 let members = self.placement.devices.iter().map(|placed| placed.device.clone());
                 self.desynced.extend(members);
+                self.outdated.clone_from(&self.ever_placed);
                 self.paused = true;
                 self.paused_by = Some(PauseCause::NoMajority);
                 self.no_majority = Some(*step);
+            }
+            JournalRecord::Verified { step, check } => self.checks.pass(&self.placement, *step, check),
+            JournalRecord::Mismatched(ruling) => self.rule(ruling),
+            JournalRecord::Acquitted { device } => {
+                self.checks.faulty.retain(|faulty| faulty.device != *device)
+            }
+            JournalRecord::Renewed => {
+                self.renew_members();
+                if !matches!(self.start_from, Some(StateSource::Peer { .. })) {
+                    self.trust_members();
+                }
             }
             JournalRecord::Extended { from, recipe } => {
                 self.recipe = Some((**recipe).clone());
                 self.extended.push(*from);
                 // It was the run's result, and the run cannot go back before it.
                 self.last_agreed = self.last_agreed.max(*from);
+                self.checks.unchecked_after.clear();
                 self.reopen();
                 self.start_from = None;
             }
@@ -172,6 +194,7 @@ impl JournalState {
                 self.paused_by = None;
                 self.paused = false;
                 self.no_majority = None;
+                self.checks.disputed = None;
             }
             JournalRecord::Finished { step, state_digest } => {
                 self.finished = Some((*step, state_digest.clone()));
@@ -198,10 +221,9 @@ impl JournalState {
         self.skipped.retain(|step| *step <= start);
         self.heads.retain(|step, _| *step <= start);
         self.start_from = Some(start_from.clone());
-        if !matches!(start_from, StateSource::Peer { .. }) {
-            // They all load their state from disk.
-            self.trust_members();
-        }
+        self.checks.begin_generation(placement, start);
+        let members = placement.devices.iter().map(|placed| placed.device.clone());
+        self.ever_placed.extend(members);
         placement.update_preferred_ranks(&mut self.preferred_ranks);
     }
 
@@ -231,7 +253,7 @@ impl JournalState {
 
     fn note_difference(&mut self) {
         self.last_differed = self.generation;
-        self.suspect_dropped();
+        self.suspect_dropped_after(self.last_agreed);
     }
 
     fn reopen(&mut self) {
@@ -244,6 +266,17 @@ impl JournalState {
         for placed in &self.placement.devices {
             self.desynced.remove(&placed.device);
         }
+    }
+
+    fn renew_members(&mut self) {
+        for placed in &self.placement.devices {
+            self.outdated.remove(&placed.device);
+        }
+    }
+
+    /// Whether no generation may start from the state of this device.
+    pub fn distrusts(&self, device: &DeviceId) -> bool {
+        self.desynced.contains(device) || self.outdated.contains(device)
     }
 
     /// Whether the newest generation is over and its state is no longer in memory.

@@ -33,6 +33,7 @@ pub mod torch_message;
 pub mod trainer_protocol;
 mod usage_error;
 pub mod verdict;
+pub mod verification;
 
 use itertools::Itertools;
 

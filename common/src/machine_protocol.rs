@@ -83,10 +83,7 @@ impl Hello {
             let models: BTreeSet<&str> = self.devices.iter().map(|device| device.kind.as_str()).collect();
             return Vec::from_iter(models).join(" and ");
         }
-        match self.instruction_set.split_once('+') {
-            Some((without, _)) if dtype != Dtype::Bfloat16 => without.to_owned(),
-            _ => self.instruction_set.clone(),
-        }
+        instructions_for(dtype, &self.instruction_set).to_owned()
     }
 
     pub fn has_gpus(&self) -> bool {
@@ -98,6 +95,14 @@ impl Hello {
             machine: self.machine.clone(),
             address: SocketAddr::new(self.address, self.probe_port),
         }
+    }
+}
+
+/// Returns the part of a processor's instruction set that computes steps in `dtype`.
+pub fn instructions_for(dtype: Dtype, instruction_set: &str) -> &str {
+    match instruction_set.split_once('+') {
+        Some((without, _)) if dtype != Dtype::Bfloat16 => without,
+        _ => instruction_set,
     }
 }
 
@@ -121,6 +126,9 @@ pub struct DeviceInfo {
     pub index: DeviceIndex,
     /// "cpu" or the name of a GPU.
     pub kind: String,
+    /// Of a GPU.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uuid: Option<String>,
 }
 
 impl DeviceInfo {
@@ -243,7 +251,7 @@ pub enum StateSource {
     Peer {
         device: DeviceId,
         step: Step,
-        /// Devices whose state differed in a comparison. They receive the peer's state even at the same step.
+        /// Devices that may keep a wrong state. They receive the peer's state even at the same step.
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         #[serde(rename = "distrusted")]
         desynced: BTreeSet<DeviceId>,

@@ -10,6 +10,7 @@ use crate::ids::{Rank, Step};
 use crate::manifest::CheckpointName;
 use crate::measures::Measures;
 use crate::sampler::Sample;
+use crate::verification::{Mismatch, PassedCheck};
 
 /// Reads a number. JSON has null for those that are not finite.
 fn number_or_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
@@ -58,6 +59,9 @@ pub struct StepReport {
     /// devices.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_digest: Option<String>,
+    /// Present if the step was verified.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<PassedCheck>,
     /// Samples of this device's ranks. Empty unless the recipe has `run.ledger = "full"`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<RankSamples>,
@@ -192,6 +196,8 @@ pub enum DeviceEvent {
         /// Whether training continues with the next step.
         is_skipped: bool,
     },
+    /// Every device that learns of it sends it, before it leaves its group.
+    Mismatch(Mismatch),
     /// Sent repeatedly during an evaluation, because no step is committed meanwhile.
     Evaluating {
         step: Step,

@@ -60,6 +60,9 @@ pub struct Status {
     /// How far the copy in a bucket is; absent without `--mirror`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror: Option<MirrorStatus>,
+    /// How devices check each other; absent for a single device, and if `run.verify_every` is 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verification: Option<VerificationStatus>,
     /// The newest result of each of the run's encoders and each method.
     #[serde(default)]
     pub evaluations: Vec<EvaluationLine>,
@@ -116,6 +119,17 @@ pub struct MirrorStatus {
     pub problem: Option<String>,
 }
 
+/// The steps that a second device computes again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VerificationStatus {
+    /// Steps within which every device is checked.
+    pub cycle: u64,
+    /// The step of the last check that passed; 0 before the first.
+    pub passed: Step,
+    /// Devices that this check did not cover, such as `node1:0`.
+    pub unchecked: Vec<String>,
+}
+
 /// The phases of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -155,7 +169,7 @@ impl PhaseName {
 pub enum PauseCause {
     /// The loss, gradient or statistics of a step were not finite.
     NotFinite,
-    /// The states of the devices differed without a majority.
+    /// The states or results of the devices differed without a majority.
     NoMajority,
     /// A machine could not read its data for `run.data_wait`.
     DataUnreadable,
@@ -246,6 +260,9 @@ pub struct DeviceStatus {
     /// If it holds the group back: its time for computing and data, as a multiple of the others'.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slowdown: Option<f64>,
+    /// Whether it is in quarantine, because it computed wrongly or kept failing. `m2t readmit` takes it back.
+    #[serde(default)]
+    pub is_quarantined: bool,
 }
 
 /// Learning rate and momenta are those of the next step, loss and speeds those of the last steps.

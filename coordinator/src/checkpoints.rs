@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use m2t_common::Recipe;
 use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
 use m2t_common::report::{CheckpointCost, CheckpointReport};
+use m2t_common::{Recipe, Step};
 use m2t_coordinator_core::{CoreSettings, DiskState, FoundCheckpoint, Input, ResumeError, check_extension};
 use m2t_run_files::checkpoints::{CheckpointDamage, CheckpointFolder, VerifyDepth};
 use m2t_run_files::probe;
@@ -55,6 +55,24 @@ impl Checkpoints {
             return Err(problem.into());
         }
         Ok(())
+    }
+
+    pub(crate) fn set_aside(&self, name: &CheckpointName) {
+        if let Err(error) = self.folder.set_aside(name) {
+            tracing::warn!("could not rename the damaged checkpoint {name}: {error}; rename it by hand");
+        }
+    }
+
+    pub(crate) fn set_aside_after(&self, after: Step) {
+        let names = self.folder.names().unwrap_or_else(|error| {
+            tracing::warn!(
+                "could not list the checkpoints: {error}; remove those after step {after} by hand"
+            );
+            Vec::new()
+        });
+        for name in names.iter().filter(|name| name.step() > after) {
+            self.set_aside(name);
+        }
     }
 
     /// Writes the recipe of an extended run into the manifests of its checkpoints.

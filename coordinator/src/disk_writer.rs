@@ -171,13 +171,8 @@ impl DiskWriter {
             Effect::DeleteCheckpoint(name) => self.checkpoints.folder.delete(&name).unwrap_or_else(|error| {
                 tracing::warn!("could not delete checkpoint {name}: {error}; delete it by hand");
             }),
-            Effect::SetAsideCheckpoint(name) => {
-                if let Err(error) = self.checkpoints.folder.set_aside(&name) {
-                    tracing::warn!(
-                        "could not rename the damaged checkpoint {name}: {error}; rename it by hand"
-                    );
-                }
-            }
+            Effect::SetAsideCheckpoint(name) => self.checkpoints.set_aside(&name),
+            Effect::SetAsideAfter { after } => self.checkpoints.set_aside_after(after),
             Effect::Exit(outcome) => self.outcome = Some(outcome),
             Effect::GiveUp(outcome) => {
                 self.outcome = Some(outcome);

@@ -162,6 +162,7 @@ impl RunHistory {
             Effect::Persist(JournalRecord::CheckpointDropped { name, .. }) => {
                 state.checkpoints.remove(name);
             }
+            Effect::SetAsideAfter { after } => state.checkpoints.retain(|name, _| name.step() <= *after),
             _ => return,
         }
         match &mut state.queued {

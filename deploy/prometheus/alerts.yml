@@ -42,6 +42,19 @@ groups:
         annotations:
           summary: "A step was dropped, because it was not finite"
           description: "The event not_finite names the ranks and images."
+      - alert: M2tResultsDiffer
+        expr: increase(m2t_mismatches_total[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Two devices computed different results for the same rank"
+          description: "The event names the tensor and the device, and says which steps are repeated."
+      - alert: M2tDeviceQuarantined
+        expr: m2t_devices_quarantined > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} devices are in quarantine"
+          description: "The status names them. Test or replace them, then run `m2t readmit`."
       - alert: M2tFewerDevices
         expr: m2t_devices_with_ranks < m2t_devices_with_ranks_peak and on (instance) m2t_phase{phase="training"} == 1
         for: 30m

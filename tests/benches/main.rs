@@ -23,6 +23,7 @@ mod series;
 mod speed;
 mod step;
 mod transfer;
+mod verification;
 mod warm_start;
 
 use std::path::{Path, PathBuf};
@@ -75,6 +76,8 @@ enum Benchmark {
     Command(command::Options),
     /// Speed of a run beside a busy process
     Busy,
+    /// Cost of the steps that a second device computes again
+    Verification,
     /// Saving and loading the training state
     Checkpoint {
         #[arg(long, value_parser = ["pytorch"])]
@@ -139,6 +142,7 @@ fn run(options: Options) -> Result<()> {
         Benchmark::Accuracy(options) => accuracy::run(folder, &options),
         Benchmark::Claim(options) => claim::run(&options),
         Benchmark::Noise(options) => noise::run(&options),
+        Benchmark::Verification => verification::run(folder, runs),
         Benchmark::Busy => busy::run(folder, runs),
     }
 }

@@ -124,6 +124,7 @@ impl Options {
         let mut settings = ClusterSettings::endless(folder);
         settings.experiment += &format!("checkpoint_every = {checkpoint_every}\n");
         settings.experiment += &format!("heartbeat_timeout = {:?}\n", self.heartbeat_timeout);
+        settings.experiment += "verify_every = 7\n";
         if self.fake {
             settings.world = self.devices_by_machine().iter().sum();
             let batch = 2 * settings.world as usize;
@@ -212,4 +213,7 @@ fn chaos(trainers: &str, usual_options: &str) {
     );
     assert_eq!(verdict.audit, "clean");
     assert_eq!(run.steps.done_again(), 0, "the faults undid steps");
+    for alarm in ["device_faulty", "results_without_majority", "results_differ"] {
+        assert_eq!(run.cluster.events(alarm), [""; 0], "sound devices were blamed");
+    }
 }

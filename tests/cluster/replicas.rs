@@ -13,15 +13,6 @@ fn checked() -> ClusterSettings {
     settings
 }
 
-fn events(cluster: &Cluster, kind: &str) -> Vec<String> {
-    let text = std::fs::read_to_string(cluster.output().join("events.jsonl")).unwrap();
-    let events = text.lines().map(|line| serde_json::from_str(line).unwrap());
-    let of_kind = events.filter(|event: &serde_json::Value| event["kind"] == kind);
-    of_kind
-        .map(|event| event["text"].as_str().unwrap().to_owned())
-        .collect()
-}
-
 #[test]
 fn a_corrupted_device_is_named_and_takes_the_state_of_the_others() {
     let mut cluster = Cluster::new(checked());
@@ -34,7 +25,7 @@ fn a_corrupted_device_is_named_and_takes_the_state_of_the_others() {
     cluster.wait_for("the next generation", |status| status.generation.0 == 2);
     cluster.control.release();
     assert_finished(&mut cluster);
-    let named = events(&cluster, "replica_differs");
+    let named = cluster.events("replica_differs");
     assert!(
         matches!(&named[..], [one] if one.starts_with("at step 40 the state of b:1 differs from that of the other devices")),
         "{named:?}"
@@ -52,9 +43,9 @@ fn the_checkpoints_of_a_corrupted_first_device_count_no_more() {
     cluster.wait_for("the next generation", |status| status.generation.0 == 2);
     cluster.control.release();
     assert_finished(&mut cluster);
-    assert_eq!(events(&cluster, "replica_differs").len(), 1);
+    assert_eq!(cluster.events("replica_differs").len(), 1);
     // The checkpoint of step 40 is suspect too, but may be reported too late to be named.
-    let suspects = events(&cluster, "checkpoint_suspect");
+    let suspects = cluster.events("checkpoint_suspect");
     assert!(
         suspects.iter().any(|text| text.contains("step-000000032")),
         "{suspects:?}"
@@ -87,7 +78,7 @@ fn two_devices_that_differ_pause_the_run_and_it_goes_on_from_before() {
     cluster.control.release();
     cluster.m2t(&["resume"]).expect_exit(0);
     assert_finished(&mut cluster);
-    let found = events(&cluster, "replicas_without_majority");
+    let found = cluster.events("replicas_without_majority");
     assert!(
         matches!(&found[..], [one] if one.contains("m2t resume continues from step 20")),
         "{found:?}"

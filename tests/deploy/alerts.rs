@@ -7,7 +7,7 @@ use m2t_common::status::PhaseName;
 use rustix::process::Signal;
 use serde_json::Value;
 use testbed::fake::Fault;
-use testbed::{Cluster, ClusterSettings, DiskFault, Process, S3, StoreFault};
+use testbed::{Cluster, ClusterSettings, DiskFault, FaultyProcessor, Process, S3, StoreFault};
 
 use crate::prometheus::{Prometheus, Setup, replaced};
 use crate::read;
@@ -198,6 +198,27 @@ fn a_slow_device_slow_data_a_collapse_and_a_full_disk_raise_alerts() {
     fires(&prometheus, "M2tEncoderIsBad");
     fires(&prometheus, "M2tCheckpointFailed");
     fires(&prometheus, "M2tCheckpointOld");
+}
+
+#[test]
+fn a_device_that_computes_wrongly_raises_alerts() {
+    let Some(setup) = Setup::new() else { return };
+    let folder = tempfile::tempdir().unwrap();
+    let mut settings = ClusterSettings::endless(folder.path());
+    settings.experiment += "verify_every = 2\nmeasured_images = 0\n";
+    let mut cluster = Cluster::new(settings);
+    let faulty = FaultyProcessor::lasting(folder.path(), &cluster.path("broken"));
+    let prometheus = watch(&mut cluster, &setup, 1);
+    let _third = cluster.daemon_process("c", "cpu:1", &faulty.options());
+    cluster.wait_for_devices(3);
+    prometheus.wait_for("m2t_verified_step > 0 and m2t_mismatches_total == 0");
+    std::fs::write(cluster.path("broken"), "").unwrap();
+    fires(&prometheus, "M2tResultsDiffer");
+    fires(&prometheus, "M2tDeviceQuarantined");
+    let mut status = cluster.m2t(&["status"]);
+    for words in ["each device is checked within 2 steps", "✗ 0 cpu  in quarantine"] {
+        assert!(status.output().contains(words), "{}", status.output());
+    }
 }
 
 #[test]

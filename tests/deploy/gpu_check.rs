@@ -62,7 +62,7 @@ fn check_with_table(card: &Card, options: &str) -> (Option<i32>, Vec<Value>, Str
 fn each_check_gives_a_line_with_the_card() {
     let (code, lines, table) =
         check_with_table(&A100, &format!("{SMALL} --set stem=small --batch 4 --steps 1"));
-    assert_eq!((code, lines.len()), (Some(0), 14), "{lines:#?}");
+    assert_eq!((code, lines.len()), (Some(0), 15), "{lines:#?}");
     assert!(
         table.contains("4 images a step. Fused norms: evaluation, teacher, student, warm start."),
         "{table}"
@@ -77,6 +77,7 @@ fn each_check_gives_a_line_with_the_card() {
         ("defaults", "/images_per_second/automatic"),
         ("pytorch_default", "/skipped"),
         ("two_processes", "/losses/3"),
+        ("difference", "/relative"),
         ("kill", "/aborted_seconds"),
         ("train", "/images_per_second"),
         ("distill", "/losses_with_features/0"),
@@ -95,7 +96,7 @@ fn each_check_gives_a_line_with_the_card() {
 #[test]
 fn a_t4_passes_in_float32_with_a_batch_that_suits_its_memory() {
     let (code, lines, table) = check_with_table(&T4, &format!("{SMALL} --steps 1"));
-    assert_eq!((code, lines.len()), (Some(0), 14), "{lines:#?}");
+    assert_eq!((code, lines.len()), (Some(0), 15), "{lines:#?}");
     assert!(lines.iter().all(|line| line["dtype"] == "float32"), "{lines:#?}");
     assert!(lines[1]["unfused"].is_f64(), "{}", lines[1]);
     for text in [

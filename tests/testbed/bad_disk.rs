@@ -27,19 +27,11 @@ pub struct BadDisk {
 impl BadDisk {
     /// Compiles the library in `scratch`.
     pub fn new(scratch: &Path, below: &Path) -> Self {
-        let disk = Self {
-            library: scratch.join("bad_disk.so"),
+        Self {
+            library: compile_library("bad_disk", scratch),
             fault: scratch.join("disk-fault"),
             below: below.to_owned(),
-        };
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/testbed/bad_disk.c");
-        let compiled = Command::new("cc")
-            .args(["-shared", "-fPIC", "-O1", source, "-ldl", "-o"])
-            .arg(&disk.library)
-            .status();
-        let compiled = compiled.expect("the project needs a C compiler");
-        assert!(compiled.success(), "cc cannot compile {source}");
-        disk
+        }
     }
 
     pub fn fail(&self, fault: DiskFault) {
@@ -66,4 +58,17 @@ impl BadDisk {
             .env("BAD_DISK", &self.below)
             .env("BAD_DISK_FAULT", &self.fault);
     }
+}
+
+/// Compiles `tests/testbed/NAME.c` to a library in `scratch`.
+pub(crate) fn compile_library(name: &str, scratch: &Path) -> PathBuf {
+    let source = format!("{}/testbed/{name}.c", env!("CARGO_MANIFEST_DIR"));
+    let library = scratch.join(format!("{name}.so"));
+    let compiled = Command::new("cc")
+        .args(["-shared", "-fPIC", "-O1", &source, "-ldl", "-o"])
+        .arg(&library)
+        .status();
+    let compiled = compiled.expect("the project needs a C compiler");
+    assert!(compiled.success(), "cc cannot compile {source}");
+    library
 }

@@ -442,6 +442,16 @@ impl Cluster {
         trainer.output().trim().to_owned()
     }
 
+    /// Returns the texts of the events of one kind.
+    pub fn events(&self, kind: &str) -> Vec<String> {
+        let text = std::fs::read_to_string(self.output().join("events.jsonl")).expect("the run wrote events");
+        let events = text.lines().filter_map(|line| serde_json::from_str(line).ok());
+        let of_kind = events.filter(|event: &serde_json::Value| event["kind"] == kind);
+        of_kind
+            .filter_map(|event| Some(event["text"].as_str()?.to_owned()))
+            .collect()
+    }
+
     pub fn metrics(&self) -> Vec<serde_json::Value> {
         let text =
             std::fs::read_to_string(self.output().join("metrics.jsonl")).expect("the run wrote metrics");

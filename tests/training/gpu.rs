@@ -53,8 +53,9 @@ impl Machine {
     }
 }
 
+/// Stand-in GPUs are slow, so they verify no step.
 pub(crate) fn experiment(evaluate: &str, settings: &str) -> String {
-    pretraining(evaluate).replace("steps = 25", settings)
+    pretraining(evaluate).replace("steps = 25", settings) + "verify_every = 0\n"
 }
 
 #[test]

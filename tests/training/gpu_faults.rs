@@ -1,11 +1,12 @@
-//! GPUs that cannot connect, that libtorch was not built for, or whose convolutions fail.
+//! GPUs that cannot connect, that libtorch was not built for, whose convolutions fail, or whose results differ.
 
 use std::process::Command;
 
 use m2t_common::status::PhaseName;
-use testbed::{Binaries, Process};
+use testbed::{Binaries, Process, Variants};
 
 use crate::course;
+use crate::evaluation::pictures;
 use crate::gpu::{Machine, SMALL, experiment};
 
 /// Trains on four GPUs of which the last has a lasting fault, and returns what the coordinator said.
@@ -67,6 +68,46 @@ fn a_stop_request_ends_a_run_that_cannot_form_a_group() {
     );
     cluster.m2t(&["stop"]).expect_exit(0);
     cluster.expect_exit(4);
+}
+
+/// The third GPU's machine has its own copy of the data, whose images have the right sizes and other contents.
+#[test]
+fn a_gpu_that_differs_only_warns_unless_the_run_is_strict_or_deterministic() {
+    let machine = Machine::new();
+    let folder = tempfile::tempdir().unwrap();
+    let copy = pictures(folder.path());
+    for class in std::fs::read_dir(&copy).unwrap() {
+        for image in std::fs::read_dir(class.unwrap().path()).unwrap() {
+            let path = image.unwrap().path();
+            let mut bytes = std::fs::read(&path).unwrap();
+            let quantisation = bytes
+                .windows(2)
+                .position(|marker| marker == [0xff, 0xdb])
+                .unwrap();
+            bytes[quantisation + 5] = 200;
+            std::fs::write(path, bytes).unwrap();
+        }
+    }
+    let strict = Variants::asked_for().further(["deterministic = true"]);
+    for key in ["", "verify_strictly = true"].into_iter().chain(strict) {
+        let experiment =
+            experiment("off", "steps = 1").replace("verify_every = 0", key) + "measured_images = 0\n";
+        let mut cluster = machine.cluster(4, 4, &experiment);
+        cluster.start_daemon("a", "gpu:3");
+        let _other = cluster.daemon_process("b", "gpu:1", &["--data", copy.to_str().unwrap()]);
+        cluster.expect_exit(0);
+        let [warned, named] = ["results_differ", "device_faulty"].map(|kind| cluster.events(kind));
+        if key.is_empty() {
+            assert!(named.is_empty() && warned.len() == 1, "{warned:?} {named:?}");
+            assert!(
+                warned[0].contains("of its size; this points to b:0, but"),
+                "{warned:?}"
+            );
+        } else {
+            assert!(warned.is_empty() && named.len() == 1, "{warned:?} {named:?}");
+            assert!(named[0].contains("device b:0 (GPU-"), "{named:?}");
+        }
+    }
 }
 
 fn doctor(command: &mut Command) -> String {

@@ -8,6 +8,7 @@ mod fused_norms;
 mod gpu;
 mod gpu_faults;
 mod regroup;
+mod verification;
 
 use std::path::PathBuf;
 

@@ -42,9 +42,12 @@ pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<Availa
             }
         }
     }
-    let facts = Vec::from_iter(kinds.into_iter().map(|(index, kind)| DeviceInfo { index, kind }));
+    let facts = kinds.into_iter().map(|(index, kind)| {
+        let uuid = gpus.get(&index).map(ToString::to_string);
+        DeviceInfo { index, kind, uuid }
+    });
     Ok(AvailableDevices {
-        facts,
+        facts: facts.collect(),
         gpus,
         least_capability: capabilities.into_iter().min().unwrap_or_default(),
     })

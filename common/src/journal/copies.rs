@@ -50,14 +50,14 @@ impl JournalState {
         is_another || self.past.suspect.contains(state)
     }
 
-    /// The core judges only the checkpoints that count. A mirror may still have others since the last agreement.
-    pub(super) fn suspect_dropped(&mut self) {
+    /// The core judges only the checkpoints that count. A mirror may still have others after the last `good` step.
+    pub(super) fn suspect_dropped_after(&mut self, good: Step) {
         for state @ (name, digest) in &self.past.known {
             let counts = self
                 .checkpoints
                 .get(name)
                 .is_some_and(|counted| counted.state_digest == *digest);
-            if name.step() > self.last_agreed && !counts {
+            if name.step() > good && !counts {
                 self.past.suspect.insert(state.clone());
             }
         }

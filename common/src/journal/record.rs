@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::Ruling;
 use crate::ledger::InitialWeights;
 use crate::machine_protocol::{DatasetInfo, ObjectVersions, StateSource};
 use crate::manifest::CheckpointName;
 use crate::report::{CheckpointReport, ReplacedFile};
 use crate::status::PauseCause;
+use crate::verification::PassedCheck;
 use crate::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
 
 /// One line of the journal.
@@ -82,6 +84,19 @@ pub enum JournalRecord {
     NoMajority {
         step: Step,
     },
+    /// The devices of the newest generation computed this step twice, and committed it.
+    Verified {
+        step: Step,
+        check: PassedCheck,
+    },
+    /// They computed a step twice, and discarded it.
+    Mismatched(Box<Ruling>),
+    /// An operator took back a device that had computed wrongly.
+    Acquitted {
+        device: DeviceId,
+    },
+    /// All members of the newest generation have its first state. Written only if one may have kept a wrong one.
+    Renewed,
     /// A finished run trains on from this step, with the longer schedule of this recipe.
     Extended {
         from: Step,

@@ -102,6 +102,12 @@ pub struct RunConfig {
     pub restart_window: Duration,
     /// Steps between comparisons of all devices' states. Never if 0 or `teacher_statistics = "local"`.
     pub replica_check: u64,
+    /// Steps between those that a second device computes again; 0 for none.
+    pub verify_every: u64,
+    /// Largest relative difference of such results where they need not be equal to the bit.
+    pub verify_tolerance: f64,
+    /// Whether a larger one has the consequences of unequal bits, and does not only warn.
+    pub verify_strictly: bool,
     /// How much the ledger records.
     pub ledger: LedgerDetail,
     /// On how many images the encoders are evaluated.

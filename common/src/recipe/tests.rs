@@ -141,6 +141,9 @@ fn a_manifest_from_before_some_keys_of_the_run_means_the_defaults() {
         "restarts",
         "restart_window",
         "replica_check",
+        "verify_every",
+        "verify_tolerance",
+        "verify_strictly",
         "ledger",
     ] {
         json["run"].as_object_mut().unwrap().remove(key).unwrap();

@@ -7,7 +7,7 @@ use m2t_common::evaluation::EvaluationLine;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::report::CheckpointReport;
 use m2t_common::status::PhaseName;
-use m2t_common::{DeviceId, Step, verdict};
+use m2t_common::{DeviceId, Generation, Step, verdict};
 
 use crate::DropReason;
 use crate::input::FoundCheckpoint;
@@ -38,6 +38,8 @@ pub(crate) struct CheckpointHandler<'a> {
     out: &'a mut Output,
     evaluations: &'a [EvaluationLine],
     n_kept: usize,
+    /// The run's last step, if its steps are verified.
+    last_verified: Option<Step>,
 }
 
 impl CheckpointHandler<'_> {
@@ -56,7 +58,12 @@ impl CheckpointHandler<'_> {
             self.out.notify(Notice::Missing { name });
         }
         for FoundCheckpoint { report, .. } in found {
-            if !self.journal.checkpoints.contains_key(&report.name) {
+            if self.journal.checkpoints.contains_key(&report.name) {
+                continue;
+            }
+            if self.journal.checks.has_undone(report.step) {
+                self.set_suspect_aside(report.name);
+            } else {
                 self.journal.persist(JournalRecord::Checkpoint(report), self.out);
             }
         }
@@ -142,8 +149,36 @@ impl CheckpointHandler<'_> {
         self.out.notify(Notice::Suspect { name, agreed });
     }
 
+    /// Sets aside all checkpoints after a step. The caller then journals that, so the record proves that they are gone.
+    pub(crate) fn set_aside_after(&mut self, after: Step) {
+        self.checkpoints.verifying.retain(|name| name.step() <= after);
+        for name in self.journal.checkpoints.keys().filter(|name| name.step() > after) {
+            self.checkpoints.loading.excuse(name);
+        }
+        self.out.push(Effect::SetAsideAfter { after });
+    }
+
+    /// Returns the checkpoints to go back to if a device fails its next check: one for the members, and one for all
+    /// devices that have left unchecked. They are not needed once the last step, which is checked, is `whole`.
+    fn before_unchecked_steps(&self, whole: Step) -> Vec<&CheckpointName> {
+        let journal = &*self.journal;
+        let unchecked_after = &journal.checks.unchecked_after;
+        if !journal.checks.has_had_peers || self.last_verified.is_none_or(|last| whole >= last) {
+            return Vec::new();
+        }
+        let before = |after: &Step| journal.checkpoints.keys().rfind(|name| name.step() <= *after);
+        let members = journal.placement.devices.iter();
+        let members = members.filter_map(|placed| unchecked_after.get(&placed.device));
+        let oldest = [
+            members.filter_map(before).min(),
+            unchecked_after.values().filter_map(before).min(),
+        ];
+        oldest.into_iter().flatten().collect()
+    }
+
     /// Deletes all checkpoints but the newest `run.keep_checkpoints`. Also keeps the newest one up to the
-    /// last agreement of all devices, because it is known to be good (see `desync`), and the best evaluated one.
+    /// last agreement of all devices, because it is known to be good (see `desync`), those before unchecked steps, and
+    /// the best evaluated one.
     /// An evaluation arrives before the next checkpoint does, so the newest is always there to be the best.
     /// `whole` is the step of the checkpoint that was just verified.
     fn keep_newest(&mut self, whole: Step) {
@@ -153,7 +188,10 @@ impl CheckpointHandler<'_> {
         let vouched = names().rfind(is_vouched);
         let is_registered = |step| self.journal.checkpoints.contains_key(&CheckpointName::new(step));
         let best = verdict::best(self.evaluations, is_registered).map(|line| line.step);
-        let is_spared = |name: &CheckpointName| Some(name) == vouched || Some(name.step()) == best;
+        let checked = self.before_unchecked_steps(whole);
+        let is_spared = |name: &CheckpointName| {
+            Some(name) == vouched || checked.contains(&name) || Some(name.step()) == best
+        };
         let surplus = names().take(n_surplus).filter(|name| !is_spared(name));
         for name in surplus.cloned().collect::<Vec<_>>() {
             if name.step() >= whole {
@@ -189,7 +227,9 @@ impl CheckpointHandler<'_> {
 
 impl Core {
     pub(crate) fn checkpoint_handler(&mut self) -> CheckpointHandler<'_> {
+        let is_verified = self.settings.recipe.run.verify_every > 0;
         CheckpointHandler {
+            last_verified: self.progress.last_step().filter(|_| is_verified),
             checkpoints: &mut self.checkpoints,
             journal: &mut self.journal,
             out: &mut self.out,
@@ -201,8 +241,9 @@ impl Core {
     /// Handles a checkpoint that the first device wrote. Its step is committed, because no device gets past a
     /// step before the all-reduce over all devices is complete.
     pub(crate) fn checkpointed(&mut self, device: &DeviceId, report: CheckpointReport) {
-        if self.phase.name() == PhaseName::Regrouping && self.is_suspect(device, report.step) {
-            return self.late_checkpoint(device, report);
+        let generation = self.journal.generation;
+        if self.phase.name() == PhaseName::Regrouping && self.is_suspect(device, generation, report.step) {
+            return self.late_checkpoint(device, generation, report);
         }
         if self.is_first(device) && Some(report.step) <= self.progress.last_step() {
             if let Some(mut steps) = self.step_handler() {
@@ -214,8 +255,13 @@ impl Core {
 
     /// Handles a checkpoint that a device finished after its generation had ended. It counts if its
     /// step was committed.
-    pub(crate) fn late_checkpoint(&mut self, device: &DeviceId, report: CheckpointReport) {
-        if self.is_suspect(device, report.step) {
+    pub(crate) fn late_checkpoint(
+        &mut self,
+        device: &DeviceId,
+        generation: Generation,
+        report: CheckpointReport,
+    ) {
+        if self.is_suspect(device, generation, report.step) {
             // A good checkpoint of the same step has the same name. A repeated report must not
             // set that one aside.
             let is_verifying = self.checkpoints.verifying.contains(&report.name);

@@ -27,6 +27,9 @@ impl Core {
             OperatorCommand::Pause if !self.journal.paused => self.reply_after(JournalRecord::Paused, reply),
             OperatorCommand::Resume => self.reply_after(JournalRecord::Resumed, reply),
             OperatorCommand::Readmit(machine) => {
+                for device in self.faulty_of(&machine) {
+                    self.persist(JournalRecord::Acquitted { device });
+                }
                 self.reply_after(JournalRecord::Readmitted { machine }, reply);
             }
             _ => self.out.push(reply),
@@ -53,7 +56,11 @@ impl Core {
         let (trains, at) = (self.phase.reporting_group().is_some(), self.journal.start_step());
         let attached = self.members.names();
         let set_aside = Vec::from_iter(self.journal.set_aside.keys().cloned());
-        let is_out = |machine: &_| set_aside.contains(machine) || self.members.has_quarantined(machine);
+        let is_out = |machine: &_| {
+            set_aside.contains(machine)
+                || self.members.has_quarantined(machine)
+                || !self.faulty_of(machine).is_empty()
+        };
         match command {
             OperatorCommand::Pause if trains => Ok(CommandAccepted::WillPause),
             OperatorCommand::Pause => Ok(CommandAccepted::Paused { at }),

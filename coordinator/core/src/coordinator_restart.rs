@@ -109,9 +109,9 @@ impl Core {
         self.phase
             .drop_survivors(|device| is_own(device) && !trainers.contains_key(&device.index));
         let until = self.out.now.after(self.settings.heartbeat_timeout());
-        let desynced = &self.journal.desynced;
+        let journal = &self.journal;
         self.phase.await_survivors(until, |device| {
-            is_own(device) && !is_gone(trainers, device, generation) && !desynced.contains(device)
+            is_own(device) && !is_gone(trainers, device, generation) && !journal.distrusts(device)
         });
     }
 

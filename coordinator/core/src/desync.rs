@@ -14,13 +14,13 @@
 //! long as it is needed (see `checkpoints`).
 //!
 //! The majority continues without repeating steps, because all its devices computed the same result from the
-//! same sums. These sums contain what the desynced device contributed since the last agreement. That is the
-//! price of checking only at intervals; the notice names the steps.
+//! same sums. These sums contain what the desynced device contributed since the last agreement. If its weights
+//! differ, so do its gradients, and a verified step undoes that (see `verification`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use m2t_common::manifest::CheckpointName;
-use m2t_common::{DeviceId, Step};
+use m2t_common::{DeviceId, Generation, Step};
 
 use crate::phase::Phase;
 use crate::{Core, EndCause, JournalRecord, Notice};
@@ -57,11 +57,6 @@ impl Core {
         }
     }
 
-    /// Whether no generation may start from the state of this device.
-    pub(crate) fn is_desynced(&self, device: &DeviceId) -> bool {
-        self.journal.desynced.contains(device)
-    }
-
     fn devices_desynced(&mut self, step: Step, devices: &BTreeSet<DeviceId>) {
         let agreed = self.journal.last_agreed;
         let named: Vec<DeviceId> = devices.iter().cloned().collect();
@@ -74,13 +69,13 @@ impl Core {
             devices: named.clone(),
             agreed,
         });
-        self.set_suspect_checkpoints_aside(|writer| writer.is_none_or(|writer| devices.contains(writer)));
+        self.set_suspect_checkpoints_aside(|_, writer| writer.is_none_or(|writer| devices.contains(writer)));
         self.phase.drop_survivors(|device| devices.contains(device));
         self.end_generation(EndCause::ReplicaDiffers { devices: named, step });
     }
 
     fn no_majority(&mut self, step: Step, devices: Vec<DeviceId>) {
-        self.set_suspect_checkpoints_aside(|_| true);
+        self.set_suspect_checkpoints_aside(|_, _| true);
         let resume_from = self.journal.start_step();
         self.persist(JournalRecord::NoMajority { step });
         self.notify(Notice::NoMajority {
@@ -92,8 +87,11 @@ impl Core {
         self.end_generation(EndCause::NoMajority { devices, step });
     }
 
-    /// Sets aside the checkpoints written since the last agreement whose writer satisfies `is_suspect`.
-    fn set_suspect_checkpoints_aside(&mut self, is_suspect: impl Fn(Option<&DeviceId>) -> bool) {
+    /// Sets aside the checkpoints written since the last agreement whose step and writer satisfy `is_suspect`.
+    pub(crate) fn set_suspect_checkpoints_aside(
+        &mut self,
+        is_suspect: impl Fn(Step, Option<&DeviceId>) -> bool,
+    ) {
         let agreed = self.journal.last_agreed;
         let group = self.phase.reporting_group();
         let of_now = group.and_then(|group| group.placement.first());
@@ -102,7 +100,8 @@ impl Core {
             let span = spans.iter().find(|span| span.from < step && step <= span.upto);
             span.map_or(of_now, |span| span.placement.first())
         };
-        let suspect = |name: &&CheckpointName| name.step() > agreed && is_suspect(writer(name.step()));
+        let suspect =
+            |name: &&CheckpointName| name.step() > agreed && is_suspect(name.step(), writer(name.step()));
         let registered = self.journal.checkpoints.keys();
         let names = registered.chain(&self.checkpoints.verifying).filter(suspect);
         for name in names.cloned().collect::<Vec<_>>() {
@@ -111,8 +110,9 @@ impl Core {
     }
 
     /// Whether a checkpoint that was finished after its generation had ended may contain a wrong state.
-    pub(crate) fn is_suspect(&self, writer: &DeviceId, step: Step) -> bool {
+    pub(crate) fn is_suspect(&self, writer: &DeviceId, generation: Generation, step: Step) -> bool {
         let undecided = self.journal.no_majority.is_some() && matches!(self.phase, Phase::Paused);
-        step > self.journal.last_agreed && (undecided || self.is_desynced(writer))
+        let may_differ = undecided || self.journal.desynced.contains(writer);
+        (may_differ && step > self.journal.last_agreed) || self.journal.checks.may_be_spoilt(generation, step)
     }
 }

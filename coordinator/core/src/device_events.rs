@@ -27,8 +27,9 @@ impl Core {
             DeviceEvent::NotConnected { reason } => self.device_not_connected(device, generation, &reason),
             DeviceEvent::Failed { reason } => self.device_failed(device, generation, reason),
             DeviceEvent::Refused { reason } => self.device_refused(device, generation, reason),
+            DeviceEvent::Mismatch(mismatch) => self.devices_mismatched(generation, mismatch),
             DeviceEvent::Checkpointed(report) if !self.is_current(device, generation) => {
-                self.late_checkpoint(device, report);
+                self.late_checkpoint(device, generation, report);
             }
             event if self.is_current(device, generation) => self.member_event(device, event),
             _ => {}
@@ -52,6 +53,9 @@ impl Core {
             DeviceEvent::Ready { step } => self.device_ready(device, step),
             DeviceEvent::Stepped(mut report) => {
                 let digest = report.state_digest.take().map(|digest| (report.step, digest));
+                if let Some(check) = report.check.take() {
+                    self.check_passed(report.step, check);
+                }
                 self.data_away(device, None);
                 self.samples.add(report.step, std::mem::take(&mut report.samples));
                 if let Some(mut steps) = self.step_handler() {
@@ -108,6 +112,7 @@ impl Core {
             DeviceEvent::Standby
             | DeviceEvent::Quiesced { .. }
             | DeviceEvent::NotConnected { .. }
+            | DeviceEvent::Mismatch(_)
             | DeviceEvent::Failed { .. }
             | DeviceEvent::Refused { .. } => {}
         }
@@ -272,6 +277,7 @@ impl Core {
             if let Some(timer) = &mut self.regroup.timer {
                 timer.ready = self.out.now;
             }
+            self.members_have_state();
             self.notify(Notice::Training { generation });
             self.assign_all();
         }

@@ -52,6 +52,10 @@ pub enum Effect {
     DeleteCheckpoint(CheckpointName),
     /// Rename the folder of an unusable checkpoint, so that it is out of the way but can still be inspected.
     SetAsideCheckpoint(CheckpointName),
+    /// The same for every checkpoint in the folder after this step, including those that nobody has reported.
+    SetAsideAfter {
+        after: Step,
+    },
     Reply {
         request: RequestId,
         reply: CommandReply,

@@ -78,7 +78,7 @@ impl Core {
             .machines()
             .filter(|machine| has_any && self.may_train(machine))
             .flat_map(Machine::kept_states)
-            .filter(|(device, step)| !self.is_desynced(device) && *step > on_disk && *step <= written)
+            .filter(|(device, step)| !self.journal.distrusts(device) && *step > on_disk && *step <= written)
             .max_by_key(|(_, step)| *step)
     }
 
@@ -166,7 +166,8 @@ impl Core {
             _ if let Some(link) = self.links.failed_link(name) => {
                 format!("{name} is cut off: {link}; open all TCP ports between the machines")
             }
-            _ if starting.is_empty() => return None,
+            _ if starting.is_empty() && machine.quarantined.is_empty() => return None,
+            _ if starting.is_empty() => format!("{name} has a device in quarantine"),
             _ => format!("starting the trainers of {}", list(&starting)),
         })
     }

@@ -98,6 +98,7 @@ mod survivors;
 mod tally;
 #[cfg(test)]
 mod tests;
+mod verification;
 mod versions;
 mod writers;
 

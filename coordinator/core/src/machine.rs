@@ -20,7 +20,7 @@ pub(crate) struct Machine {
     pub(crate) versions: Vec<ObjectVersions>,
     /// Trainers that are in no group. A device without an entry is starting its trainer or training.
     pub(crate) idle: BTreeMap<DeviceIndex, IdleTrainer>,
-    /// GPUs that failed too often, each with the reason. The machine trains on its others.
+    /// GPUs that failed too often and devices that computed wrongly, each with the reason. The machine trains on its others.
     pub(crate) quarantined: BTreeMap<DeviceIndex, String>,
     /// The newest generation whose first checkpoint it has fetched. `None` if it shares the output folder.
     pub(crate) fetched: Option<Generation>,
@@ -112,6 +112,11 @@ impl Machine {
     pub(crate) fn device(&self, index: DeviceIndex) -> DeviceId {
         let machine = self.name().clone();
         DeviceId { machine, index }
+    }
+
+    pub(crate) fn uuid(&self, index: DeviceIndex) -> Option<String> {
+        let mut devices = self.hello.devices.iter();
+        devices.find(|device| device.index == index)?.uuid.clone()
     }
 
     /// Counts the devices in quarantine, too.

@@ -4,9 +4,9 @@
 //! A machine whose stream ends has until the heartbeat timeout to reconnect, because its trainers continue
 //! without the coordinator.
 
-use m2t_common::MachineName;
 use m2t_common::machine_protocol::{RunOutcome, ToMachine};
 use m2t_common::status::PhaseName;
+use m2t_common::{DeviceId, MachineName};
 
 use crate::input::StreamId;
 use crate::machine::{Connection, Machine, MachineState};
@@ -67,6 +67,30 @@ impl Core {
             PhaseName::Regrouping if self.is_needed_to_save(name) => self.assign(name),
             _ => self.release_machine(name),
         }
+    }
+
+    /// Dismisses every machine that is leaving, except one that has the only remaining state.
+    pub(crate) fn release_leaving(&mut self) {
+        for name in self.members.leaving().clone() {
+            if !self.is_needed_to_save(&name) {
+                self.release_machine(&name);
+            }
+        }
+    }
+
+    /// Whether a leaving machine has survivors, and no staying machine has any that can save the state as well.
+    pub(crate) fn is_needed_to_save(&self, name: &MachineName) -> bool {
+        let Some(survivors) = self.phase.survivors() else {
+            return self.phase.needs_machine(name);
+        };
+        let stays = |device: &DeviceId| {
+            let machine = self.members.get(&device.machine);
+            machine
+                .is_some_and(|machine| machine.state != MachineState::Leaving && machine.stream().is_some())
+        };
+        let can_save = |device: &&DeviceId| self.order_to_save(&device.machine) <= self.order_to_save(name);
+        let has_any = survivors.keys().any(|device| device.machine == *name);
+        has_any && !survivors.keys().filter(can_save).any(stays)
     }
 
     pub(crate) fn release_machine(&mut self, name: &MachineName) {

@@ -3,17 +3,20 @@
 use std::time::Duration;
 
 use m2t_common::evaluation::{Evaluation, context_clause};
+use m2t_common::journal::Ruling;
 use m2t_common::machine_protocol::{RunOutcome, StateSource};
 use m2t_common::manifest::CheckpointName;
 use m2t_common::operator_command::OperatorCommand;
 use m2t_common::pace::StepTimes;
 use m2t_common::report::{CheckpointCost, ReplacedFile};
 use m2t_common::verdict::{Outset, Verdict};
+use m2t_common::verification::Mismatch;
 use m2t_common::{DeviceId, Generation, MachineName, Step, counted};
 
 use crate::reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LossCause, RunFailure, list, start_of};
 use crate::regroup_timing::RegroupTiming;
 
+mod mismatch;
 mod severity;
 
 pub use severity::Severity;
@@ -219,8 +222,12 @@ pub enum Notice {
         devices: Vec<DeviceId>,
         resume_from: Step,
     },
+    #[error("{}", mismatch::ruling(.ruling, *.resume_from))]
+    Mismatched { ruling: Box<Ruling>, resume_from: Step },
+    #[error("{}", mismatch::warning(.mismatch))]
+    ResultsDiffer { mismatch: Mismatch },
     #[error(
-        "checkpoint {name} was set aside: it was written after step {agreed}, the last at which all devices had the same state"
+        "checkpoint {name} was set aside: a faulty device may have computed it; all devices last had the same state at step {agreed}"
     )]
     Suspect {
         name: CheckpointName,

@@ -85,6 +85,8 @@ pub enum EndCause {
     ReplicaDiffers { devices: Vec<DeviceId>, step: Step },
     #[error("at step {step} the states of these devices differed without a majority: {}", list(.devices))]
     NoMajority { devices: Vec<DeviceId>, step: Step },
+    #[error("two devices computed different results at step {step}")]
+    Mismatch { step: Step },
     #[error("machine {machine} cannot write checkpoints, so another one takes over")]
     CannotWrite { machine: MachineName },
     /// An operator paused the run before its first step.

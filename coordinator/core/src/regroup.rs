@@ -25,7 +25,7 @@ use m2t_common::{Backoff, DeviceId, Generation, MachineName, Step, Timestamp};
 use crate::connect_failures::ConnectFailures;
 use crate::group::{LiveGroup, MemberStage};
 use crate::links::ProbeReason;
-use crate::machine::{Connection, Machine, MachineState};
+use crate::machine::{Connection, Machine};
 use crate::phase::{GroupPhase, Phase, Survivors};
 use crate::regroup_timing::RegroupTimer;
 use crate::survivors::SurvivorSteps;
@@ -63,6 +63,7 @@ impl Core {
         let is_on_disk = match cause {
             EndCause::Drained { .. } => group.have_all_reached(MemberStage::Stopped),
             EndCause::Paused | EndCause::NoMajority { .. } | EndCause::InputRefused { .. } => true,
+            EndCause::Mismatch { .. } => self.journal.is_ended(),
             EndCause::CannotWrite { .. } => !self.can_move_state(),
             _ => false,
         };
@@ -141,7 +142,7 @@ impl Core {
                 steps.insert(device.clone(), step);
             }
         }
-        steps.retain(|device, _| !is_failed(device) && !self.is_desynced(device) && may_answer(device));
+        steps.retain(|device, _| !is_failed(device) && !self.journal.distrusts(device) && may_answer(device));
         let within = self.quiesce_timeout();
         Survivors {
             steps: SurvivorSteps::new(steps),
@@ -222,7 +223,7 @@ impl Core {
 
     /// Records the step at which a device quiesced after the generation had ended.
     pub(crate) fn survivor_quiesced(&mut self, device: &DeviceId, step: Step) {
-        let is_trusted = !self.is_desynced(device);
+        let is_trusted = !self.journal.distrusts(device);
         if let Phase::Generation(group, GroupPhase::Regrouping(survivors)) = &mut self.phase {
             group.reach_step(device, step);
             if let Some(timer) = &mut self.regroup.timer
@@ -349,10 +350,11 @@ impl Core {
             steps.commit(step);
         }
         self.journal.count_steps_up_to(step, &mut self.out);
+        let distrusted = |device: &&DeviceId| self.journal.distrusts(device);
         let start_from = StateSource::Peer {
             device: source,
             step,
-            desynced: self.journal.desynced.clone(),
+            desynced: devices.iter().filter(distrusted).cloned().collect(),
         };
         self.form_generation(devices, start_from);
         if self.regroup.stopping {
@@ -372,29 +374,5 @@ impl Core {
         self.phase.gather(self.out.now);
         self.release_leaving();
         self.assign_all();
-    }
-
-    /// Dismisses every machine that is leaving, except one that has the only remaining state.
-    pub(crate) fn release_leaving(&mut self) {
-        for name in self.members.leaving().clone() {
-            if !self.is_needed_to_save(&name) {
-                self.release_machine(&name);
-            }
-        }
-    }
-
-    /// Whether a leaving machine has survivors, and no staying machine has any that can save the state as well.
-    pub(crate) fn is_needed_to_save(&self, name: &MachineName) -> bool {
-        let Some(survivors) = self.phase.survivors() else {
-            return self.phase.needs_machine(name);
-        };
-        let stays = |device: &DeviceId| {
-            let machine = self.members.get(&device.machine);
-            machine
-                .is_some_and(|machine| machine.state != MachineState::Leaving && machine.stream().is_some())
-        };
-        let can_save = |device: &&DeviceId| self.order_to_save(&device.machine) <= self.order_to_save(name);
-        let has_any = survivors.keys().any(|device| device.machine == *name);
-        has_any && !survivors.keys().filter(can_save).any(stays)
     }
 }

@@ -44,6 +44,7 @@ impl Core {
             progress: self.progress.plan.as_ref().map(|plan| self.run_progress(plan)),
             checkpoint: self.journal.newest_checkpoint().cloned(),
             mirror: None,
+            verification: self.verification_status(),
             evaluations: self.evaluations.newest(),
             measures: self.evaluations.shown_measures(),
             verdicts: self.verdicts(),
@@ -101,7 +102,12 @@ impl Core {
                          so the steps after {at} will be repeated"
                     )
                 });
-                format!("paused at step {at}, with {n} devices ready{why}; m2t resume continues the run")
+                let disputed = self.journal.checks.disputed.map_or_else(String::new, |step| {
+                    format!("; at step {step} two devices computed different results, and none could decide")
+                });
+                format!(
+                    "paused at step {at}, with {n} devices ready{why}{disputed}; m2t resume continues the run"
+                )
             }
             Phase::Finished { step } => format!("all {step} steps are done"),
             Phase::Stopped { resume_from } => {
@@ -194,10 +200,14 @@ impl Core {
     }
 
     fn machine_status(&self, machine: &Machine) -> MachineStatus {
-        let device = |facts: &DeviceInfo| self.device_status(&machine.device(facts.index), &facts.kind);
+        let device = |facts: &DeviceInfo| DeviceStatus {
+            is_quarantined: machine.quarantined.contains_key(&facts.index),
+            ..self.device_status(&machine.device(facts.index), &facts.kind)
+        };
         let (activity, mut state) = self.machine_state(machine);
-        for (gpu, reason) in &machine.quarantined {
-            state += &format!("; GPU {gpu} is in quarantine: {reason}");
+        let noun = if machine.hello.has_gpus() { "GPU" } else { "device" };
+        for (index, reason) in &machine.quarantined {
+            state += &format!("; {noun} {index} is in quarantine: {reason}");
         }
         MachineStatus {
             name: machine.name().clone(),
@@ -272,6 +282,7 @@ impl Core {
             slow_files: member.map(|member| member.slow_files.clone()).unwrap_or_default(),
             times: member.and_then(|member| member.pace.times()),
             slowdown: member.and_then(|member| member.pace.slowdown()),
+            ..DeviceStatus::default()
         }
     }
 

@@ -21,6 +21,7 @@ mod spools;
 mod stop_requests;
 mod text;
 mod training;
+mod verification;
 mod versions;
 mod writers;
 
@@ -276,6 +277,7 @@ fn hello(machine: &str, instance: u64, n_devices: u32) -> Hello {
     let device = |index| DeviceInfo {
         index: DeviceIndex(index),
         kind: "cpu".into(),
+        uuid: None,
     };
     Hello {
         instruction_set: "AMD AVX2".into(),

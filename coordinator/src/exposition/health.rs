@@ -43,7 +43,23 @@ pub(super) fn write(text: &mut MetricsText, status: &Status, history: &RunHistor
     );
     let help = "Steps that were dropped, because they were not finite.";
     text.counter("m2t_steps_not_finite_total", help, counters.n_not_finite);
+    let help = "Verified steps in which two devices computed different results.";
+    text.counter("m2t_mismatches_total", help, counters.n_mismatches);
+    verification(text, status);
     paces(text, &devices);
+}
+
+fn verification(text: &mut MetricsText, status: &Status) {
+    let passed = status.verification.as_ref().map(|checks| checks.passed.0 as f64);
+    text.gauge(
+        "m2t_verified_step",
+        "The last step that a second device has confirmed.",
+        passed,
+    );
+    let devices = status.machines.iter().flat_map(|machine| &machine.devices);
+    let n_quarantined = devices.filter(|device| device.is_quarantined).count();
+    let help = "Devices in quarantine, because they computed wrongly or kept failing.";
+    text.gauge("m2t_devices_quarantined", help, n_quarantined as f64);
 }
 
 impl ServerFacts {

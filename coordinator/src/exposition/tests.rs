@@ -79,6 +79,7 @@ fn status() -> Status {
         name: "my_run".to_owned(),
         measures: Measures::new(),
         mirror: None,
+        verification: None,
         verdicts: Vec::new(),
         comparison: None,
         closeness: None,

@@ -18,6 +18,8 @@ pub(crate) struct RunCounters {
     pub(crate) n_not_finite: u64,
     /// The step that was counted last as not finite. Several devices may tell of it.
     not_finite: Option<Step>,
+    /// Verified steps in which devices differed.
+    pub(crate) n_mismatches: u64,
     /// Devices of the largest generation.
     pub(crate) most_devices: usize,
     pub(crate) n_checkpoints: u64,
@@ -43,6 +45,7 @@ impl RunCounters {
                 self.not_finite = Some(*step);
                 self.n_not_finite += 1;
             }
+            Notice::Mismatched { .. } | Notice::ResultsDiffer { .. } => self.n_mismatches += 1,
             Notice::Formed { n_devices, .. } => self.most_devices = self.most_devices.max(*n_devices),
             Notice::Checkpoint { .. } => self.n_checkpoints += 1,
             Notice::CheckpointFailed { .. } | Notice::CheckpointAwaited { .. } | Notice::Damaged { .. } => {

@@ -113,6 +113,7 @@ impl Run {
                     devices: vec![DeviceInfo {
                         index: DeviceIndex(0),
                         kind: "cpu".to_owned(),
+                        uuid: None,
                     }],
                     address: "127.0.0.1".parse().unwrap(),
                     probe_port: 7,

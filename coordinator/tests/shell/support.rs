@@ -115,6 +115,7 @@ impl Daemon {
             devices: vec![DeviceInfo {
                 index: DeviceIndex(0),
                 kind: "cpu".into(),
+                uuid: None,
             }],
             address: "127.0.0.1".parse().unwrap(),
             probe_port: 7,

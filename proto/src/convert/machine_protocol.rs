@@ -46,7 +46,7 @@ value!((DeviceIndex, Generation) => wire::LivingTrainer;
 );
 
 message!(Peer = Peer { machine, address });
-message!(DeviceInfo = DeviceFacts { index, kind });
+message!(DeviceInfo = DeviceFacts { index, kind, uuid });
 message!(
     DatasetInfo = DataFacts {
         n_samples,

@@ -16,9 +16,10 @@ use m2t_common::report::{
 };
 use m2t_common::status::{
     DeviceStatus, MachineActivity, MachineStatus, MirrorStatus, PauseCause, PhaseName, RunEvent, RunProgress,
-    Status,
+    Status, VerificationStatus,
 };
 use m2t_common::verdict::{Approach, Change, Closeness, Comparison, Figure, Verdict, VerdictKind};
+use m2t_common::verification::{Mismatch, PassedCheck};
 
 use super::{Field, enumeration, message, name, one_of, value, wrapper};
 use crate::error::{WireError, invalid};
@@ -46,6 +47,7 @@ one_of!(DeviceEvent = news::News {
     Refused { reason } = Refused: DeviceRefused,
     Evaluating { step, done, of } = Evaluating: Evaluating,
     Teaching(pass) = Teaching,
+    Mismatch(mismatch) = Mismatch,
     Evaluated(evaluation) = Evaluated,
     EvaluationFailed { step, reason } = EvaluationFailed: EvaluationFailed,
 });
@@ -64,7 +66,20 @@ message!(
         samples,
         bottleneck,
         measures,
-        initial_measures
+        initial_measures,
+        check
+    }
+);
+
+message!(PassedCheck = PassedCheck { unchecked, is_last });
+message!(
+    Mismatch = Mismatch {
+        step,
+        rank,
+        tensor,
+        culprits,
+        undecided,
+        is_discarded
     }
 );
 
@@ -209,9 +224,17 @@ value!(Option<KnnSettings> => (Option<u32>, Option<f64>);
 message!(Status = RunStatus {
     experiment, phase, reason, generation, world, batch_per_rank, min_devices, waits, machines, progress, checkpoint,
     events, evaluations, name, measures, verdicts, paused_by, is_evaluating, mirror, comparison, teacher_pass,
-    closeness, evaluated_share;
+    closeness, evaluated_share, verification;
     at = at_unix_ms
 });
+
+message!(
+    VerificationStatus = Verification {
+        cycle,
+        passed,
+        unchecked
+    }
+);
 
 message!(
     MirrorStatus = Mirror {
@@ -309,7 +332,8 @@ enumeration!(MachineActivity = MachineActivity {
 } else Unknown);
 
 message!(DeviceStatus = DeviceStatus {
-    index, kind, ranks, step, data_wait, bottleneck, slow_files, times, slowdown | shard = (shard_from, shard_to)
+    index, kind, ranks, step, data_wait, bottleneck, slow_files, times, slowdown, is_quarantined
+    | shard = (shard_from, shard_to)
 });
 
 message!(StepTimes = StepTimes { compute, data, peers });

@@ -20,6 +20,7 @@ use m2t_common::status::{
     DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunEvent, RunProgress, Status,
 };
 use m2t_common::verdict::{Change, Comparison, Figure, Verdict, VerdictKind};
+use m2t_common::verification::{Mismatch, PassedCheck};
 use m2t_common::{DeviceId, DeviceIndex, DevicePlacement, Generation, Placement, Rank, Step, Timestamp};
 use prost::Message;
 
@@ -89,6 +90,17 @@ fn all_news() -> Vec<DeviceEvent> {
                 reason: "the file is empty".into(),
             }],
             state_digest: Some("abc".into()),
+            check: Some(PassedCheck {
+                unchecked: ["b"
+                    .parse()
+                    .map(|machine| DeviceId {
+                        machine,
+                        index: DeviceIndex(1),
+                    })
+                    .unwrap()]
+                .into(),
+                is_last: true,
+            }),
             samples: vec![RankSamples {
                 rank: Rank(3),
                 samples: vec![Sample(7), Sample(u64::MAX)],
@@ -103,6 +115,21 @@ fn all_news() -> Vec<DeviceEvent> {
         DeviceEvent::SlowFiles {
             files: vec!["n01/a.JPEG".into()],
         },
+        DeviceEvent::Mismatch(Mismatch {
+            step: Step(6),
+            rank: Rank(1),
+            tensor: "the loss".into(),
+            culprits: ["b"
+                .parse()
+                .map(|machine| DeviceId {
+                    machine,
+                    index: DeviceIndex(1),
+                })
+                .unwrap()]
+            .into(),
+            undecided: [].into(),
+            is_discarded: true,
+        }),
         DeviceEvent::NotFinite {
             step: Step(6),
             reason: Some("the gradient of rank 1 is not finite".into()),
@@ -165,10 +192,12 @@ fn every_message_of_a_daemon_survives_the_wire() {
                 DeviceInfo {
                     index: DeviceIndex(0),
                     kind: "cpu".into(),
+                    uuid: None,
                 },
                 DeviceInfo {
                     index: DeviceIndex(7),
                     kind: "NVIDIA H100".into(),
+                    uuid: Some("GPU-8a1f".into()),
                 },
             ],
             address: "fe80::1".parse().unwrap(),
@@ -313,6 +342,11 @@ fn status(phase: PhaseName) -> Status {
         reason: "3 of 4 devices; waiting for 1".into(),
         paused_by: Some(m2t_common::status::PauseCause::NoMajority),
         is_evaluating: true,
+        verification: Some(m2t_common::status::VerificationStatus {
+            cycle: 500,
+            passed: Step(1000),
+            unchecked: vec!["b:1".into()],
+        }),
         generation: Generation(2),
         world: 4,
         batch_per_rank: 16,
@@ -334,6 +368,7 @@ fn status(phase: PhaseName) -> Status {
                 data_wait: 0.25,
                 bottleneck: Some(LoaderStage::Decode),
                 slow_files: vec!["n01/a.JPEG".into()],
+                is_quarantined: true,
                 times: Some(m2t_common::pace::StepTimes {
                     compute: Duration::from_millis(3),
                     data: Duration::from_millis(2),

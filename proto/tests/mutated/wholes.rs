@@ -16,6 +16,7 @@ use m2t_common::report::{
 };
 use m2t_common::sampler::Sample;
 use m2t_common::status::Status;
+use m2t_common::verification::{Mismatch, PassedCheck};
 use m2t_common::{DeviceId, DeviceIndex, DevicePlacement, Generation, Placement, Rank, Step};
 use m2t_proto::wire;
 use prost::Message;
@@ -40,10 +41,12 @@ pub(crate) fn from_machine(machine: &str) -> Vec<FromMachine> {
                 DeviceInfo {
                     index: DeviceIndex(0),
                     kind: "cpu".into(),
+                    uuid: None,
                 },
                 DeviceInfo {
                     index: DeviceIndex(7),
                     kind: "NVIDIA H100".into(),
+                    uuid: Some("GPU-8a1f".into()),
                 },
             ],
             address: "127.0.0.1".parse().unwrap(),
@@ -104,6 +107,17 @@ fn news() -> Vec<DeviceEvent> {
                 reason: "the file is empty".into(),
             }],
             state_digest: Some("abc".into()),
+            check: Some(PassedCheck {
+                unchecked: ["b"
+                    .parse()
+                    .map(|machine| DeviceId {
+                        machine,
+                        index: DeviceIndex(1),
+                    })
+                    .unwrap()]
+                .into(),
+                is_last: true,
+            }),
             samples: vec![RankSamples {
                 rank: Rank(1),
                 samples: vec![Sample(7), Sample(u64::MAX)],
@@ -128,6 +142,21 @@ fn news() -> Vec<DeviceEvent> {
         DeviceEvent::SlowFiles {
             files: vec!["n01/a.JPEG".into()],
         },
+        DeviceEvent::Mismatch(Mismatch {
+            step: Step(6),
+            rank: Rank(1),
+            tensor: "the loss".into(),
+            culprits: ["b"
+                .parse()
+                .map(|machine| DeviceId {
+                    machine,
+                    index: DeviceIndex(1),
+                })
+                .unwrap()]
+            .into(),
+            undecided: [].into(),
+            is_discarded: true,
+        }),
         DeviceEvent::NotFinite {
             step: Step(6),
             reason: Some("the gradient of rank 1 is not finite".into()),

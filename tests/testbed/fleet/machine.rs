@@ -39,6 +39,7 @@ impl SimulatedMachine {
         let device = |index| DeviceInfo {
             index: DeviceIndex(index),
             kind: "cpu".to_owned(),
+            uuid: None,
         };
         let supervisor = Supervisor::new(MachineIdentity {
             machine: format!("node-{number:03}").parse().expect("the name is valid"),

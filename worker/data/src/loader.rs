@@ -21,7 +21,7 @@ mod window;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use m2t_common::recipe::{Augment, AugmentOn};
@@ -229,7 +229,7 @@ impl Loader {
     }
 
     pub fn stopper(&self) -> Stopper {
-        Stopper(Arc::clone(&self.window))
+        Stopper(Arc::downgrade(&self.window))
     }
 
     /// Waits for the next batch. After an error, no batch follows.
@@ -283,14 +283,16 @@ impl Loader {
     }
 }
 
-/// Ends a loader from any thread, even while its owner waits for a batch.
+/// Ends a loader from any thread, even while its owner waits for a batch. It does not keep the loader's memory.
 #[derive(Clone)]
-pub struct Stopper(Arc<Window>);
+pub struct Stopper(Weak<Window>);
 
 impl Stopper {
     /// Makes [`Loader::next`] fail with [`LoadError::Ended`] at once.
     pub fn stop(&self) {
-        self.0.end(LoadError::Ended);
+        if let Some(window) = self.0.upgrade() {
+            window.end(LoadError::Ended);
+        }
     }
 }
 

@@ -8,8 +8,9 @@ use itertools::Itertools;
 use m2t_common::report::LoaderStage;
 use m2t_common::status::{
     DeviceStatus, MachineActivity, MachineStatus, MirrorStatus, PhaseName, RunEvent, RunProgress, Status,
+    VerificationStatus,
 };
-use m2t_common::{DeviceId, Rank, counted, measures};
+use m2t_common::{DeviceId, Rank, counted, measures, some_of};
 
 const SHOWN_EVENTS: usize = 8;
 const SHOWN_SLOW_DEVICES: usize = 4;
@@ -69,6 +70,12 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
     });
     rows.push(("checkpoint", checkpoint.unwrap_or("none yet".to_owned())));
     rows.extend(status.mirror.iter().map(|state| ("mirror", mirror(state))));
+    rows.extend(
+        status
+            .verification
+            .iter()
+            .map(|checks| ("verified", verification(checks))),
+    );
     for result in &status.evaluations {
         rows.push(("evaluation", format!("{result}, after epoch {}", result.epoch)));
     }
@@ -151,6 +158,21 @@ fn mirror(mirror: &MirrorStatus) -> String {
         Some(problem) => format!("{}  {step}, {lag}  {BAD} {problem}", mirror.url),
         None => format!("{}  {step}, {lag}", mirror.url),
     }
+}
+
+fn verification(checks: &VerificationStatus) -> String {
+    let passed = match checks.passed.0 {
+        0 => "none yet".to_owned(),
+        step => format!("step {step}"),
+    };
+    let text = format!(
+        "{passed}; each device is checked within {}",
+        counted(checks.cycle, "step")
+    );
+    if checks.unchecked.is_empty() {
+        return text;
+    }
+    format!("{text}, but not {}", some_of(checks.unchecked.iter()))
 }
 
 fn slow_warnings(status: &Status) -> Vec<(&'static str, String)> {
@@ -266,6 +288,7 @@ fn device(device: &DeviceStatus, sign: char) -> String {
         index, kind, step, ..
     } = device;
     let ranks = match &device.ranks[..] {
+        [] if device.is_quarantined => return format!("  {BAD} {index} {kind}  in quarantine"),
         [] => return format!("  {IDLE} {index} {kind}  no rank"),
         all @ [Rank(first), .., Rank(last)] if all.iter().map(|rank| rank.0).eq(*first..=*last) => {
             format!("{first}-{last}")

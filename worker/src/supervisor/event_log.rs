@@ -51,6 +51,7 @@ impl EventLog {
             | DeviceEvent::CheckpointLeftOut { .. }
             | DeviceEvent::Evaluating { .. }
             | DeviceEvent::Teaching(_)
+            | DeviceEvent::Mismatch(_)
             | DeviceEvent::SlowFiles { .. }
             | DeviceEvent::DataAway { .. } => {
                 self.events

@@ -36,6 +36,7 @@ impl Bench {
         let devices = [0, 1].map(|i| DeviceInfo {
             index: DeviceIndex(i),
             kind: "cpu".to_owned(),
+            uuid: None,
         });
         let supervisor = Supervisor::new(MachineIdentity {
             instruction_set: "AVX2".into(),

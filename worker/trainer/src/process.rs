@@ -209,7 +209,8 @@ impl TrainerProcess {
         let index = generation::open_index(config, Arc::clone(&run.data), membership)?;
         let config = &generation::with_ranges(config, Arc::clone(&run.data), membership)?;
         let context = GenerationContext::new(config, index, membership, &*self.events)?;
-        generation::run(&context, run, &self.hardware, &mut self.writer)
+        let arithmetic = self.hardware.arithmetic(&config.recipe, &self.norms);
+        generation::run(&context, run, &self.hardware, &arithmetic, &mut self.writer)
     }
 
     fn report_state(&self, broken: Option<String>) {

@@ -4,6 +4,7 @@ pub mod augment;
 pub mod context;
 pub mod evaluating;
 pub mod feed;
+pub mod fingerprint;
 pub mod group_exit;
 mod judging;
 mod matching;
@@ -14,6 +15,7 @@ pub mod reduction;
 pub mod step;
 mod teacher_pass;
 pub mod trial;
+mod verification;
 pub mod writer;
 
 use std::time::{Duration, Instant};
@@ -62,6 +64,8 @@ pub struct TrainingLoop<'a> {
     pub evaluator: Option<&'a Evaluator>,
     /// `None` unless the run distils.
     pub teacher: Option<&'a Teacher>,
+    /// Equal on devices that compute alike, which alone check each other.
+    pub arithmetic: &'a str,
     /// Number of steps in a row that were not finite.
     pub n_skipped: u32,
 }
@@ -133,10 +137,15 @@ impl TrainingLoop<'_> {
     fn train_on(&mut self, batch: &Batch, uploaded: &[Vec<Tensor>]) -> Result<Option<Committed>, GroupExit> {
         let membership = self.context.membership;
         let (inputs, schedule) = (self.inputs(batch, uploaded)?, &self.context.plan.schedule);
-        let stepped = self.trainer.step(&inputs, schedule, membership.stop_request());
-        let Err(error @ StepError::NotFinite { .. }) = stepped else {
+        let stop_request = membership.stop_request();
+        let pending = self.trainer.compute(&inputs, schedule)?;
+        let own = self.trainer.contributions(&pending);
+        let reduced = self.trainer.reduce(pending, stop_request);
+        let check = self.verify(&own, &reduced)?;
+        let Err(error @ StepError::NotFinite { .. }) = reduced else {
             self.n_skipped = 0;
-            return Ok(Some(stepped?));
+            let committed = self.trainer.commit(reduced?, schedule);
+            return Ok(Some(Committed { check, ..committed }));
         };
         // All devices have this error, and decide alike.
         self.n_skipped += 1;
@@ -151,7 +160,8 @@ impl TrainingLoop<'_> {
             return Ok(None);
         }
         let stop_request = self.agree()?;
-        Ok(Some(self.trainer.skip(stop_request)))
+        let skipped = self.trainer.skip(stop_request);
+        Ok(Some(Committed { check, ..skipped }))
     }
 
     /// Sends the final event when the last checkpoint is on the disk.
@@ -252,6 +262,7 @@ impl TrainingLoop<'_> {
             bottleneck: is_worth_a_word.then(|| batch.times.bottleneck()),
             replaced: replaced.collect(),
             state_digest,
+            check: committed.check,
             samples: samples.unwrap_or_default(),
             measures: Measures::new(),
             initial_measures: Measures::new(),

@@ -129,6 +129,8 @@ fn impossible_values_are_refused_with_the_bounds() {
          | run.data_wait=0s | --set | run.data_wait = "0s" & at least "1s"
          | run.replica_check=-1 | --set | run.replica_check = -1 & not a negative one
          | run.replica_check=2000000000 | --set | run.replica_check & between 0 and
+         | run.verify_every=-1 | --set | run.verify_every = -1 & not a negative one
+         | run.verify_tolerance=11 | --set | run.verify_tolerance & between 0 and
          | run.ledger=ful | --set run.ledger=ful: | run.ledger = "ful" & did you mean "full"
          | ledger=ful | --set ledger=ful: | run.ledger = "ful" & did you mean "full"
          | threads_per_device=0 | --set | threads_per_device = 0 & between 1 and

@@ -91,6 +91,11 @@ impl Notice {
             Self::Missing { .. } | Self::ImportingAgain { .. } => ("checkpoint_missing", Warning),
             Self::ReplicaDiffers { .. } => ("replica_differs", Warning),
             Self::NoMajority { .. } => ("replicas_without_majority", Warning),
+            Self::Mismatched { ruling, .. } if ruling.faulty.is_empty() => {
+                ("results_without_majority", Warning)
+            }
+            Self::Mismatched { .. } => ("device_faulty", Warning),
+            Self::ResultsDiffer { .. } => ("results_differ", Warning),
             Self::Suspect { .. } => ("checkpoint_suspect", Warning),
             Self::DiskFailed { .. } | Self::FolderAwaited { .. } => ("disk_failed", Warning),
             Self::FolderGivenUp { .. } => ("output_lost", Fatal),

@@ -20,6 +20,7 @@ pub(super) fn show(effect: &Effect) -> Option<String> {
         Effect::ImportWeights(weights) => format!("import {}", weights.source),
         Effect::DeleteCheckpoint(name) => format!("delete {}", name.step()),
         Effect::SetAsideCheckpoint(name) => format!("set aside {}", name.step()),
+        Effect::SetAsideAfter { after } => format!("set aside after {after}"),
         Effect::Reply { .. } => "answer".into(),
         Effect::Exit(outcome) => format!("exit {outcome:?}"),
         Effect::GiveUp(outcome) => format!("give up {outcome:?}"),
@@ -69,6 +70,12 @@ pub(super) fn show_record(record: &JournalRecord) -> String {
         JournalRecord::StatesAgreed { step } => format!("agreed {step}"),
         JournalRecord::StatesDiffered { step, devices } => format!("differ {step} {}", show_devices(devices)),
         JournalRecord::NoMajority { step } => format!("no majority {step}"),
+        JournalRecord::Verified { step, .. } => format!("verified {step}"),
+        JournalRecord::Mismatched(ruling) => {
+            format!("mismatch {}, good {}", ruling.mismatch.step, ruling.good)
+        }
+        JournalRecord::Acquitted { device } => format!("acquitted {device}"),
+        JournalRecord::Renewed => "renewed".into(),
         JournalRecord::Extended { from, .. } => format!("extended {from}"),
         JournalRecord::Chained { .. } | JournalRecord::Sealed { .. } => {
             panic!("only the shell writes digests")

@@ -33,6 +33,8 @@ pub(crate) enum Action {
     DamageSpool(u8),
     /// Replaces the objects of the data by this version, which daemons list when they start.
     ReplaceObjects(u8),
+    /// Lets a device compute wrongly from now on, unless it ever has.
+    GoWrong(u8),
     /// Delivers all packets in order, and lets every trainer take one action.
     Round,
     /// Completes the verification of a checkpoint, or the import of weights.

@@ -23,6 +23,7 @@ pub(crate) struct Setting {
     pub(crate) replace_wait: Duration,
     /// Value of `run.restarts` in the recipe.
     pub(crate) restarts: u32,
+    pub(crate) verify_every: u64,
     /// Steps of the run.
     pub(crate) total: u64,
 }
@@ -33,6 +34,8 @@ pub(crate) enum Kind {
     Chaos,
     /// One fault at a time, with time to recover.
     Gentle,
+    /// Chaos, in which one or two devices begin to compute wrongly.
+    Faulty,
 }
 
 #[derive(Clone, Debug)]
@@ -48,7 +51,7 @@ impl History {
         let draw = &mut RandomStream::new("simulation", &[kind as u64, seed]);
         let spooling = [0, u8::MAX, draw.below(16) as u8][draw.below(3) as usize];
         let (setting, actions) = match kind {
-            Kind::Chaos => {
+            Kind::Chaos | Kind::Faulty => {
                 let setting = Setting {
                     n_machines: 2 + draw.below(3) as usize,
                     spooling,
@@ -56,10 +59,18 @@ impl History {
                     min_devices: 1 + draw.below(4) as u32,
                     replace_wait: Duration::from_secs([0, 0, 2][draw.below(3) as usize]),
                     restarts: [0, 1, 3][draw.below(3) as usize],
+                    verify_every: [5, 1, 4, 100][seed as usize % 4],
                     total: 12,
                 };
                 let n_actions = draw.below(400);
-                (setting, (0..n_actions).map(|_| action::chaos(draw)).collect())
+                let mut actions: Vec<Action> = (0..n_actions).map(|_| action::chaos(draw)).collect();
+                if kind == Kind::Faulty {
+                    for _ in 0..=draw.below(2) {
+                        let at = draw.below(n_actions + 1) as usize;
+                        actions.insert(at, Action::GoWrong(draw.below(256) as u8));
+                    }
+                }
+                (setting, actions)
             }
             Kind::Gentle => {
                 let setting = Setting {
@@ -69,6 +80,7 @@ impl History {
                     min_devices: 1,
                     replace_wait: Duration::ZERO,
                     restarts: 3,
+                    verify_every: 10,
                     total: 70,
                 };
                 let mut actions = Vec::new();
@@ -160,6 +172,7 @@ impl fmt::Display for History {
         let kind = match self.kind {
             Kind::Chaos => "chaos",
             Kind::Gentle => "gentle",
+            Kind::Faulty => "faulty",
         };
         write!(f, "{kind}:{}", self.seed)
     }
@@ -174,10 +187,11 @@ impl std::str::FromStr for History {
             let kind = match kind {
                 "chaos" => Kind::Chaos,
                 "gentle" => Kind::Gentle,
+                "faulty" => Kind::Faulty,
                 _ => return None,
             };
             Some(Self::new(kind, seed.parse().ok()?))
         };
-        parse().ok_or_else(|| format!("M2T_SEED is chaos:NUMBER or gentle:NUMBER, not {text}"))
+        parse().ok_or_else(|| format!("M2T_SEED is chaos:NUMBER, gentle:NUMBER or faulty:NUMBER, not {text}"))
     }
 }

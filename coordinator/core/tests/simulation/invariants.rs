@@ -22,10 +22,13 @@
 //! | `no_step_lost` | no step is discarded that a device still keeps |
 //! | `orders` | a command gets one reply, once its record is durable |
 //! | `paused` | a paused run trains only to save a state in memory |
+//! | `quarantine` | a device that has computed wrongly joins no generation until it is readmitted |
 //! | `ranks` | a placement hosts each rank once |
 //! | `reload` | a core rebuilt from the journal knows what the running one knows |
 //! | `run_needed` | no run fails while enough healthy devices are connected |
 //! | `set_aside` | a machine that was set aside joins no generation, except to save the only state |
+//! | `sound_unblamed` | only a device that has computed wrongly is blamed for that |
+//! | `spoilt_undone` | once a device is named, no state that it has spoilt is a checkpoint or the result |
 //! | `streams` | messages are sent only on open streams |
 //! | `versions` | all steps are computed from the same versions of the objects |
 //! | `whole_kept` | a checkpoint is deleted only when a newer one is found whole |
@@ -51,10 +54,13 @@ mod newest_state;
 mod no_step_lost;
 mod orders;
 mod paused;
+mod quarantine;
 mod ranks;
 mod reload;
 mod run_needed;
 mod set_aside;
+mod sound_unblamed;
+mod spoilt_undone;
 mod state_source;
 mod streams;
 mod versions;
@@ -65,7 +71,7 @@ use crate::observed::{Event, Observed};
 /// Checks an event before it is added to what was observed.
 type Check = fn(&Observed, &Event<'_>) -> Result<(), String>;
 
-pub(crate) const ALL: [(&str, Check); 27] = [
+pub(crate) const ALL: [(&str, Check); 30] = [
     ("assignments", assignments::check),
     ("checkpoint_kept", checkpoint_kept::check),
     ("checkpoint_verified", checkpoint_verified::check),
@@ -86,10 +92,13 @@ pub(crate) const ALL: [(&str, Check); 27] = [
     ("no_step_lost", no_step_lost::check),
     ("orders", orders::check),
     ("paused", paused::check),
+    ("quarantine", quarantine::check),
     ("ranks", ranks::check),
     ("reload", reload::check),
     ("run_needed", run_needed::check),
     ("set_aside", set_aside::check),
+    ("sound_unblamed", sound_unblamed::check),
+    ("spoilt_undone", spoilt_undone::check),
     ("streams", streams::check),
     ("versions", versions::check),
     ("whole_kept", whole_kept::check),

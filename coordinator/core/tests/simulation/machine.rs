@@ -84,6 +84,7 @@ impl Machine {
         let device = |index| DeviceInfo {
             index: DeviceIndex(index),
             kind: "cpu".into(),
+            uuid: None,
         };
         let living = |slot: &DeviceSlot| {
             let process = slot.process.as_ref()?;

@@ -16,6 +16,7 @@
 )]
 
 mod action;
+mod arithmetic;
 mod history;
 mod invariants;
 mod machine;
@@ -40,6 +41,8 @@ use variants::Variants;
 const CHAOTIC: u64 = 10_000;
 /// Number of gentle histories. Each is longer than a chaotic one.
 const GENTLE: u64 = 1_000;
+/// Number of histories with devices that compute wrongly.
+const FAULTY: u64 = 2_500;
 /// Chaotic histories are split into parallel tests, each with every fourth seed.
 const PARTS: u64 = 4;
 
@@ -115,6 +118,17 @@ fn the_run_survives_everything_and_finishes_part_4() {
 #[test]
 fn one_fault_at_a_time_loses_no_step() {
     live_through(Kind::Gentle, seeds(GENTLE));
+}
+
+#[test]
+fn no_sound_device_is_blamed_and_no_spoilt_step_survives() {
+    let seeds = seeds(FAULTY);
+    let n = seeds.len() as u64;
+    let seen = live_through(Kind::Faulty, seeds);
+    assert!(seen.went_back > n / 4, "{seen:?}");
+    assert!(seen.discarded > n / 20, "{seen:?}");
+    assert!(seen.undecided > n / 20, "{seen:?}");
+    assert!(seen.ruled_late > 0, "{seen:?}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! that the core returns; the core itself has no test code.
 
 mod storage;
+mod verification;
 
 use m2t_common::machine_protocol::{Assignment, StateSource, ToMachine, Work};
 use m2t_common::manifest::CheckpointName;
@@ -13,6 +14,7 @@ use m2t_coordinator_core::{Effect, Input, JournalRecord, Notice, RunFailure};
 use crate::history::{History, Kind};
 use crate::observed::{Observed, is_order};
 use storage::StorageBug;
+use verification::VerificationBug;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mutation {
@@ -63,10 +65,11 @@ pub(crate) enum Mutation {
     /// Never sends the rendezvous.
     KeepsTheMeetingPoint,
     Storage(StorageBug),
+    Verification(VerificationBug),
 }
 
 /// Every mutation, and the invariant that must catch it.
-const CAUGHT_BY: [(Mutation, &str); 32] = [
+const CAUGHT_BY: [(Mutation, &str); 35] = [
     (Mutation::SendsAnOldGeneration, "assignments"),
     (Mutation::DeletesTooEarly, "checkpoint_kept"),
     (Mutation::BelievesUnverified, "checkpoint_verified"),
@@ -102,6 +105,18 @@ const CAUGHT_BY: [(Mutation, &str); 32] = [
     (Mutation::Storage(StorageBug::DeletesTheOlder), "whole_kept"),
     (Mutation::Storage(StorageBug::IgnoresVersions), "versions"),
     (Mutation::Storage(StorageBug::KeepsTheWriter), "progress"),
+    (
+        Mutation::Verification(VerificationBug::BlamesTheNeighbour),
+        "sound_unblamed",
+    ),
+    (
+        Mutation::Verification(VerificationBug::DiscardsOnlyTheStep),
+        "spoilt_undone",
+    ),
+    (
+        Mutation::Verification(VerificationBug::ForgetsTheAcquittal),
+        "quarantine",
+    ),
 ];
 
 impl Mutation {
@@ -141,6 +156,7 @@ impl Mutation {
             }
             Self::LeavesUnanswered => effects.retain(|effect| !matches!(effect, Effect::Reply { .. })),
             Self::Storage(bug) => bug.tamper(seen, effects),
+            Self::Verification(bug) => bug.tamper(effects),
             Self::ShowsTooFew | Self::HidesAnOutage | Self::TellsDeadlinesLate => {}
         }
     }
@@ -148,6 +164,15 @@ impl Mutation {
     /// Whether the core never learns of an input.
     pub(crate) fn hides(self, input: &Input) -> bool {
         matches!(self, Self::Storage(bug) if bug.hides(input))
+    }
+
+    /// Returns an input as the core gets it.
+    pub(crate) fn distort(self, input: &Input) -> Input {
+        let mut heard = input.clone();
+        if let Self::Verification(bug) = self {
+            bug.distort(&mut heard);
+        }
+        heard
     }
 
     pub(crate) fn delay(self, deadline: Option<Timestamp>) -> Option<Timestamp> {
@@ -365,8 +390,13 @@ const HISTORIES: u64 = 60;
 fn each_bug_is_caught_by_its_invariant_and_by_no_other() {
     for (mutation, invariant) in CAUGHT_BY {
         let mut n_caught = 0;
+        let kind = if matches!(mutation, Mutation::Verification(_)) {
+            Kind::Faulty
+        } else {
+            Kind::Chaos
+        };
         for seed in 0..HISTORIES {
-            let history = History::new(Kind::Chaos, seed);
+            let history = History::new(kind, seed);
             if let Err(violations) = history.run(Some(mutation)) {
                 let names: Vec<&str> = violations.iter().map(|violation| violation.invariant).collect();
                 assert_eq!(names, [invariant], "{mutation:?} in {history}: {violations:#?}");

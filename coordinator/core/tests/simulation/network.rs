@@ -32,14 +32,18 @@ impl Packet {
     }
 
     /// Whether a packet is neither lost nor repeated while its stream lives, because no timeout makes up for
-    /// it: the handshake, the report that a trainer failed, quiesced or is on standby, and the assignment to
-    /// end all trainers. (A real stream loses packets only by ending; everything is then sent again.)
+    /// it: the handshake, the report that a trainer failed, found a mismatch, quiesced or is on standby, and the
+    /// assignment to end all trainers.
+    /// A real stream loses packets only by ending; everything is then sent again.
     fn is_fixed(&self) -> bool {
         let failed = |message: &FromMachine| match message {
             FromMachine::DeviceEvent { event, .. } => {
                 matches!(
                     event,
-                    DeviceEvent::Failed { .. } | DeviceEvent::Quiesced { .. } | DeviceEvent::Standby
+                    DeviceEvent::Failed { .. }
+                        | DeviceEvent::Quiesced { .. }
+                        | DeviceEvent::Standby
+                        | DeviceEvent::Mismatch(_)
                 )
             }
             _ => false,

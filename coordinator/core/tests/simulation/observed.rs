@@ -1,6 +1,7 @@
 //! Observations from inputs and effects, independent of the core, so that the invariants need not trust it.
 
 mod stored;
+mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,7 @@ use m2t_coordinator_core::{Effect, Input, JournalRecord, Notice, RequestId, Stre
 
 use crate::machine::DEVICES;
 use stored::Stored;
+use suspects::Suspects;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Event<'a> {
@@ -23,6 +25,8 @@ pub(crate) enum Event<'a> {
         journal: &'a [JournalRecord],
         metrics: Step,
     },
+    /// A device begins to compute wrongly.
+    WentWrong(&'a DeviceId),
     /// The journal took a record.
     Durable(&'a JournalRecord),
     /// An input, before the core handles it.
@@ -78,6 +82,7 @@ pub(crate) struct Observed {
     /// Checkpoints in the journal.
     pub(crate) checkpoints: BTreeSet<CheckpointName>,
     pub(crate) stored: Stored,
+    pub(crate) suspects: Suspects,
     /// Last step that counts, according to the journal.
     pub(crate) counted: Step,
     /// Last step in the metrics.
@@ -117,6 +122,7 @@ impl Observed {
             durable: Generation(0),
             checkpoints: BTreeSet::new(),
             stored: Stored::default(),
+            suspects: Suspects::default(),
             counted: Step(0),
             metrics: Step(0),
             paused: false,
@@ -168,7 +174,8 @@ impl Observed {
         self.stored.fold(event, &self.streams);
         match event {
             Event::Started { journal, metrics } => {
-                let known = Self::new(self.shards, self.last.0, self.min_devices);
+                let mut known = Self::new(self.shards, self.last.0, self.min_devices);
+                known.suspects.ever_wrong = std::mem::take(&mut self.suspects.ever_wrong);
                 *self = Self {
                     stored: std::mem::take(&mut self.stored),
                     metrics: *metrics,
@@ -185,6 +192,7 @@ impl Observed {
                 }
                 self.n_durable_orders += u64::from(is_order(record));
             }
+            Event::WentWrong(device) => drop(self.suspects.ever_wrong.insert((*device).clone())),
             Event::Input(input) => self.fold_input(input),
             Event::Effect(effect) => self.fold_effect(effect),
             Event::Handled(_) | Event::Settled(_) | Event::Over(_) => {}
@@ -235,11 +243,15 @@ impl Observed {
             DeviceEvent::Quiesced { step, .. } if is_newest => {
                 // Steps beyond the metrics were discarded while this device could not be reached.
                 let is_useful = is_member || *step <= self.metrics;
-                if is_useful && !self.ended {
+                if is_useful && !self.ended && self.suspects.is_trusted(&device) {
                     self.survivors.insert(device.clone(), *step);
                 }
                 self.said.insert(device, *step);
             }
+            DeviceEvent::Mismatch(mismatch) => self
+                .suspects
+                .named
+                .extend(mismatch.suspects().map(ToString::to_string)),
             DeviceEvent::Standby => {
                 self.survivors.remove(&device);
             }
@@ -360,7 +372,18 @@ impl Observed {
                 self.paused = false;
                 self.without_data.clear();
             }
+            JournalRecord::Mismatched(ruling) => {
+                self.suspects.rule(ruling, self.placements.values());
+                self.survivors
+                    .retain(|device, _| self.suspects.is_trusted(device));
+                self.checkpoints.retain(|name| name.step() <= ruling.good);
+                self.ended |= ruling.undoes_steps();
+                self.paused |= !ruling.mismatch.undecided.is_empty();
+            }
+            JournalRecord::Acquitted { device } => drop(self.suspects.quarantined.remove(device)),
+            JournalRecord::Renewed => self.suspects.renew(self.placements.values().next_back()),
             JournalRecord::Run { .. }
+            | JournalRecord::Verified { .. }
             | JournalRecord::InitialWeights(_)
             | JournalRecord::Data(_)
             | JournalRecord::Versions(_)

@@ -26,6 +26,11 @@ pub(crate) struct Seen {
     pub(crate) other_writer: u64,
     /// Machines that were refused for the versions of their objects.
     pub(crate) other_versions: u64,
+    /// Mismatches that undid steps, or only their own; those without a majority; those of an earlier generation.
+    pub(crate) went_back: u64,
+    pub(crate) discarded: u64,
+    pub(crate) undecided: u64,
+    pub(crate) ruled_late: u64,
 }
 
 impl Seen {
@@ -46,5 +51,9 @@ impl Seen {
         self.imported += more.imported;
         self.other_writer += more.other_writer;
         self.other_versions += more.other_versions;
+        self.went_back += more.went_back;
+        self.discarded += more.discarded;
+        self.undecided += more.undecided;
+        self.ruled_late += more.ruled_late;
     }
 }

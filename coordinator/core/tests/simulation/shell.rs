@@ -6,7 +6,7 @@ use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::report::CheckpointReport;
 use m2t_common::status::Status;
-use m2t_common::{Step, Timestamp};
+use m2t_common::{DeviceId, Step, Timestamp};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, Effect, EndCause, Input, JournalRecord, Notice};
 
 use crate::history::Setting;
@@ -63,9 +63,9 @@ pub(crate) struct Shell {
 
 impl Shell {
     pub(crate) fn new(setting: &Setting, mutation: Option<Mutation>) -> Self {
-        let (total, restarts) = (setting.total, setting.restarts);
+        let (total, restarts, every) = (setting.total, setting.restarts, setting.verify_every);
         let toml = format!(
-            "world = 4\nbatch = 8\nsteps = {total}\nwarmup_epochs = 1\n[run]\nkeep_checkpoints = 2\nrestarts = {restarts}"
+            "world = 4\nbatch = 8\nsteps = {total}\nwarmup_epochs = 1\n[run]\nkeep_checkpoints = 2\nrestarts = {restarts}\nverify_every = {every}"
         );
         let toml = toml.as_str();
         let settings = CoreSettings {
@@ -150,6 +150,11 @@ impl Shell {
             }
             for record in std::mem::take(&mut self.unwritten) {
                 self.look(&Event::Durable(&record));
+                if let JournalRecord::Mismatched(ruling) = &record {
+                    for device in ruling.mismatch.suspects() {
+                        cluster.arithmetic.wrong.remove(device);
+                    }
+                }
                 self.journal.push(record);
                 self.n_durable += 1;
             }
@@ -166,7 +171,10 @@ impl Shell {
         let before = self.core.next_deadline();
         let mut effects = Vec::new();
         if self.mutation.is_none_or(|mutation| !mutation.hides(input)) {
-            self.core.handle(now, input.clone(), &mut effects);
+            let heard = self
+                .mutation
+                .map_or_else(|| input.clone(), |mutation| mutation.distort(input));
+            self.core.handle(now, heard, &mut effects);
         }
         if let Some(mutation) = self.mutation {
             mutation.tamper(&self.observed, &mut effects);
@@ -190,6 +198,13 @@ impl Shell {
             self.carry_out(effect, network, cluster);
         }
         self.settled(cluster);
+    }
+
+    pub(crate) fn break_device(&mut self, device: &DeviceId, cluster: &mut Cluster) {
+        if cluster.arithmetic.ever_wrong.insert(device.clone()) {
+            cluster.arithmetic.wrong.insert(device.clone());
+            self.look(&Event::WentWrong(device));
+        }
     }
 
     pub(crate) fn is_down(&self) -> bool {
@@ -272,6 +287,7 @@ impl Shell {
             Effect::DeleteCheckpoint(name) | Effect::SetAsideCheckpoint(name) => {
                 cluster.storage.disk.remove(&name.step().0);
             }
+            Effect::SetAsideAfter { after } => cluster.storage.disk.retain(|step| *step <= after.0),
             Effect::Notify { notice, .. } => self.notice(&notice),
             Effect::TruncateAfter { .. }
             | Effect::WriteSamples(_)
@@ -287,6 +303,12 @@ impl Shell {
             Notice::Training { .. } if self.recovering => {
                 self.recovering = false;
                 self.seen.went_on += 1;
+            }
+            Notice::Mismatched { ruling, .. } => {
+                self.seen.went_back += u64::from(ruling.undoes_steps());
+                self.seen.discarded += u64::from(!ruling.undoes_steps());
+                self.seen.undecided += u64::from(!ruling.mismatch.undecided.is_empty());
+                self.seen.ruled_late += u64::from(ruling.generation < self.observed.newest_generation());
             }
             Notice::CutOff { .. } => self.seen.cut_off += 1,
             Notice::Damaged { .. } => self.seen.damaged += 1,

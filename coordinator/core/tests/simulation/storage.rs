@@ -1,6 +1,6 @@
 //! Model of what is stored: the checkpoints in the output folder and in spools, and the objects of the data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use m2t_common::ledger::InitialWeights;
 use m2t_common::machine_protocol::ObjectVersions;
@@ -9,6 +9,7 @@ use m2t_common::report::{CheckpointCost, CheckpointReport, DeviceEvent};
 use m2t_common::{Generation, MachineName, Step};
 use m2t_coordinator_core::{DiskState, FoundCheckpoint, Input};
 
+use crate::arithmetic::{Spoilers, digest};
 use crate::shell::N_SAMPLES;
 
 /// Why a trainer fails whose checkpoint is damaged or gone in the output folder.
@@ -19,6 +20,8 @@ pub(crate) struct Storage {
     /// Steps of the checkpoints in the output folder, and of the damaged ones among them.
     pub(crate) disk: BTreeSet<u64>,
     damaged: BTreeSet<u64>,
+    /// What was last written for each step.
+    pub(crate) stored: BTreeMap<u64, CheckpointReport>,
     /// Machines without the shared disk.
     pub(crate) spooling: BTreeSet<MachineName>,
     /// Machines that cannot write checkpoints.
@@ -40,6 +43,7 @@ impl Storage {
         machine: &MachineName,
         generation: Generation,
         step: u64,
+        spoilers: &Spoilers,
     ) -> Option<DeviceEvent> {
         if self.written.contains(&(generation, step)) {
             return None;
@@ -49,14 +53,20 @@ impl Storage {
         }
         self.written.insert((generation, step));
         self.damaged_spools.remove(machine);
+        let report = CheckpointReport {
+            state_digest: digest(step, spoilers),
+            ..checkpoint(step)
+        };
         if !self.spooling.contains(machine) {
-            self.store(step);
+            self.store(&report);
             self.delivered.insert((generation, step));
         }
-        Some(DeviceEvent::Checkpointed(checkpoint(step)))
+        Some(DeviceEvent::Checkpointed(report))
     }
 
-    pub(crate) fn store(&mut self, step: u64) {
+    pub(crate) fn store(&mut self, report: &CheckpointReport) {
+        let step = report.step.0;
+        self.stored.insert(step, report.clone());
         self.disk.insert(step);
         self.damaged.remove(&step);
     }
@@ -80,9 +90,18 @@ impl Storage {
         self.disk.contains(&step) && !self.damaged.contains(&step)
     }
 
+    fn has(&self, step: u64, digest: Option<&String>) -> bool {
+        self.is_whole(step) && digest.is_none_or(|digest| self.stored[&step].state_digest == *digest)
+    }
+
     /// Returns why a trainer cannot load a checkpoint.
-    pub(crate) fn load_failure(&self, machine: &MachineName, step: u64) -> Option<&'static str> {
-        if !self.is_whole(step) {
+    pub(crate) fn load_failure(
+        &self,
+        machine: &MachineName,
+        step: u64,
+        digest: Option<&String>,
+    ) -> Option<&'static str> {
+        if !self.has(step, digest) {
             return Some(UNLOADABLE);
         }
         self.damaged_spools
@@ -91,7 +110,7 @@ impl Storage {
     }
 
     pub(crate) fn verify(&self, report: CheckpointReport) -> Input {
-        if self.is_whole(report.step.0) {
+        if self.has(report.step.0, Some(&report.state_digest)) {
             return Input::CheckpointVerified(report);
         }
         Input::CheckpointBroken {
@@ -104,12 +123,12 @@ impl Storage {
     /// damage only down to the newest whole checkpoint.
     pub(crate) fn open(&mut self, weights: Option<InitialWeights>) -> DiskState {
         if weights.is_some() && !self.disk.iter().any(|step| self.is_whole(*step)) {
-            self.store(0);
+            self.store(&checkpoint(0));
         }
         let newest = self.disk.iter().rfind(|step| self.is_whole(**step));
         let (older, damaged): (Vec<u64>, Vec<u64>) = self.disk.iter().partition(|step| Some(*step) <= newest);
         let found = |step| FoundCheckpoint {
-            report: checkpoint(step),
+            report: self.stored[&step].clone(),
             n_samples: N_SAMPLES,
         };
         let damage = |step| (checkpoint(step).name, "a bit differs".to_owned());

@@ -7,6 +7,7 @@ use m2t_common::machine_protocol::{GroupSpec, StateSource, StopRequest};
 use m2t_common::report::{DeviceEvent, Rendezvous, StepReport};
 use m2t_common::{DeviceId, Generation, MachineName, Step};
 
+use crate::arithmetic::{Arithmetic, Outcome, Spoilers, digest, spoilers};
 use crate::machine::members;
 use crate::storage::Storage;
 
@@ -25,6 +26,11 @@ pub(crate) struct Shared {
     broken: bool,
     /// Step after which the group agreed to stop, and the request.
     agreed: Option<(u64, StopRequest)>,
+    /// Of the source's state, and of all members' states.
+    given: Spoilers,
+    spoilers: Spoilers,
+    /// By the step that they begin from.
+    outcomes: BTreeMap<u64, Outcome>,
 }
 
 #[derive(Debug, Default)]
@@ -36,6 +42,7 @@ pub(crate) struct Cluster {
     /// Pairs of machines of which the first cannot connect to the second.
     pub(crate) cut: BTreeSet<(MachineName, MachineName)>,
     pub(crate) storage: Storage,
+    pub(crate) arithmetic: Arithmetic,
     /// The time in milliseconds.
     pub(crate) now: u64,
     /// Steps that all devices of a generation have done. A step that was undone and done again counts twice.
@@ -49,6 +56,7 @@ pub(crate) struct Process {
     pub(crate) generation: Generation,
     /// Step of its state; `None` without a complete one.
     pub(crate) state: Option<u64>,
+    spoilers: Spoilers,
     /// Whether it has reported in its generation that it cannot read its data.
     lacks_data: bool,
     retry_at: u64,
@@ -83,6 +91,7 @@ impl Process {
             device: device.clone(),
             generation: Generation(0),
             state: None,
+            spoilers: Spoilers::new(),
             lacks_data: false,
             retry_at: 0,
             stage: Stage::Preparing,
@@ -113,8 +122,10 @@ impl Process {
         self.lacks_data = false;
         self.retry_at = 0;
         match &group.start_from {
-            StateSource::Peer { step, .. } => self.state = self.state.filter(|state| *state == step.0),
-            StateSource::Initial | StateSource::Checkpoint(_) => self.state = None,
+            StateSource::Peer { step, desynced, .. } if !desynced.contains(&self.device) => {
+                self.state = self.state.filter(|state| *state == step.0);
+            }
+            _ => self.state = None,
         }
         self.stage = Stage::Meeting { group, said: false };
     }
@@ -202,6 +213,9 @@ impl Process {
                 let reason = "there is no state to give".to_owned();
                 return vec![DeviceEvent::Failed { reason }];
             }
+            if matches!(&group.start_from, StateSource::Peer { device, .. } if *device == self.device) {
+                shared.given.clone_from(&self.spoilers);
+            }
             self.stage = Stage::Meeting { group, said };
             return Vec::new();
         }
@@ -215,7 +229,10 @@ impl Process {
     /// Gets the state from the checkpoint or the peer, once all devices have reached the rendezvous.
     fn begin(&mut self, group: GroupSpec, cluster: &mut Cluster) -> Vec<DeviceEvent> {
         if let StateSource::Checkpoint(name) = &group.start_from
-            && let Some(reason) = cluster.storage.load_failure(&self.device.machine, name.step().0)
+            && let Some(reason) =
+                cluster
+                    .storage
+                    .load_failure(&self.device.machine, name.step().0, group.start_digest.as_ref())
         {
             // A late assignment of an old generation may name a checkpoint that was deleted since.
             self.die(cluster);
@@ -224,8 +241,16 @@ impl Process {
             return vec![DeviceEvent::Failed { reason }];
         }
         let step = group.start_from.step();
-        self.state = Some(step.0);
         let shared = cluster.groups.entry(self.generation).or_default();
+        match &group.start_from {
+            StateSource::Peer { .. } if self.state.is_some() => {}
+            StateSource::Checkpoint(_) => {
+                self.spoilers = spoilers(&cluster.storage.stored[&step.0].state_digest)
+            }
+            _ => self.spoilers.clone_from(&shared.given),
+        }
+        shared.spoilers.extend(self.spoilers.iter().cloned());
+        self.state = Some(step.0);
         shared.at.insert(self.device.clone(), step.0);
         self.stage = Stage::Stepping { group };
         vec![DeviceEvent::Ready { step }]
@@ -256,8 +281,14 @@ impl Process {
                 Vec::new()
             };
         }
-        // A device notices the loss of a peer only if it still needs that peer for this step.
-        if shared.broken && everywhere == Some(at) {
+        // A device notices the loss of a peer only if it still needs that peer for this step. Some learn of a mismatch
+        // before the group breaks over it.
+        let learns = shared
+            .outcomes
+            .get(&at)
+            .is_some_and(|outcome| outcome.mismatch.is_some())
+            && self.device.index.0 == 0;
+        if shared.broken && everywhere == Some(at) && !learns {
             self.stage = Stage::Stepping { group };
             return vec![self.leave(cluster, Some("a peer is gone".to_owned()))];
         }
@@ -274,13 +305,37 @@ impl Process {
             let is_own = waits(&self.device);
             return self.wait_for_data(group, is_own, cluster);
         }
+        self.commit(group, at, cluster)
+    }
+
+    /// Commits the step after `at`, unless its check fails.
+    fn commit(&mut self, group: GroupSpec, at: u64, cluster: &mut Cluster) -> Vec<DeviceEvent> {
+        let shared = cluster.groups.entry(self.generation).or_default();
+        let compute = || {
+            cluster.arithmetic.step(
+                &group.placement,
+                at + 1,
+                at + 1 == cluster.total,
+                &shared.spoilers,
+            )
+        };
+        let outcome = shared.outcomes.entry(at).or_insert_with(compute).clone();
+        if let Some(mismatch) = outcome.mismatch {
+            let reason = Some(mismatch.to_string());
+            return vec![DeviceEvent::Mismatch(mismatch), self.leave(cluster, reason)];
+        }
+        shared.spoilers.extend(outcome.spoilers.iter().cloned());
+        self.spoilers = outcome.spoilers;
         shared.at.insert(self.device.clone(), at + 1);
         let is_last = members(&group)
             .iter()
             .all(|device| shared.at.get(device) > Some(&at));
         cluster.n_done += u64::from(is_last);
         self.state = Some(at + 1);
-        let mut event = vec![DeviceEvent::Stepped(report(at + 1))];
+        let mut event = vec![DeviceEvent::Stepped(StepReport {
+            check: outcome.check,
+            ..report(at + 1)
+        })];
         if (at + 1).is_multiple_of(CHECKPOINT_EVERY) {
             event.extend(self.checkpoint(&group, at + 1, cluster));
         }
@@ -329,7 +384,7 @@ impl Process {
             return event;
         }
         self.stage = Stage::Done;
-        let state_digest = format!("d{at}");
+        let state_digest = digest(at, &self.spoilers);
         event.push(if at == cluster.total {
             DeviceEvent::Finished { step, state_digest }
         } else {
@@ -342,7 +397,9 @@ impl Process {
         if group.placement.first() != Some(&self.device) {
             return None;
         }
-        cluster.storage.write(&self.device.machine, self.generation, at)
+        cluster
+            .storage
+            .write(&self.device.machine, self.generation, at, &self.spoilers)
     }
 }
 

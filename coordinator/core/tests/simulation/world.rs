@@ -44,6 +44,7 @@ impl World {
             next_stream: 0,
             next_ticket: 0,
         };
+        world.cluster.arithmetic.verify_every = setting.verify_every;
         let spooling = world.machines.iter().filter(|machine| machine.has_spool);
         world.cluster.storage.spooling = spooling.map(|machine| machine.name.clone()).collect();
         world.start();
@@ -113,6 +114,10 @@ impl World {
                 .storage
                 .damage_spool(&self.machines[pick(index)].name),
             Action::ReplaceObjects(version) => self.cluster.storage.etags = version.to_string(),
+            Action::GoWrong(index) => {
+                let device = self.machines[pick(index)].device(usize::from(index) / n);
+                self.shell.break_device(&device, &mut self.cluster);
+            }
             Action::Round => self.round(),
             Action::Verify => self.verify(),
             Action::Transfer(index) => self.transfer(pick(index)),
@@ -301,7 +306,7 @@ impl World {
             storage.delivered.insert((parcel.generation, step.0));
             if self.shell.core.wants_checkpoint(parcel.generation, step) {
                 seen.delivered += 1;
-                storage.store(step.0);
+                storage.store(&parcel.report);
                 said.push(machine.report_delivery(&parcel, DeviceEvent::Checkpointed(parcel.report.clone())));
             } else {
                 seen.unwanted += 1;
@@ -314,7 +319,7 @@ impl World {
         if let Some(report) = self.shell.verifying.pop() {
             self.input(&self.cluster.storage.verify(report));
         } else if std::mem::take(&mut self.shell.is_importing) {
-            self.cluster.storage.store(0);
+            self.cluster.storage.store(&checkpoint(0));
             self.input(&Input::WeightsImported(Ok(checkpoint(0))));
         }
     }

@@ -90,6 +90,7 @@ impl Machine {
             devices: vec![DeviceInfo {
                 index: DeviceIndex(0),
                 kind: "cpu".to_owned(),
+                uuid: None,
             }],
             network: None,
             address: [127, 0, 0, 1].into(),

@@ -16,13 +16,14 @@ const cards = new Map();
 
 function cellOf(machine, device) {
   const ofMachine = health(machine);
-  if (ofMachine === "bad") return "bad";
+  if (ofMachine === "bad" || device.is_quarantined) return "bad";
   if (device.ranks.length === 0) return "idle";
   if (ofMachine === "warn" || device.data_wait > WAITS || device.slow_files || device.slowdown) return "warn";
   return "good";
 }
 
 function inWords(device) {
+  if (device.is_quarantined) return `device ${device.index} (${device.kind}): in quarantine`;
   const ranks = device.ranks.length === 0 ? "no rank" : `rank ${ranges(device.ranks)}`;
   const waits = device.bottleneck ? `, waits for data ${percent(device.data_wait)} of the time (${device.bottleneck})` : "";
   return `device ${device.index} (${device.kind}): ${ranks}, step ${whole(device.step)}${waits}${device.slowdown ? `; ${holdsBack(device)}` : ""}`;
@@ -58,7 +59,7 @@ function makeCard(machine) {
 const COLUMNS = [
   { title: "Device", number: true, cell: (device) => String(device.index) },
   { title: "Kind", cell: (device) => device.kind },
-  { title: "Ranks", cell: (device) => ranges(device.ranks) || "none" },
+  { title: "Ranks", cell: (device) => ranges(device.ranks) || (device.is_quarantined ? "in quarantine" : "none") },
   { title: "Batch positions", cell: (device) => (device.ranks.length ? `${device.shard.start}–${device.shard.end - 1}` : "") },
   { title: "Step", number: true, cell: (device) => whole(device.step) },
   { title: "Compute", number: true, cell: (device) => milliseconds(device.times?.compute) },
@@ -89,7 +90,7 @@ function fill(card, machine) {
     cell.title = inWords(device);
     say(cell, brief(device.ranks));
   });
-  card.readmit.hidden = machine.activity !== "set_aside";
+  card.readmit.hidden = machine.activity !== "set_aside" && !devices.some((device) => device.is_quarantined);
   fillCard(card);
 }
 

@@ -33,6 +33,7 @@ export function showNumbers(status) {
   const behind = checkpoint && at ? at.step - checkpoint.step : 0;
   tile("Checkpoint", checkpoint ? `step ${whole(checkpoint.step)}` : "none yet", checkpoint ? (behind === 0 ? "up to date" : behind === 1 ? "1 step ago" : `${whole(behind)} steps ago`) : "");
   if (status.mirror) showMirror(status.mirror);
+  if (status.verification) showVerification(status.verification);
   for (const [name, value] of Object.entries(status.measures)) tile(titleOf(name), short(value), "of the encoder", "prepend");
   const teacher = status.comparison?.teacher;
   if (teacher) tile("Frozen teacher, knn", percent(teacher.top1), sizeAndCost(teacher), "prepend");
@@ -50,6 +51,11 @@ export function showNumbers(status) {
 function showMirror({ step, lag, lag_steps: steps, problem }) {
   const behind = lag === 0 ? "up to date" : `${whole(steps)} ${steps === 1 ? "step" : "steps"} and ${span(lag)} behind`;
   tile("Mirror", step === null ? "none yet" : `step ${whole(step)}`, problem ? `failing; ${behind}` : behind);
+}
+
+function showVerification({ cycle, passed, unchecked }) {
+  const but = unchecked.length === 0 ? "" : `, but for ${unchecked.length}`;
+  tile("Verified", passed === 0 ? "none yet" : `step ${whole(passed)}`, `each device, every ${cycle === 1 ? "step" : `${whole(cycle)} steps`}${but}`);
 }
 
 const cost = (told) => (checkpoint) => (checkpoint.bytes > 0 ? told(checkpoint) : "–");

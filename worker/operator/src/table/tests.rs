@@ -46,6 +46,7 @@ pub(crate) fn status() -> Status {
         reason: "4 of 4 devices".to_owned(),
         paused_by: None,
         mirror: None,
+        verification: None,
         is_evaluating: false,
         generation: Generation(2),
         world: 4,

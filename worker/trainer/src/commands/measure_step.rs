@@ -10,6 +10,7 @@ use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Recipe, resolve};
 use m2t_common::report::Rendezvous;
+use m2t_common::schedule::Schedule;
 use m2t_common::{Generation, Rank};
 use m2t_torch::collective::nccl::NcclTimeouts;
 use m2t_torch::cuda::PeakMemory;
@@ -24,6 +25,7 @@ use crate::process::fused_norms::FusedNorms;
 use crate::process::group::Meeting;
 use crate::process::hardware::{GpuSharing, Hardware};
 use crate::state::State;
+use crate::training::fingerprint::{Comparison, Difference, Fingerprints};
 use crate::training::objective;
 use crate::training::step::{ReductionTiming, Trainer};
 use crate::training::trial::{N_IMAGES, views};
@@ -51,6 +53,9 @@ pub struct StepBenchOptions {
     /// Print on standard error how long each operation of an additional step took
     #[arg(long)]
     pub profile: bool,
+    /// At the end, let all devices compute the same rank, and report how far their results differ
+    #[arg(long)]
+    pub difference: bool,
     /// Measure this GPU instead of the CPU; a number or UUID
     #[arg(long, value_name = "NAME")]
     pub gpu: Option<GpuName>,
@@ -118,6 +123,9 @@ pub struct StepBenchResult {
     /// The norms that m2t's own kernels computed on a GPU.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fused_norms: Vec<String>,
+    /// With `--difference`: the largest one from the first device, as `run.verify_tolerance` counts it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub difference: Option<Difference>,
 }
 
 /// Measures the step. The first of several devices calls `say` with the address for the others.
@@ -160,6 +168,9 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
         stepped?;
         print_table(&table);
     }
+    let difference = options
+        .difference
+        .then(|| largest_difference(&mut trainer, &recipe, &schedule));
     let of = |part: fn(&ReductionTiming) -> Duration| {
         median(overlaps.iter().map(|o| part(o).as_secs_f64()).collect())
     };
@@ -174,7 +185,30 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
         peak_mib: peak_mib()?,
         instruction_set: facts::libtorch().instruction_set,
         fused_norms: norms.used.iter().map(ToString::to_string).collect(),
+        difference: difference.transpose()?.flatten(),
     })
+}
+
+fn largest_difference(
+    trainer: &mut Trainer<'_>,
+    recipe: &Recipe,
+    schedule: &Schedule,
+) -> anyhow::Result<Option<Difference>> {
+    let (inputs, statistics) = (
+        views(recipe, Rank(0), trainer.state().device()),
+        trainer.statistics_of_all()?,
+    );
+    let contribution = trainer.recompute(Rank(0), &inputs, &statistics, schedule)?;
+    let (spec, group) = (&trainer.state().spec, trainer.group());
+    // Below 0, equal tensors are listed too.
+    let fingerprints = Fingerprints::new(&spec.layout, spec.teacher.n_norms, Comparison::Within(-1.0));
+    let own = [(Rank(group.index() as u32), fingerprints.of(&contribution))].into();
+    let all = fingerprints.exchange(&own, recipe.training.world, group)?;
+    let differences = all
+        .iter()
+        .flat_map(|other| fingerprints.differences(&all[0], other));
+    let size = |difference: &Difference| difference.relative.unwrap_or_default();
+    Ok(differences.max_by(|one, other| size(one).total_cmp(&size(other))))
 }
 
 fn recipe(options: &StepBenchOptions) -> anyhow::Result<Recipe> {

@@ -38,6 +38,7 @@ pub fn run(
     context: &GenerationContext<'_>,
     kept: &mut RunCache,
     hardware: &Hardware,
+    arithmetic: &str,
     writer: &mut CheckpointWriter,
 ) -> Result<GenerationEnd, GroupExit> {
     let (config, ranks, device) = (context.config, &context.ranks, hardware.device());
@@ -63,6 +64,7 @@ pub fn run(
             writer,
             evaluator: evaluator.as_ref(),
             teacher: kept.teacher.as_ref(),
+            arithmetic,
             n_skipped: 0,
         };
         training.run(&mut feed)

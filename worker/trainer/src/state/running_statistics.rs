@@ -67,14 +67,10 @@ impl RunningStatistics {
         }
     }
 
-    /// Returns the statistics of all ranks.
-    pub fn gather(
-        &self,
-        world: u32,
-        group: &dyn Collective,
-    ) -> Result<StatisticsVectors<Tensor>, TorchError> {
+    /// Returns the statistics of all ranks. Every device must call it.
+    pub fn of_all_ranks(&self, world: u32, group: &dyn Collective) -> Result<Self, TorchError> {
         let Self::PerRank(sets) = self else {
-            return Ok(self.local_vectors());
+            return Ok(self.map(Tensor::shallow_clone));
         };
         let mut gathered = BTreeMap::new();
         for rank in (0..world).map(Rank) {
@@ -85,9 +81,18 @@ impl RunningStatistics {
             for vector in &mut vectors {
                 *vector = add_as_integers(vector, group)?;
             }
-            gathered.insert(format!("rank{rank}."), vectors);
+            gathered.insert(rank, self.any().with_values(vectors));
         }
-        Ok(gathered)
+        Ok(Self::PerRank(gathered))
+    }
+
+    /// Returns the vectors of [`RunningStatistics::of_all_ranks`].
+    pub fn gather(
+        &self,
+        world: u32,
+        group: &dyn Collective,
+    ) -> Result<StatisticsVectors<Tensor>, TorchError> {
+        Ok(self.of_all_ranks(world, group)?.local_vectors())
     }
 
     /// Returns vectors as many and as long as those of [`RunningStatistics::gather`], with other values.

@@ -7,6 +7,8 @@
 //! Nothing changes the state before `commit`, and `commit` cannot fail. A device runs its ranks one after the
 //! other. The last one's gradients are reduced, bucket by bucket, while its backward pass runs.
 
+mod contribution;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,6 +16,7 @@ use m2t_common::Rank;
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::{Recipe, WarmStart};
 use m2t_common::schedule::Schedule;
+use m2t_common::verification::PassedCheck;
 use m2t_torch::autograd;
 use m2t_torch::collective::Collective;
 use m2t_torch::stream::Moment;
@@ -26,6 +29,7 @@ use crate::training::optimizer::{self, Optimizer, Update};
 use crate::training::reduction::buckets::{BucketReadiness, GradientReducer, ReducedGradient, build_buckets};
 use crate::training::reduction::statistics::{RankValues, ReducedValues, SummedValues};
 use crate::training::reduction::{StepError, Summation};
+pub use contribution::Contribution;
 
 /// Trains the ranks of one device, in a group. It borrows the state, which is always that of the last commit.
 pub struct Trainer<'a> {
@@ -85,6 +89,14 @@ pub struct Committed {
     pub timing: ReductionTiming,
     /// The strongest request of any device. All devices follow it now.
     pub stop_request: StopRequest,
+    /// Set by the training loop if it has verified the step.
+    pub check: Option<PassedCheck>,
+}
+
+impl ReducedStep {
+    pub fn stop_request(&self) -> StopRequest {
+        self.values.stop_request
+    }
 }
 
 impl<'a> Trainer<'a> {
@@ -139,13 +151,23 @@ impl<'a> Trainer<'a> {
         at: &Schedule,
         stop_request: StopRequest,
     ) -> Result<Committed, StepError> {
+        let pending = self.compute(batch, at)?;
+        let reduced = self.reduce(pending, stop_request)?; // gradients, statistics, losses over all ranks
+        Ok(self.commit(reduced, at)) // optimizer, statistics, teacher, step + 1
+    }
+
+    /// Runs the forward and backward passes of all hosted ranks.
+    pub fn compute(
+        &mut self,
+        batch: &[(Rank, Vec<Tensor>)],
+        at: &Schedule,
+    ) -> Result<PendingStep, StepError> {
         let mut pending = self.begin();
         for (rank, inputs) in batch {
             self.group().check_health()?; // no work for a step that cannot finish
             self.forward_backward(&mut pending, *rank, inputs, at)?; // the last one also starts the reduction
         }
-        let reduced = self.reduce(pending, stop_request)?; // gradients, statistics, losses over all ranks
-        Ok(self.commit(reduced, at)) // optimizer, statistics, teacher, step + 1
+        Ok(pending)
     }
 
     pub fn begin(&self) -> PendingStep {
@@ -318,6 +340,7 @@ impl<'a> Trainer<'a> {
             gradient_norm: values.gradient_norm,
             timing: reduced.timing,
             stop_request: values.stop_request,
+            check: None,
         }
     }
 
@@ -331,6 +354,7 @@ impl<'a> Trainer<'a> {
             gradient_norm: f64::NAN,
             timing: ReductionTiming::default(),
             stop_request,
+            check: None,
         }
     }
 

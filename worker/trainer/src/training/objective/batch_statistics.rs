@@ -93,6 +93,18 @@ fn change_all_but(n_fixed: i64, statistics: &mut StatisticsSet, change: impl FnO
 }
 
 impl StatisticsChange {
+    /// Returns its means and variances, `[ΣC]` each, sharing memory.
+    pub fn vectors(&self) -> Vec<Tensor> {
+        let all = match self {
+            Self::Replace(running) => vec![running],
+            Self::Blend { views, .. } => views.iter().map(|view| &view.batch).collect(),
+        };
+        let vectors = all
+            .into_iter()
+            .flat_map(|statistics| [&statistics.mean, &statistics.var]);
+        vectors.map(Tensor::shallow_clone).collect()
+    }
+
     fn numbers(&self, before: &Statistics) -> Vec<Segmented> {
         let vectors = match self {
             Self::Replace(running) => vec![[&running.mean, &running.var].map(|x| x.to_kind(Kind::Double))],

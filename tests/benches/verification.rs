@@ -1,0 +1,56 @@
+//! `bench verification`: what a verified step costs, beside the other steps of the same run.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use m2t_common::recipe::resolve;
+use m2t_common::recipe::resolve::RecipeSource;
+use m2t_run_files::{METRICS, MetricsLine};
+use testbed::measurement::{Measurement, median, rounded};
+
+use crate::data_sets::DataSet;
+use crate::programs::{self, m2t, succeed};
+
+const EVERY: usize = 4;
+
+pub(super) fn run(folder: &Path, runs: u32) -> Result<()> {
+    let images = folder.join("photographs");
+    succeed(
+        m2t("data")
+            .arg("synth")
+            .arg(&images)
+            .args(["--train-per-class=70", "--pixels=256"]),
+    )?;
+    let data = DataSet::of_user(&images, 0)?;
+    let usual = resolve(RecipeSource::Preset("demo"), &[], None)?.run.verify_every;
+    for (case, network) in [
+        ("resnet18", "arch=resnet18 pixels=64"),
+        ("resnet50", "arch=resnet50 pixels=64"),
+    ] {
+        let n_steps = EVERY * (runs as usize + 1);
+        let sets = format!(
+            "{network} world=2 batch=32 steps={n_steps} dtype=float32 run.evaluate=off run.measured_images=0 run.verify_every={EVERY}"
+        );
+        let output = folder.join(case);
+        let sets: Vec<String> = sets.split(' ').map(str::to_owned).collect();
+        succeed(programs::train(&data, &output, &sets).arg("--devices=cpu:2"))?;
+        let extra = extra_steps(&std::fs::read_to_string(output.join(METRICS))?)?;
+        let line = Measurement::new("verification", case, "steps", &extra).with("verify_every", usual);
+        println!(
+            "{}",
+            line.with("percent", rounded(100.0 * median(&extra) / usual as f64))
+        );
+    }
+    Ok(())
+}
+
+/// Returns for each cycle but the first how much longer its verified step takes than the others, in steps.
+fn extra_steps(metrics: &str) -> Result<Vec<f64>> {
+    let mut durations = Vec::new();
+    for line in metrics.lines() {
+        let speed = serde_json::from_str::<MetricsLine>(line)?.images_per_second;
+        durations.push(speed.context("a step has no speed")?.recip());
+    }
+    let extra = |cycle: &[f64]| cycle[EVERY - 1] / median(&cycle[..EVERY - 1]) - 1.0;
+    Ok(durations.chunks(EVERY).skip(1).map(extra).collect())
+}

@@ -1,0 +1,73 @@
+//! What a rank adds to a step, and how a device computes that for the rank of another.
+
+use m2t_common::Rank;
+use m2t_common::schedule::Schedule;
+use tch::Tensor;
+
+use super::{PendingStep, Trainer};
+use crate::state::RunningStatistics;
+use crate::training::objective::{Backward, RankOutput, StepModel};
+use crate::training::reduction::StepError;
+
+/// The gradient shares a buffer of the trainer, so it holds only until the trainer computes again.
+#[derive(Debug)]
+pub struct Contribution {
+    pub rank: Rank,
+    pub teacher_statistics: Vec<Tensor>,
+    pub student_statistics: Vec<Tensor>,
+    pub loss: Tensor,
+    pub gradient: Tensor,
+}
+
+impl Contribution {
+    fn of(rank: Rank, output: &RankOutput, gradient: &Tensor) -> Self {
+        Self {
+            rank,
+            teacher_statistics: output.statistics.teacher.vectors(),
+            student_statistics: output.statistics.student.vectors(),
+            loss: output.loss.value().shallow_clone(),
+            gradient: gradient.shallow_clone(),
+        }
+    }
+}
+
+impl Trainer<'_> {
+    /// Returns those of this device's ranks. The reduction leaves them as they are.
+    pub fn contributions(&self, pending: &PendingStep) -> Vec<Contribution> {
+        let all = pending.outputs.iter().zip(&self.gradients);
+        all.map(|((rank, output), gradient)| Contribution::of(*rank, output, &gradient.flat))
+            .collect()
+    }
+
+    /// Returns the statistics from which all ranks begin the next step. Every device must call it.
+    pub fn statistics_of_all(&self) -> Result<RunningStatistics, StepError> {
+        let statistics = &self.start().statistics;
+        Ok(statistics.of_all_ranks(self.summation.world, self.group())?)
+    }
+
+    /// Computes any rank of the next step, without an effect on it. Must not be called before the reduction is over,
+    /// because it uses the buffer of a hosted rank: a check then needs no more memory than a step.
+    pub fn recompute(
+        &mut self,
+        rank: Rank,
+        inputs: &[Tensor],
+        statistics: &RunningStatistics,
+        at: &Schedule,
+    ) -> Result<Contribution, StepError> {
+        self.group().check_health()?;
+        let weights = self.begin();
+        let _ = self.gradients[0].flat.zero_();
+        let student = self.attach(&weights.student, &self.gradients[0].views)?;
+        let inputs: Vec<Tensor> = inputs.iter().map(|input| self.on_device(input)).collect();
+        let model = StepModel {
+            student: &student,
+            teacher: &weights.teacher,
+            statistics: statistics.for_rank(rank),
+            rates: at.at(self.state.step),
+        };
+        let output = self
+            .objective
+            .forward_backward(&model, &inputs, Backward::new(|| {}));
+        Ok(Contribution::of(rank, &output, &self.gradients[0].flat))
+    }
+}
