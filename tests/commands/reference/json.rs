@@ -68,6 +68,7 @@ const PARTS: [Part; 4] = [
             ("common/src/report.rs", "CheckpointReport"),
             ("common/src/report.rs", "CheckpointCost"),
             ("common/src/status.rs", "MirrorStatus"),
+            ("common/src/status.rs", "VerificationStatus"),
             ("common/src/report.rs", "TeacherPass"),
             ("common/src/evaluation.rs", "EvaluationLine"),
             ("common/src/evaluation.rs", "EncoderKind"),

@@ -17,6 +17,7 @@ use tch::{Device, Kind, Tensor};
 
 use super::convnet::FrozenConvnet;
 use super::encoder::{Encoder, FixedNetwork};
+use crate::model::encoder::kernels_on;
 use crate::model::vit;
 use crate::state::{self, State, checkpoint};
 
@@ -155,11 +156,7 @@ impl Encoder {
                     ..Choice::default()
                 },
                 kind,
-                if device.is_cuda() {
-                    CpuKernels::Libtorch
-                } else {
-                    run.training.cpu_kernels
-                },
+                kernels_on(device, run.training.cpu_kernels),
             )?,
             view: CenterCrop {
                 pixels: distill.pixels,

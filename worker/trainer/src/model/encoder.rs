@@ -85,7 +85,7 @@ impl Encoder {
                 Part::Convolution(conv) => conv.forward(&x, weights, norm),
                 Part::MaxPool => x.max_pool2d([3, 3], [2, 2], [1, 1], [1, 1], false),
                 // The gradient of a sum is a view, where that of a mean fills as much memory as x.
-                Part::AveragePool(CpuKernels::M2t) if !x.device().is_cuda() => {
+                Part::AveragePool(kernels) if kernels_on(x.device(), *kernels) == CpuKernels::M2t => {
                     x.sum_dim_intlist([2, 3].as_slice(), false, None) / (x.size()[2] * x.size()[3])
                 }
                 Part::AveragePool(_) => x.mean_dim([2, 3].as_slice(), false, None),
@@ -135,7 +135,7 @@ impl Conv {
     }
 
     fn uses_own_kernels(&self, x: &Tensor) -> bool {
-        self.kernels == CpuKernels::M2t && !x.device().is_cuda()
+        kernels_on(x.device(), self.kernels) == CpuKernels::M2t
     }
 
     fn forward(&self, x: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
@@ -199,5 +199,14 @@ fn activate(mut x: Tensor, activation: Activation) -> Tensor {
         Activation::HardSwish if x.requires_grad() => x.hardswish(),
         Activation::HardSwish => x.hardswish_(),
         Activation::HardSigmoid => x.hardsigmoid(),
+    }
+}
+
+/// Returns the kernels that compute on a device, if the recipe asks for `of_cpus`.
+pub fn kernels_on(device: tch::Device, of_cpus: CpuKernels) -> CpuKernels {
+    if device.is_cuda() {
+        CpuKernels::Libtorch
+    } else {
+        of_cpus
     }
 }

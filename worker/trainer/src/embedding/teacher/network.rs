@@ -13,6 +13,7 @@ use tch::{Device, Kind, Tensor};
 use crate::embedding::cache::{CacheSettings, FeatureCache};
 use crate::embedding::encoder::{Embedder, Encoder};
 use crate::embedding::images::{CHUNK, Chunk, ChunkImages, ImageSet, LoadChunk};
+use crate::model::encoder::kernels_on;
 use crate::progress;
 
 /// In place of an epoch, records say how their images are numbered: as the run's samples, or within some other set. Their
@@ -47,7 +48,7 @@ impl CachedNetwork {
         let is_exact = !device.is_cuda() || recipe.run.deterministic;
         let uses_tf32 = device.is_cuda() && recipe.run.uses_tf32();
         // Another seed or length has the same features.
-        let has_own_kernels = recipe.training.cpu_kernels == CpuKernels::M2t && !device.is_cuda();
+        let has_own_kernels = kernels_on(device, recipe.training.cpu_kernels) == CpuKernels::M2t;
         let kernels = if has_own_kernels { " m2t" } else { "" };
         let arithmetic = format!("{kind:?} {} {threads}{kernels}", device.is_cuda());
         let name = serde_json::to_string(&(distill, &recipe.images, recipe.measured, arithmetic))?;
