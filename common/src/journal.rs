@@ -168,7 +168,7 @@ impl JournalState {
             JournalRecord::Verified { step, check } => self.checks.pass(&self.placement, *step, check),
             JournalRecord::Mismatched(ruling) => self.rule(ruling),
             JournalRecord::Acquitted { device } => {
-                self.checks.faulty.retain(|faulty| faulty.device != *device)
+                self.checks.faulty.retain(|faulty| faulty.device != *device);
             }
             JournalRecord::Renewed => {
                 self.renew_members();

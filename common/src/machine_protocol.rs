@@ -236,6 +236,8 @@ pub struct GroupSpec {
     pub start_digest: Option<String>,
     /// Whether an earlier generation has evaluated the state of step 0.
     pub is_start_evaluated: bool,
+    /// Steps of the run that failed their check. Features that were cached before the last one may be wrong.
+    pub n_mismatches: u64,
     /// `None` until the first device has created it.
     pub rendezvous: Option<Rendezvous>,
     pub stop_request: StopRequest,

@@ -128,6 +128,9 @@ pub struct GenerationConfig {
     /// Whether an earlier generation has evaluated the state of step 0.
     #[serde(default)]
     pub is_start_evaluated: bool,
+    /// Steps of the run that failed their check. Features that were cached before the last one may be wrong.
+    #[serde(default)]
+    pub n_mismatches: u64,
     /// Address at which the other machines reach this one.
     pub address: IpAddr,
 }

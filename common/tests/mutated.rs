@@ -105,6 +105,7 @@ fn to_trainer() -> Vec<ToTrainer> {
         ToTrainer::Start(Box::new(GenerationConfig {
             start_digest: None,
             is_start_evaluated: false,
+            n_mismatches: 0,
             generation,
             device: device(0),
             bound: None,

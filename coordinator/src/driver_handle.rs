@@ -7,6 +7,7 @@ use m2t_coordinator_core::{Core, Input, StreamId};
 use m2t_proto::WireError;
 use tokio::sync::{mpsc, oneshot};
 
+#[expect(clippy::large_enum_variant, reason = "nearly all commands are inputs")]
 pub(crate) enum DriverCommand {
     /// A daemon opened a stream.
     Attached { stream: StreamId, outbox: Outbox },

@@ -126,6 +126,7 @@ fn start(
         trainers[*index as usize].tell(&ToTrainer::Start(Box::new(GenerationConfig {
             start_digest: None,
             is_start_evaluated: false,
+            n_mismatches: 0,
             generation,
             device: device(*index),
             placement: placement.clone(),
@@ -250,6 +251,7 @@ fn one_that_waits_for_its_group_leaves_it_and_has_no_state_to_keep() {
     trainers[1].tell(&ToTrainer::Start(Box::new(GenerationConfig {
         start_digest: None,
         is_start_evaluated: false,
+        n_mismatches: 0,
         generation,
         device: device(1),
         placement,
@@ -275,6 +277,7 @@ fn start_alone_without_state(trainer: &mut Trainer, folder: &Path) {
     trainer.tell(&ToTrainer::Start(Box::new(GenerationConfig {
         start_digest: None,
         is_start_evaluated: false,
+        n_mismatches: 0,
         generation: Generation(6),
         device: device(0),
         placement,

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use super::Binaries;
 use super::bad_disk::compile_library;
 
-/// A program that takes the place of `m2t-trainer`, for float32 and libtorch's convolutions on a CPU.
+/// A program that takes the place of `m2t-trainer`, for float32 and libtorch's convolutions on a CPU. It has a cache
+/// folder of its own.
 #[derive(Clone, Debug)]
 pub struct FaultyProcessor {
     trainer: PathBuf,
@@ -31,7 +32,8 @@ impl FaultyProcessor {
         let (trainer, log) = (scratch.join("faulty-trainer"), scratch.join("faults.log"));
         let library = compile_library("faulty_processor", scratch);
         let script = format!(
-            "#!/bin/sh\n{variable} FAULTY_LOG='{}' LD_PRELOAD='{}' exec '{}' \"$@\"\n",
+            "#!/bin/sh\n{variable} M2T_CACHE='{}' FAULTY_LOG='{}' LD_PRELOAD='{}' exec '{}' \"$@\"\n",
+            scratch.join("cache").display(),
             log.display(),
             library.display(),
             Binaries::get().path("m2t-trainer").display()

@@ -212,6 +212,32 @@ fn two_devices_that_differ_pause_the_run_and_a_third_then_decides() {
 }
 
 #[test]
+fn the_features_that_a_faulty_device_has_cached_are_used_neither_again_nor_by_later_runs() {
+    // No earlier test has cached the features of this teacher.
+    let teacher = Run::new("off", &format!("steps = 1\nseed = {}", std::process::id()), "").calm();
+    let mut run = Run::new("off", "steps = 2", "");
+    run.experiment = run.experiment.replace("low_dim = 16\n", "");
+    let distillation = |n_devices| {
+        let mut cluster = run.cluster(n_devices);
+        cluster.coordinator_options = vec!["--distill".to_owned(), teacher.output().display().to_string()];
+        cluster
+    };
+    let mut cluster = distillation(None);
+    let faulty = FaultyProcessor::lasting(&cluster.path(""), &cluster.output());
+    let _daemons = start(&mut cluster, 3, "c", &faulty);
+    cluster.expect_exit(0);
+    assert_eq!(cluster.events("device_faulty").len(), 1);
+    let sound = FaultyProcessor::passing(&teacher.path(""), 0..0);
+    for options in [&sound.options()[..], &[]] {
+        let mut later = distillation(Some(1));
+        later.start_coordinator();
+        let _daemon = later.daemon_process("a", "cpu:1", options);
+        later.expect_exit(0);
+        assert_eq!(course(&cluster), course(&later), "{options:?}");
+    }
+}
+
+#[test]
 fn a_stop_verifies_its_last_step_and_does_not_save_a_spoilt_state() {
     let run = Run::new("off", "steps = 100000", "verify_every = 100000\n");
     let mut cluster = run.cluster(Some(3));

@@ -71,6 +71,10 @@ impl Ruling {
 }
 
 impl Checks {
+    pub fn n_rulings(&self) -> u64 {
+        self.rulings.len() as u64
+    }
+
     pub fn has_ruled_on(&self, generation: Generation) -> bool {
         self.rulings
             .iter()

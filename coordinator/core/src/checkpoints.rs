@@ -38,8 +38,8 @@ pub(crate) struct CheckpointHandler<'a> {
     out: &'a mut Output,
     evaluations: &'a [EvaluationLine],
     n_kept: usize,
-    /// The run's last step, if its steps are verified.
-    last_verified: Option<Step>,
+    verify_every: u64,
+    last_step: Option<Step>,
 }
 
 impl CheckpointHandler<'_> {
@@ -158,22 +158,26 @@ impl CheckpointHandler<'_> {
         self.out.push(Effect::SetAsideAfter { after });
     }
 
-    /// Returns the checkpoints to go back to if a device fails its next check: one for the members, and one for all
-    /// devices that have left unchecked. They are not needed once the last step, which is checked, is `whole`.
+    /// Returns the checkpoints to go back to if a device fails its next check: one for the last check, and one for all
+    /// devices that have missed it. They are not needed once the last step, which is checked, is `whole`.
     fn before_unchecked_steps(&self, whole: Step) -> Vec<&CheckpointName> {
-        let journal = &*self.journal;
+        let (journal, every) = (&*self.journal, self.verify_every);
         let unchecked_after = &journal.checks.unchecked_after;
-        if !journal.checks.has_had_peers || self.last_verified.is_none_or(|last| whole >= last) {
+        if !journal.checks.has_had_peers || every == 0 || self.last_step.is_none_or(|last| whole >= last) {
             return Vec::new();
         }
-        let before = |after: &Step| journal.checkpoints.keys().rfind(|name| name.step() <= *after);
+        // A suspect may have written that of the checked step itself, and only an agreement vouches for it.
+        let before = |after: &Step| {
+            let is_good = |step: Step| step < *after || (step == *after && step <= journal.last_agreed);
+            journal.checkpoints.keys().rfind(|name| is_good(name.step()))
+        };
         let members = journal.placement.devices.iter();
-        let members = members.filter_map(|placed| unchecked_after.get(&placed.device));
-        let oldest = [
-            members.filter_map(before).min(),
-            unchecked_after.values().filter_map(before).min(),
-        ];
-        oldest.into_iter().flatten().collect()
+        let of_members = members
+            .filter_map(|placed| unchecked_after.get(&placed.device))
+            .min();
+        let newest = Step(whole.0 - whole.0 % every).max(of_members.copied().unwrap_or_default());
+        let oldest = unchecked_after.values().filter_map(before).min();
+        before(&newest).into_iter().chain(oldest).collect()
     }
 
     /// Deletes all checkpoints but the newest `run.keep_checkpoints`. Also keeps the newest one up to the
@@ -227,9 +231,9 @@ impl CheckpointHandler<'_> {
 
 impl Core {
     pub(crate) fn checkpoint_handler(&mut self) -> CheckpointHandler<'_> {
-        let is_verified = self.settings.recipe.run.verify_every > 0;
         CheckpointHandler {
-            last_verified: self.progress.last_step().filter(|_| is_verified),
+            verify_every: self.settings.recipe.run.verify_every,
+            last_step: self.progress.last_step(),
             checkpoints: &mut self.checkpoints,
             journal: &mut self.journal,
             out: &mut self.out,

@@ -14,8 +14,8 @@
 //! long as it is needed (see `checkpoints`).
 //!
 //! The majority continues without repeating steps, because all its devices computed the same result from the
-//! same sums. These sums contain what the desynced device contributed since the last agreement. If its weights
-//! differ, so do its gradients, and a verified step undoes that (see `verification`).
+//! same sums. These sums contain what the desynced device contributed since the last agreement. They are undone only
+//! if a verified step catches the device before this check repairs it, as it does with the default intervals.
 
 use std::collections::{BTreeMap, BTreeSet};
 

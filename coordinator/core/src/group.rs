@@ -20,6 +20,7 @@ pub(crate) struct LiveGroup {
     pub(crate) start_from: StateSource,
     start_digest: Option<String>,
     is_start_evaluated: bool,
+    n_mismatches: u64,
     /// `None` until the first device reports it.
     pub(crate) rendezvous: Option<Rendezvous>,
     /// Digest of the run's final state; `None` until a device has done the last step.
@@ -116,6 +117,7 @@ impl LiveGroup {
             start_from,
             start_digest,
             is_start_evaluated,
+            n_mismatches: journal.checks.n_rulings(),
             rendezvous: None,
             final_digest: None,
             digests: DigestComparison::default(),
@@ -176,6 +178,7 @@ impl LiveGroup {
             start_from: self.start_from.clone(),
             start_digest: self.start_digest.clone(),
             is_start_evaluated: self.is_start_evaluated,
+            n_mismatches: self.n_mismatches,
             rendezvous: self.rendezvous.clone(),
             stop_request,
         }

@@ -31,10 +31,18 @@ impl Core {
         if generation > self.journal.generation || checks.has_ruled_on(generation) {
             return;
         }
-        let unchecked = mismatch
-            .suspects()
-            .filter_map(|device| checks.unchecked_after.get(device));
-        match unchecked.min().copied() {
+        // A mere suspicion undoes one cycle, and not all that a device did alone before a partner came.
+        let before = mismatch.step.0.saturating_sub(1);
+        let cycle_start = Step(before - before % self.settings.recipe.run.verify_every.max(1));
+        let good_of = |device: &DeviceId| {
+            let after = *checks.unchecked_after.get(device)?;
+            Some(if mismatch.culprits.contains(device) {
+                after
+            } else {
+                after.max(cycle_start)
+            })
+        };
+        match mismatch.suspects().filter_map(good_of).min() {
             Some(good) if mismatch.is_discarded => self.rule(generation, mismatch, good),
             _ if self.progress.warned < (generation, mismatch.step) => {
                 self.progress.warned = (generation, mismatch.step);
@@ -47,12 +55,10 @@ impl Core {
     fn rule(&mut self, generation: Generation, mismatch: Mismatch, good: Step) {
         let step = mismatch.step;
         // A later generation does not know of the mismatch, and goes on until it is told.
-        let is_late = generation < self.journal.generation;
-        let reached = Step(if is_late {
-            u64::MAX
-        } else {
-            step.0.saturating_sub(1)
-        });
+        let reached = match self.progress.last_step() {
+            Some(last) if generation < self.journal.generation => last,
+            _ => Step(step.0.saturating_sub(1)),
+        };
         let good = good.min(reached);
         // The check of a step says nothing about the state that a suspect made of it.
         let is_suspect = |writer: &DeviceId| mismatch.suspects().any(|suspect| suspect == writer);

@@ -104,6 +104,7 @@ message!(
         stop_request,
         start_digest,
         is_start_evaluated,
+        n_mismatches,
         start_from
     }
 );

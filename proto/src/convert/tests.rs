@@ -68,6 +68,26 @@ fn a_checkpoint_of_a_daemon_that_does_not_say_what_it_cost_is_let_in() {
     assert_eq!(report.cost.describe(), None);
 }
 
+fn passed_check() -> PassedCheck {
+    let (machine, index) = ("b".parse().unwrap(), DeviceIndex(1));
+    let unchecked = [DeviceId { machine, index }].into();
+    PassedCheck {
+        unchecked,
+        is_last: true,
+    }
+}
+
+fn mismatch() -> Mismatch {
+    Mismatch {
+        step: Step(6),
+        rank: Rank(1),
+        tensor: "the loss".into(),
+        culprits: passed_check().unchecked,
+        undecided: passed_check().unchecked,
+        is_discarded: true,
+    }
+}
+
 fn all_news() -> Vec<DeviceEvent> {
     vec![
         DeviceEvent::Rendezvous {
@@ -90,17 +110,7 @@ fn all_news() -> Vec<DeviceEvent> {
                 reason: "the file is empty".into(),
             }],
             state_digest: Some("abc".into()),
-            check: Some(PassedCheck {
-                unchecked: ["b"
-                    .parse()
-                    .map(|machine| DeviceId {
-                        machine,
-                        index: DeviceIndex(1),
-                    })
-                    .unwrap()]
-                .into(),
-                is_last: true,
-            }),
+            check: Some(passed_check()),
             samples: vec![RankSamples {
                 rank: Rank(3),
                 samples: vec![Sample(7), Sample(u64::MAX)],
@@ -115,21 +125,7 @@ fn all_news() -> Vec<DeviceEvent> {
         DeviceEvent::SlowFiles {
             files: vec!["n01/a.JPEG".into()],
         },
-        DeviceEvent::Mismatch(Mismatch {
-            step: Step(6),
-            rank: Rank(1),
-            tensor: "the loss".into(),
-            culprits: ["b"
-                .parse()
-                .map(|machine| DeviceId {
-                    machine,
-                    index: DeviceIndex(1),
-                })
-                .unwrap()]
-            .into(),
-            undecided: [].into(),
-            is_discarded: true,
-        }),
+        DeviceEvent::Mismatch(mismatch()),
         DeviceEvent::NotFinite {
             step: Step(6),
             reason: Some("the gradient of rank 1 is not finite".into()),
@@ -256,6 +252,7 @@ fn group() -> GroupSpec {
     GroupSpec {
         start_digest: Some("digest".to_owned()),
         is_start_evaluated: true,
+        n_mismatches: 2,
         placement: Placement {
             devices: vec![placed("a", &[0, 1]), placed("b", &[2])],
         },

@@ -83,6 +83,26 @@ fn peer() -> Peer {
     }
 }
 
+fn passed_check() -> PassedCheck {
+    let (machine, index) = ("b".parse().unwrap(), DeviceIndex(1));
+    let unchecked = [DeviceId { machine, index }].into();
+    PassedCheck {
+        unchecked,
+        is_last: true,
+    }
+}
+
+fn mismatch() -> Mismatch {
+    Mismatch {
+        step: Step(6),
+        rank: Rank(1),
+        tensor: "the loss".into(),
+        culprits: passed_check().unchecked,
+        undecided: passed_check().unchecked,
+        is_discarded: true,
+    }
+}
+
 fn news() -> Vec<DeviceEvent> {
     let step = Step(2);
     vec![
@@ -107,17 +127,7 @@ fn news() -> Vec<DeviceEvent> {
                 reason: "the file is empty".into(),
             }],
             state_digest: Some("abc".into()),
-            check: Some(PassedCheck {
-                unchecked: ["b"
-                    .parse()
-                    .map(|machine| DeviceId {
-                        machine,
-                        index: DeviceIndex(1),
-                    })
-                    .unwrap()]
-                .into(),
-                is_last: true,
-            }),
+            check: Some(passed_check()),
             samples: vec![RankSamples {
                 rank: Rank(1),
                 samples: vec![Sample(7), Sample(u64::MAX)],
@@ -142,21 +152,7 @@ fn news() -> Vec<DeviceEvent> {
         DeviceEvent::SlowFiles {
             files: vec!["n01/a.JPEG".into()],
         },
-        DeviceEvent::Mismatch(Mismatch {
-            step: Step(6),
-            rank: Rank(1),
-            tensor: "the loss".into(),
-            culprits: ["b"
-                .parse()
-                .map(|machine| DeviceId {
-                    machine,
-                    index: DeviceIndex(1),
-                })
-                .unwrap()]
-            .into(),
-            undecided: [].into(),
-            is_discarded: true,
-        }),
+        DeviceEvent::Mismatch(mismatch()),
         DeviceEvent::NotFinite {
             step: Step(6),
             reason: Some("the gradient of rank 1 is not finite".into()),
@@ -215,6 +211,7 @@ fn to_machine() -> Vec<ToMachine> {
         Work::Train(GroupSpec {
             start_digest: Some("digest".to_owned()),
             is_start_evaluated: true,
+            n_mismatches: 2,
             placement: Placement {
                 devices: vec![placed(0, &[0, 1]), placed(1, &[2])],
             },

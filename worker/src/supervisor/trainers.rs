@@ -77,6 +77,7 @@ impl Supervisor {
                     start_from: group.start_from.clone(),
                     start_digest: group.start_digest.clone(),
                     is_start_evaluated: group.is_start_evaluated,
+                    n_mismatches: group.n_mismatches,
                     address: self.address.ip(),
                 };
                 slot.start(start, group, &mut self.out);

@@ -71,6 +71,7 @@ impl Devices {
         let config = GenerationConfig {
             start_digest: None,
             is_start_evaluated: false,
+            n_mismatches: 0,
             generation: Generation(7),
             device: id(0),
             placement: Placement::place(4, &devices, &PreferredRanks::new()).unwrap(),

@@ -54,9 +54,9 @@ fn checked_at_2() -> Story {
 }
 
 #[test]
-fn the_checkpoint_of_the_last_check_is_kept_until_the_next() {
+fn the_checkpoint_before_the_last_check_is_kept_until_the_next() {
     let mut story = checked_at_2();
-    assert_eq!(kept(&story), [2, 4, 5]);
+    assert_eq!(kept(&story), [1, 4, 5]);
     story.news_of_all(&verified(6, false));
     story.checkpoint();
     assert_eq!(kept(&story), [5, 6]);
@@ -65,12 +65,38 @@ fn the_checkpoint_of_the_last_check_is_kept_until_the_next() {
 
 #[test]
 fn a_suspect_does_not_vouch_for_the_checkpoint_that_it_wrote_after_its_check() {
-    for (machine, left) in [("b", vec![2]), ("a", vec![])] {
-        let mut story = checked_at_2();
-        story.news(1, 1, DeviceEvent::Mismatch(mismatch(6, machine, 0)));
+    for (machine, left) in [("b", vec![1, 2]), ("a", vec![1])] {
+        let mut story = Story::training(1);
+        story.step();
+        story.checkpoint();
+        story.news_of_all(&verified(2, false));
+        story.checkpoint();
+        story.news(1, 1, DeviceEvent::Mismatch(mismatch(4, machine, 0)));
         assert_eq!(kept(&story), left);
-        story.news(2, 1, DeviceEvent::Mismatch(mismatch(6, machine, 0)));
+        story.news(2, 1, DeviceEvent::Mismatch(mismatch(4, machine, 0)));
         assert_eq!((story.effects(), story.notices()), (vec![], vec![]));
+    }
+}
+
+#[test]
+fn a_suspicion_undoes_one_cycle_and_a_proof_all_unchecked_steps() {
+    for (is_proven, left) in [(false, vec![4]), (true, vec![])] {
+        let mut settings = settings(1);
+        settings.recipe.run.verify_every = 5;
+        let mut story = Story::resumed_at(1_000, settings, Vec::new(), DiskState::default());
+        story.join(1, "a");
+        story.join(2, "b");
+        story.meet();
+        for _ in 1..10 {
+            story.step();
+            story.checkpoint();
+        }
+        let mut mismatch = mismatch(10, "b", 0);
+        if !is_proven {
+            std::mem::swap(&mut mismatch.culprits, &mut mismatch.undecided);
+        }
+        story.news(1, 1, DeviceEvent::Mismatch(mismatch));
+        assert_eq!(kept(&story), left);
     }
 }
 
@@ -93,22 +119,23 @@ fn what_was_found_in_undone_steps_counts_no_more() {
     story.news(1, 0, DeviceEvent::Checkpointed(checkpoint(6)));
     assert_eq!(story.effects(), ["set aside 6"]);
     let disk = DiskState {
-        found: vec![found(2), found(6)],
+        found: vec![found(1), found(6)],
         ..DiskState::default()
     };
-    assert_eq!(kept(&Story::resumed(1, story.journal, disk)), [2]);
+    assert_eq!(kept(&Story::resumed(1, story.journal, disk)), [1]);
 }
 
 #[test]
 fn a_device_that_left_unchecked_keeps_a_checkpoint_and_one_that_was_checked_does_not() {
-    for (is_last, expected) in [(false, vec![1, 4, 5]), (true, vec![4, 5])] {
+    for (is_last, expected) in [(false, vec![1, 5, 6]), (true, vec![5, 6])] {
         let mut story = Story::training(1);
-        story.news_of_all(&verified(1, is_last));
+        story.step();
         story.checkpoint();
+        story.news_of_all(&verified(2, is_last));
         story.fail(2, 1, "killed");
-        story.hold(&ALL[..3], 1);
+        story.hold(&ALL[..3], 2);
         story.meet();
-        for step in 2..=5 {
+        for step in 3..=6 {
             story.news_of_all(&verified(step, false));
             story.checkpoint();
         }

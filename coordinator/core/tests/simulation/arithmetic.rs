@@ -1,13 +1,13 @@
 //! Model of devices that compute wrongly, and of the checks that catch them.
 //!
-//! The digest of a state names the devices that have spoilt it, so the invariants see that in every record.
+//! The digest of a state names the devices that have spoilt it, and when, so the invariants see that in every record.
 
 use std::collections::BTreeSet;
 
 use m2t_common::verification::{Dispute, Mismatch, PassedCheck, pairs};
 use m2t_common::{DeviceId, Placement, Step};
 
-/// Names of the devices whose wrong results a state contains.
+/// The wrong results that a state contains, each as `DEVICE@STEP`.
 pub(crate) type Spoilers = BTreeSet<String>;
 
 #[derive(Debug, Default)]
@@ -35,9 +35,11 @@ impl Arithmetic {
         });
         let mut outcome = Outcome::default();
         outcome.spoilers.clone_from(before);
-        outcome
-            .spoilers
-            .extend((0..n).filter(|i| is_wrong(*i)).map(|i| device(i).to_string()));
+        outcome.spoilers.extend(
+            (0..n)
+                .filter(|i| is_wrong(*i))
+                .map(|i| format!("{}@{step}", device(i))),
+        );
         if n == 1 || !(is_last || step.is_multiple_of(self.verify_every)) {
             return outcome;
         }
@@ -59,9 +61,9 @@ impl Arithmetic {
 }
 
 pub(crate) fn digest(step: u64, spoilers: &Spoilers) -> String {
-    spoilers
-        .iter()
-        .fold(format!("d{step}"), |digest, device| format!("{digest} {device}"))
+    spoilers.iter().fold(format!("d{step}"), |digest, spoiler| {
+        format!("{digest} {spoiler}")
+    })
 }
 
 pub(crate) fn spoilers(digest: &str) -> Spoilers {

@@ -175,6 +175,7 @@ impl Observed {
         match event {
             Event::Started { journal, metrics } => {
                 let mut known = Self::new(self.shards, self.last.0, self.min_devices);
+                known.suspects.verify_every = self.suspects.verify_every;
                 known.suspects.ever_wrong = std::mem::take(&mut self.suspects.ever_wrong);
                 *self = Self {
                     stored: std::mem::take(&mut self.stored),
@@ -248,10 +249,7 @@ impl Observed {
                 }
                 self.said.insert(device, *step);
             }
-            DeviceEvent::Mismatch(mismatch) => self
-                .suspects
-                .named
-                .extend(mismatch.suspects().map(ToString::to_string)),
+            DeviceEvent::Mismatch(mismatch) => self.suspects.hear(mismatch),
             DeviceEvent::Standby => {
                 self.survivors.remove(&device);
             }

@@ -80,9 +80,11 @@ impl Shell {
         };
         let core = Core::new(settings.clone(), Vec::new()).unwrap();
         let shards = settings.recipe.plan(N_SAMPLES).unwrap().sampler;
+        let mut observed = Observed::new(shards, total, setting.min_devices as usize);
+        observed.suspects.verify_every = every;
         Self {
             reloaded: (0, core.status()),
-            observed: Observed::new(shards, total, setting.min_devices as usize),
+            observed,
             settings,
             core,
             journal: Vec::new(),

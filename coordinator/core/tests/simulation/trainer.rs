@@ -245,7 +245,7 @@ impl Process {
         match &group.start_from {
             StateSource::Peer { .. } if self.state.is_some() => {}
             StateSource::Checkpoint(_) => {
-                self.spoilers = spoilers(&cluster.storage.stored[&step.0].state_digest)
+                self.spoilers = spoilers(&cluster.storage.stored[&step.0].state_digest);
             }
             _ => self.spoilers.clone_from(&shared.given),
         }

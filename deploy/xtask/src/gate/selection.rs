@@ -40,7 +40,7 @@ const CORE_PROGRAMS: [&str; 8] = [
 /// Tests in those programs that compile the stand-in for GPUs, wait for long, or repeat a case at a larger size.
 const NOT_IN_CORE: &str = "(binary(=training) & test(/^(cut_links|evaluation|fused_norms|gpu|gpu_faults)::/)) \
     | (binary(=parity) & test(/^resnet(50|18_(lars_2|sgd_4)ranks)/)) \
-    | (binary(=commands) & test(/^(launch::|distill::(features::)?gpus_)/)) | test(every_passing_fault) | test(an_fsync_that_outlasts) | test(without_spills)";
+    | (binary(=commands) & test(/^(launch::|distill::(features::)?gpus_)/)) | test(every_passing_fault) | test(a_faulty_device_has_cached) | test(an_fsync_that_outlasts) | test(without_spills)";
 pub(super) const LEFT_TO_CI: &str = "\
 Left to CI, and to `cargo xtask test --rest`:
     the skipped tests above

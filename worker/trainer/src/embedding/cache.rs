@@ -73,6 +73,11 @@ impl FeatureCache {
         }
     }
 
+    /// Removes the cache that [`Self::of`] would open.
+    pub fn discard(settings: CacheSettings, network: &str, index: &Index) {
+        CacheFolder::of(settings, network, &index.facts().fingerprint).discard();
+    }
+
     /// Returns the lookup with which a loader skips cached images.
     pub fn precomputed(self: &Arc<Self>) -> PrecomputedFeatures {
         let cache = Arc::clone(self);

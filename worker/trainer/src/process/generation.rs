@@ -77,6 +77,10 @@ fn open_evaluator(
     kept: &mut RunCache,
     device: Device,
 ) -> Result<Option<Evaluator>, GroupExit> {
+    if kept.n_mismatches != context.config.n_mismatches {
+        kept.n_mismatches = context.config.n_mismatches;
+        (kept.objective, kept.teacher) = (None, None);
+    }
     let (has_objective, has_teacher) = (kept.objective.is_some(), kept.teacher.is_some());
     let (data, config) = (Arc::clone(&kept.data), context.config.clone());
     let read = move || {

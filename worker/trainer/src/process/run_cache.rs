@@ -20,6 +20,8 @@ pub struct RunCache {
     pub data: Arc<RunData>,
     pub objective: Option<Box<dyn Objective>>,
     pub teacher: Option<Teacher>,
+    /// Of the run, when objective and teacher opened their caches of features.
+    pub n_mismatches: u64,
     /// The whole state, between generations.
     pub state: Option<State>,
 }
@@ -41,6 +43,7 @@ impl RunCache {
             data: RunData::of(recipe, folder, bound),
             objective: None,
             teacher: None,
+            n_mismatches: 0,
             state: None,
         });
         if run.data.folder != folder {

@@ -9,12 +9,14 @@ use m2t_common::Rank;
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::report::DeviceEvent;
 use m2t_common::verification::{Dispute, Mismatch, Pair, PassedCheck, pairs};
+use m2t_data::loader::PrecomputedFeatures;
 use m2t_torch::collective::ReduceOp;
 
 use super::TrainingLoop;
 use crate::training::feed::{DeviceBatch, Feed};
 use crate::training::fingerprint::{Comparison, Fingerprint, Fingerprints};
 use crate::training::group_exit::GroupExit;
+use crate::training::objective::Loading;
 use crate::training::reduction::StepError;
 use crate::training::step::{Contribution, ReducedStep};
 
@@ -130,7 +132,11 @@ impl TrainingLoop<'_> {
         let statistics = self.trainer.statistics_of_all()?;
         let mut own = BTreeMap::new();
         if !ranks.is_empty() {
-            let loading = self.trainer.objective.loading(context.config, &context.index);
+            // The rank's own device may just have cached its features.
+            let loading = Loading {
+                precomputed: PrecomputedFeatures::default(),
+                ..self.trainer.objective.loading(context.config, &context.index)
+            };
             let (step, device) = (self.step().0, self.trainer.state().device());
             let mut feed = Feed::of(context, loading, device, ranks, step..step + 1)?;
             let DeviceBatch { batch, uploaded } = feed.batch(|event| context.send(event))?;

@@ -73,6 +73,7 @@ impl Run {
         GenerationConfig {
             start_digest: None,
             is_start_evaluated: false,
+            n_mismatches: 0,
             generation: Generation(generation),
             device: id(device),
             placement: placement.clone(),

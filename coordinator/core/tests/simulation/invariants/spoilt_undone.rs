@@ -1,4 +1,5 @@
-//! Once a mismatch has named a device, no state that it has spoilt is a checkpoint or the result.
+//! Once a mismatch has named a device, no state that it has spoilt is a checkpoint or the result. Without a majority,
+//! that holds for the steps of one cycle.
 
 use m2t_coordinator_core::{Effect, JournalRecord};
 
@@ -13,7 +14,13 @@ pub(super) fn check(seen: &Observed, event: &Event<'_>) -> Result<(), String> {
         _ => return Ok(()),
     };
     let named = &seen.suspects.named;
-    holds(named.is_empty() || spoilers(digest).is_disjoint(named), || {
+    let is_named = |spoiler: &String| {
+        let (device, step) = spoiler.split_once('@').unwrap();
+        named
+            .get(device)
+            .is_some_and(|after| step.parse::<u64>().unwrap() > *after)
+    };
+    holds(!spoilers(digest).iter().any(is_named), || {
         format!("the state {digest} counts, although {named:?} were named")
     })
 }

@@ -34,12 +34,14 @@ pub struct CacheSettings {
     /// Bytes of the disk that the cache leaves free.
     pub reserve: u64,
     pub timeout: Duration,
+    /// A run begins a new cache after each, because a faulty device may have filled the old one.
+    pub n_mismatches: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct CacheFolder {
     settings: CacheSettings,
-    /// The first half of its name stands for release and data set, the second for the network.
+    /// The first half of its name stands for release, data set and mismatches, the second for the network.
     pub(super) path: PathBuf,
 }
 
@@ -54,6 +56,7 @@ impl CacheSettings {
             probe: config.probe.clone(),
             reserve: n_checkpoints * recipe.most_state_bytes() + FOR_RECORDS,
             timeout: recipe.run.read_timeout,
+            n_mismatches: config.n_mismatches,
         }
     }
 
@@ -64,6 +67,7 @@ impl CacheSettings {
             root: cache.folder()?.to_owned(),
             limit: Some(cache.size().ok()?.unwrap_or(USUAL_LIMIT)),
             probe: None,
+            n_mismatches: 0,
             ..Self::of(config)
         })
     }
@@ -72,7 +76,8 @@ impl CacheSettings {
 impl CacheFolder {
     pub(super) fn of(settings: CacheSettings, network: &str, fingerprint: &str) -> Self {
         let half = |text: &str| blake3::hash(text.as_bytes()).to_hex()[..HALF].to_owned();
-        let name = half(&format!("{fingerprint}\n{}", env!("CARGO_PKG_VERSION"))) + &half(network);
+        let (version, n_mismatches) = (env!("CARGO_PKG_VERSION"), settings.n_mismatches);
+        let name = half(&format!("{fingerprint}\n{version}\n{n_mismatches}")) + &half(network);
         let path = settings.root.join(FOLDER).join(name);
         Self { settings, path }
     }
@@ -97,6 +102,10 @@ impl CacheFolder {
         for cache in caches(&self.settings.root).filter(|cache| half(cache) != half(&self.path)) {
             remove(&cache);
         }
+    }
+
+    pub(super) fn discard(&self) {
+        remove(&self.path);
     }
 
     pub(super) fn files(&self) -> impl Iterator<Item = PathBuf> + use<> {

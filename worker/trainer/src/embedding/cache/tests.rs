@@ -27,6 +27,7 @@ fn kept_with(output: &Path, reserve: u64) -> FeatureCache {
     }
     let index = Index::open(&data, &Cache::none()).unwrap();
     let settings = CacheSettings {
+        n_mismatches: 0,
         root: output.to_owned(),
         limit: None,
         probe: None,
@@ -217,6 +218,7 @@ fn a_machine_keeps_the_features_that_were_used_last_within_its_limit() {
     let index = kept(root.path()).index;
     let open = |network| {
         let settings = CacheSettings {
+            n_mismatches: 0,
             root: root.path().join("machine"),
             limit: Some(5 * records::size(4 * WIDTH) as u64),
             probe: None,

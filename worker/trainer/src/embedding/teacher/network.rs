@@ -65,10 +65,12 @@ impl CachedNetwork {
             width,
             kind,
         )];
-        caches.extend(
-            CacheSettings::of_machine(config)
-                .map(|settings| FeatureCache::of(settings, &on_machine, train, width, kind)),
-        );
+        match CacheSettings::of_machine(config) {
+            // A faulty device may have filled it, and later runs would inherit that.
+            Some(settings) if config.n_mismatches > 0 => FeatureCache::discard(settings, &on_machine, train),
+            Some(settings) => caches.push(FeatureCache::of(settings, &on_machine, train, width, kind)),
+            None => {}
+        }
         Ok(Self {
             batch: if is_exact {
                 encoder.exact_batch()

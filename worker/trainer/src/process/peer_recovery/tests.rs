@@ -173,6 +173,7 @@ fn start() -> GenerationConfig {
     GenerationConfig {
         start_digest: None,
         is_start_evaluated: false,
+        n_mismatches: 0,
         generation: Generation(2),
         device: device(0),
         placement: Placement::place(1, &[device(0)], &PreferredRanks::new()).unwrap(),
