@@ -117,7 +117,10 @@ impl Core {
             // After the last step, a group writes a checkpoint whatever it was asked to do.
             GroupPhase::Draining { .. } if Some(self.progress.committed) == self.progress.last_step() => true,
             GroupPhase::Draining { stop_request, .. } => {
-                *stop_request == StopRequest::Stop && self.can_move_state()
+                // The devices may follow a stronger request of an earlier coordinator, and wait for their checkpoint.
+                let failed = self.checkpoints.failed.as_ref().map(|(step, _)| *step);
+                (*stop_request == StopRequest::Stop || failed == Some(self.progress.committed))
+                    && self.can_move_state()
             }
             GroupPhase::Recovering { .. } | GroupPhase::Forming { .. } | GroupPhase::Regrouping(_) => false,
         };

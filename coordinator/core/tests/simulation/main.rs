@@ -132,6 +132,11 @@ fn no_sound_device_is_blamed_and_no_spoilt_step_survives() {
 }
 
 #[test]
+fn a_stop_of_an_earlier_coordinator_does_not_tie_the_run_to_a_full_disk() {
+    History::new(Kind::Faulty, 5216).check();
+}
+
+#[test]
 fn one_history() {
     let asked = std::env::var("M2T_SEED").unwrap_or_else(|_| "chaos:0".to_owned());
     let history: History = asked.parse().unwrap();
