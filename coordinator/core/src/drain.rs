@@ -107,7 +107,7 @@ impl Core {
         let (why, step, digest) = (*why, self.progress.committed, group.final_digest.clone());
         match (finished, digest, why) {
             (true, Some(digest), _) => self.finish(step, digest),
-            (_, _, DrainReason::Stop) if all_stopped => self.stopped(),
+            (_, _, DrainReason::Stop) if all_stopped && !self.is_only_in_memory(step) => self.stopped(),
             _ => self.end_generation(EndCause::Drained { step }),
         }
     }

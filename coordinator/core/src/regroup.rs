@@ -61,7 +61,9 @@ impl Core {
         // The state is on disk before the first step, and after a drain with a checkpoint. Without a
         // majority, no state in memory can be trusted.
         let is_on_disk = match cause {
-            EndCause::Drained { .. } => group.have_all_reached(MemberStage::Stopped),
+            EndCause::Drained { step } => {
+                group.have_all_reached(MemberStage::Stopped) && !self.is_only_in_memory(step)
+            }
             EndCause::Paused | EndCause::NoMajority { .. } | EndCause::InputRefused { .. } => true,
             EndCause::Mismatch { .. } => self.journal.is_ended(),
             EndCause::CannotWrite { .. } => !self.can_move_state(),
@@ -110,6 +112,12 @@ impl Core {
         }
         self.release_leaving();
         self.assign_all();
+    }
+
+    /// Whether the checkpoint of `step` was found damaged, while a device outside the group still keeps that state.
+    pub(crate) fn is_only_in_memory(&self, step: Step) -> bool {
+        let mut kept = self.members.machines().flat_map(Machine::kept_states);
+        self.checkpoints.damaged == Some(step) && kept.any(|(_, kept)| kept == step)
     }
 
     /// Whether the memory of one device contains everything that the next generation needs.

@@ -137,6 +137,11 @@ fn a_stop_of_an_earlier_coordinator_does_not_tie_the_run_to_a_full_disk() {
 }
 
 #[test]
+fn a_saved_state_that_is_damaged_is_saved_again_from_memory() {
+    History::new(Kind::Faulty, 5571).check();
+}
+
+#[test]
 fn one_history() {
     let asked = std::env::var("M2T_SEED").unwrap_or_else(|_| "chaos:0".to_owned());
     let history: History = asked.parse().unwrap();
