@@ -2,7 +2,7 @@
 //! checkpoint or with their state in memory.
 
 use m2t_common::machine_protocol::{RunOutcome, StopRequest, ToMachine};
-use m2t_common::{MachineName, Step};
+use m2t_common::{DeviceId, MachineName, Step};
 
 use crate::group::MemberStage;
 use crate::phase::{GroupPhase, Phase};
@@ -47,12 +47,17 @@ impl Core {
     }
 
     /// Returns whether the group writes a checkpoint or keeps its state in memory. It needs a checkpoint if
-    /// the run stops, or if too few devices remain to continue.
+    /// the run stops, or if too few devices remain to continue, or none that is trusted.
     fn stop_request_for(&self, why: DrainReason) -> StopRequest {
-        let devices = self.phase.members();
-        let machines = devices.filter_map(|device| self.members.get(&device.machine));
-        let staying = machines.filter(|machine| self.may_join(machine));
-        let goes_on = || self.keeps_state_in_memory() && staying.count() >= self.n_needed();
+        let stays = |device: &&DeviceId| {
+            self.members
+                .get(&device.machine)
+                .is_some_and(|machine| self.may_join(machine))
+        };
+        let staying = || self.phase.members().filter(stays);
+        let has_source =
+            || self.keeps_state_in_memory() && staying().any(|device| !self.journal.distrusts(device));
+        let goes_on = || has_source() && staying().count() >= self.n_needed();
         match why {
             DrainReason::LastStep => StopRequest::Continue,
             DrainReason::Stop | DrainReason::Pause | DrainReason::TooDamaged => StopRequest::Stop,

@@ -142,6 +142,11 @@ fn a_saved_state_that_is_damaged_is_saved_again_from_memory() {
 }
 
 #[test]
+fn a_leaving_device_does_not_hand_its_state_to_a_distrusted_one_for_ever() {
+    History::new(Kind::Faulty, 13_774).check();
+}
+
+#[test]
 fn one_history() {
     let asked = std::env::var("M2T_SEED").unwrap_or_else(|_| "chaos:0".to_owned());
     let history: History = asked.parse().unwrap();
