@@ -94,7 +94,7 @@ impl Core {
             Phase::Generation(group, phase) => self.generation_reason(group, phase),
             Phase::Paused => {
                 let ready = self.members.machines().filter(|machine| self.may_train(machine));
-                let n: usize = ready.map(Machine::n_devices).sum();
+                let n = ready.flat_map(Machine::devices).count();
                 let at = self.journal.start_step();
                 let why = self.journal.no_majority.map_or_else(String::new, |step| {
                     format!(
