@@ -144,6 +144,27 @@ fn a_device_that_left_unchecked_keeps_a_checkpoint_and_one_that_was_checked_does
 }
 
 #[test]
+fn a_mismatch_that_arrives_late_also_undoes_the_steps_of_the_next_generation() {
+    let mut story = checked_at_2();
+    story.fail(2, 1, "killed");
+    story.hold(&ALL[..3], 5);
+    story.meet();
+    story.step();
+    story.checkpoint();
+    assert_eq!(kept(&story), [1, 5, 6]);
+    story.news_of(1, 2, 1, DeviceEvent::Mismatch(mismatch(6, "b", 0)));
+    assert_eq!(story.notices(), ["device_faulty", "generation_ended"]);
+    assert_eq!(kept(&story), [1]);
+    story.news(1, 0, DeviceEvent::Checkpointed(checkpoint(7)));
+    assert_eq!(story.effects(), ["set aside 7"]);
+    story.hold(&ALL[..3], 7);
+    story.wait(2_000, &[1, 2]);
+    story.wait(2_000, &[1, 2]);
+    let newest = story.journal.last().map(show_record);
+    assert_eq!(newest.unwrap(), "generation 3 from 1: a:0=0,1 a:1=2,3");
+}
+
+#[test]
 fn a_warning_changes_nothing_and_is_given_once() {
     let mut story = checked_at_2();
     let warning = DeviceEvent::Mismatch(Mismatch {

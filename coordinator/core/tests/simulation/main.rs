@@ -128,7 +128,6 @@ fn no_sound_device_is_blamed_and_no_spoilt_step_survives() {
     assert!(seen.went_back > n / 4, "{seen:?}");
     assert!(seen.discarded > n / 20, "{seen:?}");
     assert!(seen.undecided > n / 20, "{seen:?}");
-    assert!(seen.ruled_late > 0, "{seen:?}");
 }
 
 #[test]

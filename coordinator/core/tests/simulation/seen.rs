@@ -26,11 +26,10 @@ pub(crate) struct Seen {
     pub(crate) other_writer: u64,
     /// Machines that were refused for the versions of their objects.
     pub(crate) other_versions: u64,
-    /// Mismatches that undid steps, or only their own; those without a majority; those of an earlier generation.
+    /// Mismatches that undid steps, or only their own; and those without a majority.
     pub(crate) went_back: u64,
     pub(crate) discarded: u64,
     pub(crate) undecided: u64,
-    pub(crate) ruled_late: u64,
 }
 
 impl Seen {
@@ -54,6 +53,5 @@ impl Seen {
         self.went_back += more.went_back;
         self.discarded += more.discarded;
         self.undecided += more.undecided;
-        self.ruled_late += more.ruled_late;
     }
 }

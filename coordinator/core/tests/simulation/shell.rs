@@ -310,7 +310,6 @@ impl Shell {
                 self.seen.went_back += u64::from(ruling.undoes_steps());
                 self.seen.discarded += u64::from(!ruling.undoes_steps());
                 self.seen.undecided += u64::from(!ruling.mismatch.undecided.is_empty());
-                self.seen.ruled_late += u64::from(ruling.generation < self.observed.newest_generation());
             }
             Notice::CutOff { .. } => self.seen.cut_off += 1,
             Notice::Damaged { .. } => self.seen.damaged += 1,
