@@ -107,7 +107,10 @@ fn a_world_and_an_address_start_the_published_run_on_32_gpus() {
     control.give_gpus(8);
     control.hold(2);
     let coordinator = site.start(0, "m2t-coordinator --world 32");
-    let first = coordinator.wait_for_line("its first line", |line| Some(line.to_owned()));
+    // The log has a thread of its own, and may come first.
+    let first = coordinator.wait_for_line("its first line", |line| {
+        (!line.contains(" INFO ")).then(|| line.to_owned())
+    });
     assert!(
         first.starts_with("experiment 32x_v100_100e, the published recipe for 32 ranks"),
         "{first}"
