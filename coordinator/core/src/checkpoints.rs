@@ -161,7 +161,8 @@ impl CheckpointHandler<'_> {
     /// Returns the checkpoints to go back to if a device fails its next check: one for the last check, and one for all
     /// devices that have missed it. They are not needed once the last step, which is checked, is `whole`.
     fn before_unchecked_steps(&self, whole: Step) -> Vec<&CheckpointName> {
-        let (journal, every) = (&*self.journal, self.verify_every);
+        let journal = &*self.journal;
+        let every = self.verify_every;
         let unchecked_after = &journal.checks.unchecked_after;
         if !journal.checks.has_had_peers || every == 0 || self.last_step.is_none_or(|last| whole >= last) {
             return Vec::new();

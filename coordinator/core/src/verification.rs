@@ -130,7 +130,8 @@ impl Core {
     }
 
     pub(crate) fn verification_status(&self) -> Option<VerificationStatus> {
-        let (cycle, checks) = (self.settings.recipe.run.verify_every, &self.journal.checks);
+        let cycle = self.settings.recipe.run.verify_every;
+        let checks = &self.journal.checks;
         (cycle > 0 && self.journal.placement.devices.len() > 1).then(|| VerificationStatus {
             cycle,
             passed: checks.passed,

@@ -15,7 +15,8 @@ pub(super) fn ruling(ruling: &Ruling, resume_from: Step) -> String {
     let Ruling { mismatch, good, .. } = ruling;
     let mut clauses = vec![mismatch.to_string()];
     if let Some(first) = ruling.faulty.first() {
-        let (faulty, machine) = (some_of(ruling.faulty.iter()), &first.device.machine);
+        let faulty = some_of(ruling.faulty.iter());
+        let machine = &first.device.machine;
         clauses.push(format!(
             "a third shows that device {faulty} computes wrongly, which is in quarantine until you run m2t readmit {machine}"
         ));

@@ -34,7 +34,7 @@ pub struct CacheSettings {
     /// Bytes of the disk that the cache leaves free.
     pub reserve: u64,
     pub timeout: Duration,
-    /// A run begins a new cache after each, because a faulty device may have filled the old one.
+    /// A run begins a new cache after each mismatch, because a faulty device may have filled the old one.
     pub n_mismatches: u64,
 }
 
