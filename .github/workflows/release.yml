@@ -28,7 +28,7 @@ jobs:
       # The runner's conda fetches the compilers for glibc 2.28.
       - name: Build the packages
         run: PATH="$PATH:$CONDA/bin" cargo xtask release
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: packages
           path: target/release-files/
@@ -40,7 +40,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           name: packages
       - name: Attach the packages to the tag
