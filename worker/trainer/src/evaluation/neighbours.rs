@@ -243,8 +243,11 @@ impl<'a> NeighbourSearch<'a> {
     fn insert_nearer(&self, nearest: &mut Vec<Neighbour>, cosines: &[f32], image: impl Fn(usize) -> u64) {
         let kth = nearest.last().filter(|_| nearest.len() == self.k);
         let least = kth.map_or(f64::MIN, |near| near.cosine);
-        for (at, &cosine) in cosines.iter().enumerate() {
-            let cosine = f64::from(cosine);
+
+        // This crate is only lightly optimised, and an iterator's calls would take a quarter of the search.
+        let mut at = 0;
+        while at < cosines.len() {
+            let cosine = f64::from(cosines[at]);
             if cosine >= least {
                 let near = Neighbour {
                     cosine,
@@ -256,6 +259,7 @@ impl<'a> NeighbourSearch<'a> {
                 );
                 nearest.truncate(self.k);
             }
+            at += 1;
         }
     }
 }
