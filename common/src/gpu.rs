@@ -34,6 +34,11 @@ impl Capability {
     pub fn has_bfloat16(self) -> bool {
         self.0 >= 80
     }
+
+    /// Whether the GPU has tensor cores for float16, as Volta and its successors do.
+    pub fn has_float16(self) -> bool {
+        self.0 >= 70
+    }
 }
 
 /// The network over which NCCL connects a machine's GPUs with those of other machines.

@@ -126,6 +126,25 @@ pub enum Dtype {
     /// Mixed precision: convolutions, linear layers and activations in bfloat16; state, statistics, loss and
     /// optimizer in float32.
     Bfloat16,
+    /// The same with float16, whose narrow range needs a loss scale.
+    Float16,
+}
+
+/// Returns the default of `initial_loss_scale`, which is PyTorch's. Stored recipes leave it out.
+fn usual_loss_scale() -> u64 {
+    1 << 16
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+fn is_usual_loss_scale(scale: &u64) -> bool {
+    *scale == usual_loss_scale()
+}
+
+impl Dtype {
+    /// Whether activations have 16 bits, and the state 32.
+    pub fn is_mixed(self) -> bool {
+        matches!(self, Self::Bfloat16 | Self::Float16)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -179,6 +198,9 @@ pub struct Training {
     pub pixels: u32,
     /// Type of parameters and activations.
     pub dtype: Dtype,
+    /// The factor on the loss of a float16 run's first step.
+    #[serde(default = "usual_loss_scale", skip_serializing_if = "is_usual_loss_scale")]
+    pub initial_loss_scale: u64,
     /// Length of the run.
     pub length: Length,
     /// Epochs of linear warm-up.

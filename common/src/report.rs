@@ -23,6 +23,15 @@ fn numbers_or_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<f64
     Ok(numbers.iter().map(|number| number.unwrap_or(f64::NAN)).collect())
 }
 
+/// How a step in float16 was scaled.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LossScaling {
+    /// The factor on the loss with which the gradient was finite.
+    pub scale: f64,
+    /// How often the gradient overflowed before, so that the step was computed again.
+    pub n_repeats: u32,
+}
+
 /// One device's report of a committed step. All devices report the same losses and the same gradient norm.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StepReport {
@@ -37,6 +46,9 @@ pub struct StepReport {
     /// L2 norm of the averaged gradient.
     #[serde(deserialize_with = "number_or_null")]
     pub gradient_norm: f64,
+    /// Present in float16, unless the step was skipped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scaling: Option<LossScaling>,
     /// Time since the end of the previous step.
     #[serde(with = "crate::seconds")]
     pub duration: Duration,

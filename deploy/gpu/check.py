@@ -38,12 +38,17 @@ BASELINE = HERE / ("pytorch_step.py" if IS_PACKED else "../baselines/pytorch_ste
 LIMITS = {"nccl": 60, "step": 2 * MEASUREMENT_SECONDS, "published": MEASUREMENT_SECONDS, "pytorch": MEASUREMENT_SECONDS,
           "ours": 4 * MEASUREMENT_SECONDS, "defaults": 2 * MEASUREMENT_SECONDS, "pytorch_default": MEASUREMENT_SECONDS,
           "two_processes": 2 * MEASUREMENT_SECONDS, "difference": 2 * MEASUREMENT_SECONDS,
-          "kill": 90, "train": 240, "distill": 180, "kernels": MEASUREMENT_SECONDS, "parity": 300,
+          "kill": 90, "train": 240, "distill": 180, "first_runs": 600, "kernels": MEASUREMENT_SECONDS, "parity": 300,
           "compiled": 900}
 # These time several steps.
 TIMED = {"published", "pytorch", "ours", "defaults", "pytorch_default", "compiled"}
 # Largest relative difference between the losses of the check `step`.
 TOLERANCE = 3e-2
+# Of the tuned cases of pytorch_step.py, by the card's precision.
+SUFFIXES = {"bfloat16": "", "float16": "_float16", "float32": "_float32"}
+# The models of the README's first command.
+WEIGHTS = "timm/mobilenetv3_large_100.ra_in1k"
+TEACHER = "facebook/dinov2-small"
 
 
 class Skipped(Exception):
@@ -72,11 +77,11 @@ class Check:
         return self.answer(self.start("m2t-trainer", "check-gpu", "--gpu", self.given.gpu))
 
     def step(self):
-        """Compares the first loss in float32 with that in bfloat16; on a card without it, with that of libtorch's norms."""
-        other, key = ("bfloat16", "dtype=bfloat16") if self.given.dtype == "bfloat16" else ("unfused", "run.fused_norms=false")
-        cases = {"float32": "dtype=float32", other: key}
-        losses = {case: self.answer(self.measure(self.small_batch, 1, f"--set={key}"))["losses"][0] for case, key in cases.items()}
-        if not abs(losses[other] / losses["float32"] - 1) < TOLERANCE:
+        """Compares the first loss in float32 with that in the card's 16-bit format, and with that of libtorch's norms."""
+        cases = {"float32": ["--set=dtype=float32"], "unfused": ["--set=run.fused_norms=false"]}
+        cases[self.given.dtype] = [f"--set=dtype={self.given.dtype}"]
+        losses = {case: self.answer(self.measure(self.small_batch, 1, *keys))["losses"][0] for case, keys in cases.items()}
+        if not all(abs(loss / losses["float32"] - 1) < TOLERANCE for loss in losses.values()):
             raise Failed(f"the losses differ by more than {TOLERANCE}: {losses}")
         return losses
 
@@ -84,7 +89,7 @@ class Check:
         return self.baseline(f"{self.given.dtype}_channels_last")
 
     def pytorch(self):
-        return self.baseline("best" if self.given.dtype == "bfloat16" else "best_float32")
+        return self.baseline("best" + SUFFIXES[self.given.dtype])
 
     def pytorch_default(self):
         return self.baseline("default")
@@ -97,7 +102,7 @@ class Check:
             raise Skipped("torch.compile needs a C compiler; install gcc")
         if not Path(sysconfig.get_config_var("INCLUDEPY"), "Python.h").exists():
             raise Skipped("torch.compile needs Python's headers; install python3-dev")
-        return self.baseline("compiled" if self.given.dtype == "bfloat16" else "compiled_float32")
+        return self.baseline("compiled" + SUFFIXES[self.given.dtype])
 
     def defaults(self):
         """Measures a published preset as it is, and what the automatic recipe chooses for this GPU."""
@@ -180,6 +185,38 @@ class Check:
             raise Failed(f"the first loss is {of_network[0]} with the teacher, and {of_file[0]} with its features")
         return {"losses": of_network, "losses_with_features": of_file}
 
+    def first_runs(self) -> dict[str, object]:
+        """Runs the README's commands and a warm start as users do, briefly. Each goes beyond its frozen steps."""
+        size = ("--classes", 4, "--train-per-class", 16, "--val-per-class", 4, "--pixels", self.given.image_pixels)
+        self.output(self.start("m2t", "data", "synth", "data", *size))
+        init = ("--init", self.given.init, "--set=frozen_steps=6")
+
+        figures = {"random_weights": self.automatic_run("random_weights", "--epochs", 2, *self.own_settings())}
+        try:
+            self.output(self.start("m2t", "recipe", "data", *init, "--distill", self.given.distill))
+        except Failed as failed:
+            return figures | {"skipped": f"the models cannot be read, so name others with --init and --distill: {failed}"}
+
+        figures["distillation"] = self.automatic_run("distillation", *init, "--distill", self.given.distill, "--set=steps=8")
+        figures["warm_start"] = self.automatic_run("warm_start", *init, "--set=steps=8")
+        figures["lars"] = self.automatic_run("lars", *init, "--set=steps=8", "--set=optimizer=lars")
+        return figures
+
+    def automatic_run(self, name: str, *options: object) -> dict[str, object]:
+        """Trains with the automatic recipe, and fails if a trainer had to be replaced."""
+        place = ("-d", f"gpu:{self.given.uuid}", "--output", name, "--listen", "127.0.0.1:0")
+        self.output(self.start("m2t", "train", "data", *place, *options))
+        self.output(self.start("m2t", "audit", name))
+
+        steps = [json.loads(line) for line in (self.folder / name / "metrics.jsonl").read_text().splitlines()]
+        if steps[-1]["generation"] != 1:
+            raise Failed(f"the trainer of the run {name} was replaced {steps[-1]['generation'] - 1} times")
+
+        training = json.loads((self.folder / name / "recipe.json").read_text())["training"]
+        slowest = min(step["images_per_second"] for step in steps)
+        return {"dtype": training["dtype"], "optimizer": training["optimizer"], "losses": [steps[0]["loss"], steps[-1]["loss"]],
+                "longest_step_seconds": round(training["batch_per_rank"] / slowest, 1)}
+
     def kernels(self):
         """Lists the ten operations whose kernels take the longest."""
         rows = re.findall(r"[\d.]+% +([\d.]+) +(\d+) +(.+)", self.output(self.measure(self.given.batch, 1, "--profile")))
@@ -204,7 +241,10 @@ class Check:
         return {"batch": self.given.batch, "steps": self.given.steps}
 
     def settings(self):
-        return [f"--set={setting}" for setting in (f"dtype={self.given.dtype}", *self.given.set)]
+        return [f"--set=dtype={self.given.dtype}", *self.own_settings()]
+
+    def own_settings(self) -> list[str]:
+        return [f"--set={setting}" for setting in self.given.set]
 
     def measure(self, batch, n_steps, *more, **env):
         options = ("--gpu", self.given.gpu, "--batch", batch, "--steps", n_steps)
@@ -256,8 +296,13 @@ def arguments():
     parser.add_argument("--batch", type=int, help="images per step [default: 128, or fewer to fit the GPU's memory]")
     parser.add_argument("--steps", type=int, help="steps per measurement [default: 20, or fewer on a slow GPU]")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="change a key of m2t's recipe")
+    parser.add_argument("--init", default=WEIGHTS, metavar="WEIGHTS", help=f"weights of the first runs [default: {WEIGHTS}]")
+    parser.add_argument("--distill", default=TEACHER, metavar="MODEL", help=f"their teacher [default: {TEACHER}]")
+    parser.add_argument("--image-pixels", type=int, default=224, help="side of their images [default: 224]")
     parser.add_argument("--results", type=Path, default=HERE / "results", help="folder of the results")
     given = parser.parse_args()
+    # The checks run in folders of their own.
+    given.init, given.distill = (os.path.abspath(model) if os.path.exists(model) else model for model in (given.init, given.distill))
     if not given.gpu.isdigit():
         parser.exit(2, f"check.sh: {given.gpu} is not the number of a GPU; nvidia-smi -L lists them\n")
     if unknown := set(given.only) - set(LIMITS):
@@ -325,7 +370,7 @@ def main():
         sys.exit(str(failed))
     given.uuid = gpu["uuid"]
     given.capability = gpu["capability"]
-    given.dtype = "bfloat16" if sizing.has_bfloat16(given.capability) else "float32"
+    given.dtype = sizing.dtype_for(given.capability)
     given.batch = given.batch or sizing.batch_for(gpu["memory"])
     card = {"gpu": gpu["name"], "driver": driver(), "dtype": given.dtype}
     given.results.mkdir(parents=True, exist_ok=True)

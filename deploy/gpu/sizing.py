@@ -1,6 +1,6 @@
 """Fits the measurements of check.py to a card: precision, batch, steps and time limits.
 
-The figures are estimates. By them a T4 gets float32, 64 images and 7 steps of 1.4 seconds.
+The figures are estimates. By them a T4 gets 64 images, and 7 steps that take 1.4 seconds in float32.
 """
 
 MIB = 1 << 20
@@ -17,9 +17,11 @@ TIMED_SECONDS = 10
 MEASUREMENT_SECONDS = 90
 
 
-def has_bfloat16(capability: int) -> bool:
-    """On older cards, libtorch does not give convolutions in bfloat16 to cuDNN."""
-    return capability >= 80
+def dtype_for(capability: int) -> str:
+    """Returns the precision that the automatic recipe takes: the 16-bit format for which the card has tensor cores."""
+    if capability >= 80:
+        return "bfloat16"
+    return "float16" if capability >= 70 else "float32"
 
 
 def batch_for(memory: int) -> int:

@@ -18,6 +18,7 @@ BASELINES = {"default": "pytorch_default", "{eager}": "pytorch", "`torch.compile
 # The words for the fields above, by the precision of the card. Cards without bfloat16 have no TF32 either.
 WORDS = {
     "bfloat16": {"dtype": "bfloat16", "plain": "float32 with TF32", "tuned": "with AMP", "eager": "eager AMP"},
+    "float16": {"dtype": "float16", "plain": "float32", "tuned": "with AMP", "eager": "eager AMP"},
     "float32": {"dtype": "float32", "plain": "float32", "tuned": "in float32", "eager": "eager"},
 }
 

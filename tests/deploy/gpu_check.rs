@@ -6,8 +6,8 @@ use serde_json::Value;
 use testbed::{Binaries, FakeGpus};
 
 const CHECK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/gpu/check.sh");
-const SMALL: &str =
-    "--train-seconds 0 --set arch=resnet18 --set channels=8 --set hidden_dim=32 --set pixels=16";
+/// Without its models, the check `first_runs` only trains from random weights.
+const SMALL: &str = "--train-seconds 0 --image-pixels 32 --init ./missing --set arch=resnet18 --set channels=8 --set hidden_dim=32 --set pixels=16";
 
 /// A card, as the stand-in plays it.
 struct Card {
@@ -62,7 +62,7 @@ fn check_with_table(card: &Card, options: &str) -> (Option<i32>, Vec<Value>, Str
 fn each_check_gives_a_line_with_the_card() {
     let (code, lines, table) =
         check_with_table(&A100, &format!("{SMALL} --set stem=small --batch 4 --steps 1"));
-    assert_eq!((code, lines.len()), (Some(0), 15), "{lines:#?}");
+    assert_eq!((code, lines.len()), (Some(0), 16), "{lines:#?}");
     assert!(
         table.contains("4 images a step. Fused norms: evaluation, teacher, student, warm start."),
         "{table}"
@@ -81,6 +81,7 @@ fn each_check_gives_a_line_with_the_card() {
         ("kill", "/aborted_seconds"),
         ("train", "/images_per_second"),
         ("distill", "/losses_with_features/0"),
+        ("first_runs", "/skipped"),
         ("kernels", "/operations/9/name"),
         ("parity", "/skipped"),
         ("compiled", "/skipped"),
@@ -94,18 +95,54 @@ fn each_check_gives_a_line_with_the_card() {
 }
 
 #[test]
-fn a_t4_passes_in_float32_with_a_batch_that_suits_its_memory() {
+fn a_t4_passes_in_float16_with_a_batch_that_suits_its_memory() {
     let (code, lines, table) = check_with_table(&T4, &format!("{SMALL} --steps 1"));
-    assert_eq!((code, lines.len()), (Some(0), 15), "{lines:#?}");
-    assert!(lines.iter().all(|line| line["dtype"] == "float32"), "{lines:#?}");
-    assert!(lines[1]["unfused"].is_f64(), "{}", lines[1]);
+    assert_eq!((code, lines.len()), (Some(0), 16), "{lines:#?}");
+    assert!(lines.iter().all(|line| line["dtype"] == "float16"), "{lines:#?}");
+    assert!(
+        lines[1]["unfused"].is_f64() && lines[1]["float16"].is_f64(),
+        "{}",
+        lines[1]
+    );
     for text in [
         "64 images a step. Fused norms: evaluation",
-        "| m2t, best in float32 |",
+        "| m2t, best in float16 |",
+        "| PyTorch, eager with AMP |",
     ] {
         assert!(table.contains(text), "{table}");
     }
-    assert!(!table.contains("AMP") && !table.contains("TF32"), "{table}");
+    assert!(!table.contains("TF32"), "{table}");
+}
+
+#[test]
+fn the_first_runs_of_a_user_pass_on_a_t4() {
+    let folder = tempfile::tempdir().unwrap();
+    for arguments in [
+        "data synth data --classes 2 --train-per-class 4 --val-per-class 1 --pixels 32",
+        "train data -o weights --listen 127.0.0.1:0 --set steps=1 --set run.evaluate=off --set arch=mobilenet_v3_small",
+    ] {
+        let mut m2t = Command::new(Binaries::get().path("m2t"));
+        m2t.current_dir(&folder).args(arguments.split(' '));
+        m2t.env("M2T_TOKENS", folder.path().join("tokens"));
+        let output = m2t.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    let weights = folder.path().join("weights");
+    let options = format!(
+        "--only first_runs --image-pixels 32 --init {0} --distill {0} --set channels=8",
+        weights.display()
+    );
+    let (code, lines, _) = check_with_table(&T4, &options);
+
+    assert_eq!(code, Some(0), "{lines:#?}");
+    for run in ["random_weights", "distillation", "warm_start", "lars"] {
+        assert!(
+            lines[0][run]["dtype"] == "float16" && lines[0][run]["losses"][1].is_f64(),
+            "{}",
+            lines[0]
+        );
+    }
 }
 
 #[test]

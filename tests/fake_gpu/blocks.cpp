@@ -19,11 +19,13 @@ void run_block(const m2t::gpu::Arguments& arguments, int tile, int slab, const s
 
 #define OF_FLOAT(name, ...) {"float", #name, 4, run_block<__VA_ARGS__>},
 #define OF_BFLOAT16(name, ...) {"m2t::gpu::BFloat16", #name, 2, run_block<__VA_ARGS__>},
+#define OF_FLOAT16(name, ...) {"m2t::gpu::Float16", #name, 2, run_block<__VA_ARGS__>},
 
 }  // namespace
 
 const Kernel* find_kernel(const std::string& element, const std::string& name) {
-  static const auto& kernels = *new std::vector<Kernel>{M2T_NORM_KERNELS(OF_FLOAT, float) M2T_NORM_KERNELS(OF_BFLOAT16, m2t::gpu::BFloat16)};
+  static const auto& kernels = *new std::vector<Kernel>{
+      M2T_NORM_KERNELS(OF_FLOAT, float) M2T_NORM_KERNELS(OF_BFLOAT16, m2t::gpu::BFloat16) M2T_NORM_KERNELS(OF_FLOAT16, m2t::gpu::Float16)};
   for (const Kernel& kernel : kernels) {
     if (kernel.element == element && kernel.name == name) return &kernel;
   }

@@ -12,6 +12,8 @@
 #include <torch/library.h>
 
 #include <chrono>
+#include <mutex>
+#include <thread>
 
 #include "device.h"
 
@@ -203,7 +205,7 @@ int n_passes(const std::string& name, const c10::IValue* arguments, size_t i) {
   return i == 0 && name.back() == '_' && name != "aten::fill_" && name != "aten::zero_" ? 2 : 1;
 }
 
-// Computes a convolution or its backward pass in a wider type. Most CPUs are slow in bfloat16, and for a strided 1×1 weight
+// Computes a convolution or its backward pass in a wider type. Most CPUs are slow in 16 bits, and for a strided 1×1 weight
 // of few channels oneDNN writes beyond its buffer, unless the type is float64.
 void convolve(const c10::OperatorHandle& op, torch::jit::Stack* stack, size_t first) {
   const Tensor weight = (*stack)[first + (op.schema().name() == "aten::convolution" ? 1 : 2)].toTensor();
@@ -226,6 +228,10 @@ void check_kernel(const std::string& name, const c10::IValue& first) {
     const bool lacks_workspace = fault == "no-workspace" && first.toTensor().size(0) > 4;
     TORCH_CHECK(fault != "no-engine" && !lacks_workspace, "FIND was unable to find an engine to execute this computation");
     TORCH_CHECK(fault != "no-bfloat16" || first.toTensor().scalar_type() != at::kBFloat16, "a convolution in bfloat16");
+  } else if (name == "aten::convolution_backward" && fake::injected(fake::selected()) == "long-search") {
+    // Outlasts the shortest deadline of a step, which is 10 s, and the 3 s between a trainer's reports.
+    static std::once_flag searched;
+    std::call_once(searched, [] { std::this_thread::sleep_for(std::chrono::seconds(16)); });
   }
 }
 
@@ -257,8 +263,8 @@ void run_on_cpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
       return aliases.emplace_back(x, alias(x)).second;
     });
   }
-  // CUDA returns the moments of bfloat16 in float32.
-  if (name == "aten::batch_norm_update_stats" && arguments[0].toTensor().scalar_type() == at::kBFloat16) {
+  // CUDA returns the moments of 16-bit numbers in float32.
+  if (name == "aten::batch_norm_update_stats" && arguments[0].toTensor().element_size() == 2) {
     arguments[0] = arguments[0].toTensor().to(at::kFloat);
   }
   fake::launch(stream(), name, accesses);

@@ -123,7 +123,7 @@ fn a_deterministic_run_does_not_choose_by_the_clock() {
 #[test]
 fn the_automatic_recipe_follows_the_card_and_doctor_compares_loader_and_card() {
     let machine = Machine::new();
-    for (capability, dtype) in [("80", "bfloat16"), ("75", "float32")] {
+    for (capability, dtype) in [("80", "bfloat16"), ("75", "float16"), ("61", "float32")] {
         let gpus = machine.gpus(capability);
         let folder = tempfile::tempdir().unwrap();
         let mut command = gpus.command(&Binaries::get().path("m2t"));

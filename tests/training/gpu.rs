@@ -79,13 +79,47 @@ fn float64_equals_the_cpu_and_no_bit_depends_on_the_placement() {
 fn a_step_reads_back_once_and_copies_only_its_images() {
     let machine = Machine::new();
     let options = "-d gpu:2 --world 2 -b 8 --set channels=8 --set hidden_dim=32 --set optimizer=lars";
-    let counts = machine.gpus("a").count_step(&machine.data, options);
-    assert_eq!((counts.host_reads, counts.blocking_copies), (1, 0), "{counts:?}");
-    assert!(counts.kernels <= 1_300, "{counts:?}");
-    let images = 2 * 4 * 3 * 224 * 224;
+
+    for (dtype, pixels, most_kernels) in [("float32", 224, 1_300), ("float16", 32, 1_400)] {
+        let sets = format!("--set dtype={dtype} --set pixels={pixels} --set initial_loss_scale=1");
+        let counts = machine
+            .gpus(dtype)
+            .count_step(&machine.data, &format!("{options} {sets}"));
+
+        let images = 2 * 4 * 3 * pixels * pixels;
+        assert_eq!((counts.host_reads, counts.blocking_copies), (1, 0), "{counts:?}");
+        assert!(counts.kernels <= most_kernels, "{counts:?}");
+        assert!(
+            (images..images + 12_000).contains(&counts.bytes_to_device),
+            "{counts:?}"
+        );
+    }
+}
+
+/// After five steps, the deadline is the short one of 10 s. Only then does the encoder make its first backward pass.
+#[test]
+fn a_first_backward_pass_of_mobilenet_in_float16_may_outlast_the_deadline_of_a_step() {
+    let machine = Machine::new();
+    let experiment = "arch = \"mobilenet_v3_small\"\nhidden_dim = 32\nlow_dim = 16\npixels = 32\nbatch = 4\nsteps = 8\n\
+                      warmup_epochs = 0\nfrozen_steps = 6\ndtype = \"float16\"\ninitial_loss_scale = 16\n\
+                      [run]\nheartbeat_timeout = \"1s\"\nevaluate = \"off\"\nmeasured_images = 0\n";
+    let mut cluster = machine.cluster(1, 1, experiment);
+    cluster.gpus("a").fail(0, "long-search");
+
+    let mut daemon = cluster.daemon_process("a", "gpu:1", &[]);
+    daemon.wait_for_text("fused norms are used for: evaluation");
+    cluster.wait_for_step(6);
+    daemon.expect_exit(0);
+    cluster.expect_exit(0);
+
+    let metrics = cluster.metrics();
+    let slowest = metrics[6]["images_per_second"].as_f64().unwrap();
+    assert!(slowest < 4.0 / 16.0, "{}", metrics[6]);
     assert!(
-        (images..images * 101 / 100).contains(&counts.bytes_to_device),
-        "{counts:?}"
+        metrics
+            .iter()
+            .all(|line| line["generation"] == 1 && line["loss"].is_f64()),
+        "{metrics:?}"
     );
 }
 

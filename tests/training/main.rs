@@ -2,13 +2,13 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod contrastive;
 mod cut_links;
 mod evaluation;
 mod fused_norms;
 mod gpu;
 mod gpu_faults;
 mod regroup;
+mod survival;
 mod verification;
 
 use std::path::PathBuf;

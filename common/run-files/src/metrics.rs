@@ -36,6 +36,12 @@ pub struct MetricsLine {
     pub statistics_momentum: Option<f64>,
     /// L2 norm of the averaged gradient.
     pub gradient_norm: Option<f64>,
+    /// In float16: the factor on the loss. The figures above are without it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loss_scale: Option<f64>,
+    /// In float16: how often the gradient overflowed, so that the step was computed again with half the factor.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repeats: Option<u32>,
     /// Images per second over all ranks, at the speed of the slowest device.
     pub images_per_second: Option<f64>,
     /// Largest share of the step that a device waited for data, 0 to 1.
@@ -115,7 +121,7 @@ impl MetricsLine {
             .unwrap_or_default())
     }
 
-    /// Returns the measures of the last step that has any.
+    /// Returns the newest value of each measure.
     pub fn newest_measures(folder: &Path) -> io::Result<Measures> {
         let Some(file) = crate::if_found(File::open(folder.join(METRICS)))? else {
             return Ok(Measures::new());

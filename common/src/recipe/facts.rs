@@ -61,6 +61,8 @@ pub enum Processor {
     /// One with instructions for bfloat16.
     CpuWithBfloat16,
     Gpu,
+    /// One with tensor cores for float16 only.
+    GpuWithFloat16,
     GpuWithBfloat16,
 }
 
@@ -126,10 +128,15 @@ impl DataFacts {
 
 impl Processor {
     pub(super) fn is_gpu(self) -> bool {
-        matches!(self, Self::Gpu | Self::GpuWithBfloat16)
+        matches!(self, Self::Gpu | Self::GpuWithFloat16 | Self::GpuWithBfloat16)
     }
 
-    pub(super) fn has_bfloat16(self) -> bool {
-        matches!(self, Self::CpuWithBfloat16 | Self::GpuWithBfloat16)
+    /// Returns the value of `dtype` in which it trains fastest.
+    pub(super) fn fastest_dtype(self) -> &'static str {
+        match self {
+            Self::Cpu | Self::Gpu => "float32",
+            Self::GpuWithFloat16 => "float16",
+            Self::CpuWithBfloat16 | Self::GpuWithBfloat16 => "bfloat16",
+        }
     }
 }

@@ -11,7 +11,7 @@ impl Recipe {
         }
         let mut options = Vec::new();
         if training.dtype == Dtype::Float32 {
-            options.push("--set dtype=bfloat16 (on an A100, RTX 3090 or newer card)");
+            options.push("--set dtype=bfloat16 (float16 on a V100, RTX 2080 Ti or T4)");
         }
         if training.reduction == Reduction::Exact && !self.run.deterministic {
             options.push("--set reduction=float");

@@ -1,7 +1,7 @@
 //! What evaluations, measures and a frozen teacher cost, in units of the time that training on one image takes.
 
 use super::method::Method;
-use super::{Dtype, EvaluationMode, Model, Recipe, TrainingPlan, baseline};
+use super::{EvaluationMode, Model, Recipe, TrainingPlan, baseline};
 
 /// A pass without gradients takes about this share of the time of the average pass in training.
 const INFERENCE_SHARE: f64 = 0.72;
@@ -72,11 +72,7 @@ impl Recipe {
 
     fn cost_of_an_image(&self, side: u32) -> JudgingCost {
         // A frozen teacher stays in float32.
-        let slowness = if self.training.dtype == Dtype::Bfloat16 {
-            2.0
-        } else {
-            1.0
-        };
+        let slowness = if self.training.dtype.is_mixed() { 2.0 } else { 1.0 };
         JudgingCost::of(&Judged {
             model: &self.model,
             method: self.method(),

@@ -54,6 +54,11 @@ impl Recipe {
         (n_parameters + n_statistics).saturating_mul(n_bytes) + n_tensors * HEADER_BYTES_A_TENSOR
     }
 
+    /// Returns the number of parameters that a run trains.
+    pub fn n_parameters(&self) -> u64 {
+        self.student_and_teacher()[0].n_parameters
+    }
+
     fn student_and_teacher(&self) -> [Counts; 2] {
         let model = &self.model;
         let width = model.feature_width().unsigned_abs();

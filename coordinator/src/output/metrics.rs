@@ -15,6 +15,8 @@ pub(crate) fn line(step: &CommittedStep) -> MetricsLine {
         parameter_momentum: Some(step.rates.parameter_momentum),
         statistics_momentum: Some(step.rates.statistics_momentum),
         gradient_norm: Some(step.report.gradient_norm),
+        loss_scale: step.report.scaling.map(|scaling| scaling.scale),
+        repeats: step.report.scaling.map(|scaling| scaling.n_repeats),
         images_per_second: Some(step.images_per_second),
         data_wait: Some(step.data_wait),
         bottleneck: step.bottleneck,

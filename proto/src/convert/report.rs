@@ -11,8 +11,8 @@ use m2t_common::gpu::GpuNetwork;
 use m2t_common::manifest::CheckpointName;
 use m2t_common::pace::StepTimes;
 use m2t_common::report::{
-    CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, RankSamples, Rendezvous, ReplacedFile,
-    StepReport, TeacherPass,
+    CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, LossScaling, RankSamples, Rendezvous,
+    ReplacedFile, StepReport, TeacherPass,
 };
 use m2t_common::status::{
     DeviceStatus, LostMachine, MachineActivity, MachineStatus, MirrorStatus, PauseCause, PhaseName, RunEvent,
@@ -71,10 +71,12 @@ message!(
         bottleneck,
         measures,
         initial_measures,
-        check
+        check,
+        scaling
     }
 );
 
+message!(LossScaling = LossScaling { scale, n_repeats });
 message!(PassedCheck = PassedCheck { unchecked, is_last });
 message!(
     Mismatch = Mismatch {

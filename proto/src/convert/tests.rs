@@ -112,6 +112,11 @@ fn mismatch() -> Mismatch {
     }
 }
 
+const SCALING: m2t_common::report::LossScaling = m2t_common::report::LossScaling {
+    scale: 1024.0,
+    n_repeats: 2,
+};
+
 fn all_news() -> Vec<DeviceEvent> {
     vec![
         DeviceEvent::Rendezvous {
@@ -123,6 +128,7 @@ fn all_news() -> Vec<DeviceEvent> {
             loss: 0.1 + 0.2,
             loss_by_rank: vec![f64::MIN_POSITIVE, 3.9],
             gradient_norm: 1e-300,
+            scaling: Some(SCALING),
             duration: Duration::from_nanos(1_234_567_891),
             data_wait: Duration::ZERO,
             peer_wait: Some(Duration::from_millis(3)),

@@ -141,6 +141,10 @@ fn news() -> Vec<DeviceEvent> {
             loss: 3.25,
             loss_by_rank: vec![3.0, 3.5],
             gradient_norm: 0.1,
+            scaling: Some(m2t_common::report::LossScaling {
+                scale: 1024.0,
+                n_repeats: 2,
+            }),
             duration: Duration::from_millis(120),
             data_wait: Duration::from_millis(2),
             bottleneck: Some(LoaderStage::Read),

@@ -179,8 +179,9 @@ invalid.";
 pub const METRICS: &str = "\
 TensorBoard tags: loss, learning_rate, momentum/parameters,
 momentum/statistics, gradient_norm, throughput/images_per_second,
-throughput/data_wait, placement/generation, placement/regroup_seconds, and for
-evaluations METHOD/ENCODER_top1 and _top5, such as knn/teacher_top1.
+throughput/data_wait, placement/generation, placement/regroup_seconds,
+float16/loss_scale and float16/repeats in that format, and for evaluations
+METHOD/ENCODER_top1 and _top5, such as knn/teacher_top1.
 
 CSV columns: run, step, epoch, generation, time, loss, learning_rate,
 parameter_momentum, statistics_momentum, gradient_norm, images_per_second,

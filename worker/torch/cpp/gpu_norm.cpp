@@ -39,9 +39,11 @@ struct Module {
   std::atomic<uint32_t> operations{0};
 };
 
+// In the order of `Element` in src/norm/kernels.rs.
+Module modules[3];
+
 Module* module_of(at::ScalarType type) {
-  static Module of_float, of_bfloat16;
-  return type == at::kFloat ? &of_float : type == at::kBFloat16 ? &of_bfloat16 : nullptr;
+  return type == at::kFloat ? &modules[0] : type == at::kBFloat16 ? &modules[1] : type == at::kHalf ? &modules[2] : nullptr;
 }
 
 void* address(const Tensor& x) { return x.defined() ? x.data_ptr() : nullptr; }
@@ -246,8 +248,8 @@ char* m2t_fork(const at::Tensor* y, at::Tensor* second) {
 }
 
 // Lets the `operations` on tensors of one type use the kernels of a module, and all others libtorch's.
-void m2t_use_norm_kernels(uint8_t is_bfloat16, uint32_t operations, m2t::gpu::LaunchFunction launch, const void* handle) {
-  auto& module = *m2t::gpu::module_of(is_bfloat16 ? at::kBFloat16 : at::kFloat);
+void m2t_use_norm_kernels(uint8_t element, uint32_t operations, m2t::gpu::LaunchFunction launch, const void* handle) {
+  auto& module = m2t::gpu::modules[element];
   module.launch = launch;
   module.handle = handle;
   module.operations = operations;

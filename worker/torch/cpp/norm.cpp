@@ -29,7 +29,17 @@ Layer checked_layer(Tensor* x, Tensor* weight, Tensor* bias, Tensor* mean, Tenso
   return {*x, *weight, *bias, *mean, *variance, residual ? *residual : Tensor(), epsilon, static_cast<m2t::Activation>(activation)};
 }
 
+// The CPU has no loops for float16. It computes in float32 and rounds the result once, as the kernels of a GPU do.
+bool needs_widening(const Tensor& x) { return x.is_cpu() && x.scalar_type() == at::kHalf; }
+
+Layer widened(Layer layer) {
+  layer.x = layer.x.to(at::kFloat);
+  if (layer.residual.defined()) layer.residual = layer.residual.to(at::kFloat);
+  return layer;
+}
+
 void find_moments(const Tensor& x, Tensor* mean, Tensor* variance) {
+  if (needs_widening(x)) return find_moments(x.to(at::kFloat), mean, variance);
   if (has_loops(x)) return m2t::cpu::moments(x, mean, variance);
   std::tie(*mean, *variance) = at::batch_norm_update_stats(x, {}, {}, 0.0);
 }
@@ -45,9 +55,13 @@ Tensor by_libtorch(const Layer& of, std::optional<double> momentum) {
   return with_what_follows(y, of);
 }
 
-Tensor plain_norm(const Layer& of) { return has_loops(of.x) ? m2t::cpu::normalise(of) : by_libtorch(of, std::nullopt); }
+Tensor plain_norm(const Layer& of) {
+  if (needs_widening(of.x)) return plain_norm(widened(of)).to(at::kHalf);
+  return has_loops(of.x) ? m2t::cpu::normalise(of) : by_libtorch(of, std::nullopt);
+}
 
 Tensor trainable_norm(const Layer& of, std::optional<double> momentum) {
+  if (needs_widening(of.x)) return trainable_norm(widened(of), momentum).to(at::kHalf);
   return has_loops(of.x) ? m2t::cpu::batch_norm(of, momentum) : by_libtorch(of, momentum);
 }
 

@@ -146,7 +146,7 @@ unsafe extern "C" {
     ) -> *mut c_char;
     pub(crate) fn m2t_fork(y: *const C_tensor, second: *mut C_tensor) -> *mut c_char;
     pub(crate) fn m2t_use_norm_kernels(
-        is_bfloat16: u8,
+        element: u8,
         operations: u32,
         launch: unsafe extern "C" fn(*const c_void, *const RawLaunch, *mut u8, usize) -> c_int,
         module: *const c_void,

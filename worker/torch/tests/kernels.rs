@@ -20,7 +20,6 @@ const STAND_IN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fake_gp
 /// Names the test that this process is to run on the stand-in.
 const ROLE: &str = "M2T_KERNELS_TEST";
 const GPU: Device = Device::Cuda(0);
-const ELEMENTS: [Element; 2] = [Element::Float32, Element::Bfloat16];
 
 /// Whether a test runs under AddressSanitizer and UndefinedBehaviorSanitizer.
 #[derive(Clone, Copy)]
@@ -54,7 +53,7 @@ fn main() {
     if let Ok(name) = std::env::var(ROLE) {
         let context = Context::retain(&cuda::load().unwrap(), 0).unwrap();
         m2t_torch::set_threads(1);
-        for element in ELEMENTS {
+        for element in Element::ALL {
             NormKernels::load(&context, element)
                 .unwrap()
                 .use_for(&Operation::ALL);
@@ -174,7 +173,7 @@ fn assert_agrees(case: &Case, operation: Operation) {
 }
 
 fn seeded_shapes() {
-    let all: Vec<_> = iproduct!(ELEMENTS, Operation::ALL, Ending::ALL).collect();
+    let all: Vec<_> = iproduct!(Element::ALL, Operation::ALL, Ending::ALL).collect();
     for (seed, &(element, mut operation, ending)) in (0..1000).zip(all.iter().cycle()) {
         let shape = shape(&mut RandomStream::new("shapes of norms", &[seed.into()]));
         // One value has no unbiased variance.
@@ -187,7 +186,8 @@ fn seeded_shapes() {
 }
 
 fn any_order() {
-    for (element, operation, shape) in iproduct!(ELEMENTS, Operation::ALL, [[3, 72, 19, 17], [5, 3, 41, 23]])
+    for (element, operation, shape) in
+        iproduct!(Element::ALL, Operation::ALL, [[3, 72, 19, 17], [5, 3, 41, 23]])
     {
         let case = Case::new(&shape, Ending::AddRelu, (element.kind(), GPU), 1);
         let [one, other] = [(); 2].map(|()| {
@@ -199,7 +199,7 @@ fn any_order() {
 }
 
 fn hard_values() {
-    for (element, operation) in iproduct!(ELEMENTS, Operation::ALL) {
+    for (element, operation) in iproduct!(Element::ALL, Operation::ALL) {
         let options = (element.kind(), GPU);
         let case = |shape: &[i64]| Case::new(shape, Ending::Relu, options, 2);
         // A sum of squares around the first row would lose the variance.
@@ -250,7 +250,7 @@ fn far_from_zero() {
 
 /// A run finds a step that went wrong only by such values, so no ReLU or comparison may swallow them.
 fn not_finite() {
-    for (element, operation, value) in iproduct!(ELEMENTS, Operation::ALL, [f64::NAN, f64::INFINITY]) {
+    for (element, operation, value) in iproduct!(Element::ALL, Operation::ALL, [f64::NAN, f64::INFINITY]) {
         let is_by_batch = matches!(operation, Operation::BlendedNorm | Operation::BatchNorm);
         if value.is_infinite() && !is_by_batch {
             continue;

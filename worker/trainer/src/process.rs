@@ -168,7 +168,8 @@ impl TrainerProcess {
         self.writer.begin(config.generation);
         self.check_nccl(&config.recipe)?;
         self.configure(&config.recipe)?;
-        let _reports = ProgressReports::start(Arc::clone(&self.events), config.generation);
+        let patience = RunTimeouts::of(config.recipe.run.heartbeat_timeout).startup_or_drain();
+        let _reports = ProgressReports::start(Arc::clone(&self.events), config.generation, patience);
         let end = cuda::catch_failure(|| self.train(config, membership));
         let end = end.unwrap_or_else(|error| Err(GroupExit::Failed(error.into())));
         let was_quiesced = membership.leave().is_err();

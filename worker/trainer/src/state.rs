@@ -1,8 +1,9 @@
 //! The whole state of a run: what a commit changes, a checkpoint contains and a digest covers.
 //!
 //! It consists of the student's parameters and running statistics, the teacher's parameters and history, the
-//! optimizer's buffers, and the step, which determines the schedules. With global statistics every device has the
-//! whole state. With local ones each device has those of its own ranks, and [`State::snapshot`] gathers them.
+//! optimizer's buffers, the step, which determines the schedules, and in float16 the loss scale. With global statistics
+//! every device has the whole state. With local ones each device has those of its own ranks, and [`State::snapshot`]
+//! gathers them.
 
 pub mod checkpoint;
 pub mod frozen;
@@ -39,6 +40,8 @@ pub struct State {
     /// The optimizer's buffers by name, in the student's layout.
     pub buffers: Vec<(&'static str, Tensor)>,
     pub statistics: RunningStatistics,
+    /// In float16, the factor on the next step's loss, `[1]`.
+    pub loss_scale: Option<Tensor>,
     pub spec: Arc<StateSpec>,
 }
 
@@ -84,12 +87,17 @@ impl State {
         buffer: impl Fn() -> Tensor,
     ) -> Self {
         let options = (student.kind(), student.device());
+        let initial_scale = recipe.training.initial_loss_scale as f64;
+
         Self {
             step: Step(0),
             student: Parameters::new(&spec.layout, spec.layout.prefix(), student),
             teacher: Parameters::new(&spec.layout, spec.teacher, teacher),
             buffers: spec.buffers.iter().map(|name| (*name, buffer())).collect(),
             statistics: RunningStatistics::new(recipe.training.teacher_statistics, spec, ranks, options),
+            loss_scale: spec
+                .has_loss_scale
+                .then(|| Tensor::full([1], initial_scale, options)),
             spec: Arc::clone(spec),
         }
     }
@@ -106,6 +114,7 @@ impl State {
             teacher: Parameters::new(layout, self.spec.teacher, there(&self.teacher.flat)),
             buffers: buffers.collect(),
             statistics: self.statistics.on(device),
+            loss_scale: self.loss_scale.as_ref().map(there),
             ..self
         }
     }
@@ -144,7 +153,11 @@ impl State {
         let [student, teacher] = [&self.student, &self.teacher].map(|side| side.flat.shallow_clone());
         let buffers = self.buffers.iter();
         let buffers = buffers.map(|(name, buffer)| (*name, buffer.shallow_clone()));
-        tensor_table::rows(&self.spec, student, teacher, buffers, statistics)
+        let loss_scale = self.loss_scale.as_ref().map(Tensor::shallow_clone);
+
+        let mut rows = tensor_table::rows(&self.spec, student, teacher, buffers, statistics);
+        rows.extend(loss_scale.map(TensorRow::loss_scale));
+        rows
     }
 
     /// Returns the digest of a snapshot, with one tensor's bytes in memory at a time; `None` with local statistics.
@@ -220,6 +233,7 @@ pub fn initial_snapshot(recipe: &Recipe) -> Result<Snapshot, TorchError> {
 /// Returns what the state of a recipe consists of.
 pub fn spec(recipe: &Recipe) -> StateSpec {
     let buffers = recipe.training.optimizer.buffers();
+    let has_loss_scale = recipe.training.dtype == Dtype::Float16;
     let nothing = ParameterLayout::default().prefix();
     match &recipe.training.linear {
         None => {
@@ -233,6 +247,7 @@ pub fn spec(recipe: &Recipe) -> StateSpec {
                 teacher: network.teacher,
                 encoder: network.encoder_extent,
                 buffers,
+                has_loss_scale,
             }
         }
         Some(linear) => StateSpec {
@@ -240,6 +255,7 @@ pub fn spec(recipe: &Recipe) -> StateSpec {
             teacher: nothing,
             encoder: nothing,
             buffers,
+            has_loss_scale,
         },
     }
 }
@@ -247,7 +263,7 @@ pub fn spec(recipe: &Recipe) -> StateSpec {
 /// Kind of the state's tensors.
 pub fn kind(recipe: &Recipe) -> Kind {
     match recipe.training.dtype {
-        Dtype::Float32 | Dtype::Bfloat16 => Kind::Float,
+        Dtype::Float32 | Dtype::Bfloat16 | Dtype::Float16 => Kind::Float,
         Dtype::Float64 => Kind::Double,
     }
 }
@@ -257,5 +273,6 @@ pub fn activations(recipe: &Recipe) -> Kind {
         Dtype::Float32 => Kind::Float,
         Dtype::Float64 => Kind::Double,
         Dtype::Bfloat16 => Kind::BFloat16,
+        Dtype::Float16 => Kind::Half,
     }
 }

@@ -44,7 +44,7 @@ use crate::training::feed::{DeviceBatch, Feed};
 use crate::training::group_exit::GroupExit;
 use crate::training::rank_images::RankImages;
 use crate::training::reduction::StepError;
-use crate::training::step::{Committed, Trainer};
+use crate::training::step::{Attempt, Committed, Trainer};
 use arithmetic::{Arithmetic, RepeatableDevice};
 use verification::OwnStep;
 use writer::{CheckpointJob, CheckpointWriter, WritePolicy};
@@ -204,13 +204,16 @@ impl TrainingLoop<'_> {
         let membership = self.context.membership;
         let (inputs, schedule) = (self.inputs(batch, uploaded)?, &self.context.plan.schedule);
         let stop_request = membership.stop_request();
-        let pending = self.trainer.compute(&inputs, schedule)?;
+        let Attempt {
+            contributions,
+            reduced,
+        } = self.trainer.attempt(&inputs, schedule, stop_request)?;
+
         let own = OwnStep {
             loaded,
             inputs: &inputs,
-            contributions: self.trainer.contributions(&pending),
+            contributions,
         };
-        let reduced = self.trainer.reduce(pending, stop_request);
         let check = self.verify(&own, &reduced)?;
         let Err(error @ StepError::NotFinite { .. }) = reduced else {
             self.n_skipped = 0;
@@ -321,6 +324,7 @@ impl TrainingLoop<'_> {
             loss: committed.loss,
             loss_by_rank: committed.loss_by_rank,
             gradient_norm: committed.gradient_norm,
+            scaling: committed.scaling,
             duration,
             data_wait: batch.waited,
             peer_wait: committed.timing.peer_wait,

@@ -39,6 +39,8 @@ const WITH_OWN_KERNELS: [&str; 4] = [
 const TOLERANCE: f64 = 1e-6;
 const TOLERANCE_OF_FLOAT32: f64 = 1e-3;
 const TOLERANCE_OF_BFLOAT16: f64 = 3e-2;
+/// As a multiple of the difference between two of PyTorch's runs, which is itself one draw of the rounding.
+const TOLERANCE_OF_FLOAT16: f64 = 4.0;
 
 fn main() {
     // Must come before the first use of libtorch.
@@ -82,6 +84,10 @@ fn trials() -> Vec<Trial> {
         trials.push(Trial::test(format!("{name}::bfloat16_first_step"), move || {
             bfloat16(&mixed)
         }));
+    }
+
+    for name in ["autocast_sgd", "autocast_infonce_adamw"] {
+        trials.push(Trial::test(format!("{name}::float16"), move || float16(name)));
     }
     trials
 }
@@ -196,6 +202,23 @@ fn bfloat16(path: &Path) -> Result<(), Failed> {
     }
     if digests.iter().any(|digest| *digest != digests[0]) {
         return Err(format!("the digest depends on the placement: {digests:?}").into());
+    }
+    Ok(())
+}
+
+fn float16(name: &str) -> Result<(), Failed> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/float16/{name}.json"));
+    let case = Case::read(&path);
+
+    for kernels in [CpuKernels::Libtorch, CpuKernels::M2t] {
+        let settings = device::Settings {
+            dtype: Dtype::Float16,
+            reduction: Reduction::Exact,
+            kernels,
+            n_steps: case.steps(),
+        };
+        let outcome = device::run(&path, settings, &Ways::of(1)[0]);
+        print_and_check(&case, "float16, in spreads", &outcome, TOLERANCE_OF_FLOAT16)?;
     }
     Ok(())
 }

@@ -130,4 +130,6 @@ pub struct StateSpec {
     pub encoder: LayoutPrefix,
     /// Names of the optimizer's buffers, which have the layout of the parameters.
     pub buffers: &'static [&'static str],
+    /// Whether the state has a loss scale, as that of a run in float16 does.
+    pub has_loss_scale: bool,
 }

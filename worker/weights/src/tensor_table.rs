@@ -2,7 +2,7 @@
 //!
 //! Names are timm's in the encoder and the published ones in the heads, after `student.`,
 //! `teacher.` or the name of an optimizer's buffer. Statistics are a layer's `running_mean` and `running_var`,
-//! after `rank3.` if each rank has its own.
+//! after `rank3.` if each rank has its own. A run in float16 also has [`LOSS_SCALE`].
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,8 @@ use m2t_common::recipe::{Recipe, TeacherStatistics};
 
 use crate::layout::{LayoutPrefix, ParameterLayout, StateSpec};
 
+/// Name of the factor on the next step's loss, a vector of one number.
+pub const LOSS_SCALE: &str = "float16.loss_scale";
 /// Names of the statistics of a normalisation layer.
 const STATISTICS: [&str; 2] = ["running_mean", "running_var"];
 
@@ -33,6 +35,19 @@ enum Holds {
     Parameters(usize),
     /// One value per channel of the first normalisation layers, with this name.
     Channels(usize, &'static str),
+    /// One number, whose whole name is the prefix.
+    Number,
+}
+
+impl<V> TensorRow<V> {
+    /// Returns the row that follows those of [`rows`] in a run in float16.
+    pub fn loss_scale(vector: V) -> Self {
+        Self {
+            prefix: LOSS_SCALE.to_owned(),
+            holds: Holds::Number,
+            vector,
+        }
+    }
 }
 
 /// Returns the table. The order of its rows is that of peer recovery; it affects no digest and no file.
@@ -70,7 +85,9 @@ pub fn rows<V>(
 pub(crate) fn of_spec(spec: &StateSpec, recipe: &Recipe) -> Vec<TensorEntry> {
     let buffers = spec.buffers.iter().map(|name| (*name, ()));
     let statistics = rank_prefixes(recipe).map(|prefix| (prefix, [(); 4]));
-    entries(&spec.layout, &rows(spec, (), (), buffers, statistics.collect()))
+    let mut rows = rows(spec, (), (), buffers, statistics.collect());
+    rows.extend(spec.has_loss_scale.then(|| TensorRow::loss_scale(())));
+    entries(&spec.layout, &rows)
 }
 
 /// Returns the shapes of the tensors in the first part of a network, by their names without a prefix: parameters,
@@ -130,6 +147,12 @@ pub fn entries<V>(layout: &ParameterLayout, rows: &[TensorRow<V>]) -> Vec<Tensor
                     entries.push(entry(&name, layer.offset, &[layer.channels]));
                 }
             }
+            Holds::Number => entries.push(TensorEntry {
+                name: prefix.clone(),
+                row,
+                offset: 0,
+                shape: vec![1],
+            }),
         }
     }
     entries.sort_by(|one, other| one.name.cmp(&other.name));

@@ -10,8 +10,9 @@ pub(super) fn affordable_images(draft: &Draft<'_>, pixels: u32) -> Option<u64> {
     let devices = situation.devices;
     // Multiply-adds of a device in a second. Those of GPUs are estimates.
     let speed = match devices.processor {
-        // A T4 is the commonest such card. Its peak in float32 is 4e12.
         Processor::Gpu => 1.5e12,
+        // A T4 is the commonest such card. Its peak is 4e12 in float32, and 32e12 in float16.
+        Processor::GpuWithFloat16 => 3e12,
         Processor::GpuWithBfloat16 => 15e12,
         Processor::Cpu => 15e9 * f64::from(devices.n_cores),
         Processor::CpuWithBfloat16 => 30e9 * f64::from(devices.n_cores),

@@ -10,12 +10,11 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
 
 fn choose_arithmetic(draft: &mut Draft<'_>) -> Option<()> {
     let processor = draft.automatic()?.devices.processor;
-    let dtype = if processor.has_bfloat16() {
-        "bfloat16"
-    } else {
-        "float32"
-    };
-    draft.choose("dtype", dtype, "for the devices' instructions");
+    draft.choose(
+        "dtype",
+        processor.fastest_dtype(),
+        "for the devices' instructions",
+    );
     if !processor.is_gpu() {
         draft.choose("cpu_kernels", "m2t", "they are faster");
     }

@@ -23,7 +23,7 @@ pub(super) const WITHOUT_PROCESSES: &str = "!((package(m2t-tests) & kind(test) &
     | (package(m2t-data) & test(/^(storage::bucket|index::source)::tests::/)))";
 /// Tests of the trainer that compute on the GPU which `M2T_TEST_GPU` names. The other tests of GPUs start their own.
 pub(super) const SOME_ON_GPUS: &str = "package(m2t-trainer) & (test(/^resnet18_(lars|sgd)_1rank::(float64|bfloat16)/) \
-    | test(/::float32_first_step$/) | test(/^(warm_lars_1rank_batch|infonce_.*)::float64/) \
+    | test(/::float32_first_step$/) | test(/^(warm_lars_1rank_batch|infonce_.*)::float64/) | test(/^autocast_/) \
     | test(all_but_the_blur) | test(the_search_finds_the_nearest) | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
 pub(super) const ALL_ON_GPUS: &str = "binary(=parity) | binary(=training) | (package(m2t-trainer) & test(/^(training::(step|augment)|evaluation)::/))";
 
@@ -77,7 +77,11 @@ const IN_TURN: &[&[&str]] = &[
         "seeded_shapes_agree_with_float64_under_sanitizers",
     ],
     // Cards of the GPU check.
-    &["^gpu_check::a_t4_passes", "^gpu_check::each_check_gives"],
+    &[
+        "^gpu_check::a_t4_passes",
+        "^gpu_check::each_check_gives",
+        "^gpu_check::the_first_runs",
+    ],
     // Evaluations in several placements.
     &[
         "^evaluation::an_evaluation_changes_no_bit",
@@ -111,6 +115,8 @@ const IN_TURN: &[&[&str]] = &[
     ],
     // The work of stand-in GPUs.
     &["^gpu::a_step_reads_back", "^fused_norms::"],
+    // Machines of stand-in GPUs that are killed.
+    &["^survival::on_gpus_against", "^survival::on_gpus_between"],
     // Signals to a whole command.
     &["^published::a_signal_stops", "^first_hour::signals::"],
 ];

@@ -6,9 +6,8 @@ use m2t_common::recipe::{Dtype, Method, Model};
 /// Memory for the backward pass of one view, relative to the outputs of the encoder's convolutions. Measured
 /// with a ResNet-50: 105 MB per image in float32, 52 MB in bfloat16.
 const KEPT: f64 = 2.4;
-/// Parameters, gradients, integer sums, checkpoint snapshot, without the optimizer's buffers; teacher: parameters, snapshot.
+/// Beyond the state, in vectors of the student's size: gradients, integer sums, and the copy for a checkpoint.
 const STUDENT_COPIES: f64 = 5.0;
-const TEACHER_COPIES: f64 = 2.0;
 /// The program, libtorch and its thread pools, in bytes.
 const PROGRAM: f64 = 400e6;
 
@@ -26,11 +25,8 @@ impl Estimate {
         let (element, of_activation) = match training.dtype {
             Dtype::Float64 => (8.0, 8.0),
             Dtype::Float32 => (4.0, 4.0),
-            Dtype::Bfloat16 => (4.0, 2.0),
+            Dtype::Bfloat16 | Dtype::Float16 => (4.0, 2.0),
         };
-        let encoder = Sizes::of_encoder(model, training.pixels);
-        let (student, teacher) = parameters(model, encoder.parameters);
-        let n_buffers = training.optimizer.buffers().len() as f64;
 
         let n_views_at_once = if recipe.method() == Method::StudentContrast {
             2.0
@@ -38,40 +34,26 @@ impl Estimate {
             1.0
         };
         let images = n_views_at_once * f64::from(training.batch_per_rank);
-        let activations = images * encoder.activations * KEPT * of_activation;
-        let state = (student * (STUDENT_COPIES + n_buffers) + teacher * TEACHER_COPIES) * element;
+        let activations = images * n_activations(model, training.pixels) * KEPT * of_activation;
+
+        let checkpoint = recipe.most_state_bytes();
+        let student = recipe.n_parameters() as f64 * element;
+        let state = checkpoint as f64 + STUDENT_COPIES * student;
+
         Self {
             memory: (PROGRAM + state + activations) as u64,
-            checkpoint: (((1.0 + n_buffers) * student + teacher) * element) as u64,
+            checkpoint,
         }
     }
 }
 
-/// Parameters, and activations per image, of convolutions with their BatchNorm layers.
-#[derive(Clone, Copy, Debug, Default)]
-struct Sizes {
-    parameters: f64,
-    activations: f64,
-}
-
-impl Sizes {
-    fn of_encoder(model: &Model, pixels: u32) -> Self {
-        let mut sizes = Self::default();
-        for conv in model.sized_convolutions(pixels) {
-            let channels = conv.shape.to as f64;
-            sizes.parameters += conv.shape.n_weights() as f64 + 2.0 * channels;
-            sizes.activations += channels * conv.side * conv.side;
-        }
-        sizes
-    }
-}
-
-/// Returns the numbers of parameters of student and teacher.
-fn parameters(model: &Model, encoder: f64) -> (f64, f64) {
-    let [hidden, low] = [model.hidden_dim, model.low_dim].map(f64::from);
-    let head = |from: f64| (from + low) * hidden;
-    let teacher = encoder + head(model.feature_width() as f64);
-    (teacher + head(low), teacher)
+/// Returns the number of values that the encoder's convolutions put out for an image.
+fn n_activations(model: &Model, pixels: u32) -> f64 {
+    let convolutions = model.sized_convolutions(pixels);
+    convolutions
+        .iter()
+        .map(|conv| conv.shape.to as f64 * conv.side * conv.side)
+        .sum()
 }
 
 #[cfg(test)]
@@ -91,11 +73,8 @@ mod tests {
         let recipe = load("8x_v100_100e", &[], None, |_| unreachable!("a preset"))
             .unwrap()
             .recipe;
-        let encoder = Sizes::of_encoder(&recipe.model, recipe.training.pixels);
-        let (student, teacher) = parameters(&recipe.model, encoder.parameters);
-        for (estimated, counted) in [(student, 35.07e6), (teacher, 32.96e6)] {
-            assert!((estimated / counted - 1.0).abs() < 0.01, "{estimated} {counted}");
-        }
+        assert_eq!(recipe.n_parameters(), 35_067_456);
+
         // A checkpoint holds student, momentum and teacher in float32.
         let checkpoint = 4.0 * (2.0 * 35.07e6 + 32.96e6);
         assert!((estimate(&[]).checkpoint as f64 / checkpoint - 1.0).abs() < 0.01);

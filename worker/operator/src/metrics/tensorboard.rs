@@ -69,6 +69,8 @@ impl EventFile {
             ("momentum/parameters", step.parameter_momentum),
             ("momentum/statistics", step.statistics_momentum),
             ("gradient_norm", step.gradient_norm),
+            ("float16/loss_scale", step.loss_scale),
+            ("float16/repeats", step.repeats.map(f64::from)),
             ("throughput/images_per_second", step.images_per_second),
             ("throughput/data_wait", step.data_wait),
             ("placement/generation", Some(step.generation as f64)),

@@ -37,6 +37,10 @@ struct BFloat16 {
   unsigned short bits;
 };
 
+struct Float16 {
+  unsigned short bits;
+};
+
 M2T_DEVICE float widened(float x) { return x; }
 M2T_DEVICE float widened(BFloat16 x) { return float_of(static_cast<unsigned>(x.bits) << 16); }
 
@@ -47,6 +51,37 @@ M2T_DEVICE void round_into(BFloat16& to, float x) {
   const unsigned bits = bits_of(x);
   to.bits = x != x ? 0x7fc0 : (bits + 0x7fff + (bits >> 16 & 1)) >> 16;
 }
+
+#ifdef __CUDACC_RTC__
+M2T_DEVICE float widened(Float16 x) {
+  float wide;
+  asm("cvt.f32.f16 %0, %1;" : "=f"(wide) : "h"(x.bits));
+  return wide;
+}
+
+// Rounds to the nearest, and ties to even. A value beyond the range becomes infinite, by which a step finds an overflow.
+M2T_DEVICE void round_into(Float16& to, float x) { asm("cvt.rn.f16.f32 %0, %1;" : "=h"(to.bits) : "f"(x)); }
+#else
+inline float widened(Float16 x) {
+  const unsigned sign = (x.bits & 0x8000u) << 16, shifted = (x.bits & 0x7fffu) << 13;
+  // The factor moves the exponent from one bias to the other, also for subnormal numbers.
+  const unsigned size = shifted >= 0x7c00u << 13 ? 0x7f800000u | shifted : bits_of(float_of(shifted) * 0x1p112f);
+  return float_of(sign | size);
+}
+
+inline void round_into(Float16& to, float x) {
+  const unsigned sign = bits_of(x) >> 16 & 0x8000u, size = bits_of(x) & 0x7fffffffu;
+  if (x != x) {
+    to.bits = 0x7fff;
+  } else if (size >= bits_of(65520.0f)) {
+    to.bits = sign | 0x7c00u;
+  } else if (size < bits_of(0x1p-14f)) {
+    to.bits = sign | static_cast<unsigned>(std::nearbyint(float_of(size) * 0x1p24f));
+  } else {
+    to.bits = sign | (size - (112u << 23) + 0xfffu + (size >> 13 & 1)) >> 13;
+  }
+}
+#endif
 
 template <typename T>
 M2T_DEVICE float rounded(float x) {

@@ -12,8 +12,6 @@ const MEAN_SHARE: f64 = 0.3;
 const VARIANCE_SHARE: f64 = 0.4;
 /// Largest error of arithmetic in float32, as a share of the largest value of a result.
 const OF_FLOAT32: f64 = 1e-5;
-/// Half a unit in the last place of bfloat16, as a share of the value.
-const OF_BFLOAT16: f64 = 1.0 / 256.0;
 
 const SUMS: [&str; 2] = ["gradient of the weight", "gradient of the bias"];
 
@@ -47,6 +45,15 @@ pub struct Deviation {
     pub result: &'static str,
     /// As a multiple of what rounding explains. Infinite if a value is NaN.
     pub size: f64,
+}
+
+/// Returns half a unit in the last place of a 16-bit type, as a share of the value.
+fn half_a_unit(kind: Kind) -> Option<f64> {
+    match kind {
+        Kind::BFloat16 => Some(1.0 / 256.0),
+        Kind::Half => Some(1.0 / 2048.0),
+        _ => None,
+    }
 }
 
 impl Ending {
@@ -88,7 +95,7 @@ impl Case {
 
     /// Gives the output a second use, as the shortcut of the next block is.
     pub fn forked(self) -> Self {
-        // In bfloat16 the sum of these two is exact.
+        // In 16 bits the sum of these two is exact.
         let dy = (&self.dy * 32.0).round() / 32.0;
         let dy_of_fork = Some((&self.residual * 32.0).round() / 32.0);
         Self {
@@ -152,8 +159,8 @@ impl Case {
                 1
             };
             let mut allowed = expected.abs().max().maximum(&(&gain * n_terms as f64)) * OF_FLOAT32;
-            if found.kind() == Kind::BFloat16 {
-                allowed = expected.abs() * OF_BFLOAT16 + allowed;
+            if let Some(share) = half_a_unit(found.kind()) {
+                allowed = expected.abs() * share + allowed;
             }
             let errors = (found.to_kind(exact) - expected).abs() / allowed;
             sizes.push(errors.nan_to_num(f64::INFINITY, f64::INFINITY, None).max());

@@ -39,11 +39,12 @@ const HEADERS: [Header<'static>; 6] = [
     },
 ];
 
-/// The types of activations for which there are kernels.
+/// The types of activations for which there are kernels, in the order of `modules` in `cpp/gpu_norm.cpp`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Element {
     Float32,
     Bfloat16,
+    Float16,
 }
 
 /// The functions of [`crate::norm`] that kernels can compute, each with its backward pass if it has one.
@@ -72,16 +73,17 @@ pub struct NormKernels {
 }
 
 impl Element {
+    pub const ALL: [Self; 3] = [Self::Float32, Self::Bfloat16, Self::Float16];
+
     pub fn of(kind: Kind) -> Option<Self> {
-        [Self::Float32, Self::Bfloat16]
-            .into_iter()
-            .find(|element| element.kind() == kind)
+        Self::ALL.into_iter().find(|element| element.kind() == kind)
     }
 
     pub fn kind(self) -> Kind {
         match self {
             Self::Float32 => Kind::Float,
             Self::Bfloat16 => Kind::BFloat16,
+            Self::Float16 => Kind::Half,
         }
     }
 
@@ -93,6 +95,7 @@ impl Element {
             definition: match self {
                 Self::Float32 => "M2T_ELEMENT=float",
                 Self::Bfloat16 => "M2T_ELEMENT=m2t::gpu::BFloat16",
+                Self::Float16 => "M2T_ELEMENT=m2t::gpu::Float16",
             },
         }
     }
@@ -141,9 +144,8 @@ impl NormKernels {
         let bits = operations
             .iter()
             .fold(0, |bits, &operation| bits | (1 << operation as u32));
-        let is_bfloat16 = u8::from(self.element == Element::Bfloat16);
         // SAFETY: the shim passes the pointer only to `launch`, and `self` lives as long as the process.
-        unsafe { m2t_use_norm_kernels(is_bfloat16, bits, launch, std::ptr::from_ref(self).cast()) }
+        unsafe { m2t_use_norm_kernels(self.element as u8, bits, launch, std::ptr::from_ref(self).cast()) }
     }
 }
 

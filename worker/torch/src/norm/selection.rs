@@ -1,5 +1,6 @@
 //! Decides on the GPU itself which operations use m2t's kernels: those that are right, and faster than libtorch's.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -65,11 +66,12 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Tries each operation on these layers, and uses the kernels for those that pass. After an error or a panic of
-/// libtorch, the caller must turn the kernels off.
+/// Tries each operation on these layers and on a small one of each of the `widths`, which decide how a kernel fills its
+/// tiles. Uses the kernels for those that pass. After an error or a panic of libtorch, the caller must turn them off.
 pub fn select(
     kernels: &'static NormKernels,
     layers: &[Layer],
+    widths: &BTreeSet<i64>,
     criterion: Criterion,
 ) -> Result<Vec<(Operation, Verdict)>, TorchError> {
     let options = (kernels.element.kind(), kernels.context.device());
@@ -83,6 +85,12 @@ pub fn select(
         .map(|layer| case(&affordable(&layer.shape), layer.ending));
     let mut cases: Vec<Case> = of_network.collect();
     cases.extend(Ending::ALL.map(|ending| case(&ODD_SHAPE, ending)));
+    cases.extend(
+        widths
+            .iter()
+            .map(|&width| case(&[2, width, 3, 3], Ending::AddRelu)),
+    );
+
     let timed = match criterion {
         Criterion::RightAndFaster => &cases[..layers.len()],
         Criterion::Right => &[],
@@ -104,7 +112,7 @@ fn judge(
 ) -> Result<Verdict, TorchError> {
     kernels.use_for(&[operation]);
     for case in compared {
-        // libtorch's own gradients in bfloat16 are further from the truth than rounding explains.
+        // libtorch's own gradients in 16 bits are further from the truth than rounding explains.
         let deviation = case.deviation(operation, Kind::Float)?;
         if !deviation.is_rounding() {
             return Ok(Verdict::Differs(deviation));

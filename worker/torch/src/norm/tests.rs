@@ -40,7 +40,12 @@ impl Way {
             &[5, 700, 3, 3],
             &[2, 8, 150, 160],
         ] {
-            for (kind, within) in [(Kind::Double, 1e-11), (Kind::Float, 2e-5), (Kind::BFloat16, 0.02)] {
+            for (kind, within) in [
+                (Kind::Double, 1e-11),
+                (Kind::Float, 2e-5),
+                (Kind::BFloat16, 0.02),
+                (Kind::Half, 0.003),
+            ] {
                 for then in ["nothing", "relu", "add", "add and relu", "hardswish"] {
                     let shape = shape.to_vec();
                     all.push(Self {

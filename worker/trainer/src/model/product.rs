@@ -1,13 +1,15 @@
 //! Convolutions and linear layers.
 //!
 //! Without AVX-512, libtorch multiplies bfloat16 several times slower than float32. Such processors multiply the same
-//! numbers in float32 and round the result, as bfloat16 instructions do.
+//! numbers in float32 and round the result, as bfloat16 instructions do. All processors do the same for float16.
 
 use std::sync::LazyLock;
 
 use itertools::iproduct;
 use m2t_torch::convolution::{Method, convolve};
 use tch::{Kind, Tensor};
+
+use crate::progress;
 
 static HAS_AVX512: LazyLock<bool> =
     LazyLock::new(|| m2t_torch::facts::libtorch().instruction_set == "AVX512");
@@ -17,6 +19,8 @@ const LEAST_WINOGRAD_CHANNELS: i64 = 8;
 
 /// A weight with fewer input channels than `x` makes it a grouped convolution.
 pub(super) fn conv2d(x: &Tensor, weight: &Tensor, stride: i64, padding: i64) -> Tensor {
+    let _first = progress::first_time(x.device(), (x.size(), weight.size(), x.kind(), stride));
+
     let mut input = operand(x);
     let mut weight = operand(weight);
     if is_faster_as_product(&input, &weight, stride) {
@@ -35,7 +39,8 @@ pub(super) fn conv2d(x: &Tensor, weight: &Tensor, stride: i64, padding: i64) -> 
 /// Computes [`conv2d`] on a CPU, padded by half the kernel, unless libtorch is faster.
 pub(super) fn own_conv2d(x: &Tensor, weight: &Tensor, stride: i64) -> Option<Tensor> {
     let method = fastest_method(x, weight, stride)?;
-    Some(convolve(x, weight, stride, method).expect("the method suits the shapes"))
+    let y = convolve(&operand(x), &operand(weight), stride, method).expect("the method suits the shapes");
+    Some(y.to_kind(x.kind()))
 }
 
 /// Neither the number of images nor a timing counts, so that an image has the same bits in every batch and on every day.
@@ -116,7 +121,8 @@ fn n_missing_channels(weight: &Tensor, stride: i64) -> i64 {
 }
 
 fn operand(x: &Tensor) -> Tensor {
-    if x.kind() == Kind::BFloat16 && !x.device().is_cuda() && !*HAS_AVX512 {
+    let is_slow = x.kind() == Kind::Half || (x.kind() == Kind::BFloat16 && !*HAS_AVX512);
+    if is_slow && !x.device().is_cuda() {
         x.to_kind(Kind::Float)
     } else {
         x.shallow_clone()

@@ -45,6 +45,7 @@ pub fn features(vit: &Vit<Tensor>, images: &Tensor, kernels: CpuKernels) -> Tens
 
 /// Returns the class token, the registers and the patches, [B, T, D].
 fn embed(vit: &Vit<Tensor>, images: &Tensor, products: Products) -> Tensor {
+    let _first = crate::progress::first_time(images.device(), images.size());
     let Layer { weight, bias } = &vit.patches;
     let patches = products.by_image([images], |[images]| {
         images.conv2d(weight, bias.as_ref(), [patch_pixels(vit); 2], [0, 0], [1, 1], 1)

@@ -3,6 +3,7 @@
 //! Nothing here ends a run: libtorch computes whatever the kernels do not, and the log says why. A kernel can still take
 //! its process down, so a trainer leaves a mark while it checks them, and its successors keep to libtorch.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +16,7 @@ use m2t_torch::norm::comparison::Ending;
 use m2t_torch::norm::kernels::{Element, NormKernels, Operation};
 use m2t_torch::norm::selection::{Criterion, Layer, Verdict, select};
 
+use crate::model::Network;
 use crate::state::activations;
 use crate::training::arithmetic::RepeatableDevice;
 
@@ -65,7 +67,7 @@ impl FusedNorms {
         }
         // Without the mark, a kernel that fails only costs more restarts.
         let _ = mark.as_ref().map(|mark| fs::write(mark, ""));
-        self.check(context, wish, &typical_layers(recipe))?;
+        self.check(context, wish, recipe)?;
         let _ = mark.map(fs::remove_file);
         Ok(())
     }
@@ -80,7 +82,7 @@ impl FusedNorms {
         }
     }
 
-    fn check(&mut self, context: &Context, wish: Wish, layers: &[Layer]) -> Result<(), CudaError> {
+    fn check(&mut self, context: &Context, wish: Wish, recipe: &Recipe) -> Result<(), CudaError> {
         let kernels = match NormKernels::load(context, wish.element) {
             Ok(kernels) => kernels,
             Err(error) => {
@@ -89,7 +91,11 @@ impl FusedNorms {
             }
         };
         self.kernels = Some(kernels);
-        let selected = cuda::catch_failure(|| tch::with_grad(|| select(kernels, layers, wish.criterion)));
+
+        let layers = typical_layers(recipe);
+        let widths = widths(recipe);
+        let selected =
+            cuda::catch_failure(|| tch::with_grad(|| select(kernels, &layers, &widths, wish.criterion)));
         match selected.unwrap_or_else(|error| Err(error.into())) {
             Ok(verdicts) => self.accept(&verdicts),
             Err(error) => {
@@ -165,6 +171,12 @@ fn typical_layers(recipe: &Recipe) -> [Layer; 3] {
         layer(model.feature_width(), first_side.div_ceil(8), Ending::AddRelu),
         layer(model.hidden_dim.into(), 1, Ending::Relu),
     ]
+}
+
+/// Returns the numbers of channels that the norms of the network have.
+fn widths(recipe: &Recipe) -> BTreeSet<i64> {
+    let norms = Network::new(recipe).layout.norms;
+    norms.iter().map(|norm| norm.channels).collect()
 }
 
 /// Fails if the GPU has an error that lasts, as after an access to wrong memory.

@@ -37,6 +37,7 @@ impl State {
                 .map(|(name, buffer)| (*name, buffer.copy()))
                 .collect(),
             statistics,
+            loss_scale: self.loss_scale.as_ref().map(Tensor::copy),
             spec: spec.clone(),
         }
     }

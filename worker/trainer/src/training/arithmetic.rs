@@ -19,6 +19,7 @@ use tch::{Device, Kind, Tensor};
 use super::fingerprint::{hash, hash_of_state};
 use super::objective::{self, Objective};
 use super::step::{Contribution, Trainer};
+use crate::progress;
 use crate::state::State;
 
 /// Images of the steps that measure the rounding error. float64 is slow, and needs much memory.
@@ -164,14 +165,13 @@ impl Trial<'_> {
         let inputs = self.objective.generated_inputs(&recipe, self.device.device);
         let group = Arc::new(SingleDevice::default());
         let mut trainer = Trainer::new(&recipe, &[Rank(0)], &mut state, self.objective, group);
-        let pending = trainer.compute(&[(Rank(0), inputs)], self.schedule)?;
-        let contributions = trainer.contributions(&pending);
+        let attempt = trainer.attempt(&[(Rank(0), inputs)], self.schedule, StopRequest::Continue)?;
 
         // A result that is not finite can still be compared.
-        if let Ok(reduced) = trainer.reduce(pending, StopRequest::Continue) {
+        if let Ok(reduced) = attempt.reduced {
             trainer.commit(reduced, self.schedule);
         }
-        Ok(read(&contributions[0], trainer.state()))
+        Ok(read(&attempt.contributions[0], trainer.state()))
     }
 }
 
@@ -190,7 +190,7 @@ impl RepeatableDevice {
 
         cuda::configure_repeatable(run)?;
         self.use_norms(&self.right);
-        let result = work();
+        let result = progress::with_other_algorithms(work);
 
         self.use_norms(&self.used);
         cuda::configure(run)?;

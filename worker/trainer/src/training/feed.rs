@@ -77,7 +77,7 @@ impl Feed {
                 _ if device.is_cuda() => ElementType::U8,
                 (AugmentOn::Device, _) => ElementType::U8,
                 (AugmentOn::Cpu, Dtype::Bfloat16) => ElementType::Bf16,
-                (AugmentOn::Cpu, Dtype::Float32 | Dtype::Float64) => ElementType::F32,
+                (AugmentOn::Cpu, Dtype::Float32 | Dtype::Float64 | Dtype::Float16) => ElementType::F32,
             },
             read_timeout: recipe.run.read_timeout,
             cycle: recipe.view_cycle(),

@@ -130,6 +130,7 @@ impl Fingerprints {
 pub fn hash_of_state(state: &State) -> i64 {
     let mut vectors = vec![&state.student.flat, &state.teacher.flat];
     vectors.extend(state.buffers.iter().map(|(_, buffer)| buffer));
+    vectors.extend(&state.loss_scale);
 
     if !matches!(state.statistics, RunningStatistics::PerRank(_)) {
         let shared = state.statistics.for_rank(Rank(0));

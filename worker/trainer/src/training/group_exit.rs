@@ -44,9 +44,10 @@ impl From<StepError> for GroupExit {
     fn from(error: StepError) -> Self {
         match error {
             StepError::Collective(error) => error.into(),
-            StepError::Gradients(_) | StepError::NotFinite { .. } | StepError::ReducerGone => {
-                Self::Failed(error.into())
-            }
+            StepError::Gradients(_)
+            | StepError::Overflow
+            | StepError::NotFinite { .. }
+            | StepError::ReducerGone => Self::Failed(error.into()),
         }
     }
 }

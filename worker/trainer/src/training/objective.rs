@@ -124,29 +124,39 @@ impl RankLoss {
 /// The backward passes of a rank. Their gradients add up, because the rank's loss is the sum of its parts.
 pub struct Backward<'a> {
     loss: Tensor,
+    /// The factor on the gradients, in float16.
+    scale: Option<f64>,
     before_last: Box<dyn FnOnce() + 'a>,
 }
 
 impl<'a> Backward<'a> {
     /// `before_last` runs before the last pass, and starts the reduction of its gradients if they are awaited.
-    pub(crate) fn new(before_last: impl FnOnce() + 'a) -> Self {
+    pub(crate) fn new(scale: Option<f64>, before_last: impl FnOnce() + 'a) -> Self {
         Self {
             loss: Tensor::from(0f64),
+            scale,
             before_last: Box::new(before_last),
         }
     }
 
     /// Runs a pass that is not the last one. Afterwards its activations need no memory.
     pub fn part(&mut self, loss: &Tensor) {
-        loss.backward();
+        pass(loss, self.scale);
         self.loss = loss.detach().to_kind(Kind::Double) + &self.loss;
     }
 
     /// Runs the last or only pass.
     pub fn last(self, loss: &Tensor) -> RankLoss {
         (self.before_last)();
-        loss.backward();
+        pass(loss, self.scale);
         RankLoss(loss.detach().to_kind(Kind::Double) + self.loss)
+    }
+}
+
+fn pass(loss: &Tensor, scale: Option<f64>) {
+    match scale {
+        Some(scale) => (loss * scale).backward(),
+        None => loss.backward(),
     }
 }
 

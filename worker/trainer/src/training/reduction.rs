@@ -37,6 +37,8 @@ pub enum StepError {
         /// Of the ranks of this device, if they were known.
         losses: Vec<(Rank, f64)>,
     },
+    #[error("the gradient overflows at this loss scale")]
+    Overflow,
     #[error("the gradient reducer thread stopped unexpectedly")]
     ReducerGone,
 }

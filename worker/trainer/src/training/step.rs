@@ -2,12 +2,13 @@
 //!
 //! ```text
 //! begin ─► forward_backward (each hosted rank) ─► reduce (sums over all ranks, and their proof) ─► commit
-//!   └─────── any failure: drop `PendingStep` ───────┘
+//!   └── any failure, or an overflow of float16: drop `PendingStep` ──┘
 //! ```
 //! Nothing changes the state before `commit`, and `commit` cannot fail. A device runs its ranks one after the
 //! other. The last one's gradients are reduced, bucket by bucket, while its backward pass runs.
 
 mod contribution;
+mod loss_scale;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 use m2t_common::Rank;
 use m2t_common::machine_protocol::StopRequest;
 use m2t_common::recipe::{Recipe, WarmStart};
+use m2t_common::report::LossScaling;
 use m2t_common::schedule::Schedule;
 use m2t_common::verification::PassedCheck;
 use m2t_torch::autograd;
@@ -22,7 +24,8 @@ use m2t_torch::collective::Collective;
 use m2t_torch::stream::Moment;
 use tch::{Kind, Tensor};
 
-use crate::state::{Parameters, State, activations};
+use crate::progress;
+use crate::state::{Parameters, State, StatisticsSet, activations};
 use crate::training::objective::batch_statistics::{self, StatisticsChanges};
 use crate::training::objective::{Backward, Objective, RankOutput, StepModel};
 use crate::training::optimizer::{self, Optimizer, Update};
@@ -30,6 +33,7 @@ use crate::training::reduction::buckets::{BucketReadiness, GradientReducer, Redu
 use crate::training::reduction::statistics::{RankValues, ReducedValues, SummedValues};
 use crate::training::reduction::{StepError, Summation};
 pub use contribution::Contribution;
+use loss_scale::LossScale;
 
 /// Trains the ranks of one device, in a group. It borrows the state, which is always that of the last commit.
 pub struct Trainer<'a> {
@@ -39,6 +43,7 @@ pub struct Trainer<'a> {
     pub objective: &'a dyn Objective,
     ranks: Vec<Rank>,
     activations: Kind,
+    loss_scale: Option<LossScale>,
     optimizer: Box<dyn Optimizer>,
     warm_start: WarmStart,
     projector_lr_share: f64,
@@ -57,6 +62,23 @@ pub struct PendingStep {
     outputs: Vec<(Rank, RankOutput)>,
     reducer: Option<GradientReducer>,
     readiness: Arc<BucketReadiness>,
+}
+
+/// What the passes of one rank read, and the buffer that they fill.
+struct RankPass<'a> {
+    student: &'a [Tensor],
+    teacher: &'a [Tensor],
+    statistics: &'a StatisticsSet,
+    inputs: &'a [Tensor],
+    gradient: &'a Parameters,
+}
+
+/// A step that is computed and reduced, but not committed.
+#[derive(Debug)]
+pub struct Attempt {
+    /// Of this device's ranks.
+    pub contributions: Vec<Contribution>,
+    pub reduced: Result<ReducedStep, StepError>,
 }
 
 /// The results of a step over all ranks.
@@ -86,6 +108,7 @@ pub struct Committed {
     pub loss_by_rank: Vec<f64>,
     /// L2 norm of the averaged gradient.
     pub gradient_norm: f64,
+    pub scaling: Option<LossScaling>,
     pub timing: ReductionTiming,
     /// The strongest request of any device. All devices follow it now.
     pub stop_request: StopRequest,
@@ -121,6 +144,7 @@ impl<'a> Trainer<'a> {
             },
             ranks: ranks.to_vec(),
             activations: activations(recipe),
+            loss_scale: LossScale::of(state),
             readiness: Arc::new(BucketReadiness::new(build_buckets(layout))),
             state,
             prepared: None,
@@ -151,17 +175,38 @@ impl<'a> Trainer<'a> {
         at: &Schedule,
         stop_request: StopRequest,
     ) -> Result<Committed, StepError> {
-        let pending = self.compute(batch, at)?;
-        let reduced = self.reduce(pending, stop_request)?; // gradients, statistics, losses over all ranks
+        let reduced = self.attempt(batch, at, stop_request)?.reduced?;
         Ok(self.commit(reduced, at)) // optimizer, statistics, teacher, step + 1
     }
 
-    /// Runs the forward and backward passes of all hosted ranks.
-    pub fn compute(
+    /// Computes and reduces a step, and does so again for as long as its gradient overflows. All devices have the same
+    /// sums, so they repeat it together.
+    pub fn attempt(
         &mut self,
         batch: &[(Rank, Vec<Tensor>)],
         at: &Schedule,
-    ) -> Result<PendingStep, StepError> {
+        stop_request: StopRequest,
+    ) -> Result<Attempt, StepError> {
+        self.loss_scale.iter_mut().for_each(LossScale::reset);
+        loop {
+            let pending = self.compute(batch, at)?;
+            let contributions = self.contributions(&pending);
+            let reduced = self.reduce(pending, stop_request); // gradients, statistics, losses over all ranks
+
+            match (&reduced, &mut self.loss_scale) {
+                (Err(StepError::Overflow), Some(scale)) => scale.fall(),
+                _ => {
+                    return Ok(Attempt {
+                        contributions,
+                        reduced,
+                    });
+                }
+            }
+        }
+    }
+
+    /// Runs the forward and backward passes of all hosted ranks.
+    fn compute(&mut self, batch: &[(Rank, Vec<Tensor>)], at: &Schedule) -> Result<PendingStep, StepError> {
         let mut pending = self.begin();
         for (rank, inputs) in batch {
             self.group().check_health()?; // no work for a step that cannot finish
@@ -191,28 +236,54 @@ impl<'a> Trainer<'a> {
     ) -> Result<(), StepError> {
         let local_index = pending.outputs.len();
         debug_assert_eq!(self.ranks[local_index], rank, "ranks come in order");
-        let _ = self.gradients[local_index].flat.zero_();
-        let student = self.attach(&pending.student, &self.gradients[local_index].views)?;
-        let inputs: Vec<Tensor> = inputs.iter().map(|input| self.on_device(input)).collect();
-        let model = StepModel {
-            student: &student,
+
+        let pass = RankPass {
+            student: &pending.student,
             teacher: &pending.teacher,
             statistics: self.start().statistics.for_rank(rank),
-            rates: at.at(self.state.step),
+            gradient: &self.gradients[local_index],
+            inputs,
         };
+
         // The last pass of the last rank fills the buckets.
         let is_last = local_index + 1 == self.ranks.len();
-        let backward = Backward::new(|| {
+        let output = self.run_pass(&pass, at, || {
             if is_last {
                 let (parts, summation) = (self.gradients_by_rank(), self.summation.clone());
                 pending.reducer = Some(GradientReducer::start(&self.readiness, parts, summation));
                 // The gradients of frozen parameters are complete: they stay zero.
                 (0..self.n_frozen()).for_each(|i| self.readiness.mark_ready(i, self.state.device()));
             }
-        });
-        let output = self.objective.forward_backward(&model, &inputs, backward);
+        })?;
+
         pending.outputs.push((rank, output));
         Ok(())
+    }
+
+    /// Runs the objective for a rank. `before_last` runs before its last backward pass.
+    fn run_pass(
+        &self,
+        pass: &RankPass<'_>,
+        at: &Schedule,
+        before_last: impl FnOnce(),
+    ) -> Result<RankOutput, StepError> {
+        let shapes = Vec::from_iter(pass.inputs.iter().map(Tensor::size));
+        let _first = progress::first_time(self.state.device(), (shapes, self.activations, self.n_frozen()));
+
+        let _ = pass.gradient.flat.shallow_clone().zero_();
+        let student = self.attach(pass.student, &pass.gradient.views)?;
+        let inputs: Vec<Tensor> = pass.inputs.iter().map(|input| self.on_device(input)).collect();
+        let model = StepModel {
+            student: &student,
+            teacher: pass.teacher,
+            statistics: pass.statistics,
+            rates: at.at(self.state.step),
+        };
+
+        let scale = self.loss_scale.map(|scale| scale.attempt.scale);
+        Ok(self
+            .objective
+            .forward_backward(&model, &inputs, Backward::new(scale, before_last)))
     }
 
     /// Returns the weights with their gradients' buffers attached. A GPU adds the gradients of a whole bucket with one
@@ -274,8 +345,12 @@ impl<'a> Trainer<'a> {
         let began = Instant::now();
         let computed = Moment::record(self.state.device())?;
         let outputs = std::mem::take(&mut pending.outputs);
-        let ReducedGradient { gradient, busy } = reducer.wait()?;
+        let ReducedGradient { mut gradient, busy } = reducer.wait()?;
         let exposed = began.elapsed();
+        if let Some(scale) = self.loss_scale {
+            gradient *= scale.attempt.scale.recip();
+        }
+
         let values = outputs.iter().map(|(rank, output)| RankValues {
             rank: *rank,
             loss: output.loss.value(),
@@ -286,11 +361,19 @@ impl<'a> Trainer<'a> {
         let summed = Moment::record(self.state.device())?;
         let values = sums.read(&gradient, proof)?;
         let peer_wait = summed.since(&computed); // the read has waited for both
-        if !values.is_finite {
-            let mut checked = self
-                .summation
-                .require_finite("the gradient", &gradient, &self.gradients_by_rank())
-                .and_then(|()| sums.require_finite(&self.summation));
+
+        if values.is_overflow() && self.loss_scale.is_some_and(LossScale::can_fall) {
+            return Err(StepError::Overflow);
+        }
+        if !values.is_finite() {
+            // Beside a rank whose loss is not finite, the gradients of sound ones may have overflowed.
+            let mut checked = if self.loss_scale.is_some() && !values.is_overflow() {
+                sums.require_finite(&self.summation)
+            } else {
+                self.summation
+                    .require_finite("the gradient", &gradient, &self.gradients_by_rank())
+                    .and_then(|()| sums.require_finite(&self.summation))
+            };
             if let Err(StepError::NotFinite { losses, .. }) = &mut checked {
                 let loss = |output: &RankOutput| output.loss.value().double_value(&[]);
                 losses.extend(outputs.iter().map(|(rank, output)| (*rank, loss(output))));
@@ -329,7 +412,14 @@ impl<'a> Trainer<'a> {
                 .ema_update(&state.student, at.teacher_momentum(step));
         });
         state.step = step.next();
+
+        let scaling = self.loss_scale.map(|scale| scale.attempt);
+        if let Some((scale, stored)) = self.loss_scale.as_mut().zip(state.loss_scale.as_mut()) {
+            let _ = stored.fill_(scale.advance(state.step));
+        }
+
         Committed {
+            scaling,
             loss: values.loss_by_rank.iter().sum::<f64>() / f64::from(world),
             loss_by_rank: values.loss_by_rank,
             gradient_norm: values.gradient_norm,
@@ -347,6 +437,7 @@ impl<'a> Trainer<'a> {
             loss: f64::NAN,
             loss_by_rank: vec![f64::NAN; self.summation.world as usize],
             gradient_norm: f64::NAN,
+            scaling: None,
             timing: ReductionTiming::default(),
             stop_request,
             check: None,

@@ -31,6 +31,15 @@ pub(crate) struct Case {
     steps: Vec<Step>,
     /// Sum, sum of absolutes, L2 norm and first three values of each tensor, as far as it has them.
     state: BTreeMap<String, Vec<f64>>,
+    /// Only in the cases that `float16.py` writes.
+    spread: Option<Spread>,
+}
+
+/// The largest relative differences between two runs of PyTorch that add in different orders.
+#[derive(Debug, Deserialize)]
+struct Spread {
+    loss: f64,
+    gradient_norm: f64,
 }
 
 #[derive(Debug, Deserialize)]
@@ -70,6 +79,7 @@ struct Settings {
 struct Step {
     loss_by_rank: Vec<f64>,
     gradient_norm: f64,
+    loss_scale: Option<f64>,
     learning_rate: f64,
     parameter_momentum: f64,
     statistics_momentum: f64,
@@ -203,6 +213,25 @@ impl Case {
             .zip(expected)
             .map(|(got, expected)| relative(*got, *expected))
             .fold(0.0, worse)
+    }
+
+    /// Returns the worst error of a step in float16 as a multiple of PyTorch's own; `None` unless the case is of that kind.
+    pub(crate) fn error_in_spreads(&self, step: usize, committed: &Committed) -> Option<f64> {
+        let spread = self.spread.as_ref()?;
+        let expected = &self.steps[step];
+
+        // PyTorch adds the gradients of both views in float16, so it may overflow one halving earlier.
+        let scales = committed.scaling?.scale / expected.loss_scale?;
+        assert!(
+            (0.5..=2.0).contains(&scales),
+            "{:?} {expected:?}",
+            committed.scaling
+        );
+
+        Some(worse(
+            self.error_of_losses(step, committed) / spread.loss,
+            relative(committed.gradient_norm, expected.gradient_norm) / spread.gradient_norm,
+        ))
     }
 
     /// Returns the worst error of a step's losses, gradient norm and rates.

@@ -204,6 +204,7 @@ fn train(path: &Path, settings: Settings, ranks: &[Rank], group: &Arc<dyn Collec
         let error = match settings.dtype {
             Dtype::Float64 => case.error_of_step(step, &committed),
             Dtype::Float32 | Dtype::Bfloat16 => case.error_of_losses(step, &committed),
+            Dtype::Float16 => case.error_in_spreads(step, &committed).unwrap(),
         };
         worst_step = worse(worst_step, error);
     }

@@ -65,7 +65,7 @@ def formula(name, seed, shape, scale, shift):
     z = (z ^ (z >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
     z = (z ^ (z >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
     uniform = ((z ^ (z >> np.uint64(31))) >> np.uint64(40)).astype(np.float32) / np.float32(2**24) - np.float32(0.5)
-    return torch.from_numpy(np.float32(shift) + np.float32(scale) * uniform).double().view(shape)
+    return torch.from_numpy(np.float32(shift) + np.float32(scale) * uniform).to(torch.get_default_dtype()).view(shape)
 
 
 def initial(case):
@@ -103,7 +103,7 @@ def initial(case):
             add(f"fc.{place}.weight", shape, 2 / math.sqrt(shape[1]))
             add(f"fc.{place}.bias", shape[:1], 0.2)
         norm(f"fc.{first + 1}", hidden)
-        statistics[f"fc.{first + 1}"] = (torch.zeros(hidden).double(), torch.ones(hidden).double())
+        statistics[f"fc.{first + 1}"] = (torch.zeros(hidden), torch.ones(hidden))
     return parameters, statistics
 
 
@@ -124,12 +124,12 @@ def network(x, weights, norm, heads):
     x = x.mean((2, 3))
     for first in heads:
         x = linear(norm(f"fc.{first + 1}", linear(x, first)).relu(), first + 3)
-    return functional.normalize(x)
+    return functional.normalize(x.to(torch.get_default_dtype()))
 
 
 def moments(x):
     """Returns the mean, and the unbiased variance times n / (n - 1), as published."""
-    rows = x.transpose(0, 1).flatten(1)
+    rows = x.to(torch.get_default_dtype()).transpose(0, 1).flatten(1)
     return rows.mean(1), rows.var(1) * rows.shape[1] / (rows.shape[1] - 1)
 
 
@@ -183,6 +183,20 @@ class Run:
     def is_fixed(self, name):
         return self.case["warm_start"]["encoder_statistics"] == "fixed" and not name.startswith("fc.")
 
+    def network(self, x, weights, norm, heads):
+        return network(x, weights, norm, heads)
+
+    def differentiate(self, step, alpha):
+        """Sets the gradients. Returns the losses of the ranks, and what the teacher's layers got."""
+        self.optimizer.zero_grad()
+        seen = {}
+        losses = [self.rank_loss(step, rank, alpha, seen) for rank in range(self.case["ranks"])]
+        self.backward(sum(losses) / len(losses))
+        return losses, seen
+
+    def backward(self, loss):
+        loss.backward()
+
     def rank_loss(self, step, rank, alpha, seen):
         """Adds what the teacher's layers got to `seen`, by layer, view and rank."""
 
@@ -208,11 +222,11 @@ class Run:
         shape = [self.case["batch_per_rank"], 3, self.case["pixels"], self.case["pixels"]]
         views = [formula(f"image/{step}/{rank}/{view}", self.case["seed"], shape, 4.0, 0.0) for view in (1, 2)]
         if self.case.get("loss") == "infonce_student":
-            z = network(torch.cat(views), self.student, of_student, [0])
+            z = self.network(torch.cat(views), self.student, of_student, [0])
             return info_nce(z, z, self.case["temperature"])
 
-        k = [network(x, self.teacher, of_teacher(view), [0]) for view, x in enumerate(views)]
-        q = [network(x, self.student, of_student, [0, 4]) for x in views]
+        k = [self.network(x, self.teacher, of_teacher(view), [0]) for view, x in enumerate(views)]
+        q = [self.network(x, self.student, of_student, [0, 4]) for x in views]
         if self.case.get("loss") == "infonce":
             return info_nce(torch.cat(q), torch.cat(k), self.case["temperature"])
         return (4 - 2 * (q[0] * k[1]).sum(1) - 2 * (q[1] * k[0]).sum(1)).mean()
@@ -226,10 +240,7 @@ class Run:
         alpha = now * max(case.get("statistics_momentum", 1.0), 1 / (step + 1))
         for p in self.encoder:
             p.requires_grad_(step >= case["warm_start"]["frozen_steps"])
-        self.optimizer.zero_grad()
-        seen = {}
-        losses = [self.rank_loss(step, rank, alpha, seen) for rank in ranks]
-        (sum(losses) / len(losses)).backward()
+        losses, seen = self.differentiate(step, alpha)
         gradient = torch.cat([p.grad.flatten() for p in self.student.values() if p.grad is not None])
         self.optimizer.param_groups[0]["lr"] = rate * case["warm_start"]["encoder_lr_share"]
         self.optimizer.param_groups[1]["lr"] = rate * case.get("projector_lr_share", 1.0)
@@ -278,8 +289,14 @@ class Run:
         return {name: [float(f"{value:.11e}") for value in values] for name, values in sums.items()}
 
 
-for title in sys.argv[1:] or CASES:
-    run = Run(COMMON | CASES[title])
-    steps = [run.step(step) for step in range(run.case["steps"])]
-    text = json.dumps({"case": run.case, "steps": steps, "state": run.state()}, separators=(",", ":"))
-    (Path(__file__).parents[1] / "fixtures" / "parity" / f"{title}.json").write_text(text + "\n")
+def write(path, fixture):
+    text = json.dumps(fixture, separators=(",", ":"))
+    (Path(__file__).parents[1] / "fixtures" / path).write_text(text + "\n")
+
+
+if __name__ == "__main__":
+    torch.set_default_dtype(torch.float64)
+    for title in sys.argv[1:] or CASES:
+        run = Run(COMMON | CASES[title])
+        steps = [run.step(step) for step in range(run.case["steps"])]
+        write(f"parity/{title}.json", {"case": run.case, "steps": steps, "state": run.state()})

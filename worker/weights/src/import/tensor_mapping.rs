@@ -11,7 +11,7 @@ use super::selection::{OWN, PUBLISHED, SourceKind};
 use super::source::ImportSource;
 use crate::layout::{ParameterRole, StateSpec};
 use crate::snapshot::{NamedBytes, Snapshot};
-use crate::tensor_table::{TensorEntry, of_network, of_spec, state_names};
+use crate::tensor_table::{LOSS_SCALE, TensorEntry, of_network, of_spec, state_names};
 use crate::values::{converted, floats};
 
 /// Prefixes of the classifier in torchvision and timm, and in transformers.
@@ -77,6 +77,8 @@ impl TensorMapping {
         for target in targets(source.kind, recipe, spec) {
             let TensorTarget { from, shape, .. } = &target;
             match left.remove(from) {
+                // A state of another precision keeps the recipe's initial scale.
+                None if from == LOSS_SCALE => {}
                 None => mapping.missing.push(format!("{from} {shape:?}")),
                 Some(found) if found.shape == *shape => mapping.taken.push(target),
                 Some(found) => shapes.push(format!("{from} {:?} instead of {shape:?}", found.shape)),
@@ -87,6 +89,7 @@ impl TensorMapping {
             let named = format!("{name} {:?}", tensor.shape);
             match source.kind {
                 _ if name.ends_with(".num_batches_tracked") => n_counts += 1,
+                _ if name == LOSS_SCALE => mapping.aside.push(named),
                 // The classifier of an encoder that was trained with labels.
                 SourceKind::Encoder if CLASSIFIERS.iter().any(|head| name.starts_with(head)) => {
                     mapping.aside.push(named);

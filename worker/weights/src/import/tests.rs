@@ -136,6 +136,7 @@ fn spec(recipe: &Recipe) -> StateSpec {
         layout,
         encoder,
         buffers: &["momentum"],
+        has_loss_scale: false,
     }
 }
 

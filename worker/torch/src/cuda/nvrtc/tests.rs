@@ -7,7 +7,7 @@ use crate::norm::kernels::{Element, kernel_names};
 const ARCHITECTURES: [u32; 7] = [75, 80, 86, 89, 90, 100, 120];
 /// The 65,536 registers of a multiprocessor, shared by the 512 threads of a block.
 const REGISTERS: u32 = 128;
-/// In bfloat16 these have a multiprocessor to themselves. Of all others it must hold two blocks.
+/// In 16 bits these have a multiprocessor to themselves. Of all others it must hold two blocks.
 const LARGE: [&str; 2] = ["gradient_sums_wide", "input_gradient_wide"];
 const CUDA_12: Option<CudaRelease> = Some(CudaRelease(12_060));
 const CUDA_13: Option<CudaRelease> = Some(CudaRelease(13_000));
@@ -21,9 +21,9 @@ fn real() -> Option<Nvrtc> {
     Some(Nvrtc::beside(&libtorch, CUDA_13).unwrap())
 }
 
-fn fits_the_registers(element: Element) {
+fn fits_the_registers(element: Element, architectures: &[u32]) {
     let Some(nvrtc) = real() else { return };
-    for architecture in ARCHITECTURES {
+    for &architecture in architectures {
         let Compiled { image, log } = nvrtc.compile(element.source(), Capability(architecture)).unwrap();
         assert!(image.starts_with(b"\x7fELF"));
         for name in kernel_names() {
@@ -35,7 +35,7 @@ fn fits_the_registers(element: Element) {
                 memory.ends_with(" 0 bytes stack frame, 0 bytes spill stores, 0 bytes spill loads"),
                 "{name} for sm_{architecture}: {memory}"
             );
-            let is_large = element == Element::Bfloat16 && LARGE.contains(&name.as_str());
+            let is_large = element != Element::Float32 && LARGE.contains(&name.as_str());
             let n_blocks = if is_large { 1 } else { 2 };
             let (_, used) = about.split_once("Used ").expect(about);
             let (n_registers, _) = used.split_once(" registers").expect(used);
@@ -50,12 +50,23 @@ fn fits_the_registers(element: Element) {
 
 #[test]
 fn the_kernels_for_bfloat16_fit_the_registers_of_every_architecture_without_spills() {
-    fits_the_registers(Element::Bfloat16);
+    fits_the_registers(Element::Bfloat16, &ARCHITECTURES);
+}
+
+#[test]
+fn the_kernels_for_float16_fit_the_registers_of_the_cards_that_need_them_without_spills() {
+    fits_the_registers(Element::Float16, &[75]);
+
+    // Only CUDA 12 still compiles for Volta.
+    let Some(nvrtc) = real() else { return };
+    if let Err(error) = nvrtc.compile(Element::Float16.source(), Capability(70)) {
+        assert!(error.to_string().contains("--gpu-architecture"), "{error}");
+    }
 }
 
 #[test]
 fn the_kernels_for_float32_fit_the_registers_of_every_architecture_without_spills() {
-    fits_the_registers(Element::Float32);
+    fits_the_registers(Element::Float32, &ARCHITECTURES);
 }
 
 #[test]

@@ -165,14 +165,14 @@ fn open_encoder(
     if linear.side == EncoderKind::Random {
         encoder.calibrate(train)?;
     }
-    // With bfloat16 activations, normalisation stays in float32.
+    // With activations of 16 bits, normalisation stays in float32.
     Ok(encoder.cast(activations(recipe), kind(recipe), device))
 }
 
 /// Returns the mean over the images, in float32 at least.
 fn cross_entropy(logits: &Tensor, labels: &Tensor) -> Tensor {
     let logits = match logits.kind() {
-        Kind::BFloat16 => logits.to_kind(Kind::Float),
+        Kind::BFloat16 | Kind::Half => logits.to_kind(Kind::Float),
         _ => logits.shallow_clone(),
     };
     logits.cross_entropy_for_logits(labels)

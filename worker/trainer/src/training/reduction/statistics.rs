@@ -47,10 +47,21 @@ pub struct ReducedValues {
     /// The strongest request of any device.
     pub stop_request: StopRequest,
     pub gradient_norm: f64,
-    /// Whether the gradient's norm and all sums are finite.
-    pub is_finite: bool,
+    /// Whether the losses and all other sums are finite, whatever the gradient is.
+    has_finite_sums: bool,
     /// Sums of the objective's vectors, on the device.
     pub vectors: Vec<Tensor>,
+}
+
+impl ReducedValues {
+    pub fn is_finite(&self) -> bool {
+        self.has_finite_sums && self.gradient_norm.is_finite()
+    }
+
+    /// Whether only the backward pass has left the range of its numbers, which a lower loss scale may prevent.
+    pub fn is_overflow(&self) -> bool {
+        self.has_finite_sums && !self.gradient_norm.is_finite()
+    }
 }
 
 impl SummedValues {
@@ -93,7 +104,7 @@ impl SummedValues {
             loss_by_rank: loss_by_rank.to_vec(),
             stop_request: requests.max().unwrap_or_default(),
             gradient_norm: numbers[0],
-            is_finite: numbers.iter().all(|number| number.is_finite()),
+            has_finite_sums: numbers[1..].iter().all(|number| number.is_finite()),
             vectors,
         })
     }

@@ -4,12 +4,13 @@ use m2t_common::Rank;
 use m2t_common::schedule::Schedule;
 use tch::Tensor;
 
-use super::{PendingStep, Trainer};
+use super::{PendingStep, RankPass, Trainer};
 use crate::state::RunningStatistics;
-use crate::training::objective::{Backward, RankOutput, StepModel};
+use crate::training::objective::RankOutput;
 use crate::training::reduction::StepError;
 
-/// The gradient shares a buffer of the trainer, so it holds only until the trainer computes again.
+/// The gradient shares a buffer of the trainer, so it holds only until the trainer computes again. In float16 it includes
+/// the loss scale.
 #[derive(Debug)]
 pub struct Contribution {
     pub rank: Rank,
@@ -38,7 +39,7 @@ impl Contribution {
 
 impl Trainer<'_> {
     /// Returns those of this device's ranks. The reduction leaves them as they are.
-    pub fn contributions(&self, pending: &PendingStep) -> Vec<Contribution> {
+    pub(super) fn contributions(&self, pending: &PendingStep) -> Vec<Contribution> {
         let all = pending.outputs.iter().zip(&self.gradients);
         all.map(|((rank, output), gradient)| Contribution::of(*rank, output, &gradient.flat))
             .collect()
@@ -61,18 +62,15 @@ impl Trainer<'_> {
     ) -> Result<Contribution, StepError> {
         self.group().check_health()?;
         let weights = self.begin();
-        let _ = self.gradients[0].flat.zero_();
-        let student = self.attach(&weights.student, &self.gradients[0].views)?;
-        let inputs: Vec<Tensor> = inputs.iter().map(|input| self.on_device(input)).collect();
-        let model = StepModel {
-            student: &student,
+        let pass = RankPass {
+            student: &weights.student,
             teacher: &weights.teacher,
             statistics: statistics.for_rank(rank),
-            rates: at.at(self.state.step),
+            inputs,
+            gradient: &self.gradients[0],
         };
-        let output = self
-            .objective
-            .forward_backward(&model, &inputs, Backward::new(|| {}));
+
+        let output = self.run_pass(&pass, at, || {})?;
         Ok(Contribution::of(rank, &output, &self.gradients[0].flat))
     }
 }

@@ -338,3 +338,79 @@ fn a_trainer_that_stays_and_a_new_one_for_each_step_reach_the_same_bits() {
         assert_eq!(bench.digest(), Bench::new(&recipe).finish_run());
     }
 }
+
+fn in_float16(initial_loss_scale: u64) -> Recipe {
+    let mut recipe = recipe(TeacherStatistics::Global, Reduction::Exact);
+    recipe.training.dtype = Dtype::Float16;
+    recipe.training.initial_loss_scale = initial_loss_scale;
+    recipe
+}
+
+#[test]
+fn an_overflow_repeats_the_step_and_ends_as_if_it_had_begun_at_the_lower_scale() {
+    let mut forced = Bench::new(&in_float16(1 << 24));
+    let LossScaling { scale, n_repeats } = forced.step().unwrap().scaling.unwrap();
+    assert!(n_repeats > 0 && scale * 2f64.powf(n_repeats.into()) == f64::from(1 << 24));
+
+    let mut low = Bench::new(&in_float16(scale as u64));
+    assert_eq!(
+        low.step().unwrap().scaling,
+        Some(LossScaling { scale, n_repeats: 0 })
+    );
+    assert_eq!(low.finish_run(), forced.finish_run());
+}
+
+#[test]
+fn a_group_that_breaks_between_overflows_keeps_its_scale() {
+    let mut bench = Bench::new(&in_float16(1 << 24));
+    let before = bench.digest();
+
+    // An attempt has fewer than ten operations.
+    bench.break_at(20);
+    assert!(matches!(bench.step(), Err(StepError::Collective(_))));
+    assert_eq!(bench.digest(), before);
+}
+
+#[test]
+fn a_loss_that_is_not_finite_is_no_overflow() {
+    let mut bench = Bench::new(&in_float16(1 << 24));
+    let before = bench.digest();
+    let mut spoilt = batch(Step(0));
+    let _ = spoilt[1].1[0].fill_(f64::NAN);
+
+    let error = bench.step_of(&spoilt, StopRequest::Continue).unwrap_err();
+    assert!(
+        matches!(&error, StepError::NotFinite { ranks, .. } if ranks == &[Rank(1)]),
+        "{error}"
+    );
+    assert_eq!(bench.digest(), before);
+}
+
+#[test]
+fn a_gradient_that_overflows_at_the_lowest_scale_is_not_finite() {
+    let mut recipe = in_float16(4);
+    recipe.training.loss = m2t_common::recipe::Loss::InfonceStudent;
+    recipe.training.temperature = 1e-9;
+
+    let error = Bench::new(&recipe).step().unwrap_err();
+    assert!(
+        matches!(
+            error,
+            StepError::NotFinite {
+                what: "the gradient",
+                ..
+            }
+        ),
+        "{error}"
+    );
+}
+
+#[test]
+fn the_scale_doubles_after_every_2000_steps() {
+    let mut bench = Bench::new(&in_float16(2));
+    bench.schedule.total_steps = 4000;
+    bench.state.step = Step(1998);
+
+    let scales = [(); 3].map(|()| bench.step().unwrap().scaling.unwrap().scale);
+    assert_eq!(scales.map(|scale| scale as u64), [2, 2, 4]);
+}
