@@ -205,21 +205,35 @@ fn only_a_short_run_with_small_ranks_weighs_the_batch_less() {
 }
 
 #[test]
-fn only_a_short_run_from_scratch_leaves_the_published_method() {
-    let differs = |situation: &Situation, sets| {
-        let training = chosen(situation, sets).training;
-        [
-            training.initial_blocks == InitialBlocks::Identity,
-            training.loss != Loss::Distance,
-        ]
+fn long_runs_on_gpus_and_tiny_ranks_keep_the_published_method() {
+    let gpu = Situation {
+        processor: Processor::Gpu,
+        ..laptop(50_000)
     };
     let warm = Situation {
         pretrained: Some(Vec::new()),
         ..laptop(50_000)
     };
-    assert_eq!(differs(&laptop(50_000), "steps=29999"), [true, true]);
-    assert_eq!(differs(&laptop(50_000), "steps=30000"), [false, false]);
-    assert_eq!(differs(&warm, "steps=100"), [false, false]);
+
+    for (situation, sets, expected) in [
+        (&gpu, "steps=29999", Loss::InfonceStudent),
+        (&gpu, "steps=30000", Loss::Distance),
+        (&laptop(50_000), "steps=30000", Loss::InfonceStudent),
+        (&laptop(50_000), "batch=32 world=8", Loss::InfonceStudent),
+        (&laptop(50_000), "batch=24 world=8", Loss::Distance),
+        (&warm, "steps=100", Loss::InfonceStudent),
+        (&warm, "steps=100 optimizer=lars", Loss::Distance),
+    ] {
+        assert_eq!(
+            chosen(situation, sets).training.loss,
+            expected,
+            "{situation:?} {sets}"
+        );
+    }
+
+    let blocks = |situation, sets| chosen(situation, sets).training.initial_blocks;
+    assert_eq!(blocks(&gpu, "steps=29999"), InitialBlocks::Identity);
+    assert_eq!(blocks(&gpu, "steps=30000"), InitialBlocks::Random);
 }
 
 #[test]
@@ -240,7 +254,7 @@ fn only_the_published_loss_hides_the_colour_of_few_images_in_small_views() {
 }
 
 #[test]
-fn pretrained_weights_bring_their_network_and_keep_their_statistics() {
+fn pretrained_weights_bring_their_network_and_keep_their_function() {
     let sets = ["arch=resnet34", "stem=small", "augment.mean=[0.5, 0.5, 0.5]"];
     let situation = Situation {
         pretrained: Some(sets.map(str::to_owned).into()),
@@ -254,14 +268,18 @@ fn pretrained_weights_bring_their_network_and_keep_their_statistics() {
     let warm_start = recipe.training.warm_start;
     assert_eq!(
         (warm_start.encoder_statistics, warm_start.frozen_steps),
-        (EncoderStatistics::Fixed, 7)
+        (EncoderStatistics::Matched, 7)
     );
+
+    let published = chosen(&situation, "loss=distance").training.warm_start;
+    assert_eq!(published.encoder_statistics, EncoderStatistics::Fixed);
 }
 
 #[test]
 fn gpus_get_bfloat16_if_they_have_it_and_float_sums_unless_the_run_is_deterministic() {
     for (processor, sets, dtype, reduction) in [
         (Processor::GpuWithBfloat16, "", Dtype::Bfloat16, Reduction::Float),
+        (Processor::GpuWithFloat16, "", Dtype::Float16, Reduction::Float),
         (Processor::Gpu, "", Dtype::Float32, Reduction::Float),
         (
             Processor::Gpu,
@@ -311,7 +329,7 @@ fn pretrained_weights_get_their_size_before_epochs() {
         ("resnet18", 10_000, 32, 128, Length::Epochs(1)),
         ("resnet50", 2556, 400, 160, Length::Epochs(1)),
     ] {
-        let recipe = chosen(&with_weights(arch, n_samples, side), "");
+        let recipe = chosen(&with_weights(arch, n_samples, side), "loss=distance");
         let found = (
             recipe.training.pixels,
             recipe.training.length,

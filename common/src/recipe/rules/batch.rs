@@ -1,7 +1,11 @@
 //! `batch` and `world`. Each rank needs the same number of images, at least 2.
 
+use super::method::may_contrast;
 use crate::recipe::draft::Draft;
 use crate::recipe::request::Base;
+
+/// From so many images on, a contrastive run from random weights has enough steps for a larger batch.
+const MANY_IMAGES: u64 = 20_000;
 
 pub(super) fn apply(draft: &mut Draft<'_>) {
     choose(draft);
@@ -17,8 +21,7 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
     let usual = if situation.devices.processor.is_gpu() {
         64 * n_devices
     } else {
-        // A distillation gains more by steps than by their size.
-        (16 * n_devices).max(if draft.distils() { 32 } else { 64 })
+        (16 * n_devices).max(least_on_cpus(draft)?)
     };
     // An epoch has at least three steps.
     let usual = usual.min(4096).min(situation.data.n_samples / 3).max(2);
@@ -34,6 +37,21 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
         "for the data and the devices",
     );
     Some(())
+}
+
+fn least_on_cpus(draft: &Draft<'_>) -> Option<u64> {
+    let situation = draft.automatic()?;
+    let is_contrastive = may_contrast(draft);
+
+    if draft.distils() || (is_contrastive && situation.is_pretrained) {
+        // These runs gain more by steps than by their size.
+        Some(32)
+    } else if is_contrastive && situation.data.n_samples >= MANY_IMAGES {
+        // The passes over the parameters then take half of the time, and an image has twice the negatives.
+        Some(128)
+    } else {
+        Some(64)
+    }
 }
 
 /// A published run that stands in for another world keeps its batch per rank.

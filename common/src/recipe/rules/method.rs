@@ -1,18 +1,20 @@
-//! `loss`: whether a run from random weights learns by contrast or by the published method.
+//! `loss`: whether an automatic run learns by contrast or by the published method. `docs/benchmarks.md` has what both reach.
 
 use super::length::{n_steps, usual_steps};
-use crate::recipe::OptimizerKind;
 use crate::recipe::draft::Draft;
+use crate::recipe::{Loss, OptimizerKind};
 
-/// From so many steps on, a run from random weights takes the published method, with settings like the published ones.
+/// From so many steps on, GPUs take the published method, and that method takes settings like the published ones.
 pub(super) const LONG: u64 = 30_000;
+/// A rank's other images are the negatives. The contrastive loss is not measured with fewer images than this.
+const LEAST_CONTRASTED: u64 = 4;
 /// Whoever sets one of these keys has the published method in mind.
 const OF_MOMENTUM_TEACHER: [&str; 3] = ["teacher_norm", "statistics_momentum", "parameter_momentum"];
-/// A higher `lr256` is meant for SGD, and would ruin a run with AdamW.
+/// A higher `lr256` is meant for the published method, and would ruin a run with AdamW.
 const MOST_OF_ADAMW: f64 = 0.02;
 
 pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
-    if draft.automatic()?.is_pretrained || draft.distils() || asks_for_published(draft) {
+    if !may_contrast(draft) || draft.count("batch")? / draft.count("world")? < LEAST_CONTRASTED {
         return None;
     }
 
@@ -22,11 +24,37 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     } else {
         usual_steps(draft)?
     };
-    if n_steps < LONG {
-        let reason = "learns several times sooner in a short run; \"distance\" is the published loss";
+    if n_steps >= LONG && draft.automatic()?.devices.processor.is_gpu() {
+        return None;
+    }
+
+    let reason = "learns sooner in a short run; \"distance\" is the published loss";
+    if draft.has_new_weights() {
+        draft.choose_for_weights("loss", "infonce_student", reason);
+    } else {
         draft.choose("loss", "infonce_student", reason);
     }
     Some(())
+}
+
+/// Whether an automatic run has a contrastive loss, as far as that is known before its batch and length.
+pub(super) fn may_contrast(draft: &Draft<'_>) -> bool {
+    let Some(situation) = draft.automatic().filter(|_| !draft.distils()) else {
+        return false;
+    };
+    if draft.is_users("loss") {
+        return contrasts(draft);
+    }
+
+    let has_recorded_keys = situation.is_pretrained && !draft.has_new_weights();
+    !has_recorded_keys && !asks_for_published(draft)
+}
+
+/// Whether the keys so far select a contrastive loss.
+pub(super) fn contrasts(draft: &Draft<'_>) -> bool {
+    draft
+        .get::<Loss>("loss")
+        .is_some_and(|loss| loss != Loss::Distance)
 }
 
 fn asks_for_published(draft: &Draft<'_>) -> bool {

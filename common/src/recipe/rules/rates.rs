@@ -2,9 +2,9 @@
 //! settings reach.
 
 use super::length::n_steps;
-use super::method::LONG;
+use super::method::{LONG, contrasts};
 use crate::recipe::draft::Draft;
-use crate::recipe::{Loss, OptimizerKind, TeacherNormKind};
+use crate::recipe::{Method, OptimizerKind, TeacherNormKind};
 
 /// The batch at which the rates were tuned.
 const TUNED_BATCH: f64 = 64.0;
@@ -12,8 +12,8 @@ const TUNED_BATCH: f64 = 64.0;
 const ADAMW_RATE: f64 = 7.5e-4;
 /// The length for which the settings of pretrained weights are tuned.
 const TUNED_STEPS: f64 = 200.0;
-/// The same for a distillation.
-const DISTILLED_STEPS: f64 = 600.0;
+/// The same for a run whose targets come from no momentum teacher.
+const UNHELD_STEPS: f64 = 600.0;
 /// Up to so many images a rank, the teacher of a short run relies on the history of its statistics from the start.
 const FEW_IMAGES: u64 = 8;
 
@@ -53,7 +53,7 @@ fn for_distillation(draft: &mut Draft<'_>) {
 
 /// InfoNCE keeps the features apart by itself, so all parts can learn at one rate.
 fn for_contrast(draft: &mut Draft<'_>) -> Option<()> {
-    if draft.automatic()?.is_pretrained || draft.get::<Loss>("loss")? == Loss::Distance {
+    if draft.automatic()?.is_pretrained || !contrasts(draft) {
         return None;
     }
 
@@ -87,10 +87,12 @@ fn for_adamw(draft: &mut Draft<'_>, batch: u64) -> Option<()> {
     Some(())
 }
 
-/// The teacher is the result, and also what holds the student near the pretrained weights. It averages over half of the
-/// run, and a longer run takes smaller steps, so that it does not end much farther from them.
+/// A momentum teacher is the result, and also what holds the student near the pretrained weights. It averages over half of
+/// the run. In every method, a longer run takes smaller steps, so that it does not end much farther from the weights.
 fn for_pretrained_weights(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
-    if draft.distils() {
+    let has_momentum_teacher = draft.method().is_none_or(Method::has_momentum_teacher);
+
+    if draft.distils() || contrasts(draft) {
         let reason = "fixed statistics collapse on images unlike the pretraining's";
         draft.choose_for_weights("encoder_statistics", "matched", reason);
     } else {
@@ -101,20 +103,32 @@ fn for_pretrained_weights(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
     draft.choose_for_weights("frozen_steps", (n_steps / 7).min(30), reason);
     draft.choose_for_weights("optimizer", "lars", "its steps follow the scale of the weights");
     draft.choose_for_weights("trust_coefficient", 0.05, "for pretrained weights");
-    // A frozen teacher cannot drift with the student, so the steps may be larger.
-    let (peak, tuned_steps) = match draft.distils() {
-        true => (0.1 * std::f64::consts::SQRT_2, DISTILLED_STEPS),
-        false => (0.1, TUNED_STEPS),
+
+    let peak = if draft.get("optimizer") == Some(OptimizerKind::AdamW) {
+        ADAMW_RATE
+    } else if draft.distils() {
+        // A frozen teacher cannot drift with the student, so the steps may be larger.
+        0.1 * std::f64::consts::SQRT_2
+    } else {
+        0.1
     };
-    let is_adamw = draft.get("optimizer") == Some(OptimizerKind::AdamW);
-    let peak = if is_adamw { ADAMW_RATE } else { peak };
     draft.choose_for_weights("lr256", lr256(peak, batch), "grows with the root of the batch");
+
+    let tuned_steps = if has_momentum_teacher {
+        TUNED_STEPS
+    } else {
+        UNHELD_STEPS
+    };
     let length = (n_steps as f64 / tuned_steps).clamp(1.0, 100.0);
     let reason = "for pretrained weights and the number of steps";
     draft.choose_for_weights("encoder_lr_share", rounded(0.2 / length.sqrt()), reason);
-    if !draft.distils() {
+    if has_momentum_teacher {
         draft.choose_for_weights("parameter_momentum", rounded(1.0 - 0.01 / length), reason);
+    } else if !draft.distils() {
+        let reason = "an average over many steps would not fit the student's statistics";
+        draft.choose_for_weights("parameter_momentum", 0.0, reason);
     }
+
     let reason = "the weights should not shrink from the pretrained ones";
     draft.choose_for_weights("weight_decay", 0.0, reason);
 }

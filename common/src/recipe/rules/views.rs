@@ -1,14 +1,17 @@
 //! The keys of `[augment]`. Pretrained weights have brought their own mean and deviation.
 
+use super::method::contrasts;
 use crate::recipe::draft::Draft;
-use crate::recipe::{Augment, Base, Loss};
+use crate::recipe::{Augment, Base};
 
 /// Below so many images, colour and brightness alone tell one from the others.
 const FEW_IMAGES: u64 = 10_000;
 const LITTLE_DETAIL: &str = "small views have little detail to lose";
 
 pub(super) fn apply(draft: &mut Draft<'_>) {
-    if draft.has_new_weights() {
+    if draft.has_new_weights() && contrasts(draft) {
+        keep_appearance(draft);
+    } else if draft.has_new_weights() {
         draft.choose_for_weights("augment.crop_area", [0.5, 1.0], "for pretrained weights");
     }
     if draft.distils() {
@@ -16,6 +19,17 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     } else {
         choose_small_views(draft);
     }
+}
+
+/// Pretrained features already see more than colour, so a contrastive loss needs no views that hide it.
+fn keep_appearance(draft: &mut Draft<'_>) {
+    draft.choose_for_weights("augment.crop_area", [0.3, 1.0], "for pretrained weights");
+
+    let reason = "pretrained features lose by views that hide colour and detail";
+    draft.choose_for_weights("augment.hue", 0.02, reason);
+    draft.choose_for_weights("augment.grayscale_p", 0.0, reason);
+    draft.choose_for_weights("augment.blur_p", [0.0, 0.0], reason);
+    draft.choose_for_weights("augment.solarize_p", [0.0, 0.0], reason);
 }
 
 /// A recipe that the user has named keeps its views.
@@ -55,8 +69,8 @@ fn choose_small_views(draft: &mut Draft<'_>) -> Option<()> {
     if draft.count("pixels")? >= 128 {
         return None;
     }
-    let is_distance = draft.get::<Loss>("loss")? == Loss::Distance;
-    if is_distance && !situation.is_pretrained && situation.data.n_samples < FEW_IMAGES {
+
+    if !contrasts(draft) && !situation.is_pretrained && situation.data.n_samples < FEW_IMAGES {
         hide_colour(draft);
     }
     draft.choose("augment.crop_area", [0.2, 1.0], LITTLE_DETAIL);
