@@ -82,14 +82,16 @@ def head_tensors(layers: nn.Sequential, first: int) -> dict[str, torch.Tensor]:
 
 
 class Knn:
-    def __init__(self, train: Path, held_out: Path) -> None:
-        self.memory = self.centres(train)
-        self.held_out = self.centres(held_out)
+    def __init__(self, train: Path, held_out: Path, *, pixels: int, k: int, temperature: float) -> None:
+        self.memory = self.centres(train, pixels)
+        self.held_out = self.centres(held_out, pixels)
+        self.k = k
+        self.temperature = temperature
 
     @staticmethod
-    def centres(folder: Path) -> list[list[torch.Tensor]]:
+    def centres(folder: Path, pixels: int) -> list[list[torch.Tensor]]:
         """Returns batches of images and labels."""
-        view = [transforms.Resize(round(PIXELS * 256 / 224)), transforms.CenterCrop(PIXELS), transforms.ToTensor()]
+        view = [transforms.Resize(round(pixels * 256 / 224)), transforms.CenterCrop(pixels), transforms.ToTensor()]
         images = ImageFolder(folder, transforms.Compose([*view, transforms.Normalize(**IMAGENET_NORMALIZE)]))
         return list(DataLoader(images, BATCH))
 
@@ -102,9 +104,9 @@ class Knn:
         hits = []
         for images, labels in self.held_out:
             features = nn.functional.normalize(frozen(images))
-            cosines, nearest = (features @ bank).topk(min(KNN_K, len(classes)))
+            cosines, nearest = (features @ bank).topk(min(self.k, len(classes)))
             votes = torch.zeros(len(labels), int(classes.max()) + 1)
-            votes.scatter_add_(1, classes[nearest], (cosines / KNN_TEMPERATURE).exp())
+            votes.scatter_add_(1, classes[nearest], (cosines / self.temperature).exp())
             hits.append(votes.argmax(1) == labels)
         percents = 100.0 * torch.cat(hits)
         error = percents.std().item() / math.sqrt(len(percents))
@@ -135,7 +137,8 @@ def main() -> None:
     batches = itertools.chain.from_iterable(itertools.repeat(loader))
     losses = [byol.step(next(batches)[0], step / given.steps) for step in range(given.steps)]
     line = {"cpu_seconds": round(time.process_time() - began, 1), "loss": round(statistics.mean(losses[-N_LAST:]), 3)}
-    print(json.dumps(line | Knn(given.train, given.held_out).accuracy(byol.encoder)))
+    knn = Knn(given.train, given.held_out, pixels=PIXELS, k=KNN_K, temperature=KNN_TEMPERATURE)
+    print(json.dumps(line | knn.accuracy(byol.encoder)))
 
 
 if __name__ == "__main__":

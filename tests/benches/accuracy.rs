@@ -1,11 +1,12 @@
 //! `bench accuracy`: k-NN accuracy over the time of training from random weights.
 
 mod lightly;
+mod simclr;
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use testbed::measurement::{Measurement, rounded};
 
@@ -23,8 +24,8 @@ pub(crate) struct Options {
     /// Folder with train and val or test [default: cifar10 and clothing in M2T_SHARED/datasets, or ../shared/datasets]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Length of the run on --data [default: the automatic recipe's]
-    #[arg(long, value_name = "N", requires = "data", conflicts_with = "against")]
+    /// Length of the run on --data [default: the automatic recipe's; 4 against simclr]
+    #[arg(long, value_name = "N", requires = "data")]
     epochs: Option<u32>,
     /// Merge the training and held-out images, and hold out each of N parts once; 0: classify the held-out images
     #[arg(
@@ -35,24 +36,34 @@ pub(crate) struct Options {
         conflicts_with = "against"
     )]
     folds: u32,
-    #[arg(long, value_parser = ["lightly"])]
+    #[arg(long, value_parser = ["lightly", "simclr"])]
     against: Option<String>,
     #[command(flatten)]
     race: lightly::RaceOptions,
-    #[arg(long, default_value_t = 1, conflicts_with = "against")]
+    #[arg(long, default_value_t = 1)]
     seed: u32,
     /// Override a key of the recipe; may be repeated
-    #[arg(long, value_name = "KEY=VALUE", conflicts_with = "against")]
+    #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
     /// Draw the accuracies over time
-    #[arg(long, value_name = "FILE.svg", conflicts_with = "against")]
+    #[arg(long, value_name = "FILE.svg")]
     plot: Option<PathBuf>,
 }
 
 pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
-    if options.against.is_some() {
-        return lightly::race(options.data.as_deref(), &options.race);
+    match options.against.as_deref() {
+        Some("simclr") => return simclr::race(folder, options),
+        Some(_) => {
+            let is_plain = options.epochs.is_none() && options.set.is_empty() && options.plot.is_none();
+            ensure!(
+                is_plain,
+                "--against lightly takes neither --epochs, --set nor --plot"
+            );
+            return lightly::race(options.data.as_deref(), &options.race);
+        }
+        None => {}
     }
+
     let data = match &options.data {
         Some(data) => DataSet::of_user(data, options.folds)?,
         None => DataSet::cifar10(folder)?,
