@@ -12,7 +12,6 @@
 #include <torch/library.h>
 
 #include <chrono>
-#include <mutex>
 #include <thread>
 
 #include "device.h"
@@ -228,10 +227,8 @@ void check_kernel(const std::string& name, const c10::IValue& first) {
     const bool lacks_workspace = fault == "no-workspace" && first.toTensor().size(0) > 4;
     TORCH_CHECK(fault != "no-engine" && !lacks_workspace, "FIND was unable to find an engine to execute this computation");
     TORCH_CHECK(fault != "no-bfloat16" || first.toTensor().scalar_type() != at::kBFloat16, "a convolution in bfloat16");
-  } else if (name == "aten::convolution_backward" && fake::injected(fake::selected()) == "long-search") {
-    // Outlasts the shortest deadline of a step, which is 10 s, and the 3 s between a trainer's reports.
-    static std::once_flag searched;
-    std::call_once(searched, [] { std::this_thread::sleep_for(std::chrono::seconds(16)); });
+  } else if (name == "aten::convolution_backward") {
+    while (fake::injected(fake::selected()) == "long-search") std::this_thread::sleep_for(std::chrono::milliseconds(50));
   }
 }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use m2t_common::random::RandomStream;
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 use tempfile::TempDir;
 use testbed::{Binaries, Cluster, ClusterSettings, FakeGpus, PATIENCE, Process};
 
@@ -96,7 +97,7 @@ fn a_step_reads_back_once_and_copies_only_its_images() {
     }
 }
 
-/// After five steps, the deadline is the short one of 10 s. Only then does the encoder make its first backward pass.
+/// After five steps, the deadline is the short one. Only then does the encoder make its first backward pass.
 #[test]
 fn a_first_backward_pass_of_mobilenet_in_float16_may_outlast_the_deadline_of_a_step() {
     let machine = Machine::new();
@@ -109,12 +110,18 @@ fn a_first_backward_pass_of_mobilenet_in_float16_may_outlast_the_deadline_of_a_s
     let mut daemon = cluster.daemon_process("a", "gpu:1", &[]);
     daemon.wait_for_text("fused norms are used for: evaluation");
     cluster.wait_for_step(6);
+
+    // The deadline is ten times the longest step, and at least 10 s. A trainer reports its progress every 3 s.
+    let seconds = |line: &Value| 4.0 / line["images_per_second"].as_f64().unwrap();
+    let longest = cluster.metrics().iter().map(seconds).fold(1.0, f64::max);
+    std::thread::sleep(Duration::from_secs_f64(10.0 * longest + 7.0));
+    assert_eq!(cluster.metrics().len(), 6);
+
+    cluster.gpus("a").repair(0);
     daemon.expect_exit(0);
     cluster.expect_exit(0);
 
     let metrics = cluster.metrics();
-    let slowest = metrics[6]["images_per_second"].as_f64().unwrap();
-    assert!(slowest < 4.0 / 16.0, "{}", metrics[6]);
     assert!(
         metrics
             .iter()
