@@ -186,7 +186,7 @@ class Check:
         return {"losses": of_network, "losses_with_features": of_file}
 
     def first_runs(self) -> dict[str, object]:
-        """Runs the README's commands and a warm start as users do, briefly. Each goes beyond its frozen steps."""
+        """Runs the README's commands and warm starts as users do, briefly. Each goes beyond its frozen steps."""
         size = ("--classes", 4, "--train-per-class", 16, "--val-per-class", 4, "--pixels", self.given.image_pixels)
         self.output(self.start("m2t", "data", "synth", "data", *size))
         init = ("--init", self.given.init, "--set=frozen_steps=6")
@@ -199,7 +199,7 @@ class Check:
 
         figures["distillation"] = self.automatic_run("distillation", *init, "--distill", self.given.distill, "--set=steps=8")
         figures["warm_start"] = self.automatic_run("warm_start", *init, "--set=steps=8")
-        figures["lars"] = self.automatic_run("lars", *init, "--set=steps=8", "--set=optimizer=lars")
+        figures["contrastive"] = self.automatic_run("contrastive", *init, "--set=steps=8", "--set=loss=infonce_student")
         return figures
 
     def automatic_run(self, name: str, *options: object) -> dict[str, object]:

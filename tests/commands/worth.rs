@@ -54,8 +54,8 @@ fn offline(said: &str) -> Value {
 #[test]
 fn a_run_at_a_crippling_size_is_worse_than_its_weights_in_plan_ending_report_and_card() {
     let fixture = with_weights();
-    let line = "m2t train set --init start.safetensors --set loss=distance --set pixels=8 --epochs 1 --output run \
-                --listen 127.0.0.1:0";
+    let line =
+        "m2t train set --init start.safetensors --set pixels=8 --epochs 1 --output run --listen 127.0.0.1:0";
     let said = fixture.run(line, 0);
     let worse = "the encoder is worse: the untouched weights at 32 pixels are better";
     for text in [

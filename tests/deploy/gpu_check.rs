@@ -136,7 +136,7 @@ fn the_first_runs_of_a_user_pass_on_a_t4() {
     let (code, lines, _) = check_with_table(&T4, &options);
 
     assert_eq!(code, Some(0), "{lines:#?}");
-    for run in ["random_weights", "distillation", "warm_start", "lars"] {
+    for run in ["random_weights", "distillation", "warm_start", "contrastive"] {
         assert!(
             lines[0][run]["dtype"] == "float16" && lines[0][run]["losses"][1].is_f64(),
             "{}",

@@ -205,7 +205,7 @@ fn only_a_short_run_with_small_ranks_weighs_the_batch_less() {
 }
 
 #[test]
-fn long_runs_on_gpus_and_tiny_ranks_keep_the_published_method() {
+fn warm_starts_tiny_ranks_and_long_runs_on_gpus_keep_the_published_method() {
     let gpu = Situation {
         processor: Processor::Gpu,
         ..laptop(50_000)
@@ -221,8 +221,7 @@ fn long_runs_on_gpus_and_tiny_ranks_keep_the_published_method() {
         (&laptop(50_000), "steps=30000", Loss::InfonceStudent),
         (&laptop(50_000), "batch=32 world=8", Loss::InfonceStudent),
         (&laptop(50_000), "batch=24 world=8", Loss::Distance),
-        (&warm, "steps=100", Loss::InfonceStudent),
-        (&warm, "steps=100 optimizer=lars", Loss::Distance),
+        (&warm, "steps=100", Loss::Distance),
     ] {
         assert_eq!(
             chosen(situation, sets).training.loss,
@@ -268,11 +267,11 @@ fn pretrained_weights_bring_their_network_and_keep_their_function() {
     let warm_start = recipe.training.warm_start;
     assert_eq!(
         (warm_start.encoder_statistics, warm_start.frozen_steps),
-        (EncoderStatistics::Matched, 7)
+        (EncoderStatistics::Fixed, 7)
     );
 
-    let published = chosen(&situation, "loss=distance").training.warm_start;
-    assert_eq!(published.encoder_statistics, EncoderStatistics::Fixed);
+    let contrastive = chosen(&situation, "loss=infonce_student").training.warm_start;
+    assert_eq!(contrastive.encoder_statistics, EncoderStatistics::Matched);
 }
 
 #[test]
@@ -329,7 +328,7 @@ fn pretrained_weights_get_their_size_before_epochs() {
         ("resnet18", 10_000, 32, 128, Length::Epochs(1)),
         ("resnet50", 2556, 400, 160, Length::Epochs(1)),
     ] {
-        let recipe = chosen(&with_weights(arch, n_samples, side), "loss=distance");
+        let recipe = chosen(&with_weights(arch, n_samples, side), "");
         let found = (
             recipe.training.pixels,
             recipe.training.length,

@@ -22,13 +22,13 @@ automatic batch=99 epochs=30 | 3409 server | world=3 pixels=128 dtype=bfloat16 w
 automatic loss=infonce_student | 3409 laptop | optimizer=adamw lr256=0.003 projector_lr_share=1.0 parameter_momentum=0.0 augment.hue=0.1
 automatic loss=infonce | 3409 laptop | optimizer=adamw weight_decay=0.05 encoder_lr_share=1.0 parameter_momentum=0.9
 automatic optimizer=adamw loss=distance | 3409 laptop | loss=distance lr256=0.003 encoder_lr_share=1.0
-automatic optimizer=adamw | 3409 laptop init | lr256=0.0042 weight_decay=0.0
+automatic optimizer=adamw | 3409 laptop init | lr256=0.003 weight_decay=0.0
 automatic --world=3 | 3409 server | batch=63
 automatic | 1281167 apart gpus | loss=distance arch=resnet50 pixels=224 batch=2048 world=32 lr256=0.05 reduction=float epochs=100
 automatic run.loader_threads=3 | 3409 gpus | arch=resnet18 batch=1120 world=32 run.more_loader_threads=false
-automatic steps=350 | 3409 laptop init | loss=infonce_student batch=32 optimizer=lars lr256=0.5657 encoder_lr_share=0.2
-automatic | 3409 laptop init | encoder_statistics=matched parameter_momentum=0.0 augment.hue=0.02 augment.crop_area=[0.3,1.0]
-automatic loss=distance | 3409 apart laptop init | arch=resnet34 low_dim=128 epochs=1 warmup_epochs=0 encoder_lr_share=0.2
+automatic steps=350 loss=infonce_student | 3409 laptop init | batch=32 optimizer=lars lr256=0.5657 encoder_lr_share=0.2
+automatic loss=infonce_student | 3409 laptop init | encoder_statistics=matched parameter_momentum=0.0 augment.hue=0.02 augment.crop_area=[0.3,1.0]
+automatic | 3409 apart laptop init | arch=resnet34 low_dim=128 epochs=1 warmup_epochs=0 encoder_lr_share=0.2
 automatic steps=70 lr256=0.2 | 3409 laptop init | frozen_steps=10 lr256=0.2 optimizer=lars augment.crop_area=[0.5,1.0]
 automatic | 3409 laptop init teacher | pixels=128
 automatic arch=mobilenet_v3_large | 3409 laptop init teacher | pixels=160

@@ -29,11 +29,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     }
 
     let reason = "learns sooner in a short run; \"distance\" is the published loss";
-    if draft.has_new_weights() {
-        draft.choose_for_weights("loss", "infonce_student", reason);
-    } else {
-        draft.choose("loss", "infonce_student", reason);
-    }
+    draft.choose("loss", "infonce_student", reason);
     Some(())
 }
 
@@ -46,8 +42,8 @@ pub(super) fn may_contrast(draft: &Draft<'_>) -> bool {
         return contrasts(draft);
     }
 
-    let has_recorded_keys = situation.is_pretrained && !draft.has_new_weights();
-    !has_recorded_keys && !asks_for_published(draft)
+    // Pretrained weights gain much by contrast on some images, and lose as much on others. Without labels, nobody would notice.
+    !situation.is_pretrained && !asks_for_published(draft)
 }
 
 /// Whether the keys so far select a contrastive loss.

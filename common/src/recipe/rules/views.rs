@@ -21,11 +21,11 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     }
 }
 
-/// Pretrained features already see more than colour, so a contrastive loss needs no views that hide it.
+/// A contrastive warm start is meant for images unlike photographs, such as stained cells, whose colours have a meaning.
 fn keep_appearance(draft: &mut Draft<'_>) {
     draft.choose_for_weights("augment.crop_area", [0.3, 1.0], "for pretrained weights");
 
-    let reason = "pretrained features lose by views that hide colour and detail";
+    let reason = "colour and detail may tell the classes apart";
     draft.choose_for_weights("augment.hue", 0.02, reason);
     draft.choose_for_weights("augment.grayscale_p", 0.0, reason);
     draft.choose_for_weights("augment.blur_p", [0.0, 0.0], reason);
