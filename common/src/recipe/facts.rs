@@ -61,7 +61,7 @@ pub enum Processor {
     /// One with instructions for bfloat16.
     CpuWithBfloat16,
     Gpu,
-    /// One with tensor cores for float16 only.
+    /// A GPU whose tensor cores lack bfloat16.
     GpuWithFloat16,
     GpuWithBfloat16,
 }
@@ -131,7 +131,7 @@ impl Processor {
         matches!(self, Self::Gpu | Self::GpuWithFloat16 | Self::GpuWithBfloat16)
     }
 
-    /// Returns the value of `dtype` in which it trains fastest.
+    /// Returns the value of `dtype` in which this processor trains fastest.
     pub(super) fn fastest_dtype(self) -> &'static str {
         match self {
             Self::Cpu | Self::Gpu => "float32",

@@ -47,7 +47,7 @@ fn least_on_cpus(draft: &Draft<'_>) -> Option<u64> {
         // These runs gain more by steps than by their size.
         Some(32)
     } else if is_contrastive && situation.data.n_samples >= MANY_IMAGES {
-        // The passes over the parameters then take half of the time, and an image has twice the negatives.
+        // An epoch then updates the parameters half as often, and each image has twice the negatives.
         Some(128)
     } else {
         Some(64)

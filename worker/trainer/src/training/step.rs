@@ -366,7 +366,7 @@ impl<'a> Trainer<'a> {
             return Err(StepError::Overflow);
         }
         if !values.is_finite() {
-            // Beside a rank whose loss is not finite, the gradients of sound ones may have overflowed.
+            // Blame only the ranks whose loss is not finite, because the gradients of sound ranks may overflow too.
             let mut checked = if self.loss_scale.is_some() && !values.is_overflow() {
                 sums.require_finite(&self.summation)
             } else {

@@ -9,7 +9,7 @@ use m2t_common::report::LossScaling;
 
 use crate::state::State;
 
-/// A gradient that overflows without any scaling is not finite for another reason.
+/// If the gradient still overflows at this scale, the step counts as not finite.
 const LOWEST: f64 = 1.0;
 /// The factor does not grow beyond this.
 const HIGHEST: f64 = 16_777_216.0;
