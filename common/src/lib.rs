@@ -3,46 +3,62 @@
 //! This crate does no I/O, never waits or logs, and does not know tensors. A *rank* is a part of the
 //! computation. A *device* is hardware and hosts one or more ranks. Whatever must not depend on hardware is
 //! computed here, from the recipe and the step alone.
+//!
+//! It has five subjects. Each builds only on those above it:
+//!
+//! | module | subject |
+//! | --- | --- |
+//! | [`network`] | the layers of each encoder |
+//! | [`recipe`] | the settings of a run, and what follows from them: schedule, order of samples, timeouts |
+//! | [`quality`] | accuracies, and the verdict on a run |
+//! | [`protocol`] | the messages between the programs |
+//! | [`records`] | the journal and the ledger |
 
-pub mod access;
-mod backoff;
-pub mod coordinator_file;
-pub mod evaluation;
-pub mod gpu;
 pub mod ids;
-pub mod journal;
-pub mod ledger;
-pub mod libtorch;
-pub mod machine_protocol;
-pub mod manifest;
-pub mod measures;
-pub mod operator_command;
-pub mod pace;
-pub mod placement;
-pub mod random;
+pub mod network;
+pub mod protocol;
+pub mod quality;
 pub mod recipe;
-pub mod report;
-pub mod sample_features;
-pub mod sampler;
-pub mod schedule;
+pub mod records;
+
 mod seconds;
-pub mod status;
-pub mod timeouts;
-pub mod torch_info;
-pub mod torch_message;
-pub mod trainer_protocol;
-mod usage_error;
-pub mod verdict;
-pub mod verification;
 
 use itertools::Itertools;
+use thiserror::Error;
 
-pub use backoff::Backoff;
-pub use gpu::GpuName;
 pub use ids::{DeviceId, DeviceIndex, Generation, MachineName, Rank, Step, Timestamp};
-pub use placement::{DevicePlacement, Placement};
+pub use protocol::backoff::Backoff;
+pub use protocol::gpu::GpuName;
+pub use protocol::placement::{DevicePlacement, Placement};
 pub use recipe::Recipe;
-pub use usage_error::UsageError;
+
+/// Options or input that were refused before anything started. The program exits with code 2.
+#[derive(Debug, PartialEq, Eq, Error)]
+#[error("{0}")]
+pub struct UsageError(String);
+
+impl UsageError {
+    /// `problem` is one sentence: what is wrong, where, and what to do.
+    pub fn new(problem: impl Into<String>) -> Self {
+        Self(problem.into())
+    }
+
+    pub fn of(error: impl std::error::Error) -> Self {
+        Self(error_chain(&error))
+    }
+}
+
+/// Formats a [`UsageError`], as `anyhow!` formats other errors.
+#[macro_export]
+macro_rules! usage {
+    ($($message:tt)+) => { $crate::UsageError::new(format!($($message)+)) };
+}
+
+/// Returns early with a [`UsageError`], as `bail!` does with other errors.
+#[macro_export]
+macro_rules! refuse {
+    ($($message:tt)+) => { return Err($crate::usage!($($message)+).into()) };
+}
 
 /// Formats a number of things whose plural is regular: "1 step", "2 steps".
 pub fn counted(n: u64, thing: &str) -> String {

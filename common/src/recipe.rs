@@ -11,7 +11,11 @@
 pub mod automatic;
 pub mod facts;
 pub mod presets;
+pub mod random;
 pub mod resolve;
+pub mod sampler;
+pub mod schedule;
+pub mod timeouts;
 
 mod augment;
 mod baseline;
@@ -24,6 +28,7 @@ mod distillation;
 mod draft;
 mod duration;
 mod error;
+mod evaluated;
 mod gpu_speed;
 mod images;
 mod initial_blocks;
@@ -32,7 +37,6 @@ mod layers;
 mod linear_head;
 mod method;
 mod nearest;
-pub mod network;
 mod origin;
 mod request;
 mod resolved;
@@ -50,8 +54,9 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::Step;
-use crate::sampler::{DistributedSampler, ViewCycle};
-use crate::schedule::{LearningRateSchedule, Schedule, is_one, one};
+use crate::network::Model;
+use crate::recipe::sampler::{DistributedSampler, ViewCycle};
+use crate::recipe::schedule::{LearningRateSchedule, Schedule, is_one, one};
 pub use augment::{Augment, AugmentOn};
 pub use baseline::{USUAL_PIXELS, suited_pixels, weights_pixels};
 pub use choice::Choice;
@@ -60,12 +65,12 @@ pub use decide::decide;
 pub use diagnostics::key_of_option;
 pub use distillation::{Distillation, Framing, TeacherCost, TeacherFacts, TeacherView};
 pub use error::RecipeError;
+pub use evaluated::{EncoderKind, KnnSettings};
 pub use facts::Facts;
 pub use images::{Auto, Bands, ImageRules, RangeSetting, RulesVersion, ValueRange, ValueRanges};
 pub use initial_blocks::InitialBlocks;
 pub use linear_head::LinearHead;
 pub use method::{Loss, Method, TeacherNormKind};
-pub use network::Arch;
 pub use origin::ValueOrigin;
 pub use request::{Base, Request};
 pub use resolve::{load, resolve, resolve_with_origins};
@@ -91,31 +96,6 @@ pub struct Recipe {
     pub measured: ValueRanges,
     #[serde(deserialize_with = "run_config::with_defaults")]
     pub run: RunConfig,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
-#[display(rename_all = "lowercase")]
-#[serde(rename_all = "lowercase")]
-pub enum Stem {
-    /// 7×7 convolution of stride 2, then 3×3 max pooling of stride 2. As published, for 224 pixels.
-    Imagenet,
-    /// 3×3 convolution of stride 1 without pooling, for small images.
-    Small,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Model {
-    /// The encoder's architecture.
-    pub arch: Arch,
-    /// 64 as published; all widths are in proportion to it. A ResNet has so many channels after its stem.
-    pub channels: u32,
-    /// The encoder's first layers.
-    pub stem: Stem,
-    /// h, the hidden width of projector and predictor.
-    pub hidden_dim: u32,
-    /// z, the output width of projector and predictor.
-    pub low_dim: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -263,7 +243,7 @@ pub struct Training {
     /// Seed of initialisation, sample order and augmentation.
     pub seed: u64,
     /// Images of the data set that no step trains on, so that they can judge the run.
-    #[serde(default, skip_serializing_if = "crate::sampler::is_zero")]
+    #[serde(default, skip_serializing_if = "crate::recipe::sampler::is_zero")]
     pub kept_out: u64,
     /// How the residual blocks of a random encoder begin.
     #[serde(default, skip_serializing_if = "InitialBlocks::is_random")]

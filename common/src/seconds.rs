@@ -59,7 +59,7 @@ pub(crate) mod named {
 
 #[cfg(test)]
 mod tests {
-    use crate::report::CheckpointCost;
+    use crate::protocol::report::CheckpointCost;
 
     #[test]
     fn seconds_are_a_number_and_older_files_are_read() {

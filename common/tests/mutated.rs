@@ -14,20 +14,20 @@ mod mutated {
 
 use std::time::Duration;
 
-use m2t_common::access::{ChannelBinding, Credential, Fingerprint, Keys, Role, Token, TokenId};
-use m2t_common::machine_protocol::{StateSource, StopRequest};
-use m2t_common::manifest::{CheckpointName, FORMAT, FileEntry, Manifest, STATE_FILE};
-use m2t_common::placement::{DevicePlacement, Placement};
-use m2t_common::recipe::presets::DEFAULTS;
-use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::recipe::{resolve, resolve_with_origins};
-use m2t_common::report::{
+use m2t_common::protocol::access::{ChannelBinding, Credential, Fingerprint, Keys, Role, Token, TokenId};
+use m2t_common::protocol::machine::{StateSource, StopRequest};
+use m2t_common::protocol::manifest::{CheckpointName, FORMAT, FileEntry, Manifest, STATE_FILE};
+use m2t_common::protocol::placement::{DevicePlacement, Placement};
+use m2t_common::protocol::report::{
     CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, RankSamples, Rendezvous, ReplacedFile,
     StepReport,
 };
-use m2t_common::sampler::Sample;
-use m2t_common::status::Status;
-use m2t_common::trainer_protocol::{FromTrainer, GenerationConfig, Prepare, ToTrainer};
+use m2t_common::protocol::status::Status;
+use m2t_common::protocol::trainer::{FromTrainer, GenerationConfig, Prepare, ToTrainer};
+use m2t_common::recipe::presets::DEFAULTS;
+use m2t_common::recipe::resolve::RecipeSource;
+use m2t_common::recipe::sampler::Sample;
+use m2t_common::recipe::{resolve, resolve_with_origins};
 use m2t_common::{DeviceId, DeviceIndex, Generation, Rank, Recipe, Step, Timestamp};
 use mutated::hold::read_all;
 use mutated::mutator::{Whole, how_many};

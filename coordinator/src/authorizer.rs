@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use m2t_common::access::{AccessDenied, Credential, Permission, RUN_HEADER, Role};
+use m2t_common::protocol::access::{AccessDenied, Credential, Permission, RUN_HEADER, Role};
 use tonic::service::{Interceptor, interceptor::InterceptedService};
 use tonic::{Request, Status};
 

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
-use m2t_common::report::{CheckpointCost, CheckpointReport};
+use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
+use m2t_common::protocol::report::{CheckpointCost, CheckpointReport};
 use m2t_common::{Recipe, Step};
 use m2t_coordinator_core::{CoreSettings, DiskState, FoundCheckpoint, Input, ResumeError, check_extension};
 use m2t_run_files::checkpoints::{CheckpointDamage, CheckpointFolder, VerifyDepth};

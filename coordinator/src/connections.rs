@@ -7,7 +7,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-use m2t_common::access::{Permission, Role};
+use m2t_common::protocol::access::{Permission, Role};
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::Notify;
 

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use m2t_common::coordinator_file::CoordinatorFile;
-use m2t_common::ledger::RunLedger;
-use m2t_common::machine_protocol::RunOutcome;
+use m2t_common::protocol::machine::RunOutcome;
+use m2t_common::records::coordinator_file::CoordinatorFile;
+use m2t_common::records::ledger::RunLedger;
 use m2t_common::{Backoff, Step};
 use m2t_coordinator_core::{Backlog, Effect, Input, JournalRecord};
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use m2t_common::ledger::InitialWeights;
-use m2t_common::machine_protocol::{RunOutcome, ToMachine};
-use m2t_common::operator_command::CommandReply;
-use m2t_common::report::CheckpointReport;
-use m2t_common::status::{PhaseName, Status};
+use m2t_common::protocol::machine::{RunOutcome, ToMachine};
+use m2t_common::protocol::operator_command::CommandReply;
+use m2t_common::protocol::report::CheckpointReport;
+use m2t_common::protocol::status::{PhaseName, Status};
+use m2t_common::records::ledger::InitialWeights;
 use m2t_coordinator_core::{Core, CoreSettings, Effect, Input, JournalRecord, RequestId, Severity, StreamId};
 use m2t_program::log::set_context;
 use m2t_system::Clock;

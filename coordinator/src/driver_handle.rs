@@ -1,8 +1,8 @@
 //! How other tasks and threads reach the driver.
 
-use m2t_common::machine_protocol::{RunOutcome, ToMachine};
-use m2t_common::operator_command::{CommandReply, OperatorCommand};
-use m2t_common::status::Status;
+use m2t_common::protocol::machine::{RunOutcome, ToMachine};
+use m2t_common::protocol::operator_command::{CommandReply, OperatorCommand};
+use m2t_common::protocol::status::Status;
 use m2t_coordinator_core::{Core, Input, StreamId};
 use m2t_proto::WireError;
 use tokio::sync::{mpsc, oneshot};

@@ -10,9 +10,11 @@ mod text;
 
 use std::collections::BTreeMap;
 
-use m2t_common::evaluation::EvaluationLine;
-use m2t_common::status::{MachineActivity, MachineStatus, MirrorStatus, PhaseName, RunProgress, Status};
-use m2t_common::verdict::VerdictKind;
+use m2t_common::protocol::status::{
+    MachineActivity, MachineStatus, MirrorStatus, PhaseName, RunProgress, Status,
+};
+use m2t_common::quality::evaluation::EvaluationLine;
+use m2t_common::quality::verdict::VerdictKind;
 
 use crate::run_history::{CheckpointEntry, RECOVERY_BOUNDS, RunCounters, RunHistory};
 pub(crate) use health::ServerFacts;

@@ -8,10 +8,10 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Context;
-use m2t_common::ledger::InitialWeights;
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::recipe::EncoderStatistics;
-use m2t_common::report::CheckpointReport;
+use m2t_common::records::ledger::InitialWeights;
 use m2t_common::{Recipe, Step, UsageError, refuse};
 use m2t_program::log::warn_user;
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};

@@ -121,8 +121,8 @@ impl Journal for RedbJournal {
 #[cfg(test)]
 mod tests {
     use m2t_common::Step;
-    use m2t_common::machine_protocol::StateSource;
-    use m2t_common::manifest::CheckpointName;
+    use m2t_common::protocol::machine::StateSource;
+    use m2t_common::protocol::manifest::CheckpointName;
     use m2t_run_files::journal::{read_whole, replay};
 
     use super::*;

@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
-use m2t_common::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
-use m2t_common::journal::{JournalState, Ruling, RulingKind};
-use m2t_common::ledger::{LEDGER_FILE, LedgerSpan, RunLedger};
-use m2t_common::machine_protocol::{DatasetInfo, StateSource};
-use m2t_common::manifest::CheckpointName;
-use m2t_common::verification::MismatchReport;
+use m2t_common::protocol::machine::{DatasetInfo, StateSource};
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::verification::MismatchReport;
+use m2t_common::records::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
+use m2t_common::records::journal::{JournalState, Ruling, RulingKind};
+use m2t_common::records::ledger::{LEDGER_FILE, LedgerSpan, RunLedger};
 use m2t_common::{Recipe, Step, refuse};
 use m2t_coordinator_core::JournalRecord;
 use m2t_run_files::checkpoints::CheckpointFolder;

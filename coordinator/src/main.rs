@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{CommandFactory, Parser};
 use m2t_common::UsageError;
-use m2t_common::machine_protocol::RunOutcome;
+use m2t_common::protocol::machine::RunOutcome;
 use m2t_coordinator::{Args, Command, Listeners, OpenedRun};
 use m2t_program::log::Audience;
 use tokio::sync::mpsc;

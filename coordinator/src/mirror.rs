@@ -37,7 +37,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use m2t_common::Generation;
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::manifest::CheckpointName;
 use m2t_coordinator_core::Input;
 
 use crate::driver_handle::DriverHandle;

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use m2t_common::coordinator_file::CoordinatorFile;
-use m2t_common::journal::JournalState;
 use m2t_common::recipe::presets::USUAL_DATA;
-use m2t_common::timeouts::RunTimeouts;
+use m2t_common::recipe::timeouts::RunTimeouts;
+use m2t_common::records::coordinator_file::CoordinatorFile;
+use m2t_common::records::journal::JournalState;
 use m2t_common::{Recipe, Step, UsageError, usage};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord};
 use m2t_run_files::MetricsLine;

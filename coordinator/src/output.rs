@@ -12,9 +12,9 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use m2t_common::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
-use m2t_common::ledger::{LEDGER_FILE, RunLedger, SampleLine};
 use m2t_common::recipe::LedgerDetail;
+use m2t_common::records::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
+use m2t_common::records::ledger::{LEDGER_FILE, RunLedger, SampleLine};
 use m2t_common::{Recipe, Step, UsageError};
 use m2t_coordinator_core::CommittedStep;
 use m2t_run_files::probe::PROBE;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use m2t_common::status::Status;
+use m2t_common::protocol::status::Status;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

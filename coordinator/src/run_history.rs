@@ -20,10 +20,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, UNIX_EPOCH};
 
-use m2t_common::evaluation::EvaluationLine;
-use m2t_common::manifest::CheckpointName;
-use m2t_common::report::CheckpointReport;
-use m2t_common::status::{MirrorStatus, least_missed};
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::CheckpointReport;
+use m2t_common::protocol::status::{MirrorStatus, least_missed};
+use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::{Step, Timestamp};
 use m2t_coordinator_core::{Backlog, DiskState, Effect, JournalRecord, Notice};
 use m2t_run_files::LoggedEvent;

@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use m2t_common::Timestamp;
-use m2t_common::access::{AccessDenied, ChannelBinding, Credential, Fingerprint, Role, Token};
+use m2t_common::protocol::access::{AccessDenied, ChannelBinding, Credential, Fingerprint, Role, Token};
 use m2t_system::Clock;
 use rustix::rand::{GetRandomFlags, getrandom};
 use rustls::ServerConfig;

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use m2t_common::access::AccessDenied;
-use m2t_common::status::Status;
+use m2t_common::protocol::access::AccessDenied;
+use m2t_common::protocol::status::Status;
 use tokio::sync::watch;
 
 use crate::driver_handle::DriverHandle;

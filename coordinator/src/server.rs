@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
-use m2t_common::access::Permission::{Control, Join, Watch};
-use m2t_common::machine_protocol::RunOutcome;
+use m2t_common::protocol::access::Permission::{Control, Join, Watch};
+use m2t_common::protocol::machine::RunOutcome;
 use m2t_coordinator_core::Input;
 use m2t_proto::wire::checkpoints_server::CheckpointsServer;
 use m2t_proto::wire::control_server::ControlServer;

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use m2t_common::machine_protocol::FromMachine;
-use m2t_common::operator_command::{CommandReply, OperatorCommand};
+use m2t_common::protocol::machine::FromMachine;
+use m2t_common::protocol::operator_command::{CommandReply, OperatorCommand};
 use m2t_common::{MachineName, Step};
 use m2t_coordinator_core::{Input, StreamId};
 use m2t_proto::{placements, wire};

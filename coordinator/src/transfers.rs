@@ -8,7 +8,7 @@ mod incoming;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::{Generation, Recipe};
 use m2t_coordinator_core::CoreSettings;
 use m2t_proto::wire::fetch_request::Checkpoint;

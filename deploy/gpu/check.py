@@ -32,7 +32,7 @@ IS_PACKED = (HERE / "bin").is_dir()
 # The programs are in the first of these that has them.
 PLACES = [HERE / "bin", HERE / "../../target/release", HERE / "../../target/dist", *map(Path, os.get_exec_path())]
 PROGRAMS = Path(os.environ.get("M2T_BINARIES") or next((place for place in PLACES if (place / "m2t-trainer").exists()), PLACES[0]))
-BASELINE = HERE / ("pytorch_step.py" if IS_PACKED else "../baselines/pytorch_step.py")
+BASELINE = HERE / ("pytorch_step.py" if IS_PACKED else "../../tests/baselines/pytorch_step.py")
 
 # The checks in their order, each with its time limit in seconds.
 LIMITS = {"nccl": 60, "step": 2 * MEASUREMENT_SECONDS, "published": MEASUREMENT_SECONDS, "pytorch": MEASUREMENT_SECONDS,

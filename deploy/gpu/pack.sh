@@ -16,5 +16,5 @@ for program in m2t m2t-coordinator m2t-worker m2t-trainer parity; do
     strip -o "$out/bin/$program" "$(grep -E "/$program(-[0-9a-f]{16})?$" <<<"$built")"
 done
 cp worker/trainer/tests/fixtures/parity/* "$out/parity"
-cp deploy/gpu/check.{sh,py} deploy/gpu/{sizing,speed_table}.py deploy/baselines/pytorch_step.py "$out"
+cp deploy/gpu/check.{sh,py} deploy/gpu/{sizing,speed_table}.py tests/baselines/pytorch_step.py "$out"
 du -sh "$out"

@@ -1,7 +1,7 @@
 //! The messages in which a checkpoint travels.
 
 use m2t_common::Generation;
-use m2t_common::manifest::Manifest;
+use m2t_common::protocol::manifest::Manifest;
 use prost::bytes::Bytes;
 
 use crate::error::{WireError, invalid};

@@ -3,7 +3,7 @@
 //! Every heartbeat is answered with an assignment, and a placement names all devices. A daemon therefore offers to keep
 //! the last one, and completes the assignments that come without. Each stream begins anew.
 
-use m2t_common::machine_protocol::{Assignment, ToMachine, Work};
+use m2t_common::protocol::machine::{Assignment, ToMachine, Work};
 use m2t_common::{Generation, Placement};
 use tonic::Request;
 use tonic::metadata::MetadataValue;

@@ -12,8 +12,8 @@ mod mutator;
 mod wholes;
 
 use hold::read_all;
-use m2t_common::machine_protocol::{FromMachine, ToMachine};
-use m2t_common::status::Status;
+use m2t_common::protocol::machine::{FromMachine, ToMachine};
+use m2t_common::protocol::status::Status;
 use m2t_proto::wire;
 use mutator::how_many;
 use peak_alloc::PeakAlloc;

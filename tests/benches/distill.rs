@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 use itertools::Itertools;
-use m2t_common::evaluation::EncoderKind;
+use m2t_common::recipe::EncoderKind;
 use testbed::measurement::{Measurement, rounded};
 
 use crate::data_sets::DataSet;

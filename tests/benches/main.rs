@@ -147,7 +147,7 @@ fn run(options: Options) -> Result<()> {
     }
 }
 
-/// Runs `deploy/baselines/SYSTEM_TASK.py` if a system is given, and returns its results.
+/// Runs `tests/baselines/SYSTEM_TASK.py` if a system is given, and returns its results.
 fn baseline(system: Option<&str>, task: &str, arguments: &[&Path]) -> Result<Vec<Value>> {
     let Some(system) = system else {
         return Ok(Vec::new());
@@ -155,10 +155,10 @@ fn baseline(system: Option<&str>, task: &str, arguments: &[&Path]) -> Result<Vec
     json_lines(script(&format!("{system}_{task}"))?.args(arguments))
 }
 
-/// Returns the command for `deploy/baselines/NAME.py`.
+/// Returns the command for `tests/baselines/NAME.py`.
 fn script(name: &str) -> Result<Command> {
     eprintln!("running {name}.py, which can take some minutes");
-    let script = format!("{ROOT}/deploy/baselines/{name}.py");
+    let script = format!("{ROOT}/tests/baselines/{name}.py");
     let mut python = testbed::python(script.as_ref()).context("the baseline needs Python")?;
     python.env_remove("OMP_NUM_THREADS");
     Ok(python)

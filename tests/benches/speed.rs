@@ -108,7 +108,7 @@ pub(super) fn checkpoint(folder: &Path, runs: u32, against: Option<&str>) -> Res
             .as_str()
             .context("no checkpoint was written")?,
     )
-    .join(m2t_common::manifest::STATE_FILE);
+    .join(m2t_common::protocol::manifest::STATE_FILE);
     let theirs = baseline(
         against,
         "checkpoint",

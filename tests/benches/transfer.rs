@@ -54,7 +54,7 @@ fn measure(runs: u32, gigabits: f64) -> Result<()> {
     let idle = memory(cluster.coordinator(), "VmRSS")?;
     let link = limited(cluster.address(), gigabits)?.to_string();
 
-    let script = format!("{ROOT}/deploy/baselines/tls_stream.py");
+    let script = format!("{ROOT}/tests/baselines/tls_stream.py");
     let mut python = testbed::python(script.as_ref()).context("the baseline needs Python")?;
     let security = cluster.output().join("state/security");
     python

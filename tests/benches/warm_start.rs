@@ -5,8 +5,9 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 use itertools::Itertools;
-use m2t_common::evaluation::{EncoderKind, EvaluationLine, Method};
-use m2t_common::verdict::{self, Comparison, Stage};
+use m2t_common::quality::evaluation::{EvaluationLine, Method};
+use m2t_common::quality::verdict::{self, Comparison, Stage};
+use m2t_common::recipe::EncoderKind;
 use m2t_run_files::{Warnings, evaluations};
 
 use testbed::measurement::{Measurement, rounded};

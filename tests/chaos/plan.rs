@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 
 pub(super) struct FleetShape {
     /// Includes the spare, which is the last one and does not run at first.

@@ -1,7 +1,7 @@
 //! Compares the result of the run under faults with that of the reference run, and audits it.
 
 use m2t_common::Step;
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::manifest::CheckpointName;
 use m2t_run_files::MetricsLine;
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
 use testbed::{Cluster, Process, wait_for};

@@ -12,7 +12,7 @@ import torch
 from PIL import ImageOps
 from torchvision.transforms.functional import pil_to_tensor, to_pil_image
 
-sys.path.insert(0, str(Path(__file__).parents[2] / "deploy" / "baselines"))
+sys.path.insert(0, str(Path(__file__).parents[1] / "baselines"))
 
 from lightly_accuracy import BATCH, PIXELS, Byol
 

@@ -10,7 +10,7 @@ import tomllib
 from lightly.transforms import BYOLView1Transform, BYOLView2Transform
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
-sys.path.insert(0, str(DEPLOY / "baselines"))
+sys.path.insert(0, str(Path(__file__).parents[1] / "baselines"))
 
 import lightly_accuracy  # noqa: E402
 import recovery_worker  # noqa: E402

@@ -52,7 +52,7 @@ def main(clone: Path, version: str) -> None:
     release = pinned.removeprefix("torch==").rpartition(".")[0]
     assert f"torch=={release}.*" in about.get_all("Requires-Dist")
     assert about["Summary"] and about.get_payload().startswith("# m2t")
-    module = {f"m2t/{file.name}" for file in (clone / "deploy/release/m2t").iterdir() if file.is_file()}
+    module = {f"m2t/{file.name}" for file in (clone / "python/m2t").iterdir() if file.is_file()}
     assert {name for name in wheel.namelist() if name.startswith("m2t/")} == module
     data = f"m2t-{version}.data"
     for name in [*(f"{data}/scripts/{name}" for name in PROGRAMS), f"{data}/data/libexec/m2t/m2t-trainer"]:

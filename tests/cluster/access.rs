@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use m2t_common::Timestamp;
-use m2t_common::access::{Fingerprint, Keys, Role, Token, TokenId};
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::access::{Fingerprint, Keys, Role, Token, TokenId};
+use m2t_common::protocol::status::PhaseName;
 use testbed::{Binaries, Cluster, ClusterSettings, Process};
 
 use crate::{assert_finished, two_daemons_of_two, wait_held_at};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 
-use m2t_common::manifest::Manifest;
-use m2t_common::random::RandomStream;
+use m2t_common::protocol::manifest::Manifest;
+use m2t_common::recipe::random::RandomStream;
 use m2t_run_files::seal::{SEAL, Seal};
 use m2t_run_files::{METRICS, chain};
 use testbed::Cluster;

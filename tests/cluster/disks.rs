@@ -1,7 +1,7 @@
 //! Output folders that are full, failing, read-only or slow. No machine is lost, no step is done twice, and everything
 //! is written in the end.
 
-use m2t_common::status::{PhaseName, Status};
+use m2t_common::protocol::status::{PhaseName, Status};
 use testbed::fake::Fault;
 use testbed::{Cluster, ClusterSettings, DiskFault};
 

@@ -1,6 +1,6 @@
 //! Processes that die, hang or fail. The run still ends with the state of an undisturbed run.
 
-use m2t_common::status::{PhaseName, Status};
+use m2t_common::protocol::status::{PhaseName, Status};
 use rustix::process::Signal;
 use testbed::fake::Fault;
 use testbed::{Cluster, ClusterSettings, wait_until_gone};

@@ -1,6 +1,6 @@
 //! The logs of a whole run as JSON: one object per line, with the position in the run.
 
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use testbed::ClusterSettings;

@@ -28,7 +28,7 @@ mod trouble;
 mod watch;
 mod writers;
 
-use m2t_common::status::{PhaseName, Status};
+use m2t_common::protocol::status::{PhaseName, Status};
 use m2t_common::{MachineName, Rank, Step};
 use testbed::fake::{State, losses};
 use testbed::{Cluster, ClusterSettings};
@@ -77,7 +77,7 @@ fn assert_finished(cluster: &mut Cluster) {
     let newest = cluster
         .output()
         .join(format!("checkpoints/step-{N_STEPS:09}/manifest.json"));
-    let manifest: m2t_common::manifest::Manifest =
+    let manifest: m2t_common::protocol::manifest::Manifest =
         serde_json::from_slice(&std::fs::read(newest).unwrap()).unwrap();
     assert_eq!(manifest.state_digest, State::at(&recipe, N_STEPS).digest());
     let metrics = cluster.metrics();

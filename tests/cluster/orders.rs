@@ -1,6 +1,6 @@
 //! Operator commands: pause, resume, stop and drain. Also a trainer that hangs.
 
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 use rustix::process::{Pid, Signal, kill_process};
 use testbed::wait_until_gone;
 

@@ -1,7 +1,7 @@
 //! The replica check, which detects a flipped bit in the memory of a device.
 
 use m2t_common::Step;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 use testbed::{Cluster, ClusterSettings};
 
 use crate::assert_finished;

@@ -1,7 +1,7 @@
 //! Runs without faults, in different placements.
 
 use m2t_common::Rank;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 use testbed::{Cluster, ClusterSettings};
 
 use crate::{N_STEPS, assert_finished, ranks_of, two_daemons_of_two, wait_held_at};

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use m2t_common::status::{PhaseName, RunEvent};
+use m2t_common::protocol::status::{PhaseName, RunEvent};
 use rustix::process::Signal;
 use testbed::{Cluster, ClusterSettings, Process, wait_until_gone};
 

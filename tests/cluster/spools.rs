@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 use rustix::process::Signal;
 use testbed::{Cluster, ClusterSettings, DiskFault, Sharing, wait_for};
 

@@ -1,6 +1,6 @@
 //! Stopped runs: all devices stop after the same step and write a checkpoint, from which the run continues.
 
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 use rustix::process::Signal;
 use testbed::{Cluster, ClusterSettings, wait_until_gone};
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use m2t_common::Generation;
-use m2t_common::ledger::{LEDGER_FILE, RunLedger};
-use m2t_common::manifest::CheckpointName;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::status::PhaseName;
+use m2t_common::records::ledger::{LEDGER_FILE, RunLedger};
 use testbed::fake::Fault;
 use testbed::{Cluster, ClusterSettings};
 

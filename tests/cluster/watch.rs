@@ -1,6 +1,6 @@
 //! `m2t status --watch` in a terminal.
 
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 use rustix::process::{Pid, Signal, kill_process};
 use testbed::Terminal;
 

@@ -10,8 +10,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use m2t_common::random::RandomStream;
 use m2t_common::recipe::EncoderStatistics;
+use m2t_common::recipe::random::RandomStream;
 use serde_json::{Map, json};
 use testbed::{FakeGpus, PATIENCE, Process, S3};
 

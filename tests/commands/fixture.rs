@@ -122,7 +122,7 @@ impl CommandFixture {
 
     /// Copies the Python module into the folder, so that scripts there import it and leave no bytecode in the clone.
     pub(crate) fn install_module(&self) {
-        let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/release/m2t");
+        let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("../python/m2t");
         std::fs::create_dir_all(self.path("m2t")).unwrap();
         for entry in std::fs::read_dir(module).unwrap().map(Result::unwrap) {
             if entry.path().is_file() {

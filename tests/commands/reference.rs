@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use m2t_common::status::Status;
+use m2t_common::protocol::status::Status;
 use serde_json::Value;
 use testbed::{Binaries, Process};
 

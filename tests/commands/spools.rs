@@ -1,6 +1,6 @@
 //! Real trainers on a machine that does not share the output folder.
 
-use m2t_common::manifest::Manifest;
+use m2t_common::protocol::manifest::Manifest;
 use testbed::S3;
 
 use crate::fixture::{CommandFixture, listening_on};

@@ -19,7 +19,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("common/program", RUNS),
     ("common/run-files", &["m2t eval", "m2t export"]),
     ("common/src", RUNS),
-    ("common/src/access", &[WORKER, "m2t status"]),
+    ("common/src/protocol/access", &[WORKER, "m2t status"]),
     ("common/src/ids.rs", &[WORKER, TRAIN]),
     ("common/trainer-client", RUNS),
     ("coordinator", RUNS),
@@ -34,25 +34,22 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("worker/data/src/tools/arrange", &["m2t data arrange"]),
     ("worker/data/src/tools/masks", &["m2t data pack"]),
     ("worker/data/src/tools/pack", &["m2t data pack"]),
-    (
-        "worker/operator/src/client.rs",
-        &["m2t status", "m2t stop", "m2t doctor"],
-    ),
-    ("worker/operator/src/data/decode.rs", &["m2t data decode"]),
+    ("cli/src/client.rs", &["m2t status", "m2t stop", "m2t doctor"]),
+    ("cli/src/data/decode.rs", &["m2t data decode"]),
     // It prints options to add to a run.
-    ("worker/operator/src/data/summary.rs", &[TRAIN]),
-    ("worker/operator/src/describe.rs", &["m2t completions"]),
-    ("worker/operator/src/doctor", &["m2t doctor"]),
-    ("worker/operator/src/launch", &["m2t launch"]),
+    ("cli/src/data/summary.rs", &[TRAIN]),
+    ("cli/src/describe.rs", &["m2t completions"]),
+    ("cli/src/doctor", &["m2t doctor"]),
+    ("cli/src/launch", &["m2t launch"]),
     // A line of the file of hosts has options of its worker.
-    ("worker/operator/src/launch/hosts.rs", &[WORKER]),
-    ("worker/operator/src/lib.rs", &["m2t status", "m2t stop"]),
-    ("worker/operator/src/metrics", &["m2t metrics"]),
-    ("worker/operator/src/recipe.rs", &["m2t recipe"]),
-    ("worker/operator/src/report", &["m2t report"]),
-    ("worker/operator/src/table", &["m2t status"]),
-    ("worker/operator/src/train", &[TRAIN]),
-    ("worker/operator/src/train/eval", &["m2t eval"]),
+    ("cli/src/launch/hosts.rs", &[WORKER]),
+    ("cli/src/lib.rs", &["m2t status", "m2t stop"]),
+    ("cli/src/metrics", &["m2t metrics"]),
+    ("cli/src/recipe.rs", &["m2t recipe"]),
+    ("cli/src/report", &["m2t report"]),
+    ("cli/src/table", &["m2t status"]),
+    ("cli/src/train", &[TRAIN]),
+    ("cli/src/train/eval", &["m2t eval"]),
     ("worker/src", &[WORKER]),
     ("worker/src/devices.rs", &[WORKER, TRAIN, "m2t doctor"]),
     ("worker/src/endpoint", &[WORKER, TRAIN, "m2t status"]),
@@ -104,7 +101,7 @@ fn every_option_in_a_message_exists_in_the_command_that_prints_it() {
 
     for path in sources() {
         let name = relative(&path);
-        let is_program = ["common/", "coordinator/", "worker/"]
+        let is_program = ["cli/", "common/", "coordinator/", "worker/"]
             .iter()
             .any(|top| name.starts_with(top));
         if !is_program || WITHOUT_MESSAGES.iter().any(|part| name.contains(part)) {

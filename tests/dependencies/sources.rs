@@ -7,19 +7,21 @@ use std::path::{Path, PathBuf};
 use crate::edges::packages;
 use crate::root;
 
-const VISIBLE: [&str; 15] = [
+const VISIBLE: [&str; 17] = [
     "ARCHITECTURE.md",
     "CHANGELOG.md",
     "Cargo.lock",
     "Cargo.toml",
     "LICENSE",
     "README.md",
+    "cli",
     "common",
     "coordinator",
     "deploy",
     "docs",
     "proto",
     "pyproject.toml",
+    "python",
     "rust-toolchain.toml",
     "tests",
     "worker",
@@ -40,7 +42,7 @@ const LOWERED_LINTS: &str = "worker/data";
 /// The module that writes to standard output and standard error.
 const PRINTING: &str = "common/program/src/log/streams.rs";
 /// Crates of the four programs.
-const PROGRAMS: [&str; 4] = ["common", "coordinator", "proto", "worker"];
+const PROGRAMS: [&str; 5] = ["cli", "common", "coordinator", "proto", "worker"];
 
 /// The folder of the coordinator's state machine, and the file in it that has the transitions between phases.
 const CORE: &str = "coordinator/core/src";
@@ -60,7 +62,15 @@ const CATCH_ALLS: [&str; 8] = [
 /// Blank lines and comments do not count.
 const LONGEST: usize = 600;
 
-const SOURCES: [&str; 6] = ["common", "coordinator", "deploy", "proto", "tests", "worker"];
+const SOURCES: [&str; 7] = [
+    "cli",
+    "common",
+    "coordinator",
+    "deploy",
+    "proto",
+    "tests",
+    "worker",
+];
 
 pub(crate) fn sources() -> Vec<PathBuf> {
     let mut found = Vec::new();

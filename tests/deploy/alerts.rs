@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 use rustix::process::Signal;
 use serde_json::Value;
 use testbed::fake::Fault;

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use m2t_common::libtorch::release;
+use m2t_common::protocol::libtorch::release;
 use tempfile::TempDir;
 
 use crate::deploy;
@@ -101,7 +101,8 @@ fn a_missing_or_other_torch_is_refused_in_a_sentence() {
 /// Messages and pages spell out commands that install torch.
 #[test]
 fn every_command_that_installs_torch_names_its_one_release() {
-    let places = ["README.md", "common", "deploy", "docs", "worker"].map(|place| deploy("..").join(place));
+    let places = ["README.md", "cli", "common", "deploy", "docs", "python", "worker"]
+        .map(|place| deploy("..").join(place));
     let pins = Command::new("grep")
         .args(["-rIoE", "torch==[0-9]+\\.[0-9]+", "--exclude-dir=target"])
         .args(places)

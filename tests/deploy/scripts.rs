@@ -8,8 +8,12 @@ use crate::tools::succeed;
 
 fn scripts() -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for folder in std::fs::read_dir(deploy("")).unwrap().flatten() {
-        let Ok(files) = std::fs::read_dir(folder.path()) else {
+    let folders = std::fs::read_dir(deploy("")).unwrap().flatten();
+    for folder in folders
+        .map(|folder| folder.path())
+        .chain([deploy("../tests/trials")])
+    {
+        let Ok(files) = std::fs::read_dir(folder) else {
             continue;
         };
         found.extend(files.flatten().map(|file| file.path()).filter(|path| {

@@ -1,4 +1,4 @@
-//! Runs `try.sh` of `deploy/systemd` and `deploy/slurm`. Each takes a minute or two.
+//! Runs the scripts of `tests/trials` for systemd and Slurm. Each takes a minute or two.
 
 use std::process::Command;
 
@@ -12,7 +12,7 @@ const SKIPPED: i32 = 77;
 fn make(script: &str) {
     let data = photographs();
     let programs = Binaries::get().path("m2t");
-    let made = Command::new(deploy(script))
+    let made = Command::new(deploy("../tests/trials").join(script))
         .arg(data)
         .env("M2T_BIN", programs.parent().unwrap())
         .output()
@@ -31,10 +31,10 @@ fn make(script: &str) {
 
 #[test]
 fn a_unit_that_is_killed_is_started_again_and_rejoins() {
-    make("systemd/try.sh");
+    make("systemd.sh");
 }
 
 #[test]
 fn a_job_that_is_requeued_resumes_at_its_step() {
-    make("slurm/try.sh");
+    make("slurm.sh");
 }

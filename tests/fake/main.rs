@@ -9,11 +9,11 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::process::{Child, Command};
 
-use m2t_common::machine_protocol::{StateSource, StopRequest};
+use m2t_common::protocol::machine::{StateSource, StopRequest};
+use m2t_common::protocol::report::{DeviceEvent, Rendezvous};
+use m2t_common::protocol::trainer::{FromTrainer, GenerationConfig, Prepare, ToTrainer};
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::report::{DeviceEvent, Rendezvous};
-use m2t_common::trainer_protocol::{FromTrainer, GenerationConfig, Prepare, ToTrainer};
 use m2t_common::{DeviceId, DeviceIndex, Generation, Placement, Recipe, Step};
 use tempfile::TempDir;
 use testbed::fake::{CONTROL_VARIABLE, Control, Fault, State};

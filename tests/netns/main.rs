@@ -11,8 +11,8 @@ mod private_disks;
 mod published;
 mod weather;
 
-use m2t_common::manifest::Manifest;
-use m2t_common::status::{MachineStatus, PhaseName, Status};
+use m2t_common::protocol::manifest::Manifest;
+use m2t_common::protocol::status::{MachineStatus, PhaseName, Status};
 use m2t_common::{Generation, Step};
 use testbed::fake::State;
 use testbed::{Cluster, ClusterSettings, Network};
@@ -53,7 +53,7 @@ fn start(cluster: &mut Cluster, i: usize) {
 }
 
 fn is_held(status: &Status) -> bool {
-    let at = |progress: &m2t_common::status::RunProgress| progress.step == Step(HELD);
+    let at = |progress: &m2t_common::protocol::status::RunProgress| progress.step == Step(HELD);
     status.phase == PhaseName::Training && status.progress.as_ref().is_some_and(at)
 }
 
@@ -120,7 +120,7 @@ fn event_kinds(cluster: &Cluster) -> Vec<String> {
     let text = std::fs::read_to_string(cluster.output().join("events.jsonl")).unwrap();
     text.lines()
         .map(|line| {
-            let event: m2t_common::status::RunEvent = serde_json::from_str(line).unwrap();
+            let event: m2t_common::protocol::status::RunEvent = serde_json::from_str(line).unwrap();
             event.kind
         })
         .collect()

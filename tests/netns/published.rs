@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use m2t_common::status::{PhaseName, Status};
+use m2t_common::protocol::status::{PhaseName, Status};
 use tempfile::TempDir;
 use testbed::fake::{CONTROL_VARIABLE, Control};
 use testbed::{Binaries, Network, PATIENCE, Process, photographs, pretend_data, real_photographs};

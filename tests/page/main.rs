@@ -5,7 +5,7 @@
 mod first_screen;
 
 use m2t_common::Step;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 use rustix::process::{Pid, Signal, kill_process};
 use testbed::{Browser, Cluster, ClusterSettings, S3, StoreFault, chromium};
 

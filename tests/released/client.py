@@ -14,7 +14,7 @@ from safetensors.torch import load_file
 
 # Keeps the clone free of bytecode.
 sys.dont_write_bytecode = True
-sys.path.insert(0, str(Path(__file__).parents[2] / "deploy/release"))
+sys.path.insert(0, str(Path(__file__).parents[2] / "python"))
 import m2t  # noqa: E402
 
 

@@ -7,9 +7,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use m2t_common::Recipe;
+use m2t_common::protocol::status::{PhaseName, Status};
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::status::{PhaseName, Status};
 use tempfile::TempDir;
 
 use super::{BadDisk, Binaries, FakeGpus, Network, PATIENCE, Process, Sharing, Steps};

@@ -9,7 +9,7 @@ mod trainers;
 use std::time::Duration;
 
 use m2t_common::Step;
-use m2t_common::machine_protocol::DatasetInfo;
+use m2t_common::protocol::machine::DatasetInfo;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorEndpoint};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use m2t_common::Step;
-use m2t_common::evaluation::{EncoderKind, EvaluationLine, Method};
+use m2t_common::quality::evaluation::{EvaluationLine, Method};
+use m2t_common::recipe::EncoderKind;
 use rustix::process::Signal;
 use testbed::{Binaries, Cluster, ClusterSettings, Variants};
 

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use m2t_common::journal::JournalState;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
+use m2t_common::records::journal::JournalState;
 use m2t_run_files::journal::{JOURNAL, read_whole};
 use testbed::{Binaries, Process, Variants};
 

@@ -1,7 +1,7 @@
 //! Devices die, leave and join while real trainers run. No committed step is repeated, and the final state
 //! equals that of an undisturbed run to the bit.
 
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 use rustix::process::Signal;
 use testbed::{Cluster, Variants, photographs};
 

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use m2t_common::Step;
-use m2t_common::journal::JournalRecord;
-use m2t_common::status::{PhaseName, Status};
+use m2t_common::protocol::status::{PhaseName, Status};
+use m2t_common::records::journal::JournalRecord;
 use m2t_run_files::journal::{JOURNAL, read_whole};
 use tempfile::TempDir;
 use testbed::{

@@ -28,8 +28,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use m2t_common::machine_protocol::{FromMachine, Probe, ToMachine, Work};
-use m2t_common::report::DeviceEvent;
+use m2t_common::protocol::machine::{FromMachine, Probe, ToMachine, Work};
+use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::{DeviceIndex, GpuName, Timestamp, error_chain};
 use m2t_program::log::set_context;
 use m2t_run_files::checkpoints::CheckpointFolder;

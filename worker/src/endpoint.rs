@@ -19,8 +19,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use m2t_common::access::{RUN_HEADER, Role};
 use m2t_common::counted;
+use m2t_common::protocol::access::{RUN_HEADER, Role};
 use m2t_proto::{TRANSFER_FRAME_BYTES, TRANSFER_WINDOW_BYTES};
 use m2t_system::{address_of_route, local_address_to, means_loopback_here};
 use tokio::io::{AsyncRead, AsyncWrite};

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::bail;
-use m2t_common::gpu::{Capability, GpuInfo};
-use m2t_common::machine_protocol::DeviceInfo;
+use m2t_common::protocol::gpu::{Capability, GpuInfo};
+use m2t_common::protocol::machine::DeviceInfo;
 use m2t_common::{DeviceIndex, GpuName};
 use m2t_trainer_client::{Trainer, TrainerError};
 

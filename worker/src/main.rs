@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 use anyhow::Context;
 use clap::{CommandFactory, Parser};
 use m2t_common::MachineName;
-use m2t_common::machine_protocol::RunOutcome;
+use m2t_common::protocol::machine::RunOutcome;
 use m2t_data::Cache;
 use m2t_program::log::{Audience, LogOptions};
 use m2t_trainer_client::Trainer;

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use m2t_common::gpu::{GpuName, GpuNetwork};
+use m2t_common::protocol::gpu::{GpuName, GpuNetwork};
 use m2t_trainer_client::Trainer;
 use nix::unistd::{Uid, User};
 

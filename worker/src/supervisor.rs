@@ -37,10 +37,10 @@ use std::mem::discriminant;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{
+use m2t_common::protocol::machine::{
     Assignment, FromMachine, Hello, ObjectVersions, RunOutcome, ToMachine, Welcome, Work,
 };
-use m2t_common::timeouts::RunTimeouts;
+use m2t_common::recipe::timeouts::RunTimeouts;
 use m2t_common::{DeviceIndex, Generation, Timestamp};
 
 pub use contract::{

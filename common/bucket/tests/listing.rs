@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use m2t_bucket::{Access, Bucket};
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 
 const PAGE: usize = 3;
 const N_PROXIES: u64 = 40;

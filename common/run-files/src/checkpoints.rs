@@ -14,7 +14,7 @@ use std::time::SystemTime;
 use std::{fs, io};
 
 use m2t_common::Recipe;
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest, STATE_FILE};
+use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, Manifest, STATE_FILE};
 
 use crate::if_found;
 pub use draft::Draft;

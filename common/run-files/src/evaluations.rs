@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use m2t_common::counted;
-use m2t_common::evaluation::{EvaluationLine, Method};
+use m2t_common::quality::evaluation::{EvaluationLine, Method};
 
 use super::Warnings;
 use super::jsonl::JsonlReader;

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use m2t_common::ledger::InitialWeights;
+use m2t_common::records::ledger::InitialWeights;
 use m2t_common::{UsageError, usage};
 use serde::{Deserialize, Serialize};
 

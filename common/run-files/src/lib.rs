@@ -34,7 +34,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use m2t_common::UsageError;
-use m2t_common::ledger::{LEDGER_FILE, RunLedger};
+use m2t_common::records::ledger::{LEDGER_FILE, RunLedger};
 
 pub use clock::StepClock;
 pub use data_location::DataLocation;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use m2t_common::Step;
-use m2t_common::measures::{Measures, is_shown};
+use m2t_common::quality::measures::{Measures, is_shown};
 use serde::Serialize;
 
 use crate::MetricsLine;

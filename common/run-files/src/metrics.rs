@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 
-use m2t_common::measures::Measures;
-use m2t_common::report::LoaderStage;
+use m2t_common::protocol::report::LoaderStage;
+use m2t_common::quality::measures::Measures;
 use serde::{Deserialize, Serialize};
 
 use super::jsonl::JsonlReader;

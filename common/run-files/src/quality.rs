@@ -4,13 +4,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use m2t_common::evaluation::{EvaluationLine, Method, context_clause};
-use m2t_common::manifest::CheckpointName;
-use m2t_common::measures::{Measures, shown};
-use m2t_common::recipe::{EvaluationMode, automatic};
-use m2t_common::verdict::{
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::quality::evaluation::{EvaluationLine, Method, context_clause};
+use m2t_common::quality::measures::{Measures, shown};
+use m2t_common::quality::verdict::{
     self, Approach, Change, Circumstances, Closeness, Comparison, Course, Figure, Stage, Verdict,
 };
+use m2t_common::recipe::{EvaluationMode, automatic};
 use m2t_common::{Recipe, Step};
 
 use crate::checkpoints::CheckpointFolder;

@@ -6,8 +6,8 @@
 use std::io;
 use std::path::Path;
 
-use m2t_common::ledger::{LEDGER_FILE, SAMPLES_FILE};
-use m2t_common::manifest::MANIFEST_FILE;
+use m2t_common::protocol::manifest::MANIFEST_FILE;
+use m2t_common::records::ledger::{LEDGER_FILE, SAMPLES_FILE};
 
 use crate::checkpoints::{CHECKPOINTS, CheckpointFolder, checksum};
 use crate::{EVALUATIONS, EVENTS, METRICS, RECIPE, TRAIN_LOG, if_found};

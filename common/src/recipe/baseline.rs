@@ -1,6 +1,7 @@
 //! The image sizes at which pretrained weights are good. A run trains at such a size, and is compared with them there.
 
-use super::{EncoderStatistics, Recipe, Stem};
+use super::{EncoderStatistics, Recipe};
+use crate::network::Stem;
 
 /// The size for which nearly all published ResNets were made.
 pub const USUAL_PIXELS: u32 = 224;

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::validate::{Checked, Validator};
-use crate::evaluation::EncoderKind;
+use crate::recipe::EncoderKind;
 
 /// The table `[linear]`. The encoder's path is in `run.encoder` instead, because only the digest of the
 /// encoder affects the result.

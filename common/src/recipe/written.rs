@@ -10,12 +10,13 @@ use super::layers::{Layers, leaves};
 use super::resolved::{ResolvedEntry, ResolvedRecipe};
 use super::validate::{Checked, Validator};
 use super::{
-    Arch, Augment, AugmentOn, CpuKernels, Distillation, Dtype, EncoderStatistics, ImageRules, InitialBlocks,
-    Length, LinearHead, Loss, Model, OptimizerKind, Recipe, Reduction, RulesVersion, RunConfig, Stem,
+    Augment, AugmentOn, CpuKernels, Distillation, Dtype, EncoderStatistics, ImageRules, InitialBlocks,
+    Length, LinearHead, Loss, Model, OptimizerKind, Recipe, Reduction, RulesVersion, RunConfig,
     TeacherNormKind, TeacherStatistics, Training, ValueRanges, WarmStart, diagnostics, presets,
 };
-use crate::schedule::LearningRateSchedule;
-use crate::timeouts::RunTimeouts;
+use crate::network::{Arch, Stem};
+use crate::recipe::schedule::LearningRateSchedule;
+use crate::recipe::timeouts::RunTimeouts;
 
 /// Fails with the first key or value that is wrong.
 pub(super) fn read(layers: &Layers, name: &str) -> Result<ResolvedRecipe, RecipeError> {

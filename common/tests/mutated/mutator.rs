@@ -1,7 +1,7 @@
 //! Mutates a text or a message, at random and with values that often cause errors. A mutant is a function of
 //! its number. Tests of other crates include this file.
 
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 
 /// A name, and the valid bytes from which mutants are made.
 pub(crate) type Whole = (String, Vec<u8>);

@@ -6,7 +6,7 @@ use std::fs;
 use std::io::Write;
 use std::path::Path;
 
-use m2t_common::libtorch;
+use m2t_common::protocol::libtorch;
 
 use crate::call::{Trainer, TrainerError};
 

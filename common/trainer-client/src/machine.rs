@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use m2t_common::Recipe;
-use m2t_common::gpu::{GpuInfo, GpuName};
-use m2t_common::torch_info::{self, TorchInfo};
+use m2t_common::protocol::gpu::{GpuInfo, GpuName};
+use m2t_common::protocol::torch_info::{self, TorchInfo};
 use m2t_program::describe::ASK;
 use serde::Deserialize;
 use serde_json::json;

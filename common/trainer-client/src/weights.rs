@@ -4,8 +4,8 @@ use std::io::IsTerminal;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use m2t_common::protocol::sample_features::{SampleFeatures, SampleRequest};
 use m2t_common::recipe::facts::Pretrained;
-use m2t_common::sample_features::{SampleFeatures, SampleRequest};
 use m2t_common::{UsageError, usage};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

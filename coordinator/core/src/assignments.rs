@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::machine_protocol::{Assignment, StopRequest, ToMachine, Work};
+use m2t_common::protocol::machine::{Assignment, StopRequest, ToMachine, Work};
 use m2t_common::{Generation, MachineName, Placement};
 
 use crate::group::LiveGroup;

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use m2t_common::evaluation::EvaluationLine;
-use m2t_common::manifest::CheckpointName;
-use m2t_common::report::CheckpointReport;
-use m2t_common::status::PhaseName;
-use m2t_common::{DeviceId, Generation, Step, verdict};
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::CheckpointReport;
+use m2t_common::protocol::status::PhaseName;
+use m2t_common::quality::evaluation::EvaluationLine;
+use m2t_common::quality::verdict;
+use m2t_common::{DeviceId, Generation, Step};
 
 use crate::DropReason;
 use crate::input::FoundCheckpoint;

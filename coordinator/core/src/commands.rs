@@ -4,10 +4,12 @@
 //! stays paused when its coordinator restarts. A run that is regrouping pauses as soon as its state is saved.
 
 use m2t_common::Timestamp;
-use m2t_common::journal::RosterChange;
-use m2t_common::machine_protocol::RunOutcome;
-use m2t_common::operator_command::{CommandAccepted, CommandRefused, CommandReply, OperatorCommand};
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::machine::RunOutcome;
+use m2t_common::protocol::operator_command::{
+    CommandAccepted, CommandRefused, CommandReply, OperatorCommand,
+};
+use m2t_common::protocol::status::PhaseName;
+use m2t_common::records::journal::RosterChange;
 
 use crate::input::RequestId;
 use crate::phase::{GroupPhase, Phase};

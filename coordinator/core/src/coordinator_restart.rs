@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName, Recipe, Step};
 
 use crate::group::LiveGroup;

@@ -7,9 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::machine_protocol::DatasetInfo;
-use m2t_common::status::PauseCause;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::machine::DatasetInfo;
+use m2t_common::protocol::status::{PauseCause, PhaseName};
 use m2t_common::{DeviceId, MachineName, Step, Timestamp};
 
 use crate::machine::{DataOutage, Machine, MachineState};

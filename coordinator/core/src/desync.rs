@@ -21,7 +21,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::{DeviceId, Generation, Step};
 
 use crate::phase::Phase;

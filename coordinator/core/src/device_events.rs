@@ -1,9 +1,9 @@
 //! Events from devices. They count for the current generation and, during a regroup, for the
 //! one that just ended.
 
+use m2t_common::protocol::report::{DeviceEvent, Rendezvous};
+use m2t_common::protocol::status::{PauseCause, PhaseName};
 use m2t_common::recipe::OnNotFinite;
-use m2t_common::report::{DeviceEvent, Rendezvous};
-use m2t_common::status::{PauseCause, PhaseName};
 use m2t_common::{DeviceId, Generation, Step};
 
 use crate::evaluations::EvaluationProgress;

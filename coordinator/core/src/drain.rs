@@ -1,8 +1,8 @@
 //! Drains, and the ways in which a run ends. In a drain all devices stop after the same step, with a
 //! checkpoint or with their state in memory.
 
-use m2t_common::journal::RosterChange;
-use m2t_common::machine_protocol::{RunOutcome, StopRequest, ToMachine};
+use m2t_common::protocol::machine::{RunOutcome, StopRequest, ToMachine};
+use m2t_common::records::journal::RosterChange;
 use m2t_common::{DeviceId, MachineName, Step};
 
 use crate::group::MemberStage;

@@ -1,12 +1,12 @@
 //! Everything the core asks the shell to do.
 
-use m2t_common::evaluation::EvaluationLine;
-use m2t_common::ledger::{InitialWeights, SampleLine};
-use m2t_common::machine_protocol::{RunOutcome, ToMachine};
-use m2t_common::manifest::CheckpointName;
-use m2t_common::operator_command::CommandReply;
-use m2t_common::report::{CheckpointReport, LoaderStage, StepReport};
-use m2t_common::schedule::Rates;
+use m2t_common::protocol::machine::{RunOutcome, ToMachine};
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::operator_command::CommandReply;
+use m2t_common::protocol::report::{CheckpointReport, LoaderStage, StepReport};
+use m2t_common::quality::evaluation::EvaluationLine;
+use m2t_common::recipe::schedule::Rates;
+use m2t_common::records::ledger::{InitialWeights, SampleLine};
 use m2t_common::{Generation, Step, Timestamp};
 
 use crate::JournalRecord;

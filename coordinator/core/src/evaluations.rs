@@ -3,10 +3,11 @@
 //! An evaluation is not part of a step. After a regroup at its step it may run twice, but it counts once. No
 //! step is committed meanwhile, so its completed rounds show that the group does not hang.
 
-use m2t_common::evaluation::{EncoderKind, Evaluation, EvaluationLine, Method};
-use m2t_common::measures::{self, Measures};
-use m2t_common::report::{StepReport, TeacherPass};
-use m2t_common::verdict::{self, Circumstances, Closeness, Comparison, Outset, Stage, Verdict};
+use m2t_common::protocol::report::{StepReport, TeacherPass};
+use m2t_common::quality::evaluation::{Evaluation, EvaluationLine, Method};
+use m2t_common::quality::measures::{self, Measures};
+use m2t_common::quality::verdict::{self, Circumstances, Closeness, Comparison, Outset, Stage, Verdict};
+use m2t_common::recipe::EncoderKind;
 use m2t_common::{Recipe, Step};
 
 use crate::output::Output;

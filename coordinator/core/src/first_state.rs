@@ -10,9 +10,9 @@
 //! | was extended | ends, also with a checkpoint from before: those steps had another schedule |
 
 use m2t_common::Step;
-use m2t_common::ledger::InitialWeights;
-use m2t_common::manifest::CheckpointName;
-use m2t_common::report::CheckpointReport;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::CheckpointReport;
+use m2t_common::records::ledger::InitialWeights;
 
 use crate::{Core, Effect, JournalRecord, Notice, RunFailure};
 

@@ -1,6 +1,6 @@
 //! Gathers devices and forms generations.
 
-use m2t_common::machine_protocol::StateSource;
+use m2t_common::protocol::machine::StateSource;
 use m2t_common::{DeviceId, Generation, Placement, Step};
 
 use crate::group::LiveGroup;

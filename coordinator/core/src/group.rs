@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::journal::JournalState;
-use m2t_common::machine_protocol::{GroupSpec, StateSource, StopRequest};
-use m2t_common::manifest::CheckpointName;
-use m2t_common::report::{LoaderStage, Rendezvous, StepReport};
+use m2t_common::protocol::machine::{GroupSpec, StateSource, StopRequest};
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::{LoaderStage, Rendezvous, StepReport};
+use m2t_common::records::journal::JournalState;
 use m2t_common::{DeviceId, Generation, MachineName, Placement, Step};
 
 use crate::machine::devices_of;

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use m2t_common::MachineName;
-use m2t_common::gpu::GpuNetwork;
-use m2t_common::machine_protocol::{DatasetInfo, FromMachine, Hello, ToMachine, Welcome};
+use m2t_common::protocol::gpu::GpuNetwork;
+use m2t_common::protocol::machine::{DatasetInfo, FromMachine, Hello, ToMachine, Welcome};
 
 use crate::input::StreamId;
 use crate::machine::{Connection, Machine};

@@ -1,13 +1,13 @@
 //! Events that the shell passes to the core.
 
 use m2t_common::Step;
-use m2t_common::evaluation::EvaluationLine;
-use m2t_common::ledger::InitialWeights;
-use m2t_common::machine_protocol::FromMachine;
-use m2t_common::manifest::CheckpointName;
-use m2t_common::measures::Measures;
-use m2t_common::operator_command::OperatorCommand;
-use m2t_common::report::CheckpointReport;
+use m2t_common::protocol::machine::FromMachine;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::operator_command::OperatorCommand;
+use m2t_common::protocol::report::CheckpointReport;
+use m2t_common::quality::evaluation::EvaluationLine;
+use m2t_common::quality::measures::Measures;
+use m2t_common::records::ledger::InitialWeights;
 
 /// A stream from a daemon. The shell never reuses a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,7 +3,7 @@
 use std::ops::Deref;
 
 use m2t_common::Step;
-use m2t_common::journal::{JournalRecord, JournalState};
+use m2t_common::records::journal::{JournalRecord, JournalState};
 
 use crate::Effect;
 use crate::durability::Durability;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::pace::StepTimes;
-use m2t_common::report::StepReport;
+use m2t_common::protocol::pace::StepTimes;
+use m2t_common::protocol::report::StepReport;
 use m2t_common::{DeviceId, Step};
 
 use crate::group::LiveGroup;

@@ -106,14 +106,14 @@ mod writers;
 
 use std::time::Duration;
 
-use m2t_common::ledger::RunLedger;
-use m2t_common::machine_protocol::{RunOutcome, ToMachine};
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::machine::{RunOutcome, ToMachine};
+use m2t_common::protocol::status::PhaseName;
+use m2t_common::records::ledger::RunLedger;
 use m2t_common::{Step, Timestamp};
 
 pub use effect::{CommittedStep, Effect};
 pub use input::{Backlog, DiskState, FoundCheckpoint, Input, RequestId, StreamId};
-pub use m2t_common::journal::{DropReason, JournalRecord};
+pub use m2t_common::records::journal::{DropReason, JournalRecord};
 pub use notice::{Notice, Severity};
 pub use reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LossCause, RunFailure};
 pub use regroup_timing::RegroupTiming;

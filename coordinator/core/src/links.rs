@@ -15,7 +15,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{Peer, Probe, ToMachine};
+use m2t_common::protocol::machine::{Peer, Probe, ToMachine};
 use m2t_common::{Backoff, MachineName, Timestamp};
 
 use crate::machine::Machine;

@@ -12,8 +12,8 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::machine_protocol::StateSource;
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::machine::StateSource;
+use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::{DeviceId, Generation};
 
 use crate::Core;

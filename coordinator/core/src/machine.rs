@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use m2t_common::machine_protocol::{DatasetInfo, Hello, ObjectVersions};
+use m2t_common::protocol::machine::{DatasetInfo, Hello, ObjectVersions};
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName, Step, Timestamp};
 
 use crate::input::StreamId;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use m2t_common::machine_protocol::Hello;
+use m2t_common::protocol::machine::Hello;
 use m2t_common::{DeviceId, Generation, MachineName, Timestamp};
 
 use crate::input::StreamId;

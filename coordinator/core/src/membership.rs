@@ -4,9 +4,9 @@
 //! A machine whose stream ends has until the heartbeat timeout to reconnect, because its trainers continue
 //! without the coordinator.
 
-use m2t_common::journal::RosterChange;
-use m2t_common::machine_protocol::{RunOutcome, ToMachine};
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::machine::{RunOutcome, ToMachine};
+use m2t_common::protocol::status::PhaseName;
+use m2t_common::records::journal::RosterChange;
 use m2t_common::{DeviceId, MachineName};
 
 use crate::input::StreamId;

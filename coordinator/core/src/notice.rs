@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use m2t_common::evaluation::{Evaluation, context_clause};
-use m2t_common::journal::Ruling;
-use m2t_common::machine_protocol::{RunOutcome, StateSource};
-use m2t_common::manifest::CheckpointName;
-use m2t_common::operator_command::OperatorCommand;
-use m2t_common::pace::StepTimes;
-use m2t_common::report::{CheckpointCost, ReplacedFile};
-use m2t_common::verdict::{Outset, Verdict};
+use m2t_common::protocol::machine::{RunOutcome, StateSource};
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::operator_command::OperatorCommand;
+use m2t_common::protocol::pace::StepTimes;
+use m2t_common::protocol::report::{CheckpointCost, ReplacedFile};
+use m2t_common::quality::evaluation::{Evaluation, context_clause};
+use m2t_common::quality::verdict::{Outset, Verdict};
+use m2t_common::records::journal::Ruling;
 use m2t_common::{DeviceId, Generation, MachineName, Step, counted, some_of};
 
 use crate::reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LossCause, RunFailure, list, start_of};

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use m2t_common::Timestamp;
-use m2t_common::machine_protocol::ToMachine;
-use m2t_common::status::{RunEvent, least_missed};
+use m2t_common::protocol::machine::ToMachine;
+use m2t_common::protocol::status::{RunEvent, least_missed};
 
 use crate::{Effect, Notice, StreamId};
 

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use m2t_common::DeviceId;
-use m2t_common::pace::StepTimes;
+use m2t_common::protocol::pace::StepTimes;
 
 use crate::Notice;
 

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{RunOutcome, StopRequest};
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::machine::{RunOutcome, StopRequest};
+use m2t_common::protocol::status::PhaseName;
 use m2t_common::{DeviceId, Generation, MachineName, Step, Timestamp};
 
 use crate::group::{LiveGroup, MemberStage};

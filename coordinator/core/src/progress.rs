@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use m2t_common::protocol::report::StepReport;
 use m2t_common::recipe::TrainingPlan;
-use m2t_common::report::StepReport;
 use m2t_common::{Generation, Step, Timestamp};
 
 use crate::effect::CommittedStep;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{Peer, RunOutcome, StateSource};
+use m2t_common::protocol::machine::{Peer, RunOutcome, StateSource};
 use m2t_common::{DeviceId, Generation, MachineName, Step, some_of};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

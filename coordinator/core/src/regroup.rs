@@ -17,9 +17,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use m2t_common::machine_protocol::StateSource;
+use m2t_common::protocol::machine::StateSource;
+use m2t_common::protocol::status::PhaseName;
 use m2t_common::recipe::TeacherStatistics;
-use m2t_common::status::PhaseName;
 use m2t_common::{Backoff, DeviceId, Generation, MachineName, Step, Timestamp};
 
 use crate::connect_failures::ConnectFailures;

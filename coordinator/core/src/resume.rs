@@ -1,6 +1,6 @@
 //! Which recipes continue a run.
 
-use m2t_common::journal::JournalState;
+use m2t_common::records::journal::JournalState;
 use m2t_common::{Recipe, Step};
 
 use crate::JournalRecord;

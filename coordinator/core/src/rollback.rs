@@ -10,11 +10,11 @@
 //! continue from has been read and found whole.
 
 use m2t_common::Step;
-use m2t_common::evaluation::EvaluationLine;
-use m2t_common::manifest::CheckpointName;
-use m2t_common::operator_command::{CommandAccepted, CommandRefused};
-use m2t_common::report::CheckpointReport;
-use m2t_common::status::PauseCause;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::operator_command::{CommandAccepted, CommandRefused};
+use m2t_common::protocol::report::CheckpointReport;
+use m2t_common::protocol::status::PauseCause;
+use m2t_common::quality::evaluation::EvaluationLine;
 
 use crate::phase::Phase;
 use crate::{Core, Effect, JournalRecord, Notice};

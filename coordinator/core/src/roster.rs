@@ -8,8 +8,8 @@
 //!     └─────────────────────────────────── dismissed ─────────────────────────────────────┘
 //! ```
 
-use m2t_common::journal::RosterChange;
-use m2t_common::status::LostMachine;
+use m2t_common::protocol::status::LostMachine;
+use m2t_common::records::journal::RosterChange;
 use m2t_common::{MachineName, Timestamp};
 
 use crate::machine::Machine;

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::ledger::SampleLine;
+use m2t_common::protocol::report::RankSamples;
 use m2t_common::recipe::LedgerDetail;
-use m2t_common::report::RankSamples;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
+use m2t_common::records::ledger::SampleLine;
 use m2t_common::{Rank, Recipe, Step};
 
 use crate::Effect;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use m2t_common::Recipe;
-use m2t_common::timeouts::RunTimeouts;
+use m2t_common::recipe::timeouts::RunTimeouts;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct CoreSettings {

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use m2t_common::machine_protocol::StateSource;
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::machine::StateSource;
+use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::{Generation, MachineName, Step};
 
 use crate::Core;

@@ -3,9 +3,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use m2t_common::machine_protocol::DeviceInfo;
+use m2t_common::protocol::machine::DeviceInfo;
+use m2t_common::protocol::status::{
+    DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunProgress, Status,
+};
 use m2t_common::recipe::TrainingPlan;
-use m2t_common::status::{DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunProgress, Status};
 use m2t_common::{DeviceId, Rank, counted};
 
 use crate::Core;

@@ -1,9 +1,8 @@
 //! Committed steps. A step is committed once every device of the generation has reported it, and its
 //! metrics are written once.
 
-use m2t_common::Recipe;
-use m2t_common::report::{ReplacedFile, StepReport};
-use m2t_common::{DeviceId, Step};
+use m2t_common::protocol::report::{ReplacedFile, StepReport};
+use m2t_common::{DeviceId, Recipe, Step};
 
 use crate::evaluations::Evaluations;
 use crate::group::{LiveGroup, MemberStage};

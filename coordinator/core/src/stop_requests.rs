@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use m2t_common::Timestamp;
-use m2t_common::machine_protocol::RunOutcome;
+use m2t_common::protocol::machine::RunOutcome;
 
 use crate::machine::MachineState;
 use crate::{Core, Effect, Notice};

@@ -28,13 +28,13 @@ mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use m2t_common::machine_protocol::{
+use m2t_common::protocol::machine::{
     DatasetInfo, DeviceInfo, FromMachine, Hello, StateSource, StopRequest, ToMachine, Work,
 };
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::{CheckpointCost, CheckpointReport, DeviceEvent, Rendezvous, StepReport};
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::report::{CheckpointCost, CheckpointReport, DeviceEvent, Rendezvous, StepReport};
 use m2t_common::{DeviceId, DeviceIndex, Generation, Placement, Recipe, Step, Timestamp};
 use std::time::Duration;
 

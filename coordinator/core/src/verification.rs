@@ -1,4 +1,4 @@
-//! Rulings on what the devices find when they compare themselves (see `m2t_common::verification`).
+//! Rulings on what the devices find when they compare themselves (see `m2t_common::protocol::verification`).
 //!
 //! | they differ in | ruling |
 //! | --- | --- |
@@ -10,13 +10,13 @@
 
 use std::collections::BTreeSet;
 
-use m2t_common::journal::{FaultyDevice, Ruling, RulingKind};
-use m2t_common::machine_protocol::StateSource;
-use m2t_common::recipe::TeacherStatistics;
-use m2t_common::status::VerificationStatus;
-use m2t_common::verification::{
+use m2t_common::protocol::machine::StateSource;
+use m2t_common::protocol::status::VerificationStatus;
+use m2t_common::protocol::verification::{
     ArithmeticDifference, InputCause, InputDifference, Mismatch, MismatchReport, PassedCheck,
 };
+use m2t_common::recipe::TeacherStatistics;
+use m2t_common::records::journal::{FaultyDevice, Ruling, RulingKind};
 use m2t_common::{DeviceId, Generation, MachineName, Step, some_of};
 
 use crate::{Core, EndCause, JoinRefusal, JournalRecord, Notice};

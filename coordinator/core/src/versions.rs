@@ -5,7 +5,7 @@
 //! Machines may read copies in different buckets, so each set is bound by itself. Once no machine has the earlier
 //! versions, they may still change before the first generation, or together with the data set.
 
-use m2t_common::machine_protocol::{DatasetInfo, ObjectVersions};
+use m2t_common::protocol::machine::{DatasetInfo, ObjectVersions};
 use m2t_common::{Generation, MachineName};
 
 use crate::machine::MachineState;

@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{StateSource, StopRequest};
+use m2t_common::protocol::machine::{StateSource, StopRequest};
 use m2t_common::{DeviceId, Generation, MachineName, Placement};
 
 use crate::group::MemberStage;

@@ -1,11 +1,11 @@
 //! Damaged checkpoints are detected, named and set aside.
 
 use m2t_common::Step;
-use m2t_common::manifest::FileEntry;
+use m2t_common::protocol::manifest::FileEntry;
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
 
-use m2t_common::manifest::{FORMAT, STATE_FILE};
+use m2t_common::protocol::manifest::{FORMAT, STATE_FILE};
 use std::fs;
 use std::path::PathBuf;
 

@@ -1,8 +1,8 @@
 //! Metrics by which alerts tell a fault from what a healthy run does too, such as ending, pausing or growing.
 
 use m2t_common::Timestamp;
-use m2t_common::access::Role;
-use m2t_common::status::{DeviceStatus, PauseCause, Status};
+use m2t_common::protocol::access::Role;
+use m2t_common::protocol::status::{DeviceStatus, PauseCause, Status};
 
 use super::text::MetricsText;
 use crate::run_history::RunHistory;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use m2t_common::measures::Measures;
-use m2t_common::report::CheckpointReport;
-use m2t_common::status::DeviceStatus;
-use m2t_common::verdict::{Verdict, VerdictKind};
+use m2t_common::protocol::report::CheckpointReport;
+use m2t_common::protocol::status::DeviceStatus;
+use m2t_common::quality::measures::Measures;
+use m2t_common::quality::verdict::{Verdict, VerdictKind};
 use m2t_common::{DeviceIndex, Generation, Rank, Step, Timestamp};
 use m2t_coordinator_core::{DiskState, Effect, JournalRecord, Notice, RegroupTiming};
 

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Seek};
 
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest, STATE_FILE};
+use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, Manifest, STATE_FILE};
 use m2t_run_files::checkpoints::CheckpointFolder;
 
 /// A manifest with its very bytes, which the seal covers.

@@ -14,11 +14,11 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use anyhow::Context;
-use m2t_common::journal::JournalState;
-use m2t_common::ledger::{LEDGER_FILE, RunLedger, SAMPLES_FILE};
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE};
+use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE};
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::recipe::{Distillation, automatic};
+use m2t_common::records::journal::JournalState;
+use m2t_common::records::ledger::{LEDGER_FILE, RunLedger, SAMPLES_FILE};
 use m2t_common::{Generation, Recipe, Step};
 use m2t_coordinator_core::check_extension;
 use m2t_run_files::seal::{SEAL, Seal};

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 
 use m2t_bucket::BucketError;
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
+use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
 use m2t_common::usage;
 use m2t_coordinator_core::JournalRecord;
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use m2t_bucket::ETag;
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::refuse;
 use m2t_run_files::checkpoints::CHECKPOINTS;
 use serde::{Deserialize, Serialize};

@@ -16,7 +16,7 @@ mod relation;
 mod repair;
 mod replace;
 
-use m2t_common::journal::JournalState;
+use m2t_common::records::journal::JournalState;
 use m2t_common::refuse;
 
 use super::copy::MirrorCopy;

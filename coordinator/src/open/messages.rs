@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use m2t_common::access::Role;
+use m2t_common::protocol::access::Role;
 use m2t_common::recipe::{automatic, presets};
 use m2t_program::log::{BRIEF, TERMINAL_ENV_VAR};
 

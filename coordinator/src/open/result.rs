@@ -1,8 +1,8 @@
 //! Compares the checkpoints of a run that is opened with its journal, so that it neither ends with nor continues from
 //! a state that it did not compute.
 
-use m2t_common::journal::JournalState;
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::records::journal::JournalState;
 use m2t_common::{Recipe, UsageError, refuse};
 use m2t_coordinator_core::{DiskState, JournalRecord, ResumeError, extend};
 use m2t_run_files::checkpoints::VerifyDepth;

@@ -1,10 +1,10 @@
 //! Opens runs whose journals tell how the last coordinator ended.
 
 use clap::Parser;
-use m2t_common::coordinator_file::COORDINATOR_FILE;
-use m2t_common::ledger::{LEDGER_FILE, Ledger, RunLedger};
-use m2t_common::machine_protocol::{DatasetInfo, StateSource};
-use m2t_common::manifest::{FORMAT, Manifest, STATE_FILE};
+use m2t_common::protocol::machine::{DatasetInfo, StateSource};
+use m2t_common::protocol::manifest::{FORMAT, Manifest, STATE_FILE};
+use m2t_common::records::coordinator_file::COORDINATOR_FILE;
+use m2t_common::records::ledger::{LEDGER_FILE, Ledger, RunLedger};
 use m2t_common::{Generation, Placement};
 use m2t_run_files::checkpoints::CheckpointFolder;
 use serde_json::json;
@@ -105,7 +105,7 @@ fn write_checkpoint(output: &Path, step: Step) {
         recipe_digest: recipe.digest(),
         recipe: recipe.clone(),
         state_digest: "d".to_owned(),
-        files: vec![m2t_common::manifest::FileEntry {
+        files: vec![m2t_common::protocol::manifest::FileEntry {
             name: STATE_FILE.to_owned(),
             size: 0,
             blake3: blake3::hash(&[]).to_hex().to_string(),

@@ -8,8 +8,8 @@ use std::path::Path;
 
 use anyhow::Context;
 use m2t_common::Step;
-use m2t_common::ledger::{SAMPLES_FILE, SampleLine};
 use m2t_common::recipe::LedgerDetail;
+use m2t_common::records::ledger::{SAMPLES_FILE, SampleLine};
 
 use super::append_file::AppendFile;
 use super::metrics::step_of;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use m2t_common::Generation;
-use m2t_common::manifest::CheckpointName;
-use m2t_common::report::StepReport;
-use m2t_common::schedule::Rates;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::StepReport;
+use m2t_common::recipe::schedule::Rates;
 use m2t_run_files::checkpoints::CheckpointFolder;
 
 use super::*;

@@ -5,9 +5,9 @@ use std::io::{BufRead, BufReader};
 
 use anyhow::{Context, ensure};
 use m2t_common::Step;
-use m2t_common::evaluation::EvaluationLine;
-use m2t_common::manifest::{MANIFEST_FILE, STATE_FILE};
-use m2t_common::report::CheckpointReport;
+use m2t_common::protocol::manifest::{MANIFEST_FILE, STATE_FILE};
+use m2t_common::protocol::report::CheckpointReport;
+use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
 use m2t_run_files::{METRICS, UNDONE};
 

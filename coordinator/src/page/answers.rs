@@ -6,8 +6,8 @@ use axum::extract::rejection::JsonRejection;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use m2t_common::Step;
-use m2t_common::access::PORT_HEADER;
-use m2t_common::operator_command::{CommandReply, OperatorCommand};
+use m2t_common::protocol::access::PORT_HEADER;
+use m2t_common::protocol::operator_command::{CommandReply, OperatorCommand};
 use serde_json::json;
 
 use super::{Answer, App, refuse};

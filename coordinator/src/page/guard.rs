@@ -14,7 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
-use m2t_common::access::{AccessDenied, Permission, Role};
+use m2t_common::protocol::access::{AccessDenied, Permission, Role};
 
 use super::{Refusal, refuse, session};
 use crate::security::{Security, random};

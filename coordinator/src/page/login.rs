@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::rejection::JsonRejection;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse;
-use m2t_common::access::{AccessDenied, Permission, Role};
+use m2t_common::protocol::access::{AccessDenied, Permission, Role};
 use serde::{Deserialize, Serialize};
 
 use super::{Answer, App, refuse, session};

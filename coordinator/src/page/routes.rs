@@ -8,7 +8,7 @@ use axum::http::{HeaderName, StatusCode, header};
 use axum::middleware::{map_request_with_state, map_response};
 use axum::response::Response;
 use axum::routing::{get, post};
-use m2t_common::access::Permission;
+use m2t_common::protocol::access::Permission;
 
 use super::{Answer, App, AppState, answers, assets, login, refuse, scrapes, stream};
 

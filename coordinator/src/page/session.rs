@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use axum::http::{HeaderMap, header};
-use m2t_common::access::{Role, Token};
+use m2t_common::protocol::access::{Role, Token};
 
 use crate::security::Security;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use m2t_common::Step;
-use m2t_common::journal::RulingKind;
+use m2t_common::records::journal::RulingKind;
 use m2t_coordinator_core::{Notice, Severity};
 
 /// Upper bounds of the histogram of regroup durations, in seconds.

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
-use m2t_common::evaluation::EvaluationLine;
+use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_run_files::EVALUATIONS;
 
 /// Only the end of a longer file is read.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use m2t_common::Step;
-use m2t_common::status::MirrorStatus;
+use m2t_common::protocol::status::MirrorStatus;
 
 /// Lag above which the log warns, and the interval between two warnings.
 const LONG_LAG: Duration = Duration::from_secs(60);

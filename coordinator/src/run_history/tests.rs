@@ -1,6 +1,6 @@
 //! Backfill from the output folder, and the checkpoints of the history.
 
-use m2t_common::report::CheckpointCost;
+use m2t_common::protocol::report::CheckpointCost;
 
 use super::*;
 
@@ -85,7 +85,7 @@ fn a_checkpoint_of_before_this_start_is_as_old_as_its_manifest() {
     let name = CheckpointName::new(Step(8));
     let path = folder.path().join("checkpoints").join(name.as_str());
     std::fs::create_dir_all(&path).unwrap();
-    let manifest = std::fs::File::create(path.join(m2t_common::manifest::MANIFEST_FILE)).unwrap();
+    let manifest = std::fs::File::create(path.join(m2t_common::protocol::manifest::MANIFEST_FILE)).unwrap();
     let written = UNIX_EPOCH + std::time::Duration::from_millis(1_700_000_000_250);
     manifest.set_modified(written).unwrap();
     let report = CheckpointReport {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use m2t_common::access::{Role, TokenId};
+use m2t_common::protocol::access::{Role, TokenId};
 use m2t_common::usage;
 
 use super::{SecurityFolder, TokenStore, now, random};

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use m2t_common::access::Role;
+use m2t_common::protocol::access::Role;
 use m2t_common::usage;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{WebPkiClientVerifier, danger::ClientCertVerifier};

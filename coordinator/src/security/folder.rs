@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use m2t_common::access::{Role, Token};
+use m2t_common::protocol::access::{Role, Token};
 use m2t_common::{UsageError, usage};
 use m2t_run_files::if_found;
 use m2t_system::{Privacy, make_private_folder, privacy};

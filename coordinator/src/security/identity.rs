@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
-use m2t_common::access::{CERTIFICATE_LIFETIME, CERTIFICATE_NAME, Fingerprint};
+use m2t_common::protocol::access::{CERTIFICATE_LIFETIME, CERTIFICATE_NAME, Fingerprint};
 use m2t_common::usage;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,

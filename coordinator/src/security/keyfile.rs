@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-use m2t_common::access::Keys;
+use m2t_common::protocol::access::Keys;
 use m2t_common::{UsageError, usage};
 
 use super::folder::{self, SecurityFolder};

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, SystemTime};
 
-use m2t_common::access::{Role, Token, TokenId};
+use m2t_common::protocol::access::{Role, Token, TokenId};
 
 use super::folder::SecurityFolder;
 use super::identity::ServerIdentity;

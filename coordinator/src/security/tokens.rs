@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use m2t_common::Timestamp;
-use m2t_common::access::{Fingerprint, Role, Token, TokenId, keyring_file, keyring_folder};
+use m2t_common::protocol::access::{Fingerprint, Role, Token, TokenId, keyring_file, keyring_folder};
 
 use super::folder::{self, SecurityFolder};
 use super::keyfile::KeyFile;

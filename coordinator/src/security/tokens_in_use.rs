@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use m2t_common::Timestamp;
-use m2t_common::access::{AccessDenied, Grant, REMINDER_INTERVAL, Role, TokenId};
+use m2t_common::protocol::access::{AccessDenied, Grant, REMINDER_INTERVAL, Role, TokenId};
 
 use crate::lock;
 

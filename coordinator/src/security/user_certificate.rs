@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use m2t_common::access::Fingerprint;
+use m2t_common::protocol::access::Fingerprint;
 use m2t_common::{UsageError, usage};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;

@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use m2t_common::manifest::{CheckpointName, Manifest};
+use m2t_common::protocol::manifest::{CheckpointName, Manifest};
 use m2t_common::{Generation, Recipe, Step};
 use m2t_proto::WireError;
 use m2t_proto::wire::CheckpointPiece;

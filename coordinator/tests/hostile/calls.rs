@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use m2t_common::Step;
-use m2t_common::machine_protocol::FromMachine;
-use m2t_common::random::RandomStream;
+use m2t_common::protocol::machine::FromMachine;
+use m2t_common::recipe::random::RandomStream;
 use m2t_proto::wire;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

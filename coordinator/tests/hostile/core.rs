@@ -3,12 +3,12 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{DatasetInfo, DeviceInfo, FromMachine, Hello};
-use m2t_common::operator_command::OperatorCommand;
-use m2t_common::random::RandomStream;
+use m2t_common::protocol::machine::{DatasetInfo, DeviceInfo, FromMachine, Hello};
+use m2t_common::protocol::operator_command::OperatorCommand;
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::report::DeviceEvent;
 use m2t_common::{DeviceIndex, Generation, Step, Timestamp};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, Effect, Input, RequestId, StreamId};
 use m2t_proto::wire;
@@ -135,7 +135,7 @@ impl Run {
             1,
             1,
             DeviceEvent::Rendezvous {
-                rendezvous: m2t_common::report::Rendezvous(vec![1]),
+                rendezvous: m2t_common::protocol::report::Rendezvous(vec![1]),
             },
         );
         for stream in [1, 2] {

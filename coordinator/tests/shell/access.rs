@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use clap::Parser;
 use hyper_util::rt::TokioIo;
-use m2t_common::access::{ChannelBinding, Credential, Token};
-use m2t_common::status::Status;
+use m2t_common::protocol::access::{ChannelBinding, Credential, Token};
+use m2t_common::protocol::status::Status;
 use m2t_coordinator::{Args, Listeners, open, serve};
 use m2t_proto::wire;
 use m2t_proto::wire::control_client::ControlClient;
@@ -478,7 +478,7 @@ fn flags_that_belong_together_are_asked_for_together() {
 mod authority {
     use std::path::Path;
 
-    use m2t_common::access::Fingerprint;
+    use m2t_common::protocol::access::Fingerprint;
     use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
     use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 

@@ -14,12 +14,12 @@ mod transfers;
 use std::fs;
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{
+use m2t_common::protocol::machine::{
     DatasetInfo, FromMachine, RunOutcome, StateSource, StopRequest, ToMachine,
 };
-use m2t_common::manifest::{CheckpointName, STATE_FILE};
-use m2t_common::report::DeviceEvent;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::manifest::{CheckpointName, STATE_FILE};
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::status::PhaseName;
 use m2t_common::{Generation, Step, UsageError};
 use m2t_coordinator::open;
 use m2t_proto::wire;

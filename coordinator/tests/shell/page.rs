@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use m2t_common::status::{PhaseName, Status};
+use m2t_common::protocol::status::{PhaseName, Status};
 use m2t_common::{Generation, Step};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};

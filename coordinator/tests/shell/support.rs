@@ -7,12 +7,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Parser;
-use m2t_common::machine_protocol::{
+use m2t_common::protocol::machine::{
     DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, RunOutcome, ToMachine, Welcome, Work,
 };
-use m2t_common::manifest::{CheckpointName, FORMAT, FileEntry, MANIFEST_FILE, Manifest, STATE_FILE};
-use m2t_common::report::{CheckpointCost, CheckpointReport, DeviceEvent, Rendezvous, StepReport};
-use m2t_common::status::Status;
+use m2t_common::protocol::manifest::{
+    CheckpointName, FORMAT, FileEntry, MANIFEST_FILE, Manifest, STATE_FILE,
+};
+use m2t_common::protocol::report::{CheckpointCost, CheckpointReport, DeviceEvent, Rendezvous, StepReport};
+use m2t_common::protocol::status::Status;
 use m2t_common::{DeviceIndex, Generation, Step};
 use m2t_coordinator::{Args, Listeners, open, serve};
 use m2t_proto::wire;
@@ -58,7 +60,8 @@ pub(crate) async fn start(output: &Path) -> Running {
     let page = listeners.page.as_ref().unwrap().local_addr().unwrap();
     let greeting = opened.announce(&args, &listeners).unwrap();
     // Scripts use the folder as soon as they have read the greeting.
-    let announced = fs::read_to_string(output.join(m2t_common::coordinator_file::COORDINATOR_FILE)).unwrap();
+    let announced =
+        fs::read_to_string(output.join(m2t_common::records::coordinator_file::COORDINATOR_FILE)).unwrap();
     assert!(announced.contains(&address.to_string()), "{announced}");
     assert!(
         greeting.ends_with(&format!("page at http://{page}/\nlistening on {address}")),

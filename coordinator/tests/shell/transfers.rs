@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use m2t_common::manifest::{FORMAT, FileEntry, Manifest, STATE_FILE};
+use m2t_common::protocol::manifest::{FORMAT, FileEntry, Manifest, STATE_FILE};
 use m2t_common::{Generation, Step};
 use m2t_proto::wire::checkpoints_client::CheckpointsClient;
 use m2t_proto::wire::fetch_request::Checkpoint;

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use m2t_common::manifest::CheckpointName;
-use m2t_common::sampler::Sample;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::recipe::sampler::Sample;
 use m2t_common::{DeviceIndex, Generation, MachineName, Rank, Recipe, Step, Timestamp};
 
 use super::value;

@@ -1,6 +1,6 @@
-//! Converts `machine.proto` to and from `m2t_common::machine_protocol`.
+//! Converts `machine.proto` to and from `m2t_common::protocol::machine`.
 
-use m2t_common::machine_protocol::{
+use m2t_common::protocol::machine::{
     Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, ObjectVersions, Peer, Probe,
     RunOutcome, StopRequest, ToMachine, Welcome, Work,
 };

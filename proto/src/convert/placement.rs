@@ -1,6 +1,6 @@
 //! Converts devices, placements, and where a group gets its state from.
 
-use m2t_common::machine_protocol::StateSource;
+use m2t_common::protocol::machine::StateSource;
 use m2t_common::{DeviceId, DeviceIndex, DevicePlacement, Placement};
 
 use super::{Field, message, name, value, wrapper};

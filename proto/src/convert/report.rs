@@ -4,24 +4,23 @@ use std::ops::Range;
 use std::time::Duration;
 
 use m2t_common::Step;
-use m2t_common::evaluation::{
-    AccuracyContext, EncoderKind, Evaluation, EvaluationLine, KnnSettings, Method, Outcomes,
-};
-use m2t_common::gpu::GpuNetwork;
-use m2t_common::manifest::CheckpointName;
-use m2t_common::pace::StepTimes;
-use m2t_common::report::{
+use m2t_common::protocol::gpu::GpuNetwork;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::pace::StepTimes;
+use m2t_common::protocol::report::{
     CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, LossScaling, RankSamples, Rendezvous,
     ReplacedFile, StepReport, TeacherPass,
 };
-use m2t_common::status::{
+use m2t_common::protocol::status::{
     DeviceStatus, LostMachine, MachineActivity, MachineStatus, MirrorStatus, PauseCause, PhaseName, RunEvent,
     RunProgress, Status, VerificationStatus,
 };
-use m2t_common::verdict::{Approach, Change, Closeness, Comparison, Figure, Verdict, VerdictKind};
-use m2t_common::verification::{
+use m2t_common::protocol::verification::{
     ArithmeticDifference, InputCause, InputDifference, Mismatch, MismatchReport, Party, PassedCheck,
 };
+use m2t_common::quality::evaluation::{AccuracyContext, Evaluation, EvaluationLine, Method, Outcomes};
+use m2t_common::quality::verdict::{Approach, Change, Closeness, Comparison, Figure, Verdict, VerdictKind};
+use m2t_common::recipe::{EncoderKind, KnnSettings};
 
 use super::{Field, enumeration, message, name, one_of, value, wrapper};
 use crate::error::{WireError, invalid};

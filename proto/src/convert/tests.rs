@@ -2,27 +2,27 @@
 
 use std::time::Duration;
 
-use m2t_common::evaluation::{AccuracyContext, Outcomes};
-use m2t_common::evaluation::{EncoderKind, Evaluation, EvaluationLine, KnnSettings, Method};
-use m2t_common::machine_protocol::{
+use m2t_common::protocol::machine::{
     Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, Peer, Probe, RunOutcome, StateSource,
     StopRequest, ToMachine, Welcome, Work,
 };
-use m2t_common::manifest::CheckpointName;
-use m2t_common::measures::Measures;
-use m2t_common::recipe::resolve::{RecipeSource, resolve};
-use m2t_common::report::{
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::{
     CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, RankSamples, Rendezvous, ReplacedFile,
     StepReport,
 };
-use m2t_common::sampler::Sample;
-use m2t_common::status::{
+use m2t_common::protocol::status::{
     DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunEvent, RunProgress, Status,
 };
-use m2t_common::verdict::{Change, Comparison, Figure, Verdict, VerdictKind};
-use m2t_common::verification::{
+use m2t_common::protocol::verification::{
     ArithmeticDifference, InputCause, InputDifference, Mismatch, MismatchReport, Party, PassedCheck,
 };
+use m2t_common::quality::evaluation::{AccuracyContext, Evaluation, EvaluationLine, Method, Outcomes};
+use m2t_common::quality::measures::Measures;
+use m2t_common::quality::verdict::{Change, Comparison, Figure, Verdict, VerdictKind};
+use m2t_common::recipe::resolve::{RecipeSource, resolve};
+use m2t_common::recipe::sampler::Sample;
+use m2t_common::recipe::{EncoderKind, KnnSettings};
 use m2t_common::{DeviceId, DeviceIndex, DevicePlacement, Generation, Placement, Rank, Step, Timestamp};
 use prost::Message;
 
@@ -80,8 +80,8 @@ fn passed_check() -> PassedCheck {
     }
 }
 
-fn lost_machine() -> m2t_common::status::LostMachine {
-    m2t_common::status::LostMachine {
+fn lost_machine() -> m2t_common::protocol::status::LostMachine {
+    m2t_common::protocol::status::LostMachine {
         name: "gone".parse().unwrap(),
         at: Timestamp(7),
         cause: "silent".into(),
@@ -112,7 +112,7 @@ fn mismatch() -> Mismatch {
     }
 }
 
-const SCALING: m2t_common::report::LossScaling = m2t_common::report::LossScaling {
+const SCALING: m2t_common::protocol::report::LossScaling = m2t_common::protocol::report::LossScaling {
     scale: 1024.0,
     n_repeats: 2,
 };
@@ -262,7 +262,7 @@ fn every_message_of_a_daemon_survives_the_wire() {
         FromMachine::Heartbeat,
         FromMachine::Leaving,
         FromMachine::Listed {
-            versions: vec![m2t_common::machine_protocol::ObjectVersions {
+            versions: vec![m2t_common::protocol::machine::ObjectVersions {
                 address: "s3://lab/train".into(),
                 objects: "0b".into(),
                 etags: "e7".into(),
@@ -378,17 +378,17 @@ fn every_message_to_a_daemon_survives_the_wire() {
 
 fn status(phase: PhaseName) -> Status {
     Status {
-        teacher_pass: Some(m2t_common::report::TeacherPass { done: 64, of: 200 }),
+        teacher_pass: Some(m2t_common::protocol::report::TeacherPass { done: 64, of: 200 }),
         experiment: "demo".into(),
         at: Timestamp(1_700_000_000_123),
         phase,
         reason: "3 of 4 devices; waiting for 1".into(),
-        paused_by: Some(m2t_common::status::PauseCause::NoMajority),
+        paused_by: Some(m2t_common::protocol::status::PauseCause::NoMajority),
         is_evaluating: true,
         mismatches: vec![mismatch_report()],
         lost_machines: vec![lost_machine()],
         speed_share: Some(0.5),
-        verification: Some(m2t_common::status::VerificationStatus {
+        verification: Some(m2t_common::protocol::status::VerificationStatus {
             cycle: 500,
             passed: Step(1000),
             unchecked: vec!["b:1".into()],
@@ -415,7 +415,7 @@ fn status(phase: PhaseName) -> Status {
                 bottleneck: Some(LoaderStage::Decode),
                 slow_files: vec!["n01/a.JPEG".into()],
                 is_quarantined: true,
-                times: Some(m2t_common::pace::StepTimes {
+                times: Some(m2t_common::protocol::pace::StepTimes {
                     compute: Duration::from_millis(3),
                     data: Duration::from_millis(2),
                     peers: Duration::from_millis(1),
@@ -447,7 +447,7 @@ fn status(phase: PhaseName) -> Status {
             text: "Generation 2 formed.".into(),
         }],
         name: "my_run".to_owned(),
-        mirror: Some(m2t_common::status::MirrorStatus {
+        mirror: Some(m2t_common::protocol::status::MirrorStatus {
             url: "s3://runs/a".to_owned(),
             step: Some(Step(8)),
             lag_steps: 4,
@@ -460,8 +460,8 @@ fn status(phase: PhaseName) -> Status {
             text: "it has".into(),
         }],
         evaluated_share: Some(0.25),
-        closeness: Some(m2t_common::verdict::Closeness {
-            change: m2t_common::verdict::Approach::Further,
+        closeness: Some(m2t_common::quality::verdict::Closeness {
+            change: m2t_common::quality::verdict::Approach::Further,
             text: "further".to_owned(),
             result: 0.2,
             baseline: 0.3,

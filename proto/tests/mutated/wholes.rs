@@ -2,23 +2,24 @@
 
 use std::time::Duration;
 
-use m2t_common::evaluation::{EncoderKind, Evaluation, Method};
-use m2t_common::machine_protocol::{
+use m2t_common::protocol::machine::{
     Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, Peer, Probe, RunOutcome, StateSource,
     StopRequest, ToMachine, Welcome, Work,
 };
-use m2t_common::manifest::CheckpointName;
-use m2t_common::measures::Measures;
-use m2t_common::recipe::resolve::{RecipeSource, resolve};
-use m2t_common::report::{
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::{
     CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, RankSamples, Rendezvous, ReplacedFile,
     StepReport,
 };
-use m2t_common::sampler::Sample;
-use m2t_common::status::Status;
-use m2t_common::verification::{
+use m2t_common::protocol::status::Status;
+use m2t_common::protocol::verification::{
     ArithmeticDifference, InputCause, InputDifference, Mismatch, Party, PassedCheck,
 };
+use m2t_common::quality::evaluation::{Evaluation, Method};
+use m2t_common::quality::measures::Measures;
+use m2t_common::recipe::EncoderKind;
+use m2t_common::recipe::resolve::{RecipeSource, resolve};
+use m2t_common::recipe::sampler::Sample;
 use m2t_common::{DeviceId, DeviceIndex, DevicePlacement, Generation, Placement, Rank, Step};
 use m2t_proto::wire;
 use prost::Message;
@@ -141,7 +142,7 @@ fn news() -> Vec<DeviceEvent> {
             loss: 3.25,
             loss_by_rank: vec![3.0, 3.5],
             gradient_norm: 0.1,
-            scaling: Some(m2t_common::report::LossScaling {
+            scaling: Some(m2t_common::protocol::report::LossScaling {
                 scale: 1024.0,
                 n_repeats: 2,
             }),

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use m2t_common::verdict::{Approach, Change};
+use m2t_common::quality::verdict::{Approach, Change};
 use m2t_run_files::quality::Ending;
 use testbed::measurement::{Measurement, rounded};
 

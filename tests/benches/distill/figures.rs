@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use itertools::Itertools;
 use m2t_common::Step;
-use m2t_common::evaluation::{EncoderKind, EvaluationLine, Method};
+use m2t_common::quality::evaluation::{EvaluationLine, Method};
+use m2t_common::recipe::EncoderKind;
 use m2t_run_files::{Warnings, evaluations};
 use testbed::measurement::{Mean, Measurement, n_cores, rounded};
 

@@ -4,10 +4,12 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use m2t_common::machine_protocol::StateSource;
-use m2t_common::manifest::{CheckpointName, FORMAT, FileEntry, MANIFEST_FILE, Manifest, STATE_FILE};
-use m2t_common::report::{CheckpointCost, CheckpointReport};
-use m2t_common::trainer_protocol::{GenerationConfig, OutputKind};
+use m2t_common::protocol::machine::StateSource;
+use m2t_common::protocol::manifest::{
+    CheckpointName, FORMAT, FileEntry, MANIFEST_FILE, Manifest, STATE_FILE,
+};
+use m2t_common::protocol::report::{CheckpointCost, CheckpointReport};
+use m2t_common::protocol::trainer::{GenerationConfig, OutputKind};
 use m2t_common::{Recipe, Step};
 use m2t_run_files::checkpoints::{CheckpointFolder, is_checkpoint};
 use safetensors::tensor::{Dtype, SafeTensors, TensorView, serialize};

@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use m2t_common::GpuName;
-use m2t_common::gpu::{Capability, GpuInfo};
+use m2t_common::protocol::gpu::{Capability, GpuInfo};
 
 use super::Control;
 

@@ -5,9 +5,9 @@ use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use anyhow::{Context, anyhow};
-use m2t_common::machine_protocol::StopRequest;
-use m2t_common::report::Rendezvous;
-use m2t_common::trainer_protocol::ToTrainer;
+use m2t_common::protocol::machine::StopRequest;
+use m2t_common::protocol::report::Rendezvous;
+use m2t_common::protocol::trainer::ToTrainer;
 use m2t_common::{Generation, Step};
 
 use super::leave::GroupExit;

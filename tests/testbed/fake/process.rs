@@ -5,8 +5,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use m2t_common::report::DeviceEvent;
-use m2t_common::trainer_protocol::{FromTrainer, ToTrainer};
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::trainer::{FromTrainer, ToTrainer};
 use m2t_common::{Generation, Step};
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use m2t_common::Step;
-use m2t_common::machine_protocol::StopRequest;
-use m2t_common::report::Rendezvous;
-use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_common::protocol::machine::StopRequest;
+use m2t_common::protocol::report::Rendezvous;
+use m2t_common::protocol::trainer::GenerationConfig;
 
 use super::State;
 use super::leave::GroupExit;

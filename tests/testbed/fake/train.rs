@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use m2t_common::Step;
-use m2t_common::machine_protocol::{StateSource, StopRequest};
+use m2t_common::protocol::machine::{StateSource, StopRequest};
+use m2t_common::protocol::report::{DeviceEvent, RankSamples, StepReport};
+use m2t_common::protocol::trainer::{GenerationConfig, OutputKind};
 use m2t_common::recipe::{LedgerDetail, TrainingPlan};
-use m2t_common::report::{DeviceEvent, RankSamples, StepReport};
-use m2t_common::trainer_protocol::{GenerationConfig, OutputKind};
 
 use super::inbox::GroupMessages;
 use super::leave::GroupExit;

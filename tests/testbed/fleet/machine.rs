@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use m2t_common::machine_protocol::{DatasetInfo, DeviceInfo};
-use m2t_common::trainer_protocol::VERSION;
+use m2t_common::protocol::machine::{DatasetInfo, DeviceInfo};
+use m2t_common::protocol::trainer::VERSION;
 use m2t_common::{DeviceIndex, Timestamp};
 use m2t_worker::daemon::{DaemonEvent, Events, Outgoing, coordinator_stream};
 use m2t_worker::endpoint::CoordinatorEndpoint;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{StateSource, StopRequest};
-use m2t_common::report::{DeviceEvent, Rendezvous, StepReport};
-use m2t_common::trainer_protocol::{FromTrainer, GenerationConfig, ToTrainer};
+use m2t_common::protocol::machine::{StateSource, StopRequest};
+use m2t_common::protocol::report::{DeviceEvent, Rendezvous, StepReport};
+use m2t_common::protocol::trainer::{FromTrainer, GenerationConfig, ToTrainer};
 use m2t_common::{Generation, Step};
 use m2t_worker::daemon::Events;
 use m2t_worker::supervisor::{ExitKind, Input, TrainerEvent, TrainerKey};

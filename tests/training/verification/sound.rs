@@ -202,7 +202,7 @@ fn a_damaged_copy_does_not_move_the_range_of_deep_images() {
 
     let [first, second] = [1, 2].map(|step| {
         let manifest = fs::read(super::checkpoint(&cluster, step).join("manifest.json")).unwrap();
-        m2t_common::manifest::Manifest::parse(&manifest)
+        m2t_common::protocol::manifest::Manifest::parse(&manifest)
             .unwrap()
             .recipe
             .measured

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use m2t_common::recipe::Augment;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 use m2t_data::augment::Normalization;
 use m2t_data::{Canvas, Decoder, Image, Index, ViewKey, ViewParameters};
 use rustix::time::{ClockId, clock_gettime};

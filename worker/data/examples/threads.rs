@@ -11,8 +11,8 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use m2t_common::recipe::sampler::{DistributedSampler, ViewCycle};
 use m2t_common::recipe::{Augment, AugmentOn};
-use m2t_common::sampler::{DistributedSampler, ViewCycle};
 use m2t_common::{Rank, Step};
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::PrecomputedFeatures;

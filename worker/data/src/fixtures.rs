@@ -19,7 +19,7 @@ pub(crate) mod archives;
 
 use std::path::{Path, PathBuf};
 
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 
 use crate::index::Index;
 

@@ -26,8 +26,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use m2t_common::machine_protocol::DatasetInfo;
-use m2t_common::sampler::{Permutation, Sample};
+use m2t_common::protocol::machine::DatasetInfo;
+use m2t_common::recipe::sampler::{Permutation, Sample};
 
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;

@@ -24,8 +24,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use m2t_common::recipe::sampler::{DistributedSampler, Sample, ViewCycle};
 use m2t_common::recipe::{Augment, AugmentOn};
-use m2t_common::sampler::{DistributedSampler, Sample, ViewCycle};
 use m2t_common::{Rank, Step};
 
 use crate::base::store_failure::StoreFailure;

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jpeg_encoder::{ColorType, Encoder, SamplingFactor};
+use m2t_common::recipe::sampler::{DistributedSampler, Sample, ViewCycle};
 use m2t_common::recipe::{Augment, AugmentOn};
-use m2t_common::sampler::{DistributedSampler, Sample, ViewCycle};
 use m2t_common::{Rank, Step};
 use m2t_data::augment::Normalization;
 use m2t_data::decode::DecodeRules;

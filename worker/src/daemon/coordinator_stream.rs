@@ -5,9 +5,9 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use m2t_common::access::Role;
-use m2t_common::machine_protocol::{FromMachine, RunOutcome, ToMachine};
-use m2t_common::random::RandomStream;
+use m2t_common::protocol::access::Role;
+use m2t_common::protocol::machine::{FromMachine, RunOutcome, ToMachine};
+use m2t_common::recipe::random::RandomStream;
 use m2t_common::{Backoff, error_chain};
 use m2t_proto::placements::KeptPlacement;
 use m2t_proto::{WireError, wire};

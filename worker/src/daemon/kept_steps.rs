@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::path::PathBuf;
 
 use m2t_common::DeviceIndex;
-use m2t_common::trainer_protocol::FromTrainer;
+use m2t_common::protocol::trainer::FromTrainer;
 
 #[derive(Debug)]
 pub(super) struct KeptSteps {
@@ -55,7 +55,7 @@ impl KeptSteps {
 
 #[cfg(test)]
 mod tests {
-    use m2t_common::report::DeviceEvent;
+    use m2t_common::protocol::report::DeviceEvent;
     use m2t_common::{Generation, Step};
 
     use super::*;

@@ -1,6 +1,6 @@
 //! JSON lines between the daemon and a trainer.
 
-use m2t_common::trainer_protocol::{FromTrainer, MAX_LINE, ToTrainer};
+use m2t_common::protocol::trainer::{FromTrainer, MAX_LINE, ToTrainer};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +40,7 @@ pub(super) async fn write_line(
 
 #[cfg(test)]
 mod tests {
-    use m2t_common::report::DeviceEvent;
+    use m2t_common::protocol::report::DeviceEvent;
     use m2t_common::{Generation, Step};
 
     use super::*;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use m2t_common::machine_protocol::RunOutcome;
+use m2t_common::protocol::machine::RunOutcome;
 use m2t_proto::wire;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::JoinHandle;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use m2t_common::DeviceIndex;
-use m2t_common::torch_message::is_trace;
+use m2t_common::protocol::torch_message::is_trace;
 use m2t_program::log::{LogFormat, relay_line};
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 

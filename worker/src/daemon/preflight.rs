@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use m2t_common::error_chain;
-use m2t_common::machine_protocol::DatasetInfo;
+use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::recipe::EvaluationMode;
 use m2t_data::index::IndexOrigin;
 use m2t_data::{Cache, Index, Note, Opener, SharedListings, Versions, held_out, listing};

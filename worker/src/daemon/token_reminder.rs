@@ -3,7 +3,7 @@
 //! A stream outlives the token that opened it. Only a new connection tells whether the token's file was renewed since,
 //! and the coordinator's metrics warn before one expires that was not.
 
-use m2t_common::access::{REMINDER_INTERVAL, Role};
+use m2t_common::protocol::access::{REMINDER_INTERVAL, Role};
 use m2t_proto::wire::GetRequest;
 use m2t_proto::wire::status_client::StatusClient;
 use tokio::time::{sleep, timeout};

@@ -18,8 +18,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
-use m2t_common::torch_message::LESS_MEMORY;
-use m2t_common::trainer_protocol::ToTrainer;
+use m2t_common::protocol::torch_message::LESS_MEMORY;
+use m2t_common::protocol::trainer::ToTrainer;
 use m2t_common::{DeviceIndex, GpuName, error_chain};
 use rustix::process::Signal;
 use tokio::io::BufReader;

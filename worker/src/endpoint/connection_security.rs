@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Args;
-use m2t_common::access::keyring_folder;
+use m2t_common::protocol::access::keyring_folder;
 
 use super::tls::{TlsSettings, roots};
 use super::tokens::{TokenError, TokenSource, parse};

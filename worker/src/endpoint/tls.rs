@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use m2t_common::access::{
+use m2t_common::protocol::access::{
     CERTIFICATE_LIFETIME, CERTIFICATE_NAME, ChannelBinding, Credential, Fingerprint, Role, Token,
 };
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

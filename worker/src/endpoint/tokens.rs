@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use m2t_common::access::{BadToken, Role, Token};
+use m2t_common::protocol::access::{BadToken, Role, Token};
 use m2t_system::{Privacy, privacy};
 
 #[derive(Clone, Debug)]

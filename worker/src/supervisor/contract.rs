@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use m2t_common::gpu::GpuNetwork;
-use m2t_common::machine_protocol::{
+use m2t_common::protocol::gpu::GpuNetwork;
+use m2t_common::protocol::machine::{
     DatasetInfo, DeviceInfo, FromMachine, ObjectVersions, Peer, Probe, RunOutcome, ToMachine,
 };
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::trainer::{FromTrainer, ToTrainer};
 use m2t_common::recipe::Distillation;
-use m2t_common::trainer_protocol::{FromTrainer, ToTrainer};
 use m2t_common::{DeviceIndex, Generation, MachineName, Recipe};
 
 #[derive(Clone, Debug)]

@@ -10,9 +10,9 @@
 
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{StopRequest, Work};
-use m2t_common::report::{CheckpointReport, DeviceEvent};
-use m2t_common::trainer_protocol::{FromTrainer, ToTrainer};
+use m2t_common::protocol::machine::{StopRequest, Work};
+use m2t_common::protocol::report::{CheckpointReport, DeviceEvent};
+use m2t_common::protocol::trainer::{FromTrainer, ToTrainer};
 use m2t_common::{DeviceIndex, Generation, Timestamp};
 
 use super::{CoordinatorLink, Direction, Effect, Level, Supervisor, TransferEvent};

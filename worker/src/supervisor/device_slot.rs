@@ -21,9 +21,9 @@
 
 use std::time::Duration;
 
-use m2t_common::machine_protocol::GroupSpec;
-use m2t_common::report::DeviceEvent;
-use m2t_common::trainer_protocol::{FromTrainer, GenerationConfig, Prepare, ToTrainer};
+use m2t_common::protocol::machine::GroupSpec;
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::trainer::{FromTrainer, GenerationConfig, Prepare, ToTrainer};
 use m2t_common::{DeviceIndex, Generation, Timestamp};
 
 use super::event_log::EventLog;

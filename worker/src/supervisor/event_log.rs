@@ -7,8 +7,8 @@
 use std::collections::VecDeque;
 use std::mem::discriminant;
 
-use m2t_common::manifest::CheckpointName;
-use m2t_common::report::DeviceEvent;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::{Generation, Step};
 
 /// Events kept in memory, per device. They also cover what a crashed coordinator had not written yet.
@@ -132,7 +132,7 @@ fn step_of(event: &DeviceEvent) -> Option<Step> {
 mod tests {
     use std::time::Duration;
 
-    use m2t_common::report::StepReport;
+    use m2t_common::protocol::report::StepReport;
 
     use super::*;
 

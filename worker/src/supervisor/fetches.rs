@@ -9,10 +9,10 @@
 
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{Assignment, FromMachine, StateSource, Work};
-use m2t_common::manifest::CheckpointName;
-use m2t_common::report::DeviceEvent;
-use m2t_common::trainer_protocol::FromTrainer;
+use m2t_common::protocol::machine::{Assignment, FromMachine, StateSource, Work};
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::trainer::FromTrainer;
 use m2t_common::{Generation, Timestamp};
 
 use super::device_slot::STANDBY;

@@ -1,6 +1,6 @@
 //! The daemon's lifecycle: heartbeats, leaving the run, exiting.
 
-use m2t_common::machine_protocol::{FromMachine, RunOutcome, Work};
+use m2t_common::protocol::machine::{FromMachine, RunOutcome, Work};
 use m2t_common::{Generation, Timestamp};
 
 use super::device_slot::DeviceSlot;

@@ -1,7 +1,7 @@
 //! The time of an input, and the effects that it leads to.
 
 use m2t_common::Timestamp;
-use m2t_common::machine_protocol::FromMachine;
+use m2t_common::protocol::machine::FromMachine;
 
 use super::{Effect, Level};
 

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::machine_protocol::{Assignment, Work};
-use m2t_common::report::DeviceEvent;
-use m2t_common::trainer_protocol::FromTrainer;
+use m2t_common::protocol::machine::{Assignment, Work};
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::trainer::FromTrainer;
 use m2t_common::{DeviceIndex, Generation, MachineName};
 
 /// Most devices of a group that send the losses of all ranks.
@@ -66,7 +66,7 @@ impl Places {
 
 #[cfg(test)]
 mod tests {
-    use m2t_common::report::StepReport;
+    use m2t_common::protocol::report::StepReport;
 
     use super::*;
 

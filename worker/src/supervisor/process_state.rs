@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{GroupSpec, StopRequest};
-use m2t_common::report::DeviceEvent;
-use m2t_common::trainer_protocol::ToTrainer;
+use m2t_common::protocol::machine::{GroupSpec, StopRequest};
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::trainer::ToTrainer;
 use m2t_common::{Generation, Step, Timestamp};
 
 use super::{Effect, Level, Output, TrainerKey};

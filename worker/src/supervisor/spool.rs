@@ -1,7 +1,7 @@
 //! What deliveries and fetches have in common: the spool of a machine that does not share the output folder.
 
 use m2t_common::Generation;
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::manifest::CheckpointName;
 
 use super::{Direction, Effect, SpoolFolders, Supervisor, Transfer, TransferEvent};
 

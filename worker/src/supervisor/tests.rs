@@ -8,16 +8,15 @@ mod spools;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use m2t_common::Recipe;
-use m2t_common::machine_protocol::{
+use m2t_common::protocol::machine::{
     DatasetInfo, DeviceInfo, GroupSpec, Peer, Probe, RunOutcome, StateSource, StopRequest, Work,
 };
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::{DeviceEvent, Rendezvous, StepReport};
+use m2t_common::protocol::trainer::{FromTrainer, ToTrainer};
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::report::{DeviceEvent, Rendezvous, StepReport};
-use m2t_common::trainer_protocol::{FromTrainer, ToTrainer};
-use m2t_common::{DeviceId, Placement, Step};
+use m2t_common::{DeviceId, Placement, Recipe, Step};
 
 use super::process_state::KILL_GRACE;
 use super::*;

@@ -1,8 +1,8 @@
 //! How the supervisor handles trainers: it reconciles their device slots and forwards their events.
 
-use m2t_common::machine_protocol::{DeviceInfo, FromMachine, Work};
-use m2t_common::report::DeviceEvent;
-use m2t_common::trainer_protocol::{FromTrainer, GenerationConfig, OutputKind, Prepare};
+use m2t_common::protocol::machine::{DeviceInfo, FromMachine, Work};
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::trainer::{FromTrainer, GenerationConfig, OutputKind, Prepare};
 use m2t_common::{DeviceId, DeviceIndex};
 
 use super::deliveries::Parcel;

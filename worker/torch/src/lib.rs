@@ -20,7 +20,7 @@ pub mod profile;
 mod shim;
 pub mod stream;
 
-use m2t_common::torch_message::plain_message;
+use m2t_common::protocol::torch_message::plain_message;
 use tch::Tensor;
 
 use crate::collective::nccl::NcclError;

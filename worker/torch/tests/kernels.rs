@@ -10,7 +10,7 @@ use std::process::Command;
 
 use itertools::iproduct;
 use libtest_mimic::{Arguments, Trial};
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 use m2t_torch::cuda::{self, Context};
 use m2t_torch::norm::comparison::{Case, Ending};
 use m2t_torch::norm::kernels::{Element, NormKernels, Operation};

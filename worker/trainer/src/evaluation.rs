@@ -24,8 +24,8 @@ mod splits;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::anyhow;
-use m2t_common::evaluation::{AccuracyContext, Method, Outcomes};
-use m2t_common::sampler::Sample;
+use m2t_common::quality::evaluation::{AccuracyContext, Method, Outcomes};
+use m2t_common::recipe::sampler::Sample;
 use m2t_data::loader::CenterCrop;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};

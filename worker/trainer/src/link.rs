@@ -16,8 +16,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use anyhow::{Context, bail};
 use m2t_common::Generation;
-use m2t_common::report::DeviceEvent;
-use m2t_common::trainer_protocol::{FromTrainer, GenerationConfig, MAX_LINE, Prepare, ToTrainer};
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::trainer::{FromTrainer, GenerationConfig, MAX_LINE, Prepare, ToTrainer};
 use parking_lot::Mutex;
 
 use crate::link::membership::{MemberStatus, Membership};

@@ -10,10 +10,12 @@ use std::sync::{Arc, LazyLock};
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
 use m2t_common::Generation;
-use m2t_common::evaluation::KnnSettings;
-use m2t_common::gpu::GpuName;
-use m2t_common::torch_message::plain_message;
-use m2t_common::trainer_protocol::{GenerationConfig, UNVERSIONED, VERSION, VersionMismatch, check_versions};
+use m2t_common::protocol::gpu::GpuName;
+use m2t_common::protocol::torch_message::plain_message;
+use m2t_common::protocol::trainer::{
+    GenerationConfig, UNVERSIONED, VERSION, VersionMismatch, check_versions,
+};
+use m2t_common::recipe::KnnSettings;
 use m2t_program::log::{Audience, LogOptions, Messages, Results};
 use m2t_torch::cuda::{CudaError, catch_failure};
 use m2t_trainer::commands::check_gpu::{check_gpu, connect};

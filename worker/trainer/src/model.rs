@@ -13,7 +13,8 @@ mod product;
 pub mod view;
 pub mod vit;
 
-use m2t_common::recipe::{CpuKernels, EncoderStatistics, Model, Recipe};
+use m2t_common::network::Model;
+use m2t_common::recipe::{CpuKernels, EncoderStatistics, Recipe};
 use m2t_weights::layout::{LayoutPrefix, ParameterLayout};
 use tch::Tensor;
 use tch::kind::Element;
@@ -114,7 +115,7 @@ pub fn to_vec<T: Element + Copy>(tensor: &Tensor) -> Vec<T> {
 
 #[cfg(test)]
 mod tests {
-    use m2t_common::recipe::{Arch, Stem};
+    use m2t_common::network::{Arch, Stem};
 
     use super::*;
 

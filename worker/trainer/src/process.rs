@@ -18,9 +18,9 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use anyhow::Context;
-use m2t_common::report::DeviceEvent;
-use m2t_common::timeouts::RunTimeouts;
-use m2t_common::trainer_protocol::{GenerationConfig, Prepare};
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::trainer::{GenerationConfig, Prepare};
+use m2t_common::recipe::timeouts::RunTimeouts;
 use m2t_common::{Generation, Recipe};
 use m2t_torch::cuda::{self, CudaError};
 

@@ -23,11 +23,11 @@ pub mod writer;
 use std::time::{Duration, Instant};
 
 use itertools::Itertools;
-use m2t_common::machine_protocol::{StateSource, StopRequest};
-use m2t_common::measures::Measures;
+use m2t_common::protocol::machine::{StateSource, StopRequest};
+use m2t_common::protocol::report::{DATA_WAIT_THRESHOLD, DeviceEvent, RankSamples, ReplacedFile, StepReport};
+use m2t_common::protocol::trainer::OutputKind;
+use m2t_common::quality::measures::Measures;
 use m2t_common::recipe::{LedgerDetail, MAX_SKIPPED_STEPS, OnNotFinite, Recipe, TrainingPlan};
-use m2t_common::report::{DATA_WAIT_THRESHOLD, DeviceEvent, RankSamples, ReplacedFile, StepReport};
-use m2t_common::trainer_protocol::OutputKind;
 use m2t_common::{Rank, Step};
 use m2t_data::{Batch, Index, LoadError};
 use m2t_torch::TorchError;

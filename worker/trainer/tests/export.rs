@@ -18,8 +18,8 @@ use std::process::Command;
 use std::sync::Arc;
 
 use m2t_common::Rank;
-use m2t_common::machine_protocol::StopRequest;
-use m2t_common::random::RandomStream;
+use m2t_common::protocol::machine::StopRequest;
+use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Recipe, resolve};
 use m2t_torch::bytes_of;

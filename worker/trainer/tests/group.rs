@@ -14,12 +14,12 @@ use std::thread;
 use std::time::Duration;
 
 use fake::Fake;
-use m2t_common::machine_protocol::StateSource;
-use m2t_common::placement::{Placement, PreferredRanks};
+use m2t_common::protocol::machine::StateSource;
+use m2t_common::protocol::placement::{Placement, PreferredRanks};
+use m2t_common::protocol::report::{DeviceEvent, Rendezvous};
+use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::report::{DeviceEvent, Rendezvous};
-use m2t_common::trainer_protocol::GenerationConfig;
 use m2t_common::{DeviceId, DeviceIndex, Generation};
 use m2t_data::Index;
 use m2t_torch::TorchError;

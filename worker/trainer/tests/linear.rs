@@ -17,11 +17,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use m2t_common::Rank;
-use m2t_common::evaluation::EncoderKind;
-use m2t_common::machine_protocol::StopRequest;
-use m2t_common::random::RandomStream;
+use m2t_common::protocol::machine::StopRequest;
+use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::recipe::{Recipe, resolve};
+use m2t_common::recipe::{EncoderKind, Recipe, resolve};
 use m2t_torch::bytes_of;
 use m2t_torch::collective::{Collective, SingleDevice};
 use m2t_trainer::embedding::Encoder;

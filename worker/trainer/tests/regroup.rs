@@ -17,8 +17,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use daemon::{Device, HERE, Run, begin, from_peer, gather, hear_rendezvous, meet, place};
-use m2t_common::machine_protocol::{StateSource, StopRequest};
-use m2t_common::report::{DeviceEvent, Rendezvous};
+use m2t_common::protocol::machine::{StateSource, StopRequest};
+use m2t_common::protocol::report::{DeviceEvent, Rendezvous};
 use m2t_common::{Generation, Rank, Step};
 use m2t_torch::collective::{Collective, Gloo, GlooTimeouts, ReduceOp, RendezvousStore};
 use m2t_trainer::state::State;
@@ -353,7 +353,7 @@ fn a_checkpoint_with_another_state_than_the_journals_is_not_loaded() {
     meet(&run, 1, &mut devices, &StateSource::Initial);
     let [device] = devices;
     device.hear_finished();
-    let last = StateSource::Checkpoint(m2t_common::manifest::CheckpointName::new(Step(24)));
+    let last = StateSource::Checkpoint(m2t_common::protocol::manifest::CheckpointName::new(Step(24)));
     let mut start = run.start(2, &place(&[0]), 0, &last);
     start.start_digest = Some("of another run".to_owned());
     let mut device = Device::warm(&run, 0);

@@ -8,9 +8,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use m2t_common::manifest::{CheckpointName, FORMAT, Manifest, STATE_FILE};
+use m2t_common::protocol::manifest::{CheckpointName, FORMAT, Manifest, STATE_FILE};
+use m2t_common::protocol::report::{CheckpointCost, CheckpointReport};
 use m2t_common::recipe::Recipe;
-use m2t_common::report::{CheckpointCost, CheckpointReport};
 use m2t_run_files::checkpoints::CheckpointFolder;
 pub use m2t_run_files::checkpoints::find;
 use m2t_system::disk_advice;

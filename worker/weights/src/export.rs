@@ -21,9 +21,8 @@ mod transformers;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use m2t_common::evaluation::EncoderKind;
-use m2t_common::manifest::Manifest;
-use m2t_common::recipe::Recipe;
+use m2t_common::protocol::manifest::Manifest;
+use m2t_common::recipe::{EncoderKind, Recipe};
 use m2t_run_files::quality;
 use safetensors::Dtype;
 

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use m2t_common::manifest::MANIFEST_FILE;
+use m2t_common::protocol::manifest::MANIFEST_FILE;
 use m2t_system::folder_of;
 
 #[derive(Debug, thiserror::Error)]

@@ -2,8 +2,7 @@
 //!
 //! Another ε is absorbed by the norm's weight, so that the network computes the same in evaluation mode.
 
-use m2t_common::recipe::Model;
-use m2t_common::recipe::network::LayerName;
+use m2t_common::network::{LayerName, Model};
 use safetensors::Dtype;
 
 use crate::snapshot::NamedBytes;

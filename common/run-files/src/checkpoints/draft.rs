@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
+use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
 
 use super::{CheckpointFolder, write_synced};
 use crate::if_found;

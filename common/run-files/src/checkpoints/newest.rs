@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use m2t_common::Step;
-use m2t_common::manifest::MANIFEST_FILE;
+use m2t_common::protocol::manifest::MANIFEST_FILE;
 
 use super::{CHECKPOINTS, CheckpointFolder, VerifyDepth};
 

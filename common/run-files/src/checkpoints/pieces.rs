@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read, Take, Write};
 use std::path::Path;
 
-use m2t_common::manifest::{FileEntry, Manifest};
+use m2t_common::protocol::manifest::{FileEntry, Manifest};
 use m2t_system::WriteBack;
 
 use super::{CheckpointDamage, Draft, VerifyDepth, check_file, check_found};

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 
 use m2t_common::Step;
-use m2t_common::manifest::{FORMAT, FileEntry};
+use m2t_common::protocol::manifest::{FORMAT, FileEntry};
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 
 use super::*;

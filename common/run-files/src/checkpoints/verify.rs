@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use m2t_common::manifest::{FileEntry, MANIFEST_FILE, Manifest};
+use m2t_common::protocol::manifest::{FileEntry, MANIFEST_FILE, Manifest};
 
 /// Why a folder is not a complete checkpoint, as a clause that follows the checkpoint's name.
 #[derive(Debug, thiserror::Error)]

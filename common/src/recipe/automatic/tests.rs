@@ -1,11 +1,12 @@
 //! Tests of the automatic recipe.
 
 use super::*;
+use crate::network::Arch;
 use crate::recipe::facts::{DataFacts, DeviceFacts, HeldOut, Pretrained, Processor, Weights};
 use crate::recipe::resolve::{RecipeSource, resolve};
 use crate::recipe::{
-    Arch, Base, Dtype, EncoderStatistics, EvaluationMode, Facts, InitialBlocks, Length, Loss, Recipe,
-    RecipeError, Reduction, Request, decide,
+    Base, Dtype, EncoderStatistics, EvaluationMode, Facts, InitialBlocks, Length, Loss, Recipe, RecipeError,
+    Reduction, Request, decide,
 };
 
 /// The facts of a new run, side by side.

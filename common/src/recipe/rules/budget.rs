@@ -1,6 +1,6 @@
 //! What the devices can afford in the time that a user will wait. It decides image size, length and evaluations.
 
-use crate::recipe::Model;
+use crate::network::Model;
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::Processor;
 

@@ -2,7 +2,7 @@
 //! network.
 
 use super::budget::affordable_images;
-use crate::recipe::Arch;
+use crate::network::Arch;
 use crate::recipe::baseline::{STRIDE, suited_pixels, weights_pixels};
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::Weights;

@@ -3,7 +3,7 @@
 use super::length::n_steps;
 use crate::recipe::Length;
 use crate::recipe::draft::Draft;
-use crate::schedule::LearningRateSchedule;
+use crate::recipe::schedule::LearningRateSchedule;
 
 const KEY: &str = "warmup_epochs";
 

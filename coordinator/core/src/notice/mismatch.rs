@@ -1,7 +1,7 @@
 //! What an operator can do about a ruling or a rollback.
 
 use m2t_common::Step;
-use m2t_common::journal::{Ruling, RulingKind};
+use m2t_common::records::journal::{Ruling, RulingKind};
 
 pub(super) fn advice(ruling: &Ruling) -> String {
     let (faulty, is_undecided) = match &ruling.kind {

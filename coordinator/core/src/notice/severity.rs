@@ -1,8 +1,8 @@
 //! Properties of a notice for programs: its kind, its severity and the generation it is about.
 
 use m2t_common::Generation;
-use m2t_common::journal::RulingKind;
-use m2t_common::verdict::VerdictKind;
+use m2t_common::quality::verdict::VerdictKind;
+use m2t_common::records::journal::RulingKind;
 
 use super::Notice;
 

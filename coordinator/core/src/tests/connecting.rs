@@ -1,7 +1,7 @@
 //! GPUs that cannot connect, and the network that they use.
 
-use m2t_common::gpu::GpuNetwork;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::gpu::GpuNetwork;
+use m2t_common::protocol::status::PhaseName;
 
 use super::*;
 

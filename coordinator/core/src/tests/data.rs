@@ -1,9 +1,9 @@
 //! Which data set the run is bound to, which machines are refused, and how many damaged files are tolerated.
 
-use m2t_common::machine_protocol::{DatasetInfo, FromMachine, RunOutcome, ToMachine};
-use m2t_common::report::{DeviceEvent, ReplacedFile};
-use m2t_common::sampler::Sample;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::machine::{DatasetInfo, FromMachine, RunOutcome, ToMachine};
+use m2t_common::protocol::report::{DeviceEvent, ReplacedFile};
+use m2t_common::protocol::status::PhaseName;
+use m2t_common::recipe::sampler::Sample;
 
 use super::{Story, checkpoint, facts, report};
 use crate::{DiskState, Effect, Input, JournalRecord};
@@ -269,7 +269,7 @@ fn a_group_waits_for_data_that_are_away_and_pauses_after_the_limit() {
         // A trainer that tries again and again is not hung.
         story.news(1, 0, DeviceEvent::Progress);
     }
-    let cause = m2t_common::status::PauseCause::DataUnreadable;
+    let cause = m2t_common::protocol::status::PauseCause::DataUnreadable;
     assert!(story.journal.contains(&JournalRecord::PausedBy { cause }));
     assert_eq!(story.core.status().phase, PhaseName::Draining);
     // The device cannot take another step, so it leaves the group. The next one only saves the state.

@@ -1,7 +1,7 @@
 //! Machines leave, and the run stops or finishes.
 
 use super::*;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 
 #[test]
 fn a_machine_that_leaves_costs_nothing_where_enough_go_on() {

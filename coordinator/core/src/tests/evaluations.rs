@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use m2t_common::Step;
-use m2t_common::evaluation::{EncoderKind, Evaluation, EvaluationLine, Method};
-use m2t_common::report::DeviceEvent;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::status::PhaseName;
+use m2t_common::quality::evaluation::{Evaluation, EvaluationLine, Method};
+use m2t_common::recipe::EncoderKind;
 
 use super::{Story, found};
 use crate::DiskState;
@@ -187,7 +188,7 @@ fn a_new_generation_repeats_the_evaluation_of_the_start_only_if_that_is_incomple
         let group = story.core.phase.group().unwrap();
         let spec = group.to_spec(
             group.placement.clone(),
-            m2t_common::machine_protocol::StopRequest::Continue,
+            m2t_common::protocol::machine::StopRequest::Continue,
         );
         assert_eq!((group.generation.0, spec.is_start_evaluated), (2, expected));
     }

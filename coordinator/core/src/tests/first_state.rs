@@ -1,7 +1,7 @@
 //! Runs that have lost the checkpoints from which they could start.
 
-use m2t_common::ledger::InitialWeights;
-use m2t_common::operator_command::OperatorCommand;
+use m2t_common::protocol::operator_command::OperatorCommand;
+use m2t_common::records::ledger::InitialWeights;
 
 use super::*;
 use crate::RequestId;

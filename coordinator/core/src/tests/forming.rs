@@ -1,7 +1,7 @@
 //! From attached devices to a group that trains.
 
 use super::*;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 
 #[test]
 fn a_generation_forms_with_the_last_device_and_is_journalled_first() {

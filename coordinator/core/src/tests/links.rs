@@ -1,7 +1,7 @@
 //! Machines that keep their connection to the coordinator and lose the one to the others.
 
-use m2t_common::machine_protocol::Peer;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::machine::Peer;
+use m2t_common::protocol::status::PhaseName;
 
 use super::*;
 
@@ -42,7 +42,7 @@ fn a_machine_that_is_cut_off_is_left_out_and_returns() {
     let state = story.core.status().machines[1].state.clone();
     assert_eq!(state, "cut off: machine a cannot reach machine b at 10.0.0.1:7");
     let activity = story.core.status().machines[1].activity;
-    assert_eq!(activity, m2t_common::status::MachineActivity::CutOff);
+    assert_eq!(activity, m2t_common::protocol::status::MachineActivity::CutOff);
 
     let rendezvous = Rendezvous(b"h:1".to_vec());
     story.news(1, 0, DeviceEvent::Rendezvous { rendezvous });

@@ -1,6 +1,6 @@
 //! Checkpoints that are damaged after their verification.
 
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 
 use super::*;
 

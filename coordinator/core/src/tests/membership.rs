@@ -1,7 +1,7 @@
 //! How machines attach, reconnect, are refused and are lost.
 
 use super::*;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 
 #[test]
 fn a_machine_is_welcomed_and_told_to_stand_by() {

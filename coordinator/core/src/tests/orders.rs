@@ -1,9 +1,11 @@
 //! Operator commands in every phase, and the timeout of a step.
 
 use m2t_common::Step;
-use m2t_common::operator_command::{CommandAccepted, CommandRefused, CommandReply, OperatorCommand};
-use m2t_common::report::DeviceEvent;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::operator_command::{
+    CommandAccepted, CommandRefused, CommandReply, OperatorCommand,
+};
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::status::PhaseName;
 
 use super::{Story, checkpoint};
 use crate::{Core, DiskState, Effect, Input, JournalRecord, RequestId};

@@ -1,6 +1,6 @@
 //! Which devices are named as slow. Times are drawn, not measured.
 
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! What a large group leaves out of its messages.
 
-use m2t_common::machine_protocol::Assignment;
+use m2t_common::protocol::machine::Assignment;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Devices report digests of their states, and one differs.
 
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 
 use super::*;
 
@@ -206,7 +206,7 @@ fn without_a_majority_the_run_pauses_and_goes_on_from_before() {
     assert_eq!(story.core.status().phase, PhaseName::Paused);
     story.input(Input::Command {
         request: crate::RequestId(1),
-        command: m2t_common::operator_command::OperatorCommand::Resume,
+        command: m2t_common::protocol::operator_command::OperatorCommand::Resume,
     });
     story.warm(1, 2);
     story.warm(2, 2);

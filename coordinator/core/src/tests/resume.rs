@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::{RequestId, ResumeError};
-use m2t_common::operator_command::OperatorCommand;
-use m2t_common::status::{PhaseName, Status};
+use m2t_common::protocol::operator_command::OperatorCommand;
+use m2t_common::protocol::status::{PhaseName, Status};
 
 /// Returns the parts of a status that are journalled.
 fn journalled(status: &Status) -> (Generation, Option<CheckpointReport>, u32, Option<u64>) {

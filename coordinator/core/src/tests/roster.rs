@@ -1,7 +1,7 @@
 //! Machines that the run misses, and a run that is told not to wait for more.
 
-use m2t_common::operator_command::{CommandRefused, CommandReply, OperatorCommand};
-use m2t_common::status::{LostMachine, PhaseName};
+use m2t_common::protocol::operator_command::{CommandRefused, CommandReply, OperatorCommand};
+use m2t_common::protocol::status::{LostMachine, PhaseName};
 
 use super::*;
 use crate::RequestId;

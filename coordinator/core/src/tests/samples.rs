@@ -1,9 +1,9 @@
 //! The full ledger contains the samples of each rank, in order and only once.
 
 use m2t_common::Rank;
+use m2t_common::protocol::report::RankSamples;
 use m2t_common::recipe::LedgerDetail;
-use m2t_common::report::RankSamples;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Machines that do not share the output folder.
 
-use m2t_common::machine_protocol::{Assignment, Work};
+use m2t_common::protocol::machine::{Assignment, Work};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Who asked for a stop, and how long it waits for the output folder.
 
-use m2t_common::machine_protocol::RunOutcome;
-use m2t_common::operator_command::OperatorCommand;
+use m2t_common::protocol::machine::RunOutcome;
+use m2t_common::protocol::operator_command::OperatorCommand;
 
 use super::*;
 use crate::{Backlog, RequestId};

@@ -1,8 +1,8 @@
 //! Steps, checkpoints and failures.
 
 use super::*;
-use m2t_common::report::LoaderStage;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::report::LoaderStage;
+use m2t_common::protocol::status::PhaseName;
 
 #[test]
 fn an_impossible_step_does_not_end_the_coordinator() {
@@ -405,7 +405,7 @@ fn a_step_that_is_not_finite_pauses_the_run_in_its_generation() {
     let mut story = Story::training(4);
     story.step();
     story.news(1, 0, not_finite(2, None, false));
-    let cause = m2t_common::status::PauseCause::NotFinite;
+    let cause = m2t_common::protocol::status::PauseCause::NotFinite;
     assert!(story.journal.contains(&JournalRecord::PausedBy { cause }));
     assert_eq!(story.core.status().phase, PhaseName::Draining);
     story.news(

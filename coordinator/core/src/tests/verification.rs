@@ -1,10 +1,10 @@
 //! Devices report checks that passed, and steps whose two results differ.
 
 use m2t_common::Rank;
-use m2t_common::operator_command::{CommandReply, OperatorCommand};
-use m2t_common::report::ReplacedFile;
-use m2t_common::sampler::Sample;
-use m2t_common::verification::{InputCause, InputDifference, Mismatch, PassedCheck};
+use m2t_common::protocol::operator_command::{CommandReply, OperatorCommand};
+use m2t_common::protocol::report::ReplacedFile;
+use m2t_common::protocol::verification::{InputCause, InputDifference, Mismatch, PassedCheck};
+use m2t_common::recipe::sampler::Sample;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Machines that list other versions of a bucket's objects.
 
-use m2t_common::machine_protocol::ObjectVersions;
+use m2t_common::protocol::machine::ObjectVersions;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Machines that cannot write checkpoints.
 
+use m2t_common::protocol::status::PhaseName;
 use m2t_common::recipe::TeacherStatistics;
-use m2t_common::status::PhaseName;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Actions of a history, and how often each is chosen.
 
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 
 use crate::shell::Disk;
 

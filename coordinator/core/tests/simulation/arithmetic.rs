@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use m2t_common::verification::{Fingerprint, Inquiry, Mismatch, PassedCheck, Testimony, pairs};
+use m2t_common::protocol::verification::{Fingerprint, Inquiry, Mismatch, PassedCheck, Testimony, pairs};
 use m2t_common::{DeviceId, Placement, Rank, Step};
 
 /// The wrong results that a state contains, each as `DEVICE@STEP`.

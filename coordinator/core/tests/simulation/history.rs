@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 
 use crate::action::{self, Action};
 use crate::invariants::Violation;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use m2t_common::machine_protocol::{
+use m2t_common::protocol::machine::{
     Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, ObjectVersions, Peer, Probe,
     ToMachine, Work,
 };
-use m2t_common::report::DeviceEvent;
+use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName};
 use m2t_coordinator_core::StreamId;
 

@@ -4,10 +4,10 @@
 mod storage;
 mod verification;
 
-use m2t_common::machine_protocol::{Assignment, StateSource, ToMachine, Work};
-use m2t_common::manifest::CheckpointName;
-use m2t_common::operator_command::{CommandAccepted, CommandReply};
-use m2t_common::status::Status;
+use m2t_common::protocol::machine::{Assignment, StateSource, ToMachine, Work};
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::operator_command::{CommandAccepted, CommandReply};
+use m2t_common::protocol::status::Status;
 use m2t_common::{Generation, Placement, Step, Timestamp};
 use m2t_coordinator_core::{Effect, Input, JournalRecord, Notice, RunFailure};
 

@@ -1,7 +1,7 @@
 //! The network between machines and coordinator. As in the real shell, an ended stream delivers nothing.
 
-use m2t_common::machine_protocol::{FromMachine, ToMachine, Work};
-use m2t_common::report::DeviceEvent;
+use m2t_common::protocol::machine::{FromMachine, ToMachine, Work};
+use m2t_common::protocol::report::DeviceEvent;
 use m2t_coordinator_core::StreamId;
 
 #[derive(Clone, Debug)]

@@ -5,13 +5,13 @@ mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use m2t_common::journal::RulingKind;
-use m2t_common::ledger::RunLedger;
-use m2t_common::machine_protocol::{Assignment, FromMachine, ToMachine, Work};
-use m2t_common::manifest::CheckpointName;
-use m2t_common::report::DeviceEvent;
-use m2t_common::sampler::DistributedSampler;
-use m2t_common::status::Status;
+use m2t_common::protocol::machine::{Assignment, FromMachine, ToMachine, Work};
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::status::Status;
+use m2t_common::recipe::sampler::DistributedSampler;
+use m2t_common::records::journal::RulingKind;
+use m2t_common::records::ledger::RunLedger;
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName, Placement, Step, Timestamp};
 use m2t_coordinator_core::{Effect, Input, JournalRecord, Notice, RequestId, StreamId};
 

@@ -1,11 +1,11 @@
 //! Model of the coordinator's process: core, journal and shell. The invariants check each of its events.
 
-use m2t_common::ledger::RunLedger;
-use m2t_common::machine_protocol::{RunOutcome, StateSource};
+use m2t_common::protocol::machine::{RunOutcome, StateSource};
+use m2t_common::protocol::report::CheckpointReport;
+use m2t_common::protocol::status::Status;
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::report::CheckpointReport;
-use m2t_common::status::Status;
+use m2t_common::records::ledger::RunLedger;
 use m2t_common::{DeviceId, Step, Timestamp};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, Effect, EndCause, Input, JournalRecord, Notice};
 

@@ -2,8 +2,8 @@
 //!
 //! [`Action::Transfer`]: crate::action::Action::Transfer
 
-use m2t_common::machine_protocol::{Assignment, StateSource, Work};
-use m2t_common::report::CheckpointReport;
+use m2t_common::protocol::machine::{Assignment, StateSource, Work};
+use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::{DeviceIndex, Generation};
 
 #[derive(Debug, Default)]

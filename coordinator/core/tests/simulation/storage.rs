@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use m2t_common::ledger::InitialWeights;
-use m2t_common::machine_protocol::ObjectVersions;
-use m2t_common::manifest::CheckpointName;
-use m2t_common::report::{CheckpointCost, CheckpointReport, DeviceEvent};
+use m2t_common::protocol::machine::ObjectVersions;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::{CheckpointCost, CheckpointReport, DeviceEvent};
+use m2t_common::records::ledger::InitialWeights;
 use m2t_common::{Generation, MachineName, Step};
 use m2t_coordinator_core::{DiskState, FoundCheckpoint, Input};
 

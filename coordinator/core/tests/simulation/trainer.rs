@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{GroupSpec, StateSource, StopRequest};
-use m2t_common::report::{DeviceEvent, Rendezvous, StepReport};
+use m2t_common::protocol::machine::{GroupSpec, StateSource, StopRequest};
+use m2t_common::protocol::report::{DeviceEvent, Rendezvous, StepReport};
 use m2t_common::{DeviceId, Generation, MachineName, Step};
 
 use crate::arithmetic::{Arithmetic, Outcome, Spoilers, digest, spoilers};

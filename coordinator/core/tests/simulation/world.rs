@@ -1,9 +1,9 @@
 //! The simulated world: coordinator, machines, network, disk and clock.
 
-use m2t_common::machine_protocol::{FromMachine, RunOutcome};
-use m2t_common::operator_command::OperatorCommand;
-use m2t_common::report::DeviceEvent;
-use m2t_common::status::{MachineActivity, PhaseName};
+use m2t_common::protocol::machine::{FromMachine, RunOutcome};
+use m2t_common::protocol::operator_command::OperatorCommand;
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::status::{MachineActivity, PhaseName};
 use m2t_common::{Step, Timestamp};
 use m2t_coordinator_core::{Backlog, Input, RequestId, StreamId};
 

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use m2t_common::Step;
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
+use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
 use m2t_coordinator_core::JournalRecord;
 use m2t_run_files::checkpoints::CHECKPOINTS;
 use m2t_run_files::if_found;

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
-use m2t_common::journal::JournalState;
+use m2t_common::records::journal::JournalState;
 use m2t_common::{Step, UsageError, refuse};
 use m2t_coordinator_core::JournalRecord;
 use m2t_run_files::journal::{JOURNAL, JournalError, read_whole};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE};
+use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE};
 use m2t_common::refuse;
 use m2t_run_files::RECIPE;
 use m2t_run_files::checkpoints::CHECKPOINTS;

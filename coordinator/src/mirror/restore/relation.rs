@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use m2t_common::journal::JournalState;
+use m2t_common::records::journal::JournalState;
 use m2t_common::{Recipe, Step};
 use m2t_coordinator_core::{JournalRecord, check_extension};
 use m2t_run_files::{INIT, METRICS, begun_recipe, checkpoint_recipe};

@@ -3,9 +3,9 @@
 use std::fs;
 
 use m2t_common::Step;
-use m2t_common::journal::JournalState;
-use m2t_common::ledger::LEDGER_FILE;
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::records::journal::JournalState;
+use m2t_common::records::ledger::LEDGER_FILE;
 use m2t_coordinator_core::JournalRecord;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::{LogLine, METRICS, TRAIN_LOG, is_record};

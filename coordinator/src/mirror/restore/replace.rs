@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use m2t_common::coordinator_file::COORDINATOR_FILE;
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::records::coordinator_file::COORDINATOR_FILE;
 use m2t_common::{UsageError, refuse, usage};
 use m2t_coordinator_core::JournalRecord;
 use m2t_run_files::checkpoints::CheckpointFolder;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use m2t_common::machine_protocol::{FromMachine, RunOutcome};
+use m2t_common::protocol::machine::{FromMachine, RunOutcome};
 use m2t_common::{Step, Timestamp};
 use m2t_coordinator_core::{Core, CoreSettings, Effect, Input, StreamId};
 use tokio::sync::mpsc;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use m2t_common::Step;
-use m2t_common::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
+use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
 use m2t_run_files::checkpoints::{CHECKPOINTS, CheckpointFolder};
 use m2t_run_files::record_names;
 

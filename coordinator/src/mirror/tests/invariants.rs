@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 use m2t_common::Step;
-use m2t_common::manifest::{CheckpointName, STATE_FILE};
+use m2t_common::protocol::manifest::{CheckpointName, STATE_FILE};
 use m2t_common::recipe::Distillation;
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
 use m2t_run_files::seal::Seal;

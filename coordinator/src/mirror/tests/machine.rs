@@ -5,13 +5,14 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use m2t_common::evaluation::{EncoderKind, Evaluation, Method};
-use m2t_common::machine_protocol::{
+use m2t_common::protocol::machine::{
     Assignment, DatasetInfo, DeviceInfo, FromMachine, Hello, StateSource, StopRequest, ToMachine, Welcome,
     Work,
 };
-use m2t_common::manifest::{CheckpointName, FORMAT, FileEntry, Manifest, STATE_FILE};
-use m2t_common::report::{CheckpointCost, CheckpointReport, DeviceEvent, Rendezvous, StepReport};
+use m2t_common::protocol::manifest::{CheckpointName, FORMAT, FileEntry, Manifest, STATE_FILE};
+use m2t_common::protocol::report::{CheckpointCost, CheckpointReport, DeviceEvent, Rendezvous, StepReport};
+use m2t_common::quality::evaluation::{Evaluation, Method};
+use m2t_common::recipe::EncoderKind;
 use m2t_common::{DeviceIndex, Generation, Recipe, Step};
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use anyhow::{Result, bail, ensure};
 use clap::Parser;
-use m2t_common::machine_protocol::RunOutcome;
-use m2t_common::manifest::CheckpointName;
-use m2t_common::random::RandomStream;
+use m2t_common::protocol::machine::RunOutcome;
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::recipe::random::RandomStream;
 use m2t_common::{Step, UsageError};
 use tempfile::TempDir;
 

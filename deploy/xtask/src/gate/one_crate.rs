@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     const MEMBERS: &str =
-        "m2t v0.7.0 (/my (m2t)/worker/operator)\n\nm2t-facts v0.7.0 (proc-macro) (/my (m2t)/common/facts)\n";
+        "m2t v0.7.0 (/my (m2t)/cli)\n\nm2t-facts v0.7.0 (proc-macro) (/my (m2t)/common/facts)\n";
 
     #[test]
     fn a_crate_is_found_by_its_name_or_its_folder() {
@@ -108,7 +108,7 @@ mod tests {
         for typed in ["m2t-facts", "facts", "common/facts/"] {
             assert_eq!(name(typed).unwrap(), "m2t-facts");
         }
-        assert_eq!(name("worker/operator").unwrap(), "m2t");
+        assert_eq!(name("cli").unwrap(), "m2t");
         let refusal = name("common").unwrap_err().to_string();
         assert!(refusal.ends_with("name one of m2t, m2t-facts"), "{refusal}");
     }

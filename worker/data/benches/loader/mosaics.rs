@@ -6,7 +6,7 @@ use std::path::Path;
 use fast_image_resize::images::{Image, ImageRef};
 use fast_image_resize::{PixelType, ResizeOptions, Resizer};
 use jpeg_encoder::{ColorType, Encoder, SamplingFactor};
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 use m2t_data::{Index, decode};
 
 /// Width and height.

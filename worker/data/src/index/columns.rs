@@ -28,7 +28,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use m2t_common::machine_protocol::DatasetInfo;
+use m2t_common::protocol::machine::DatasetInfo;
 
 use crate::base::metadata::Times;
 use crate::base::note::Note;

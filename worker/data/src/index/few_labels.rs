@@ -1,6 +1,6 @@
 //! Labels that only some of a user's images have: where they are within the data.
 
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 
 use super::{Index, Opener};
 use crate::base::cache::Cache;

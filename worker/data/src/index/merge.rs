@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
 use m2t_common::counted;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 
 use super::scan::{Row, Rows};
 use super::source::MergedSource;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use itertools::Itertools;
 use m2t_bucket::BucketUrl;
 use m2t_common::Recipe;
-use m2t_common::machine_protocol::DatasetInfo;
+use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::recipe::RulesVersion;
 
 use super::cache::Key;

@@ -17,7 +17,7 @@ use std::io::{self, BufWriter, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use m2t_common::machine_protocol::{ObjectVersions, REPLACED_REMEDY};
+use m2t_common::protocol::machine::{ObjectVersions, REPLACED_REMEDY};
 
 use super::Index;
 

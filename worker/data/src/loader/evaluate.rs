@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use m2t_common::recipe::Framing;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 use m2t_common::{Recipe, error_chain};
 
 use super::LoadError;

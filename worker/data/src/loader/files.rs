@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use m2t_common::error_chain;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 
 use super::pending_batch::ImageClaim;
 use super::read_watchdog::ReadWatchdog;

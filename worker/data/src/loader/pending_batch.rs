@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use m2t_common::Step;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 
 use super::views::ViewPool;
 use super::{Batch, LoadError, LoaderSettings, Lookup, RankViews, Replacement, StageTimes};

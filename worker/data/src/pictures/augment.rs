@@ -13,9 +13,9 @@ mod hue;
 mod resize;
 
 use arrayvec::ArrayVec;
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
+use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{Augment, Framing};
-use m2t_common::sampler::Sample;
 
 use super::decode::Image;
 pub use blur::BoxFilter;

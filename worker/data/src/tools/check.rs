@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use m2t_common::error_chain;
 pub use m2t_common::recipe::REPLACED_LIMIT;
+use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{ImageRules, ValueRanges};
-use m2t_common::sampler::Sample;
 use serde::Serialize;
 
 use super::survey;

@@ -9,7 +9,7 @@ mod groups;
 use std::collections::HashSet;
 
 use itertools::Itertools;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 
 use crate::base::error::IndexError;
 use crate::base::spread::spread;

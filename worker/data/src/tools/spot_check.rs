@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use m2t_common::error_chain;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 
 use crate::base::error::{DamagedFile, IndexError};
 use crate::base::parallel;

@@ -4,8 +4,8 @@
 //! and a continued run finds them again. That makes sample and rounding a part of version 2 of the decoding rules:
 //! changing them needs a new version.
 
+use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{ImageRules, RulesVersion, ValueRange, ValueRanges};
-use m2t_common::sampler::Sample;
 
 use super::masks;
 use crate::base::error::IndexError;

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io, thread};
 
 use jpeg_encoder::{ColorType, Encoder, EncodingError, SamplingFactor};
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 
 use crate::base::parallel;
 use material::MATERIALS;

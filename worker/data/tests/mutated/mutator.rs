@@ -1,6 +1,6 @@
 //! Damages pictures at random and in critical fields. The mutant's number determines the damage.
 
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 
 use super::pictures::Picture;
 

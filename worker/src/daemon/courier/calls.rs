@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use m2t_common::manifest::{CheckpointName, Manifest};
+use m2t_common::protocol::manifest::{CheckpointName, Manifest};
 use m2t_common::recipe::Distillation;
 use m2t_common::{Generation, error_chain};
 use m2t_proto::WireError;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use m2t_common::GpuName;
-use m2t_common::trainer_protocol::VERSION;
+use m2t_common::protocol::trainer::VERSION;
 use tokio::process::Command;
 
 use crate::nccl;

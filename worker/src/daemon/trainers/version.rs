@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use m2t_common::trainer_protocol::{VERSION, VersionMismatch, check_versions};
+use m2t_common::protocol::trainer::{VERSION, VersionMismatch, check_versions};
 use m2t_trainer_client::Trainer;
 use tokio::process::Command;
 use tokio::time::timeout;

@@ -1,6 +1,6 @@
 //! A machine that does not share the output folder.
 
-use m2t_common::report::{CheckpointCost, CheckpointReport};
+use m2t_common::protocol::report::{CheckpointCost, CheckpointReport};
 
 use super::*;
 

@@ -13,7 +13,7 @@
 //! Gloo needs no proof. A message counts only when all its bytes have arrived, and a device sends nothing after a
 //! failure.
 
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 use tch::{Kind, Tensor};
 
 use super::{Collective, ReduceOp};

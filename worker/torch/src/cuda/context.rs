@@ -3,7 +3,7 @@
 use std::ptr;
 use std::sync::Arc;
 
-use m2t_common::gpu::GpuInfo;
+use m2t_common::protocol::gpu::GpuInfo;
 
 use super::driver::RawContext;
 use super::{CudaError, CudaRelease, Driver, GpuMemory};

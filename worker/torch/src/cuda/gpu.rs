@@ -3,7 +3,7 @@
 use std::ffi::{CStr, c_int};
 
 use itertools::Itertools;
-use m2t_common::gpu::{Capability, GpuInfo, GpuName};
+use m2t_common::protocol::gpu::{Capability, GpuInfo, GpuName};
 use tch::{Device, Kind, Tensor};
 
 use super::{CudaError, Driver};

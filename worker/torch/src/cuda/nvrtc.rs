@@ -10,7 +10,7 @@ use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::path::{Path, PathBuf};
 use std::ptr;
 
-use m2t_common::gpu::Capability;
+use m2t_common::protocol::gpu::Capability;
 
 use super::CudaRelease;
 use crate::library::{LibraryError, OpenLibrary, Scope, folder_of_libtorch, functions};

@@ -7,8 +7,8 @@ use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use m2t_common::gpu::GpuName;
-use m2t_common::timeouts::RunTimeouts;
+use m2t_common::protocol::gpu::GpuName;
+use m2t_common::recipe::timeouts::RunTimeouts;
 use m2t_torch::collective::nccl::NcclBackend;
 use m2t_torch::collective::{Collective, DeviceRelease, Nccl, ReduceOp};
 use serde::Serialize;

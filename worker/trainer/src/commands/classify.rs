@@ -9,8 +9,9 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use m2t_common::evaluation::{AccuracyContext, EncoderKind, Method};
-use m2t_common::verdict::Change;
+use m2t_common::quality::evaluation::{AccuracyContext, Method};
+use m2t_common::quality::verdict::Change;
+use m2t_common::recipe::EncoderKind;
 use m2t_data::held_out::HeldOutError;
 use m2t_data::{Cache, held_out};
 use serde::Serialize;

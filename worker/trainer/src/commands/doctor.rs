@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use m2t_common::gpu::GpuInfo;
-use m2t_common::torch_info::{CudaStatus, GpuStatus, NcclStatus, TorchInfo};
+use m2t_common::protocol::gpu::GpuInfo;
+use m2t_common::protocol::torch_info::{CudaStatus, GpuStatus, NcclStatus, TorchInfo};
 use m2t_torch::collective::nccl::{Library, NcclError};
 use m2t_torch::cuda::{self, Context, CudaError, Driver};
 use m2t_torch::facts;
@@ -28,7 +28,7 @@ pub fn torch_info() -> TorchInfo {
 
 /// Must not run in a process that loads CUDA afterwards.
 pub fn libtorch_build() -> String {
-    m2t_common::libtorch::build_name(&facts::configuration(), &facts::libtorch().release)
+    m2t_common::protocol::libtorch::build_name(&facts::configuration(), &facts::libtorch().release)
 }
 
 fn cuda_facts(loaded: Result<Arc<Driver>, CudaError>) -> CudaStatus {

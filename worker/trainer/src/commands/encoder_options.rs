@@ -5,9 +5,8 @@
 
 use std::path::Path;
 
-use m2t_common::evaluation::EncoderKind;
-use m2t_common::gpu::GpuName;
-use m2t_common::recipe::{Bands, RangeSetting, ValueRanges};
+use m2t_common::protocol::gpu::GpuName;
+use m2t_common::recipe::{Bands, EncoderKind, RangeSetting, ValueRanges};
 use m2t_data::{Index, survey};
 
 use crate::embedding::{Choice, Encoder, Opened};

@@ -13,7 +13,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 use m2t_data::Index;
 use m2t_torch::bytes_of;
 use m2t_weights::export::ExportEncoder;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use m2t_common::gpu::GpuName;
-use m2t_common::machine_protocol::StopRequest;
+use m2t_common::protocol::gpu::GpuName;
+use m2t_common::protocol::machine::StopRequest;
+use m2t_common::protocol::report::Rendezvous;
 use m2t_common::recipe::resolve::RecipeSource;
+use m2t_common::recipe::schedule::Schedule;
 use m2t_common::recipe::{Recipe, resolve};
-use m2t_common::report::Rendezvous;
-use m2t_common::schedule::Schedule;
 use m2t_common::{Generation, Rank};
 use m2t_torch::collective::ReduceOp;
 use m2t_torch::collective::nccl::NcclTimeouts;

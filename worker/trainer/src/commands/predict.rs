@@ -6,7 +6,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use m2t_common::counted;
-use m2t_common::evaluation::{Outcomes, shown_error};
+use m2t_common::quality::evaluation::{Outcomes, shown_error};
 use m2t_data::{Index, held_out};
 use m2t_weights::export::{ExportEncoder, Head};
 use serde::Serialize;

@@ -1,8 +1,8 @@
 //! Computes the features of a few images with several encoders, for the pictures of `m2t report`.
 
 use anyhow::ensure;
-use m2t_common::sample_features::{SampleEncoder, SampleFeatures, SampleRequest};
-use m2t_common::sampler::Sample;
+use m2t_common::protocol::sample_features::{SampleEncoder, SampleFeatures, SampleRequest};
+use m2t_common::recipe::sampler::Sample;
 use m2t_data::loader::CenterCrop;
 use m2t_data::{Cache, Opener};
 use tch::Kind;

@@ -23,7 +23,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
 use itertools::{Itertools, izip};
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 use m2t_data::loader::{Lookup, PrecomputedFeatures, PrecomputedImages};
 use m2t_data::{Content, Index};
 use m2t_torch::bytes_of;

@@ -1,7 +1,6 @@
 //! A convolutional network with fixed weights and statistics.
 
-use m2t_common::evaluation::EncoderKind;
-use m2t_common::recipe::Recipe;
+use m2t_common::recipe::{EncoderKind, Recipe};
 use m2t_weights::layout::{LayoutPrefix, Parameter, ParameterRole};
 use tch::{Device, Kind, Tensor};
 

@@ -1,8 +1,7 @@
 //! An encoder: a network with fixed weights, and how it sees images.
 
 use m2t_common::Recipe;
-use m2t_common::evaluation::EncoderKind;
-use m2t_common::recipe::CpuKernels;
+use m2t_common::recipe::{CpuKernels, EncoderKind};
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
 use m2t_weights::import::vit::Vit;

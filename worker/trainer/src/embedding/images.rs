@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 use m2t_data::loader::{CenterCrop, CenterViews, center_views};
 use m2t_data::{Index, LoadError};
 use parking_lot::Mutex;

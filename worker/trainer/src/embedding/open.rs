@@ -3,9 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use m2t_common::evaluation::EncoderKind;
-use m2t_common::manifest::Manifest;
-use m2t_common::recipe::{CpuKernels, Distillation};
+use m2t_common::protocol::manifest::Manifest;
+use m2t_common::recipe::{CpuKernels, Distillation, EncoderKind};
 use m2t_common::{Rank, Recipe};
 use m2t_data::loader::CenterCrop;
 use m2t_program::log::warn_user;

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use m2t_common::machine_protocol::StopRequest;
+use m2t_common::protocol::machine::StopRequest;
 use m2t_data::loader::CenterCrop;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp, SingleDevice};

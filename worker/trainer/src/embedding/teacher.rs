@@ -10,9 +10,9 @@ use std::cell::RefCell;
 
 use anyhow::{Context, ensure};
 use itertools::Itertools;
+use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::Distillation;
-use m2t_common::sampler::Sample;
-use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_common::recipe::sampler::Sample;
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
 use m2t_torch::TorchError;

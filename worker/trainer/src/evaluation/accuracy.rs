@@ -2,7 +2,7 @@
 
 use std::ops::AddAssign;
 
-use m2t_common::evaluation::{AccuracyContext, Outcomes};
+use m2t_common::quality::evaluation::{AccuracyContext, Outcomes};
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Kind, Tensor};

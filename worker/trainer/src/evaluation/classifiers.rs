@@ -1,6 +1,7 @@
 //! Classifies the held-out images of an evaluation by the features of those whose classes are known.
 
-use m2t_common::evaluation::{KnnSettings, Method};
+use m2t_common::quality::evaluation::Method;
+use m2t_common::recipe::KnnSettings;
 use m2t_torch::collective::Collective;
 
 use super::accuracy::Accuracy;

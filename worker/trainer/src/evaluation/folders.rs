@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::path::Path;
 
-use m2t_common::sampler::Permutation;
+use m2t_common::recipe::sampler::Permutation;
 use m2t_data::{EntryRef, Index};
 
 /// The shards of a data set are no folders that anybody chose.

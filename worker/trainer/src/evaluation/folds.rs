@@ -3,7 +3,7 @@
 //! Every device gets the features of all images, and computes all folds.
 
 use anyhow::anyhow;
-use m2t_common::evaluation::Outcomes;
+use m2t_common::quality::evaluation::Outcomes;
 use m2t_data::EntryRef;
 use m2t_torch::collective::Collective;
 use tch::Tensor;

@@ -6,8 +6,8 @@
 use std::cmp::Ordering;
 
 use itertools::Itertools;
-use m2t_common::evaluation::KnnSettings;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::KnnSettings;
+use m2t_common::recipe::sampler::Sample;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Device, Kind, Tensor};

@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
+use m2t_common::recipe::sampler::{Permutation, Sample};
 use m2t_common::recipe::{EvaluationMode, Recipe, RunConfig};
-use m2t_common::sampler::{Permutation, Sample};
 use m2t_data::held_out::require_known_classes;
 use m2t_data::{Index, few_labels};
 

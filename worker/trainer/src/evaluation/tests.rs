@@ -5,11 +5,11 @@ mod made_up;
 use std::path::Path;
 use std::sync::{Arc, Barrier, Mutex};
 
-use m2t_common::Rank;
-use m2t_common::Recipe;
-use m2t_common::evaluation::{EncoderKind, Evaluation, KnnSettings};
-use m2t_common::machine_protocol::StopRequest;
+use m2t_common::protocol::machine::StopRequest;
+use m2t_common::quality::evaluation::Evaluation;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
+use m2t_common::recipe::{EncoderKind, KnnSettings};
+use m2t_common::{Rank, Recipe};
 use m2t_data::Cache;
 use m2t_data::synth::{Synth, generate};
 use m2t_torch::collective::{Handle, Operation, Proof, SingleDevice};
@@ -283,7 +283,7 @@ fn what_one_device_cannot_read_fails_it_for_all_in_a_sentence() {
     let recipe = recipe("");
     let evaluator = new_evaluator(dir.path(), &recipe);
     let index = open(dir.path(), "val");
-    let last = index.locate(m2t_common::sampler::Sample(80));
+    let last = index.locate(m2t_common::recipe::sampler::Sample(80));
     std::fs::remove_file(&last).unwrap();
     let together = by_devices(2, |_, group| of_state(&evaluator, &recipe, group, &NoObserver));
     let reasons: Vec<String> = together
@@ -306,7 +306,7 @@ fn images_that_cannot_be_decoded_are_left_out_on_any_number_of_devices() {
     let recipe = recipe("");
     let evaluator = new_evaluator(dir.path(), &recipe);
     for (part, image) in [("train", 70), ("val", 2), ("val", 80)] {
-        let path = open(dir.path(), part).locate(m2t_common::sampler::Sample(image));
+        let path = open(dir.path(), part).locate(m2t_common::recipe::sampler::Sample(image));
         let size = std::fs::metadata(&path).unwrap().len();
         std::fs::write(&path, vec![0; size as usize]).unwrap();
     }
@@ -353,7 +353,7 @@ fn machines_with_other_held_out_images_are_told_so() {
         pictures(dir.path());
     }
     let recipe = recipe("");
-    std::fs::remove_file(open(dirs[1].path(), "val").locate(m2t_common::sampler::Sample(3))).unwrap();
+    std::fs::remove_file(open(dirs[1].path(), "val").locate(m2t_common::recipe::sampler::Sample(3))).unwrap();
     let evaluators = dirs.each_ref().map(|dir| new_evaluator(dir.path(), &recipe));
     let together = by_devices(2, |i, group| {
         of_state(&evaluators[i], &recipe, group, &NoObserver)

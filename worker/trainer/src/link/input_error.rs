@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use m2t_common::Backoff;
-use m2t_common::report::DeviceEvent;
+use m2t_common::protocol::report::DeviceEvent;
 use m2t_torch::TorchError;
 use tch::TchError;
 

@@ -11,8 +11,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
-use m2t_common::machine_protocol::StopRequest;
-use m2t_common::report::Rendezvous;
+use m2t_common::protocol::machine::StopRequest;
+use m2t_common::protocol::report::Rendezvous;
 use m2t_common::{Generation, Step};
 use parking_lot::{Condvar, Mutex};
 

@@ -7,7 +7,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use m2t_common::Generation;
-use m2t_common::report::DeviceEvent;
+use m2t_common::protocol::report::DeviceEvent;
 
 use super::EventSink;
 use crate::progress;

@@ -1,6 +1,6 @@
 //! The published linear head: a linear layer, then BatchNorm over the classes.
 
-use m2t_common::recipe::Model;
+use m2t_common::network::Model;
 use m2t_torch::norm::Epilogue;
 use m2t_weights::layout::{ParameterLayout, ParameterRole};
 use tch::Tensor;

@@ -1,7 +1,7 @@
-//! The encoder: the layers that [`m2t_common::recipe::network`] describes, with their places among the parameters.
+//! The encoder: the layers that [`m2t_common::network`] describes, with their places among the parameters.
 
+use m2t_common::network::{Activation, ConvShape, Convolution, Layer};
 use m2t_common::recipe::CpuKernels;
-use m2t_common::recipe::network::{Activation, ConvShape, Convolution, Layer};
 use m2t_torch::norm::{Epilogue, fork};
 use m2t_weights::layout::{ParameterId, ParameterLayout, ParameterRole};
 use tch::Tensor;

@@ -4,7 +4,7 @@
 //! default. Normalisation: weight 1, bias 0, also in the last layer of a block, unless the recipe has
 //! `initial_blocks = "identity"`. Linear head: normal with σ 0.01, bias 0.
 
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 use m2t_weights::layout::{Parameter, ParameterLayout, ParameterRole};
 use tch::{Device, Kind, Tensor};
 

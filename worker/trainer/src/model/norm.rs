@@ -2,7 +2,7 @@
 //!
 //! None of them changes the state. The caller keeps the statistics of a forward pass until the step commits.
 
-pub use m2t_common::recipe::network::EPSILON;
+pub use m2t_common::network::EPSILON;
 use m2t_torch::norm::{self, Affine, Blend, Epilogue};
 use m2t_weights::layout::{LayoutPrefix, NormId, ParameterId, ParameterLayout};
 use tch::{Device, Kind, Tensor};

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
 use m2t_common::Recipe;
-use m2t_common::recipe::Stem;
+use m2t_common::network::Stem;
 use m2t_torch::TorchError;
 use m2t_torch::cuda::{self, Context, CudaError};
 use m2t_torch::norm::comparison::Ending;

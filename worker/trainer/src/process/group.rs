@@ -13,10 +13,10 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
-use m2t_common::machine_protocol::StateSource;
-use m2t_common::report::{DeviceEvent, Rendezvous};
-use m2t_common::timeouts::RunTimeouts;
-use m2t_common::trainer_protocol::{GenerationConfig, OutputKind};
+use m2t_common::protocol::machine::StateSource;
+use m2t_common::protocol::report::{DeviceEvent, Rendezvous};
+use m2t_common::protocol::trainer::{GenerationConfig, OutputKind};
+use m2t_common::recipe::timeouts::RunTimeouts;
 use m2t_torch::TorchError;
 use m2t_torch::collective::nccl::{CallFault, NcclBackend, NcclError, NcclTimeouts};
 use m2t_torch::collective::{

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use itertools::Itertools;
 use m2t_common::Recipe;
-use m2t_common::gpu::{GpuInfo, GpuName};
+use m2t_common::protocol::gpu::{GpuInfo, GpuName};
 use m2t_torch::TorchError;
 use m2t_torch::collective::nccl::{Library, NcclBackend, clear_stale};
 use m2t_torch::cuda::{self, Context, CudaError, Driver};

@@ -5,9 +5,9 @@
 //! interruption cannot damage theirs.
 
 use itertools::Itertools;
-use m2t_common::machine_protocol::StateSource;
+use m2t_common::protocol::machine::StateSource;
+use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::TeacherStatistics;
-use m2t_common::trainer_protocol::GenerationConfig;
 use m2t_common::{DeviceId, Step};
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, Handle, ReduceOp};

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
-use m2t_common::machine_protocol::{DatasetInfo, ObjectVersions};
+use m2t_common::protocol::machine::{DatasetInfo, ObjectVersions};
 use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest, RunConfig, ValueRanges};
 use m2t_data::{Cache, Index, Opener, Versions, held_out, survey};
 use parking_lot::Mutex;

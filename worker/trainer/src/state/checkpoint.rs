@@ -4,7 +4,7 @@ mod load;
 
 use std::path::Path;
 
-use m2t_common::report::CheckpointReport;
+use m2t_common::protocol::report::CheckpointReport;
 pub use m2t_weights::checkpoint::{CheckpointError, CheckpointMetadata, find, manifest, read};
 use m2t_weights::snapshot::TensorRefs;
 

@@ -68,8 +68,8 @@ fn mean_and_deviation(statistics: &Statistics, layer: NormId) -> [Tensor; 2] {
 #[cfg(test)]
 mod tests {
     use m2t_common::Rank;
-    use m2t_common::evaluation::EncoderKind;
-    use m2t_common::random::RandomStream;
+    use m2t_common::recipe::EncoderKind;
+    use m2t_common::recipe::random::RandomStream;
     use m2t_common::recipe::resolve::{RecipeSource, resolve};
     use tch::Device;
 

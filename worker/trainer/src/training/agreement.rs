@@ -1,10 +1,10 @@
 //! What the devices of a group compare or settle outside verified steps. All devices must call each function here.
 
 use itertools::{Itertools, izip};
-use m2t_common::machine_protocol::StateSource;
+use m2t_common::protocol::machine::StateSource;
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::verification::{ArithmeticDifference, Mixing, TrialResult};
 use m2t_common::recipe::{MixedArithmetic, Reduction};
-use m2t_common::report::DeviceEvent;
-use m2t_common::verification::{ArithmeticDifference, Mixing, TrialResult};
 use m2t_torch::collective::ReduceOp;
 
 use super::TrainingLoop;

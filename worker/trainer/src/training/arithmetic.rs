@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use m2t_common::machine_protocol::StopRequest;
+use m2t_common::protocol::machine::StopRequest;
+use m2t_common::recipe::schedule::Schedule;
 use m2t_common::recipe::{Dtype, InitialBlocks, RunConfig, WarmStart};
-use m2t_common::schedule::Schedule;
 use m2t_common::{Rank, Recipe, Step};
 use m2t_torch::TorchError;
 use m2t_torch::collective::SingleDevice;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use m2t_common::Rank;
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::TrainingPlan;
-use m2t_common::report::DeviceEvent;
-use m2t_common::trainer_protocol::GenerationConfig;
 use m2t_data::Index;
 
 use crate::link::EventSink;

@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use m2t_common::Step;
-use m2t_common::evaluation::{EncoderKind, Evaluation};
-use m2t_common::recipe::Recipe;
+use m2t_common::quality::evaluation::Evaluation;
+use m2t_common::recipe::{EncoderKind, Recipe};
 use m2t_data::loader::CenterCrop;
 
 use super::objective::{Candidates, Objective};

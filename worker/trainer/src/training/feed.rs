@@ -6,9 +6,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use m2t_common::machine_protocol::StopRequest;
+use m2t_common::protocol::machine::StopRequest;
+use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::recipe::{AugmentOn, Dtype};
-use m2t_common::report::DeviceEvent;
 use m2t_common::{Rank, Step};
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::Outage;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use m2t_common::Rank;
-use m2t_common::verification::Fingerprint;
+use m2t_common::protocol::verification::Fingerprint;
 use m2t_torch::collective::{Collective, ReduceOp};
 use m2t_torch::stream::download;
 use m2t_torch::{TorchError, bytes_of};

@@ -4,8 +4,7 @@
 //! in every checkpoint and in memory, and a generation that begins there matches them again, with the same result.
 
 use m2t_common::Rank;
-use m2t_common::evaluation::EncoderKind;
-use m2t_common::recipe::EncoderStatistics;
+use m2t_common::recipe::{EncoderKind, EncoderStatistics};
 use m2t_data::loader::PrecomputedFeatures;
 use tch::Tensor;
 

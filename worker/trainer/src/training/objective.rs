@@ -14,10 +14,9 @@ pub mod student_contrast;
 use std::fmt::Debug;
 
 use m2t_common::Rank;
-use m2t_common::evaluation::EncoderKind;
-use m2t_common::recipe::{Method, Recipe};
-use m2t_common::schedule::Rates;
-use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_common::protocol::trainer::GenerationConfig;
+use m2t_common::recipe::schedule::Rates;
+use m2t_common::recipe::{EncoderKind, Method, Recipe};
 use m2t_data::Index;
 use m2t_data::loader::PrecomputedFeatures;
 use tch::{Device, Kind, Tensor};

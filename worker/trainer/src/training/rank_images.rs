@@ -1,9 +1,9 @@
 //! The images of a rank in one step, as tensors.
 
 use m2t_common::Rank;
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
+use m2t_common::recipe::sampler::{DistributedSampler, Sample};
 use m2t_common::recipe::{AugmentOn, Recipe};
-use m2t_common::sampler::{DistributedSampler, Sample};
 use m2t_data::augment::Normalization;
 use m2t_data::loader::RankViews;
 use m2t_data::{Batch, Index, ViewKey, ViewParameters};

@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use m2t_common::Rank;
-use m2t_common::machine_protocol::StopRequest;
+use m2t_common::protocol::machine::StopRequest;
+use m2t_common::protocol::report::LossScaling;
+use m2t_common::protocol::verification::PassedCheck;
+use m2t_common::recipe::schedule::Schedule;
 use m2t_common::recipe::{Recipe, WarmStart};
-use m2t_common::report::LossScaling;
-use m2t_common::schedule::Schedule;
-use m2t_common::verification::PassedCheck;
 use m2t_torch::autograd;
 use m2t_torch::collective::Collective;
 use m2t_torch::stream::Moment;

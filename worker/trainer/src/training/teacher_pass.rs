@@ -1,8 +1,8 @@
 //! Lets a frozen teacher see the images before the first step of a generation, and reports how far it is.
 
 use m2t_common::Step;
-use m2t_common::machine_protocol::StopRequest;
-use m2t_common::report::{DeviceEvent, TeacherPass};
+use m2t_common::protocol::machine::StopRequest;
+use m2t_common::protocol::report::{DeviceEvent, TeacherPass};
 
 use super::TrainingLoop;
 use super::group_exit::GroupExit;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use m2t_common::machine_protocol::StopRequest;
+use m2t_common::protocol::machine::StopRequest;
 use m2t_common::{Rank, Recipe};
 use m2t_torch::collective::SingleDevice;
 use m2t_torch::cuda;

@@ -1,14 +1,16 @@
 //! Verifies a step between its reduction and its commit: other devices load and compute each rank again.
 //!
-//! `m2t_common::verification` says who checks whom. All devices see all fingerprints, so they go on or leave together.
+//! `m2t_common::protocol::verification` says who checks whom. All devices see all fingerprints, so they go on or leave together.
 
 use std::collections::BTreeMap;
 
 use itertools::izip;
 use m2t_common::Rank;
-use m2t_common::machine_protocol::StopRequest;
-use m2t_common::report::DeviceEvent;
-use m2t_common::verification::{Fingerprint, InputCause, Inquiry, Pair, PassedCheck, Testimony, pairs};
+use m2t_common::protocol::machine::StopRequest;
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::verification::{
+    Fingerprint, InputCause, Inquiry, Pair, PassedCheck, Testimony, pairs,
+};
 use m2t_data::loader::PrecomputedFeatures;
 use tch::{Device, Tensor};
 

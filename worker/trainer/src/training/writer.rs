@@ -13,7 +13,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync
 use std::time::Duration;
 
 use m2t_common::Generation;
-use m2t_common::report::DeviceEvent;
+use m2t_common::protocol::report::DeviceEvent;
 use m2t_data::Cache;
 use m2t_run_files::checkpoints::CHECKPOINTS;
 use m2t_run_files::probe;

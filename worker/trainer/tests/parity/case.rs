@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use m2t_common::Rank;
+use m2t_common::network::{Arch, Stem};
 use m2t_common::recipe::resolve::RecipeSource;
+use m2t_common::recipe::schedule::{LearningRateSchedule, Schedule};
 use m2t_common::recipe::{
-    Arch, Dtype, Loss, OptimizerKind, Recipe, Reduction, Stem, TeacherNormKind, TeacherStatistics, WarmStart,
-    resolve,
+    Dtype, Loss, OptimizerKind, Recipe, Reduction, TeacherNormKind, TeacherStatistics, WarmStart, resolve,
 };
-use m2t_common::schedule::{LearningRateSchedule, Schedule};
 use m2t_trainer::model::view;
 use m2t_trainer::state::State;
 use m2t_trainer::training::step::Committed;

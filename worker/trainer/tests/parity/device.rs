@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use m2t_common::Rank;
-use m2t_common::machine_protocol::StopRequest;
+use m2t_common::protocol::machine::StopRequest;
 use m2t_common::recipe::{CpuKernels, Dtype, Reduction};
 use m2t_torch::collective::{Collective, Gloo, GlooTimeouts, RendezvousStore, SingleDevice};
 use m2t_torch::norm::kernels::Operation;

@@ -9,12 +9,12 @@ use std::process::{Child, Command};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-use m2t_common::machine_protocol::{StateSource, StopRequest};
-use m2t_common::placement::{Placement, PreferredRanks};
+use m2t_common::protocol::machine::{StateSource, StopRequest};
+use m2t_common::protocol::placement::{Placement, PreferredRanks};
+use m2t_common::protocol::report::{DeviceEvent, Rendezvous};
+use m2t_common::protocol::trainer::{FromTrainer, GenerationConfig, Prepare, ToTrainer};
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Recipe, resolve};
-use m2t_common::report::{DeviceEvent, Rendezvous};
-use m2t_common::trainer_protocol::{FromTrainer, GenerationConfig, Prepare, ToTrainer};
 use m2t_common::{DeviceId, DeviceIndex, Generation, Step};
 use m2t_data::synth::{Synth, generate};
 use tempfile::TempDir;

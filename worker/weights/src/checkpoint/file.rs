@@ -11,7 +11,7 @@ use std::path::Path;
 use std::thread;
 
 use m2t_common::Step;
-use m2t_common::manifest::FileEntry;
+use m2t_common::protocol::manifest::FileEntry;
 use m2t_system::WriteBack;
 use safetensors::SafeTensorError;
 use safetensors::tensor::{Metadata, TensorInfo};

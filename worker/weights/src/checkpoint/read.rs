@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{fs, io, thread};
 
-use m2t_common::manifest::{FileEntry, Manifest, STATE_FILE};
+use m2t_common::protocol::manifest::{FileEntry, Manifest, STATE_FILE};
 use m2t_run_files::checkpoints::{CheckpointDamage, VerifyDepth, check_file, check_found, read_manifest};
 use safetensors::SafeTensors;
 use safetensors::tensor::TensorView;

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::manifest::Manifest;
+use m2t_common::network::{Arch, Model, PUBLISHED_CHANNELS, Stem};
+use m2t_common::protocol::manifest::Manifest;
 use m2t_common::recipe::Framing;
-use m2t_common::recipe::network::PUBLISHED_CHANNELS;
-use m2t_common::recipe::{Arch, Model, Stem};
 
 use super::{Export, ExportFormat, ExportScope, NamingScheme};
 

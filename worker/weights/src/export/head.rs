@@ -1,6 +1,6 @@
 //! A linear classifier after the encoder, which an export holds as the last layer of its library's network.
 
-use m2t_common::recipe::Arch;
+use m2t_common::network::Arch;
 use safetensors::Dtype;
 use serde_json::json;
 

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use m2t_common::evaluation::{EncoderKind, EvaluationLine, Method};
-use m2t_common::manifest::Manifest;
-use m2t_common::recipe::Framing;
-use m2t_common::recipe::{Arch, Augment, Length};
-use m2t_common::verdict::{self, Circumstances, Stage};
+use m2t_common::network::Arch;
+use m2t_common::protocol::manifest::Manifest;
+use m2t_common::quality::evaluation::{EvaluationLine, Method};
+use m2t_common::quality::verdict::{self, Circumstances, Stage};
+use m2t_common::recipe::{Augment, EncoderKind, Framing, Length};
 use m2t_common::{Step, counted};
 use m2t_run_files::imported::{ImportRecord, model_name};
 use m2t_run_files::quality::Quality;

@@ -1,7 +1,6 @@
 //! The names that an exported encoder has for torchvision and for timm, and the Python that loads it there.
 
-use m2t_common::recipe::network::EPSILON;
-use m2t_common::recipe::{Arch, Model};
+use m2t_common::network::{Arch, EPSILON, Model};
 use safetensors::Dtype;
 
 use super::{NamedTensor, NamingScheme};

@@ -5,8 +5,7 @@
 
 mod messages;
 
-use m2t_common::recipe::Model;
-use m2t_common::recipe::network::{Activation, Convolution, EPSILON, Layer};
+use m2t_common::network::{Activation, Convolution, EPSILON, Layer, Model};
 use prost::Message;
 use safetensors::Dtype;
 

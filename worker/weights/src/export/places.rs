@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use m2t_common::manifest::MANIFEST_FILE;
+use m2t_common::protocol::manifest::MANIFEST_FILE;
 use m2t_run_files::quality;
 
 use super::{Export, ExportError, ExportFormat, ExportScope, NamingScheme, folder, model_card};

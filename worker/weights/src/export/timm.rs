@@ -1,9 +1,8 @@
 //! An encoder as a model of timm, whose names the tensors have.
 
 use m2t_common::Recipe;
+use m2t_common::network::{PUBLISHED_CHANNELS, Stem};
 use m2t_common::recipe::Framing;
-use m2t_common::recipe::Stem;
-use m2t_common::recipe::network::PUBLISHED_CHANNELS;
 use serde_json::json;
 
 use super::folder::{CONFIG, ModelFolder};

@@ -1,9 +1,8 @@
 //! An encoder as a `ResNetModel` of transformers, or as a `ResNetForImageClassification`, with its image processor.
 
 use m2t_common::Recipe;
+use m2t_common::network::{BlockKind, Stem};
 use m2t_common::recipe::Framing;
-use m2t_common::recipe::Stem;
-use m2t_common::recipe::network::BlockKind;
 use serde_json::{Value, json};
 
 use super::folder::{CONFIG, ModelFolder, PREPROCESSOR};

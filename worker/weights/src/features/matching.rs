@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
+use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{ImageRules, TeacherFacts, ValueRanges};
-use m2t_common::sampler::Sample;
 use m2t_common::some_of;
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::whole_pictures;

@@ -3,7 +3,7 @@
 use std::fs;
 
 use m2t_common::recipe::TeacherView;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 use m2t_data::Cache;
 use m2t_data::synth::{Synth, generate};
 use tempfile::TempDir;

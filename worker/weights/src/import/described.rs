@@ -1,8 +1,7 @@
 //! Recognises the networks other than ResNets by comparing a source with their descriptions, and translates their tensors
 //! from torchvision's form.
 
-use m2t_common::recipe::network::{EPSILON, LayerName};
-use m2t_common::recipe::{Arch, Model, Stem};
+use m2t_common::network::{Arch, EPSILON, LayerName, Model, Stem};
 
 use super::tensors::{SourceTensor, SourceTensors};
 use crate::torchvision::{NamedLayer, for_other_epsilon, renamed_layers};

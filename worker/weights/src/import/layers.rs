@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use m2t_common::recipe::network::{BlockKind, ResnetShape};
-use m2t_common::recipe::{Arch, Recipe};
+use m2t_common::network::{Arch, BlockKind, ResnetShape};
+use m2t_common::recipe::Recipe;
 use m2t_common::{counted, some_of};
 
 use super::described;

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::{self, Path, PathBuf};
 
 use itertools::Itertools;
-use m2t_common::manifest::{MANIFEST_FILE, STATE_FILE};
+use m2t_common::protocol::manifest::{MANIFEST_FILE, STATE_FILE};
 use m2t_common::some_of;
 
 use super::content::{self, INDEX};

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
-use m2t_common::recipe::Arch;
+use m2t_common::network::Arch;
 use serde_json::Value;
 
 use super::content::unreadable;

@@ -5,7 +5,8 @@ use std::path::Path;
 
 use itertools::Itertools;
 use m2t_common::Step;
-use m2t_common::recipe::{Arch, Recipe, load, resolve};
+use m2t_common::network::Arch;
+use m2t_common::recipe::{Recipe, load, resolve};
 
 use super::source::ImportSource;
 use super::{Import, ImportError};

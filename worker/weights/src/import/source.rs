@@ -4,7 +4,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use m2t_common::Step;
-use m2t_common::manifest::STATE_FILE;
+use m2t_common::protocol::manifest::STATE_FILE;
 use m2t_common::recipe::{Recipe, ValueRanges};
 
 use super::content::{About, Content};

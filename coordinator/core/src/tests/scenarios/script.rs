@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 
 use super::super::*;
 use crate::RequestId;
-use m2t_common::operator_command::{CommandReply, OperatorCommand};
+use m2t_common::protocol::operator_command::{CommandReply, OperatorCommand};
 use m2t_common::{DeviceId, MachineName};
 
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! No assignment is older than the newest generation in the journal.
 
-use m2t_common::machine_protocol::ToMachine;
+use m2t_common::protocol::machine::ToMachine;
 use m2t_coordinator_core::Effect;
 
 use super::holds;

@@ -1,6 +1,6 @@
 //! A checkpoint that a trainer cannot load is verified again, and its machine is not set aside for it.
 
-use m2t_common::machine_protocol::StateSource;
+use m2t_common::protocol::machine::StateSource;
 use m2t_coordinator_core::{Effect, EndCause, JournalRecord, Notice};
 
 use super::holds;

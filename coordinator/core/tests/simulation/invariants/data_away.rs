@@ -1,6 +1,6 @@
 //! While a group waits for the data of a device, the status says so.
 
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::status::PhaseName;
 
 use super::holds;
 use crate::observed::{Event, Observed};

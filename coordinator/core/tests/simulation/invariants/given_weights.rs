@@ -1,6 +1,6 @@
 //! A run that was given weights never starts from random ones.
 
-use m2t_common::machine_protocol::{StateSource, ToMachine, Work};
+use m2t_common::protocol::machine::{StateSource, ToMachine, Work};
 use m2t_coordinator_core::Effect;
 
 use super::holds;

@@ -1,6 +1,6 @@
 //! A placement is durable in the journal before it is sent, so that it is known even after a crash in between.
 
-use m2t_common::machine_protocol::{ToMachine, Work};
+use m2t_common::protocol::machine::{ToMachine, Work};
 use m2t_coordinator_core::Effect;
 
 use super::holds;

@@ -1,7 +1,7 @@
 //! The ledger never has a gap or an overlap, and counts each step for the generation that committed it.
 
 use m2t_common::Step;
-use m2t_common::ledger::{RunLedger, audit};
+use m2t_common::records::ledger::{RunLedger, audit};
 use m2t_coordinator_core::{Effect, JournalRecord};
 
 use super::holds;

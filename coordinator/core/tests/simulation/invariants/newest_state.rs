@@ -1,6 +1,6 @@
 //! A generation starts from the newest checkpoint, or from a state in memory that is no older.
 
-use m2t_common::machine_protocol::StateSource;
+use m2t_common::protocol::machine::StateSource;
 use m2t_coordinator_core::{Effect, JournalRecord};
 
 use super::holds;

@@ -1,7 +1,7 @@
 //! A paused run trains only to save a state in memory, so a new generation must start from a peer.
 
-use m2t_common::machine_protocol::StateSource;
-use m2t_common::status::PhaseName;
+use m2t_common::protocol::machine::StateSource;
+use m2t_common::protocol::status::PhaseName;
 use m2t_coordinator_core::{Effect, JournalRecord};
 
 use super::holds;

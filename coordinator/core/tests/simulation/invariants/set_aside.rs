@@ -1,6 +1,6 @@
 //! A machine that was set aside joins no new generation, except alone, to save the only remaining state.
 
-use m2t_common::machine_protocol::StateSource;
+use m2t_common::protocol::machine::StateSource;
 use m2t_coordinator_core::{Effect, JournalRecord};
 
 use super::holds;

@@ -1,6 +1,6 @@
 //! Only a device that has computed wrongly goes into quarantine for that, however many wrong ones agree.
 
-use m2t_common::journal::RulingKind;
+use m2t_common::records::journal::RulingKind;
 use m2t_coordinator_core::{Effect, JournalRecord};
 
 use super::holds;

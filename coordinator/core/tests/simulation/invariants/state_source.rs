@@ -1,6 +1,6 @@
 //! The source of peer recovery takes part, has reported the state, and no survivor is ahead of it.
 
-use m2t_common::machine_protocol::StateSource;
+use m2t_common::protocol::machine::StateSource;
 use m2t_coordinator_core::{Effect, JournalRecord};
 
 use super::holds;

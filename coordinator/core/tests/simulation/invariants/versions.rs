@@ -1,6 +1,6 @@
 //! All steps of a run are computed from the same versions of its objects.
 
-use m2t_common::machine_protocol::StateSource;
+use m2t_common::protocol::machine::StateSource;
 use m2t_coordinator_core::{Effect, JournalRecord};
 
 use super::holds;

@@ -1,7 +1,7 @@
 //! Deliberate bugs in the handling of initial weights, checkpoints and the versions of the data.
 
-use m2t_common::machine_protocol::{FromMachine, StateSource, ToMachine, Work};
-use m2t_common::report::DeviceEvent;
+use m2t_common::protocol::machine::{FromMachine, StateSource, ToMachine, Work};
+use m2t_common::protocol::report::DeviceEvent;
 use m2t_coordinator_core::{Effect, Input};
 
 use crate::invariants::damage_blamed::ends_unloaded;

@@ -1,9 +1,9 @@
 //! Deliberate bugs in the handling of a mismatch.
 
 use m2t_common::Step;
-use m2t_common::journal::RulingKind;
-use m2t_common::machine_protocol::FromMachine;
-use m2t_common::report::DeviceEvent;
+use m2t_common::protocol::machine::FromMachine;
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::records::journal::RulingKind;
 use m2t_coordinator_core::{Effect, Input, JournalRecord};
 
 use crate::observed::Observed;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use m2t_common::machine_protocol::{FromMachine, StateSource};
-use m2t_common::manifest::CheckpointName;
+use m2t_common::protocol::machine::{FromMachine, StateSource};
+use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::{Generation, MachineName};
 use m2t_coordinator_core::{Effect, Input, JournalRecord, StreamId};
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use m2t_common::journal::{Ruling, RulingKind};
-use m2t_common::machine_protocol::StateSource;
-use m2t_common::verification::Mismatch;
+use m2t_common::protocol::machine::StateSource;
+use m2t_common::protocol::verification::Mismatch;
+use m2t_common::records::journal::{Ruling, RulingKind};
 use m2t_common::{DeviceId, Generation, Placement, Step};
 
 #[derive(Debug, Default)]

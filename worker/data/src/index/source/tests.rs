@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 
 use super::super::IndexOrigin;
 use crate::fixtures::archives::{Files, ZipKind, gzip, named, put, put_all, tar, tars_of_folders, zip};

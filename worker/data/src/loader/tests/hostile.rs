@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::sync::Arc;
 
-use m2t_common::sampler::{DistributedSampler, Sample};
+use m2t_common::recipe::sampler::{DistributedSampler, Sample};
 use m2t_common::{Rank, Step};
 
 use super::super::{Loader, LoaderSettings, Views};

@@ -2,7 +2,7 @@
 
 use ::tar::{Builder, EntryType, Header};
 use m2t_common::error_chain;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 
 use crate::Index;
 use crate::fixtures::archives::{Files, ZipKind, gzip, named, put, tar, zip};

@@ -1,7 +1,7 @@
 //! Choice of the crop, as in torchvision's `RandomResizedCrop.get_params`.
 
-use m2t_common::random::RandomStream;
 use m2t_common::recipe::Augment;
+use m2t_common::recipe::random::RandomStream;
 
 /// A non-empty rectangle within a picture, in pixels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use m2t_common::error_chain;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 use tempfile::TempDir;
 
 use super::blocks::BLOCK;

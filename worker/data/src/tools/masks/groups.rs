@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use itertools::Itertools;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 
 use crate::base::file_names::{DEPTH_WORDS, JPEG, is_among, mask_words};
 use crate::base::spread::spread;

@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 
 use super::make::{self, Pack, PackError, Packed, pack, pack_index};
 use super::unpack::{UnpackError, Unpacked, unpack};

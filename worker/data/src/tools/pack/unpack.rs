@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;

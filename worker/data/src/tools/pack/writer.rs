@@ -12,7 +12,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use m2t_bucket::BucketUrl;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 
 use super::job::{MAX_SHARDS, PackError, Packed, SHARD_SIZE};
 use crate::base::cache::Cache;

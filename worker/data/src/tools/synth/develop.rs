@@ -2,7 +2,7 @@
 
 use std::f32::consts::PI;
 
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 
 use super::draw::between;
 use super::light::Rgb;

@@ -1,6 +1,6 @@
 //! Random numbers and vectors of a scene.
 
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 
 use super::noise::Point;
 

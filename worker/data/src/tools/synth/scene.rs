@@ -6,7 +6,7 @@
 //! but not the material, so pretraining can learn it within minutes. With free rotation, scale, contrast and
 //! exchanged tones, which no augmentation changes, a small encoder stayed as accurate as an untrained one.
 
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 
 use super::develop::develop;
 use super::draw::{anywhere, between};

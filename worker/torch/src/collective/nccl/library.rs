@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::ptr;
 
-use m2t_common::torch_message::plain_message;
+use m2t_common::protocol::torch_message::plain_message;
 
 use super::unique_id::UniqueId;
 use super::{CallFault, NcclError};

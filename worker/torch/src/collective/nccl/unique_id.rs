@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 
 use super::NcclError;
 

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_data::Cache;
 use m2t_system::free_bytes;
 

@@ -4,8 +4,8 @@
 //! That saves time and shows progress, and no result depends on it: a step computes whatever is still missing.
 
 use itertools::{Itertools, izip};
-use m2t_common::sampler::Sample;
-use m2t_common::trainer_protocol::{GenerationConfig, OutputKind};
+use m2t_common::protocol::trainer::{GenerationConfig, OutputKind};
+use m2t_common::recipe::sampler::Sample;
 use m2t_data::Content;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};

@@ -2,9 +2,9 @@
 //! lack them. On a CPU, no bit of them depends on which other images were missing.
 
 use itertools::Itertools;
+use m2t_common::protocol::trainer::GenerationConfig;
+use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{CpuKernels, Distillation};
-use m2t_common::sampler::Sample;
-use m2t_common::trainer_protocol::GenerationConfig;
 use m2t_data::loader::CenterCrop;
 use m2t_data::{Content, Index};
 use m2t_torch::cuda;

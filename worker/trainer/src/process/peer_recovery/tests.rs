@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use m2t_common::placement::{Placement, PreferredRanks};
+use m2t_common::protocol::placement::{Placement, PreferredRanks};
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Recipe, resolve};
 use m2t_common::{DeviceIndex, Generation, Rank};

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
-use m2t_common::manifest::{Manifest, STATE_FILE};
+use m2t_common::protocol::manifest::{Manifest, STATE_FILE};
 use m2t_torch::put_bytes;
 use m2t_weights::checkpoint::read::{damaged, require_file, require_state, unreadable, verify_others};
 use m2t_weights::checkpoint::{CheckpointError, file};

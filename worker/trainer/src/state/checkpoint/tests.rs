@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, io};
 
-use m2t_common::manifest::{MANIFEST_FILE, STATE_FILE};
+use m2t_common::protocol::manifest::{MANIFEST_FILE, STATE_FILE};
+use m2t_common::protocol::report::{CheckpointCost, DeviceEvent};
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Recipe, resolve};
-use m2t_common::report::{CheckpointCost, DeviceEvent};
 use m2t_common::{Generation, Rank, Step};
 use m2t_system::disk_advice;
 use m2t_torch::collective::SingleDevice;

@@ -1,7 +1,7 @@
 //! Compares the views with those that m2t-data makes of the same pictures.
 
 use m2t_common::recipe::Augment;
-use m2t_common::sampler::Sample;
+use m2t_common::recipe::sampler::Sample;
 use m2t_data::{Canvas, Image, ViewKey};
 
 use super::*;

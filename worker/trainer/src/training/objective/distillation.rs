@@ -2,8 +2,8 @@
 //!
 //! The state's own teacher makes no forward pass. It follows the student's weights as always, and takes its statistics.
 
+use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::Recipe;
-use m2t_common::trainer_protocol::GenerationConfig;
 use m2t_data::Index;
 use m2t_data::loader::PrecomputedFeatures;
 use m2t_weights::layout::LayoutPrefix;

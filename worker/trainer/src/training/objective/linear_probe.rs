@@ -6,10 +6,9 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, bail, ensure};
 use m2t_common::Rank;
-use m2t_common::evaluation::EncoderKind;
-use m2t_common::recipe::{LinearHead, Recipe};
-use m2t_common::sampler::ViewCycle;
-use m2t_common::trainer_protocol::GenerationConfig;
+use m2t_common::protocol::trainer::GenerationConfig;
+use m2t_common::recipe::sampler::ViewCycle;
+use m2t_common::recipe::{EncoderKind, LinearHead, Recipe};
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
 use tch::{Device, Kind, Tensor};

@@ -6,7 +6,7 @@
 //! group cuts the vector.
 
 use m2t_common::Rank;
-use m2t_common::machine_protocol::StopRequest;
+use m2t_common::protocol::machine::StopRequest;
 use m2t_torch::collective::Proof;
 use m2t_torch::flat;
 use m2t_torch::stream::upload;

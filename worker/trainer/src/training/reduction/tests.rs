@@ -21,7 +21,7 @@ fn summation(reduction: Reduction, world: u32) -> Summation {
 
 /// Values of very different size, so that a float sum depends on its order.
 fn contributions(world: usize, n: usize) -> Vec<Vec<f32>> {
-    let mut stream = m2t_common::random::RandomStream::new("sum test", &[world as u64]);
+    let mut stream = m2t_common::recipe::random::RandomStream::new("sum test", &[world as u64]);
     let mut value = || (stream.normal() * 10f64.powf(stream.uniform(-6.0, 3.0))) as f32;
     (0..world).map(|_| (0..n).map(|_| value()).collect()).collect()
 }

@@ -1,7 +1,7 @@
 //! What a rank adds to a step, and how a device computes that for the rank of another.
 
 use m2t_common::Rank;
-use m2t_common::schedule::Schedule;
+use m2t_common::recipe::schedule::Schedule;
 use tch::Tensor;
 
 use super::{PendingStep, RankPass, Trainer};

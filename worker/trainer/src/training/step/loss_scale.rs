@@ -5,7 +5,7 @@
 //! Like the rest of the state, the stored factor changes only in a commit.
 
 use m2t_common::Step;
-use m2t_common::report::LossScaling;
+use m2t_common::protocol::report::LossScaling;
 
 use crate::state::State;
 

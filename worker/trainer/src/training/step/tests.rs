@@ -113,7 +113,7 @@ impl Collective for Breaking {
 fn batch(step: Step) -> Vec<(Rank, Vec<Tensor>)> {
     let image = |rank: u32, view: u64| {
         let mut stream =
-            m2t_common::random::RandomStream::new("transaction", &[step.0, u64::from(rank), view]);
+            m2t_common::recipe::random::RandomStream::new("transaction", &[step.0, u64::from(rank), view]);
         let values: Vec<f32> = (0..4 * 3 * 16 * 16).map(|_| stream.normal() as f32).collect();
         Tensor::from_slice(&values).view([4, 3, 16, 16])
     };

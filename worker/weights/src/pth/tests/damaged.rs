@@ -1,6 +1,6 @@
 //! Truncated and randomly changed files neither panic nor take more memory than a few times their length.
 
-use m2t_common::random::RandomStream;
+use m2t_common::recipe::random::RandomStream;
 
 use super::super::opcode as op;
 use super::*;

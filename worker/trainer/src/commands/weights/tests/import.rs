@@ -7,7 +7,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use m2t_common::Step;
-use m2t_common::manifest::{MANIFEST_FILE, Manifest};
+use m2t_common::protocol::manifest::{MANIFEST_FILE, Manifest};
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource as From;
 use m2t_run_files::imported::ImportRecord;

@@ -1,0 +1,118 @@
+//! `m2t pause`, `stop`, `drain` and the operator's other commands to a run: send a command and print the coordinator's answer.
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::{Args, Subcommand};
+use m2t_common::protocol::access::Role;
+use m2t_common::protocol::operator_command::OperatorCommand;
+use m2t_common::{MachineName, Step, refuse};
+use m2t_proto::wire;
+use m2t_worker::endpoint::CoordinatorEndpoint;
+use tonic::Code;
+use wire::control_client::ControlClient;
+
+use super::CoordinatorArgs;
+use super::client::{channel, did_not_answer};
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum ControlCommand {
+    /// Pause the run at the next step boundary, with a checkpoint; its machines wait for m2t resume
+    #[command(after_help = EXIT_CODES)]
+    Pause(CoordinatorArgs),
+    /// Continue a paused run, or let a run continue from another checkpoint
+    #[command(after_help = EXIT_CODES)]
+    Resume(ResumeOptions),
+    /// Stop the run at the next step boundary, with a checkpoint; the start commands continue it later
+    #[command(after_help = EXIT_CODES)]
+    Stop(CoordinatorArgs),
+    /// Remove a machine from the run at the next step boundary, without losing work; the others continue
+    Drain(MachineTarget),
+    /// Accept a machine again that was set aside because its trainers kept failing, or its devices in quarantine
+    Readmit(MachineTarget),
+    /// Stop showing a lost machine that will not return
+    Dismiss(MachineTarget),
+    /// Let a run that waits for devices train on those it has, with equal results
+    #[command(after_help = EXIT_CODES)]
+    Begin(CoordinatorArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct ResumeOptions {
+    #[command(flatten)]
+    whom: CoordinatorArgs,
+    /// Continue from the checkpoint of this step: accept the steps up to it, even if a mismatch has undone them, and move the
+    /// later ones to RUN/undone
+    #[arg(long, value_name = "STEP")]
+    from: Option<u64>,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = EXIT_CODES)]
+pub struct MachineTarget {
+    /// Name of the machine, as m2t status shows it
+    machine: MachineName,
+    #[command(flatten)]
+    whom: CoordinatorArgs,
+}
+
+const EXIT_CODES: &str = "\
+Returns at once; m2t status shows when the command has taken effect.
+
+Exit codes: 0 accepted; 1 no coordinator answers; 2 the run's state does not
+allow the command.";
+
+/// Sends `command` and writes the answer to `out`. Refuses if the run's state does not allow it.
+pub fn run(command: ControlCommand, out: &mut impl Write) -> Result<ExitCode> {
+    let (whom, command) = match command {
+        ControlCommand::Pause(whom) => (whom, OperatorCommand::Pause),
+        ControlCommand::Resume(ResumeOptions { whom, from }) => match from {
+            Some(step) => (whom, OperatorCommand::ResumeFrom(Step(step))),
+            None => (whom, OperatorCommand::Resume),
+        },
+        ControlCommand::Stop(whom) => (whom, OperatorCommand::Stop),
+        ControlCommand::Drain(to) => (to.whom, OperatorCommand::Drain(to.machine)),
+        ControlCommand::Readmit(to) => (to.whom, OperatorCommand::Readmit(to.machine)),
+        ControlCommand::Dismiss(to) => (to.whom, OperatorCommand::Dismiss(to.machine)),
+        ControlCommand::Begin(whom) => (whom, OperatorCommand::Begin),
+    };
+    let answer = crate::event_loop()?.block_on(send(&whom.endpoint()?, command))?;
+    writeln!(out, "{answer}")?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the coordinator's answer.
+pub(crate) async fn send(coordinator: &CoordinatorEndpoint, command: OperatorCommand) -> Result<String> {
+    let mut client = ControlClient::new(channel(coordinator, &[Role::Operator]).await?);
+    let answer = match command {
+        OperatorCommand::Pause => client.pause(wire::PauseRequest {}).await,
+        OperatorCommand::Resume => client.resume(wire::ResumeRequest { from_step: None }).await,
+        OperatorCommand::ResumeFrom(Step(step)) => {
+            client
+                .resume(wire::ResumeRequest {
+                    from_step: Some(step),
+                })
+                .await
+        }
+        OperatorCommand::Stop => client.stop(wire::StopRequest {}).await,
+        OperatorCommand::Drain(name) => {
+            let machine = name.to_string();
+            client.drain(wire::DrainRequest { machine }).await
+        }
+        OperatorCommand::Readmit(name) => {
+            let machine = name.to_string();
+            client.readmit(wire::ReadmitRequest { machine }).await
+        }
+        OperatorCommand::Dismiss(name) => {
+            let machine = name.to_string();
+            client.dismiss(wire::DismissRequest { machine }).await
+        }
+        OperatorCommand::Begin => client.begin(wire::BeginRequest {}).await,
+    };
+    match answer {
+        Ok(accepted) => Ok(accepted.into_inner().sentence),
+        Err(refused) if refused.code() == Code::FailedPrecondition => refuse!("{}", refused.message()),
+        Err(error) => Err(did_not_answer(coordinator, &error)),
+    }
+}

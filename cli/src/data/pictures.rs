@@ -1,0 +1,80 @@
+//! `m2t data pictures`: sends the images of a run to the Python module, which shows them to a teacher.
+//!
+//! The first line is the number of images. Each image is then a line of JSON with its name, width and height, and its
+//! bytes in RGB. An image that cannot be decoded has no pixels. The names are those by which a file of features is matched.
+
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use m2t_common::recipe::sampler::Sample;
+use m2t_common::recipe::{Base, EvaluationMode, Facts, Request, TeacherFacts, decide};
+use m2t_common::{Recipe, UsageError, usage};
+use m2t_data::decode::DecodeRules;
+use m2t_data::loader::whole_pictures;
+use m2t_data::{Cache, Index, Opener, data_paths, held_out, survey};
+use serde_json::json;
+
+#[derive(clap::Args)]
+pub struct PicturesOptions {
+    #[arg(required = true)]
+    data: Vec<PathBuf>,
+    #[arg(long)]
+    experiment: Option<String>,
+    #[arg(long = "set")]
+    sets: Vec<String>,
+}
+
+pub fn pictures(options: &PicturesOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let mut recipe = recipe(options)?;
+    let cache = Cache::usual();
+    let train = Opener::new(&cache).open_for_run(&data_paths::join(&options.data), &recipe, None);
+    let train = train.map_err(UsageError::of)?;
+    recipe.measured = survey::measure_ranges(&train, &recipe.images).map_err(|error| usage!("{error}"))?;
+    // A run without held-out images has its own way to say so.
+    let held_out = held_out::of_run(&recipe, &train, &cache).ok().flatten();
+    let held_out = held_out.filter(|_| !recipe.run.evaluates_within_data());
+    writeln!(
+        out,
+        "{}",
+        train.n_samples() + held_out.as_ref().map_or(0, Index::n_samples)
+    )?;
+    send(&train, "", &recipe, out)?;
+    if let Some(held_out) = held_out {
+        send(&held_out, TeacherFacts::HELD_OUT, &recipe, out)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn recipe(options: &PicturesOptions) -> Result<Recipe, UsageError> {
+    let base = match &options.experiment {
+        Some(named) => Base::named(named, None, |path| std::fs::read_to_string(path)),
+        None => Ok(Base::Automatic),
+    };
+    let request = Request {
+        base: base.map_err(|error| usage!("{error}"))?,
+        sets: options.sets.clone(),
+        world: None,
+    };
+    let mut recipe = decide(&request, &Facts::default())
+        .map_err(|error| usage!("{error}"))?
+        .recipe;
+    recipe.run.evaluate = EvaluationMode::Full;
+    Ok(recipe)
+}
+
+fn send(index: &Index, folder: &str, recipe: &Recipe, out: &mut impl Write) -> anyhow::Result<()> {
+    let samples = Vec::from_iter((0..index.n_samples()).map(Sample));
+    for some in samples.chunks(std::thread::available_parallelism().map_or(1, usize::from)) {
+        for (sample, picture) in some
+            .iter()
+            .zip(whole_pictures(index, some, DecodeRules::of(recipe))?)
+        {
+            let name = format!("{folder}{}", index.entry(*sample).path().to_string_lossy());
+            let picture = picture.unwrap_or_default();
+            writeln!(out, "{}", json!([name, picture.width, picture.height]))?;
+            out.write_all(&picture.pixels)?;
+        }
+    }
+    Ok(out.flush()?)
+}

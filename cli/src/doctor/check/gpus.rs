@@ -1,0 +1,119 @@
+//! Checks of the NVIDIA driver, the GPUs and NCCL. Skipped for machines that train on their CPU.
+
+use indicatif::BinaryBytes;
+use itertools::Itertools;
+use m2t_common::protocol::gpu::GpuNetwork;
+use m2t_common::protocol::torch_info::{CudaStatus, GpuStatus, NcclStatus, TorchInfo};
+use m2t_common::{GpuName, counted};
+use m2t_worker::devices::Devices;
+
+use crate::doctor::Requirements;
+use crate::doctor::finding::{CheckStatus, Finding};
+use crate::doctor::probe::loading::LoadingProbe;
+
+pub(crate) fn all(tensor: &anyhow::Result<TorchInfo>, devices: &Devices) -> [Finding; 3] {
+    let Ok(tensor) = tensor else {
+        return ["driver", "gpus", "nccl"].map(|check| Finding::skip(check, "libtorch cannot be queried"));
+    };
+    let Devices::Gpus(asked) = devices else {
+        return for_cpu(tensor);
+    };
+    let nccl = nccl(&tensor.nccl, asked);
+    match &tensor.cuda {
+        CudaStatus::Usable { driver, gpus } => {
+            let found = format!("supports CUDA {driver}, which is new enough for libtorch");
+            [Finding::ok("driver", found), availability(gpus, asked), nccl]
+        }
+        CudaStatus::Absent(error) | CudaStatus::Unusable(error) => {
+            let gpus = Finding::skip("gpus", "there is no usable driver");
+            [Finding::error("driver", error), gpus, nccl]
+        }
+    }
+}
+
+pub(crate) fn network(chosen: Option<&GpuNetwork>) -> Finding {
+    let Some(chosen) = chosen else {
+        return Finding::skip("nccl-network", "NCCL formed no group on a GPU of --devices");
+    };
+    match chosen.warning() {
+        Some(warning) => Finding::error("nccl-network", &warning).at_most(CheckStatus::Warn),
+        None => Finding::ok("nccl-network", chosen),
+    }
+}
+
+/// Compares what the cores can load with what the GPUs will ask for.
+pub(crate) fn loading(measured: Option<&anyhow::Result<LoadingProbe>>, wanted: &Requirements) -> Finding {
+    const CHECK: &str = "loading";
+    let LoadingProbe { loaded, asked } = match measured {
+        None => return Finding::skip(CHECK, "it needs usable --data, and usable GPUs in --devices"),
+        Some(Err(error)) => return Finding::error(CHECK, error).at_most(CheckStatus::Warn),
+        Some(Ok(measured)) => *measured,
+    };
+    let n_threads = wanted.recipe.run.loader_threads;
+    let found = format!(
+        "{} for each GPU load {loaded:.0} images/s in all, and the GPUs ask for {asked:.0}",
+        counted(n_threads.into(), "thread")
+    );
+    let n_needed = (f64::from(n_threads) * asked / loaded.max(1.0)).ceil();
+    let mend = format!(
+        "the GPUs will wait for images; give each about {n_needed} cores and as many run.loader_threads, shrink the images with m2t data pack, or set augment_on=device"
+    );
+    Finding::ok(CHECK, found).or_warn((loaded < asked).then_some(mend))
+}
+
+fn for_cpu(tensor: &TorchInfo) -> [Finding; 3] {
+    let release = match &tensor.nccl {
+        NcclStatus::Usable(release) => format!("NCCL {release}"),
+        NcclStatus::Absent(_) => "no NCCL".to_owned(),
+        NcclStatus::Refused(_) => "an NCCL that m2t cannot use".to_owned(),
+    };
+    let (driver, n_gpus) = match &tensor.cuda {
+        CudaStatus::Usable { driver, gpus } => (format!("CUDA {driver}"), gpus.len()),
+        CudaStatus::Absent(_) => ("no driver or no GPU".to_owned(), 0),
+        CudaStatus::Unusable(_) => ("a driver that this libtorch cannot use".to_owned(), 0),
+    };
+    let usable = format!("{n_gpus} usable");
+    [("driver", driver), ("gpus", usable), ("nccl", release)]
+        .map(|(check, found)| Finding::skip(check, found + "; not needed, because --devices names no GPU"))
+}
+
+fn availability(present: &[GpuStatus], asked: &[GpuName]) -> Finding {
+    let mut used = Vec::new();
+    for name in asked {
+        let is_named = |gpu: &&GpuStatus| match name {
+            GpuName::Number(number) => gpu.number == *number,
+            GpuName::Uuid(uuid) => gpu.uuid.eq_ignore_ascii_case(uuid),
+        };
+        let Some(gpu) = present.iter().find(is_named) else {
+            let found = format!("GPU {name} does not exist; this machine has {}", listed(present));
+            return Finding::bad("gpus", found, "name existing GPUs with --devices");
+        };
+        if let Some(trouble) = &gpu.trouble {
+            return Finding::error("gpus", trouble);
+        }
+        used.push(gpu.clone());
+    }
+    let found = format!("{}; no other process uses their memory", listed(&used));
+    Finding::ok("gpus", found)
+}
+
+fn listed(gpus: &[GpuStatus]) -> String {
+    if gpus.is_empty() {
+        return "none that m2t can use".to_owned();
+    }
+    let one = |gpu: &GpuStatus| format!("{} ({}, {})", gpu.number, gpu.name, BinaryBytes(gpu.memory));
+    gpus.iter().map(one).join(", ")
+}
+
+/// A single GPU needs NCCL only if other machines take part, so its problems are warnings.
+fn nccl(nccl: &NcclStatus, asked: &[GpuName]) -> Finding {
+    match nccl {
+        NcclStatus::Usable(release) => {
+            Finding::ok("nccl", format!("release {release}, without known problems"))
+        }
+        NcclStatus::Absent(error) | NcclStatus::Refused(error) if asked.len() == 1 => {
+            Finding::error("nccl", error).at_most(CheckStatus::Warn)
+        }
+        NcclStatus::Absent(error) | NcclStatus::Refused(error) => Finding::error("nccl", error),
+    }
+}

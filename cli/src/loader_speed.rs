@@ -1,0 +1,59 @@
+//! Measures how many images a machine's cores can load.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use m2t_common::recipe::sampler::DistributedSampler;
+use m2t_common::{Rank, Recipe, Step};
+use m2t_data::Index;
+use m2t_data::decode::DecodeRules;
+use m2t_data::loader::{ElementType, Loader, LoaderSettings, PrecomputedFeatures};
+
+/// The measurement ends after this time, or after [`MAX_BATCHES`].
+const DURATION: Duration = Duration::from_secs(3);
+const MAX_BATCHES: u64 = 16;
+
+/// Runs the loader of training with the threads of so many devices, and returns its images per second.
+pub(crate) fn loader_speed(index: &Index, recipe: &Recipe, n_devices: u32) -> Result<f64> {
+    let n_threads = n_devices * recipe.run.loader_threads;
+    let mut recipe = recipe.clone();
+    recipe.measured = m2t_data::survey::measure_ranges(index, &recipe.images)?;
+    let n_samples = index.n_samples();
+    let batch_per_rank = n_samples.min(4 * u64::from(n_threads)) as u32;
+    let began = Instant::now();
+    let mut loader = Loader::start(LoaderSettings {
+        index: Arc::new(index.clone()),
+        decoding: DecodeRules::of(&recipe),
+        augment: recipe.augment.clone(),
+        shards: DistributedSampler {
+            n_kept_out: 0,
+            seed: recipe.training.seed,
+            n_samples,
+            world: 1,
+            batch_per_rank,
+        },
+        ranks: vec![Rank(0)],
+        cycle: recipe.view_cycle(),
+        precomputed: PrecomputedFeatures::default(),
+        n_views: if recipe.training.linear.is_some() || recipe.training.distill.is_some() {
+            1
+        } else {
+            2
+        },
+        pixels: recipe.training.pixels,
+        element: ElementType::U8,
+        first_step: Step(0),
+        last_step: MAX_BATCHES,
+        threads: n_threads,
+        augment_on: recipe.training.augment_on,
+        ahead: recipe.run.loader_ahead,
+        read_timeout: recipe.run.read_timeout,
+    })?;
+    let mut n_batches = 0;
+    while n_batches < MAX_BATCHES && began.elapsed() < DURATION {
+        let batch = loader.next_within(recipe.run.read_timeout)?;
+        n_batches += u64::from(batch.is_some());
+    }
+    Ok((n_batches * u64::from(batch_per_rank)) as f64 / began.elapsed().as_secs_f64())
+}

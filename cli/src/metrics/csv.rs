@@ -1,0 +1,101 @@
+//! CSV files: one line per step, and one line per evaluation in a second file. The columns keep their order
+//! in every version, and new ones come last. Unknown values stay empty.
+
+use std::io::Write;
+use std::path::Path;
+
+use anyhow::Result;
+use csv::Writer;
+use m2t_common::quality::evaluation::EvaluationLine;
+use m2t_common::refuse;
+use m2t_run_files::MetricsLine;
+
+use super::file::ExportFile;
+use crate::replaced_file::head_of_replaced;
+
+/// `time` is in seconds since 1970, and `regroup_seconds` the sum of `recovery`. The other names are those of
+/// `metrics.jsonl`.
+const STEPS: &str = "run,step,epoch,generation,time,loss,learning_rate,parameter_momentum,statistics_momentum,\
+    gradient_norm,images_per_second,data_wait,regroup_seconds";
+
+/// The names are those of `evaluations.jsonl`.
+const EVALUATIONS: &str =
+    "run,step,epoch,generation,time,encoder,method,top1,top5,n_correct,n_images,seconds";
+
+pub(super) struct Csv {
+    steps: Writer<ExportFile>,
+    evaluations: Writer<ExportFile>,
+}
+
+impl Csv {
+    /// Creates the file `path` and the file of evaluations beside it. Fails if it would replace a file that
+    /// is not such an export.
+    pub(super) fn create(path: &Path) -> Result<Self> {
+        let beside = path.with_extension("evaluations.csv");
+        require_replaceable(path, STEPS)?;
+        require_replaceable(&beside, EVALUATIONS)?;
+        let (steps, evaluations) = (begin(path, STEPS)?, begin(&beside, EVALUATIONS)?);
+        Ok(Self { steps, evaluations })
+    }
+
+    /// `at` is the time, or `None` if the run has no events.
+    pub(super) fn step(&mut self, run: &str, line: &MetricsLine, at: Option<f64>) -> csv::Result<()> {
+        let place = (run, line.step, line.epoch, line.generation, at.map(moment));
+        let values = [
+            line.loss,
+            line.learning_rate,
+            line.parameter_momentum,
+            line.statistics_momentum,
+            line.gradient_norm,
+            line.images_per_second,
+            line.data_wait,
+            line.regroup_seconds(),
+        ];
+        // As text, so that numbers have no exponent, and read back to the same bits.
+        let values = values.map(|value| value.as_ref().map(f64::to_string));
+        self.steps.serialize((place, values))
+    }
+
+    pub(super) fn evaluation(
+        &mut self,
+        run: &str,
+        line: &EvaluationLine,
+        at: Option<f64>,
+    ) -> csv::Result<()> {
+        let place = (run, line.step.0, line.epoch, line.generation.0, at.map(moment));
+        let kind = [line.encoder.to_string(), line.method.to_string()];
+        let [top1, top5, seconds] = [line.top1, line.top5, line.seconds].map(|value| value.to_string());
+        let values = (top1, top5, line.n_correct, line.n_images, seconds);
+        self.evaluations.serialize((place, kind, values))
+    }
+
+    pub(super) fn flush(&mut self) -> std::io::Result<()> {
+        self.steps.flush()?;
+        self.evaluations.flush()
+    }
+
+    pub(super) fn names(&self) -> [&str; 2] {
+        [&self.steps.get_ref().name, &self.evaluations.get_ref().name]
+    }
+}
+
+fn begin(path: &Path, header: &str) -> Result<Writer<ExportFile>> {
+    let mut file = ExportFile::create(path)?;
+    writeln!(file, "{header}")?;
+    Ok(csv::WriterBuilder::new().has_headers(false).from_writer(file))
+}
+
+fn moment(at: f64) -> String {
+    format!("{at:.3}")
+}
+
+/// Refuses to replace a file with other columns.
+fn require_replaceable(path: &Path, header: &str) -> Result<()> {
+    let (shown, head) = (path.display(), head_of_replaced("--csv", path)?);
+    if head.is_some_and(|head| head.lines().next().map(str::trim_end) != Some(header)) {
+        refuse!(
+            "{shown} exists and was not written by m2t metrics; name another file with --csv, or remove it"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,227 @@
+//! The table of facts, with a column per run.
+
+use std::time::Duration;
+
+use itertools::Itertools;
+use m2t_common::quality::evaluation::{EvaluationLine, Method};
+use m2t_common::{counted, some_of};
+use m2t_run_files::checkpoints::CheckpointFolder;
+use m2t_run_files::imported::{ImportRecord, model_name};
+
+use super::run::RunReport;
+use crate::table::{short, span, utc};
+
+/// Computes one fact of a run. `None` if unknown.
+type Fact = fn(&RunReport) -> Option<String>;
+
+const FACTS: [(&str, Fact); 27] = [
+    ("Result", |run| compared(run, "result")),
+    ("Baseline", |run| compared(run, "baseline")),
+    ("Frozen teacher", |run| compared(run, "teacher")),
+    ("k-NN accuracy", |run| run.quality().accuracy(Method::Knn)),
+    ("Probe accuracy", |run| run.quality().accuracy(Method::Probe)),
+    ("Held out", |run| run.quality().context()),
+    ("Features", |run| run.quality().features()),
+    ("Folder", |run| Some(run.folder.display().to_string())),
+    ("Recipe", |run| Some(run.recipe.as_ref()?.name.clone())),
+    ("Recipe digest", |run| Some(short(&run.full_recipe()?.digest().0))),
+    ("Encoder", encoder),
+    ("Initial weights", initial_weights),
+    ("Distilled from", distilled_from),
+    ("World", world),
+    ("Data", data),
+    ("Steps", steps),
+    ("State", state),
+    ("Time", time),
+    ("Loss, first and last", losses),
+    ("Speed", speed),
+    ("Evaluations", evaluations),
+    ("Regroups", regroups),
+    ("Machines", machines),
+    ("Checkpoints", checkpoints),
+    ("Mismatches", mismatches),
+    ("Replaced files", |run| {
+        Some(some_of(
+            run.account.as_ref()?.replaced.iter().map(|file| &file.path),
+        ))
+    }),
+    ("Final state digest", |run| {
+        run.events.state_digest.as_deref().map(short)
+    }),
+];
+
+/// Returns the facts that are known of any run.
+pub(super) fn rows(runs: &[RunReport]) -> Vec<(&'static str, Vec<Option<String>>)> {
+    let row = |(name, of): &(_, Fact)| (*name, runs.iter().map(of).collect_vec());
+    let mut rows = FACTS.iter().map(row).collect_vec();
+    rows.retain(|(_, values)| values.iter().any(Option::is_some));
+    rows
+}
+
+pub(super) fn summary(run: &RunReport) -> String {
+    let loss = run.last_loss.map(|loss| format!("loss {loss:.4}"));
+    let knn = run
+        .quality()
+        .accuracy(Method::Knn)
+        .map(|course| format!("k-NN {course}"));
+    let against = compared(run, "result").zip(compared(run, "baseline"));
+    let against = against.map(|(result, baseline)| format!("k-NN {result} · baseline {baseline}"));
+    let quality = against
+        .or(knn)
+        .or_else(|| best(run))
+        .or_else(|| run.quality().features());
+    let mut mismatches = run.account.iter().flat_map(|account| &account.mismatches);
+    let doubt = mismatches
+        .find(|mismatch| mismatch.is_open)
+        .map(|open| open.ruling.clone());
+    [doubt, quality, steps(run), state(run), loss]
+        .iter()
+        .flatten()
+        .join(" · ")
+}
+
+/// Returns a row of the comparison with what the run began with.
+fn compared(run: &RunReport, row: &str) -> Option<String> {
+    let rows = run.quality().comparison(run.stage())?.rows();
+    rows.into_iter()
+        .find_map(|(name, text)| (name == row).then_some(text))
+}
+
+fn mismatches(run: &RunReport) -> Option<String> {
+    let all = &run.account.as_ref()?.mismatches;
+    (!all.is_empty()).then(|| all.iter().join(" · "))
+}
+
+fn encoder(run: &RunReport) -> Option<String> {
+    let [arch, channels, pixels, dtype] = ["arch", "channels", "pixels", "dtype"].map(|key| run.key(key));
+    Some(format!(
+        "{}, {} channels, {} pixels, {}",
+        arch?, channels?, pixels?, dtype?
+    ))
+}
+
+fn initial_weights(run: &RunReport) -> Option<String> {
+    let record = ImportRecord::of(&run.folder)?;
+    Some(with_licence(&record.name(), &record.licence))
+}
+
+fn distilled_from(run: &RunReport) -> Option<String> {
+    let settings = &run.full_recipe().filter(|_| run.distils())?.run;
+    Some(with_licence(
+        &model_name(&settings.distill_source),
+        &settings.distill_licence,
+    ))
+}
+
+fn with_licence(name: &str, licence: &str) -> String {
+    match licence {
+        "" => format!("{name}, licence not stated"),
+        _ => format!("{name}, licence {licence}"),
+    }
+}
+
+fn world(run: &RunReport) -> Option<String> {
+    let (world, batch) = (run.number("world")?, run.number("batch")?);
+    let each = batch.checked_div(world)?;
+    Some(format!("{world} ranks × {each} images = {batch} per step"))
+}
+
+fn data(run: &RunReport) -> Option<String> {
+    let (n_images, n_steps) = (run.account.as_ref()?.n_samples, run.steps_per_epoch()?);
+    let kept_out = run.number("kept_out").filter(|n| *n > 0);
+    let kept_out = kept_out.map_or_else(String::new, |n| format!(", {n} of them kept out of training"));
+    Some(format!("{n_images} images{kept_out}, {n_steps} steps per epoch"))
+}
+
+fn steps(run: &RunReport) -> Option<String> {
+    let done = run.last_step;
+    let Some(per_epoch) = run.steps_per_epoch() else {
+        return (done > 0).then(|| format!("{done} steps"));
+    };
+    let total = run
+        .number("steps")
+        .or_else(|| run.number("epochs")?.checked_mul(per_epoch))?;
+    let epochs = done as f64 / per_epoch as f64;
+    Some(format!("{done} of {total} steps, {epochs:.1} epochs"))
+}
+
+fn state(run: &RunReport) -> Option<String> {
+    Some(match run.events.ending.as_ref() {
+        Some((kind, _)) if kind == "run_finished" => "finished".to_owned(),
+        Some((kind, _)) if kind == "run_stopped" => "stopped".to_owned(),
+        Some((_, text)) => text.clone(),
+        None if run.events.span.is_some() => "running or interrupted".to_owned(),
+        None => return None,
+    })
+}
+
+fn time(run: &RunReport) -> Option<String> {
+    let (first, last) = run.events.span?;
+    let (began, all) = (utc(first), span(Duration::from_millis(last - first)));
+    let (day, hour, minute) = (began.date(), began.hour(), began.minute());
+    let stepping = seconds(run.stepping_seconds)?;
+    Some(format!(
+        "{all} from {day} {hour:02}:{minute:02} UTC; {stepping} in steps"
+    ))
+}
+
+fn losses(run: &RunReport) -> Option<String> {
+    Some(format!("{:.4} → {:.4}", run.first_loss?, run.last_loss?))
+}
+
+fn speed(run: &RunReport) -> Option<String> {
+    let speed = run.number("batch")? as f64 * run.n_steps as f64 / run.stepping_seconds;
+    let waiting = 100.0 * run.waiting_seconds / run.stepping_seconds;
+    speed
+        .is_finite()
+        .then(|| format!("{speed:.1} images/s, {waiting:.1} % waiting for data"))
+}
+
+fn accuracy(run: &RunReport, line: &EvaluationLine) -> String {
+    format!(
+        "{} {:.1} % at step {}",
+        run.kind(line),
+        line.top1 * 100.0,
+        line.step
+    )
+}
+
+fn best(run: &RunReport) -> Option<String> {
+    run.own_evaluations()
+        .max_by(|a, b| a.top1.total_cmp(&b.top1))
+        .map(|line| accuracy(run, line))
+}
+
+fn evaluations(run: &RunReport) -> Option<String> {
+    let (n, best, last) = (run.evaluations.len(), best(run)?, run.own_evaluations().last()?);
+    Some(format!(
+        "{n}, on {} images; best: {best}; last: {}",
+        last.n_images,
+        accuracy(run, last)
+    ))
+}
+
+fn regroups(run: &RunReport) -> Option<String> {
+    let measured = run.regroups.iter().filter_map(|regroup| regroup.seconds);
+    Some(match (run.regroups.len(), measured.clone().count()) {
+        (n, 0) => n.to_string(),
+        (n, some) => format!("{n}; {some} of them took {}", seconds(measured.sum())?),
+    })
+}
+
+fn machines(run: &RunReport) -> Option<String> {
+    let spans = &run.account.as_ref()?.ledger.spans;
+    let devices = spans.iter().flat_map(|span| &span.placement.devices);
+    let names = some_of(devices.map(|placed| &placed.device.machine).sorted().dedup());
+    let at_the_end = counted(spans.last()?.placement.devices.len() as u64, "device");
+    Some(format!("{names}; {at_the_end} at the end"))
+}
+
+fn checkpoints(run: &RunReport) -> Option<String> {
+    let kept = some_of(CheckpointFolder::of(&run.folder).names().ok()?.iter().rev());
+    Some(format!("{} written; kept: {kept}", run.events.n_checkpoints))
+}
+
+fn seconds(seconds: f64) -> Option<String> {
+    Duration::try_from_secs_f64(seconds).ok().map(span)
+}

@@ -1,0 +1,163 @@
+//! The data of one run for the report, in bounded memory.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use m2t_common::quality::evaluation::EvaluationLine;
+use m2t_common::quality::verdict::Stage;
+use m2t_common::records::ledger::RunLedger;
+use m2t_run_files::quality::Quality;
+use m2t_run_files::series::Series;
+use m2t_run_files::{
+    EVALUATIONS, EVENTS, EventSummary, METRICS, MetricsLine, RecipeRecord, Warnings, evaluations,
+};
+
+/// The start of a new generation after another one.
+#[derive(serde::Serialize)]
+pub(super) struct Regroup {
+    pub(super) step: u64,
+    generation: u64,
+    /// Why the previous generation ended.
+    reason: String,
+    /// Time from the last step of the old generation to the first of the new one.
+    pub(super) seconds: Option<f64>,
+}
+
+#[derive(Default)]
+pub(super) struct RunReport {
+    pub(super) name: String,
+    pub(super) folder: PathBuf,
+    pub(super) recipe: Option<RecipeRecord>,
+    pub(super) account: Option<RunLedger>,
+    pub(super) events: EventSummary,
+    pub(super) evaluations: Vec<EvaluationLine>,
+    pub(super) series: Series,
+    pub(super) regroups: Vec<Regroup>,
+    pub(super) first_loss: Option<f64>,
+    pub(super) last_loss: Option<f64>,
+    pub(super) last_step: u64,
+    pub(super) n_steps: u64,
+    /// Time spent in steps, without regroups and pauses.
+    pub(super) stepping_seconds: f64,
+    /// The part of that time spent waiting for data.
+    pub(super) waiting_seconds: f64,
+    pub(super) warnings: Warnings,
+    generation: Option<u64>,
+    n_not_finite: u64,
+}
+
+impl RunReport {
+    /// Reads the output folder of a run. Fails if it holds no run, or if a file cannot be read.
+    pub(super) fn read(folder: &Path, name: String) -> anyhow::Result<Self> {
+        m2t_run_files::require_run(folder)?;
+        let mut warnings = Warnings::default();
+        let of = |file: &str| format!("could not read {}", folder.join(file).display());
+        let mut run = Self {
+            name,
+            folder: folder.to_owned(),
+            recipe: m2t_run_files::recipe(folder, &mut warnings),
+            account: m2t_run_files::account(folder, &mut warnings),
+            events: EventSummary::read(folder, &mut warnings).with_context(|| of(EVENTS))?,
+            evaluations: evaluations(folder, &mut warnings).with_context(|| of(EVALUATIONS))?,
+            ..Self::default()
+        };
+        let batch = run.number("batch").unwrap_or(0);
+        MetricsLine::each(folder, &mut warnings, |line| run.add_step(line, batch))
+            .with_context(|| of(METRICS))?;
+        if let n @ 1.. = run.n_not_finite {
+            warnings.add(format!(
+                "{METRICS}: the loss of {n} steps is not finite and is not drawn."
+            ));
+        }
+        Ok(Self { warnings, ..run })
+    }
+
+    pub(super) fn quality(&self) -> Quality<'_> {
+        Quality {
+            evaluations: &self.evaluations,
+            measures: &self.series.measures,
+            recipe: self.recipe.as_ref().and_then(|record| record.recipe.as_ref()),
+            last_step: m2t_common::Step(self.last_step),
+        }
+    }
+
+    pub(super) fn stage(&self) -> Stage {
+        match &self.events.ending {
+            Some((kind, _)) if kind == "run_finished" => Stage::Ended,
+            _ => Stage::Ongoing,
+        }
+    }
+
+    /// Returns the evaluations of the run's own encoders, without those of its pretrained weights at other sizes.
+    pub(super) fn own_evaluations(&self) -> impl Iterator<Item = &EvaluationLine> {
+        self.evaluations
+            .iter()
+            .filter(|line| !line.encoder.is_reference())
+    }
+
+    pub(super) fn distils(&self) -> bool {
+        self.full_recipe()
+            .is_some_and(|recipe| recipe.training.distill.is_some())
+    }
+
+    pub(super) fn full_recipe(&self) -> Option<&m2t_common::Recipe> {
+        self.recipe.as_ref()?.recipe.as_ref()
+    }
+
+    /// Names the method and the encoder of one of the run's evaluations.
+    pub(super) fn kind(&self, line: &EvaluationLine) -> String {
+        m2t_run_files::kind_in_run(
+            line,
+            self.full_recipe()
+                .map_or("teacher", m2t_common::Recipe::result_name),
+        )
+    }
+
+    /// Returns the best k-NN accuracy of the pretrained weights, with its name, unless the run's curve begins with it.
+    pub(super) fn baseline(&self) -> Option<(String, f64)> {
+        let comparison = self.quality().comparison(self.stage())?;
+        let best = comparison.baselines.first()?;
+        let name = format!("kNN, weights at {}", best.pixels);
+        (best.pixels != comparison.result.pixels).then_some((name, best.top1))
+    }
+
+    /// Returns the value of a recipe key.
+    pub(super) fn key(&self, key: &str) -> Option<&String> {
+        self.recipe.as_ref()?.keys.get(key)
+    }
+
+    pub(super) fn number(&self, key: &str) -> Option<u64> {
+        self.key(key)?.parse().ok()
+    }
+
+    pub(super) fn steps_per_epoch(&self) -> Option<u64> {
+        let n_samples = self.account.as_ref()?.n_samples;
+        let n_trained = n_samples.saturating_sub(self.number("kept_out").unwrap_or(0));
+        n_trained.checked_div(self.number("batch")?).filter(|&n| n > 0)
+    }
+
+    fn add_step(&mut self, line: &MetricsLine, batch: u64) {
+        // The first generation may have left no step.
+        let first_ended = self.events.ends.keys().next().copied();
+        if let Some(before) = self.generation.replace(line.generation).or(first_ended)
+            && before < line.generation
+        {
+            let end = self.events.ends.range(before..line.generation).next();
+            self.regroups.push(Regroup {
+                step: line.step,
+                generation: line.generation,
+                reason: end.map_or(format!("not recorded in {EVENTS}"), |(_, cause)| cause.clone()),
+                seconds: line.regroup_seconds(),
+            });
+        }
+        self.series.add(line);
+        self.first_loss = self.first_loss.or(line.loss);
+        self.last_loss = line.loss.or(self.last_loss);
+        self.n_not_finite += u64::from(line.loss.is_none());
+        let seconds = line.seconds(batch).unwrap_or(0.0);
+        self.stepping_seconds += seconds;
+        self.waiting_seconds += seconds * line.data_wait.unwrap_or(0.0);
+        self.n_steps += 1;
+        self.last_step = line.step;
+    }
+}

@@ -1,0 +1,385 @@
+//! The status as lines of text. `m2t status` prints them, and the live view scrolls them.
+
+mod large;
+mod missing;
+
+use std::time::Duration;
+
+use itertools::Itertools;
+use m2t_common::protocol::report::LoaderStage;
+use m2t_common::protocol::status::{
+    DeviceStatus, MachineActivity, MachineStatus, MirrorStatus, PhaseName, RunEvent, RunProgress, Status,
+    VerificationStatus,
+};
+use m2t_common::quality::measures;
+use m2t_common::{DeviceId, Rank, counted, some_of};
+
+const SHOWN_EVENTS: usize = 8;
+const SHOWN_SLOW_DEVICES: usize = 4;
+const BAR: usize = 30;
+/// Share of a step above which waiting for data is marked in the table, and shown in the progress bar.
+pub(crate) const LONG_WAIT: f64 = 0.2;
+
+pub(super) const GOOD: char = '●';
+pub(super) const PENDING: char = '◐';
+pub(super) const BAD: char = '✗';
+const IDLE: char = '○';
+
+/// Returns several lines without a trailing line feed.
+pub fn render(status: &Status) -> String {
+    let mut lines = summary(status);
+    if large::is_large(status) {
+        lines.extend(large::first_machines(status));
+    } else {
+        lines.extend(status.machines.iter().flat_map(machine));
+    }
+    lines.push(String::new());
+    lines.extend(notable_events(status).into_iter().tail(SHOWN_EVENTS).map(event));
+    let text = lines.iter().map(|line| printable(line)).join("\n");
+    text.trim_end().to_owned()
+}
+
+/// Leaves out the routine events that a later one of their kind has superseded.
+fn notable_events(status: &Status) -> Vec<&RunEvent> {
+    let mut notable: Vec<&RunEvent> = Vec::new();
+    for event in &status.events {
+        if RunEvent::is_routine(&event.kind) {
+            notable.retain(|earlier| earlier.kind != event.kind);
+        }
+        notable.push(event);
+    }
+    notable
+}
+
+/// Returns all machines with their lines, in the order in which they are shown.
+pub(super) fn machines(status: &Status) -> Vec<(&MachineStatus, Vec<String>)> {
+    if large::is_large(status) {
+        return large::machines(status);
+    }
+    status.machines.iter().map(|own| (own, machine(own))).collect()
+}
+
+/// Returns the lines above the machines.
+pub(super) fn summary(status: &Status) -> Vec<String> {
+    let (experiment, world, batch_per_rank) = (status.title(), status.world, status.batch_per_rank);
+    let sign = match status.phase {
+        PhaseName::Training | PhaseName::Finished => GOOD,
+        PhaseName::Failed => BAD,
+        PhaseName::Paused => IDLE,
+        _ => PENDING,
+    };
+    let phase = format!("{sign} {}: {}", phase_name(status.phase), status.reason);
+    let batch = u64::from(world) * u64::from(batch_per_rank);
+    let fewest = counted(status.min_devices.into(), "device");
+    let ranks = format!("{world} ranks of {batch_per_rank} images (batch {batch}), on at least {fewest}");
+    let mut run = format!("{experiment}, generation {}", status.generation);
+    if let Some(shortfall) = missing::shortfall(status) {
+        run += &format!("  {shortfall}");
+    }
+
+    let mut rows = vec![("run", run), ("phase", phase.trim_end_matches(": ").to_owned())];
+    rows.extend(
+        missing::lost_machines(status)
+            .into_iter()
+            .map(|text| ("lost", text)),
+    );
+    rows.push(("world", ranks));
+    rows.extend(status.progress.iter().flat_map(progress));
+    let checkpoint = status.checkpoint.as_ref().map(|checkpoint| {
+        let name = format!("{}  digest {}", checkpoint.name, short(&checkpoint.state_digest));
+        [name].into_iter().chain(checkpoint.cost.describe()).join("  ")
+    });
+    rows.push(("checkpoint", checkpoint.unwrap_or("none yet".to_owned())));
+    rows.extend(status.mirror.iter().map(|state| ("mirror", mirror(state))));
+    rows.extend(
+        status
+            .verification
+            .iter()
+            .map(|checks| ("verified", verification(checks))),
+    );
+    rows.extend(mismatches(status).into_iter().map(|text| ("mismatch", text)));
+    for result in &status.evaluations {
+        rows.push(("evaluation", format!("{result}, after epoch {}", result.epoch)));
+    }
+    let mut features = status
+        .measures
+        .iter()
+        .map(|(name, value)| measures::describe(name, *value));
+    rows.push(("features", features.join(", ")));
+    rows.extend(comparison(status));
+    rows.extend(
+        status
+            .verdicts
+            .iter()
+            .map(|verdict| ("warning", format!("{BAD} {verdict}"))),
+    );
+    rows.extend(slow_warnings(status));
+    let timeout = |(name, wait): &(String, Duration)| format!("{name} {}", span(*wait));
+    rows.push(("timeouts", status.changed_timeouts().map(timeout).join(", ")));
+    rows.retain(|(_, text)| !text.is_empty());
+
+    let machines = counted(status.machines.len() as u64, "machine");
+    let devices = status.machines.iter().flat_map(|machine| &machine.devices);
+    let n_used = devices.clone().filter(|device| !device.ranks.is_empty()).count();
+    let fleet = format!(
+        "{machines}, {n_used} of {} devices host the {world} ranks",
+        devices.count()
+    );
+    let lines = rows.iter().map(|(name, text)| format!("{name:<14}{text}"));
+    lines.chain([String::new(), fleet]).collect()
+}
+
+fn comparison(status: &Status) -> Vec<(&'static str, String)> {
+    let mut rows = Vec::new();
+    if let Some(comparison) = &status.comparison {
+        rows = comparison.rows();
+        if status
+            .verdicts
+            .iter()
+            .all(|verdict| verdict.text != comparison.text)
+        {
+            rows.push(("verdict", comparison.text.clone()));
+        }
+    }
+    let name = if status.comparison.is_some() {
+        "closeness"
+    } else {
+        "verdict"
+    };
+    rows.extend(
+        status
+            .closeness
+            .iter()
+            .map(|closeness| (name, closeness.text.clone())),
+    );
+    let newest = status.evaluations.first();
+    let warnings = newest.and_then(|line| Some(line.context?.warnings(line.n_images)));
+    rows.extend(
+        warnings
+            .into_iter()
+            .flatten()
+            .map(|warning| ("warning", format!("{BAD} {warning}"))),
+    );
+    rows
+}
+
+fn mirror(mirror: &MirrorStatus) -> String {
+    let step = mirror
+        .step
+        .map_or("no checkpoint yet".to_owned(), |step| format!("step {step}"));
+    let lag = if mirror.lag.is_zero() {
+        "up to date".to_owned()
+    } else {
+        format!(
+            "{} and {} behind",
+            counted(mirror.lag_steps, "step"),
+            span(mirror.lag)
+        )
+    };
+    match &mirror.problem {
+        Some(problem) => format!("{}  {step}, {lag}  {BAD} {problem}", mirror.url),
+        None => format!("{}  {step}, {lag}", mirror.url),
+    }
+}
+
+fn verification(checks: &VerificationStatus) -> String {
+    let passed = match checks.passed.0 {
+        0 => "none yet".to_owned(),
+        step => format!("step {step}"),
+    };
+    let text = format!(
+        "{passed}; each device is checked within {}",
+        counted(checks.cycle, "step")
+    );
+    if checks.unchecked.is_empty() {
+        return text;
+    }
+    format!("{text}, but not {}", some_of(checks.unchecked.iter()))
+}
+
+fn mismatches(status: &Status) -> Vec<String> {
+    let (earlier, shown) = status
+        .mismatches
+        .split_at(status.mismatches.len().saturating_sub(SHOWN_EVENTS));
+    let mut lines = Vec::from_iter(shown.iter().map(ToString::to_string));
+    if !earlier.is_empty() {
+        lines.push("m2t audit lists the earlier ones".to_owned());
+    }
+    lines
+}
+
+fn slow_warnings(status: &Status) -> Vec<(&'static str, String)> {
+    let mut slow = status.machines.iter().flat_map(slow_devices);
+    let mut rows = Vec::from_iter(slow.by_ref().take(SHOWN_SLOW_DEVICES));
+    if let n_more @ 1.. = slow.count() {
+        rows.push((
+            "warning",
+            format!("{PENDING} and {}", counted(n_more as u64, "more slow device")),
+        ));
+    }
+    rows
+}
+
+fn slow_devices(machine: &MachineStatus) -> impl Iterator<Item = (&'static str, String)> {
+    machine.devices.iter().filter_map(|device| {
+        let id = DeviceId {
+            machine: machine.name.clone(),
+            index: device.index,
+        };
+        let slowdown = device.slowdown?;
+        let text =
+            format!("device {id} holds the group back: it needs {slowdown:.1} times as long as the others");
+        Some(("warning", format!("{PENDING} {text}")))
+    })
+}
+
+pub(super) fn phase_name(phase: PhaseName) -> String {
+    format!("{phase:?}").to_lowercase()
+}
+
+fn progress(at: &RunProgress) -> Vec<(&'static str, String)> {
+    let (step, total, per_epoch) = (at.step.0, at.total_steps.max(1), at.steps_per_epoch.max(1));
+    let done = (step as f64 / total as f64).min(1.0);
+    let bar = "█".repeat((done * BAR as f64) as usize);
+    let left = at
+        .remaining
+        .map_or(String::new(), |left| format!(", {} left", span(left)));
+    let n_epochs = total.div_ceil(per_epoch);
+    let (epoch, in_epoch) = ((at.epoch + 1).min(n_epochs), at.step_in_epoch);
+    let step =
+        format!("{step} of {total}; epoch {epoch} of {n_epochs}, step {in_epoch} of {per_epoch} in it");
+    let (parameters, statistics) = (at.parameter_momentum, at.statistics_momentum);
+    let momenta = format!("momenta: parameters {parameters:.6}, statistics {statistics:.6}");
+    let limit = at.bottleneck.map_or("", |stage| match stage {
+        LoaderStage::Read => ", limited by reading from storage",
+        LoaderStage::Decode => ", limited by decoding",
+        LoaderStage::Augment => ", limited by augmentation",
+    });
+    let waiting = format!("{:.1} % of a step waiting for data{limit}", at.data_wait * 100.0);
+    let speed = format!("{:.1} images/s, {waiting}", at.images_per_second);
+    let loss = at.loss.map_or("none yet".to_owned(), |loss| format!("{loss:.4}"));
+    let mut rows = vec![
+        ("progress", format!("{bar:░<BAR$} {:.1} %{left}", done * 100.0)),
+        ("step", step),
+        ("loss", loss),
+        ("learning rate", format!("{:.6}; {momenta}", at.learning_rate)),
+        ("speed", speed),
+    ];
+    if let n @ 1.. = at.replaced {
+        rows.push(("replaced", format!("{n} files that could not be read")));
+    }
+    rows
+}
+
+/// Returns a line for the machine, and one for each device and slow file.
+fn machine(machine: &MachineStatus) -> Vec<String> {
+    let sign = sign_of(machine.activity);
+    let mut lines = vec![heading(machine, sign)];
+    if let Some(network) = &machine.network {
+        let sign = network.warning().map_or(IDLE, |_| PENDING);
+        lines.push(format!("  {sign} {network}"));
+    }
+    lines.extend(machine.devices.iter().flat_map(|own| device_lines(machine, own)));
+    lines
+}
+
+fn heading(machine: &MachineStatus, sign: char) -> String {
+    let MachineStatus {
+        name, address, state, ..
+    } = machine;
+    let seen = span(machine.silent_for);
+    format!("{sign} {name}  {address}  {state} (last seen {seen} ago)")
+}
+
+fn device_lines(machine: &MachineStatus, own: &DeviceStatus) -> Vec<String> {
+    let id = format!("{}/{}", machine.name, own.index);
+    let slow = |file| format!("  {PENDING} slow file {file}, read by device {id}");
+    let first = device(own, sign_of(machine.activity));
+    [first]
+        .into_iter()
+        .chain(own.slow_files.iter().map(slow))
+        .collect()
+}
+
+fn is_behind(device: &DeviceStatus) -> bool {
+    device.data_wait > LONG_WAIT || device.slowdown.is_some()
+}
+
+/// The web page has the same colours.
+fn sign_of(activity: MachineActivity) -> char {
+    use MachineActivity::*;
+    match activity {
+        Training => GOOD,
+        WaitingForData | Starting | Draining | CheckingData | Leaving => PENDING,
+        ConnectionLost | CutOff | SetAside | CannotTrain | CannotTakePart => BAD,
+        Ready | Spare | Unknown => IDLE,
+    }
+}
+
+fn device(device: &DeviceStatus, sign: char) -> String {
+    let DeviceStatus {
+        index, kind, step, ..
+    } = device;
+    let ranks = match &device.ranks[..] {
+        [] if device.is_quarantined => return format!("  {BAD} {index} {kind}  in quarantine"),
+        [] => return format!("  {IDLE} {index} {kind}  no rank"),
+        all @ [Rank(first), .., Rank(last)] if all.iter().map(|rank| rank.0).eq(*first..=*last) => {
+            format!("{first}-{last}")
+        }
+        all => all.iter().join(","),
+    };
+    let sign = if sign == GOOD && is_behind(device) {
+        PENDING
+    } else {
+        sign
+    };
+    let (images, wait) = (format!("{:?}", device.shard), device.data_wait * 100.0);
+    let stage = device
+        .bottleneck
+        .map_or(String::new(), |stage| format!(" {stage}"));
+    let times = device.times.map_or(String::new(), |times| format!("  {times}"));
+    format!(
+        "  {sign} {index} {kind}  ranks {ranks:<4} images {images:<10} step {step}  data wait {wait:.1} %{stage}{times}"
+    )
+}
+
+pub(super) fn event(event: &RunEvent) -> String {
+    let (hour, minute, second) = utc(event.at.0).as_hms();
+    format!("{hour:02}:{minute:02}:{second:02} UTC  {}", event.text)
+}
+
+/// Formats a duration with at most two units.
+pub(super) fn span(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
+    match (hours, minutes) {
+        (0, 0) => format!("{:.1} s", duration.as_secs_f64()),
+        (0, _) => format!("{minutes} min {} s", seconds % 60),
+        (..48, _) => format!("{hours} h {minutes} min"),
+        _ => format!("{} d {} h", hours / 24, hours % 24),
+    }
+}
+
+/// Converts milliseconds since 1970.
+pub(super) fn utc(milliseconds: u64) -> time::UtcDateTime {
+    time::UtcDateTime::from_unix_timestamp((milliseconds / 1000).cast_signed())
+        .unwrap_or(time::UtcDateTime::MAX)
+}
+
+/// Returns the width of a column, in characters.
+pub(super) fn widest(cells: impl Iterator<Item: AsRef<str>>) -> usize {
+    cells.fold(0, |width, cell| width.max(cell.as_ref().chars().count()))
+}
+
+pub(super) fn short(digest: &str) -> String {
+    digest.chars().take(16).collect()
+}
+
+/// Replaces control characters, so that texts from machines cannot control the terminal.
+pub(super) fn printable(line: &str) -> String {
+    line.replace(['\n', '\t'], " ")
+        .replace(char::is_control, "\u{fffd}")
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

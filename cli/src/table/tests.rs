@@ -1,0 +1,288 @@
+//! The table as printed.
+
+use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::report::{CheckpointCost, CheckpointReport};
+use m2t_common::quality::evaluation::{EvaluationLine, Method};
+use m2t_common::quality::measures::Measures;
+use m2t_common::recipe::EncoderKind;
+use m2t_common::{DeviceIndex, Generation, Step, Timestamp};
+
+use super::*;
+
+pub(crate) fn device(index: u32, ranks: &[u32], shard: std::ops::Range<u64>) -> DeviceStatus {
+    DeviceStatus {
+        index: DeviceIndex(index),
+        kind: "cpu".to_owned(),
+        ranks: ranks.iter().copied().map(Rank).collect(),
+        shard,
+        step: Step(128),
+        data_wait: 0.031,
+        ..DeviceStatus::default()
+    }
+}
+
+pub(crate) fn machine(
+    name: &str,
+    activity: MachineActivity,
+    state: &str,
+    devices: Vec<DeviceStatus>,
+) -> MachineStatus {
+    MachineStatus {
+        name: name.parse().unwrap(),
+        address: "10.0.0.1".to_owned(),
+        state: state.to_owned(),
+        activity,
+        silent_for: Duration::from_millis(400),
+        network: None,
+        devices,
+    }
+}
+
+pub(crate) fn status() -> Status {
+    Status {
+        teacher_pass: None,
+        experiment: "demo".to_owned(),
+        at: Timestamp(0),
+        phase: PhaseName::Training,
+        reason: "4 of 4 devices".to_owned(),
+        paused_by: None,
+        mirror: None,
+        verification: None,
+        mismatches: Vec::new(),
+        lost_machines: Vec::new(),
+        speed_share: None,
+        is_evaluating: false,
+        generation: Generation(2),
+        world: 4,
+        batch_per_rank: 16,
+        min_devices: 2,
+        waits: vec![],
+        machines: vec![
+            machine(
+                "a",
+                MachineActivity::Training,
+                "training",
+                vec![device(0, &[0, 1], 0..32), device(1, &[2, 3], 32..64)],
+            ),
+            machine(
+                "spare-machine",
+                MachineActivity::Spare,
+                "spare",
+                vec![device(0, &[], 0..0)],
+            ),
+        ],
+        progress: Some(RunProgress {
+            step: Step(128),
+            total_steps: 1_240,
+            epoch: 2,
+            step_in_epoch: 4,
+            steps_per_epoch: 62,
+            loss: Some(3.214_56),
+            learning_rate: 0.037_5,
+            parameter_momentum: 0.991_2,
+            statistics_momentum: 0.973,
+            images_per_second: 212.34,
+            data_wait: 0.031,
+            bottleneck: None,
+            remaining: Some(Duration::from_secs(751)),
+            replaced: 0,
+        }),
+        checkpoint: Some(CheckpointReport {
+            name: CheckpointName::new(Step(124)),
+            step: Step(124),
+            state_digest: "0123456789abcdef0123456789abcdef".to_owned(),
+            is_fallback: false,
+            cost: CheckpointCost::default(),
+        }),
+        evaluations: vec![EvaluationLine {
+            step: Step(124),
+            epoch: 2,
+            generation: Generation(1),
+            encoder: EncoderKind::Teacher,
+            method: Method::Knn,
+            top1: 0.5625,
+            top5: 0.9,
+            n_correct: 225,
+            n_correct5: 360,
+            n_images: 400,
+            n_memory: 4000,
+            seconds: 1.5,
+            settings: None,
+            context: None,
+            pixels: None,
+            outcomes: None,
+        }],
+        events: vec![RunEvent {
+            at: Timestamp(45_296_000),
+            kind: "generation_formed".to_owned(),
+            text: "generation 2 formed\x1b[2J".to_owned(),
+        }],
+        name: "my_run".to_owned(),
+        measures: Measures::new(),
+        verdicts: Vec::new(),
+        comparison: None,
+        closeness: None,
+        evaluated_share: None,
+    }
+}
+
+#[test]
+fn a_training_run_is_shown_whole() {
+    let expected = "\
+run           my_run, generation 2
+phase         ● training: 4 of 4 devices
+world         4 ranks of 16 images (batch 64), on at least 2 devices
+progress      ███░░░░░░░░░░░░░░░░░░░░░░░░░░░ 10.3 %, 12 min 31 s left
+step          128 of 1240; epoch 3 of 20, step 4 of 62 in it
+loss          3.2146
+learning rate 0.037500; momenta: parameters 0.991200, statistics 0.973000
+speed         212.3 images/s, 3.1 % of a step waiting for data
+checkpoint    step-000000124  digest 0123456789abcdef
+evaluation    teacher knn 56.25 % (225 of 400 images), after epoch 2
+
+2 machines, 2 of 3 devices host the 4 ranks
+● a  10.0.0.1  training (last seen 0.4 s ago)
+  ● 0 cpu  ranks 0-1  images 0..32      step 128  data wait 3.1 %
+  ● 1 cpu  ranks 2-3  images 32..64     step 128  data wait 3.1 %
+○ spare-machine  10.0.0.1  spare (last seen 0.4 s ago)
+  ○ 0 cpu  no rank
+
+12:34:56 UTC  generation 2 formed\u{fffd}[2J";
+    assert_eq!(render(&status()), expected);
+}
+
+#[test]
+fn a_run_that_has_not_begun_says_what_is_missing() {
+    let status = Status {
+        machines: vec![],
+        progress: None,
+        checkpoint: None,
+        evaluations: vec![],
+        events: vec![],
+        ..status()
+    };
+    let text = render(&status);
+    assert!(
+        text.contains("0 machines") && text.contains("checkpoint    none yet"),
+        "{text}"
+    );
+}
+
+#[test]
+fn spans_are_read_at_a_glance() {
+    for (seconds, expected) in [
+        (0.42, "0.4 s"),
+        (75.0, "1 min 15 s"),
+        (7_260.0, "2 h 1 min"),
+        (200_000.0, "2 d 7 h"),
+    ] {
+        assert_eq!(span(Duration::from_secs_f64(seconds)), expected);
+    }
+}
+
+#[test]
+fn what_a_run_waits_for_is_named() {
+    let mut status = status();
+    status.progress.as_mut().unwrap().bottleneck = Some(LoaderStage::Read);
+    let device = &mut status.machines[0].devices[1];
+    device.bottleneck = Some(LoaderStage::Read);
+    device.slow_files = vec!["n01/a.JPEG".to_owned()];
+    let text = render(&status);
+    for expected in [
+        "3.1 % of a step waiting for data, limited by reading from storage\n",
+        "3.1 % read",
+        "slow file n01/a.JPEG, read by device a/1\n",
+    ] {
+        assert!(text.contains(expected), "{expected}\n{text}");
+    }
+}
+
+#[test]
+fn moments_are_those_of_the_calendar() {
+    for (milliseconds, day) in [
+        (0, "1970-01-01"),
+        (1_709_251_199_999, "2024-02-29"),
+        (951_782_400_000, "2000-02-29"),
+        (1_795_630_498_748, "2026-11-25"),
+        (4_107_542_400_000, "2100-03-01"),
+        (u64::MAX, "9999-12-31"),
+    ] {
+        assert_eq!(utc(milliseconds).date().to_string(), day);
+    }
+}
+
+#[test]
+fn the_sign_of_a_machine_follows_its_activity_and_not_its_words() {
+    for (activity, sign) in [
+        (MachineActivity::Training, GOOD),
+        (MachineActivity::WaitingForData, PENDING),
+        (MachineActivity::CutOff, BAD),
+        (MachineActivity::Unknown, IDLE),
+    ] {
+        let lines = super::machine(&machine("a", activity, "set in other words", vec![]));
+        assert!(lines[0].starts_with(sign), "{activity:?}: {lines:?}");
+    }
+}
+
+#[test]
+fn a_large_run_fits_a_screen_and_names_its_trouble_first() {
+    let node = |m: u32| {
+        let devices = (0..8).map(|d| DeviceStatus {
+            data_wait: 0.0,
+            ..device(d, &[m * 8 + d], 0..1)
+        });
+        machine(
+            &format!("node-{m:03}"),
+            MachineActivity::Training,
+            "training",
+            devices.collect(),
+        )
+    };
+    let mut status = Status {
+        machines: (0..128).map(node).collect(),
+        ..status()
+    };
+    status.machines[99].devices[3].slowdown = Some(2.0);
+    status.machines[120].activity = MachineActivity::ConnectionLost;
+    let text = render(&status);
+    let machines = Vec::from_iter(
+        text.lines()
+            .skip_while(|line| !line.starts_with("128 machines"))
+            .skip(1),
+    );
+    for (line, start) in machines
+        .iter()
+        .zip(["✗ node-120", "◐ node-099", "  ◐ 3 ", "● node-000"])
+    {
+        assert!(line.starts_with(start), "{text}");
+    }
+    assert!(
+        machines[16].starts_with("and 113 more machines (113 ●)"),
+        "{text}"
+    );
+    assert_eq!(super::machines(&status).len(), 128);
+}
+
+#[test]
+fn a_lost_machine_is_in_the_first_lines_with_its_cost() {
+    let status = Status {
+        at: Timestamp(3_720_000),
+        lost_machines: vec![m2t_common::protocol::status::LostMachine {
+            name: "node2".parse().unwrap(),
+            at: Timestamp(60_000),
+            cause: "silent for 3000 ms".to_owned(),
+            n_devices: 2,
+            has_left: false,
+        }],
+        speed_share: Some(0.5),
+        ..status()
+    };
+
+    let expected = "\
+run           my_run, generation 2  ✗ 2 of 3 machines, at about 50 % of full speed
+phase         ● training: 4 of 4 devices
+lost          ✗ node2, 1 h 1 min ago (1970-01-01 00:01 UTC): silent for 3000 ms
+lost          start the worker again, or give the machine up with m2t dismiss node2
+";
+    assert!(render(&status).starts_with(expected), "{}", render(&status));
+}

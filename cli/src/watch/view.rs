@@ -1,0 +1,248 @@
+//! The state of the live view, what keys do to it, and its rows. Without I/O.
+
+use std::time::Instant;
+
+use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
+use crossterm::style::Stylize;
+use m2t_common::MachineName;
+use m2t_common::protocol::operator_command::OperatorCommand;
+use m2t_common::protocol::status::{RunEvent, Status};
+
+use super::losses::LossChart;
+use crate::table::{self, BAD, GOOD, PENDING};
+
+const KEYS: &str = "q quit  ↑↓ select  Tab log  g regroups  p pause  r resume  s stop  d drain";
+const INDENT: &str = "              ";
+const MAX_EVENTS: usize = 1000;
+const PAGE: usize = 10;
+/// Beginnings of the kinds of events that belong to regroups.
+const OF_REGROUPS: [&str; 6] = [
+    "generation_",
+    "recover",
+    "machine_lost",
+    "machine_set_aside",
+    "gpu_",
+    "device_failed",
+];
+
+pub(super) struct View {
+    /// With all events since the view was opened.
+    pub(super) status: Status,
+    pub(super) losses: LossChart,
+    /// Since when the coordinator does not answer, and why.
+    lost: Option<(Instant, String)>,
+    page: Page,
+    /// Index of the selected row, and of the first visible one. Drawing keeps them in range.
+    cursor: usize,
+    top: usize,
+    /// The machine at the cursor, and its first row.
+    selected: Option<(MachineName, usize)>,
+    /// A command that waits for its confirmation.
+    asked: Option<OperatorCommand>,
+    /// The last lines: the keys, a question, or the coordinator's answer.
+    pub(super) prompt: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Page {
+    Status,
+    Log,
+    Regroups,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum KeyAction {
+    Quit,
+    Send(OperatorCommand),
+}
+
+impl View {
+    pub(super) fn new(status: Status) -> Self {
+        Self {
+            status,
+            losses: LossChart::default(),
+            lost: None,
+            page: Page::Status,
+            cursor: 0,
+            top: 0,
+            selected: None,
+            asked: None,
+            prompt: KEYS.to_owned(),
+        }
+    }
+
+    pub(super) fn update(&mut self, mut status: Status) {
+        if let Some(progress) = &status.progress {
+            self.losses.add(progress.step.0, progress.loss);
+        }
+        let mut events = std::mem::take(&mut self.status.events);
+        let known = status
+            .events
+            .iter()
+            .rposition(|event| Some(event) == events.last());
+        events.extend(status.events.drain(known.map_or(0, |i| i + 1)..));
+        events.drain(..events.len().saturating_sub(MAX_EVENTS));
+        (self.status, self.lost) = (Status { events, ..status }, None);
+    }
+
+    pub(super) fn connection_lost(&mut self, reason: String, now: Instant) {
+        self.lost.get_or_insert((now, String::new())).1 = reason;
+        if let Some(progress) = &mut self.status.progress {
+            progress.remaining = None;
+        }
+    }
+
+    pub(super) fn handle_key(&mut self, key: KeyEvent) -> Option<KeyAction> {
+        use KeyCode::Char;
+        KEYS.clone_into(&mut self.prompt);
+        match (key.code, self.asked.take()) {
+            (Char('c' | 'd'), _) if key.modifiers == KeyModifiers::CONTROL => return Some(KeyAction::Quit),
+            (Char('y' | 'Y') | KeyCode::Enter, Some(command)) => {
+                "asking the coordinator…".clone_into(&mut self.prompt);
+                return Some(KeyAction::Send(command));
+            }
+            (_, Some(_)) => {}
+            (Char('q'), _) => return Some(KeyAction::Quit),
+            (Char('p'), _) => self.ask(
+                OperatorCommand::Pause,
+                "Pause the run? It writes a checkpoint, and its machines wait.",
+            ),
+            (Char('r'), _) => self.ask(OperatorCommand::Resume, "Resume the run?"),
+            (Char('s'), _) => self.ask(
+                OperatorCommand::Stop,
+                "Stop the run? It writes a checkpoint, and its programs exit.",
+            ),
+            (Char('d'), _) => match self.selected.clone() {
+                Some((name, _)) => self.ask(
+                    OperatorCommand::Drain(name.clone()),
+                    &format!("Drain {name}? Its daemon exits, and the others continue."),
+                ),
+                None => "select a machine first".clone_into(&mut self.prompt),
+            },
+            (KeyCode::Tab, _) => self.toggle(Page::Log),
+            (Char('g'), _) => self.toggle(Page::Regroups),
+            (KeyCode::Up | Char('k'), _) => self.cursor = self.cursor.saturating_sub(1),
+            (KeyCode::Down | Char('j'), _) => self.cursor = self.cursor.saturating_add(1),
+            (KeyCode::PageUp, _) => self.cursor = self.cursor.saturating_sub(PAGE),
+            (KeyCode::PageDown, _) => self.cursor = self.cursor.saturating_add(PAGE),
+            (KeyCode::Home, _) => self.cursor = 0,
+            (KeyCode::End, _) => self.cursor = usize::MAX,
+            _ => {}
+        }
+        None
+    }
+
+    fn ask(&mut self, command: OperatorCommand, question: &str) {
+        (self.asked, self.prompt) = (Some(command), format!("{PENDING} {question}  y yes  n no"));
+    }
+
+    fn toggle(&mut self, page: Page) {
+        self.page = if self.page == page { Page::Status } else { page };
+        self.cursor = 0;
+    }
+
+    /// Returns the rows of the screen, with control sequences for colours and the selected row.
+    pub(super) fn draw(&mut self, width: usize, height: usize, now: Instant) -> Vec<String> {
+        let wrap = |line: &str| -> Vec<String> {
+            let options =
+                textwrap::Options::new(width).subsequent_indent(&INDENT[..INDENT.len().min(width / 4)]);
+            textwrap::wrap(&table::printable(line), options)
+                .iter()
+                .map(ToString::to_string)
+                .collect()
+        };
+        let silence = self.lost.as_ref().map(|(since, reason)| {
+            let silence = table::span(now - *since);
+            format!("{BAD} NO COORDINATOR for {silence}; training may continue. {reason}")
+        });
+        let head = Vec::from_iter(
+            silence
+                .iter()
+                .flat_map(|line| wrap(line))
+                .map(|row| coloured(&row)),
+        );
+        let foot = wrap(&self.prompt);
+        let room = height.saturating_sub(head.len() + foot.len());
+
+        let (mut rows, mut machines) = (Vec::new(), Vec::new());
+        for (line, machine) in self.lines(width, height) {
+            rows.extend(wrap(&line));
+            machines.resize(rows.len(), machine);
+        }
+        let first_row = |name: &MachineName| machines.iter().position(|of| of.as_ref() == Some(name));
+        // The cursor stays with its machine when rows above come and go.
+        if let Some((name, before)) = &self.selected
+            && let Some(row) = first_row(name)
+        {
+            self.cursor = self.cursor.saturating_add(row).saturating_sub(*before);
+        }
+        self.cursor = self.cursor.min(rows.len() - 1);
+        self.top = self
+            .top
+            .max((self.cursor + 1).saturating_sub(room))
+            .min(self.cursor);
+        self.selected = machines[self.cursor]
+            .as_ref()
+            .and_then(|name| Some((name.clone(), first_row(name)?)));
+        rows.drain(..self.top);
+        rows.resize(room, String::new());
+
+        let body = (self.top..).zip(rows).map(|(number, row)| {
+            if number == self.cursor {
+                row.reverse().to_string()
+            } else if self.lost.is_some() {
+                row.dim().to_string()
+            } else {
+                coloured(&row)
+            }
+        });
+        let foot = foot.iter().map(|row| coloured(row));
+        head.into_iter().chain(body).chain(foot).take(height).collect()
+    }
+
+    /// Returns the lines of the page, each with the machine that it describes.
+    fn lines(&self, width: usize, height: usize) -> Vec<(String, Option<MachineName>)> {
+        let mut lines = Vec::new();
+        if self.page == Page::Status {
+            let mut summary = table::summary(&self.status);
+            if self.lost.is_some() {
+                summary[1] = format!(
+                    "{:<1$}unknown; last seen {phase}",
+                    "phase",
+                    INDENT.len(),
+                    phase = table::phase_name(self.status.phase)
+                );
+            }
+
+            let chart = self.losses.draw(width.saturating_sub(INDENT.len()), height / 8);
+            let end_of_facts = summary.iter().take_while(|line| !line.is_empty()).count();
+            summary.splice(end_of_facts..end_of_facts, chart);
+            lines.extend(summary.into_iter().map(|line| (line, None)));
+            for (machine, described) in table::machines(&self.status) {
+                lines.extend(
+                    described
+                        .into_iter()
+                        .map(|line| (line, Some(machine.name.clone()))),
+                );
+            }
+            lines.push((String::new(), None));
+        }
+        let (title, kinds) = match self.page {
+            Page::Status | Page::Log => ("log", &[""][..]),
+            Page::Regroups => ("regroups", &OF_REGROUPS[..]),
+        };
+        lines.push((format!("{title}, newest first"), None));
+        let is_shown = |event: &&RunEvent| kinds.iter().any(|kind| event.kind.starts_with(kind));
+        let events = self.status.events.iter().rev().filter(is_shown);
+        lines.extend(events.map(|event| (table::event(event), None)));
+        lines
+    }
+}
+
+/// crossterm leaves colours out if `NO_COLOR` is set.
+fn coloured(row: &str) -> String {
+    let signs = [GOOD.green(), PENDING.yellow(), BAD.red()];
+    signs.iter().fold(row.to_owned(), |row, sign| {
+        row.replace(*sign.content(), &sign.to_string())
+    })
+}

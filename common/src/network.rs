@@ -1,0 +1,302 @@
+//! The encoders that m2t trains, each described once as a list of [`Layer`]s.
+//!
+//! Tensor names, forward pass, initialisation, cost, import and the exports all follow from that list. A family of networks
+//! is one file in `network/`, which builds it from a table.
+
+mod mobilenet;
+mod resnet;
+
+use derive_more::Display;
+use serde::{Deserialize, Serialize};
+
+use mobilenet::MobilenetShape;
+pub use resnet::{BlockKind, ResnetShape};
+
+/// The value of `channels` in the published networks.
+pub const PUBLISHED_CHANNELS: u32 = 64;
+/// Of every BatchNorm layer in m2t.
+pub const EPSILON: f64 = 1e-5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display(rename_all = "lowercase")]
+#[serde(rename_all = "lowercase")]
+pub enum Stem {
+    /// 7×7 convolution of stride 2, then 3×3 max pooling of stride 2. As published, for 224 pixels.
+    Imagenet,
+    /// 3×3 convolution of stride 1 without pooling, for small images.
+    Small,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Model {
+    /// The encoder's architecture.
+    pub arch: Arch,
+    /// 64 as published; all widths are in proportion to it. A ResNet has so many channels after its stem.
+    pub channels: u32,
+    /// The encoder's first layers.
+    pub stem: Stem,
+    /// h, the hidden width of projector and predictor.
+    pub hidden_dim: u32,
+    /// z, the output width of projector and predictor.
+    pub low_dim: u32,
+}
+
+macro_rules! table_of_networks {
+    ($($arch:ident $name:literal $(in timm $timm:literal)? = $family:expr;)*) => {
+        /// The encoders, as torchvision names them.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+        pub enum Arch {
+            $(#[display($name)] #[serde(rename = $name $(, alias = $timm)?)] $arch,)*
+        }
+
+        impl Arch {
+            pub const ALL: &[Self] = &[$(Self::$arch,)*];
+
+            pub fn timm_name(self) -> &'static str {
+                match self {
+                    $(Self::$arch => [$($timm,)? $name][0],)*
+                }
+            }
+
+            fn family(self) -> Family {
+                match self {
+                    $(Self::$arch => $family,)*
+                }
+            }
+        }
+    };
+}
+
+table_of_networks! {
+    Resnet18 "resnet18" = Family::resnet(BlockKind::Basic, [2, 2, 2, 2]);
+    Resnet34 "resnet34" = Family::resnet(BlockKind::Basic, [3, 4, 6, 3]);
+    Resnet50 "resnet50" = Family::resnet(BlockKind::Bottleneck, [3, 4, 6, 3]);
+    Resnet101 "resnet101" = Family::resnet(BlockKind::Bottleneck, [3, 4, 23, 3]);
+    Resnet152 "resnet152" = Family::resnet(BlockKind::Bottleneck, [3, 8, 36, 3]);
+    MobilenetV3Large "mobilenet_v3_large" in timm "mobilenetv3_large_100" = Family::Mobilenet(&mobilenet::LARGE);
+    MobilenetV3Small "mobilenet_v3_small" in timm "mobilenetv3_small_100" = Family::Mobilenet(&mobilenet::SMALL);
+}
+
+#[derive(Clone, Copy)]
+enum Family {
+    Resnet(ResnetShape),
+    Mobilenet(&'static MobilenetShape),
+}
+
+/// What the networks of a family share besides their layers.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct FamilyTraits {
+    /// As model cards tag it.
+    pub tag: &'static str,
+    /// How much longer a multiply-add takes than in a ResNet.
+    pub slowness: f64,
+    /// `channels` must be a multiple of this.
+    pub channel_step: u32,
+    pub has_small_stem: bool,
+    /// The largest image size of a distillation on CPUs. A step takes about the same time in every family.
+    pub distilled_pixels: u32,
+    /// The last layer of a classifier in timm, and in torchvision.
+    pub timm_classifier: &'static str,
+    pub torchvision_classifier: &'static str,
+    /// Of torchvision's BatchNorm layers. timm's have [`EPSILON`].
+    pub torchvision_epsilon: f64,
+}
+
+/// Maps [B, C, H, W] to another such tensor. After [`Layer::AveragePool`], H and W are 1.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Layer {
+    Convolution(Convolution),
+    /// 3×3 with a stride of 2.
+    MaxPool,
+    /// Over all positions.
+    AveragePool {
+        name: String,
+    },
+    /// activation(branch(x) + shortcut(x)). The branch ends with a convolution without an activation.
+    Residual {
+        name: String,
+        branch: Vec<Layer>,
+        shortcut: Option<Convolution>,
+        activation: Activation,
+    },
+    /// x · layers(x), where the layers give one number for each channel: squeeze and excitation.
+    Gate {
+        name: String,
+        layers: Vec<Layer>,
+    },
+}
+
+/// A convolution that is padded by half its kernel, then a BatchNorm layer or else a bias, then an activation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Convolution {
+    pub name: LayerName,
+    pub shape: ConvShape,
+    pub norm: Option<LayerName>,
+    pub activation: Activation,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LayerName {
+    /// In timm, and in m2t's checkpoints.
+    pub own: String,
+    pub torchvision: String,
+    /// Whether torchvision has a linear layer in the place of this 1×1 convolution.
+    pub is_linear_there: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConvShape {
+    pub from: i64,
+    pub to: i64,
+    /// Side of the kernel.
+    pub kernel: i64,
+    pub stride: i64,
+    /// Equal to `from` in a depthwise convolution.
+    pub groups: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Activation {
+    None,
+    Relu,
+    /// x · hard sigmoid(x).
+    HardSwish,
+    /// x/6 + ½, between 0 and 1.
+    HardSigmoid,
+}
+
+/// A convolution on images of a known size.
+pub struct SizedConv {
+    pub shape: ConvShape,
+    /// Of its output, in pixels.
+    pub side: f64,
+}
+
+impl Family {
+    fn resnet(block: BlockKind, depths: [usize; 4]) -> Self {
+        Self::Resnet(ResnetShape { depths, block })
+    }
+}
+
+impl Arch {
+    /// Returns `None` for a network of another family.
+    pub fn resnet(self) -> Option<ResnetShape> {
+        match self.family() {
+            Family::Resnet(shape) => Some(shape),
+            Family::Mobilenet(_) => None,
+        }
+    }
+
+    pub fn traits(self) -> FamilyTraits {
+        match self.family() {
+            Family::Resnet(_) => resnet::TRAITS,
+            Family::Mobilenet(_) => mobilenet::TRAITS,
+        }
+    }
+}
+
+impl Model {
+    /// Returns the encoder, which maps images [B, 3, H, W] to features [B, d, 1, 1].
+    pub fn layers(&self) -> Vec<Layer> {
+        match self.arch.family() {
+            Family::Resnet(shape) => shape.layers(self),
+            Family::Mobilenet(shape) => shape.layers(self),
+        }
+    }
+
+    /// Returns the encoder's convolutions in the order of their parameters.
+    pub fn convolutions(&self) -> Vec<Convolution> {
+        let mut all = Vec::new();
+        walk(&self.layers(), 1.0, &mut |convolution, _| {
+            all.push(convolution.clone());
+        });
+        all
+    }
+
+    /// Returns them with the side of their output for a view of `pixels`.
+    pub fn sized_convolutions(&self, pixels: u32) -> Vec<SizedConv> {
+        let mut all = Vec::new();
+        walk(
+            &self.layers(),
+            pixels.into(),
+            &mut |&Convolution { shape, .. }, side| {
+                all.push(SizedConv { shape, side });
+            },
+        );
+        all
+    }
+
+    /// Returns the multiply-adds of the encoder's convolutions for one view with this side.
+    pub fn multiply_adds(&self, pixels: u32) -> f64 {
+        let of = |conv: SizedConv| conv.shape.n_weights() as f64 * conv.side * conv.side;
+        self.sized_convolutions(pixels).into_iter().map(of).sum()
+    }
+
+    /// Returns the multiply-adds of a ResNet that takes as long for such a view.
+    pub fn work(&self, pixels: u32) -> f64 {
+        self.arch.traits().slowness * self.multiply_adds(pixels)
+    }
+
+    /// Returns d, the number of features.
+    pub fn feature_width(&self) -> i64 {
+        self.convolutions().last().map_or(0, |last| last.shape.to)
+    }
+}
+
+/// Shows `see` each convolution with the side of its output. Returns the side after all layers.
+fn walk(layers: &[Layer], mut side: f64, see: &mut impl FnMut(&Convolution, f64)) -> f64 {
+    let after = |convolution: &Convolution, side: f64| (side / convolution.shape.stride as f64).ceil();
+    for layer in layers {
+        match layer {
+            Layer::Convolution(convolution) => {
+                side = after(convolution, side);
+                see(convolution, side);
+            }
+            Layer::MaxPool => side = (side / 2.0).ceil(),
+            Layer::AveragePool { .. } => side = 1.0,
+            Layer::Residual { branch, shortcut, .. } => {
+                let before = side;
+                side = walk(branch, side, see);
+                if let Some(shortcut) = shortcut {
+                    see(shortcut, after(shortcut, before));
+                }
+            }
+            Layer::Gate { layers, .. } => {
+                walk(layers, side, see);
+            }
+        }
+    }
+    side
+}
+
+impl ConvShape {
+    fn new(from: i64, to: i64, kernel: i64, stride: i64) -> Self {
+        Self {
+            from,
+            to,
+            kernel,
+            stride,
+            groups: 1,
+        }
+    }
+
+    /// Returns the shape of the weight.
+    pub fn sides(self) -> [i64; 4] {
+        [self.to, self.from / self.groups, self.kernel, self.kernel]
+    }
+
+    pub fn n_weights(self) -> u64 {
+        self.sides().iter().product::<i64>().unsigned_abs()
+    }
+}
+
+impl LayerName {
+    fn new(own: String, torchvision: String) -> Self {
+        Self {
+            own,
+            torchvision,
+            is_linear_there: false,
+        }
+    }
+}

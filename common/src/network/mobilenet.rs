@@ -1,0 +1,188 @@
+//! MobileNetV3 ("Searching for MobileNetV3", arXiv 1905.02244, tables 1 and 2). Its features are those before the
+//! classifier's last layer. `channels` / 64 scales all widths, as torchvision's `width_mult` does.
+
+use super::Activation::{HardSigmoid, HardSwish, Relu};
+use super::{Activation, ConvShape, Convolution, FamilyTraits, Layer, LayerName, PUBLISHED_CHANNELS};
+use crate::network::Model;
+
+pub(super) const TRAITS: FamilyTraits = FamilyTraits {
+    tag: "mobilenet",
+    // Depthwise convolutions, norms and activations are bound by memory.
+    slowness: 3.0,
+    // The width of the features then tells the number of channels.
+    channel_step: 8,
+    // The tensors would not show the other stride.
+    has_small_stem: false,
+    distilled_pixels: 160,
+    timm_classifier: "classifier",
+    torchvision_classifier: "classifier.3",
+    torchvision_epsilon: 1e-3,
+};
+
+pub(super) struct MobilenetShape {
+    /// As timm groups the blocks.
+    stages: &'static [&'static [Block]],
+    n_features: i64,
+}
+
+/// An inverted residual block: kernel, inner and outer channels, whether it has a gate, activation, stride.
+#[derive(Clone, Copy)]
+struct Block(i64, i64, i64, bool, Activation, i64);
+
+#[rustfmt::skip]
+pub(super) const LARGE: MobilenetShape = MobilenetShape {
+    stages: &[
+        &[Block(3, 16, 16, false, Relu, 1)],
+        &[Block(3, 64, 24, false, Relu, 2), Block(3, 72, 24, false, Relu, 1)],
+        &[Block(5, 72, 40, true, Relu, 2), Block(5, 120, 40, true, Relu, 1), Block(5, 120, 40, true, Relu, 1)],
+        &[Block(3, 240, 80, false, HardSwish, 2), Block(3, 200, 80, false, HardSwish, 1),
+          Block(3, 184, 80, false, HardSwish, 1), Block(3, 184, 80, false, HardSwish, 1)],
+        &[Block(3, 480, 112, true, HardSwish, 1), Block(3, 672, 112, true, HardSwish, 1)],
+        &[Block(5, 672, 160, true, HardSwish, 2), Block(5, 960, 160, true, HardSwish, 1),
+          Block(5, 960, 160, true, HardSwish, 1)],
+    ],
+    n_features: 1280,
+};
+
+#[rustfmt::skip]
+pub(super) const SMALL: MobilenetShape = MobilenetShape {
+    stages: &[
+        &[Block(3, 16, 16, true, Relu, 2)],
+        &[Block(3, 72, 24, false, Relu, 2), Block(3, 88, 24, false, Relu, 1)],
+        &[Block(5, 96, 40, true, HardSwish, 2), Block(5, 240, 40, true, HardSwish, 1),
+          Block(5, 240, 40, true, HardSwish, 1)],
+        &[Block(5, 120, 48, true, HardSwish, 1), Block(5, 144, 48, true, HardSwish, 1)],
+        &[Block(5, 288, 96, true, HardSwish, 2), Block(5, 576, 96, true, HardSwish, 1),
+          Block(5, 576, 96, true, HardSwish, 1)],
+    ],
+    n_features: 1024,
+};
+
+impl MobilenetShape {
+    pub(super) fn layers(&self, model: &Model) -> Vec<Layer> {
+        let scaled = |width: i64| {
+            in_eights((width * i64::from(model.channels)) as f64 / f64::from(PUBLISHED_CHANNELS))
+        };
+        let mut from = scaled(16);
+        let first = ConvShape::new(3, from, 3, 2);
+        let mut layers = vec![normalised(
+            ["conv_stem", "bn1"].map(str::to_owned),
+            "features.0",
+            first,
+            HardSwish,
+        )];
+        // torchvision numbers all blocks in one sequence.
+        let mut place = 1;
+        for (stage, blocks) in self.stages.iter().enumerate() {
+            for (i, block) in blocks.iter().enumerate() {
+                let Block(kernel, inner, to, has_gate, activation, stride) = *block;
+                let block = Block(kernel, scaled(inner), scaled(to), has_gate, activation, stride);
+                layers.extend(block.layers(
+                    from,
+                    &format!("blocks.{stage}.{i}"),
+                    &format!("features.{place}"),
+                ));
+                (from, place) = (scaled(to), place + 1);
+            }
+        }
+        let last = ["conv", "bn1"].map(|name| format!("blocks.{}.0.{name}", self.stages.len()));
+        let widened = ConvShape::new(from, 6 * from, 1, 1);
+        let head = LayerName {
+            is_linear_there: true,
+            ..LayerName::new("conv_head".to_owned(), "classifier.0".to_owned())
+        };
+        layers.extend([
+            normalised(last, &format!("features.{place}"), widened, HardSwish),
+            Layer::AveragePool {
+                name: "global_pool".to_owned(),
+            },
+            biased(head, [widened.to, scaled(self.n_features)], HardSwish),
+        ]);
+        layers
+    }
+}
+
+impl Block {
+    /// `name` is the block's in timm, and `there` in torchvision.
+    fn layers(self, from: i64, name: &str, there: &str) -> Vec<Layer> {
+        let Self(kernel, inner, to, has_gate, activation, stride) = self;
+        let widens = inner != from;
+        let names =
+            |convolution: &str, norm: usize| [format!("{name}.{convolution}"), format!("{name}.bn{norm}")];
+        let next = |branch: &[Layer]| format!("{there}.block.{}", branch.len());
+        let mut branch = Vec::new();
+        if widens {
+            let shape = ConvShape::new(from, inner, 1, 1);
+            branch.push(normalised(names("conv_pw", 1), &next(&branch), shape, activation));
+        }
+        let n_norms = branch.len() + 2;
+        let depthwise = ConvShape {
+            groups: inner,
+            ..ConvShape::new(inner, inner, kernel, stride)
+        };
+        branch.push(normalised(
+            names("conv_dw", n_norms - 1),
+            &next(&branch),
+            depthwise,
+            activation,
+        ));
+        if has_gate {
+            branch.push(gate(format!("{name}.se"), &next(&branch), inner));
+        }
+        let last = names(if widens { "conv_pwl" } else { "conv_pw" }, n_norms);
+        branch.push(normalised(
+            last,
+            &next(&branch),
+            ConvShape::new(inner, to, 1, 1),
+            Activation::None,
+        ));
+        if stride != 1 || from != to {
+            return branch;
+        }
+        vec![Layer::Residual {
+            name: name.to_owned(),
+            branch,
+            shortcut: None,
+            activation: Activation::None,
+        }]
+    }
+}
+
+fn gate(name: String, there: &str, channels: i64) -> Layer {
+    let squeezed = in_eights((channels / 4) as f64);
+    let names =
+        |own: &str, number: u8| LayerName::new(format!("{name}.{own}"), format!("{there}.fc{number}"));
+    let layers = vec![
+        Layer::AveragePool {
+            name: format!("{name}.pool"),
+        },
+        biased(names("conv_reduce", 1), [channels, squeezed], Relu),
+        biased(names("conv_expand", 2), [squeezed, channels], HardSigmoid),
+    ];
+    Layer::Gate { name, layers }
+}
+
+/// torchvision has convolution and norm in a sequence that is called `there`.
+fn normalised([name, norm]: [String; 2], there: &str, shape: ConvShape, activation: Activation) -> Layer {
+    Layer::Convolution(Convolution {
+        name: LayerName::new(name, format!("{there}.0")),
+        shape,
+        norm: Some(LayerName::new(norm, format!("{there}.1"))),
+        activation,
+    })
+}
+
+fn biased(name: LayerName, [from, to]: [i64; 2], activation: Activation) -> Layer {
+    Layer::Convolution(Convolution {
+        name,
+        shape: ConvShape::new(from, to, 1, 1),
+        norm: None,
+        activation,
+    })
+}
+
+/// Returns the nearest positive multiple of 8, or the next one if that would lose more than a tenth.
+fn in_eights(width: f64) -> i64 {
+    let nearest = ((width / 8.0).round() as i64).max(1) * 8;
+    nearest + if (nearest as f64) < 0.9 * width { 8 } else { 0 }
+}

@@ -1,0 +1,318 @@
+//! Results of evaluations, which measure how well an encoder's features separate the classes.
+//!
+//! An evaluation never changes the training state, so a run has the same digest with and without it.
+
+mod chance;
+mod outcomes;
+
+use std::time::Duration;
+
+use derive_more::Display;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Generation, Step};
+use crate::recipe::{EncoderKind, KnnSettings};
+pub use chance::Difference;
+pub use outcomes::Outcomes;
+
+/// From this share of copies among the held-out images on, an accuracy gets a warning. Public data sets have a few.
+const MANY_COPIES: f64 = 0.05;
+/// The same for images in several classes.
+const MANY_AMBIGUOUS: f64 = 0.01;
+
+/// How the encoder's features are classified.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[display(rename_all = "lowercase")]
+#[serde(rename_all = "lowercase")]
+pub enum Method {
+    /// k-nearest neighbours: the nearest training images vote, each with the weight exp(cosine / T).
+    Knn,
+    /// Linear probe: ridge regression from features to classes, solved in closed form.
+    Probe,
+    /// A linear head, trained as published.
+    Linear,
+}
+
+/// Result of one encoder and one method. [`EvaluationLine`] explains the fields.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Evaluation {
+    pub step: Step,
+    pub encoder: EncoderKind,
+    pub method: Method,
+    pub n_images: u64,
+    pub n_correct: u64,
+    pub n_correct5: u64,
+    pub n_memory: u64,
+    #[serde(with = "crate::seconds")]
+    pub duration: Duration,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub context: Option<AccuracyContext>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pixels: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcomes: Option<Outcomes>,
+}
+
+/// What is needed to judge a top-1 accuracy.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct AccuracyContext {
+    /// √(p(1−p)/n), where p is the top-1 accuracy on n images. The images of a folder below a class count as one draw.
+    pub standard_error: f64,
+    /// Mean of the top-1 accuracies of the classes, 0 to 1. Large classes count no more than small ones.
+    pub mean_class_top1: f64,
+    /// Share of the largest class among the held-out images: the accuracy of a blind guess.
+    pub largest_class_share: f64,
+    /// Held-out images that are training images, too, or have the pixels of one that the evaluation read.
+    pub n_also_trained: u64,
+    /// Held-out images that are copies or near copies of images on which the classifier is based.
+    #[serde(default)]
+    pub n_copies: u64,
+    /// Images that the evaluation found in more than one class, with the same pixels.
+    #[serde(default)]
+    pub n_in_several_classes: u64,
+}
+
+impl AccuracyContext {
+    /// Returns [`Self::warning`], and one if the labels contradict each other.
+    pub fn warnings(&self, n_images: u64) -> Vec<String> {
+        let n = self.n_in_several_classes;
+        let ambiguity = (share(n, n_images) >= MANY_AMBIGUOUS).then(|| {
+            format!(
+                "the accuracy is too low: the labels put {} into several classes; give each image one class",
+                crate::counted(n, "image")
+            )
+        });
+        self.warning(n_images).into_iter().chain(ambiguity).collect()
+    }
+
+    /// Returns a sentence if so many of the `n_images` held-out images are copies that their accuracy means little.
+    pub fn warning(&self, n_images: u64) -> Option<String> {
+        (share(self.n_copies, n_images) >= MANY_COPIES).then(|| {
+            format!(
+                "the accuracy is too high: {} of the {n_images} held-out images are copies or near copies of training \
+                 images; remove the copies, or give the frames of each clip a folder below their class",
+                self.n_copies
+            )
+        })
+    }
+}
+
+impl std::fmt::Display for AccuracyContext {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if let Some(error) = shown_error(self.standard_error) {
+            write!(f, "standard error {error}, ")?;
+        }
+        write!(
+            f,
+            "mean over classes {:.1} %, largest class {:.1} %",
+            100.0 * self.mean_class_top1,
+            100.0 * self.largest_class_share
+        )?;
+        if self.n_copies > 0 {
+            write!(
+                f,
+                ", {} with a near copy among the training images",
+                self.n_copies
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns a standard error in points; `None` for one that would read 0.0. All images then agree, which does not make the
+/// figure exact.
+pub fn shown_error(error: f64) -> Option<String> {
+    Some(format!("{:.1}", 100.0 * error)).filter(|shown| shown != "0.0")
+}
+
+/// Returns the context as the end of a sentence about an accuracy; nothing if it is unknown.
+pub fn context_clause(context: Option<AccuracyContext>) -> String {
+    context.map_or_else(String::new, |context| format!("; {context}"))
+}
+
+impl Evaluation {
+    /// Returns the encoder for people, such as `untouched weights at 224 pixels`. `result` is the run's
+    /// [`crate::Recipe::result_name`].
+    pub fn encoder_name(&self, result: &str) -> String {
+        encoder_name(self.encoder, self.pixels, result)
+    }
+
+    pub fn top1(&self) -> f64 {
+        share(self.n_correct, self.n_images)
+    }
+
+    pub fn top5(&self) -> f64 {
+        share(self.n_correct5, self.n_images)
+    }
+}
+
+fn encoder_name(encoder: EncoderKind, pixels: Option<u32>, result: &str) -> String {
+    match (encoder, pixels) {
+        (EncoderKind::Teacher, _) => result.to_owned(),
+        (EncoderKind::Untouched, Some(pixels)) => format!("untouched weights at {pixels} pixels"),
+        (EncoderKind::Frozen, _) => "frozen teacher".to_owned(),
+        _ => encoder.to_string(),
+    }
+}
+
+fn share(part: u64, whole: u64) -> f64 {
+    if whole == 0 {
+        return 0.0;
+    }
+    part as f64 / whole as f64
+}
+
+/// A line of `evaluations.jsonl`: the result of one encoder and one method.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Display)]
+#[display(
+    "{} {method} {:.2} % ({n_correct} of {n_images} images{})",
+    self.encoder_name("teacher"), 100.0 * top1, context_clause(*context)
+)]
+pub struct EvaluationLine {
+    /// Step of the evaluated state.
+    pub step: Step,
+    /// Epochs completed at this step.
+    pub epoch: u64,
+    /// Generation that ran the evaluation.
+    pub generation: Generation,
+    /// The evaluated encoder.
+    pub encoder: EncoderKind,
+    /// How its features were classified.
+    pub method: Method,
+    /// Top-1 accuracy, 0 to 1.
+    pub top1: f64,
+    /// Top-5 accuracy, 0 to 1.
+    pub top5: f64,
+    /// Held-out images whose class was ranked first. Each image counts once.
+    pub n_correct: u64,
+    /// Held-out images whose class was among the first five.
+    pub n_correct5: u64,
+    /// Number of held-out images.
+    pub n_images: u64,
+    /// Number of training images on which the classifier is based.
+    pub n_memory: u64,
+    /// Time of the whole evaluation, which may give several results.
+    pub seconds: f64,
+    /// Parameters of the classifier, for `knn` only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<KnnSettings>,
+    /// What is needed to judge `top1`; absent in lines of release 0.1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub context: Option<AccuracyContext>,
+    /// Side of the images; absent before release 0.4, which evaluated at the recipe's size only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pixels: Option<u32>,
+    /// Which images were classified correctly. Only in `evaluations.jsonl`, for the teacher and the untouched weights.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcomes: Option<Outcomes>,
+}
+
+impl EvaluationLine {
+    pub fn new(
+        evaluation: &Evaluation,
+        (epoch, generation): (u64, Generation),
+        settings: KnnSettings,
+    ) -> Self {
+        Self {
+            step: evaluation.step,
+            epoch,
+            generation,
+            encoder: evaluation.encoder,
+            method: evaluation.method,
+            top1: evaluation.top1(),
+            top5: evaluation.top5(),
+            n_correct: evaluation.n_correct,
+            n_correct5: evaluation.n_correct5,
+            n_images: evaluation.n_images,
+            n_memory: evaluation.n_memory,
+            seconds: evaluation.duration.as_secs_f64(),
+            settings: (evaluation.method == Method::Knn).then_some(settings),
+            context: evaluation.context,
+            pixels: evaluation.pixels,
+            outcomes: evaluation.outcomes.clone(),
+        }
+    }
+
+    /// See [`Evaluation::encoder_name`].
+    pub fn encoder_name(&self, result: &str) -> String {
+        encoder_name(self.encoder, self.pixels, result)
+    }
+
+    /// Returns the line without its outcomes, which are long.
+    pub fn brief(self) -> Self {
+        Self {
+            outcomes: None,
+            ..self
+        }
+    }
+
+    /// Whether both come from the same images and settings. No others may be ranked or subtracted.
+    pub fn is_comparable(&self, other: &Self) -> bool {
+        let setting = |line: &Self| (line.method, line.n_images, line.n_memory, line.settings);
+        let both = self.outcomes.as_ref().zip(other.outcomes.as_ref());
+        setting(self) == setting(other) && both.is_none_or(|(own, others)| own.images == others.images)
+    }
+
+    /// Returns `None` if the two are not comparable. Lines of earlier releases lack the outcomes, and get the larger error
+    /// of independent samples.
+    pub fn difference_from(&self, other: &Self) -> Option<Difference> {
+        if !self.is_comparable(other) {
+            return None;
+        }
+        if let (Some(own), Some(others)) = (&self.outcomes, &other.outcomes) {
+            return own.difference_from(others, self.n_images);
+        }
+        let variance = |line: &Self| line.top1 * (1.0 - line.top1) / line.n_images.max(1) as f64;
+        Some(Difference {
+            gain: self.top1 - other.top1,
+            standard_error: (variance(self) + variance(other)).sqrt(),
+            chance: None,
+            n_draws: self.n_images,
+        })
+    }
+
+    pub fn is_same_series(&self, encoder: EncoderKind, method: Method) -> bool {
+        (self.encoder, self.method) == (encoder, method)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_are_of_all_images_and_only_neighbours_have_settings() {
+        let mut evaluation = Evaluation {
+            step: Step(53),
+            encoder: EncoderKind::Teacher,
+            method: Method::Knn,
+            n_images: 372,
+            n_correct: 93,
+            n_correct5: 186,
+            n_memory: 3409,
+            duration: Duration::from_millis(1500),
+            context: None,
+            pixels: None,
+            outcomes: None,
+        };
+        let settings = KnnSettings {
+            k: 20,
+            temperature: 0.07,
+        };
+        let line = EvaluationLine::new(&evaluation, (1, Generation(2)), settings);
+        assert_eq!((line.top1, line.top5, line.seconds), (0.25, 0.5, 1.5));
+        assert_eq!(line.to_string(), "teacher knn 25.00 % (93 of 372 images)");
+        let text = serde_json::to_string(&line).unwrap();
+        assert!(
+            text.starts_with(r#"{"step":53,"epoch":1,"generation":2,"encoder":"teacher","method":"knn""#),
+            "{text}"
+        );
+        assert_eq!(serde_json::from_str::<EvaluationLine>(&text).unwrap(), line);
+
+        evaluation.method = Method::Linear;
+        let line = EvaluationLine::new(&evaluation, (1, Generation(2)), settings);
+        assert_eq!(line.settings, None);
+        evaluation.n_images = 0;
+        assert_eq!(evaluation.top1(), 0.0);
+    }
+}

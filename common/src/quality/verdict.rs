@@ -1,0 +1,254 @@
+//! What measures and evaluations say about a run's encoder: whether it collapsed, how it compares with what the run
+//! began from, and which state is the best. Coordinator, report and export all judge by these rules.
+
+mod closeness;
+mod comparison;
+mod finding;
+mod sentence;
+mod weighing;
+
+use derive_more::Display;
+use serde::{Deserialize, Serialize};
+
+use crate::quality::evaluation::{EvaluationLine, Method};
+use crate::quality::measures::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
+use crate::recipe::{EncoderKind, EncoderStatistics};
+use crate::{Recipe, Step};
+pub use closeness::{Approach, Closeness};
+pub use comparison::{Change, Comparison, Figure};
+pub use sentence::{GAINFUL_STEPS, LABELS_NEEDED, without_evaluations};
+pub use weighing::Outset;
+use weighing::Weighing;
+
+/// Features with less spread are collapsed. The thresholds are heuristics; see `docs/evaluation.md`.
+const LEAST_SPREAD: f64 = 0.1;
+/// So are features with a lower effective rank.
+const LEAST_RANK: f64 = 3.0;
+/// And those whose entropy, the logarithm of the rank, is less than this share of that at step 0. Healthy training
+/// raises the rank of a random encoder.
+const LEAST_ENTROPY_SHARE: f64 = 0.85;
+/// A pretrained encoder rightly drops the directions that a narrow domain does not need. Sound runs have kept as little as
+/// 0.85 of the entropy, and collapsed ones 0.6 at most.
+const LEAST_ENTROPY_SHARE_OF_WEIGHTS: f64 = 0.72;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case")]
+pub enum VerdictKind {
+    /// The encoder gives all images nearly the same features.
+    Collapsed,
+    /// The encoder is measurably less accurate than at step 0, or in the end than the untouched weights at their best size.
+    BelowStart,
+}
+
+/// Something that is wrong with a run's encoder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{text}")]
+pub struct Verdict {
+    /// What is wrong, for programs.
+    pub kind: VerdictKind,
+    /// What is wrong and what to do, for people.
+    pub text: String,
+}
+
+/// Whether the judged state is the last one of its run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    Ongoing,
+    Ended,
+}
+
+/// What a verdict must know besides the evaluations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Circumstances {
+    pub stage: Stage,
+    /// Whether the judged state has collapsed.
+    pub is_collapsed: bool,
+    /// Number of states among which the judged one was picked for its accuracy.
+    pub n_choices: usize,
+    /// The step that the run has reached, if the verdict is to be on that; 0 otherwise.
+    pub last_step: Step,
+}
+
+impl From<Stage> for Circumstances {
+    fn from(stage: Stage) -> Self {
+        Self {
+            stage,
+            is_collapsed: false,
+            n_choices: 1,
+            last_step: Step(0),
+        }
+    }
+}
+
+/// Judges `measures` against the `initial` ones of step 0, which runs of earlier releases lack.
+pub fn collapse(measures: &Measures, initial: &Measures, recipe: &Recipe) -> Option<Verdict> {
+    let text = match same_features(initial).filter(|_| recipe.is_from_weights()) {
+        // Training is not the cause, and what it has repaired since would count as a gain.
+        Some(finding) => format!(
+            "the encoder was collapsed before the first step: {finding}; the weights probably expect another \
+             normalisation, so begin again with --init WEIGHTS#input=caffe, #input=0..1, or their augment.mean and \
+             augment.std; m2t report shows whether the images are misread instead"
+        ),
+        None => {
+            let finding = same_features(measures).or_else(|| fewer_directions(measures, initial, recipe))?;
+            format!(
+                "the encoder has collapsed: {finding}, whatever the loss says; {}",
+                cure(recipe)
+            )
+        }
+    };
+    Some(Verdict {
+        kind: VerdictKind::Collapsed,
+        text,
+    })
+}
+
+fn same_features(measures: &Measures) -> Option<String> {
+    let spread = *measures.get(FEATURE_SPREAD)?;
+    let rank = *measures.get(EFFECTIVE_RANK)?;
+    (spread < LEAST_SPREAD || rank < LEAST_RANK).then(|| {
+        format!("it gives all images nearly the same features (spread {spread:.3}, effective rank {rank:.1})")
+    })
+}
+
+fn fewer_directions(measures: &Measures, initial: &Measures, recipe: &Recipe) -> Option<String> {
+    let rank = *measures.get(EFFECTIVE_RANK)?;
+    let initial_rank = *initial.get(EFFECTIVE_RANK)?;
+    let share = if recipe.is_from_weights() {
+        LEAST_ENTROPY_SHARE_OF_WEIGHTS
+    } else {
+        LEAST_ENTROPY_SHARE
+    };
+
+    (rank < initial_rank.powf(share)).then(|| {
+        format!(
+            "its features vary in far fewer directions than at the start (effective rank {rank:.1}, from {initial_rank:.1})"
+        )
+    })
+}
+
+/// Returns the verdict on a run whose features have spread again since a collapse at `step`.
+pub fn passed_collapse(step: Step, recipe: &Recipe) -> Verdict {
+    Verdict {
+        kind: VerdictKind::Collapsed,
+        text: format!(
+            "the encoder had collapsed at step {step}, and lost what it had learnt until then; {}",
+            cure(recipe)
+        ),
+    }
+}
+
+/// Names only keys that can have caused a collapse of this run.
+fn cure(recipe: &Recipe) -> String {
+    let training = &recipe.training;
+    let mut cures = Vec::new();
+    if training.warm_start.encoder_statistics == EncoderStatistics::Fixed {
+        cures.push("--set encoder_statistics=matched");
+    }
+    cures.push("a third of lr256");
+    if training.weight_decay > 0.0 {
+        cures.push("less weight_decay");
+    }
+    if recipe.method().has_momentum_teacher() {
+        cures.push("a parameter_momentum closer to 1");
+    }
+    format!("begin again with {}", cures.join(", or "))
+}
+
+/// Compares the teacher's newest accuracies with the best that the user has without the run. Returns `None` if there is
+/// no k-NN accuracy after step 0.
+pub fn compare(
+    evaluations: &[EvaluationLine],
+    recipe: &Recipe,
+    circumstances: impl Into<Circumstances>,
+) -> Option<Comparison> {
+    let weighing = Weighing::of(evaluations, |_| true, recipe, circumstances.into())?;
+    let is_frozen =
+        |line: &&EvaluationLine| line.encoder == EncoderKind::Frozen && line.is_comparable(weighing.knn.end);
+    let teacher = evaluations.iter().find(is_frozen);
+    Some(Comparison {
+        change: weighing.change(),
+        text: match weighing.circumstances.stage {
+            Stage::Ongoing => sentence::so_far(&weighing, recipe),
+            Stage::Ended => sentence::with_advice(&weighing, recipe),
+        },
+        result: weighing.knn.result,
+        standard_error: weighing
+            .knn
+            .difference
+            .map(|difference| difference.standard_error),
+        baselines: weighing.knn.baselines,
+        teacher: teacher.map(|line| Figure::of(line, recipe)),
+    })
+}
+
+/// Returns a verdict if the teacher is measurably worse by k-NN or by the probe. While the run goes on, it may still
+/// catch up with the weights at other sizes, so only its own start counts. In the end it has the text of [`compare`].
+pub fn below_start(
+    evaluations: &[EvaluationLine],
+    recipe: &Recipe,
+    circumstances: impl Into<Circumstances>,
+) -> Option<Verdict> {
+    let circumstances = circumstances.into();
+    let counted = |line: &EvaluationLine| circumstances.stage == Stage::Ended || !line.encoder.is_reference();
+    let weighing = Weighing::of(evaluations, counted, recipe, circumstances)?;
+    (weighing.leading().change == Change::Worse).then(|| Verdict {
+        kind: VerdictKind::BelowStart,
+        text: sentence::with_advice(&weighing, recipe),
+    })
+}
+
+/// The teacher's accuracy by one method over a run, as far as it was evaluated like the last state.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Course<'a> {
+    /// Of step 0, which earlier releases did not evaluate.
+    pub start: Option<&'a EvaluationLine>,
+    pub end: &'a EvaluationLine,
+    /// The latest of equally good ones.
+    pub best: &'a EvaluationLine,
+}
+
+impl<'a> Course<'a> {
+    /// Returns `None` if the teacher was never evaluated by this method.
+    pub fn of(evaluations: &'a [EvaluationLine], method: Method) -> Option<Self> {
+        let end = of_teacher(evaluations, method).max_by_key(|line| line.step)?;
+        let own = || of_teacher(evaluations, method).filter(|line| line.is_comparable(end));
+        Some(Self {
+            start: own().find(|line| line.step == Step(0)),
+            end,
+            best: most_accurate(own())?,
+        })
+    }
+}
+
+/// Returns the evaluation of the best state among those that `has_checkpoint`, by the teacher's k-NN accuracy; in a
+/// linear evaluation, by that of the head. Only states that were evaluated like the newest of them count.
+pub fn best(
+    evaluations: &[EvaluationLine],
+    has_checkpoint: impl Fn(Step) -> bool,
+) -> Option<&EvaluationLine> {
+    let counts = |line: &&EvaluationLine| {
+        line.method == Method::Linear || line.is_same_series(EncoderKind::Teacher, Method::Knn)
+    };
+    let kept = Vec::from_iter(
+        evaluations
+            .iter()
+            .filter(counts)
+            .filter(|line| has_checkpoint(line.step)),
+    );
+    let newest = *kept.iter().max_by_key(|line| line.step)?;
+    most_accurate(kept.into_iter().filter(|line| line.is_comparable(newest)))
+}
+
+fn of_teacher(evaluations: &[EvaluationLine], method: Method) -> impl Iterator<Item = &EvaluationLine> {
+    let is_own = move |line: &&EvaluationLine| line.is_same_series(EncoderKind::Teacher, method);
+    evaluations.iter().filter(is_own)
+}
+
+fn most_accurate<'a>(lines: impl Iterator<Item = &'a EvaluationLine>) -> Option<&'a EvaluationLine> {
+    lines.max_by(|one, other| one.top1.total_cmp(&other.top1).then(one.step.cmp(&other.step)))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,129 @@
+//! The verdict on a distillation that needs no labels: whether it brought the encoder closer to its teacher.
+//!
+//! That is no claim about accuracy, because an encoder also gets closer to a teacher that is the worse model.
+
+use serde::{Deserialize, Serialize};
+
+use super::sentence::prospect;
+use super::{Circumstances, Stage};
+use crate::Recipe;
+use crate::quality::evaluation::{Difference, shown_error};
+use crate::quality::measures::{
+    Measures, TEACHER_NEIGHBOURS, TEACHER_NEIGHBOURS_ERROR, teacher_neighbours_at,
+};
+
+const LABELS_DECIDE: &str = "only labels can show whether it is more accurate";
+
+/// How many of the frozen teacher's nearest neighbours the encoder finds, among images that it did not train on.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Closeness {
+    /// How the result compares with the baseline, for programs.
+    pub change: Approach,
+    /// The same in one sentence, and at the end of the run what to do.
+    pub text: String,
+    /// The share that the newest measured state finds, 0 to 1.
+    pub result: f64,
+    /// The share that the state of step 0 finds at its best size.
+    pub baseline: f64,
+    /// That size.
+    pub baseline_pixels: u32,
+    /// Of the difference.
+    pub standard_error: f64,
+}
+
+/// Which way the encoder has moved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Approach {
+    /// Closer to the teacher by more than two standard errors. That does not mean more accurate.
+    Closer,
+    /// Chance explains the difference.
+    NotMeasurable,
+    /// Further from the teacher by more than two standard errors.
+    Further,
+}
+
+impl Closeness {
+    /// Compares the `measures` of a later state with the `initial` ones. Returns `None` unless both have the share.
+    pub fn of(
+        measures: &Measures,
+        initial: &Measures,
+        recipe: &Recipe,
+        circumstances: Circumstances,
+    ) -> Option<Self> {
+        let result = *measures.get(TEACHER_NEIGHBOURS)?;
+        let mut best = (*initial.get(TEACHER_NEIGHBOURS)?, recipe.training.pixels);
+        for pixels in recipe.baseline_sizes() {
+            let share = *initial.get(&teacher_neighbours_at(pixels))?;
+            if share > best.0 {
+                best = (share, pixels);
+            }
+        }
+        let (baseline, baseline_pixels) = best;
+        let errors = [measures, initial].map(|of| of.get(TEACHER_NEIGHBOURS_ERROR));
+        let difference = Difference {
+            gain: result - baseline,
+            standard_error: errors[0]?.hypot(*errors[1]?),
+            chance: None,
+            n_draws: 0,
+        };
+        let mut closeness = Self {
+            change: match difference.is_measurable(1) {
+                true if difference.gain > 0.0 => Approach::Closer,
+                true => Approach::Further,
+                false => Approach::NotMeasurable,
+            },
+            text: String::new(),
+            result,
+            baseline,
+            baseline_pixels,
+            standard_error: difference.standard_error,
+        };
+        let statement = closeness.statement(recipe);
+        closeness.text = match circumstances.stage {
+            Stage::Ongoing => format!("so far, {statement}"),
+            Stage::Ended => format!("{statement}; {}", closeness.advice(recipe, circumstances)),
+        };
+        Some(closeness)
+    }
+
+    fn statement(&self, recipe: &Recipe) -> String {
+        let relation = match self.change {
+            Approach::Closer => "closer to",
+            Approach::NotMeasurable => "not measurably closer to",
+            Approach::Further => "further from",
+        };
+        let start = match recipe.is_from_weights() {
+            true => format!("the untouched weights at {} pixels", self.baseline_pixels),
+            false => "its random start".to_owned(),
+        };
+        let error = shown_error(self.standard_error).map(|error| format!(", at a standard error of {error}"));
+        format!(
+            "the encoder is {relation} the teacher than {start} (on unseen images it finds {:.1} % of the teacher's \
+             nearest neighbours against {:.1} %{})",
+            100.0 * self.result,
+            100.0 * self.baseline,
+            error.unwrap_or_default()
+        )
+    }
+
+    fn advice(&self, recipe: &Recipe, circumstances: Circumstances) -> String {
+        let keep = match recipe.is_from_weights() {
+            true => "keep those weights, or begin a run with",
+            false => "begin a run with --init, or with",
+        };
+        match self.change {
+            _ if circumstances.is_collapsed => "its features have collapsed, so do not use it".to_owned(),
+            Approach::Closer => LABELS_DECIDE.to_owned(),
+            Approach::Further if self.baseline_pixels > recipe.training.pixels => {
+                format!("{keep} --set pixels={}", self.baseline_pixels)
+            }
+            Approach::Further => format!("{keep} a third of lr256"),
+            // An encoder can gain accuracy without getting closer to a teacher that is not ahead of it.
+            Approach::NotMeasurable => match prospect(recipe, circumstances.last_step) {
+                Some(prospect) => format!("{prospect}; {keep} more epochs"),
+                None => LABELS_DECIDE.to_owned(),
+            },
+        }
+    }
+}

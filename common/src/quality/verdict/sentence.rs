@@ -1,0 +1,307 @@
+//! Puts a comparison into one sentence, with advice that fits the run's recipe.
+
+use std::fmt;
+
+use itertools::Itertools;
+
+use super::Stage;
+use super::comparison::{Change, Figure};
+use super::finding::Finding;
+use super::weighing::{Doubt, Outset, Weighing};
+use crate::quality::evaluation::{Method, shown_error};
+use crate::recipe::{EncoderStatistics, automatic};
+use crate::{Recipe, Step, counted};
+
+/// What a run without labels would need. They are cross-validated, and two encoders differ on about 15 %.
+pub const LABELS_NEEDED: &str =
+    "200 of the images in a folder per class would show a difference of 8 points, and 750 one of 4";
+/// Pretrained weights gain too little to measure in fewer steps.
+pub const GAINFUL_STEPS: u64 = 150;
+/// A smallest measurable difference above this one is worth more labels.
+const COARSE: f64 = 0.05;
+/// An encoder that costs at most this share of the baseline is worth keeping at equal accuracy.
+const CHEAPER: f64 = 0.75;
+const CANNOT_TELL: &str = "m2t cannot tell whether the encoder got better";
+
+/// Returns the sentence for a run that has no accuracy.
+pub fn without_evaluations(recipe: &Recipe, last_step: Step) -> String {
+    let prospect = prospect(recipe, last_step).map_or_else(String::new, |text| format!("; {text}"));
+    if recipe.name == automatic::NAME {
+        format!("{CANNOT_TELL}, because it evaluated no labelled images{prospect}; {LABELS_NEEDED}")
+    } else {
+        format!(
+            "{CANNOT_TELL} while it trains without run.evaluate{prospect}; with labelled images, m2t eval measures it afterwards"
+        )
+    }
+}
+
+/// Repeats why a run from pretrained weights that ended at `last_step` was not expected to beat them.
+pub(super) fn prospect(recipe: &Recipe, last_step: Step) -> Option<String> {
+    let (pixels, weights_pixels) = (recipe.training.pixels, recipe.run.weights_pixels);
+    let is_short = weights_pixels > 0 && (1..GAINFUL_STEPS).contains(&last_step.0);
+    let is_small = match recipe.training.distill {
+        Some(_) => 2 * pixels <= weights_pixels,
+        None => pixels < weights_pixels,
+    };
+    if is_small {
+        Some(format!(
+            "it may be worse at {pixels} pixels than the untouched weights, which are made for {weights_pixels}"
+        ))
+    } else {
+        is_short.then(|| {
+            format!(
+                "expect no gain over the untouched weights in {}",
+                counted(last_step.0, "step")
+            )
+        })
+    }
+}
+
+/// Returns the sentence for a run that goes on.
+pub(super) fn so_far(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
+    format!(
+        "at step {}, {}",
+        weighing.knn.result.step,
+        statement(weighing, recipe)
+    )
+}
+
+pub(super) fn with_advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
+    let (step, last_step) = (weighing.knn.result.step, weighing.circumstances.last_step);
+    let when = if step < last_step {
+        format!("the state of step {last_step} was not evaluated; at step {step}, ")
+    } else {
+        String::new()
+    };
+    format!(
+        "{when}{}; {}",
+        statement(weighing, recipe),
+        advice(weighing, recipe)
+    )
+}
+
+fn statement(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
+    let mut clauses = vec![main_clause(weighing, recipe)];
+    if let Some(probe) = &weighing.probe
+        && let Some(difference) = probe.difference
+    {
+        let gain = 100.0 * difference.gain;
+        match (weighing.knn.change, probe.change) {
+            (Change::Better, Change::NotMeasurable) => {
+                clauses.push(format!(
+                    "a linear probe shows no measurable change ({gain:+.1} points)"
+                ));
+            }
+            (Change::NotMeasurable, Change::Better) => {
+                clauses.push(format!("a linear probe gains {gain:.1} points"));
+            }
+            _ => {}
+        }
+    }
+    let end = weighing.knn.end;
+    let are_unseen = end.context.is_some_and(|context| context.n_also_trained == 0);
+    if recipe.training.kept_out > 0 && recipe.run.evaluates_within_data() && are_unseen {
+        clauses.push(format!(
+            "this is on {} of the data that it has not trained on",
+            counted(end.n_images, "image")
+        ));
+    }
+    if let n @ 2.. = weighing.circumstances.n_choices {
+        clauses.push(format!(
+            "this state was picked as the best of {n} on the same images, so its accuracy is optimistic"
+        ));
+    }
+    clauses.extend(weighing.doubts.iter().map(Doubt::to_string));
+    clauses.iter().join("; ")
+}
+
+fn main_clause(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
+    let finding = weighing.leading();
+    let Some(baseline) = finding.baselines.first() else {
+        return format!("{CANNOT_TELL}, because its start was not evaluated");
+    };
+    if finding.difference.is_none() {
+        return format!(
+            "{CANNOT_TELL}, because its start was evaluated on other images or with other settings"
+        );
+    }
+    let weights = format!("the untouched weights at {} pixels", baseline.pixels);
+    let start = if recipe.is_from_weights() {
+        &weights
+    } else {
+        "its random start"
+    };
+    if let Some(probe) = weighing.contradiction() {
+        let [knn, probe] = [&weighing.knn, probe].map(figures);
+        return format!("k-NN and probe disagree on whether the encoder got better ({knn}; {probe})");
+    }
+    let figures = figures(finding);
+    match finding.change {
+        Change::Better if weighing.doubts.is_empty() => {
+            format!("the encoder is better than {start} ({figures})")
+        }
+        Change::Better => format!("{CANNOT_TELL}, although it scores higher than {start} ({figures})"),
+        Change::NotMeasurable => format!("there is no measurable change from {start} ({figures})"),
+        Change::Worse if baseline.pixels == finding.result.pixels => {
+            format!("the encoder is worse than at the start ({figures})")
+        }
+        Change::Worse => format!("the encoder is worse: {weights} are better ({figures})"),
+        Change::Unknown => format!(
+            "{CANNOT_TELL}, because the untouched weights were not evaluated at the size that they were made for"
+        ),
+    }
+}
+
+fn figures(finding: &Finding<'_>) -> String {
+    let method = match finding.end.method {
+        Method::Knn => "k-NN".to_owned(),
+        other => other.to_string(),
+    };
+    let baseline = finding.baselines.first().map_or(0.0, |baseline| baseline.top1);
+    let error = finding
+        .difference
+        .and_then(|difference| shown_error(difference.standard_error));
+    format!(
+        "{method} accuracy {:.1} % against {:.1} %, {:+.1} points{}",
+        100.0 * finding.result.top1,
+        100.0 * baseline,
+        100.0 * (finding.result.top1 - baseline),
+        error.map_or_else(String::new, |error| format!(" at a standard error of {error}"))
+    )
+}
+
+impl fmt::Display for Doubt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Collapsed => write!(f, "its features have collapsed"),
+            Self::Copies => write!(
+                f,
+                "copies among the held-out images make this comparison unreliable"
+            ),
+            Self::TrainedOn => write!(
+                f,
+                "it trained on the images that judge it, which may explain the gain"
+            ),
+            Self::Guess(share) => write!(
+                f,
+                "k-NN does no better than always guessing the largest class ({:.1} %)",
+                100.0 * share
+            ),
+        }
+    }
+}
+
+impl fmt::Display for Outset {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [teacher, baseline] = [self.teacher, self.baseline].map(|figure| 100.0 * figure.top1);
+        let pixels = self.baseline.pixels;
+        let figures = format!("k-NN accuracy {teacher:.1} % against {baseline:.1} % at {pixels} pixels");
+        if self.is_teacher_ahead() {
+            write!(
+                f,
+                "the frozen teacher is ahead of the untouched weights ({figures})"
+            )
+        } else {
+            write!(
+                f,
+                "the frozen teacher is not more accurate than the untouched weights ({figures}), so try another teacher"
+            )
+        }
+    }
+}
+
+fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
+    let finding = weighing.leading();
+    let result = &finding.result;
+    let weak_teacher = weighing.outset.filter(|outset| !outset.is_teacher_ahead());
+    let has = |doubt| weighing.doubts.contains(&doubt);
+    match (finding.change, finding.baselines.first(), weak_teacher) {
+        _ if weighing.contradiction().is_some() && weighing.knn.change == Change::Better => {
+            "use it to search by similarity, but not for a classifier".to_owned()
+        }
+        _ if weighing.contradiction().is_some() => {
+            "use it for a classifier, but not to search by similarity".to_owned()
+        }
+        (Change::Unknown, ..) | (_, None, _) => match finding.missing_size(recipe) {
+            Some(pixels) => {
+                format!(
+                    "give them to m2t import, and compare both with m2t knn, the weights with --pixels {pixels}"
+                )
+            }
+            None if recipe.is_from_weights() => {
+                "run m2t knn on this run and on the weights that it began with, and compare".to_owned()
+            }
+            None => "compare it with m2t knn --side random".to_owned(),
+        },
+        (Change::Better, ..) if has(Doubt::Collapsed) => "do not use it".to_owned(),
+        (Change::Better, ..) if has(Doubt::Copies) || has(Doubt::TrainedOn) => {
+            "compare both with m2t knn --val on new images".to_owned()
+        }
+        (Change::Better, ..) if !weighing.doubts.is_empty() => {
+            "label more images of the rare classes".to_owned()
+        }
+        (Change::Better, ..) if recipe.is_from_weights() => format!("use it at {} pixels", result.pixels),
+        (Change::Better, ..) => {
+            "pretrained weights may still be better, which a run with --init shows".to_owned()
+        }
+        (Change::NotMeasurable, ..) if finding.resolution() > COARSE => {
+            let teacher = weak_teacher.filter(|outset| outset.teacher.top1 < outset.baseline.top1);
+            too_few(finding) + &teacher.map_or_else(String::new, |outset| format!("; {outset}"))
+        }
+        (Change::NotMeasurable | Change::Worse, _, Some(outset)) => outset.to_string(),
+        (Change::NotMeasurable, ..) if has(Doubt::Collapsed) => "do not use it".to_owned(),
+        (Change::NotMeasurable, Some(baseline), None) => for_no_change(result, baseline, recipe),
+        (Change::Worse, ..)
+            if !recipe.is_from_weights() && weighing.circumstances.stage == Stage::Ongoing =>
+        {
+            "from random weights the accuracy often falls first, so let the run go on".to_owned()
+        }
+        (Change::Worse, Some(baseline), None) => for_worse(result, baseline, recipe),
+    }
+}
+
+fn too_few(finding: &Finding<'_>) -> String {
+    let images = match finding.difference.map(|difference| difference.n_draws) {
+        Some(n) if n < finding.end.n_images => {
+            format!("{} held-out images in {n} folders", finding.end.n_images)
+        }
+        _ => format!("{} held-out images", finding.end.n_images),
+    };
+    match 100.0 * finding.resolution() {
+        100.0.. => format!("{images} cannot reveal any difference, so label more"),
+        points => format!("{images} cannot reveal a difference below {points:.0} points, so label more"),
+    }
+}
+
+fn for_no_change(result: &Figure, baseline: &Figure, recipe: &Recipe) -> String {
+    let cost = result.multiply_adds / baseline.multiply_adds;
+    if cost <= CHEAPER {
+        format!(
+            "at {} pixels it needs {:.0} % of their computation, so use it if speed matters",
+            result.pixels,
+            100.0 * cost
+        )
+    } else if recipe.is_from_weights() {
+        "keep those weights, or begin a run with more epochs".to_owned()
+    } else {
+        "begin a run with --init, or with more epochs".to_owned()
+    }
+}
+
+fn for_worse(result: &Figure, baseline: &Figure, recipe: &Recipe) -> String {
+    if !recipe.is_from_weights() {
+        return "from random weights the accuracy often falls first, so begin a run with more epochs, or with --init"
+            .to_owned();
+    }
+    let warm_start = recipe.training.warm_start;
+    let setting = if baseline.pixels != result.pixels {
+        format!("pixels={}", baseline.pixels)
+    } else if warm_start.encoder_statistics != EncoderStatistics::Batch {
+        format!("encoder_lr_share={:.4}", warm_start.encoder_lr_share / 3.0)
+    } else if recipe.training.distill.is_some() {
+        "encoder_statistics=matched".to_owned()
+    } else {
+        "encoder_statistics=fixed".to_owned()
+    };
+    format!("keep the weights that you gave, or begin another run with --set {setting}")
+}

@@ -1,0 +1,283 @@
+//! Tests of the verdicts on measures and evaluations.
+
+mod weighing;
+
+use std::time::Duration;
+
+use super::*;
+use crate::Generation;
+use crate::quality::evaluation::{Evaluation, Outcomes};
+use crate::recipe::KnnSettings;
+use crate::recipe::resolve::{RecipeSource, resolve};
+
+const WEIGHTS: &str = "encoder_statistics = 'fixed'\nencoder_lr_share = 0.3\nrun.weights_pixels = 224";
+
+fn recipe(pixels: u32, keys: &str) -> Recipe {
+    let toml = &format!("arch = 'resnet18'\npixels = {pixels}\n{keys}");
+    resolve(RecipeSource::Experiment { name: "mine", toml }, &[], None).unwrap()
+}
+
+/// Returns a k-NN result in which the images of `right` are classified correctly, and the others of 400 are not.
+fn paired(step: u64, encoder: EncoderKind, pixels: u32, right: std::ops::Range<u64>) -> EvaluationLine {
+    let results = Vec::from_iter((0..400).map(|image| (None::<()>, right.contains(&image))));
+    EvaluationLine {
+        pixels: Some(pixels),
+        outcomes: Some(Outcomes::new("these".to_owned(), &results)),
+        ..line(step, encoder, Method::Knn, right.end - right.start)
+    }
+}
+
+fn line(step: u64, encoder: EncoderKind, method: Method, n_correct: u64) -> EvaluationLine {
+    let evaluation = Evaluation {
+        step: Step(step),
+        encoder,
+        method,
+        n_images: 400,
+        n_correct,
+        n_correct5: 400,
+        n_memory: 1000,
+        duration: Duration::ZERO,
+        context: None,
+        pixels: None,
+        outcomes: None,
+    };
+    let settings = KnnSettings {
+        k: 20,
+        temperature: 0.07,
+    };
+    EvaluationLine::new(&evaluation, (0, Generation(1)), settings)
+}
+
+fn knn(correct_by_step: &[(u64, u64)]) -> Vec<EvaluationLine> {
+    let line = |&(step, n_correct): &(u64, u64)| line(step, EncoderKind::Teacher, Method::Knn, n_correct);
+    correct_by_step.iter().map(line).collect()
+}
+
+#[test]
+fn too_little_spread_or_rank_is_a_collapse() {
+    for (spread, rank, is_collapsed) in [
+        (0.6, 40.0, false),
+        (0.01, 40.0, true),
+        (0.6, 1.1, true),
+        (0.0, 0.0, true),
+    ] {
+        let measures = Measures::from([
+            (FEATURE_SPREAD.to_owned(), spread),
+            (EFFECTIVE_RANK.to_owned(), rank),
+        ]);
+        assert_eq!(
+            collapse(&measures, &Measures::new(), &recipe(64, "")).is_some(),
+            is_collapsed,
+            "{spread} {rank}"
+        );
+    }
+    assert_eq!(
+        collapse(&Measures::new(), &Measures::new(), &recipe(64, "")),
+        None
+    );
+}
+
+#[test]
+fn a_rank_far_below_that_of_the_start_is_a_collapse() {
+    let of_rank = |rank| {
+        Measures::from([
+            (FEATURE_SPREAD.to_owned(), 0.25),
+            (EFFECTIVE_RANK.to_owned(), rank),
+        ])
+    };
+    for (keys, initial, rank, is_collapsed) in [
+        ("", 16.4, 7.4, true),
+        ("", 300.0, 40.0, true),
+        ("", 7.8, 5.1, true),
+        ("", 6.7, 6.5, false),
+        ("", 17.8, 36.6, false),
+        (WEIGHTS, 228.6, 130.0, false),
+        (WEIGHTS, 174.0, 79.0, false),
+        (WEIGHTS, 139.0, 20.0, true),
+        (WEIGHTS, 138.0, 16.0, true),
+    ] {
+        let verdict = collapse(&of_rank(rank), &of_rank(initial), &recipe(64, keys));
+        assert_eq!(verdict.is_some(), is_collapsed, "{initial} {rank}");
+    }
+}
+
+#[test]
+fn the_cure_for_a_collapse_names_only_keys_that_the_run_uses() {
+    let distils = format!(
+        "distill.digest = '{}'\ndistill.pixels = 224\nweight_decay = 0",
+        "a".repeat(64)
+    );
+    let fixed = format!("{distils}\n{WEIGHTS}");
+    for (keys, expected) in [
+        (
+            "",
+            "a third of lr256, or less weight_decay, or a parameter_momentum closer to 1",
+        ),
+        (&fixed, "--set encoder_statistics=matched, or a third of lr256"),
+        (&fixed.replace("fixed", "matched"), "a third of lr256"),
+    ] {
+        let text = passed_collapse(Step(3), &recipe(64, keys)).text;
+        assert!(text.ends_with(&format!("begin again with {expected}")), "{text}");
+    }
+}
+
+#[test]
+fn weights_that_begin_collapsed_point_to_the_normalisation_and_not_to_the_rate() {
+    let measures = |spread| {
+        Measures::from([
+            (FEATURE_SPREAD.to_owned(), spread),
+            (EFFECTIVE_RANK.to_owned(), 9.0),
+        ])
+    };
+    for later in [Measures::new(), measures(0.01), measures(0.6)] {
+        let text = collapse(&later, &measures(0.01), &recipe(64, WEIGHTS))
+            .unwrap()
+            .text;
+        assert!(text.contains("augment.mean") && !text.contains("lr256"), "{text}");
+    }
+    assert_eq!(collapse(&measures(0.6), &measures(0.01), &recipe(64, "")), None);
+}
+
+#[test]
+fn a_difference_that_chance_explains_is_neither_better_nor_worse() {
+    let start = paired(0, EncoderKind::Teacher, 224, 100..300);
+    for (right, expected) in [
+        (100..300, Change::NotMeasurable),
+        (103..300, Change::NotMeasurable),
+        (100..305, Change::NotMeasurable),
+        // Six images are a difference if no other changes, but not among 100 that do.
+        (100..306, Change::Better),
+        (106..300, Change::Worse),
+        (150..356, Change::NotMeasurable),
+        (156..350, Change::NotMeasurable),
+    ] {
+        let lines = [start.clone(), paired(9, EncoderKind::Teacher, 224, right.clone())];
+        let recipe = recipe(224, WEIGHTS);
+        assert_eq!(
+            compare(&lines, &recipe, Stage::Ended).unwrap().change,
+            expected,
+            "{right:?}"
+        );
+        let verdict = below_start(&lines, &recipe, Stage::Ended);
+        assert_eq!(verdict.is_some(), expected == Change::Worse, "{right:?}");
+    }
+}
+
+#[test]
+fn a_gain_over_a_crippled_start_is_worse_than_the_weights_at_their_best_size() {
+    let lines = [
+        paired(0, EncoderKind::Teacher, 64, 0..250),
+        paired(0, EncoderKind::Untouched, 128, 0..320),
+        paired(0, EncoderKind::Untouched, 224, 0..310),
+        paired(9, EncoderKind::Teacher, 64, 0..280),
+    ];
+    let recipe = recipe(64, WEIGHTS);
+    let comparison = compare(&lines, &recipe, Stage::Ended).unwrap();
+    assert_eq!(comparison.change, Change::Worse);
+    assert_eq!(
+        comparison.text,
+        "the encoder is worse: the untouched weights at 128 pixels are better (k-NN accuracy 70.0 % against 80.0 %, \
+         -10.0 points at a standard error of 1.5); keep the weights that you gave, or begin another run with --set pixels=128"
+    );
+    assert_eq!(
+        comparison.rows()[1].1,
+        "80.0 % at 128 pixels, 592 M multiply-adds an image; 77.5 % at 224; 62.5 % at 64"
+    );
+    assert_eq!(
+        below_start(&lines, &recipe, Stage::Ended).unwrap().text,
+        comparison.text
+    );
+    assert_eq!(below_start(&lines, &recipe, Stage::Ongoing), None);
+}
+
+#[test]
+fn advice_names_only_what_this_run_can_change() {
+    for (keys, advice) in [
+        ("", "more epochs, or with --init"),
+        (WEIGHTS, "--set encoder_lr_share=0.1000"),
+        ("run.weights_pixels = 224", "--set encoder_statistics=fixed"),
+    ] {
+        let text = below_start(&knn(&[(0, 200), (10, 100)]), &recipe(224, keys), Stage::Ended)
+            .unwrap()
+            .text;
+        assert!(text.ends_with(advice), "{text}");
+    }
+}
+
+#[test]
+fn no_gain_is_claimed_over_a_start_that_was_not_evaluated_alike() {
+    let start = paired(0, EncoderKind::Teacher, 64, 0..200);
+    let end = paired(9, EncoderKind::Teacher, 64, 0..300);
+    let mut on_others = end.clone();
+    on_others.outcomes.as_mut().unwrap().images = "others".to_owned();
+    let by_more = EvaluationLine {
+        n_memory: 50_000,
+        ..end.clone()
+    };
+    for (lines, keys, expected) in [
+        (vec![start.clone(), end.clone()], "", Change::Better),
+        (vec![start.clone(), on_others], "", Change::Unknown),
+        (vec![start.clone(), by_more], "", Change::Unknown),
+        (vec![end.clone()], "", Change::Unknown),
+        (vec![start, end], WEIGHTS, Change::Unknown),
+        // Earlier releases have neither outcomes nor the size of the weights.
+        (
+            knn(&[(0, 200), (9, 300)]),
+            "encoder_statistics = 'fixed'",
+            Change::Unknown,
+        ),
+        (knn(&[(0, 200), (9, 300)]), "", Change::Better),
+        (knn(&[(0, 200), (9, 190)]), "", Change::NotMeasurable),
+    ] {
+        let comparison = compare(&lines, &recipe(64, keys), Stage::Ended).unwrap();
+        assert_eq!(comparison.change, expected, "{}", comparison.text);
+    }
+}
+
+#[test]
+fn a_probe_that_falls_is_told_although_the_neighbours_gain() {
+    let mut lines = knn(&[(0, 200), (10, 240)]);
+    lines.push(line(0, EncoderKind::Teacher, Method::Probe, 300));
+    lines.push(line(10, EncoderKind::Teacher, Method::Probe, 240));
+    let text = below_start(&lines, &recipe(64, ""), Stage::Ended).unwrap().text;
+    assert!(text.contains("probe accuracy 60.0 % against 75.0 %"), "{text}");
+}
+
+#[test]
+fn the_best_state_is_the_latest_of_the_teachers_most_accurate_with_a_checkpoint() {
+    let mut lines = knn(&[(0, 100), (10, 300), (20, 300), (30, 200)]);
+    lines.push(line(30, EncoderKind::Student, Method::Knn, 400));
+    lines.push(line(30, EncoderKind::Teacher, Method::Probe, 400));
+    let step = |kept: &[u64]| best(&lines, |step| kept.contains(&step.0)).map(|line| line.step.0);
+    assert_eq!(step(&[0, 10, 20, 30]), Some(20));
+    assert_eq!(step(&[0, 30]), Some(30));
+    assert_eq!(step(&[5]), None);
+}
+
+#[test]
+fn closeness_is_to_the_weights_at_their_best_size_and_never_says_better() {
+    use crate::quality::measures::{TEACHER_NEIGHBOURS, TEACHER_NEIGHBOURS_ERROR, teacher_neighbours_at};
+    use crate::recipe::resolve::{RecipeSource, resolve};
+    let sets = ["pixels=128", "run.weights_pixels=224"].map(str::to_owned);
+    let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, None).unwrap();
+    let measures = |share| {
+        Measures::from([
+            (TEACHER_NEIGHBOURS.into(), share),
+            (TEACHER_NEIGHBOURS_ERROR.into(), 0.01),
+        ])
+    };
+    let mut initial = measures(0.2);
+    let of =
+        |share, initial: &Measures| Closeness::of(&measures(share), initial, &recipe, Stage::Ended.into());
+    assert_eq!(of(0.4, &initial), None);
+    initial.insert(teacher_neighbours_at(224), 0.3);
+    for (share, expected) in [
+        (0.33, Approach::Closer),
+        (0.325, Approach::NotMeasurable),
+        (0.25, Approach::Further),
+    ] {
+        let found = of(share, &initial).unwrap();
+        assert_eq!((found.change, found.baseline_pixels), (expected, 224));
+        assert!(!found.text.contains("better"), "{}", found.text);
+    }
+}

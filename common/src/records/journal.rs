@@ -1,0 +1,389 @@
+//! The state that results from the journal's records. This one replay serves the running coordinator, its restart, the
+//! mirror and audits, so that they cannot disagree on what counts.
+//!
+//! Heartbeats, streams and single steps are not journalled. After a restart the machines repeat their reports
+//! of the steps since the last record.
+
+mod checks;
+mod copies;
+mod record;
+mod rollbacks;
+mod roster;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::protocol::machine::{DatasetInfo, ObjectVersions, StateSource};
+use crate::protocol::manifest::CheckpointName;
+use crate::protocol::placement::PreferredRanks;
+use crate::protocol::report::{CheckpointReport, ReplacedFile};
+use crate::protocol::status::PauseCause;
+use crate::recipe::sampler::Sample;
+use crate::records::ledger::{InitialWeights, Ledger, LedgerSpan};
+use crate::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
+pub use checks::{Checks, FaultyDevice, FinalRuling, Ruling, RulingKind};
+use copies::PastStates;
+pub use record::{DropReason, JournalRecord, RosterChange};
+pub use rollbacks::{Rollbacks, Undone};
+pub use roster::Roster;
+
+/// The result of applying all records.
+#[derive(Debug, Default)]
+pub struct JournalState {
+    pub recipe: Option<Recipe>,
+    pub initial_weights: Option<InitialWeights>,
+    /// Whether the run had a checkpoint before its first generation, whoever put it there.
+    pub was_given_a_state: bool,
+    pub data: Option<DatasetInfo>,
+    /// By the digest of their objects.
+    pub versions: BTreeMap<String, ObjectVersions>,
+    /// Vector instructions with which the steps were computed.
+    pub instruction_set: Option<String>,
+    /// Build of libtorch with which the newest steps were computed.
+    pub libtorch: Option<String>,
+    /// The highest generation ever formed. `placement` and `start_from` belong to it.
+    pub generation: Generation,
+    pub placement: Placement,
+    /// `None` once that generation is over and its state is no longer in memory.
+    pub start_from: Option<StateSource>,
+    /// Which generation did which steps, for the steps that count.
+    pub ledger: Ledger,
+    pub damaged: BTreeMap<Sample, ReplacedFile>,
+    /// For each of them, a step after which it was found.
+    damaged_after: BTreeMap<Sample, Step>,
+    /// Steps that changed nothing, because they were not finite.
+    pub skipped: BTreeSet<Step>,
+    pub preferred_ranks: PreferredRanks,
+    /// Checkpoints from which a generation can start.
+    pub checkpoints: BTreeMap<CheckpointName, CheckpointReport>,
+    pub writers: FailedWriters,
+    pub roster: Roster,
+    pub set_aside: BTreeMap<MachineName, String>,
+    /// The last step at which all devices had the same state.
+    pub last_agreed: Step,
+    /// The last generation in which the states differed; 0 if they never did.
+    pub last_differed: Generation,
+    /// Devices that may keep a wrong state: they differed from the majority, or there was none.
+    pub desynced: BTreeSet<DeviceId>,
+    /// Devices that may keep the state of a step that was undone, until they have received another.
+    pub outdated: BTreeSet<DeviceId>,
+    ever_placed: BTreeSet<DeviceId>,
+    pub checks: Checks,
+    pub rollbacks: Rollbacks,
+    /// Whether the run is to be paused. The phase follows once the state is saved.
+    pub paused: bool,
+    /// `None` if an operator paused it.
+    pub paused_by: Option<PauseCause>,
+    /// Step at which the states differed without a majority, if that is why the run is paused.
+    pub no_majority: Option<Step>,
+    /// Last step and digest of the final state.
+    pub finished: Option<(Step, String)>,
+    /// Steps at which the run had finished and was extended.
+    pub extended: Vec<Step>,
+    /// Heads of the hash chain, without those of steps that were undone.
+    pub heads: BTreeMap<Step, String>,
+    /// Digest of the seal of a finished run.
+    pub seal: Option<String>,
+    /// The step from which each generation started.
+    pub starts: BTreeMap<Generation, Step>,
+    /// Whether a step ever counted.
+    has_steps: bool,
+    past: PastStates,
+}
+
+impl JournalState {
+    pub fn of(records: &[JournalRecord]) -> Self {
+        let mut state = Self::default();
+        records.iter().for_each(|record| state.apply(record));
+        state
+    }
+
+    /// Returns the newest generation as an empty span, unless the ledger has steps of it.
+    pub fn generation_without_steps(&self) -> Option<LedgerSpan> {
+        let counted = self
+            .ledger
+            .spans
+            .last()
+            .map_or(Generation(0), |span| span.generation);
+        (self.generation > counted).then(|| LedgerSpan {
+            generation: self.generation,
+            placement: self.placement.clone(),
+            from: self.ledger.end(),
+            upto: self.ledger.end(),
+        })
+    }
+
+    pub fn apply(&mut self, record: &JournalRecord) {
+        match record {
+            JournalRecord::Run { recipe } => self.recipe = Some((**recipe).clone()),
+            JournalRecord::InitialWeights(weights) => self.initial_weights = Some(weights.clone()),
+            JournalRecord::Data(info) => {
+                // The damaged files were those of an earlier data set.
+                self.damaged.clear();
+                self.data = Some(info.clone());
+            }
+            JournalRecord::Versions(versions) => {
+                self.versions.insert(versions.objects.clone(), versions.clone());
+            }
+            // Earlier versions did not name the vendor, so such a run is bound anew.
+            JournalRecord::InstructionSet { name } if name.starts_with("AVX") => {}
+            JournalRecord::InstructionSet { name } => self.instruction_set = Some(name.clone()),
+            JournalRecord::Libtorch { build } => self.libtorch = Some(build.clone()),
+            JournalRecord::Generation {
+                generation,
+                placement,
+                start_from,
+            } => self.begin_generation(*generation, placement, start_from),
+            JournalRecord::Checkpoint(report) => self.add_checkpoint(report),
+            JournalRecord::CheckpointDropped { name, why } => self.drop_checkpoint(name, *why),
+            JournalRecord::WriterFailed { machine } => self.writers.add(machine),
+            JournalRecord::Ended => self.start_from = None,
+            JournalRecord::Committed { upto } => {
+                self.has_steps |= *upto > Step(0);
+                self.ledger.extend(self.generation, &self.placement, *upto);
+            }
+            JournalRecord::Replaced(file) => {
+                self.damaged.insert(file.sample, file.clone());
+                self.damaged_after.insert(file.sample, self.ledger.end());
+            }
+            JournalRecord::Skipped { step } => {
+                self.skipped.insert(*step);
+            }
+            JournalRecord::Roster(change) => self.roster.apply(change),
+            JournalRecord::SetAside { machine, reason } => {
+                self.set_aside.insert(machine.clone(), reason.clone());
+            }
+            JournalRecord::Readmitted { machine } => {
+                self.set_aside.remove(machine);
+            }
+            JournalRecord::StatesAgreed { step } => {
+                self.last_agreed = *step;
+                self.trust_members();
+            }
+            JournalRecord::StatesDiffered { devices, .. } => {
+                self.note_difference();
+                self.desynced.extend(devices.iter().cloned());
+            }
+            JournalRecord::NoMajority { step } => {
+                self.note_difference();
+                let members = self.placement.devices.iter().map(|placed| placed.device.clone());
+                self.desynced.extend(members);
+                self.outdated.clone_from(&self.ever_placed);
+                self.paused = true;
+                self.paused_by = Some(PauseCause::NoMajority);
+                self.no_majority = Some(*step);
+            }
+            JournalRecord::Verified { step, check } => self.checks.pass(*step, check),
+            JournalRecord::Mismatched(ruling) => self.rule_finally(ruling),
+            JournalRecord::Ruled(ruling) => self.rule(ruling),
+            JournalRecord::WentBack { to, reached } => self.go_back(*to, *reached),
+            JournalRecord::Restored { checkpoints } => self.restore(checkpoints),
+            JournalRecord::Acquitted { device } => {
+                self.checks.faulty.retain(|faulty| faulty.device != *device);
+            }
+            JournalRecord::Renewed => {
+                self.renew_members();
+                if !matches!(self.start_from, Some(StateSource::Peer { .. })) {
+                    self.trust_members();
+                }
+            }
+            JournalRecord::Extended { from, recipe } => {
+                self.recipe = Some((**recipe).clone());
+                self.extended.push(*from);
+                // It was the run's result, and the run cannot go back before it.
+                self.last_agreed = self.last_agreed.max(*from);
+                self.rollbacks.undone = None;
+                self.reopen();
+                self.start_from = None;
+            }
+            JournalRecord::Paused => self.paused = true,
+            JournalRecord::PausedBy { cause } => {
+                self.paused = true;
+                self.paused_by = Some(*cause);
+                self.rollbacks.asked = None;
+            }
+            JournalRecord::Resumed => self.resume(None),
+            JournalRecord::ResumedFrom { step } => self.resume(Some(*step)),
+            JournalRecord::Finished { step, state_digest } => {
+                self.finished = Some((*step, state_digest.clone()));
+                self.roster.apply(&RosterChange::Released);
+                // The report of the last checkpoint may have been lost.
+                self.past
+                    .known
+                    .insert((CheckpointName::new(*step), state_digest.clone()));
+            }
+            JournalRecord::Chained { step, head } => {
+                self.heads.entry(*step).or_insert_with(|| head.clone());
+            }
+            JournalRecord::Sealed { digest } => self.seal = Some(digest.clone()),
+        }
+    }
+
+    fn begin_generation(&mut self, generation: Generation, placement: &Placement, start_from: &StateSource) {
+        let start = start_from.step();
+        self.accept_unchecked_steps(start_from);
+
+        self.generation = self.generation.max(generation);
+        self.starts.insert(generation, start);
+        self.placement = placement.clone();
+        self.writers.is_to_be_replaced = false;
+        // The new generation repeats the steps after its start.
+        self.forget_steps_after(start);
+        self.start_from = Some(start_from.clone());
+        let members = placement.devices.iter().map(|placed| placed.device.clone());
+        self.ever_placed.extend(members);
+        placement.update_preferred_ranks(&mut self.preferred_ranks);
+    }
+
+    fn forget_steps_after(&mut self, after: Step) {
+        self.ledger.truncate_after(after);
+        self.skipped.retain(|step| *step <= after);
+        self.heads.retain(|step, _| *step <= after);
+
+        if self
+            .rollbacks
+            .undone
+            .as_ref()
+            .is_some_and(|undone| after < undone.after)
+        {
+            self.rollbacks.undone = None;
+        }
+    }
+
+    fn resume(&mut self, from: Option<Step>) {
+        self.paused = false;
+        self.paused_by = None;
+        self.no_majority = None;
+        self.checks.is_disputed = false;
+        self.rollbacks.asked = from.or(self.rollbacks.asked);
+    }
+
+    fn add_checkpoint(&mut self, report: &CheckpointReport) {
+        if self.generation == Generation(0) && !self.was_given_a_state {
+            // No device computed it, and the run cannot go back before it.
+            self.was_given_a_state = true;
+            self.last_agreed = report.step;
+        }
+        let state = (report.name.clone(), report.state_digest.clone());
+        self.past.suspect.remove(&state);
+        self.past.known.insert(state);
+        self.checkpoints.insert(report.name.clone(), report.clone());
+    }
+
+    fn drop_checkpoint(&mut self, name: &CheckpointName, why: DropReason) {
+        if let Some(report) = self.checkpoints.remove(name)
+            && why == DropReason::Suspect
+        {
+            self.past.suspect.insert((report.name, report.state_digest));
+        }
+        // A finished run that has lost its result repeats its last steps.
+        if self.finished_at() == Some(name.step()) {
+            self.reopen();
+        }
+    }
+
+    fn note_difference(&mut self) {
+        self.last_differed = self.generation;
+        self.suspect_dropped_after(self.last_agreed);
+    }
+
+    fn reopen(&mut self) {
+        self.finished = None;
+        self.seal = None;
+    }
+
+    /// Records that the states of the newest generation are equal. A device outside may still keep another one.
+    fn trust_members(&mut self) {
+        for placed in &self.placement.devices {
+            self.desynced.remove(&placed.device);
+        }
+    }
+
+    fn renew_members(&mut self) {
+        for placed in &self.placement.devices {
+            self.outdated.remove(&placed.device);
+        }
+    }
+
+    /// Whether no generation may start from the state of this device.
+    pub fn distrusts(&self, device: &DeviceId) -> bool {
+        self.desynced.contains(device) || self.outdated.contains(device)
+    }
+
+    /// Whether a device of this machine has ever hosted ranks.
+    pub fn has_placed(&self, machine: &MachineName) -> bool {
+        self.ever_placed.iter().any(|device| device.machine == *machine)
+    }
+
+    /// Whether the newest generation is over and its state is no longer in memory.
+    pub fn is_ended(&self) -> bool {
+        self.start_from.is_none()
+    }
+
+    /// Whether the run has ever had a step or a checkpoint.
+    pub fn has_begun(&self) -> bool {
+        self.has_steps || !self.past.known.is_empty()
+    }
+
+    /// Returns the last step of a finished run.
+    pub fn finished_at(&self) -> Option<Step> {
+        self.finished.as_ref().map(|(step, _)| *step)
+    }
+
+    /// Whether the run began with the random weights of its recipe.
+    pub fn began_at_random(&self) -> bool {
+        self.initial_weights.is_none() && !self.was_given_a_state && self.ledger.imported() == Step(0)
+    }
+
+    /// Returns the state to start from without a device's memory; `None` if there is none that gives the run's result.
+    pub fn state_on_disk(&self) -> Option<StateSource> {
+        self.steps_on_disk().last()?;
+        let newest = self.newest_checkpoint();
+        Some(newest.map_or(StateSource::Initial, |newest| {
+            StateSource::Checkpoint(newest.name.clone())
+        }))
+    }
+
+    /// Returns the steps from which the run can continue to its result without a device's memory, oldest first.
+    pub fn steps_on_disk(&self) -> BTreeSet<Step> {
+        let mut steps = BTreeSet::from_iter(self.checkpoints.keys().map(CheckpointName::step));
+        steps.extend(self.began_at_random().then_some(Step(0)));
+        steps.retain(|step| self.extended.last() <= Some(step));
+        steps
+    }
+
+    /// Whether a group is to write a checkpoint and end, instead of training.
+    pub fn halts_training(&self) -> bool {
+        self.paused || self.is_unsettled()
+    }
+
+    pub fn newest_checkpoint(&self) -> Option<&CheckpointReport> {
+        self.checkpoints.values().next_back()
+    }
+
+    /// Returns the step of the newest checkpoint, or 0 without one.
+    pub fn start_step(&self) -> Step {
+        self.newest_checkpoint().map_or(Step(0), |report| report.step)
+    }
+}
+
+/// Machines that could not write a checkpoint.
+#[derive(Debug, Default)]
+pub struct FailedWriters {
+    /// The one that failed last comes last.
+    machines: Vec<MachineName>,
+    /// Whether the writer of the newest generation has failed.
+    pub is_to_be_replaced: bool,
+}
+
+impl FailedWriters {
+    pub fn add(&mut self, machine: &MachineName) {
+        self.machines.retain(|other| other != machine);
+        self.machines.push(machine.clone());
+        self.is_to_be_replaced = true;
+    }
+
+    /// Orders machines by their fitness to write, best first. `None` if it never failed.
+    pub fn order(&self, name: &MachineName) -> Option<usize> {
+        self.machines.iter().position(|machine| machine == name)
+    }
+}

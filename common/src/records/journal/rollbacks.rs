@@ -1,0 +1,163 @@
+//! Steps that were undone, after a mismatch or by an operator, and the way back to the last of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::JournalState;
+use crate::protocol::report::{CheckpointReport, ReplacedFile};
+use crate::protocol::verification::MismatchReport;
+use crate::records::ledger::Ledger;
+use crate::{Generation, Step};
+
+#[derive(Debug, Default)]
+pub struct Rollbacks {
+    /// The step from which an operator wants the run to continue, until it does.
+    pub asked: Option<Step>,
+    /// What the last rollback undid, while it fits onto the steps before it.
+    pub undone: Option<Undone>,
+    all: Vec<Rollback>,
+}
+
+#[derive(Debug)]
+struct Rollback {
+    /// The newest one at its time.
+    generation: Generation,
+    to: Step,
+    reached: Step,
+}
+
+/// The journal's part of undone steps. The output folder has their checkpoints and metrics.
+#[derive(Debug)]
+pub struct Undone {
+    pub after: Step,
+    /// Oldest first.
+    pub checkpoints: Vec<CheckpointReport>,
+    ledger: Ledger,
+    heads: BTreeMap<Step, String>,
+    skipped: BTreeSet<Step>,
+    damaged: Vec<ReplacedFile>,
+    /// Positions of the rulings that had put them in doubt.
+    rulings: Vec<usize>,
+}
+
+impl Rollbacks {
+    /// Whether the state of `step` that `generation` computed was undone.
+    pub fn has_undone(&self, generation: Generation, step: Step) -> bool {
+        self.earliest_since(generation).is_some_and(|to| step > to)
+    }
+
+    /// Whether a state of `step` from an unknown generation may be one that was undone.
+    pub fn may_have_undone(&self, step: Step) -> bool {
+        self.all
+            .iter()
+            .any(|rollback| rollback.to < step && step <= rollback.reached)
+    }
+
+    /// Returns the earliest step to which the run went back during or after `generation`.
+    pub(super) fn earliest_since(&self, generation: Generation) -> Option<Step> {
+        let later = self
+            .all
+            .iter()
+            .filter(|rollback| rollback.generation >= generation);
+        later.map(|rollback| rollback.to).min()
+    }
+}
+
+impl JournalState {
+    /// Whether the run must settle from which step it continues, before it trains on.
+    pub fn is_unsettled(&self) -> bool {
+        self.checks.doubted_after.is_some() || self.rollbacks.asked.is_some()
+    }
+
+    /// Returns the last step whose checkpoint may be used, if the output folder can have later ones that may not: they are
+    /// in doubt, or a lost machine has finished them after they were undone.
+    pub fn counts_upto(&self) -> Option<Step> {
+        let newest = self.start_step();
+        let is_behind = self.finished.is_none() && self.rollbacks.may_have_undone(newest.next());
+        self.checks.doubted_after.or(is_behind.then_some(newest))
+    }
+
+    /// Undoes the steps after `to`, and accepts all others.
+    pub(super) fn go_back(&mut self, to: Step, reached: Step) {
+        let mut rulings = Vec::new();
+        for (position, ruling) in self.checks.rulings.iter_mut().enumerate() {
+            if ruling.report.is_open || ruling.report.counts > to {
+                close(&mut ruling.report, to);
+                rulings.push(position);
+            }
+        }
+
+        let undone = self.cut_after(to, reached);
+        if !undone.checkpoints.is_empty() {
+            self.rollbacks.undone = Some(Undone { rulings, ..undone });
+        }
+    }
+
+    /// Lets the undone steps count again, up to the last of these checkpoints, in place of those that repeat them.
+    pub(super) fn restore(&mut self, checkpoints: &[CheckpointReport]) {
+        let (Some(undone), Some(last)) = (self.rollbacks.undone.take(), checkpoints.last()) else {
+            return;
+        };
+        self.cut_after(undone.after, self.ledger.end());
+
+        self.ledger = undone.ledger;
+        self.heads.extend(undone.heads);
+        self.skipped = undone.skipped;
+        self.forget_steps_after(last.step);
+        self.damaged
+            .extend(undone.damaged.into_iter().map(|file| (file.sample, file)));
+        for report in checkpoints {
+            self.add_checkpoint(report);
+        }
+
+        for position in undone.rulings {
+            close(&mut self.checks.rulings[position].report, last.step);
+        }
+    }
+
+    /// Removes the steps after `to` and all their states, and returns them.
+    fn cut_after(&mut self, to: Step, reached: Step) -> Undone {
+        let checkpoints = self.checkpoints.extract_if(.., |name, _| name.step() > to);
+        // A faulty device may have failed to decode them. If they are damaged, they are found again.
+        let damaged = self.damaged_after.extract_if(.., |_, after| *after >= to);
+        let undone = Undone {
+            after: to,
+            checkpoints: checkpoints.map(|(_, report)| report).collect(),
+            ledger: self.ledger.clone(),
+            heads: self.heads.clone(),
+            skipped: self.skipped.clone(),
+            damaged: damaged
+                .filter_map(|(sample, _)| self.damaged.remove(&sample))
+                .collect(),
+            rulings: Vec::new(),
+        };
+        self.forget_steps_after(to);
+        self.suspect_dropped_after(to);
+
+        // No state in memory counts any more.
+        self.start_from = None;
+        self.outdated.clone_from(&self.ever_placed);
+        self.last_differed = self.generation;
+        self.last_agreed = self.last_agreed.min(to);
+
+        self.checks.passed = self.checks.passed.min(to);
+        self.checks.doubted_after = None;
+        self.rollbacks.asked = None;
+        self.rollbacks.all.push(Rollback {
+            generation: self.generation,
+            to,
+            reached,
+        });
+        undone
+    }
+}
+
+/// Notes that the run continues from step `from`.
+fn close(report: &mut MismatchReport, from: Step) {
+    report.ruling = if from > report.counts {
+        format!("an operator accepted the steps up to {from}")
+    } else {
+        format!("the steps after {from} were undone")
+    };
+    report.counts = from;
+    report.is_open = false;
+}

@@ -1,0 +1,217 @@
+//! The sample ledger: which generation did which steps. An audit of it shows that every position of every
+//! epoch counted exactly once.
+//!
+//! The ledger is a list of spans. A span records that a generation, with its placement, did a range of steps.
+//! Together with the recipe and the size of the data set, it determines which device computed which positions
+//! of an epoch. Steps cut an epoch into batches and ranks cut a batch into slices, so every position counts once
+//! exactly if the spans cover every step once and each placement hosts every rank once.
+//!
+//! The ledger stores spans, not steps, because only the step changes between two checkpoints. A run of a week
+//! needs a few thousand lines. If a generation starts from an earlier step than its predecessor reached, the
+//! steps in between are removed. They are done again, and count once.
+
+mod samples;
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::counted;
+use crate::ids::{Generation, Rank, Step};
+use crate::protocol::machine::ObjectVersions;
+use crate::protocol::placement::Placement;
+use crate::protocol::report::ReplacedFile;
+use crate::protocol::verification::MismatchReport;
+use crate::recipe::sampler::DistributedSampler;
+pub use samples::{SAMPLES_FILE, SampleAuditReport, SampleCheck, SampleLine};
+
+/// Steps that one generation committed. They took the state from step `from` to step `upto`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LedgerSpan {
+    pub generation: Generation,
+    pub placement: Placement,
+    pub from: Step,
+    pub upto: Step,
+}
+
+/// All spans of a run, in order. A valid ledger has no gaps and no overlaps.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Ledger {
+    pub spans: Vec<LedgerSpan>,
+}
+
+impl Ledger {
+    pub fn end(&self) -> Step {
+        self.spans.last().map_or(Step(0), |span| span.upto)
+    }
+
+    /// Returns the step at which the run was imported; 0 if it did all its steps itself. The steps before belong to
+    /// generation 0.
+    pub fn imported(&self) -> Step {
+        let first = self.spans.first().filter(|span| span.generation == Generation(0));
+        first.map_or(Step(0), |span| span.upto)
+    }
+
+    /// Records that `generation` has committed all steps up to `upto`. Steps already in the ledger stay as
+    /// they are.
+    pub fn extend(&mut self, generation: Generation, placement: &Placement, upto: Step) {
+        let from = self.end();
+        if upto <= from {
+            return;
+        }
+        match self.spans.last_mut() {
+            Some(last) if last.generation == generation => last.upto = upto,
+            _ => self.spans.push(LedgerSpan {
+                generation,
+                placement: placement.clone(),
+                from,
+                upto,
+            }),
+        }
+    }
+
+    /// Removes every step after `after`, because the run does them again.
+    pub fn truncate_after(&mut self, after: Step) {
+        self.spans.retain(|span| span.from < after);
+        if let Some(last) = self.spans.last_mut() {
+            last.upto = last.upto.min(after);
+        }
+    }
+}
+
+/// Content of `ledger.json` in the output folder: all that an audit needs besides the recipe.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunLedger {
+    /// Number of images in the data set; 0 before it is known.
+    pub n_samples: u64,
+    /// Fingerprint of the data set; empty before it is known.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub fingerprint: String,
+    pub ledger: Ledger,
+    /// Damaged files and their replacements, as far as the run has read them.
+    pub replaced: Vec<ReplacedFile>,
+    /// Steps from which the finished run trained on with a longer schedule.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub extended: Vec<Step>,
+    /// Vector instructions with which the steps were computed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instruction_set: Option<String>,
+    /// Build of libtorch with which the newest steps were computed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub libtorch: Option<String>,
+    /// Steps that changed nothing, because their loss, gradient or statistics were not finite.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<Step>,
+    /// The newest generation as an empty span, until it has committed a step. A coordinator that lost its journal
+    /// must know it, because daemons refuse older generations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub begun: Option<LedgerSpan>,
+    /// The weights with which the run began, unless they were random.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub initial_weights: Option<InitialWeights>,
+    /// The versions of the objects that the run reads from buckets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub versions: Vec<ObjectVersions>,
+    /// The differences that devices have found between each other, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mismatches: Vec<MismatchReport>,
+    /// If present, checkpoints of later steps are in doubt or were undone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counts_upto: Option<Step>,
+}
+
+/// Weights that a run was given, by `--init` or by `m2t import`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InitialWeights {
+    /// A model's name or an absolute path.
+    pub source: String,
+    /// Of the file with the weights.
+    pub blake3: String,
+    /// The keys that `--init` set for them. `None` after `m2t import`, which a coordinator cannot repeat.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sets: Option<Vec<String>>,
+}
+
+pub const LEDGER_FILE: &str = "ledger.json";
+
+/// Result of a successful audit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct AuditReport {
+    pub steps: u64,
+    /// Epochs in which every position counted exactly once.
+    pub whole_epochs: u64,
+    /// Positions done in the current epoch, each exactly once.
+    pub positions_of_last_epoch: u64,
+    /// Positions in an epoch, ⌊N/B⌋·B. The last N mod B are dropped, as published.
+    pub positions_per_epoch: u64,
+    pub generations: u64,
+}
+
+/// The first difference between a ledger and the plan.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct LedgerError(String);
+
+impl fmt::Display for AuditReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} by {}: {}, each of their {} positions exactly once",
+            counted(self.steps, "step"),
+            counted(self.generations, "generation"),
+            counted(self.whole_epochs, "whole epoch"),
+            self.positions_per_epoch
+        )?;
+        match self.positions_of_last_epoch {
+            0 => Ok(()),
+            n => write!(f, ", and {n} positions of the next, each once"),
+        }
+    }
+}
+
+/// Checks that every position of each epoch counted exactly once, as far as the ledger reaches. Fails with
+/// the first error that it finds.
+pub fn audit(ledger: &Ledger, sampler: &DistributedSampler) -> Result<AuditReport, LedgerError> {
+    let mut at = ledger.imported();
+    let mut newest = Generation(0);
+    for span in ledger.spans.iter().skip(usize::from(at > Step(0))) {
+        check_span(span, at, newest, sampler.world)?;
+        (at, newest) = (span.upto, span.generation);
+    }
+    Ok(AuditReport {
+        steps: at.0,
+        whole_epochs: sampler.epoch(at) - sampler.epoch(ledger.imported()),
+        positions_of_last_epoch: sampler.step_in_epoch(at) * sampler.global_batch(),
+        positions_per_epoch: sampler.steps_per_epoch() * sampler.global_batch(),
+        generations: ledger.spans.len() as u64,
+    })
+}
+
+/// Checks that `span` begins at step `at` and that its placement hosts each rank exactly once.
+fn check_span(span: &LedgerSpan, at: Step, newest: Generation, world: u32) -> Result<(), LedgerError> {
+    let (generation, from, upto) = (span.generation, span.from, span.upto);
+    let ranks = || span.placement.devices.iter().flat_map(|placed| &placed.ranks);
+    let n_hosts = |rank| ranks().filter(|&&hosted| hosted == Rank(rank)).count();
+    let problem = if upto < from {
+        format!("generation {generation} goes from step {from} back to step {upto}")
+    } else if from > at {
+        format!("steps {at} to {from} are missing: no generation did them")
+    } else if from < at {
+        let step = from.next();
+        format!("step {step} counts twice, the second time in generation {generation}")
+    } else if generation <= newest {
+        format!("generation {generation} comes after a later one")
+    } else if let Some(rank) = ranks().find(|rank| rank.0 >= world) {
+        format!("generation {generation} hosts rank {rank}, but the run has {world} ranks")
+    } else if let Some(rank) = (0..world).find(|&rank| n_hosts(rank) != 1) {
+        let n = n_hosts(rank);
+        format!("in generation {generation}, rank {rank} of {world} is hosted by {n} devices instead of one")
+    } else {
+        return Ok(());
+    };
+    Err(LedgerError(problem))
+}
+
+#[cfg(test)]
+mod tests;
