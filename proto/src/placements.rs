@@ -39,6 +39,7 @@ impl KeptPlacement {
         else {
             return Ok(());
         };
+
         if group.placement.devices.is_empty() {
             let kept = self.0.as_ref().filter(|(of, _)| *of == *generation);
             group.placement = required(kept, "Group.placement")?.1.clone();

@@ -74,8 +74,10 @@ impl Access {
             let value = variable(name)?.trim().to_owned();
             Some(value).filter(|value| !value.is_empty())
         };
+
         let files = ProfileFiles::find(&variable);
         let profile = files.read()?;
+
         let endpoint = match variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL")) {
             None => profile.endpoint()?,
             named => named,
@@ -92,6 +94,7 @@ impl Access {
                 "the bucket's region is no name; set AWS_REGION to one such as eu-west-1",
             ));
         }
+
         let endpoint = endpoint.as_deref().map(web_address).transpose()?;
         let is_virtual = match profile.get("addressing_style").as_deref() {
             None | Some("auto" | "path") => false,
@@ -102,6 +105,7 @@ impl Access {
                 ));
             }
         };
+
         let credentials = match variable(CHOICE).as_deref() {
             None | Some("keys") => Credentials::Keys(Arc::new(Keys::find(&variable, files, &profile)?)),
             Some("none") => Credentials::None,
@@ -112,6 +116,7 @@ impl Access {
                 )));
             }
         };
+
         Ok(Self {
             endpoint,
             is_virtual,
@@ -135,6 +140,7 @@ impl Access {
         let is_label = bucket
             .chars()
             .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+
         if self.is_virtual && has_name && is_label {
             endpoint.replacen("://", &format!("://{bucket}."), 1)
         } else {
@@ -178,6 +184,7 @@ fn web_address(text: &str) -> Result<String, BucketError> {
             && !has_more
             && url.as_str().parse::<ureq::http::Uri>().is_ok()
     };
+
     match url::Url::parse(text) {
         Ok(url) if is_plain(&url) => Ok(url.as_str().trim_end_matches('/').to_owned()),
         _ => Err(refused(

@@ -19,6 +19,7 @@ impl FromStr for BucketUrl {
                  AWS_ENDPOINT_URL",
             ));
         };
+
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         // A secret key may contain slashes, so the @ after it may come later.
         let has_user = bucket.contains('@') || (bucket.contains(':') && rest.contains('@'));
@@ -28,6 +29,7 @@ impl FromStr for BucketUrl {
                  AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
             ));
         }
+
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         if !bucket.starts_with(|c: char| c.is_ascii_alphanumeric()) || !bucket.chars().all(is_plain) {
             return Err(refused(
@@ -35,6 +37,7 @@ impl FromStr for BucketUrl {
                  name a store other than Amazon's in AWS_ENDPOINT_URL",
             ));
         }
+
         let url = Self {
             bucket: bucket.to_owned(),
             prefix: prefix.trim_end_matches('/').to_owned(),

@@ -30,7 +30,8 @@ pub(crate) struct Attempts<'a> {
 
 impl<'a> Attempts<'a> {
     pub(crate) fn begin(throttle: &'a Throttle, patience: Duration) -> Self {
-        let (now, patience) = (unqueued_now(), patience.min(FOREVER));
+        let now = unqueued_now();
+        let patience = patience.min(FOREVER);
         Self {
             throttle,
             patience,
@@ -52,6 +53,7 @@ impl<'a> Attempts<'a> {
         // At random, so that requests that failed together do not return together.
         let own = self.backoff.next_pause().mul_f64(0.5 + fastrand::f64());
         let n_before = std::mem::replace(&mut self.n_successes, self.throttle.n_successes());
+
         let pause = match failure {
             Failure::Away(_) => own,
             Failure::Busy(_, wish) => {
@@ -62,6 +64,7 @@ impl<'a> Attempts<'a> {
             }
             _ => return None,
         };
+
         self.deadline += pause - own;
         (now + pause <= self.deadline.min(self.last_deadline)).then_some(pause)
     }
@@ -91,7 +94,8 @@ mod tests {
 
     #[test]
     fn only_a_busy_store_that_serves_others_gets_more_patience() {
-        let (away, busy) = (Failure::Away(String::new()), Failure::Busy(String::new(), None));
+        let away = Failure::Away(String::new());
+        let busy = Failure::Busy(String::new(), None);
         for (failure, do_others_succeed, seconds) in
             [(&away, true, 2..6), (&busy, false, 2..6), (&busy, true, 57..61)]
         {

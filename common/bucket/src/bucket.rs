@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use object_store::RetryConfig;
@@ -15,7 +15,7 @@ use crate::error::Failure;
 use crate::request::Requests;
 use crate::signer::Signer;
 use crate::transport::Transport;
-use crate::{Access, BucketError, BucketUrl};
+use crate::{Access, BucketError, BucketUrl, ETag};
 
 const PATIENCE: Duration = Duration::from_secs(5);
 
@@ -24,15 +24,10 @@ const PATIENCE: Duration = Duration::from_secs(5);
 pub struct Bucket {
     pub(crate) store: AmazonS3,
     pub(crate) requests: Requests,
-    pub(crate) etag_form: EtagForm,
+    /// Whether the store takes ETags only without quotes. Clones share what one of them has found out.
+    takes_bare_etags: Arc<AtomicBool>,
     url: BucketUrl,
     patience: Duration,
-}
-
-/// Whether the store takes ETags only without quotes. Clones share what one of them has found out.
-#[derive(Clone, Default)]
-pub(crate) struct EtagForm {
-    pub(crate) is_bare: Arc<AtomicBool>,
 }
 
 impl Bucket {
@@ -59,6 +54,7 @@ impl Bucket {
             .with_retry(once)
             // Not every store deletes in bulk.
             .with_disable_bulk_delete(true);
+
         let refused = |error| Failure::of(&error).at(url);
         let signer = match &access.credentials {
             Credentials::None => Signer::Nobody,
@@ -69,6 +65,7 @@ impl Bucket {
             .with_skip_signature(matches!(signer, Signer::Nobody))
             .with_credentials(Arc::new(signer.clone()))
             .build();
+
         Ok(Self {
             store: store.map_err(refused)?,
             requests: Requests {
@@ -77,7 +74,7 @@ impl Bucket {
                 signer,
                 transport,
             },
-            etag_form: EtagForm::default(),
+            takes_bare_etags: Arc::default(),
             url: url.clone(),
             patience: PATIENCE,
         })
@@ -131,6 +128,34 @@ impl Bucket {
 
     pub(crate) fn attempts(&self) -> Attempts<'_> {
         Attempts::begin(&self.requests.transport.throttle, self.patience)
+    }
+
+    /// Calls `request` with the value of the header `If-Match`, in the form that the store takes.
+    ///
+    /// HTTP puts an ETag in quotes. Some gateways of Ceph answer 412 to that, and take the ETag only without them.
+    pub(crate) fn if_match<T>(
+        &self,
+        key: &str,
+        expected: &ETag,
+        request: impl Fn(String) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        if self.takes_bare_etags.load(Ordering::Relaxed) {
+            return request(expected.to_string());
+        }
+
+        match request(format!("\"{expected}\"")) {
+            Err(Failure::ConditionFailed) => {}
+            answer => return answer,
+        }
+
+        // A refusal that was right must stand: another store may take a bare ETag for no condition at all.
+        if self.find_once(key)?.etag != *expected {
+            return Err(Failure::ConditionFailed);
+        }
+
+        let answer = request(expected.to_string())?;
+        self.takes_bare_etags.store(true, Ordering::Relaxed);
+        Ok(answer)
     }
 }
 

@@ -18,6 +18,7 @@ pub fn join(paths: &[PathBuf]) -> PathBuf {
     if let [path] = paths {
         return path.clone();
     }
+
     let absolute = |path: &PathBuf| absolute(path).unwrap_or_else(|_| path.clone()).into_os_string();
     let paths: Vec<_> = paths.iter().map(absolute).collect();
     paths.join(OsStr::new(SEPARATOR)).into()
@@ -35,6 +36,7 @@ pub fn absolute(joined: &Path) -> Result<PathBuf, UsageError> {
     if BucketUrl::is_meant(joined) {
         return Ok(joined.to_owned());
     }
+
     // The paths after the first are absolute, and the two slashes of an address must stay.
     let mut paths = split(joined);
     paths[0] = std::path::absolute(&paths[0])
@@ -57,16 +59,17 @@ pub fn refuse_malformed(joined: &Path) -> Result<(), UsageError> {
 pub fn split(joined: &Path) -> Vec<PathBuf> {
     let mut rest = joined.as_os_str().as_bytes();
     let mut paths = Vec::new();
-    let is_separator = |bytes: &[u8]| {
-        let next = bytes.strip_prefix(SEPARATOR.as_bytes());
-        next.is_some_and(|next| next.starts_with(b"/") || BucketUrl::is_meant(OsStr::from_bytes(next)))
-    };
-    while let Some(end) = (0..rest.len()).find(|end| is_separator(&rest[*end..])) {
+    while let Some(end) = (0..rest.len()).find(|end| begins_with_separator(&rest[*end..])) {
         paths.push(OsStr::from_bytes(&rest[..end]).into());
         rest = &rest[end + SEPARATOR.len()..];
     }
     paths.push(OsStr::from_bytes(rest).into());
     paths
+}
+
+fn begins_with_separator(bytes: &[u8]) -> bool {
+    let next = bytes.strip_prefix(SEPARATOR.as_bytes());
+    next.is_some_and(|next| next.starts_with(b"/") || BucketUrl::is_meant(OsStr::from_bytes(next)))
 }
 
 #[cfg(test)]

@@ -51,6 +51,8 @@ impl Failure {
         let answer = format!("{status} {code}");
         let answer = answer.trim_end();
         let refused = |advice: &str| Self::Refused(format!("the store answers {answer}; {advice}"));
+
+        // The order matters: a known code says more than its status, and a known status more than its range.
         match (status, code) {
             (_, "NoSuchBucket") => refused("check the bucket's name and AWS_ENDPOINT_URL"),
             (_, "RequestTimeout" | "IncompleteBody" | "NoSuchUpload" | "InternalError") => {
@@ -82,6 +84,7 @@ impl Failure {
         if let Some(failure) = causes.find_map(|cause| cause.downcast_ref::<Self>()) {
             return failure.clone();
         }
+
         // The end of an upload may fail after the status 200 was sent.
         let text = error.to_string();
         match ["InternalError", "SlowDown"]

@@ -13,7 +13,6 @@ mod address;
 mod address_checks;
 mod attempts;
 mod bucket;
-mod condition;
 pub mod data_paths;
 mod error;
 mod list;

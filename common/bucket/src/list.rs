@@ -51,6 +51,7 @@ impl Bucket {
             }
             level = next;
         }
+
         objects.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(objects)
     }
@@ -59,6 +60,7 @@ impl Bucket {
     pub fn list_folder(&self, folder: &str) -> Result<Folder, BucketError> {
         let mut listing = Listing::begin(self, folder, "", Some("/"))?;
         listing.read_on(usize::MAX)?;
+
         let top = self.url().join(folder);
         let name = |below: &String| self.name_of(&(prefix_of(top.prefix()) + below));
         let folders = listing.folders.iter().map(name).filter(|name| is_path(name));
@@ -66,6 +68,7 @@ impl Bucket {
             folders: folders.collect(),
             objects: listing.objects,
         };
+
         found.objects.sort_by(|a, b| a.name.cmp(&b.name));
         found.folders.sort();
         Ok(found)
@@ -87,6 +90,7 @@ impl Bucket {
                 return Ok(top);
             }
         }
+
         whole.read_on(usize::MAX)?;
         whole.folders.clear();
         Ok(whole)
@@ -161,6 +165,7 @@ impl<'a> Listing<'a> {
         {
             return Err(Failure::damaged("repeats a page of the listing"));
         }
+
         // Consoles mark a folder with an empty object of its name.
         let objects = page.objects.into_iter().filter(|object| object.name != top);
         self.objects.extend(objects.map(|object| Object {
@@ -199,15 +204,19 @@ fn in_parallel<'a, T: Send>(
 ) -> Result<Vec<T>, BucketError> {
     let left = Mutex::new(items.iter());
     let left = || left.lock().expect("no holder panics");
+
     let run = || {
         let taken = std::iter::from_fn(|| left().next());
         let made: Result<Vec<T>, _> = taken.map(|item| work(item)).collect();
         made.inspect_err(|_| *left() = [].iter())
     };
+
     thread::scope(|scope| {
+        // This thread works too, so the work gets done even if no other thread can be started.
         let others = 1..items.len().min(LISTINGS_AT_ONCE);
         let others =
             Vec::from_iter(others.filter_map(|_| thread::Builder::new().spawn_scoped(scope, run).ok()));
+
         let mut made = run()?;
         for other in others {
             made.extend(other.join().unwrap_or_else(|cause| panic::resume_unwind(cause))?);

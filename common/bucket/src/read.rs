@@ -33,6 +33,7 @@ impl Bucket {
     ) -> Result<(), BucketError> {
         let url = self.url().join(&object.name);
         let key = url.readable_key()?;
+
         let mut left = range;
         let mut attempts = self.attempts();
         while !left.is_empty() {
@@ -43,6 +44,7 @@ impl Bucket {
                     url: url.clone(),
                     source,
                 })?,
+                // An attempt that has brought some bytes renews the patience.
                 Err(Failure::Away(_)) if left.start > before => attempts = self.attempts(),
                 Err(failure) => attempts
                     .pause_after(failure)
@@ -65,10 +67,13 @@ impl Bucket {
     pub(crate) fn get_once(&self, key: &str) -> Result<(Vec<u8>, ETag), Failure> {
         let answer = self.requests.send(self.requests.for_object(Method::GET, key))?;
         let etag = ETag::of(header(&answer, "etag"))?;
-        let (size, is_part) = (answer.body().content_length(), answer.status() != 200);
+        let size = answer.body().content_length();
+        let is_part = answer.status() != 200;
+
         let mut bytes = Vec::new();
         let mut body = answer.into_body().into_reader();
         body.read_to_end(&mut bytes).map_err(failure_of_body)?;
+
         // Without a length, a connection that breaks may look like the end of the body.
         let size = match size {
             Some(size) => size,
@@ -94,6 +99,7 @@ impl Bucket {
             let request = request.header("range", format!("bytes={range}"));
             self.requests.send(request.header("if-match", condition))
         })?;
+
         // Not every store heeds the condition.
         if ETag::of(header(&answer, "etag"))? != object.etag {
             return Err(Failure::ConditionFailed);
@@ -102,6 +108,7 @@ impl Bucket {
         if sent != format!("bytes {range}/{}", object.size) {
             return Err(Failure::ConditionFailed);
         }
+
         let mut body = answer.into_body().into_reader();
         let mut frame = vec![0; (left.end - left.start).min(FRAME as u64) as usize];
         loop {
@@ -117,6 +124,7 @@ impl Bucket {
             }
             left.start += n_read as u64;
         }
+
         if left.is_empty() {
             Ok(Ok(()))
         } else {

@@ -40,6 +40,7 @@ impl Requests {
     pub(crate) fn for_bucket(&self, query: &[(&str, &str)]) -> Builder {
         let pair = |(name, value): &(&str, &str)| format!("{name}={}", utf8_percent_encode(value, IN_QUERY));
         let query: Vec<String> = query.iter().map(pair).collect();
+
         // The address of a virtual host has no path.
         let root = if self.address.matches('/').count() == 2 {
             "/"
@@ -52,11 +53,13 @@ impl Requests {
     pub(crate) fn send(&self, request: Builder) -> Result<Response<Body>, Failure> {
         let unfit = || Failure::Refused("no request can carry its name; choose a shorter one".to_owned());
         let mut request = request.body(HttpRequestBody::empty()).map_err(|_| unfit())?;
+
         if let Some(credential) = self.signer.current()? {
             let authorizer = AwsAuthorizer::new(&credential, "s3", &self.region);
             let signed = authorizer.try_authorize(&mut request, None);
             signed.map_err(|error| Failure::of(&error))?;
         }
+
         self.transport.send(request.map(drop))
     }
 }

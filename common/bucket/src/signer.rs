@@ -31,6 +31,7 @@ impl Signer {
     /// Calls `request`, and once more if the store refuses keys that have been renewed meanwhile.
     pub(crate) fn renewing<T>(&self, mut request: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
         let Self::Keys(keys) = self else { return request() };
+
         let used = keys.current()?;
         let answer = request();
         // Stores name expired keys in many ways, and in the answer to HEAD not at all.

@@ -54,6 +54,7 @@ impl Throttle {
         let state = self.has_room.wait_while(self.lock(), is_full);
         let mut state = state.unwrap_or_else(PoisonError::into_inner);
         QUEUED.set(QUEUED.get() + began.elapsed());
+
         state.n_waiting += 1;
         Turn {
             throttle: self,
@@ -82,6 +83,7 @@ impl Drop for Turn<'_> {
     fn drop(&mut self) {
         let mut state = self.throttle.lock();
         state.n_successes += u64::from(matches!(self.status, Some(200..300)));
+
         if !matches!(self.status, Some(429 | 503)) {
             state.n_answers += 1;
             if state.n_answers >= state.limit {
@@ -94,6 +96,7 @@ impl Drop for Turn<'_> {
             state.n_answers = 0;
             state.n_cuts += 1;
         }
+
         state.n_waiting -= 1;
         self.throttle.has_room.notify_one();
     }

@@ -78,6 +78,7 @@ impl Transport {
             setting => Failure::Unreachable(setting.to_string()),
         })?;
         turn.end_with(response.status().as_u16());
+
         if !response.status().is_success() {
             return Err(failure_of_answer(response));
         }
@@ -107,6 +108,7 @@ impl HttpService for Transport {
             Method::PUT | Method::POST => self.send(Request::from_parts(head, &body[..])),
             _ => self.send(Request::from_parts(head, ())),
         };
+
         let response = sent.map_err(carried)?;
         Ok(response.map(|body| HttpResponseBody::new(Frames(body.into_reader()))))
     }
@@ -154,6 +156,7 @@ fn failure_of_client(error: &ureq::Error) -> Failure {
              certificate in SSL_CERT_FILE"
         ));
     }
+
     Failure::Away(match error {
         ureq::Error::Timeout(_) => "it does not answer in time".to_owned(),
         ureq::Error::HostNotFound => "its host is unknown".to_owned(),
@@ -168,6 +171,7 @@ fn failure_of_answer(response: Response<Body>) -> Failure {
     // The status alone says enough if the description breaks off.
     let _ = body.into_reader().take(MAX_ERROR).read_to_end(&mut description);
     let description = String::from_utf8_lossy(&description);
+
     let region = head.headers.get("x-amz-bucket-region");
     let region = region.and_then(|value| value.to_str().ok()).filter(is_name);
     Failure::of_status(
@@ -193,17 +197,16 @@ fn is_name(text: &&str) -> bool {
 /// Amazon's header has milliseconds, and that of HTTP seconds or a date.
 fn wished_pause(headers: &HeaderMap) -> Option<Duration> {
     let header = |name| Some(headers.get(name)?.to_str().ok()?.trim());
-    let of_amazon = header("x-amz-retry-after").and_then(|text| text.parse().ok());
-    of_amazon.map(Duration::from_millis).or_else(|| {
-        let text = header("retry-after")?;
-        let until = || {
-            httpdate::parse_http_date(text)
-                .ok()?
-                .duration_since(SystemTime::now())
-                .ok()
-        };
-        text.parse().ok().map(Duration::from_secs).or_else(until)
-    })
+    if let Some(milliseconds) = header("x-amz-retry-after").and_then(|text| text.parse().ok()) {
+        return Some(Duration::from_millis(milliseconds));
+    }
+
+    let text = header("retry-after")?;
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let date = httpdate::parse_http_date(text).ok()?;
+    date.duration_since(SystemTime::now()).ok()
 }
 
 #[cfg(test)]

@@ -53,6 +53,7 @@ impl WebClient {
     pub fn new(proxies: &Proxies, timeouts: WebTimeouts) -> Self {
         // At the level "trace", the library logs the bytes of each request, with its token.
         log::set_max_level(log::max_level().min(log::LevelFilter::Debug));
+
         let found = rustls_native_certs::load_native_certs().certs;
         let roots = found.iter().map(|der| Certificate::from_der(der).to_owned());
         let roots: Vec<_> = roots.collect();
@@ -60,6 +61,7 @@ impl WebClient {
             .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .root_certs(RootCerts::new_with_certs(&roots))
             .build();
+
         let proxied = proxies.all().map(|proxy| agent(Some(proxy), &tls, timeouts));
         Self {
             direct: agent(None, &tls, timeouts),
@@ -73,6 +75,7 @@ impl WebClient {
         if request.uri().scheme_str() == Some("https") && !self.has_roots {
             return Err(WebError::NoRoots);
         }
+
         let proxy = self.proxies.of(request.uri())?;
         let proxied = self.proxied.iter().find(|agent| agent.config().proxy() == proxy);
         Ok(proxied.unwrap_or(&self.direct).run(request)?)

@@ -43,6 +43,7 @@ impl Bucket {
                 Err(Failure::NotFound | Failure::Refused(_)) => drop(self.get_once(key.as_ref())?),
                 found => drop(found?),
             }
+
             self.if_match(key.as_ref(), expected, |condition| {
                 let version = UpdateVersion {
                     e_tag: Some(condition),
@@ -51,6 +52,7 @@ impl Bucket {
                 self.put_once(key, bytes, PutMode::Update(version))
             })
         });
+
         match updated {
             Err(BucketError::NotFound(url)) => Err(BucketError::ConditionFailed(url)),
             result => result,
@@ -69,6 +71,7 @@ impl Bucket {
         if size <= PART {
             return self.put(name, &self.read_part(name, content, size)?);
         }
+
         let upload = self.repeat(name, |key| finish(self.store.create_multipart(key)))?;
         let result = self.put_parts(name, &upload, content, size);
         if result.is_err() {
@@ -132,6 +135,7 @@ impl Bucket {
             })?;
             parts.push(part);
         }
+
         self.repeat(name, |key| {
             let answer = finish(self.store.complete_multipart(key, upload, parts.clone()))?;
             ETag::of(answer.e_tag.as_deref())

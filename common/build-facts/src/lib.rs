@@ -29,28 +29,27 @@ pub fn version(sources: TokenStream) -> TokenStream {
         .ancestors()
         .find(|folder| folder.join("Cargo.lock").is_file())
         .expect("a package of the workspace lies below its Cargo.lock");
+
     // Cargo compiles a crate again when a file that it includes has changed. Unused constants take no room.
     let mut code = String::new();
     for path in watched(root) {
         let path = Literal::string(&path.to_string_lossy());
         code += &format!("const _: &[u8] = include_bytes!({path});");
     }
+
     let text = Literal::string(&text(root, &sources));
     format!("{{ {code} {text} }}").parse().expect("the code is valid")
 }
 
 fn text(root: &Path, sources: &[&str]) -> String {
+    let arguments = env::args_os().map(|word| word.to_string_lossy().into_owned());
     let facts = [
         ("commit", commit(root, sources)),
         ("rustc", said(Command::new(env!("M2T_RUSTC")).arg("--version"))),
-        (
-            "target",
-            Some(target(
-                env::args_os().map(|word| word.to_string_lossy().into_owned()),
-            )),
-        ),
+        ("target", Some(target(arguments))),
         ("profile", profile(Path::new(env!("OUT_DIR")))),
     ];
+
     let mut text = variable("CARGO_PKG_VERSION");
     for (name, fact) in facts {
         if let Some(fact) = fact {
@@ -108,6 +107,7 @@ fn heads(root: &Path) -> Vec<PathBuf> {
     if let Some(log) = path("logs/HEAD").filter(|log| log.exists()) {
         return vec![log];
     }
+
     let branch = said(git(root).args(["symbolic-ref", "HEAD"]));
     let names = [Some("HEAD"), branch.as_deref(), Some("packed-refs")];
     names.into_iter().flatten().filter_map(path).collect()

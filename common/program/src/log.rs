@@ -82,6 +82,7 @@ pub fn start(program: &'static str, options: LogOptions, reader: Audience) {
     if LOG.set((program, options.log)).is_err() {
         return;
     }
+
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     let lines = tracing_subscriber::fmt::layer()
         // It would report them with `eprintln!`, which may panic.
@@ -95,6 +96,7 @@ pub fn start(program: &'static str, options: LogOptions, reader: Audience) {
         (LogFormat::Human, Audience::Person) => lines.with_ansi(std::io::stderr().is_terminal()).boxed(),
         (LogFormat::Human, Audience::Daemon) => lines.with_ansi(false).without_time().boxed(),
     };
+
     // Fails only if a test has installed its own log.
     let _ = tracing_subscriber::registry().with(filter).with(layer).try_init();
 }

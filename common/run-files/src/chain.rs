@@ -29,14 +29,16 @@ pub fn next(head: &str, hashed: &str) -> String {
 /// Returns `lines` with the heads that they have after the line `previous`.
 pub fn link(previous: &str, lines: &str) -> String {
     let mut head = split(previous).map_or(START, |(_, head)| head).to_owned();
-    let link = |line: &str| {
-        let Some((hashed, _)) = split(line) else {
-            return format!("{line}\n");
-        };
-        head = next(&head, hashed);
-        format!("{hashed}{BEFORE_HEAD}{head}{AFTER_HEAD}\n")
-    };
-    lines.lines().map(link).collect()
+    let mut linked = String::new();
+    for line in lines.lines() {
+        if let Some((hashed, _)) = split(line) {
+            head = next(&head, hashed);
+            linked += &format!("{hashed}{BEFORE_HEAD}{head}{AFTER_HEAD}\n");
+        } else {
+            linked += &format!("{line}\n");
+        }
+    }
+    linked
 }
 
 /// The place at which a chain breaks.
@@ -50,7 +52,10 @@ pub struct Break {
 
 /// Finds the first complete line that does not follow from the one before it.
 pub fn first_break(mut lines: impl BufRead) -> io::Result<Option<Break>> {
-    let (mut offset, mut previous, mut bytes) = (0, String::new(), Vec::new());
+    let mut offset = 0;
+    let mut previous = String::new();
+    let mut bytes = Vec::new();
+
     while lines.read_until(b'\n', &mut bytes)? > 0 && bytes.pop() == Some(b'\n') {
         let line = String::from_utf8_lossy(&bytes).into_owned();
         let before = split(&previous).map(|(_, head)| head);
@@ -61,6 +66,7 @@ pub fn first_break(mut lines: impl BufRead) -> io::Result<Option<Break>> {
         if !follows {
             return Ok(Some(Break { offset, previous }));
         }
+
         offset += bytes.len() as u64 + 1;
         previous = line;
         bytes.clear();

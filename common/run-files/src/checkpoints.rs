@@ -78,6 +78,7 @@ impl CheckpointFolder {
             // The folder was renamed.
             return Err(format!("its manifest is of step {}", manifest.step).into());
         }
+
         verify(&self.path(name), &manifest, depth)?;
         Ok(manifest)
     }
@@ -115,6 +116,7 @@ impl CheckpointFolder {
         ] {
             if_found(fs::remove_file(file))?;
         }
+
         match if_found(fs::remove_dir(&folder)) {
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
                 fs::rename(&folder, folder.with_extension("kept"))
@@ -154,6 +156,7 @@ impl CheckpointFolder {
         let earlier = self.folder.join(format!(".{name}.earlier"));
         let _ = fs::remove_dir_all(&earlier);
         if_found(fs::rename(self.path(name), &earlier))?;
+
         fs::rename(complete, self.path(name))?;
         let _ = fs::remove_dir_all(&earlier);
         m2t_system::sync_folder(&self.folder)

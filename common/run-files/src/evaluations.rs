@@ -17,6 +17,7 @@ pub fn evaluations(folder: &Path, warnings: &mut Warnings) -> io::Result<Vec<Eva
     let Some(mut lines) = JsonlReader::<EvaluationLine>::open(&folder.join(EVALUATIONS))? else {
         return Ok(Vec::new());
     };
+
     let mut all: Vec<EvaluationLine> = Vec::new();
     let mut n_impossible = 0;
     while let Some(line) = lines.read()? {
@@ -27,6 +28,7 @@ pub fn evaluations(folder: &Path, warnings: &mut Warnings) -> io::Result<Vec<Eva
             n_impossible += 1;
         }
     }
+
     if n_impossible > 0 {
         warnings.add(format_args!(
             "{EVALUATIONS}: {} skipped, because the top-1 accuracy is not between 0 and 1.",
@@ -34,6 +36,7 @@ pub fn evaluations(folder: &Path, warnings: &mut Warnings) -> io::Result<Vec<Eva
         ));
     }
     warnings.add_line_stats(EVALUATIONS, &lines.stats);
+
     all.sort_by_key(|evaluation| evaluation.step);
     Ok(all)
 }

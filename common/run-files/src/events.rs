@@ -106,6 +106,7 @@ impl EventSummary {
             ));
             return Ok(events);
         };
+
         let mut draining = None;
         while let Some(event) = lines.read()? {
             events.add(&event, &mut draining);
@@ -115,9 +116,10 @@ impl EventSummary {
     }
 
     fn add(&mut self, event: &LoggedEvent, draining: &mut Option<String>) {
-        let (at, text) = (event.at.0, event.text.as_str());
+        let at = event.at.0;
         let (first, _) = self.span.unwrap_or((at, at));
         self.span = Some((first.min(at), at.max(first)));
+
         match event.kind.as_str() {
             "draining" => *draining = event.reason(),
             "generation_ended"
@@ -139,12 +141,10 @@ impl EventSummary {
                 {
                     self.ends.entry(*last).or_insert(why);
                 }
-                self.ending = Some((kind.to_owned(), text.to_owned()));
-                if let Some(digest) = event
-                    .state_digest
-                    .clone()
-                    .or_else(|| event.text_after("digest is "))
-                {
+
+                self.ending = Some((kind.to_owned(), event.text.clone()));
+                let digest = event.state_digest.clone();
+                if let Some(digest) = digest.or_else(|| event.text_after("digest is ")) {
                     self.state_digest = Some(digest);
                 }
             }

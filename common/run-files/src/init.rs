@@ -38,10 +38,12 @@ impl InitRecord {
         if let Some(record) = journalled.and_then(Self::of_weights) {
             return Ok(Some(record));
         }
+
         let in_file = Self::read(folder);
         if matches!(in_file, Ok(Some(_))) {
             return in_file;
         }
+
         let ledger = crate::account(folder, &mut Warnings::default());
         match ledger.and_then(|ledger| Self::of_weights(ledger.initial_weights?)) {
             Some(record) => Ok(Some(record)),
@@ -64,6 +66,7 @@ impl InitRecord {
         if !path.exists() {
             return Ok(None);
         }
+
         let read = std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         read.map(Some).map_err(|error| {
             usage!(

@@ -78,6 +78,7 @@ fn without_panic<T>(work: impl FnOnce() -> T + UnwindSafe) -> Option<T> {
             }
         }));
     });
+
     IS_QUIET.set(true);
     let done = panic::catch_unwind(work);
     IS_QUIET.set(false);

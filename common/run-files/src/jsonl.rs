@@ -84,18 +84,22 @@ impl<T: DeserializeOwned> JsonlReader<T> {
                 self.stats.is_cut = false;
                 return Ok(None);
             }
+
             let parsed = serde_json::from_slice(&self.line);
             // A complete object counts even without its line feed.
             if !is_whole && parsed.is_err() && self.line.len() < MAX_LINE_BYTES as usize {
                 self.stats.is_cut = true;
                 return Ok(None);
             }
+
             self.number += 1;
             let is_blank = self.line.trim_ascii().is_empty();
             self.line.clear();
             if !is_whole && parsed.is_err() {
+                // The line is longer than the limit, and its rest must not count as another line.
                 self.file.skip_until(b'\n')?;
             }
+
             match parsed {
                 Ok(object) => return Ok(Some(object)),
                 Err(_) if is_blank => {}

@@ -92,6 +92,7 @@ pub fn is_record(name: &str) -> bool {
     let is_listing = matches!(of_data, Some((hash, "listing.gz" | "versions")) if is_hash(hash));
     let is_recipe = name.strip_suffix(".toml") == Some(m2t_common::recipe::automatic::NAME);
     let is_teacher = m2t_common::recipe::Distillation::digest_of_file(name).is_some();
+
     is_listing
         || is_recipe
         || is_teacher
@@ -103,13 +104,11 @@ pub fn is_record(name: &str) -> bool {
 pub fn record_names(folder: &Path) -> io::Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();
     for entry in std::fs::read_dir(folder)? {
-        names.extend(
-            entry?
-                .file_name()
-                .into_string()
-                .ok()
-                .filter(|name| is_record(name)),
-        );
+        if let Ok(name) = entry?.file_name().into_string()
+            && is_record(&name)
+        {
+            names.insert(name);
+        }
     }
     Ok(names)
 }
@@ -138,18 +137,19 @@ pub fn account(folder: &Path, warnings: &mut Warnings) -> Option<RunLedger> {
 
 /// Names each run by its folder, or by the whole path if two folders have the same name.
 pub fn names(folders: &[PathBuf]) -> Vec<String> {
-    let short = |folder: &PathBuf| {
-        let whole = folder.canonicalize().unwrap_or_else(|_| folder.clone());
-        let name = whole.file_name().unwrap_or(whole.as_os_str());
-        name.to_string_lossy().into_owned()
-    };
-    let shorts: Vec<String> = folders.iter().map(short).collect();
+    let shorts: Vec<String> = folders.iter().map(|folder| short_name(folder)).collect();
     let n_named = |name: &String| shorts.iter().filter(|other| *other == name).count();
     let name = |(folder, short): (&PathBuf, &String)| match n_named(short) {
         1 => short.clone(),
         _ => folder.display().to_string(),
     };
     folders.iter().zip(&shorts).map(name).collect()
+}
+
+fn short_name(folder: &Path) -> String {
+    let whole = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
+    let name = whole.file_name().unwrap_or(whole.as_os_str());
+    name.to_string_lossy().into_owned()
 }
 
 #[cfg(test)]

@@ -74,17 +74,20 @@ impl MeasureSeries {
 
 impl MeasureCurve {
     fn push(&mut self, step: u64, value: f64) {
+        // The last point gives way to the new one if it lies too close to the one before it.
         if let [.., before, last] = self.steps[..]
             && last.saturating_sub(before) < self.spacing
         {
             self.steps.pop();
             self.values.pop();
         }
+
         if self.steps.len() == MAX_BUCKETS {
             self.steps = self.steps.iter().copied().step_by(2).collect();
             self.values = self.values.iter().copied().step_by(2).collect();
             self.spacing = step / self.steps.len() as u64;
         }
+
         self.steps.push(step);
         self.values.push(value);
     }

@@ -97,12 +97,14 @@ impl MetricsLine {
             warnings.add(format!("{METRICS} is missing: the run has not done a step yet."));
             return Ok(());
         };
+
         let mut order = StepOrder::default();
         while let Some(line) = lines.read()? {
             if order.follows(line.step, &mut lines.stats) {
                 take(&line);
             }
         }
+
         if order.last == 0 {
             warnings.add(format!("{METRICS} contains no step yet."));
         }

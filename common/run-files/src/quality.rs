@@ -51,6 +51,7 @@ impl Quality<'_> {
             0 => format!("{:.1} % at the start", 100.0 * line.top1),
             step => format!("{:.1} % at step {step}", 100.0 * line.top1),
         };
+
         let mut text = match start {
             Some(start) if start != end => {
                 format!(
@@ -115,6 +116,7 @@ impl Quality<'_> {
         if let Some(closeness) = self.closeness(stage) {
             return Some(closeness.text);
         }
+
         let recipe = self.recipe.filter(|recipe| recipe.training.linear.is_none())?;
         let is_unjudged = recipe.run.evaluate == EvaluationMode::Off && recipe.run.compared_images == 0;
         match stage {
@@ -137,11 +139,12 @@ impl Quality<'_> {
     fn unmeasured(&self) -> Option<String> {
         let last_step = self.last_step.0;
         let (measured, _) = self.measures.by_step().pop_last()?;
-        (measured < last_step).then(|| {
-            format!(
-                "the features were last measured at step {measured} of {last_step}, so a later collapse is not told"
-            )
-        })
+        if measured >= last_step {
+            return None;
+        }
+        Some(format!(
+            "the features were last measured at step {measured} of {last_step}, so a later collapse is not told"
+        ))
     }
 
     /// Returns the verdicts on the newest state, and on a collapse that has passed.
@@ -149,24 +152,21 @@ impl Quality<'_> {
         let Some(recipe) = self.recipe else {
             return Vec::new();
         };
+
         let mut by_step = self.measures.by_step();
         let initial = by_step.remove(&0).unwrap_or_default();
         let collapse = |measures: &Measures| verdict::collapse(measures, &initial, recipe);
-        let passed = || {
-            let (step, _) = by_step
-                .iter()
-                .find(|(_, measures)| collapse(measures).is_some())?;
-            Some(verdict::passed_collapse(Step(*step), recipe))
-        };
-        let collapsed = collapse(&self.measures.newest()).or_else(passed);
-        collapsed
-            .into_iter()
-            .chain(verdict::below_start(
-                self.evaluations,
-                recipe,
-                self.circumstances(stage),
-            ))
-            .collect()
+
+        let mut verdicts = Vec::from_iter(collapse(&self.measures.newest()));
+        if verdicts.is_empty()
+            && let Some((step, _)) = by_step.iter().find(|(_, measures)| collapse(measures).is_some())
+        {
+            verdicts.push(verdict::passed_collapse(Step(*step), recipe));
+        }
+
+        let circumstances = self.circumstances(stage);
+        verdicts.extend(verdict::below_start(self.evaluations, recipe, circumstances));
+        verdicts
     }
 }
 
@@ -223,6 +223,7 @@ impl Ending {
             measures.add(line);
             last_step = line.step;
         })?;
+
         let recorded = crate::recipe(folder, &mut warnings).and_then(|record| record.recipe);
         let recipe = recorded.or_else(|| crate::checkpoint_recipe(folder));
         let quality = Quality {
@@ -231,6 +232,7 @@ impl Ending {
             recipe: recipe.as_ref(),
             last_step: Step(last_step),
         };
+
         let mut rows = vec![
             (
                 "k-NN",
@@ -240,34 +242,34 @@ impl Ending {
             ("held out", quality.context()),
             ("features", quality.features()),
         ];
+
         let mut details = Vec::new();
         let comparison = quality.comparison(Stage::Ended);
         if let Some(comparison) = &comparison {
-            rows.extend(
-                comparison
-                    .rows()
-                    .into_iter()
-                    .map(|(name, text)| (name, Some(text))),
-            );
+            for (name, text) in comparison.rows() {
+                rows.push((name, Some(text)));
+            }
             details.extend(["probe", "held out", "features"]);
             let course = Course::of(quality.evaluations, Method::Knn);
             if course.is_some_and(|course| course.best == course.end || course.best.step == Step(0)) {
                 details.push("k-NN");
             }
         }
+
         let closeness = quality.closeness(Stage::Ended);
         if let (Some(comparison), Some(closeness)) = (&comparison, &closeness) {
             rows.push(("closeness", Some(closeness.text.clone())));
-            details.extend((comparison.change != Change::Unknown).then_some("closeness"));
+            if comparison.change != Change::Unknown {
+                details.push("closeness");
+            }
         }
+
         let verdicts = quality.verdicts(Stage::Ended);
         let is_no_warning = |text: &String| verdicts.iter().all(|verdict| verdict.text != *text);
         rows.push(("verdict", quality.worth(Stage::Ended).filter(is_no_warning)));
-        rows.extend(
-            verdicts
-                .iter()
-                .map(|verdict| ("warning", Some(verdict.text.clone()))),
-        );
+        for verdict in &verdicts {
+            rows.push(("warning", Some(verdict.text.clone())));
+        }
         rows.push(("warning", quality.copies()));
         rows.push(("warning", quality.unmeasured()));
         let mut rows = Vec::from_iter(rows.into_iter().filter_map(|(name, text)| Some((name, text?))));
@@ -281,6 +283,7 @@ impl Ending {
         }
         rows.push(("report", format!("m2t report {typed} --pictures")));
         rows.push(what_to_use(&quality, folder, typed)?);
+
         Ok(Self {
             rows,
             details,
@@ -324,6 +327,7 @@ fn what_to_use(quality: &Quality<'_>, folder: &Path, typed: &str) -> io::Result<
             .filter(|closeness| closeness.change == Approach::Further)
             .map(|closeness| closeness.baseline_pixels),
     };
+
     if let Some(pixels) = baseline_pixels {
         let instead = match InitRecord::of(folder).ok().flatten() {
             Some(init) => format!("use {} as it is, at {pixels} pixels", init.source),
@@ -334,6 +338,7 @@ fn what_to_use(quality: &Quality<'_>, folder: &Path, typed: &str) -> io::Result<
         };
         return Ok(("instead", instead));
     }
+
     let best = if best.is_some() { " --best" } else { "" };
     Ok((
         EXPORT,

@@ -62,6 +62,7 @@ impl RecipeRecord {
             default: defaults.get(key).cloned(),
             values: records.iter().map(|one| one.keys.get(key).cloned()).collect(),
         });
+
         let mut differences: Vec<KeyDifference> = each
             .filter(|difference| difference.values.iter().any(|value| *value != difference.default))
             .collect();
@@ -88,6 +89,7 @@ pub fn begun_recipe(folder: &Path) -> Option<Recipe> {
     if let Some(recipe) = checkpoint_recipe(folder) {
         return Some(recipe);
     }
+
     let mut warnings = Warnings::default();
     let recipe = crate::recipe(folder, &mut warnings)?.recipe?;
     let has_metrics = folder.join(METRICS).metadata().is_ok_and(|file| file.len() > 0);
@@ -140,6 +142,7 @@ fn keys(object: &serde_json::Map<String, Value>) -> BTreeMap<String, Value> {
             flatten(part, value, &mut keys);
         }
     }
+
     let number = |key: &str| keys.get(key).and_then(Value::as_u64);
     if let (Some(world), Some(images)) = (number("world"), number("batch_per_rank")) {
         keys.insert("batch".to_owned(), (world * images).into());

@@ -35,6 +35,7 @@ impl Seal {
         let manifests = checkpoints
             .iter()
             .map(|name| format!("{CHECKPOINTS}/{name}/{MANIFEST_FILE}"));
+
         let mut text = String::new();
         for file in RECORDS.map(str::to_owned).into_iter().chain(manifests) {
             if let Some(checksum) = if_found(checksum(&run.join(&file)))? {

@@ -43,6 +43,20 @@ struct Values {
     last: f64,
 }
 
+impl Values {
+    fn of(value: Option<f64>) -> Self {
+        let finite = value.filter(|x| x.is_finite());
+        let last = finite.unwrap_or(f64::NAN);
+        Self {
+            n: if finite.is_some() { 1.0 } else { 0.0 },
+            sum: finite.unwrap_or(0.0),
+            lowest: last,
+            highest: last,
+            last,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 struct SeriesBucket {
     first: u64,
@@ -52,22 +66,10 @@ struct SeriesBucket {
 
 impl SeriesBucket {
     fn of(line: &MetricsLine) -> Self {
-        let values = QUANTITIES.map(|(_, _, of)| {
-            let (n, sum, last) = of(line)
-                .filter(|x| x.is_finite())
-                .map_or((0.0, 0.0, f64::NAN), |x| (1.0, x, x));
-            Values {
-                n,
-                sum,
-                lowest: last,
-                highest: last,
-                last,
-            }
-        });
         Self {
             first: line.step,
             last: line.step,
-            values,
+            values: QUANTITIES.map(|(_, _, of)| Values::of(of(line))),
         }
     }
 
@@ -77,6 +79,7 @@ impl SeriesBucket {
         if self.first.saturating_sub(1) >> level != next.first.saturating_sub(1) >> level {
             return false;
         }
+
         self.last = next.last;
         for (values, next) in self.values.iter_mut().zip(next.values) {
             values.n += next.n;
@@ -115,11 +118,13 @@ impl Series {
     /// Adds a step, which must be later than all before.
     pub fn add(&mut self, line: &MetricsLine) {
         self.measures.add(line);
+
         let next = SeriesBucket::of(line);
         let last = self.buckets.last_mut();
         if !last.is_some_and(|last| last.join(&next, self.level)) {
             self.buckets.push(next);
         }
+
         while self.buckets.len() > MAX_BUCKETS {
             self.level += 1;
             self.buckets.dedup_by(|next, kept| kept.join(next, self.level));
@@ -137,6 +142,7 @@ impl Series {
 
     pub fn columns(&self, from: Step) -> SeriesColumns {
         let buckets = &self.buckets[self.buckets.partition_point(|bucket| bucket.last <= from.0)..];
+
         let mut values = BTreeMap::new();
         for (i, (name, summary, _)) in QUANTITIES.iter().enumerate() {
             let mut column = |prefix, of: fn(Values) -> f64| {
@@ -152,6 +158,7 @@ impl Series {
                 }
             }
         }
+
         let (first, last) = buckets.iter().map(|bucket| (bucket.first, bucket.last)).unzip();
         SeriesColumns {
             stride: 1 << self.level,

@@ -24,7 +24,9 @@ impl<'a> LogLine<'a> {
             let (value, of) = field(name)?.split_once('/')?;
             Some((value.parse::<u64>().ok()?, of.parse::<u64>().ok()?))
         };
-        let ((epoch, _), (iteration, per_epoch)) = (counter("epoch:")?, counter("iteration:")?);
+
+        let (epoch, _) = counter("epoch:")?;
+        let (iteration, per_epoch) = counter("iteration:")?;
         let before = epoch.checked_sub(1)?.checked_mul(per_epoch)?;
         Some(Self {
             step: Step(before.checked_add(iteration)?),

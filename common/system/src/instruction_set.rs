@@ -27,6 +27,8 @@ fn widest(cpuinfo: &str) -> Vectors {
     let line = cpuinfo.lines().find(|line| line.starts_with("flags"));
     let has = |flag: &str| line.is_some_and(|line| line.split_whitespace().any(|word| word == flag));
     let avx512 = ["avx512f", "avx512bw", "avx512dq", "avx512vl"];
+
+    // The arms go from the widest set to the narrowest, and the first that fits counts.
     match avx512.into_iter().all(has) {
         true if has("amx_bf16") => Vectors::Amx,
         true if has("avx512_bf16") => Vectors::Avx512Bfloat16,
@@ -44,6 +46,7 @@ fn of(cpuinfo: &str) -> String {
         Vectors::Avx2 => "AVX2",
         Vectors::Narrower => std::env::consts::ARCH,
     };
+
     let vendor = cpuinfo
         .lines()
         .find_map(|line| line.strip_prefix("vendor_id")?.split(' ').next_back());

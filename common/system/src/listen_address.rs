@@ -11,6 +11,7 @@ pub fn listen_address(typed: &str) -> Result<SocketAddr, String> {
     let found = typed.to_socket_addrs().map_err(|e| refuse(&e.to_string()))?;
     let first = found.min_by_key(SocketAddr::is_ipv6);
     let mut address = first.ok_or_else(|| refuse("the name has no address"))?;
+
     let host = typed.rsplit_once(':').map_or(typed, |(host, _)| host);
     if means_loopback_here(host, address.ip()) {
         address.set_ip(unspecified(address));

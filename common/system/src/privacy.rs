@@ -29,6 +29,7 @@ pub fn privacy(path: &Path) -> io::Result<Privacy> {
     if mode & OTHERS_MODE_BITS == 0 || (mode & OTHERS_MODE_BITS == GROUP_READS && is_credential(path)) {
         return Ok(Privacy::Private);
     }
+
     let folder = if found.is_dir() { Some(path) } else { path.parent() };
     // The new file is created with mode 600. If that is impossible, the permissions are taken as they are.
     let probe = folder.map(|folder| {

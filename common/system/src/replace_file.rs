@@ -5,9 +5,8 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use rustix::io::Errno;
 use tempfile::{NamedTempFile, TempPath};
-
-use crate::sync_folder::sync_folder;
 
 /// Lets `fill` write a new file beside `path`, syncs it, and renames it. A failure leaves nothing behind.
 pub fn replace_file(path: &Path, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
@@ -41,6 +40,17 @@ pub fn folder_of(path: &Path) -> &Path {
     }
 }
 
+/// Writes the entries of a folder to the disk, so that files keep their new names when the machine crashes.
+///
+/// Succeeds where the file system offers no such operation, as with older versions of CIFS and some file systems in
+/// user space: there is nothing more that a program could do.
+pub fn sync_folder(folder: &Path) -> io::Result<()> {
+    match File::open(folder)?.sync_all() {
+        Err(error) if is_unsupported(&error) => Ok(()),
+        synced => synced,
+    }
+}
+
 fn complete(
     mut draft: NamedTempFile,
     path: &Path,
@@ -48,9 +58,17 @@ fn complete(
 ) -> io::Result<()> {
     fill(draft.as_file_mut())?;
     draft.as_file().sync_all()?;
+
     // Some network file systems cannot rename an open file.
     draft.into_temp_path().persist(path)?;
     sync_folder(folder_of(path))
+}
+
+fn is_unsupported(error: &io::Error) -> bool {
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::INVAL | Errno::NOTSUP | Errno::NOSYS | Errno::BADF)
+    )
 }
 
 #[cfg(test)]
@@ -74,5 +92,16 @@ mod tests {
         assert!(replace_file(&path, fail).is_err() && replace_own_file(&path, fail).is_err());
         assert_eq!(fs::read_to_string(&path).unwrap(), "second");
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_folder_that_its_file_system_cannot_sync_is_no_failure() {
+        let proc = Path::new("/proc");
+        let refused = File::open(proc).unwrap().sync_all().unwrap_err();
+        assert!(is_unsupported(&refused), "{refused}");
+        sync_folder(proc).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        sync_folder(folder.path()).unwrap();
+        assert!(sync_folder(&folder.path().join("missing")).is_err());
     }
 }

@@ -5,14 +5,18 @@
 //! | SIGINT, SIGTERM | Ctrl-C, `kill`, service managers, batch systems at the time limit |
 //! | SIGHUP | a terminal that closes |
 //! | SIGUSR1, SIGUSR2 | batch systems before the time limit (Slurm's `--signal`) |
+//! | SIGUSR1 | the kernel, when the parent dies (see [`follow_parent`]) |
 //!
 //! SIGHUP, SIGUSR1 and SIGUSR2 stay ignored if they were when the program started, for example by `nohup`.
 //! SIGINT counts even then, because shells ignore it for every background command of a script.
 
 use std::io;
 
-use rustix::process::Signal;
+use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 use signal_hook::iterator::Signals;
+
+/// Environment variable with the process id of the parent that [`follow_parent`] watches.
+pub const PARENT_ENV_VAR: &str = "M2T_FOLLOW_PARENT";
 
 const REQUESTS: [Signal; 2] = [Signal::INT, Signal::TERM];
 const WARNINGS: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
@@ -37,6 +41,7 @@ fn is_ignored(status: &str, signal: Signal) -> bool {
 pub fn on_stop_request(mut stop: impl FnMut(Signal) + Send + 'static) -> io::Result<()> {
     let mut signals = Signals::new(stop_signals().iter().map(|signal| signal.as_raw()))?;
     let mut requests = StopRequests::default();
+
     std::thread::Builder::new()
         .name("signals".to_owned())
         .spawn(move || {
@@ -46,6 +51,28 @@ pub fn on_stop_request(mut stop: impl FnMut(Signal) + Send + 'static) -> io::Res
                 }
             }
         })?;
+    Ok(())
+}
+
+/// Has the kernel send SIGUSR1 to this process when its parent dies, so that a run stops with a checkpoint.
+///
+/// The signal is not SIGTERM because the kernel may send it once for each thread of the parent, and a second
+/// SIGTERM ends a program at once.
+///
+/// Does nothing without [`PARENT_ENV_VAR`]. Must be called from the main thread. Fails if the parent is gone.
+pub fn follow_parent() -> io::Result<()> {
+    let Some(parent) = std::env::var_os(PARENT_ENV_VAR) else {
+        return Ok(());
+    };
+    set_parent_process_death_signal(Some(Signal::USR1))?;
+
+    // The parent may have died before that.
+    let now = getppid().map(|pid| pid.as_raw_nonzero().to_string());
+    if now.is_none_or(|now| *now != *parent) {
+        return Err(io::Error::other(
+            "the m2t process that started this program has exited",
+        ));
+    }
     Ok(())
 }
 

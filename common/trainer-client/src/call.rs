@@ -62,6 +62,7 @@ impl Trainer {
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
         }
+
         let said = String::from_utf8_lossy(&output.stderr);
         Err(TrainerError::Failed(match said.trim().lines().last() {
             Some(line) => line.trim().trim_start_matches("m2t-trainer: ").to_owned(),

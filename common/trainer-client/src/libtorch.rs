@@ -29,6 +29,7 @@ impl Trainer {
         let Some(libraries) = self.libraries() else {
             return self.ask_for_build();
         };
+
         let file = cache.join(FILE);
         let kept = serde_json::from_slice::<Answer>(&fs::read(&file).unwrap_or_default());
         if let Ok(kept) = kept
@@ -36,6 +37,7 @@ impl Trainer {
         {
             return Ok(kept.build);
         }
+
         let build = self.ask_for_build()?;
         let answer = Answer { libraries, build };
         let _ = fs::create_dir_all(cache).and_then(|()| {

@@ -64,6 +64,7 @@ impl Trainer {
             ("NCCL_DEBUG_SUBSYS", "INIT"),
             ("NCCL_DEBUG_FILE", "/dev/stdout"),
         ]);
+
         let output = command.output().ok()?;
         let log = String::from_utf8_lossy(&output.stdout);
         let (_, name) = log.lines().find_map(|line| line.split_once(NETWORK_CHOICE))?;
@@ -74,11 +75,13 @@ impl Trainer {
     pub fn images_per_second(&self, recipe: &Recipe, gpu: Option<&GpuName>) -> Result<f64, TrainerError> {
         let training = &recipe.training;
         let mut command = self.command(["measure", "--steps=2"]);
+
         // A few large images keep a CPU as busy as a whole batch, and the user waits for this.
         let enough = (CPU_WORK / recipe.model.work(training.pixels)).max(4.0) as u32;
         let n_images = gpu.map_or(enough, |_| u32::MAX).min(training.batch_per_rank);
         command.arg(format!("--batch={n_images}"));
         command.args(gpu.map(|gpu| format!("--gpu={gpu}")));
+
         let others = json!({
             "pixels": training.pixels,
             "dtype": training.dtype,
@@ -96,6 +99,7 @@ impl Trainer {
         if let Some(distill) = &training.distill {
             command.arg(format!("--set=distill.pixels={}", distill.pixels));
         }
+
         let speed: Speed = self.json(&mut command)?;
         Ok(speed.images_per_second)
     }

@@ -41,28 +41,31 @@ pub fn given_teacher(
     data: Option<&Path>,
 ) -> Result<Option<TeacherFacts>, UsageError> {
     let source = weights_source(typed);
-    let describe = || {
-        Trainer::installed()
-            .map_err(UsageError::of)?
-            .describe_teacher(&source, data)
-    };
     let Some(begun) = begun else {
-        return describe().map(Some);
+        return read_teacher(&source, data).map(Some);
     };
+
     let shown = folder.display();
     let Some(distill) = &begun.training.distill else {
         refuse!("the run in {shown} began without --distill; leave it out, or use another output folder");
     };
+
     let stored = &begun.run.distill_source;
     // The file may be gone by now.
     if *stored == source || std::path::absolute(typed).is_ok_and(|path| path == Path::new(stored)) {
         return Ok(None);
     }
-    let teacher = describe()?;
+
+    let teacher = read_teacher(&source, data)?;
     if teacher.digest != distill.digest {
         refuse!(
             "the run in {shown} began with --distill {stored}; give the same teacher, or use another output folder"
         );
     }
     Ok(Some(teacher))
+}
+
+fn read_teacher(source: &str, data: Option<&Path>) -> Result<TeacherFacts, UsageError> {
+    let trainer = Trainer::installed().map_err(UsageError::of)?;
+    trainer.describe_teacher(source, data)
 }

@@ -43,6 +43,7 @@ impl Trainer {
         if is_shown {
             command.stderr(Stdio::inherit());
         }
+
         self.json(&mut command).map_err(|error| match error {
             TrainerError::Failed(_) if is_shown => usage!("cannot begin with {option} {source}"),
             error => usage!("{option}: {error}"),

@@ -89,17 +89,19 @@ struct Gate<'a> {
 }
 
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> {
-    let mut stages = Stages::begin(
-        options
-            .is_run_by_ci()
-            .then(|| Budget::of(workspace))
-            .transpose()?,
-    );
+    let budget = if options.is_run_by_ci() {
+        Some(Budget::of(workspace)?)
+    } else {
+        None
+    };
+    let mut stages = Stages::begin(budget);
     let package = options.package.as_ref();
     let package = package.map(|name| Crate::find(workspace, name)).transpose()?;
+
     set_up::libtorch(workspace, Libtorch::Cpu)?;
     let tools = set_up::gate_tools(workspace)?;
     stages.record("set-up", Ok(()));
+
     let mut gate = Gate {
         workspace,
         options,
@@ -129,6 +131,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
     } else {
         gate.core();
     }
+
     if !options.also.is_empty() {
         gate.also();
     }
@@ -151,6 +154,7 @@ impl Gate<'_> {
                 return self.stages.record("unit tests", ran);
             }
         }
+
         if package.tests_all_programs() {
             self.check("build", self.workspace.cargo(BUILD).args(package.incremental()));
         }
@@ -162,10 +166,12 @@ impl Gate<'_> {
         self.check("build", &mut self.workspace.cargo(BUILD));
         let mut build = self.workspace.cargo("test --release --no-run");
         self.check("build of core tests", build.args(selection::core_targets()));
+
         let mut nextest = self.nextest();
         nextest.args(selection::core_targets()).arg(selection::of_core());
         nextest.env("M2T_PYTHON", "none");
         self.test("core tests", &mut nextest);
+
         let noted = selection::note_rest(self.workspace, self.counts.skipped());
         if noted.is_err() {
             self.stages.record("note", noted);
@@ -177,6 +183,7 @@ impl Gate<'_> {
     fn rest(&mut self, selection: Option<String>) {
         self.check_sources();
         self.check("build of tests", self.workspace.cargo(BUILD).arg("--tests"));
+
         let mut nextest = self.nextest();
         nextest.envs(self.options.full.then_some(("M2T_TEST_FULL", "1")));
         let turn = std::env::var("M2T_TEST_TURN")
@@ -190,8 +197,10 @@ impl Gate<'_> {
 
         self.test("tests", nextest.arg("--workspace").args(selection));
         self.test_on_gpus(selection::SOME_ON_GPUS);
+
         let mut docs = self.workspace.cargo("doc --release --workspace --no-deps");
         self.check("docs", docs.env("RUSTDOCFLAGS", "-D warnings"));
+
         let mut deny = self.workspace.command(
             self.tools.join("cargo-deny"),
             "--workspace --all-features check licenses bans sources",
@@ -270,6 +279,7 @@ impl Gate<'_> {
         let junit = self.workspace.target.join("nextest/gate/junit.xml");
         // There is none before the first run.
         let _ = std::fs::remove_file(&junit);
+
         let passed = workspace::run(nextest);
         let results = std::fs::read_to_string(&junit).context("nextest left no results");
         passed.and(results.and_then(|xml| self.counts.add_junit(&xml)))

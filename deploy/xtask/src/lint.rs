@@ -52,6 +52,7 @@ pub(crate) fn run(workspace: &Workspace, files: &[PathBuf]) -> Result<ExitCode> 
             Err(error) => println!("{name}: FAILED: {error:#}"),
         }
     }
+
     let has_failed = results.iter().any(|(_, result)| result.is_err());
     Ok(ExitCode::from(u8::from(has_failed)))
 }
@@ -86,6 +87,7 @@ impl<'a> Lint<'a> {
         if files.is_empty() {
             return Ok(Verdict::Passed);
         }
+
         let commands = match linter {
             Linter::Ruff => vec![self.ruff(&files)],
             // One by one, because mypy refuses two scripts of one name.
@@ -156,12 +158,14 @@ impl<'a> Lint<'a> {
         let mut compiler = self
             .workspace
             .command(program, &format!("{flags} {WARNINGS} -S -o /dev/null"));
+
         if !is_c {
             compiler.arg("-isystem").arg(libtorch_headers);
             compiler
                 .arg("-isystem")
                 .arg(libtorch_headers.join("torch/csrc/api/include"));
         }
+
         if sources::is_header(file) {
             // As the main file, a header would be warned of for its `#pragma once`.
             compiler.arg("-include").arg(file).arg("/dev/null");
@@ -198,6 +202,7 @@ fn libtorch_headers() -> Result<PathBuf> {
         );
         return Ok(Path::new(String::from_utf8(answer.stdout)?.trim()).join("include"));
     }
+
     let folder = std::env::var_os("LIBTORCH_INCLUDE").or_else(|| std::env::var_os("LIBTORCH"));
     let folder = folder.context("LIBTORCH is not set; run this through `cargo xtask`")?;
     Ok(Path::new(&folder).join("include"))

@@ -6,7 +6,6 @@
 
 mod gate;
 mod lint;
-mod release;
 mod set_up;
 mod workspace;
 
@@ -22,6 +21,9 @@ use workspace::Workspace;
 
 const DIST: &str = "dist";
 const RELEASE: &str = "release";
+/// Programs that install the compilers of `deploy/release/toolchain.sh`.
+const INSTALLERS: [&str; 3] = ["micromamba", "mamba", "conda"];
+const BUILD_OF_PACKAGES: &str = "build --locked --profile dist --workspace --bin m2t --bin m2t-coordinator --bin m2t-trainer --bin m2t-worker";
 const BENCH_USAGE: &str = "\
 Usage: cargo xtask bench NAME [OPTIONS]
 
@@ -106,15 +108,6 @@ fn main() -> ExitCode {
 
 fn run(task: Task) -> Result<ExitCode> {
     let workspace = Workspace::find()?;
-    let build = |profile: &str| {
-        set_up::libtorch(&workspace, Libtorch::Cpu)?;
-        // Cargo would select other features for fewer packages, and rebuild their dependencies.
-        workspace::run(workspace.cargo("build --workspace --bins --profile").arg(profile))?;
-        anyhow::Ok(workspace.target.join(profile))
-    };
-    let test = |name| {
-        build(RELEASE).map(|_| workspace.cargo(&format!("test --quiet --release --workspace --test {name}")))
-    };
     match task {
         Task::SetUp { cuda, gate } => {
             set_up::libtorch(&workspace, if cuda { Libtorch::Cuda } else { Libtorch::Cpu })?;
@@ -130,11 +123,8 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Demo => {
             let folder = workspace.target.join("demo");
             std::fs::create_dir_all(&folder)?;
-            exec(
-                Command::new(build(RELEASE)?.join("m2t"))
-                    .arg("demo")
-                    .current_dir(folder),
-            )
+            let m2t = build(&workspace, RELEASE)?.join("m2t");
+            exec(Command::new(m2t).arg("demo").current_dir(folder))
         }
         Task::Bench { passed_on, .. } if passed_on.asks_only_for_help() => {
             print!(
@@ -144,7 +134,7 @@ fn run(task: Task) -> Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Task::Bench { profile, passed_on } => {
-            let programs = build(&profile)?;
+            let programs = build(&workspace, &profile)?;
             if passed_on
                 .options
                 .iter()
@@ -152,6 +142,7 @@ fn run(task: Task) -> Result<ExitCode> {
             {
                 set_up::python(&workspace, Python::Benchmarks)?;
             }
+
             let mut cargo = workspace.cargo(&format!("bench --quiet --workspace --profile {profile}"));
             cargo.args(["--bench", "programs", "--"]).args(passed_on.options);
             cargo.env("M2T_BINARIES", programs).env("M2T_PROFILE", profile);
@@ -164,26 +155,70 @@ fn run(task: Task) -> Result<ExitCode> {
             } else {
                 "chaos_with_real"
             };
-            exec(
-                test("chaos")?
-                    .args(["--", "--nocapture", name])
-                    .env("M2T_CHAOS", options),
-            )
+            let mut test = test_program(&workspace, "chaos")?;
+            exec(test.args(["--", "--nocapture", name]).env("M2T_CHAOS", options))
         }
-        Task::Reference => exec(
-            test("commands")?
-                .arg("reference::")
-                .env("M2T_WRITE_REFERENCE", "1"),
-        ),
+        Task::Reference => {
+            let mut test = test_program(&workspace, "commands")?;
+            exec(test.arg("reference::").env("M2T_WRITE_REFERENCE", "1"))
+        }
         Task::Release { programs } => {
             let folders = [
-                programs.map_or_else(|| release::build(&workspace), Ok)?,
+                programs.map_or_else(|| build_for_packages(&workspace), Ok)?,
                 set_up::release_tools(&workspace)?,
                 workspace.target.join("release-files"),
             ];
             exec(Command::new(workspace.root.join("deploy/release/package.sh")).args(folders))
         }
     }
+}
+
+/// Builds all programs, and returns their folder.
+fn build(workspace: &Workspace, profile: &str) -> Result<PathBuf> {
+    set_up::libtorch(workspace, Libtorch::Cpu)?;
+    // Cargo would select other features for fewer packages, and rebuild their dependencies.
+    workspace::run(workspace.cargo("build --workspace --bins --profile").arg(profile))?;
+    Ok(workspace.target.join(profile))
+}
+
+/// Builds all programs, and returns the command that runs one test program.
+fn test_program(workspace: &Workspace, name: &str) -> Result<Command> {
+    build(workspace, RELEASE)?;
+    Ok(workspace.cargo(&format!("test --quiet --release --workspace --test {name}")))
+}
+
+/// Builds the programs of a release for the oldest C library that torch runs with, and returns their folder. Without an
+/// installer, they are built for this machine's C library.
+fn build_for_packages(workspace: &Workspace) -> Result<PathBuf> {
+    set_up::libtorch(workspace, Libtorch::Cpu)?;
+    let mut cargo = workspace.cargo(BUILD_OF_PACKAGES);
+
+    let runs = |program: &&str| Command::new(program).arg("--version").output().is_ok();
+    let Some(installer) = INSTALLERS.into_iter().find(runs) else {
+        eprintln!(
+            "warning: the packages will need the C library of this machine; for glibc 2.28, install one of {}",
+            INSTALLERS.join(", ")
+        );
+        workspace::run(&mut cargo)?;
+        return Ok(workspace.target.join(DIST));
+    };
+
+    // A folder of its own, because cargo builds everything again when the compiler changes.
+    let target = workspace.target.join("glibc-2.28");
+    let toolchain = target.join("toolchain");
+    let script = workspace.root.join("deploy/release/toolchain.sh");
+    workspace::run(workspace.command(script, installer).arg(&toolchain))?;
+
+    cargo
+        .env("CARGO_TARGET_DIR", &target)
+        .env(
+            "CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_LINKER",
+            toolchain.join("cc"),
+        )
+        .env("CC", toolchain.join("cc"))
+        .env("CXX", toolchain.join("c++"));
+    workspace::run(&mut cargo)?;
+    Ok(target.join(DIST))
 }
 
 /// Replaces this process, so that signals and the exit code are the command's.

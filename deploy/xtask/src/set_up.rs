@@ -49,6 +49,7 @@ pub(crate) fn libtorch(workspace: &Workspace, wanted: Libtorch) -> Result<()> {
             .success(),
         "the C++ compiler does not run: install one (Debian, Ubuntu: `apt install g++`) or name it in CXX"
     );
+
     if std::env::var_os("LIBTORCH_USE_PYTORCH").is_some() {
         return Ok(());
     }
@@ -62,6 +63,7 @@ pub(crate) fn libtorch(workspace: &Workspace, wanted: Libtorch) -> Result<()> {
         );
         return Ok(());
     }
+
     let packages = libtorch_packages(workspace, wanted)?;
     provide(&workspace.root.join(".libtorch"), &packages, |folder| {
         pip_native(&packages, folder)
@@ -94,6 +96,7 @@ pub(crate) fn python(workspace: &Workspace, wanted: Python) -> Result<()> {
     }
     let answer = python_version_and_path()?;
     let (_, executable) = answer.trim().split_once(' ').context("python3 does not run")?;
+
     let lightly = requirements(workspace, "lightly")?;
     let stamp = |packages: &str| format!("{packages}{lightly}{SITE}python {answer}");
 
@@ -109,6 +112,7 @@ pub(crate) fn python(workspace: &Workspace, wanted: Python) -> Result<()> {
         pip(&format!("--no-deps {lightly}"), folder)?;
         fs::write(folder.join("sitecustomize.py"), SITE)?;
         write_launcher(&folder.join("python"), executable)?;
+
         let mut python = workspace.command(folder.join("python"), "-c");
         python
             .env_remove("PYTHONDONTWRITEBYTECODE")
@@ -135,7 +139,8 @@ fn write_launcher(path: &Path, python: &str) -> Result<()> {
 
 /// Provides cargo-nextest and cargo-deny, and returns their folder.
 pub(crate) fn gate_tools(workspace: &Workspace) -> Result<PathBuf> {
-    let (tools, packages) = (workspace.target.join("tools"), requirements(workspace, "gate")?);
+    let tools = workspace.target.join("tools");
+    let packages = requirements(workspace, "gate")?;
     provide(&tools, &packages, |folder| pip_native(&packages, folder))?;
     Ok(tools.join("bin"))
 }
@@ -151,10 +156,8 @@ pub(crate) fn lint_tools(workspace: &Workspace) -> Result<PathBuf> {
 
 /// Provides the tools of `deploy/release/package.sh`, and returns their folder.
 pub(crate) fn release_tools(workspace: &Workspace) -> Result<PathBuf> {
-    let (tools, packages) = (
-        workspace.target.join("release-tools"),
-        requirements(workspace, "release")?,
-    );
+    let tools = workspace.target.join("release-tools");
+    let packages = requirements(workspace, "release")?;
     provide(&tools, &format!("{packages}{SBOM_TOOL}"), |folder| {
         pip(&packages, folder)?;
         // Without optimisation it compiles in half the time.
@@ -186,6 +189,7 @@ fn pip_native(packages: &str, folder: &Path) -> Result<()> {
         cfg!(all(target_os = "linux", target_arch = "x86_64")),
         "the packages are for x86-64 Linux only"
     );
+
     let platforms: String = PLATFORMS
         .split(' ')
         .map(|age| format!("--platform manylinux{age}_x86_64 "))
@@ -200,6 +204,7 @@ fn pip(arguments: &str, folder: &Path) -> Result<()> {
     // On the same disk, so that no small /tmp is filled, and moving is renaming.
     let scratch = folder.join("tmp");
     fs::create_dir_all(&scratch)?;
+
     let mut pip = Command::new("python3");
     pip.args(PIP.split(' '))
         .args(arguments.split_whitespace())
@@ -207,6 +212,7 @@ fn pip(arguments: &str, folder: &Path) -> Result<()> {
         .arg(folder);
     // A user's setting of `user = true` cannot be combined with a target folder.
     pip.envs([("PIP_USER", "0"), ("PIP_ROOT_USER_ACTION", "ignore")]);
+
     ensure!(
         pip.env("TMPDIR", &scratch)
             .stdout(std::io::stderr())
@@ -228,17 +234,20 @@ fn provide(folder: &Path, stamp: &str, fill: impl FnOnce(&Path) -> Result<()>) -
     if is_complete(folder, stamp) {
         return Ok(());
     }
+
     eprintln!("set-up: installing into {}, once", folder.display());
     let drafts = folder.with_extension("partial");
     // Removals fail if there is nothing to remove.
     let _ = fs::remove_dir_all(&drafts);
     // A pip that outlived an interrupted set-up must not write into this one's folder.
     let draft = drafts.join(std::process::id().to_string());
+
     let filled = fill(&draft).and_then(|()| {
         fs::write(draft.join(STAMP), stamp)?;
         let _ = fs::rename(folder, drafts.join("old"));
         Ok(fs::rename(&draft, folder)?)
     });
+
     let _ = fs::remove_dir_all(drafts);
     filled
 }

@@ -16,20 +16,10 @@ impl Workspace {
     pub(crate) fn find() -> Result<Self> {
         // Cargo does not build this program again in a copy of the clone, so the path of the build may be another's.
         let manifest = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or(env!("CARGO_MANIFEST_DIR").into());
-        let two_above = |path: &Path| {
-            path.ancestors()
-                .nth(2)
-                .map(Path::to_owned)
-                .context("run cargo xtask in a clone")
-        };
         Ok(Self {
             root: two_above(manifest.as_ref())?,
             target: two_above(&std::env::current_exe()?)?,
         })
-    }
-
-    pub(crate) fn programs(&self) -> PathBuf {
-        self.target.join("release")
     }
 
     /// Uses the cargo that started xtask, and so the same toolchain.
@@ -46,11 +36,17 @@ impl Workspace {
                 command.env_remove(name);
             }
         }
+
         command.args(arguments.split_whitespace()).current_dir(&self.root);
         // Tells the testbed that the programs are built.
-        command.env("M2T_BINARIES", self.programs());
+        command.env("M2T_BINARIES", self.target.join("release"));
         command
     }
+}
+
+fn two_above(path: &Path) -> Result<PathBuf> {
+    let above = path.ancestors().nth(2).context("run cargo xtask in a clone")?;
+    Ok(above.to_owned())
 }
 
 /// Prints a command and runs it.

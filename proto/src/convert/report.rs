@@ -185,11 +185,13 @@ wrapper!(CheckpointReport = CheckpointReport;
             let problem = format!("{} is not the step of {name}", report.step);
             return Err(invalid("CheckpointReport.step", problem));
         }
+
         // Older daemons do not send these durations.
         let cost = |duration, field| {
             let duration: Option<Duration> = Field::from_wire(duration, field)?;
             Ok(duration.unwrap_or_default())
         };
+
         Ok(Self {
             step: name.step(),
             name,
@@ -246,11 +248,14 @@ fn check_shares(sent: &wire::AccuracyContext) -> Result<(), WireError> {
 }
 
 fn check_counts(sent: &wire::Evaluation) -> Result<(), WireError> {
-    let (n_images, n_correct, n_correct5) = (sent.n_images, sent.n_correct, sent.n_correct5);
+    let n_images = sent.n_images;
+    let n_correct = sent.n_correct;
+    let n_correct5 = sent.n_correct5;
     if n_correct5 > n_images || n_correct > n_correct5 {
         let counts = format!("{n_correct} and {n_correct5} correct of {n_images}");
         return Err(invalid("Evaluation.n_correct", counts));
     }
+
     if sent.pixels.is_some_and(|pixels| !(1..=4096).contains(&pixels)) {
         return Err(invalid("Evaluation.pixels", "not between 1 and 4096"));
     }

@@ -23,6 +23,7 @@ impl Issued {
         if !values.into_iter().chain(&credential.token).all(is_printable) {
             return None;
         }
+
         let credential = Arc::new(credential);
         Some(Self { credential, expiry })
     }
@@ -45,6 +46,7 @@ impl Issued {
                 ));
             }
         };
+
         Self::new(credential, None).map(Some).ok_or_else(|| {
             refused(
                 "the bucket's keys have characters that no key has; correct AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY \

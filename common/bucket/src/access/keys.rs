@@ -44,6 +44,7 @@ impl Keys {
         if let Some(issued) = Issued::named(variable)? {
             return Ok(Self::new(None, Some(issued)));
         }
+
         let issued = Issued::written_in(profile)?;
         if issued.is_none() && profile.get(PROCESS).is_none() {
             return Err(no_keys());
@@ -56,6 +57,7 @@ impl Keys {
         if state.valid_for(MARGIN).is_none() {
             self.renew(&mut state);
         }
+
         match (state.valid_for(Duration::ZERO), &state.failure, &state.issued) {
             (Some(credential), ..) => Ok(credential),
             (None, Some(failure), _) => Err(failure.clone()),
@@ -68,17 +70,11 @@ impl Keys {
     /// Returns whether there are now other keys than those that the store has refused.
     pub(crate) fn replace(&self, refused: &AwsCredential) -> bool {
         let mut state = self.lock();
-        let has_others = |state: &State| {
-            state
-                .issued
-                .as_ref()
-                .is_some_and(|issued| *issued.credential != *refused)
-        };
         // Another thread may have been first.
-        if !has_others(&state) {
+        if !state.has_other_keys_than(refused) {
             self.renew(&mut state);
         }
-        has_others(&state)
+        state.has_other_keys_than(refused)
     }
 
     fn new(profile: Option<ProfileFiles>, issued: Option<Issued>) -> Self {
@@ -120,16 +116,24 @@ impl State {
         is_valid.then(|| Arc::clone(&issued.credential))
     }
 
+    fn has_other_keys_than(&self, refused: &AwsCredential) -> bool {
+        self.issued
+            .as_ref()
+            .is_some_and(|issued| *issued.credential != *refused)
+    }
+
     /// Returns `None` if it is too early to run the program again.
     fn issue(&mut self, files: &ProfileFiles) -> Result<Option<Issued>, BucketError> {
         let profile = files.read()?;
         if let Some(issued) = Issued::written_in(&profile)? {
             return Ok(Some(issued));
         }
+
         let command = profile.get(PROCESS).ok_or_else(no_keys)?;
         if Instant::now() < self.paused_until {
             return Ok(None);
         }
+
         let issued = process::run(&command);
         let is_first = self.issued.is_none() && issued.is_ok();
         if !is_first {

@@ -33,6 +33,7 @@ pub(super) fn run(command: &str) -> Result<Issued, BucketError> {
     let Some((program, arguments)) = words.split_first() else {
         return Err(failed("is no command"));
     };
+
     let mut command = Command::new(program);
     command.args(arguments);
     command
@@ -42,6 +43,7 @@ pub(super) fn run(command: &str) -> Result<Issued, BucketError> {
     let mut child = command
         .spawn()
         .map_err(|error| failed(&format!("cannot be started ({error})")))?;
+
     let Some((status, output)) = finish_in_time(&mut child) else {
         let _ = child.kill();
         let _ = child.wait();
@@ -50,6 +52,7 @@ pub(super) fn run(command: &str) -> Result<Issued, BucketError> {
     if !status.success() {
         return Err(failed(&format!("has failed ({status})")));
     }
+
     parse(&output).ok_or_else(|| failed("does not print keys as JSON of version 1"))
 }
 
@@ -63,6 +66,7 @@ fn finish_in_time(child: &mut Child) -> Option<(ExitStatus, Vec<u8>)> {
         let _ = pipe.take(MAX_OUTPUT).read_to_end(&mut output);
         sender.send(output)
     });
+
     let output = receiver.recv_timeout(TIME_LIMIT).ok()?;
     while Instant::now() < deadline {
         if let Some(status) = child.try_wait().ok()? {
@@ -78,6 +82,7 @@ fn parse(output: &[u8]) -> Option<Issued> {
     if output.version != 1 {
         return None;
     }
+
     let expiry = output.expiration.as_deref().map(DateTime::parse_from_rfc3339);
     let expiry = expiry.transpose().ok()?;
     let credential = AwsCredential {

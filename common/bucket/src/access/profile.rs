@@ -49,6 +49,7 @@ impl ProfileFiles {
                 "neither ~/.aws/config nor ~/.aws/credentials has the profile {name:?}; correct or unset AWS_PROFILE and AWS_DEFAULT_PROFILE"
             )));
         }
+
         let services = own.get("services");
         let of_services = services.and_then(|name| section(&text, &[&["services", name]]));
         Ok(Profile { own, of_services })
@@ -86,6 +87,7 @@ impl Profile {
                  AWS_ENDPOINT_URL"
             )));
         }
+
         let of_s3 = self
             .of_services
             .as_ref()
@@ -100,6 +102,7 @@ fn section(text: &str, titles: &[&[&str]]) -> Option<Settings> {
     let mut is_chosen = false;
     // A key without a value opens a block for one service, whose settings are indented further.
     let mut indent_of_other_service = None;
+
     for line in text.lines() {
         let content = line.trim_start();
         let indent = line.len() - content.len();
@@ -110,6 +113,7 @@ fn section(text: &str, titles: &[&[&str]]) -> Option<Settings> {
             indent_of_other_service = None;
             continue;
         }
+
         let is_comment = content.starts_with(['#', ';']);
         let is_of_other_service = indent_of_other_service.is_some_and(|opened| indent > opened);
         if !is_chosen || is_comment || is_of_other_service {
@@ -118,6 +122,7 @@ fn section(text: &str, titles: &[&[&str]]) -> Option<Settings> {
         let Some((key, value)) = content.split_once('=') else {
             continue;
         };
+
         let key = key.trim().to_lowercase();
         let value = value.trim();
         indent_of_other_service = (value.is_empty() && key != "s3").then_some(indent);

@@ -78,11 +78,13 @@ impl Question<'_> {
         if !self.prefix.is_empty() {
             query.push(("prefix", self.prefix));
         }
+
         let answer = match requests.send(requests.for_bucket(&query)) {
             // A folder without objects is an empty list, so it is the bucket that is missing.
             Err(Failure::NotFound) => Err(Failure::of_status(404, "NoSuchBucket", "")),
             answer => answer,
         }?;
+
         let mut text = Vec::new();
         let mut body = answer.into_body().into_reader().take(MAX_PAGE);
         body.read_to_end(&mut text).map_err(failure_of_body)?;
@@ -90,25 +92,21 @@ impl Question<'_> {
     }
 
     fn page(&self, answer: &Answer) -> Result<Page, Failure> {
-        let object = |object: &AnsweredObject| {
-            Ok(Object {
-                name: answer.decode(&object.key),
-                size: object.size,
-                etag: ETag::of(object.e_tag.as_deref())?,
-            })
-        };
+        let objects = answer.contents.iter().map(|object| answer.object(object));
         let folders = answer.common_prefixes.iter();
         let page = Page {
-            objects: answer.contents.iter().map(object).collect::<Result<_, _>>()?,
+            objects: objects.collect::<Result<_, _>>()?,
             folders: folders.map(|folder| answer.decode(&folder.prefix)).collect(),
             token: (answer.next_continuation_token.clone()).filter(|token| !token.is_empty()),
         };
+
         if answer.is_truncated && page.token.is_none() {
             return Err(Failure::Refused(
                 "the store ends a listing early and names no next page; use a store that has ListObjectsV2"
                     .to_owned(),
             ));
         }
+
         let keys: HashSet<&String> = page.objects.iter().map(|object| &object.name).collect();
         let n_entries = page.objects.len() + page.folders.len();
         if keys.len() < page.objects.len() || answer.key_count.is_some_and(|count| count > n_entries) {
@@ -117,6 +115,7 @@ impl Question<'_> {
         if !self.is_answered_by(answer, &page) {
             return Err(Failure::damaged("belongs to another request"));
         }
+
         Ok(page)
     }
 
@@ -133,6 +132,7 @@ impl Question<'_> {
             below.is_some_and(|below| self.delimiter.is_none() || !below.trim_end_matches('/').contains('/'))
         };
         let is_folder_in_place = |key: &String| self.delimiter.is_some() && key.starts_with(self.prefix);
+
         repeats(&answer.prefix, Some(self.prefix))
             && repeats(&answer.delimiter, self.delimiter)
             && repeats(&answer.continuation_token, self.token)
@@ -142,6 +142,14 @@ impl Question<'_> {
 }
 
 impl Answer {
+    fn object(&self, object: &AnsweredObject) -> Result<Object, Failure> {
+        Ok(Object {
+            name: self.decode(&object.key),
+            size: object.size,
+            etag: ETag::of(object.e_tag.as_deref())?,
+        })
+    }
+
     fn decode(&self, key: &str) -> String {
         if self.encoding_type.as_deref() != Some("url") {
             return key.to_owned();
@@ -157,6 +165,7 @@ fn parse(bytes: &[u8]) -> Result<Answer, Failure> {
     if let Some(Ok(Document::ListBucketResult(answer))) = parsed {
         return Ok(answer);
     }
+
     let text = String::from_utf8_lossy(bytes);
     Err(match element(&text, "Code") {
         // A store that has sent the status 200 can report a failure only in the body.

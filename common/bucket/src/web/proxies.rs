@@ -24,22 +24,15 @@ type Setting = Result<Proxy, String>;
 impl Proxies {
     /// A name in lower case comes before the one in upper case. An empty variable counts as unset.
     pub fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Self {
-        let find = |name: &str| {
-            [name.to_owned(), name.to_uppercase()]
-                .into_iter()
-                .find_map(|name| {
-                    let value = variable(&name).filter(|value| !value.trim().is_empty())?;
-                    Some((name, value))
-                })
-        };
         let setting = |names: &[&str]| {
-            let (name, value) = names.iter().find_map(|name| find(name))?;
+            let (name, value) = names.iter().find_map(|name| find_variable(&variable, name))?;
             Some(Proxy::new(value.trim()).map_err(|_| name))
         };
-        let (_, exceptions) = find("no_proxy").unwrap_or_default();
+        let (_, exceptions) = find_variable(&variable, "no_proxy").unwrap_or_default();
         let exceptions = exceptions
             .split([',', ' ', '\t'])
             .filter(|entry| !entry.is_empty());
+
         Self {
             // Python and curl do not take the last of these, but release 0.2.0 did.
             https: setting(&["https_proxy", "all_proxy", "http_proxy"]),
@@ -66,9 +59,22 @@ impl Proxies {
         if self.exceptions.iter().any(|entry| covers(entry, &host, port)) {
             return Ok(None);
         }
+
         let proxy = setting.as_ref().map(Result::as_ref).transpose();
         proxy.map_err(|name| WebError::Proxy(name.clone()))
     }
+}
+
+/// Returns the name as it is spelled in the environment, and the value.
+fn find_variable(variable: &impl Fn(&str) -> Option<String>, name: &str) -> Option<(String, String)> {
+    for name in [name.to_owned(), name.to_uppercase()] {
+        if let Some(value) = variable(&name)
+            && !value.trim().is_empty()
+        {
+            return Some((name, value));
+        }
+    }
+    None
 }
 
 /// Whether an entry of `NO_PROXY` means this server.
@@ -76,6 +82,7 @@ fn covers(entry: &str, host: &str, port: u16) -> bool {
     if let Some(is_within) = network_contains(entry, host) {
         return is_within;
     }
+
     let entry = entry.strip_suffix(&format!(":{port}")).unwrap_or(entry);
     if let Some(end) = entry.strip_prefix('*') {
         return host.ends_with(end);
@@ -83,6 +90,7 @@ fn covers(entry: &str, host: &str, port: u16) -> bool {
     if let Some(start) = entry.strip_suffix('*') {
         return host.starts_with(start);
     }
+
     let domain = entry.trim_matches('.');
     let is_start = entry.ends_with('.') && host.starts_with(entry);
     is_start || host == domain || host.ends_with(&format!(".{domain}"))

@@ -40,6 +40,7 @@ impl Resolver for CachingResolver {
                 Some(host) => self.answers.get(host, Instant::now(), look_up),
                 None => look_up(),
             }?;
+
         spread(&mut addresses);
         Ok(addresses)
     }
@@ -61,6 +62,7 @@ impl<T: Clone> Answers<T> {
             }
             *asked_at = now;
         }
+
         let found = look_up();
         match &found {
             Ok(answer) => self.lock().insert(host, (now, answer.clone())),

@@ -54,6 +54,7 @@ fn of_argument(arg: &Arg) -> Value {
         .filter(|value| !value.is_hide_set())
         .map(choice)
         .collect();
+
     let value_names = arg.get_value_names().unwrap_or_default();
     let value_names: Vec<&str> = value_names.iter().map(clap::builder::Str::as_str).collect();
     let defaults: Vec<_> = arg
@@ -61,6 +62,7 @@ fn of_argument(arg: &Arg) -> Value {
         .iter()
         .map(|value| value.to_string_lossy())
         .collect();
+
     json!({
         "id": arg.get_id().as_str(),
         "short": arg.get_short(),
@@ -101,9 +103,11 @@ fn argument_from(outline: &Value) -> Arg {
     if outline["takes_values"] != true {
         return arg.action(ArgAction::SetTrue);
     }
+
     let arg = arg
         .value_names(list(&outline["value_names"]).filter_map(text))
         .default_values(list(&outline["defaults"]).filter_map(text));
+
     let choice =
         |choice: &Value| Some(PossibleValue::new(text(&choice["name"])?).help(text(&choice["help"])));
     let choices: Vec<PossibleValue> = list(&outline["choices"]).filter_map(choice).collect();

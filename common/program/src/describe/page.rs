@@ -23,12 +23,14 @@ pub(crate) fn page(command: Command) -> String {
 fn append(text: &mut String, command: &mut Command, level: usize) {
     let usage = command.render_usage().to_string();
     let name = command.get_bin_name().unwrap_or(command.get_name()).to_owned();
+
     // Writing to a String cannot fail.
     let _ = writeln!(text, "{} `{name}`\n", "#".repeat(level.min(DEEPEST)));
     if let Some(about) = command.get_long_about().or(command.get_about()) {
         let _ = writeln!(text, "{}\n", sentence(about));
     }
     let _ = writeln!(text, "```text\n{}\n```\n", usage.trim());
+
     let shown = command.get_arguments().filter(|arg| is_shown(arg));
     let items: String = shown.map(item).collect();
     if !items.is_empty() {
@@ -37,11 +39,13 @@ fn append(text: &mut String, command: &mut Command, level: usize) {
     if let Some(after) = command.get_after_long_help().or(command.get_after_help()) {
         let _ = writeln!(text, "```text\n{}\n```\n", after.to_string().trim());
     }
+
     for below in command.get_subcommands_mut() {
         if !below.is_hide_set() && below.get_name() != "help" {
             append(text, below, level + 1);
         }
     }
+
     text.truncate(text.trim_end().len());
     text.push_str(if level == 1 { "\n" } else { "\n\n" });
 }
@@ -56,6 +60,7 @@ fn item(arg: &Arg) -> String {
     if let Some(help) = arg.get_long_help().or(arg.get_help()) {
         let _ = write!(text, ": {}", sentence(help));
     }
+
     let values = arg.get_possible_values().iter().filter_map(choice).join(", ");
     if takes_values(arg) && !values.is_empty() {
         let _ = write!(text, " One of {values}.");
@@ -67,12 +72,16 @@ fn item(arg: &Arg) -> String {
     if let Some(variable) = arg.get_env() {
         let _ = write!(text, " Environment variable: `{}`.", variable.to_string_lossy());
     }
+
     text.push('\n');
     text
 }
 
 fn choice(value: &PossibleValue) -> Option<String> {
-    (!value.is_hide_set()).then(|| match value.get_help().map(sentence) {
+    if value.is_hide_set() {
+        return None;
+    }
+    Some(match value.get_help().map(sentence) {
         Some(help) => format!("`{}` ({})", value.get_name(), help.trim_end_matches('.')),
         None => format!("`{}`", value.get_name()),
     })
@@ -83,6 +92,7 @@ fn typed(arg: &Arg) -> String {
     let short = arg.get_short().map(|short| format!("-{short}"));
     let long = arg.get_long().map(|long| format!("--{long}"));
     let flags = short.into_iter().chain(long).join(", ");
+
     let values = match arg.get_value_names().unwrap_or_default() {
         _ if !takes_values(arg) => return flags,
         [] => arg.get_id().as_str().to_uppercase(),

@@ -38,6 +38,7 @@ pub fn relay_line(text: &str, program: &str, more: &[(&str, Value)]) -> RelayedL
         .ok()
         .filter(is_log)
         .unwrap_or_else(|| Map::from_iter([("kind".to_owned(), json!(super::UNFORMATTED))]));
+
     let head = head("info", program, text).map(|(name, default)| match fields.remove(name) {
         Some(Value::String(own)) => (name, own),
         _ => (name, default),
@@ -45,6 +46,7 @@ pub fn relay_line(text: &str, program: &str, more: &[(&str, Value)]) -> RelayedL
     for (name, value) in more {
         fields.entry(*name).or_insert_with(|| value.clone());
     }
+
     let json = object(&head, fields);
     let [.., (_, message)] = head;
     RelayedLine { message, json }
@@ -88,6 +90,7 @@ fn object(head: &[(&str, String)], mut fields: Map<String, Value>) -> String {
         fields.entry(*name).or_insert_with(|| value.clone());
     }
     fields.retain(|name, _| head.iter().all(|(standard, _)| standard != name));
+
     let head = head.iter().map(|(name, text)| (name.to_string(), json!(text)));
     let member = |(name, value)| format!("{}:{value}", json!(name));
     format!("{{{}}}", head.chain(fields).map(member).format(","))

@@ -26,6 +26,7 @@ fn write_log(text: &[u8]) {
     let mut stderr = io::stderr().lock();
     let n_dropped = N_DROPPED.load(Ordering::Relaxed);
     let patience = if n_dropped == 0 { PATIENCE } else { Duration::ZERO };
+
     for (i, chunk) in text.chunks(PIPE_BYTES).enumerate() {
         if !is_writable(&stderr, patience) {
             N_DROPPED.fetch_add(1, Ordering::Relaxed);

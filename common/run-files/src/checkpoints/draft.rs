@@ -26,6 +26,7 @@ impl CheckpointFolder {
         {
             return Err(error);
         }
+
         let path = self.folder.join(format!(".{label}.tmp"));
         if_found(fs::remove_dir_all(&path))?;
         fs::create_dir(&path)?;

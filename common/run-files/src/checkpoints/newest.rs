@@ -51,6 +51,7 @@ fn newest(checkpoints: &CheckpointFolder) -> Option<PathBuf> {
             skipped.push((checkpoints.path(name), damage));
             continue;
         }
+
         for (path, damage) in skipped {
             tracing::warn!(
                 "{} is damaged ({damage}); taking the older {name}",

@@ -24,19 +24,14 @@ impl Pieces {
     }
 
     pub fn open(checkpoint: &Path, manifest: &Manifest) -> Result<Self, CheckpointDamage> {
-        let open = |entry: &FileEntry| {
+        let mut files = VecDeque::new();
+        for entry in &manifest.files {
             check_file(checkpoint, entry, VerifyDepth::Sizes)?;
-            let file = File::open(checkpoint.join(&entry.name));
-            Ok(file
-                .map_err(CheckpointDamage::unreadable(&entry.name))?
-                .take(entry.size))
-        };
-        manifest
-            .files
-            .iter()
-            .map(open)
-            .collect::<Result<_, _>>()
-            .map(Self)
+            let path = checkpoint.join(&entry.name);
+            let file = File::open(path).map_err(CheckpointDamage::unreadable(&entry.name))?;
+            files.push_back(file.take(entry.size));
+        }
+        Ok(Self(files))
     }
 }
 
@@ -77,6 +72,7 @@ impl Draft {
         let mut hasher = blake3::Hasher::new();
         let mut write_back = WriteBack::default();
         let mut size = 0;
+
         while size < entry.size {
             let piece = pieces.next().ok_or(ErrorKind::UnexpectedEof)?;
             let piece = piece.as_ref();
@@ -87,6 +83,7 @@ impl Draft {
                 write_back.reach(&file, size);
             }
         }
+
         check_found(entry, size, &hasher.finalize().to_hex())
             .map_err(|damage| io::Error::new(ErrorKind::InvalidData, damage.to_string()))?;
         file.sync_all()

@@ -60,7 +60,8 @@ pub fn check_file(checkpoint: &Path, entry: &FileEntry, depth: VerifyDepth) -> R
 
 /// Checks a file that the caller has read and hashed itself.
 pub fn check_found(entry: &FileEntry, size: u64, blake3: &str) -> Result<(), CheckpointDamage> {
-    let (name, expected) = (&entry.name, entry.size);
+    let name = &entry.name;
+    let expected = entry.size;
     if size != expected {
         return Err(
             format!("{name} does not match the manifest: it has {size} bytes instead of {expected}").into(),

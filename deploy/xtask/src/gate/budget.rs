@@ -61,6 +61,7 @@ impl Budget {
                 .with_context(|| format!("{FILE}: write `STAGE MULTIPLE` instead of `{line}`"))?;
             allowed.insert(stage.trim().to_owned(), multiple);
         }
+
         Ok(Self {
             allowed,
             reference,

@@ -23,6 +23,7 @@ impl Crate {
             "{}",
             String::from_utf8_lossy(&listed.stderr)
         );
+
         Ok(Self::among(
             &String::from_utf8(listed.stdout)?,
             &workspace.root,
@@ -42,6 +43,7 @@ impl Crate {
             }
             names.push(name);
         }
+
         Err(WrongUsage(format!(
             "{typed} is no crate of this workspace; name one of {}",
             names.join(", ")

@@ -37,6 +37,7 @@ impl TestCounts {
                 name: case.name.as_str().to_owned(),
             };
             self.times.extend(case.time.map(|time| (time, test.clone())));
+
             let lacks = lacks_of(case);
             match &case.status {
                 TestCaseStatus::NonSuccess { .. } => self.n_failed += 1,
@@ -92,6 +93,7 @@ impl TestCounts {
             *sums.entry(program).or_default() += *time;
             tests.insert((*time, format!("{program} {name}")));
         }
+
         let programs = sums.into_iter().map(|(program, sum)| (sum, program.to_owned()));
         slowest("test programs, by the sum of their tests", &programs.collect()) + &slowest("tests", &tests)
     }
@@ -104,6 +106,7 @@ impl TestCounts {
                 names_by_lack.entry(lack).or_default().push(&test.name);
             }
         }
+
         let mut text = String::new();
         for (lack, names) in names_by_lack {
             text += &format!("{} skipped: {lack}\n", names.len());
@@ -132,6 +135,7 @@ fn slowest(what: &str, times: &BTreeSet<(Duration, String)>) -> String {
     if times.is_empty() {
         return String::new();
     }
+
     let mut text = format!("slowest {what}:\n");
     for (time, name) in times.iter().rev().take(N_SLOWEST) {
         text += &format!("{:>8.1} s  {name}\n", time.as_secs_f64());

@@ -36,6 +36,7 @@ impl Sources {
         if named.is_empty() {
             collect(&root, Path::new(""), &mut files)?;
         }
+
         let exempt = exempt(&root)?;
         Ok(Self { root, files, exempt })
     }
@@ -55,6 +56,7 @@ impl Sources {
         let files = self.files.iter().map(PathBuf::as_path);
         let mut files: Vec<&Path> = files.filter(|file| self.is_for(linter, file)).collect();
         files.retain(|file| !is_exempt(file));
+
         if linter == Linter::Cc {
             // These are compiled as a part of another file.
             let included: BTreeSet<PathBuf> = files.iter().flat_map(|file| self.includes_of(file)).collect();
@@ -65,6 +67,7 @@ impl Sources {
 
     fn is_for(&self, linter: Linter, file: &Path) -> bool {
         let extension = file.extension().unwrap_or_default().to_string_lossy();
+        // The first arm must stay first: it exempts tests from the arms for mypy below it.
         match (linter, &*extension) {
             (Linter::Mypy, _) if file.iter().any(|part| part == "tests") => false,
             (Linter::Ruff | Linter::Mypy, "py" | "pyi") => true,

@@ -1,0 +1,73 @@
+//! Disks: their room, sizes as people write them, their errors in plain words, and early write-back.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::num::NonZeroU64;
+use std::path::Path;
+
+use rustix::fs::{Advice, fadvise};
+
+/// Written bytes after which write-back is started.
+const STRETCH_BYTES: u64 = 32 << 20;
+
+/// Starts writing a growing file to the disk, to leave little for the final fsync. An fsync in between would block,
+/// and commit the file system's journal each time.
+#[derive(Debug, Default)]
+pub struct WriteBack {
+    /// Where the bytes begin whose write-back has not been started.
+    begun: u64,
+}
+
+impl WriteBack {
+    /// Notes that `file` has grown to `end`. Does not wait for the disk.
+    pub fn reach(&mut self, file: &File, end: u64) {
+        let stretch = end - self.begun;
+        if stretch >= STRETCH_BYTES {
+            // An error does not matter, because fsync writes everything.
+            let _ = fadvise(file, self.begun, NonZeroU64::new(stretch), Advice::DontNeed);
+            self.begun = end;
+        }
+    }
+}
+
+/// Returns the bytes that this user may still write to the disk of `path`.
+pub fn free_bytes(path: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(path)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// Parses a size such as "1GiB" into bytes. The error says how to write one.
+pub fn parse_size(text: &str) -> Result<u64, String> {
+    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = match &text[digits.len()..] {
+        "" | "B" => 1,
+        "KiB" => 1 << 10,
+        "MiB" => 1 << 20,
+        "GiB" => 1 << 30,
+        "TiB" => 1 << 40,
+        _ => Err("a size is a whole number followed by B, KiB, MiB, GiB or TiB, such as 512MiB")?,
+    };
+
+    let number: Option<u64> = digits.trim_end().parse().ok();
+    let size = number.and_then(|number| number.checked_mul(unit));
+    size.ok_or_else(|| format!("{text} is not a size; write for example 512MiB"))
+}
+
+pub fn is_disk_full(error: &io::Error) -> bool {
+    [
+        ErrorKind::StorageFull,
+        ErrorKind::QuotaExceeded,
+        ErrorKind::WriteZero,
+    ]
+    .contains(&error.kind())
+}
+
+/// Returns what a person can do about a failed access to a file, as a clause.
+pub fn disk_advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        _ if is_disk_full(error) => "make room there",
+        ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied => "make it writable",
+        ErrorKind::NotFound => "create the folder again",
+        _ => "check the disk and its mount",
+    }
+}
