@@ -247,6 +247,7 @@ impl Model {
 /// Shows `see` each convolution with the side of its output. Returns the side after all layers.
 fn walk(layers: &[Layer], mut side: f64, see: &mut impl FnMut(&Convolution, f64)) -> f64 {
     let after = |convolution: &Convolution, side: f64| (side / convolution.shape.stride as f64).ceil();
+
     for layer in layers {
         match layer {
             Layer::Convolution(convolution) => {
@@ -267,6 +268,7 @@ fn walk(layers: &[Layer], mut side: f64, see: &mut impl FnMut(&Convolution, f64)
             }
         }
     }
+
     side
 }
 

@@ -19,11 +19,8 @@ pub mod timeouts;
 
 mod augment;
 mod baseline;
-mod choice;
-mod cpu_kernels;
 mod decide;
 mod diagnostics;
-mod differences;
 mod distillation;
 mod draft;
 mod duration;
@@ -31,13 +28,11 @@ mod error;
 mod evaluated;
 mod gpu_speed;
 mod images;
-mod initial_blocks;
 mod judging_cost;
 mod layers;
 mod linear_head;
 mod method;
 mod nearest;
-mod origin;
 mod request;
 mod resolved;
 mod rules;
@@ -48,10 +43,12 @@ mod validate;
 mod warm_start;
 mod written;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::ids::Step;
 use crate::network::Model;
@@ -59,8 +56,6 @@ use crate::recipe::sampler::{DistributedSampler, ViewCycle};
 use crate::recipe::schedule::{LearningRateSchedule, Schedule, is_one, one};
 pub use augment::{Augment, AugmentOn};
 pub use baseline::{USUAL_PIXELS, suited_pixels, weights_pixels};
-pub use choice::Choice;
-pub use cpu_kernels::CpuKernels;
 pub use decide::decide;
 pub use diagnostics::key_of_option;
 pub use distillation::{Distillation, Framing, TeacherCost, TeacherFacts, TeacherView};
@@ -68,13 +63,11 @@ pub use error::RecipeError;
 pub use evaluated::{EncoderKind, KnnSettings};
 pub use facts::Facts;
 pub use images::{Auto, Bands, ImageRules, RangeSetting, RulesVersion, ValueRange, ValueRanges};
-pub use initial_blocks::InitialBlocks;
 pub use linear_head::LinearHead;
 pub use method::{Loss, Method, TeacherNormKind};
-pub use origin::ValueOrigin;
 pub use request::{Base, Request};
 pub use resolve::{load, resolve, resolve_with_origins};
-pub use resolved::{ResolvedEntry, ResolvedRecipe};
+pub use resolved::{Choice, ResolvedEntry, ResolvedRecipe, ValueOrigin};
 pub use run_config::{
     EvaluationMode, LEAST_COMPARED, LedgerDetail, MAX_SKIPPED_STEPS, MixedArithmetic, OnNotFinite,
     REPLACED_LIMIT, RunConfig, USUAL_FOLDS,
@@ -166,6 +159,43 @@ pub enum Reduction {
     Exact,
     /// In floating point: half the bytes, but bit-identical only within one placement.
     Float,
+}
+
+/// Both compute the same function, and round differently.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CpuKernels {
+    /// The convolutions and activations are libtorch's.
+    #[default]
+    Libtorch,
+    /// m2t's own convolutions, among them Winograd's, and norms that include every activation.
+    M2t,
+}
+
+impl CpuKernels {
+    /// Stored recipes leave this value out, so that the digests of earlier recipes stay the same.
+    fn is_libtorch(&self) -> bool {
+        *self == Self::Libtorch
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum InitialBlocks {
+    /// Each adds a random function to its shortcut. As published.
+    #[default]
+    Random,
+    /// Those that keep the size of their input pass it on unchanged: their last BatchNorm has the weight 0. The encoder
+    /// begins as a shallow one, which learns sooner. The other blocks stay random, because their shortcuts alone would
+    /// drop three positions of four.
+    Identity,
+}
+
+impl InitialBlocks {
+    /// Stored recipes leave this value out, so that the digests of earlier recipes stay the same.
+    fn is_random(&self) -> bool {
+        *self == Self::Random
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -371,6 +401,7 @@ impl Recipe {
             world: training.world,
             batch_per_rank: training.batch_per_rank,
         };
+
         let steps_per_epoch = sampler.steps_per_epoch();
         if steps_per_epoch == 0 && n_samples >= sampler.global_batch() && training.kept_out > 0 {
             return Err(PlanError::TooManyKeptOut(n_samples));
@@ -381,6 +412,7 @@ impl Recipe {
                 batch: sampler.global_batch(),
             });
         }
+
         let in_steps = |epochs: &u64| epochs.saturating_mul(steps_per_epoch);
         let total_steps = match training.length {
             Length::Epochs(epochs) => in_steps(&epochs),
@@ -396,6 +428,7 @@ impl Recipe {
                 total_steps,
             });
         }
+
         let schedule = Schedule {
             total_steps,
             warmup_steps,
@@ -417,6 +450,42 @@ impl Recipe {
         };
         let json = json.expect("a recipe is plain data");
         RecipeDigest(blake3::hash(&json).to_hex().to_string())
+    }
+
+    /// Returns the keys that decide the result and differ, sorted, as (key, own value, other value).
+    pub fn differences(&self, other: &Self) -> Vec<(String, String, String)> {
+        let mine = self.flat();
+        let theirs = other.flat();
+        let keys: BTreeSet<_> = mine.keys().chain(theirs.keys()).collect();
+
+        let shown =
+            |map: &BTreeMap<String, String>, key| map.get(key).cloned().unwrap_or_else(|| "unset".to_owned());
+        keys.into_iter()
+            .filter(|key| mine.get(*key) != theirs.get(*key))
+            .map(|key| (key.clone(), shown(&mine, key), shown(&theirs, key)))
+            .collect()
+    }
+
+    fn flat(&self) -> BTreeMap<String, String> {
+        let mut flat = BTreeMap::new();
+        flatten("model", &json!(self.model), &mut flat);
+        flatten("training", &json!(self.training), &mut flat);
+        flatten("augment", &json!(self.augment), &mut flat);
+        flatten("images", &json!(self.images), &mut flat);
+        flat
+    }
+}
+
+fn flatten(prefix: &str, value: &serde_json::Value, flat: &mut BTreeMap<String, String>) {
+    match value {
+        serde_json::Value::Object(map) => {
+            for (key, value) in map {
+                flatten(&format!("{prefix}.{key}"), value, flat);
+            }
+        }
+        value => {
+            flat.insert(prefix.to_owned(), value.to_string());
+        }
     }
 }
 

@@ -25,21 +25,38 @@ pub(super) struct MobilenetShape {
     n_features: i64,
 }
 
-/// An inverted residual block: kernel, inner and outer channels, whether it has a gate, activation, stride.
+/// An inverted residual block: one row of the paper's tables.
 #[derive(Clone, Copy)]
-struct Block(i64, i64, i64, bool, Activation, i64);
+struct Block {
+    kernel: i64,
+    /// Channels of the depthwise convolution.
+    inner: i64,
+    /// Channels of the output.
+    to: i64,
+    /// Whether it has squeeze and excitation.
+    has_gate: bool,
+    activation: Activation,
+    stride: i64,
+}
 
 #[rustfmt::skip]
 pub(super) const LARGE: MobilenetShape = MobilenetShape {
     stages: &[
-        &[Block(3, 16, 16, false, Relu, 1)],
-        &[Block(3, 64, 24, false, Relu, 2), Block(3, 72, 24, false, Relu, 1)],
-        &[Block(5, 72, 40, true, Relu, 2), Block(5, 120, 40, true, Relu, 1), Block(5, 120, 40, true, Relu, 1)],
-        &[Block(3, 240, 80, false, HardSwish, 2), Block(3, 200, 80, false, HardSwish, 1),
-          Block(3, 184, 80, false, HardSwish, 1), Block(3, 184, 80, false, HardSwish, 1)],
-        &[Block(3, 480, 112, true, HardSwish, 1), Block(3, 672, 112, true, HardSwish, 1)],
-        &[Block(5, 672, 160, true, HardSwish, 2), Block(5, 960, 160, true, HardSwish, 1),
-          Block(5, 960, 160, true, HardSwish, 1)],
+        &[Block { kernel: 3, inner:  16, to:  16, has_gate: false, activation: Relu,      stride: 1 }],
+        &[Block { kernel: 3, inner:  64, to:  24, has_gate: false, activation: Relu,      stride: 2 },
+          Block { kernel: 3, inner:  72, to:  24, has_gate: false, activation: Relu,      stride: 1 }],
+        &[Block { kernel: 5, inner:  72, to:  40, has_gate: true,  activation: Relu,      stride: 2 },
+          Block { kernel: 5, inner: 120, to:  40, has_gate: true,  activation: Relu,      stride: 1 },
+          Block { kernel: 5, inner: 120, to:  40, has_gate: true,  activation: Relu,      stride: 1 }],
+        &[Block { kernel: 3, inner: 240, to:  80, has_gate: false, activation: HardSwish, stride: 2 },
+          Block { kernel: 3, inner: 200, to:  80, has_gate: false, activation: HardSwish, stride: 1 },
+          Block { kernel: 3, inner: 184, to:  80, has_gate: false, activation: HardSwish, stride: 1 },
+          Block { kernel: 3, inner: 184, to:  80, has_gate: false, activation: HardSwish, stride: 1 }],
+        &[Block { kernel: 3, inner: 480, to: 112, has_gate: true,  activation: HardSwish, stride: 1 },
+          Block { kernel: 3, inner: 672, to: 112, has_gate: true,  activation: HardSwish, stride: 1 }],
+        &[Block { kernel: 5, inner: 672, to: 160, has_gate: true,  activation: HardSwish, stride: 2 },
+          Block { kernel: 5, inner: 960, to: 160, has_gate: true,  activation: HardSwish, stride: 1 },
+          Block { kernel: 5, inner: 960, to: 160, has_gate: true,  activation: HardSwish, stride: 1 }],
     ],
     n_features: 1280,
 };
@@ -47,13 +64,17 @@ pub(super) const LARGE: MobilenetShape = MobilenetShape {
 #[rustfmt::skip]
 pub(super) const SMALL: MobilenetShape = MobilenetShape {
     stages: &[
-        &[Block(3, 16, 16, true, Relu, 2)],
-        &[Block(3, 72, 24, false, Relu, 2), Block(3, 88, 24, false, Relu, 1)],
-        &[Block(5, 96, 40, true, HardSwish, 2), Block(5, 240, 40, true, HardSwish, 1),
-          Block(5, 240, 40, true, HardSwish, 1)],
-        &[Block(5, 120, 48, true, HardSwish, 1), Block(5, 144, 48, true, HardSwish, 1)],
-        &[Block(5, 288, 96, true, HardSwish, 2), Block(5, 576, 96, true, HardSwish, 1),
-          Block(5, 576, 96, true, HardSwish, 1)],
+        &[Block { kernel: 3, inner:  16, to:  16, has_gate: true,  activation: Relu,      stride: 2 }],
+        &[Block { kernel: 3, inner:  72, to:  24, has_gate: false, activation: Relu,      stride: 2 },
+          Block { kernel: 3, inner:  88, to:  24, has_gate: false, activation: Relu,      stride: 1 }],
+        &[Block { kernel: 5, inner:  96, to:  40, has_gate: true,  activation: HardSwish, stride: 2 },
+          Block { kernel: 5, inner: 240, to:  40, has_gate: true,  activation: HardSwish, stride: 1 },
+          Block { kernel: 5, inner: 240, to:  40, has_gate: true,  activation: HardSwish, stride: 1 }],
+        &[Block { kernel: 5, inner: 120, to:  48, has_gate: true,  activation: HardSwish, stride: 1 },
+          Block { kernel: 5, inner: 144, to:  48, has_gate: true,  activation: HardSwish, stride: 1 }],
+        &[Block { kernel: 5, inner: 288, to:  96, has_gate: true,  activation: HardSwish, stride: 2 },
+          Block { kernel: 5, inner: 576, to:  96, has_gate: true,  activation: HardSwish, stride: 1 },
+          Block { kernel: 5, inner: 576, to:  96, has_gate: true,  activation: HardSwish, stride: 1 }],
     ],
     n_features: 1024,
 };
@@ -63,6 +84,7 @@ impl MobilenetShape {
         let scaled = |width: i64| {
             in_eights((width * i64::from(model.channels)) as f64 / f64::from(PUBLISHED_CHANNELS))
         };
+
         let mut from = scaled(16);
         let first = ConvShape::new(3, from, 3, 2);
         let mut layers = vec![normalised(
@@ -71,20 +93,26 @@ impl MobilenetShape {
             first,
             HardSwish,
         )];
+
         // torchvision numbers all blocks in one sequence.
         let mut place = 1;
         for (stage, blocks) in self.stages.iter().enumerate() {
             for (i, block) in blocks.iter().enumerate() {
-                let Block(kernel, inner, to, has_gate, activation, stride) = *block;
-                let block = Block(kernel, scaled(inner), scaled(to), has_gate, activation, stride);
+                let block = Block {
+                    inner: scaled(block.inner),
+                    to: scaled(block.to),
+                    ..*block
+                };
                 layers.extend(block.layers(
                     from,
                     &format!("blocks.{stage}.{i}"),
                     &format!("features.{place}"),
                 ));
-                (from, place) = (scaled(to), place + 1);
+                from = block.to;
+                place += 1;
             }
         }
+
         let last = ["conv", "bn1"].map(|name| format!("blocks.{}.0.{name}", self.stages.len()));
         let widened = ConvShape::new(from, 6 * from, 1, 1);
         let head = LayerName {
@@ -105,20 +133,27 @@ impl MobilenetShape {
 impl Block {
     /// `name` is the block's in timm, and `there` in torchvision.
     fn layers(self, from: i64, name: &str, there: &str) -> Vec<Layer> {
-        let Self(kernel, inner, to, has_gate, activation, stride) = self;
+        let Self {
+            inner,
+            to,
+            activation,
+            ..
+        } = self;
         let widens = inner != from;
         let names =
             |convolution: &str, norm: usize| [format!("{name}.{convolution}"), format!("{name}.bn{norm}")];
         let next = |branch: &[Layer]| format!("{there}.block.{}", branch.len());
+
         let mut branch = Vec::new();
         if widens {
             let shape = ConvShape::new(from, inner, 1, 1);
             branch.push(normalised(names("conv_pw", 1), &next(&branch), shape, activation));
         }
+
         let n_norms = branch.len() + 2;
         let depthwise = ConvShape {
             groups: inner,
-            ..ConvShape::new(inner, inner, kernel, stride)
+            ..ConvShape::new(inner, inner, self.kernel, self.stride)
         };
         branch.push(normalised(
             names("conv_dw", n_norms - 1),
@@ -126,9 +161,11 @@ impl Block {
             depthwise,
             activation,
         ));
-        if has_gate {
+
+        if self.has_gate {
             branch.push(gate(format!("{name}.se"), &next(&branch), inner));
         }
+
         let last = names(if widens { "conv_pwl" } else { "conv_pw" }, n_norms);
         branch.push(normalised(
             last,
@@ -136,7 +173,8 @@ impl Block {
             ConvShape::new(inner, to, 1, 1),
             Activation::None,
         ));
-        if stride != 1 || from != to {
+
+        if self.stride != 1 || from != to {
             return branch;
         }
         vec![Layer::Residual {

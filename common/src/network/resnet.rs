@@ -42,6 +42,7 @@ impl ResnetShape {
         let first = normalised(["conv1", "bn1"].map(str::to_owned), first, Activation::Relu);
         let mut layers = vec![Layer::Convolution(first)];
         layers.extend((model.stem == Stem::Imagenet).then_some(Layer::MaxPool));
+
         let mut from = channels;
         for (stage, depth) in self.depths.into_iter().enumerate() {
             for i in 0..depth {
@@ -52,6 +53,7 @@ impl ResnetShape {
                 from = whole.to;
             }
         }
+
         layers.push(Layer::AveragePool {
             name: "avgpool".to_owned(),
         });
@@ -77,22 +79,24 @@ impl BlockKind {
 
 /// The shortcut has the convolution `whole`, unless that would keep the shape.
 fn block(name: String, shapes: &[ConvShape], whole: ConvShape) -> Layer {
-    let of_branch = |(i, shape): (usize, &ConvShape)| {
+    let mut branch = Vec::new();
+    for (i, shape) in (1..).zip(shapes) {
         let activation = if i < shapes.len() {
             Activation::Relu
         } else {
             Activation::None
         };
         let names = ["conv", "bn"].map(|kind| format!("{name}.{kind}{i}"));
-        Layer::Convolution(normalised(names, *shape, activation))
-    };
+        branch.push(Layer::Convolution(normalised(names, *shape, activation)));
+    }
+
     let names = [0, 1].map(|i| format!("{name}.downsample.{i}"));
+    let changes_shape = whole.stride != 1 || whole.from != whole.to;
     Layer::Residual {
-        branch: (1..).zip(shapes).map(of_branch).collect(),
-        shortcut: (whole.stride != 1 || whole.from != whole.to)
-            .then(|| normalised(names, whole, Activation::None)),
-        activation: Activation::Relu,
         name,
+        branch,
+        shortcut: changes_shape.then(|| normalised(names, whole, Activation::None)),
+        activation: Activation::Relu,
     }
 }
 

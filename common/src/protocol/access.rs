@@ -14,18 +14,16 @@
 //! - A [`Role::Viewer`] token may also be sent whole ([`Token::from_bearer`]), for browsers, Prometheus and scripts. It
 //!   cannot change anything.
 
-mod denied;
 mod grant;
-mod keyring;
 mod keys;
 mod proof;
 mod token;
 
+use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
-pub use denied::AccessDenied;
-pub use grant::{BadGrant, Grant, Permission, Role, TokenId};
-pub use keyring::{KEYRING_ENV_VAR, keyring_file, keyring_folder};
+pub use grant::{AccessDenied, BadGrant, Grant, Permission, Role, TokenId};
 pub use keys::Keys;
 pub use proof::{ChannelBinding, Credential, Proof};
 pub use token::{BadToken, Fingerprint, Secret, Token};
@@ -44,6 +42,22 @@ pub const PORT_HEADER: &str = "m2t-coordinator-port";
 
 /// gRPC header with the probe of the output folder by which a client has found the coordinator.
 pub const RUN_HEADER: &str = "m2t-run";
+
+pub const KEYRING_ENV_VAR: &str = "M2T_TOKENS";
+
+/// Returns the folder of the user's tokens, by which the user's programs find each other without a flag:
+/// `$M2T_TOKENS`, or `m2t/tokens` in the folder for configuration. `None` if the user has no home folder.
+pub fn keyring_folder(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+    let named = |name| variable(name).filter(|text| !text.is_empty()).map(PathBuf::from);
+    let config = named("XDG_CONFIG_HOME").filter(|path| path.is_absolute());
+    let config = config.or_else(|| Some(named("HOME")?.join(".config")));
+    named(KEYRING_ENV_VAR).or_else(|| Some(config?.join("m2t/tokens")))
+}
+
+/// Returns the file name of the token for `role`, issued by the coordinator with this fingerprint.
+pub fn keyring_file(fingerprint: &Fingerprint, role: Role) -> String {
+    format!("{}.{role}.token", fingerprint.short())
+}
 
 #[cfg(test)]
 mod tests;

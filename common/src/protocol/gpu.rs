@@ -87,6 +87,7 @@ impl FromStr for GpuName {
         if !text.is_empty() && text.bytes().all(|digit| digit.is_ascii_digit()) {
             return text.parse().map(Self::Number).map_err(|_| wrong());
         }
+
         let uuid = text.strip_prefix("GPU-").ok_or_else(wrong)?;
         let is_hex = uuid.chars().all(|c| c == '-' || c.is_ascii_hexdigit());
         if !is_hex || uuid.split('-').map(str::len).ne([8, 4, 4, 4, 12]) {

@@ -28,10 +28,12 @@ pub fn build_name(configuration: &str, headers: &str) -> String {
         .map(|line| line.trim_start_matches([' ', '-']));
     let lines = lines.filter(|line| OF_BUILD.iter().any(|start| line.starts_with(start)));
     let build = Vec::from_iter(lines).join("\n");
+
     let setting = |name| build.split(", ").find_map(|pair| pair.strip_prefix(name));
     let version = setting("TORCH_VERSION=").unwrap_or(headers);
     let cuda = setting("CUDA_VERSION=").filter(|cuda| !cuda.is_empty());
     let variant = cuda.map_or("cpu".to_owned(), |cuda| format!("cu{}", cuda.replace('.', "")));
+
     let digest = blake3::hash(build.as_bytes()).to_hex();
     format!("{version}+{variant} ({})", &digest[..8])
 }

@@ -83,6 +83,7 @@ impl Hello {
             let models: BTreeSet<&str> = self.devices.iter().map(|device| device.kind.as_str()).collect();
             return Vec::from_iter(models).join(" and ");
         }
+
         match self.instruction_set.split_once('+') {
             Some((without, _)) if dtype != Dtype::Bfloat16 => without.to_owned(),
             _ => self.instruction_set.clone(),

@@ -36,6 +36,7 @@ impl Manifest {
     pub fn parse(json: &[u8]) -> Result<Self, String> {
         let manifest: Self =
             serde_json::from_slice(json).map_err(|e| format!("{MANIFEST_FILE} is not a manifest: {e}"))?;
+
         let format = manifest.format;
         if format != FORMAT {
             return Err(format!(
@@ -43,6 +44,7 @@ impl Manifest {
             ));
         }
         manifest.check_recipe()?;
+
         let names = || manifest.files.iter().map(|file| file.name.as_str());
         let is_within = |name: &str| !name.contains('/') && !matches!(name, "" | "." | "..");
         if !names().any(|name| name == STATE_FILE) || !names().all(is_within) {
@@ -50,6 +52,7 @@ impl Manifest {
                 "its manifest lists no {STATE_FILE}, or a file outside the folder"
             ));
         }
+
         Ok(manifest)
     }
 
@@ -65,6 +68,7 @@ impl Manifest {
         if self.recipe_digest != self.recipe.digest() {
             return Err("its recipe was changed: the manifest has the digest of another recipe".to_owned());
         }
+
         let checked = self.recipe.check_bounds();
         checked.map_err(|problem| format!("its recipe is invalid: {problem}"))
     }

@@ -40,11 +40,13 @@ impl Placement {
         let n_blocks = u32::try_from(waiting.len()).unwrap_or(world);
 
         let blocks = (0..n_blocks).map(|i| block(world, n_blocks, i));
-        let take_owner = |ranks: Range<u32>| {
+        let mut owners = Vec::new();
+        for ranks in blocks.clone() {
             let is_owner = |device: &&DeviceId| homes.get(device) == Some(&Rank(ranks.start));
-            waiting.iter().position(is_owner).map(|i| waiting.remove(i))
-        };
-        let owners: Vec<_> = blocks.clone().map(take_owner).collect();
+            let position = waiting.iter().position(is_owner);
+            owners.push(position.map(|i| waiting.remove(i)));
+        }
+
         let mut rest = waiting.into_iter();
         let mut devices = Vec::new();
         for (owner, ranks) in owners.into_iter().zip(blocks) {
@@ -75,6 +77,7 @@ impl Placement {
         let Some(before) = self.first().cloned() else {
             return;
         };
+
         let vacated = match self.index_of(device) {
             Some(index) => index,
             None if stay == Some(&before) => self.devices.len() - 1,
@@ -83,6 +86,7 @@ impl Placement {
                 return;
             }
         };
+
         self.devices[0].device = device.clone();
         self.devices[vacated].device = before;
     }
@@ -107,9 +111,10 @@ impl Placement {
 
 /// Returns block `i` of `n` contiguous blocks of `0..world`, larger blocks first.
 fn block(world: u32, n: u32, i: u32) -> Range<u32> {
-    let (size, larger) = (world / n, world % n);
-    let start = i * size + i.min(larger);
-    start..start + size + u32::from(i < larger)
+    let size = world / n;
+    let n_larger = world % n;
+    let start = i * size + i.min(n_larger);
+    start..start + size + u32::from(i < n_larger)
 }
 
 #[cfg(test)]

@@ -153,11 +153,16 @@ pub struct CheckpointCost {
 impl CheckpointCost {
     /// Returns the cost in words, or `None` if it is unknown.
     pub fn describe(self) -> Option<String> {
+        if self == Self::default() {
+            return None;
+        }
+
         let milliseconds = self.stall.as_secs_f64() * 1e3;
-        let (megabytes, seconds) = (self.n_bytes as f64 / 1e6, self.writing.as_secs_f64());
-        (self != Self::default()).then(|| {
-            format!("training paused for {milliseconds:.0} ms; {megabytes:.1} MB written in {seconds:.2} s")
-        })
+        let megabytes = self.n_bytes as f64 / 1e6;
+        let seconds = self.writing.as_secs_f64();
+        Some(format!(
+            "training paused for {milliseconds:.0} ms; {megabytes:.1} MB written in {seconds:.2} s"
+        ))
     }
 }
 

@@ -15,6 +15,7 @@ pub fn plain_message(text: &str) -> String {
     let text = text.split_once("Torch(\"").map_or(text, |(_, quoted)| quoted);
     let end = TRACES.iter().filter_map(|trace| text.find(trace)).min();
     let message = without_sources(&text[..end.unwrap_or(text.len())]);
+
     if message.contains("can't allocate memory") || message.contains("out of memory") {
         format!("memory ran out ({message}); {LESS_MEMORY}")
     } else {
@@ -33,6 +34,7 @@ pub fn is_trace(line: &str) -> bool {
 /// Removes `[path:line]` and words with a path and a line.
 fn without_sources(text: &str) -> String {
     let names_source = |text: &str| SOURCES.iter().any(|source| text.contains(source));
+
     let mut kept = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('[')
@@ -45,6 +47,7 @@ fn without_sources(text: &str) -> String {
         rest = behind;
     }
     kept.push_str(rest);
+
     let mut words = kept.split_whitespace().filter(|word| !names_source(word));
     words.join(" ").trim_start_matches(['.', ' ']).to_owned()
 }

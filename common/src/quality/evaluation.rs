@@ -75,14 +75,14 @@ pub struct AccuracyContext {
 impl AccuracyContext {
     /// Returns [`Self::warning`], and one if the labels contradict each other.
     pub fn warnings(&self, n_images: u64) -> Vec<String> {
-        let n = self.n_in_several_classes;
-        let ambiguity = (share(n, n_images) >= MANY_AMBIGUOUS).then(|| {
-            format!(
+        let mut warnings = Vec::from_iter(self.warning(n_images));
+        if share(self.n_in_several_classes, n_images) >= MANY_AMBIGUOUS {
+            warnings.push(format!(
                 "the accuracy is too low: the labels put {} into several classes; give each image one class",
-                crate::counted(n, "image")
-            )
-        });
-        self.warning(n_images).into_iter().chain(ambiguity).collect()
+                crate::counted(self.n_in_several_classes, "image")
+            ));
+        }
+        warnings
     }
 
     /// Returns a sentence if so many of the `n_images` held-out images are copies that their accuracy means little.
@@ -102,12 +102,14 @@ impl std::fmt::Display for AccuracyContext {
         if let Some(error) = shown_error(self.standard_error) {
             write!(f, "standard error {error}, ")?;
         }
+
         write!(
             f,
             "mean over classes {:.1} %, largest class {:.1} %",
             100.0 * self.mean_class_top1,
             100.0 * self.largest_class_share
         )?;
+
         if self.n_copies > 0 {
             write!(
                 f,
@@ -259,9 +261,12 @@ impl EvaluationLine {
         if !self.is_comparable(other) {
             return None;
         }
-        if let (Some(own), Some(others)) = (&self.outcomes, &other.outcomes) {
+        if let Some(own) = &self.outcomes
+            && let Some(others) = &other.outcomes
+        {
             return own.difference_from(others, self.n_images);
         }
+
         let variance = |line: &Self| line.top1 * (1.0 - line.top1) / line.n_images.max(1) as f64;
         Some(Difference {
             gain: self.top1 - other.top1,

@@ -98,6 +98,7 @@ pub fn collapse(measures: &Measures, initial: &Measures, recipe: &Recipe) -> Opt
             )
         }
     };
+
     Some(Verdict {
         kind: VerdictKind::Collapsed,
         text,
@@ -153,6 +154,7 @@ fn cure(recipe: &Recipe) -> String {
     if recipe.method().has_momentum_teacher() {
         cures.push("a parameter_momentum closer to 1");
     }
+
     format!("begin again with {}", cures.join(", or "))
 }
 
@@ -167,6 +169,7 @@ pub fn compare(
     let is_frozen =
         |line: &&EvaluationLine| line.encoder == EncoderKind::Frozen && line.is_comparable(weighing.knn.end);
     let teacher = evaluations.iter().find(is_frozen);
+
     Some(Comparison {
         change: weighing.change(),
         text: match weighing.circumstances.stage {
@@ -193,6 +196,7 @@ pub fn below_start(
     let circumstances = circumstances.into();
     let counted = |line: &EvaluationLine| circumstances.stage == Stage::Ended || !line.encoder.is_reference();
     let weighing = Weighing::of(evaluations, counted, recipe, circumstances)?;
+
     (weighing.leading().change == Change::Worse).then(|| Verdict {
         kind: VerdictKind::BelowStart,
         text: sentence::with_advice(&weighing, recipe),
@@ -237,6 +241,7 @@ pub fn best(
             .filter(counts)
             .filter(|line| has_checkpoint(line.step)),
     );
+
     let newest = *kept.iter().max_by_key(|line| line.step)?;
     most_accurate(kept.into_iter().filter(|line| line.is_comparable(newest)))
 }

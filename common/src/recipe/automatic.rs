@@ -2,8 +2,7 @@
 
 use std::fmt::Write;
 
-use super::origin::ValueOrigin;
-use super::resolved::{ResolvedEntry, ResolvedRecipe};
+use super::resolved::{ResolvedEntry, ResolvedRecipe, ValueOrigin};
 
 /// Name of the recipe, and stem of the file in the output folder that records it.
 pub const NAME: &str = "automatic";

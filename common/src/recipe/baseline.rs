@@ -48,10 +48,12 @@ pub(super) fn other_sizes(pixels: u32, weights_pixels: u32) -> Vec<u32> {
     if weights_pixels < 8 {
         return Vec::new();
     }
+
     let smaller = pixels.min(weights_pixels);
     let larger = pixels.max(weights_pixels);
     let half = (weights_pixels / 2).next_multiple_of(STRIDE);
     let between = pixels.midpoint(weights_pixels) / STRIDE * STRIDE;
+
     let sizes = [
         (half < smaller).then_some(half),
         (larger / 2 >= smaller && between > smaller).then_some(between),

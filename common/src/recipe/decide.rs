@@ -17,6 +17,7 @@ pub fn decide(request: &Request, facts: &Facts) -> Result<ResolvedRecipe, Recipe
         Some(Weights::Recorded(sets)) => draft.adopt(sets, "recorded in init.json")?,
         None => {}
     }
+
     rules::apply(&mut draft);
     draft.finish()
 }
@@ -29,6 +30,7 @@ fn stack(request: &Request) -> Result<Layers, RecipeError> {
         Base::ByWorld(choice) => layers.preset(choice.preset)?,
         Base::Automatic => {}
     }
+
     for set in &request.sets {
         layers.set(set)?;
     }

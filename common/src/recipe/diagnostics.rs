@@ -51,6 +51,8 @@ fn diagnose<T: DeserializeOwned>(layers: &Layers, key: &str, error: &ReadError) 
         .and_then(Value::as_str)
         .and_then(duration::parse)
         .is_some();
+
+    // The order of the arms matters: a duration has a message of its own for any error but an unknown key or name.
     let problem = match error {
         ReadError::UnknownKey => unknown_key(key, layers.value(key)) + &other_unknown_keys::<T>(layers, key),
         ReadError::UnknownName(known) => {
@@ -72,6 +74,7 @@ fn diagnose<T: DeserializeOwned>(layers: &Layers, key: &str, error: &ReadError) 
 fn unknown_key(key: &str, written: Option<&Value>) -> String {
     let known = known_keys();
     let has_same_name = |other: &&String| other.rsplit('.').next() == key.rsplit('.').next();
+
     let meant = if written.is_none_or(Value::is_table) {
         nearest(key, known.iter().filter_map(|key| Some(key.split_once('.')?.0)))
     } else if let Some(meant) = known.iter().find(has_same_name) {
@@ -82,6 +85,7 @@ fn unknown_key(key: &str, written: Option<&Value>) -> String {
     } else {
         synonym(key).or_else(|| nearest(key, known.iter().map(String::as_str)))
     };
+
     match meant {
         Some(meant) => format!("there is no key `{key}`; did you mean `{meant}`?"),
         None => format!("there is no key `{key}`; `m2t recipe 8x_v100_100e` prints all keys"),
@@ -129,6 +133,7 @@ fn wrong_duration(key: &str, written: &Value) -> String {
         Some(meant) => format!("{meant:?}"),
         None => "\"10s\", or another whole number of ms, s, m or h".to_owned(),
     };
+
     if duration::has_no_unit(written) {
         return format!("{key} = {written} has no unit; write {key} = {meant}");
     }
@@ -149,12 +154,14 @@ pub fn key_of_option(option: &str) -> Option<String> {
         let last = key.rsplit('.').next().unwrap_or_default();
         [key, last, last.trim_end_matches(|c: char| c.is_ascii_digit())].contains(&name.as_str())
     };
+
     let known = known_keys().into_iter().find(is_named);
     known.or_else(|| synonym(&name).map(str::to_owned))
 }
 
 /// Describes the values that a key with this default accepts.
 fn expected(default: Option<&Value>, written: &Value) -> String {
+    // The order of the arms matters: they go from the most specific description to the most general.
     match default {
         Some(Value::Table(_)) => "a table, with its keys below its name in brackets".to_owned(),
         Some(number @ Value::Float(_)) => format!("a number, such as {number}"),

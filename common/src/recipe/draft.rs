@@ -7,13 +7,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::TeacherView;
-use super::choice::Choice;
 use super::error::RecipeError;
 use super::facts::{DataFacts, Facts, Situation, Weights};
 use super::layers::{Layers, leaves, parse_set};
-use super::origin::ValueOrigin;
 use super::request::Base;
-use super::resolved::ResolvedRecipe;
+use super::resolved::{Choice, ResolvedRecipe, ValueOrigin};
 use super::validate::{self, Checked, Validator};
 use super::{Method, Recipe, written};
 
@@ -124,6 +122,7 @@ impl<'a> Draft<'a> {
                     format!("{set:?} is not of the form key=value; correct it, or begin another run");
                 return Err(RecipeError::at(ValueOrigin::Chosen(reason.to_owned()), problem));
             };
+
             for (key, value) in leaves(&table) {
                 let is_overridden = self.has_new_weights() && self.layers.value(&key) != Some(&value);
                 let instead = self.users_set(&key).filter(|_| is_overridden);
@@ -144,9 +143,11 @@ impl<'a> Draft<'a> {
 
     /// Refuses values of the user that do not fit the teacher.
     fn check_teacher(&self, recipe: &Recipe) -> Checked {
-        let (Some(teacher), Some(distill)) = (&self.facts.teacher, &recipe.training.distill) else {
+        let Some((teacher, distill)) = self.facts.teacher.as_ref().zip(recipe.training.distill.as_ref())
+        else {
             return Ok(());
         };
+
         let check = Validator(&self.layers);
         let source = &teacher.source;
         if distill.digest != teacher.digest {

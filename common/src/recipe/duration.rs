@@ -38,6 +38,7 @@ pub(super) fn suggest(written: &Value) -> Option<String> {
         Value::Float(number) => number.to_string(),
         _ => return None,
     };
+
     let (number, unit) = parts(&text);
     let per_unit = match unit.trim().trim_end_matches('.') {
         "" | "s" | "sec" | "secs" | "second" | "seconds" => 1_000,
@@ -47,6 +48,7 @@ pub(super) fn suggest(written: &Value) -> Option<String> {
         "d" | "day" | "days" => 86_400_000,
         _ => return None,
     };
+
     let milliseconds = number.parse::<f64>().ok()? * f64::from(per_unit);
     let sensible = milliseconds.is_finite() && (0.0..1e15).contains(&milliseconds);
     sensible.then(|| self::text(milliseconds.round() as u64))

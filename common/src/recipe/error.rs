@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use itertools::Itertools;
 
-use super::origin::ValueOrigin;
+use super::resolved::ValueOrigin;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RecipeError {

@@ -9,6 +9,7 @@ impl Recipe {
         if self.name == automatic::NAME || training.linear.is_some() {
             return None;
         }
+
         let mut options = Vec::new();
         if training.dtype == Dtype::Float32 {
             options.push("--set dtype=bfloat16 (float16 on a V100, RTX 2080 Ti or T4)");

@@ -237,6 +237,7 @@ impl std::str::FromStr for RangeSetting {
             let (black, white) = text.trim_matches(['[', ']']).split_once(',')?;
             ValueRange::new(black.trim().parse().ok()?, white.trim().parse().ok()?)
         };
+
         match text {
             "auto" => Ok(Self::AUTO),
             _ => range()

@@ -41,10 +41,12 @@ impl Recipe {
         let run = &self.run;
         let cost = self.cost_of_an_image(side);
         let n_epochs = plan.schedule.total_steps.div_ceil(plan.sampler.steps_per_epoch());
+
         let n_measured = plan.sampler.n_samples.min(run.measured_images.into());
         let n_later = n_epochs.div_ceil(run.measure_every) as f64;
         let measures = (1.0 + n_later) * n_measured as f64 * cost.pass
             + f64::from(run.compared_images) * (cost.start + n_later * cost.pass);
+
         let [n_training, n_held_out] = match run.evaluate {
             EvaluationMode::Off => [0, 0],
             EvaluationMode::Light => [
@@ -55,6 +57,7 @@ impl Recipe {
         };
         let n_passes = n_epochs.div_ceil(run.evaluate_every) * (1 + u64::from(run.evaluate_student));
         let encoders = (n_training + n_held_out) as f64 * (cost.start + n_passes as f64 * cost.pass);
+
         // The teacher's features of training images are cached.
         let n_new = if run.evaluates_within_data() {
             0
@@ -95,6 +98,7 @@ impl JudgingCost {
         let training = judged.method.passes_an_image() * model.work(pixels) + decoding;
         let pass_at = |size| (INFERENCE_SHARE * model.work(size) + decoding) / training;
         let of_teacher = |multiply_adds| (TEACHER_SHARE * multiply_adds + decoding) / training;
+
         let others = baseline::other_sizes(pixels, judged.weights_pixels);
         Self {
             pass: pass_at(pixels),

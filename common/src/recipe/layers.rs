@@ -51,9 +51,11 @@ impl Layers {
             let origin = at(error.span().unwrap_or_default().start);
             RecipeError::at(origin, format!("this is not TOML: {cause}; {advice}"))
         };
+
         let document = DeTable::parse(toml).map_err(refuse)?;
         let mut own: Table = toml.parse().map_err(refuse)?;
         let origin = |key: &str| at(position(document.get_ref(), key).unwrap_or(0));
+
         if let Some(base) = own.remove("base") {
             let refuse = |problem| RecipeError::at(origin("base"), problem);
             let problem =
@@ -61,6 +63,7 @@ impl Layers {
             let base = base.as_str().ok_or_else(|| refuse(problem))?;
             self.preset(base).map_err(|error| refuse(error.to_string()))?;
         }
+
         check_length(own.get("steps").zip(own.get("epochs")), origin("steps"))?;
         self.lay(own, origin);
         Ok(())
@@ -76,10 +79,12 @@ impl Layers {
             let problem = "only an experiment file can have a base; name the preset itself, and set the keys that differ with --set";
             return Err(RecipeError::at(ValueOrigin::Set(text.to_owned()), problem));
         }
+
         let origin = ValueOrigin::Set(text.trim().to_owned());
         let was_set = |key| matches!(self.origin(key), ValueOrigin::Set(_));
         let length = |key| table.get(key).or(self.value(key).filter(|_| was_set(key)));
         check_length(length("steps").zip(length("epochs")), origin.clone())?;
+
         self.lay(table, |_| origin.clone());
         Ok(())
     }
@@ -118,6 +123,7 @@ impl Layers {
                 self.origins.remove(other);
             }
         }
+
         lay_over(&mut self.table, above, "", &mut |key| {
             let within = format!("{key}.");
             self.origins.retain(|other, _| !other.starts_with(&within));
@@ -177,12 +183,14 @@ fn lay_over(below: &mut Table, above: Table, prefix: &str, wrote: &mut impl FnMu
 /// Parses `a.b=value` into a table. A value that is not TOML is taken as text, so quotes may be left out.
 pub(super) fn parse_set(text: &str) -> Option<Table> {
     let (key, value) = text.split_once('=')?;
-    let (key, value) = (key.trim(), value.trim());
+    let key = key.trim();
+    let value = value.trim();
     let is_bare =
         |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     if !key.split('.').all(is_bare) || value.is_empty() || value.contains('\n') {
         return None;
     }
+
     // This key is also accepted without its table.
     let key = if key == "ledger" { "run.ledger" } else { key };
     let parse = |value: &str| format!("{key} = {value}").parse().ok();

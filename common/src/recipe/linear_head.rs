@@ -37,6 +37,7 @@ impl LinearHead {
             let problem = "is a key of linear evaluations; use this recipe with m2t eval";
             return check.refuse("linear.side", &[], problem);
         }
+
         if self.side.is_reference() {
             return check.refuse(
                 "linear.side",
@@ -44,6 +45,7 @@ impl LinearHead {
                 "must be \"teacher\", \"student\" or \"random\"",
             );
         }
+
         if self.digest.is_empty() {
             let problem = "must be the digest of the encoder's checkpoint (m2t checkpoint digest RUN); m2t eval fills it in";
             return check.refuse("linear.digest", &[], problem);

@@ -19,20 +19,25 @@ pub(super) fn choices(unknown: &str, known: &[impl AsRef<str>]) -> String {
 /// tables, a similar last part is enough.
 pub(super) fn nearest<'a>(unknown: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let unknown = unknown.to_lowercase();
-    let end = |key: &str| key.rsplit('.').next().unwrap_or_default().to_owned();
+    let end = last_part(&unknown);
     let is_like = |one: &str, other: &str| strsim::jaro_winkler(one, other) >= MIN_SIMILARITY;
     let like = known
         .into_iter()
-        .filter(|candidate| is_like(&unknown, candidate) || is_like(&end(&unknown), &end(candidate)));
+        .filter(|candidate| is_like(&unknown, candidate) || is_like(end, last_part(candidate)));
+
     // Prefer a word of which `unknown` is the beginning. Then compare the last parts, so that a wrong table
     // costs nothing. The whole keys decide between equal last parts.
     like.min_by_key(|candidate| {
         (
-            !end(candidate).starts_with(&end(&unknown)),
-            strsim::osa_distance(&end(&unknown), &end(candidate)),
+            !last_part(candidate).starts_with(end),
+            strsim::osa_distance(end, last_part(candidate)),
             strsim::osa_distance(&unknown, candidate),
         )
     })
+}
+
+fn last_part(key: &str) -> &str {
+    key.rsplit('.').next().unwrap_or_default()
 }
 
 #[cfg(test)]

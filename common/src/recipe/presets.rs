@@ -84,6 +84,7 @@ pub fn published(path: &str) -> Vec<String> {
     let path = Path::new(path);
     let folder = path.parent().and_then(Path::file_name).unwrap_or_default();
     let is_of_cluster = folder.as_encoded_bytes().starts_with(b"exp_");
+
     for length in LENGTHS {
         for (file, presets) in FILES {
             if path.ends_with(file.replace('#', length)) && is_of_cluster == file.contains('/') {
@@ -102,12 +103,13 @@ pub fn choose(named: &str, n_devices: Option<u32>) -> Result<String, RecipeError
     let Some(largest) = presets.last() else {
         return Ok(named.to_owned());
     };
-    let (Some(n), 2..) = (n_devices, presets.len()) else {
+    let Some(n) = n_devices.filter(|_| presets.len() > 1) else {
         return Ok(largest.clone());
     };
     if let Some(preset) = presets.iter().find(|preset| n_ranks(preset) == Some(n)) {
         return Ok(preset.clone());
     }
+
     let devices = |preset: &String| format!("{} devices (preset {preset})", n_ranks(preset).unwrap_or(0));
     let published = presets.iter().map(devices).join(" and with ");
     let here = match n {
@@ -132,6 +134,7 @@ pub fn assumption(named: &str, n_devices: Option<u32>) -> Option<String> {
     if others.is_empty() || if_published(named, n_devices).is_some() {
         return None;
     }
+
     let described = |preset: &String| format!("{preset} ({} ranks)", n_ranks(preset).unwrap_or(0));
     Some(format!(
         "{named} is taken for the preset {}; for {}, name that preset instead",

@@ -47,7 +47,9 @@ impl RandomStream {
 
     /// Returns a standard normal number (Box–Muller, one of the pair).
     pub fn normal(&mut self) -> f64 {
-        let (u, v) = (1.0 - self.unit(), self.unit());
+        // Unlike `unit`, this is never 0, so its logarithm is finite.
+        let u = 1.0 - self.unit();
+        let v = self.unit();
         (-2.0 * u.ln()).sqrt() * (std::f64::consts::TAU * v).cos()
     }
 

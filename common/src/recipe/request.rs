@@ -41,6 +41,7 @@ impl Base {
         let Some(name) = Self::name_of_file(named) else {
             return presets::choose(named, presets::if_published(named, world)).map(Self::Preset);
         };
+
         let toml = read(Path::new(named)).map_err(|source| RecipeError::Unreadable {
             path: named.into(),
             source,

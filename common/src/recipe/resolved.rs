@@ -1,10 +1,10 @@
-//! A recipe with the origin of each value.
+//! A recipe with the origin of each value, and the values that m2t chose because the user left their keys open.
 
+use derive_more::Display;
+use serde::{Deserialize, Serialize};
 use toml::Value;
 
 use super::Recipe;
-use super::choice::Choice;
-use super::origin::ValueOrigin;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ResolvedRecipe {
@@ -21,6 +21,38 @@ pub struct ResolvedEntry {
     pub key: String,
     pub value: Value,
     pub origin: ValueOrigin,
+}
+
+/// The layer that set a key, lowest first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[serde(rename_all = "lowercase")]
+pub enum ValueOrigin {
+    #[display("default")]
+    Default,
+    #[display("preset {_0}")]
+    Preset(String),
+    /// No layer set it so: it follows from what the user set, for this reason.
+    #[display("{_0}")]
+    Followed(String),
+    /// m2t chose it for the data, the devices or the pretrained weights, for this reason.
+    #[display("{_0}")]
+    Chosen(String),
+    #[display("{name}, line {line}")]
+    File { name: String, line: usize },
+    #[display("--set {_0}")]
+    Set(String),
+    #[display("--world {_0}")]
+    World(u32),
+}
+
+/// A value that m2t gives a key because the user left it open, with the reason.
+#[derive(Clone, Debug, PartialEq, Display)]
+#[display("{key} = {value} ({reason})")]
+pub struct Choice {
+    /// Dots separate tables.
+    pub key: String,
+    pub value: Value,
+    pub reason: String,
 }
 
 impl ResolvedRecipe {
@@ -48,5 +80,38 @@ impl ResolvedEntry {
             Value::Float(number) if number != 0.0 && number.abs() < 1e-3 => format!("{number:e}"),
             ref other => other.to_string(),
         }
+    }
+}
+
+impl ValueOrigin {
+    /// Returns whether the user wrote the value, in a file or on the command line.
+    pub fn is_users(&self) -> bool {
+        matches!(self, Self::File { .. } | Self::Set(_) | Self::World(_))
+    }
+
+    /// Returns the position in the stack. The highest layer wins.
+    pub(super) fn precedence(&self) -> u8 {
+        match self {
+            Self::Default => 0,
+            Self::Preset(_) | Self::Followed(_) | Self::Chosen(_) => 1,
+            Self::File { .. } => 2,
+            Self::Set(_) => 3,
+            Self::World(_) => 4,
+        }
+    }
+}
+
+impl Choice {
+    pub fn new(key: &str, value: impl Serialize, reason: &str) -> Self {
+        Self {
+            key: key.to_owned(),
+            value: Value::try_from(value).expect("a choice is a number, a text or a list"),
+            reason: reason.to_owned(),
+        }
+    }
+
+    /// Returns the choice as a value of `--set`.
+    pub fn as_set(&self) -> String {
+        format!("{}={}", self.key, self.value)
     }
 }

@@ -208,6 +208,7 @@ pub(super) fn with_defaults<'de, D: Deserializer<'de>>(deserializer: D) -> Resul
         "loader_ahead",
         "heartbeat_timeout",
     ];
+
     let mut keys = Map::<String, Value>::deserialize(deserializer)?;
     // Its samples must stay those of the run's first evaluation.
     keys.entry("stratified").or_insert(json!(false));
@@ -216,5 +217,6 @@ pub(super) fn with_defaults<'de, D: Deserializer<'de>>(deserializer: D) -> Resul
             keys.entry(key).or_insert_with(|| json!(default));
         }
     }
+
     RunConfig::deserialize(keys).map_err(de::Error::custom)
 }

@@ -56,7 +56,8 @@ impl Permutation {
 
     fn network(&self, value: u64) -> u64 {
         let mask = (1u64 << self.half_bits) - 1;
-        let (mut left, mut right) = (value >> self.half_bits, value & mask);
+        let mut left = value >> self.half_bits;
+        let mut right = value & mask;
         for key in self.keys {
             (left, right) = (right, left ^ (mix(right ^ key) & mask));
         }
@@ -111,10 +112,8 @@ impl DistributedSampler {
 
     /// Returns the samples that no step trains on, in ascending order: each ends one of K equal parts of the data set.
     pub fn kept_out(&self) -> impl Iterator<Item = Sample> + use<> {
-        let (n, k) = (
-            u128::from(self.n_samples),
-            u128::from(self.n_kept_out.min(self.n_samples)),
-        );
+        let n = u128::from(self.n_samples);
+        let k = u128::from(self.n_kept_out.min(self.n_samples));
         (1..=k).map(move |part| Sample(((part * n).div_ceil(k) - 1) as u64))
     }
 
@@ -236,7 +235,8 @@ mod tests {
     #[test]
     fn epochs_and_neighbours_are_unalike() {
         let n = 10_000;
-        let (first, second) = (Permutation::new(n, 1, 0), Permutation::new(n, 1, 1));
+        let first = Permutation::new(n, 1, 0);
+        let second = Permutation::new(n, 1, 1);
         assert!((0..n).filter(|&i| first.at(i) == second.at(i)).count() < 20);
         // The mean distance of neighbours in a random order is n/3.
         let mean = (1..n).map(|i| first.at(i).abs_diff(first.at(i - 1))).sum::<u64>() / (n - 1);

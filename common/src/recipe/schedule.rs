@@ -94,14 +94,16 @@ impl Schedule {
     }
 
     fn learning_rate(&self, i: u64) -> f64 {
-        let (peak, warmup) = (self.peak_learning_rate, self.warmup_steps);
+        let peak = self.peak_learning_rate;
+        let warmup = self.warmup_steps;
+
         match self.shape {
             LearningRateSchedule::WarmupCosine if warmup > 0 && i <= warmup => {
                 (peak - WARMUP_FLOOR) * i as f64 / warmup as f64 + WARMUP_FLOOR
             }
             LearningRateSchedule::WarmupCosine => {
-                let (done, all) = (i - warmup, self.total_steps.saturating_sub(warmup));
-                peak * (1.0 + half_turn(done, all).cos()) / 2.0
+                let angle = half_turn(i - warmup, self.total_steps.saturating_sub(warmup));
+                peak * (1.0 + angle.cos()) / 2.0
             }
             LearningRateSchedule::Cosine => peak * (1.0 + half_turn(i, self.total_steps).cos()) / 2.0,
             LearningRateSchedule::Multistep => {
@@ -202,7 +204,8 @@ mod tests {
     #[test]
     fn momenta_go_their_way() {
         let schedule = schedule(LearningRateSchedule::WarmupCosine);
-        let (first, last) = (schedule.at(Step(0)), schedule.at(Step(100)));
+        let first = schedule.at(Step(0));
+        let last = schedule.at(Step(100));
         assert_eq!((first.parameter_momentum, first.statistics_momentum), (0.99, 1.0));
         assert_eq!((last.parameter_momentum, last.statistics_momentum), (1.0, 0.0));
         assert_eq!(

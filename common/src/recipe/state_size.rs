@@ -1,6 +1,6 @@
 //! The most bytes that a checkpoint of a recipe can have. The coordinator takes no more from a machine.
 
-use super::{Dtype, Recipe, TeacherStatistics};
+use super::{Dtype, Model, Recipe, TeacherStatistics};
 
 /// More than the name, shape and position of a tensor take in the file's header.
 const HEADER_BYTES_A_TENSOR: u64 = 160;
@@ -31,6 +31,13 @@ impl Counts {
             ..self
         }
     }
+
+    /// Adds a projector or a predictor.
+    fn and_head(self, n_inputs: u64, model: &Model) -> Self {
+        let hidden = u64::from(model.hidden_dim);
+        let first = self.and_normalised((n_inputs + 1) * hidden, hidden);
+        first.and_plain((hidden + 1) * u64::from(model.low_dim))
+    }
 }
 
 impl Recipe {
@@ -41,11 +48,13 @@ impl Recipe {
             TeacherStatistics::Global => 1,
             TeacherStatistics::Local => u64::from(self.training.world),
         };
+
         // The optimizer has buffers for each of the student's parameters. A channel has a mean and a variance.
         let n_copies = 1 + self.training.optimizer.buffers().len() as u64;
         let n_parameters = n_copies * student.n_parameters + teacher.n_parameters;
         let n_statistics = 2 * n_sets * (student.n_channels + teacher.n_channels);
         let n_tensors = ((n_copies + 1) * 4 + 2 * 2 * n_sets) * student.n_layers;
+
         let n_bytes = if self.training.dtype == Dtype::Float64 {
             8
         } else {
@@ -69,25 +78,20 @@ impl Recipe {
                 Counts::default(),
             ];
         }
-        let encoder = model
-            .convolutions()
-            .iter()
-            .fold(Counts::default(), |counts, convolution| {
-                let (n_weights, n_outputs) =
-                    (convolution.shape.n_weights(), convolution.shape.to.unsigned_abs());
-                match convolution.norm {
-                    Some(_) => counts.and_normalised(n_weights, n_outputs),
-                    None => counts.and_plain(n_weights + n_outputs),
-                }
-            });
-        let [hidden, low] = [model.hidden_dim, model.low_dim].map(u64::from);
-        let and_head = |counts: Counts, n_inputs: u64| {
-            let first = counts.and_normalised((n_inputs + 1) * hidden, hidden);
-            first.and_plain((hidden + 1) * low)
-        };
-        let teacher = and_head(encoder, width);
+
+        let mut encoder = Counts::default();
+        for convolution in model.convolutions() {
+            let n_weights = convolution.shape.n_weights();
+            let n_outputs = convolution.shape.to.unsigned_abs();
+            encoder = match convolution.norm {
+                Some(_) => encoder.and_normalised(n_weights, n_outputs),
+                None => encoder.and_plain(n_weights + n_outputs),
+            };
+        }
+
+        let teacher = encoder.and_head(width, model);
         if self.method().has_momentum_teacher() {
-            [and_head(teacher, low), teacher]
+            [teacher.and_head(model.low_dim.into(), model), teacher]
         } else {
             [teacher, teacher]
         }

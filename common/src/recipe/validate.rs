@@ -61,7 +61,9 @@ impl Recipe {
                 return Err(format!("{key} = {text} {problem}"));
             }
         }
-        let (batch, lowest) = (self.global_batch(), 2 * u64::from(self.training.world));
+
+        let batch = self.global_batch();
+        let lowest = 2 * u64::from(self.training.world);
         if !(lowest..=u32::MAX.into()).contains(&batch) {
             return Err(format!(
                 "batch = {batch} must lie between {lowest} and {}",
@@ -81,6 +83,7 @@ pub(super) fn violation(key: &str, value: &Value) -> Option<String> {
     };
     let number = |value: &Value| value.as_float().or(value.as_integer().map(|n| n as f64));
     let numbers: Vec<f64> = values.iter().filter_map(number).collect();
+
     // No range contains NaN.
     if !numbers.iter().all(|number| (low..=high).contains(number)) {
         return Some(format!("{must} between {low} and {high}"));

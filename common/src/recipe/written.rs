@@ -84,14 +84,17 @@ impl RawRecipe {
     /// Returns all keys in canonical form: numbers in the type of their key, durations in their largest unit.
     fn entries(&self, layers: &Layers) -> Vec<ResolvedEntry> {
         let mut table = Table::try_from(self).expect("a recipe is plain data");
+
         // Serde skips some defaults of these tables.
         for name in ["augment", "images"] {
-            let defaults = presets::defaults().get(name).cloned();
-            if let (Some(Value::Table(mut all)), Some(Value::Table(own))) = (defaults, table.get_mut(name)) {
+            if let Some(Value::Table(mut all)) = presets::defaults().get(name).cloned()
+                && let Some(Value::Table(own)) = table.get_mut(name)
+            {
                 all.extend(std::mem::take(own));
                 *own = all;
             }
         }
+
         let leaves = leaves(&table).into_iter();
         leaves
             .map(|(key, value)| ResolvedEntry {
@@ -173,6 +176,7 @@ impl RawRecipe {
                 "leaves no images to learn from; write 5, or 0 for none",
             );
         }
+
         check.within_bounds(entries)?;
         self.check_network(check)?;
         self.check_method(check)?;
@@ -183,7 +187,9 @@ impl RawRecipe {
     }
 
     fn check_network(&self, check: &Validator<'_>) -> Checked {
-        let (traits, arch) = (self.arch.traits(), self.arch);
+        let arch = self.arch;
+        let traits = arch.traits();
+
         if !self.channels.is_multiple_of(traits.channel_step) {
             let problem = format!("must be a multiple of {} for a {arch}", traits.channel_step);
             check.refuse("channels", &["arch"], problem)
@@ -227,6 +233,7 @@ impl RawRecipe {
         const HEARTBEAT: &str = "run.heartbeat_timeout";
         let shortest = Duration::from_millis(100);
         let step = RunTimeouts::of(self.run.heartbeat_timeout).step();
+
         // A read that hangs must be repeated before its step times out.
         if !(shortest..=step).contains(&self.run.read_timeout) {
             let problem = format!(
@@ -245,8 +252,11 @@ impl RawRecipe {
     }
 
     fn check_batch(&self, check: &Validator<'_>) -> Checked {
-        let (batch, world) = (u64::from(self.batch), u64::from(self.world));
-        let (group, cited) = (batch / world, check.cite("world"));
+        let batch = u64::from(self.batch);
+        let world = u64::from(self.world);
+        let group = batch / world;
+        let cited = check.cite("world");
+
         let problem = if group < 2 {
             format!(
                 "makes BatchNorm groups of {group} for {cited}; a group needs at least 2 images, so raise the batch to {}",
@@ -266,6 +276,7 @@ impl RawRecipe {
         if !self.milestones.is_sorted_by(|one, next| one < next) {
             return check.refuse("milestones", &[], "must ascend, each epoch once");
         }
+
         let Some(epochs) = self.epochs else {
             return Ok(());
         };

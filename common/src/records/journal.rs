@@ -8,7 +8,6 @@ mod checks;
 mod copies;
 mod record;
 mod rollbacks;
-mod roster;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +15,7 @@ use crate::protocol::machine::{DatasetInfo, ObjectVersions, StateSource};
 use crate::protocol::manifest::CheckpointName;
 use crate::protocol::placement::PreferredRanks;
 use crate::protocol::report::{CheckpointReport, ReplacedFile};
-use crate::protocol::status::PauseCause;
+use crate::protocol::status::{LostMachine, PauseCause};
 use crate::recipe::sampler::Sample;
 use crate::records::ledger::{InitialWeights, Ledger, LedgerSpan};
 use crate::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
@@ -24,7 +23,6 @@ pub use checks::{Checks, FaultyDevice, FinalRuling, Ruling, RulingKind};
 use copies::PastStates;
 pub use record::{DropReason, JournalRecord, RosterChange};
 pub use rollbacks::{Rollbacks, Undone};
-pub use roster::Roster;
 
 /// The result of applying all records.
 #[derive(Debug, Default)]
@@ -226,6 +224,7 @@ impl JournalState {
         self.starts.insert(generation, start);
         self.placement = placement.clone();
         self.writers.is_to_be_replaced = false;
+
         // The new generation repeats the steps after its start.
         self.forget_steps_after(start);
         self.start_from = Some(start_from.clone());
@@ -263,6 +262,7 @@ impl JournalState {
             self.was_given_a_state = true;
             self.last_agreed = report.step;
         }
+
         let state = (report.name.clone(), report.state_digest.clone());
         self.past.suspect.remove(&state);
         self.past.known.insert(state);
@@ -275,6 +275,7 @@ impl JournalState {
         {
             self.past.suspect.insert((report.name, report.state_digest));
         }
+
         // A finished run that has lost its result repeats its last steps.
         if self.finished_at() == Some(name.step()) {
             self.reopen();
@@ -385,5 +386,42 @@ impl FailedWriters {
     /// Orders machines by their fitness to write, best first. `None` if it never failed.
     pub fn order(&self, name: &MachineName) -> Option<usize> {
         self.machines.iter().position(|machine| machine == name)
+    }
+}
+
+/// The machines that a run counts on, so that a lost one is still missed after a restart of the coordinator. No machine
+/// is in both maps.
+#[derive(Debug, Default)]
+pub struct Roster {
+    /// Each with the number of its devices. After a restart, these are the machines that should reconnect.
+    pub attached: BTreeMap<MachineName, u32>,
+    pub lost: BTreeMap<MachineName, LostMachine>,
+}
+
+impl Roster {
+    fn apply(&mut self, change: &RosterChange) {
+        match change {
+            RosterChange::Attached { machine, n_devices } => {
+                self.lost.remove(machine);
+                self.attached.insert(machine.clone(), *n_devices);
+            }
+            RosterChange::Lost(lost) => {
+                self.attached.remove(&lost.name);
+                self.lost.insert(lost.name.clone(), lost.clone());
+            }
+            RosterChange::Removed { machine } => {
+                self.attached.remove(machine);
+                self.lost.remove(machine);
+            }
+            RosterChange::Released => {
+                self.attached.clear();
+                self.lost.retain(|_, lost| !lost.has_left);
+            }
+        }
+    }
+
+    /// Whether [`RosterChange::Released`] would change anything.
+    pub fn has_any_to_release(&self) -> bool {
+        !self.attached.is_empty() || self.lost.values().any(|lost| lost.has_left)
     }
 }

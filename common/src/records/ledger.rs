@@ -60,6 +60,7 @@ impl Ledger {
         if upto <= from {
             return;
         }
+
         match self.spans.last_mut() {
             Some(last) if last.generation == generation => last.upto = upto,
             _ => self.spans.push(LedgerSpan {
@@ -177,8 +178,10 @@ pub fn audit(ledger: &Ledger, sampler: &DistributedSampler) -> Result<AuditRepor
     let mut newest = Generation(0);
     for span in ledger.spans.iter().skip(usize::from(at > Step(0))) {
         check_span(span, at, newest, sampler.world)?;
-        (at, newest) = (span.upto, span.generation);
+        at = span.upto;
+        newest = span.generation;
     }
+
     Ok(AuditReport {
         steps: at.0,
         whole_epochs: sampler.epoch(at) - sampler.epoch(ledger.imported()),
@@ -190,9 +193,15 @@ pub fn audit(ledger: &Ledger, sampler: &DistributedSampler) -> Result<AuditRepor
 
 /// Checks that `span` begins at step `at` and that its placement hosts each rank exactly once.
 fn check_span(span: &LedgerSpan, at: Step, newest: Generation, world: u32) -> Result<(), LedgerError> {
-    let (generation, from, upto) = (span.generation, span.from, span.upto);
+    let LedgerSpan {
+        generation,
+        from,
+        upto,
+        ..
+    } = *span;
     let ranks = || span.placement.devices.iter().flat_map(|placed| &placed.ranks);
     let n_hosts = |rank| ranks().filter(|&&hosted| hosted == Rank(rank)).count();
+
     let problem = if upto < from {
         format!("generation {generation} goes from step {from} back to step {upto}")
     } else if from > at {

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::denied::AccessDenied;
-use super::grant::{Grant, Role, TokenId};
+use super::grant::{AccessDenied, Grant, Role, TokenId};
 use super::proof::{ChannelBinding, Credential, Proof};
 use super::token::{Fingerprint, Secret, Token};
 use crate::Timestamp;
@@ -44,6 +43,7 @@ impl Keys {
         for old in self.keys.values_mut() {
             old.until = Some(old.until.map_or(others_end, |until| until.min(others_end)));
         }
+
         let number = self.keys.keys().last().map_or(1, |last| last.saturating_add(1));
         let key = Secret(key.into());
         self.keys.insert(number, Key { key, until: None });
@@ -111,6 +111,7 @@ impl Keys {
         if is_revoked || until.is_some_and(|until| now >= until) {
             return Err(AccessDenied::Revoked { role, id });
         }
+
         if now >= grant.expires().after(MAX_CLOCK_SKEW) {
             return Err(AccessDenied::Expired { role, id });
         }

@@ -5,8 +5,7 @@ use std::str::FromStr;
 
 use blake3::Hash;
 
-use super::denied::AccessDenied;
-use super::grant::Grant;
+use super::grant::{AccessDenied, Grant};
 use super::token::{Secret, Token, hash};
 
 /// Prefix of the `authorization` header's value.

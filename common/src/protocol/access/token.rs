@@ -5,8 +5,7 @@ use std::str::FromStr;
 
 use blake3::Hash;
 
-use super::denied::AccessDenied;
-use super::grant::{BadGrant, Grant};
+use super::grant::{AccessDenied, BadGrant, Grant};
 
 const TOKEN_PREFIX: &str = "m2t.";
 
@@ -97,6 +96,7 @@ impl FromStr for Token {
         if grant.split('.').count() != 4 {
             return Err(BadToken::Parts);
         }
+
         Ok(Self {
             grant: grant.parse()?,
             secret: Secret(hash(secret).ok_or(BadToken::Secret)?),

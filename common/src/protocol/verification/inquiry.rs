@@ -137,14 +137,15 @@ impl Inquiry<'_> {
 
     /// It convicts nobody, because the storage may be at fault, or somebody may just have mended the file.
     fn misreading(&self) -> Option<InputDifference> {
-        self.testimonies.iter().find_map(|of| {
-            let earlier = of
-                .earlier
-                .as_ref()
-                .filter(|earlier| earlier.inputs() != of.now.inputs())?;
-            let file = (0..self.files.len()).find(|i| earlier.files[*i] != of.now.files[*i]);
-            Some(self.difference(InputCause::Misread, file, &[of]))
-        })
+        for of in self.testimonies {
+            if let Some(earlier) = &of.earlier
+                && earlier.inputs() != of.now.inputs()
+            {
+                let file = (0..self.files.len()).find(|i| earlier.files[*i] != of.now.files[*i]);
+                return Some(self.difference(InputCause::Misread, file, &[of]));
+            }
+        }
+        None
     }
 
     fn unequal_copies(&self) -> Option<InputDifference> {
@@ -263,10 +264,8 @@ fn outvoted(mut camps: Vec<Witnesses<'_>>) -> Option<Witnesses<'_>> {
 
     camps.sort_by_key(|camp| Reverse(votes(camp)));
     let (largest, others) = camps.split_first()?;
-    others
-        .iter()
-        .all(|camp| votes(camp) < votes(largest))
-        .then(|| others.concat())
+    let is_decided = others.iter().all(|camp| votes(camp) < votes(largest));
+    is_decided.then(|| others.concat())
 }
 
 fn machines(witnesses: &[&Testimony]) -> BTreeSet<MachineName> {

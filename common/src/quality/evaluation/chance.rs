@@ -43,11 +43,13 @@ pub(super) fn one_sided(differences: &[i64]) -> f64 {
     let sizes = Vec::from_iter(sizes.filter(|size| *size > 0));
     let total: usize = sizes.iter().sum();
     let observed = differences.iter().sum::<i64>().unsigned_abs() as usize;
+
     if sizes.len().saturating_mul(total) > MOST_WORK {
         let variance: f64 = sizes.iter().map(|size| (*size as f64).powi(2)).sum();
         // Sums move in steps of at least 2.
         return normal_tail((observed as f64 - 1.0).max(0.0) / variance.sqrt());
     }
+
     // The probability of each sum of the positive ones.
     let mut chances = vec![0.0; total + 1];
     chances[0] = 1.0;
@@ -57,6 +59,7 @@ pub(super) fn one_sided(differences: &[i64]) -> f64 {
             chances[sum] = f64::midpoint(chances[sum], reached);
         }
     }
+
     chances[(total + observed) / 2..].iter().sum()
 }
 
@@ -69,6 +72,7 @@ fn normal_tail(z: f64) -> f64 {
         -0.356_563_782,
         0.319_381_530,
     ];
+
     let t = 1.0 / (1.0 + 0.231_641_9 * z);
     let series = TERMS.iter().fold(0.0, |sum, term| (sum + term) * t);
     series * (-z * z / 2.0).exp() / std::f64::consts::TAU.sqrt()

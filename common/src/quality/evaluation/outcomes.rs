@@ -26,16 +26,12 @@ pub struct Outcomes {
 impl Outcomes {
     /// Takes each image's folder, if it has one, and whether it was right. The images of a folder follow each other.
     pub fn new<F: PartialEq>(images: String, results: &[(Option<F>, bool)]) -> Self {
-        let byte = |eight: &[(Option<F>, bool)]| -> u8 {
-            let bits = eight.iter().enumerate();
-            bits.map(|(i, (_, is_right))| u8::from(*is_right) << (7 - i))
-                .sum()
-        };
         let runs = results.chunk_by(|(one, _), (next, _)| one.is_some() && one == next);
         let mut folders = runs.map(|run| run.len() as u32).collect_vec();
         if folders.len() == results.len() {
             folders.clear();
         }
+
         Self {
             images,
             correct: format!("{:02x}", results.chunks(8).map(byte).format("")),
@@ -55,6 +51,7 @@ impl Outcomes {
         let values = pairs.map(|(own, other)| own - other).collect_vec();
         let sum = |draw: &&[f64]| draw.iter().sum::<f64>() as i64;
         let sums = self.draws(&values)?.iter().map(sum).collect_vec();
+
         // Two images that are each other's neighbours are right or wrong together, which may double the variance.
         let dependence = if self.is_cross_validated {
             std::f64::consts::SQRT_2
@@ -74,6 +71,7 @@ impl Outcomes {
         if self.folders.is_empty() {
             return Some(values.chunks(1).collect());
         }
+
         let draws = self
             .folders
             .iter()
@@ -86,6 +84,7 @@ impl Outcomes {
         if self.correct.len() as u64 != 2 * n_images.div_ceil(8) {
             return None;
         }
+
         let mut values = Vec::with_capacity(4 * self.correct.len());
         for digit in self.correct.chars() {
             let bits = digit.to_digit(16)?;
@@ -101,6 +100,7 @@ impl Outcomes {
         let mean = values.iter().sum::<f64>() / n;
         let square = |draw: &&[f64]| draw.iter().map(|value| value - mean).sum::<f64>().powi(2);
         let squares: f64 = self.draws(values)?.iter().map(square).sum();
+
         let correction = match self.folders.len() as f64 {
             0.0 => 1.0,
             n_folders => n_folders / (n_folders - 1.0).max(1.0),
@@ -108,6 +108,13 @@ impl Outcomes {
         // The sum of no numbers is −0.
         Some((correction * squares).abs().sqrt() / n)
     }
+}
+
+/// Packs up to eight results, the first into the highest bit.
+fn byte<F>(eight: &[(Option<F>, bool)]) -> u8 {
+    let bits = eight.iter().enumerate();
+    bits.map(|(i, (_, is_right))| u8::from(*is_right) << (7 - i))
+        .sum()
 }
 
 #[cfg(test)]

@@ -52,14 +52,17 @@ impl Closeness {
         circumstances: Circumstances,
     ) -> Option<Self> {
         let result = *measures.get(TEACHER_NEIGHBOURS)?;
-        let mut best = (*initial.get(TEACHER_NEIGHBOURS)?, recipe.training.pixels);
+
+        let mut baseline = *initial.get(TEACHER_NEIGHBOURS)?;
+        let mut baseline_pixels = recipe.training.pixels;
         for pixels in recipe.baseline_sizes() {
             let share = *initial.get(&teacher_neighbours_at(pixels))?;
-            if share > best.0 {
-                best = (share, pixels);
+            if share > baseline {
+                baseline = share;
+                baseline_pixels = pixels;
             }
         }
-        let (baseline, baseline_pixels) = best;
+
         let errors = [measures, initial].map(|of| of.get(TEACHER_NEIGHBOURS_ERROR));
         let difference = Difference {
             gain: result - baseline,
@@ -67,6 +70,7 @@ impl Closeness {
             chance: None,
             n_draws: 0,
         };
+
         let mut closeness = Self {
             change: match difference.is_measurable(1) {
                 true if difference.gain > 0.0 => Approach::Closer,
@@ -79,6 +83,7 @@ impl Closeness {
             baseline_pixels,
             standard_error: difference.standard_error,
         };
+
         let statement = closeness.statement(recipe);
         closeness.text = match circumstances.stage {
             Stage::Ongoing => format!("so far, {statement}"),
@@ -98,6 +103,7 @@ impl Closeness {
             false => "its random start".to_owned(),
         };
         let error = shown_error(self.standard_error).map(|error| format!(", at a standard error of {error}"));
+
         format!(
             "the encoder is {relation} the teacher than {start} (on unseen images it finds {:.1} % of the teacher's \
              nearest neighbours against {:.1} %{})",
@@ -112,6 +118,8 @@ impl Closeness {
             true => "keep those weights, or begin a run with",
             false => "begin a run with --init, or with",
         };
+
+        // The order of the arms matters: a collapse overrides whichever way the encoder has moved.
         match self.change {
             _ if circumstances.is_collapsed => "its features have collapsed, so do not use it".to_owned(),
             Approach::Closer => LABELS_DECIDE.to_owned(),

@@ -31,6 +31,7 @@ impl<'a> Finding<'a> {
             .filter(|line| line.encoder == EncoderKind::Teacher && line.step > Step(0));
         let end = *later.max_by_key(|line| line.step)?;
         let starts = starts(own.iter().copied());
+
         let mut finding = Self {
             change: Change::Unknown,
             end,
@@ -38,6 +39,7 @@ impl<'a> Finding<'a> {
             baselines: starts.iter().map(|line| Figure::of(line, recipe)).collect(),
             difference: starts.first().and_then(|best| end.difference_from(best)),
         };
+
         if let Some(difference) = finding.difference {
             // The best of several figures is high by chance, too. The probe is a second try besides k-NN.
             let n_methods = if method == Method::Knn { 1 } else { 2 };
@@ -52,6 +54,7 @@ impl<'a> Finding<'a> {
                 Change::NotMeasurable
             };
         }
+
         Some(finding)
     }
 
@@ -68,6 +71,7 @@ impl<'a> Finding<'a> {
             0 => return None,
             stated => stated,
         };
+
         let is_evaluated = self.baselines.iter().any(|figure| figure.pixels == wanted);
         (!is_evaluated).then_some(wanted)
     }
@@ -80,6 +84,7 @@ pub(super) fn starts<'a>(lines: impl Iterator<Item = &'a EvaluationLine>) -> Vec
         line.step == Step(0) && matches!(line.encoder, EncoderKind::Teacher | EncoderKind::Untouched)
     };
     let mut starts = Vec::from_iter(lines.filter(is_start));
+
     starts.sort_by(|one, other| {
         other
             .top1

@@ -37,23 +37,25 @@ pub fn without_evaluations(recipe: &Recipe, last_step: Step) -> String {
 
 /// Repeats why a run from pretrained weights that ended at `last_step` was not expected to beat them.
 pub(super) fn prospect(recipe: &Recipe, last_step: Step) -> Option<String> {
-    let (pixels, weights_pixels) = (recipe.training.pixels, recipe.run.weights_pixels);
+    let pixels = recipe.training.pixels;
+    let weights_pixels = recipe.run.weights_pixels;
     let is_short = weights_pixels > 0 && (1..GAINFUL_STEPS).contains(&last_step.0);
     let is_small = match recipe.training.distill {
         Some(_) => 2 * pixels <= weights_pixels,
         None => pixels < weights_pixels,
     };
+
     if is_small {
         Some(format!(
             "it may be worse at {pixels} pixels than the untouched weights, which are made for {weights_pixels}"
         ))
+    } else if is_short {
+        Some(format!(
+            "expect no gain over the untouched weights in {}",
+            counted(last_step.0, "step")
+        ))
     } else {
-        is_short.then(|| {
-            format!(
-                "expect no gain over the untouched weights in {}",
-                counted(last_step.0, "step")
-            )
-        })
+        None
     }
 }
 
@@ -67,12 +69,14 @@ pub(super) fn so_far(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
 }
 
 pub(super) fn with_advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
-    let (step, last_step) = (weighing.knn.result.step, weighing.circumstances.last_step);
+    let step = weighing.knn.result.step;
+    let last_step = weighing.circumstances.last_step;
     let when = if step < last_step {
         format!("the state of step {last_step} was not evaluated; at step {step}, ")
     } else {
         String::new()
     };
+
     format!(
         "{when}{}; {}",
         statement(weighing, recipe),
@@ -82,6 +86,7 @@ pub(super) fn with_advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
 
 fn statement(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
     let mut clauses = vec![main_clause(weighing, recipe)];
+
     if let Some(probe) = &weighing.probe
         && let Some(difference) = probe.difference
     {
@@ -98,6 +103,7 @@ fn statement(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
             _ => {}
         }
     }
+
     let end = weighing.knn.end;
     let are_unseen = end.context.is_some_and(|context| context.n_also_trained == 0);
     if recipe.training.kept_out > 0 && recipe.run.evaluates_within_data() && are_unseen {
@@ -106,11 +112,13 @@ fn statement(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
             counted(end.n_images, "image")
         ));
     }
+
     if let n @ 2.. = weighing.circumstances.n_choices {
         clauses.push(format!(
             "this state was picked as the best of {n} on the same images, so its accuracy is optimistic"
         ));
     }
+
     clauses.extend(weighing.doubts.iter().map(Doubt::to_string));
     clauses.iter().join("; ")
 }
@@ -125,17 +133,21 @@ fn main_clause(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
             "{CANNOT_TELL}, because its start was evaluated on other images or with other settings"
         );
     }
+
     let weights = format!("the untouched weights at {} pixels", baseline.pixels);
     let start = if recipe.is_from_weights() {
         &weights
     } else {
         "its random start"
     };
+
     if let Some(probe) = weighing.contradiction() {
         let [knn, probe] = [&weighing.knn, probe].map(figures);
         return format!("k-NN and probe disagree on whether the encoder got better ({knn}; {probe})");
     }
+
     let figures = figures(finding);
+    // The order of the arms matters: each guarded arm is a special case of the one after it.
     match finding.change {
         Change::Better if weighing.doubts.is_empty() => {
             format!("the encoder is better than {start} ({figures})")
@@ -161,6 +173,7 @@ fn figures(finding: &Finding<'_>) -> String {
     let error = finding
         .difference
         .and_then(|difference| shown_error(difference.standard_error));
+
     format!(
         "{method} accuracy {:.1} % against {:.1} %, {:+.1} points{}",
         100.0 * finding.result.top1,
@@ -196,6 +209,7 @@ impl fmt::Display for Outset {
         let [teacher, baseline] = [self.teacher, self.baseline].map(|figure| 100.0 * figure.top1);
         let pixels = self.baseline.pixels;
         let figures = format!("k-NN accuracy {teacher:.1} % against {baseline:.1} % at {pixels} pixels");
+
         if self.is_teacher_ahead() {
             write!(
                 f,
@@ -215,6 +229,10 @@ fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
     let result = &finding.result;
     let weak_teacher = weighing.outset.filter(|outset| !outset.is_teacher_ahead());
     let has = |doubt| weighing.doubts.contains(&doubt);
+
+    // The arms overlap, so their order matters. A contradiction between k-NN and probe comes first, and then a
+    // comparison that could not be made. A gain is recommended only once no doubt applies. Without a gain, too few
+    // labels (if the change is not measurable) and then a weak teacher come before any advice on the recipe.
     match (finding.change, finding.baselines.first(), weak_teacher) {
         _ if weighing.contradiction().is_some() && weighing.knn.change == Change::Better => {
             "use it to search by similarity, but not for a classifier".to_owned()
@@ -267,6 +285,7 @@ fn too_few(finding: &Finding<'_>) -> String {
         }
         _ => format!("{} held-out images", finding.end.n_images),
     };
+
     match 100.0 * finding.resolution() {
         100.0.. => format!("{images} cannot reveal any difference, so label more"),
         points => format!("{images} cannot reveal a difference below {points:.0} points, so label more"),
@@ -293,6 +312,7 @@ fn for_worse(result: &Figure, baseline: &Figure, recipe: &Recipe) -> String {
         return "from random weights the accuracy often falls first, so begin a run with more epochs, or with --init"
             .to_owned();
     }
+
     let warm_start = recipe.training.warm_start;
     let setting = if baseline.pixels != result.pixels {
         format!("pixels={}", baseline.pixels)
@@ -303,5 +323,6 @@ fn for_worse(result: &Figure, baseline: &Figure, recipe: &Recipe) -> String {
     } else {
         "encoder_statistics=fixed".to_owned()
     };
+
     format!("keep the weights that you gave, or begin another run with --set {setting}")
 }

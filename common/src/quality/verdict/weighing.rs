@@ -65,6 +65,7 @@ impl<'a> Weighing<'a> {
             Finding::of(lines, method, recipe, circumstances.n_choices.max(1))
         };
         let knn = by(Method::Knn)?;
+
         let mut doubts = Vec::from_iter(circumstances.is_collapsed.then_some(Doubt::Collapsed));
         if let Some(context) = knn.end.context {
             let n_images = knn.end.n_images;
@@ -74,6 +75,7 @@ impl<'a> Weighing<'a> {
             doubts.extend((is_learnt && knn.change == Change::Better).then_some(Doubt::TrainedOn));
             doubts.extend((knn.end.top1 <= share).then_some(Doubt::Guess(share)));
         }
+
         Some(Self {
             probe: by(Method::Probe).filter(|probe| probe.end.step == knn.end.step),
             outset: Outset::of(evaluations, recipe),
@@ -84,6 +86,7 @@ impl<'a> Weighing<'a> {
     }
 
     pub(super) fn change(&self) -> Change {
+        // The order of the arms matters: a contradiction or a doubt overrides the leading finding.
         match self.leading().change {
             _ if self.contradiction().is_some() => Change::Unknown,
             Change::Better if !self.doubts.is_empty() => Change::Unknown,

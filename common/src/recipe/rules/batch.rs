@@ -25,11 +25,13 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
     };
     // An epoch has at least three steps.
     let usual = usual.min(4096).min(situation.data.n_samples / 3).max(2);
+
     let given = draft.users("batch");
     // The heads' BatchNorm needs some images in each rank.
     let most = n_devices.min(given.unwrap_or(usual) / 8).max(1);
     let world = (1..=most).rfind(|&world| given.is_none_or(|batch| batch.is_multiple_of(world)))?;
     draft.choose("world", world, "a rank for each device that the batch can feed");
+
     let world = draft.count("world")?;
     draft.choose(
         "batch",
@@ -97,11 +99,13 @@ fn follow_data(draft: &mut Draft<'_>) -> Option<()> {
     if n_samples >= draft.count("batch")? || draft.is_users("batch") {
         return None;
     }
+
     let usual = draft.count("world")?;
     let world = draft.users("world").unwrap_or(usual.min(n_samples / 2).max(1));
     if n_samples / world < 2 {
         return None;
     }
+
     let reason = format!("follows the {n_samples} images");
     draft.follow("batch", nearest_fitting(n_samples, world), &reason);
     if world != usual {

@@ -8,6 +8,7 @@ use crate::recipe::facts::Processor;
 pub(super) fn affordable_images(draft: &Draft<'_>, pixels: u32) -> Option<u64> {
     let situation = draft.automatic()?;
     let devices = situation.devices;
+
     // Multiply-adds of a device in a second. Those of GPUs are estimates.
     let speed = match devices.processor {
         Processor::Gpu => 1.5e12,
@@ -24,6 +25,7 @@ pub(super) fn affordable_images(draft: &Draft<'_>, pixels: u32) -> Option<u64> {
         (false, true) => 0.75,
     };
     let budget = speed * f64::from(devices.n_devices) * hours * 3600.0;
+
     let an_image = draft.method()?.passes_an_image() * model(draft)?.work(pixels);
     // A frozen teacher sees each image once, and a run that is shorter than an epoch does not show it all.
     let teacher: f64 = draft.get("run.distill_multiply_adds").unwrap_or(0.0);

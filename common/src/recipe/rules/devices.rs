@@ -15,12 +15,14 @@ fn choose_arithmetic(draft: &mut Draft<'_>) -> Option<()> {
         processor.fastest_dtype(),
         "for the devices' instructions",
     );
+
     if !processor.is_gpu() {
         draft.choose("cpu_kernels", "m2t", "they are faster");
     }
     if processor.is_gpu() && draft.get("run.deterministic") != Some(true) {
         draft.choose("reduction", "float", "exact sums gain GPUs no equal bits");
     }
+
     draft.choose(
         "run.mixed_arithmetic",
         "allow",

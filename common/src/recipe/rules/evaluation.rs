@@ -37,12 +37,9 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
         choose_evaluations(draft, &work);
     }
     follow_data(draft);
-    if draft
-        .facts
-        .begun
-        .as_ref()
-        .is_some_and(|begun| !begun.run.stratified)
-    {
+
+    let begun = draft.facts.begun.as_ref();
+    if begun.is_some_and(|begun| !begun.run.stratified) {
         draft.choose("run.stratified", false, "as the run began");
     }
 }
@@ -53,6 +50,7 @@ impl Work {
         let batch = draft.count("batch")?;
         let per_epoch = situation.data.steps_per_epoch(batch) as f64;
         let teacher = draft.get("run.distill_multiply_adds").unwrap_or(0.0);
+
         Some(Self {
             cost: JudgingCost::of(&Judged {
                 model: &model(draft)?,
@@ -71,12 +69,14 @@ impl Work {
 fn choose_measures(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
     let reason = "so that measurements take little of the time";
     let in_an_epoch = FOR_MEASURES * work.an_epoch / work.cost.pass;
+
     // The start and the end are always measured.
     let affordable = ((in_an_epoch * work.n_epochs / 2.0) as u64).max(LEAST_MEASURED);
     let n_samples = draft.data()?.n_samples;
     if affordable < draft.count("run.measured_images")?.min(n_samples) {
         draft.choose("run.measured_images", affordable, reason);
     }
+
     let n_images = draft.count("run.measured_images")?.min(n_samples);
     let n_images = n_images + draft.count("run.compared_images").unwrap_or(0);
     let every = (n_images as f64 / in_an_epoch).ceil() as u64;
@@ -95,6 +95,7 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
             draft.choose("run.evaluate_on", WITHIN_DATA, "there are no held-out images");
         }
     }
+
     let has_own_images = match data.held_out {
         HeldOut::WithinData => draft.count("kept_out").is_some(),
         other => matches!(other, HeldOut::Apart(_)),
@@ -103,6 +104,7 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
         draft.choose("run.folds", USUAL_FOLDS, FOLDS_REASON);
     }
     draft.choose("run.evaluate", "light", "the images have labels");
+
     let JudgingCost {
         pass,
         mut start,
@@ -114,6 +116,7 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
         // A frozen teacher computes only the held-out images anew, which are up to half of all.
         start += teacher / 2.0;
     }
+
     if draft.distils() {
         draft.choose(
             "run.evaluate_student",
@@ -121,6 +124,7 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
             "it hardly differs from its average",
         );
     }
+
     let [n_training, n_held_out] = data.labelled();
     let images = [
         n_training.min(draft.count(LIGHT_KEYS[0])?),
@@ -130,6 +134,7 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
     if n_images * (start + 2.0 * pass) > budget {
         draft.choose("run.evaluate_student", false, REASON);
     }
+
     let later = if draft.get("run.evaluate_student")? {
         2.0 * pass
     } else {
@@ -148,6 +153,7 @@ fn follow_data(draft: &mut Draft<'_>) -> Option<()> {
     {
         return None;
     }
+
     if matches!(held_out, HeldOut::WithinData | HeldOut::PartOfData(_)) {
         let reason = match held_out {
             HeldOut::WithinData => {
@@ -157,11 +163,9 @@ fn follow_data(draft: &mut Draft<'_>) -> Option<()> {
         };
         draft.follow("run.evaluate_on", WITHIN_DATA, reason);
     }
-    let began_without = draft
-        .facts
-        .begun
-        .as_ref()
-        .is_some_and(|begun| begun.run.folds == 0);
+
+    let begun = draft.facts.begun.as_ref();
+    let began_without = begun.is_some_and(|begun| begun.run.folds == 0);
     if matches!(held_out, HeldOut::PartOfData(_) | HeldOut::OnlyApart(_)) && !began_without {
         draft.follow("run.folds", USUAL_FOLDS, FOLDS_REASON);
     }

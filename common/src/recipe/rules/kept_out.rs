@@ -27,6 +27,7 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
         HeldOut::WithinData => n / 5,
         HeldOut::None | HeldOut::PartOfData(_) => (n / 10).max(FEW.min(n / 5)),
     };
+
     let kept_out = wanted.min(ENOUGH);
     if kept_out >= LEAST_COMPARED && n - kept_out >= draft.users("batch").unwrap_or(0) {
         draft.choose(

@@ -4,8 +4,7 @@ use itertools::Itertools;
 
 use super::budget::affordable_images;
 use crate::recipe::draft::Draft;
-use crate::recipe::origin::ValueOrigin;
-use crate::recipe::presets;
+use crate::recipe::{ValueOrigin, presets};
 
 /// The number of steps that a run of some epochs is taken to have if they cannot be counted.
 const ASSUMED_STEPS: u64 = 2000;
@@ -36,6 +35,7 @@ pub(super) fn usual_steps(draft: &Draft<'_>) -> Option<u64> {
     let batch = draft.count("batch")?;
     let per_epoch = situation.data.steps_per_epoch(batch);
     let affordable = affordable_images(draft, draft.get("pixels")?)? / batch;
+
     if !situation.is_pretrained {
         return Some((affordable / per_epoch).clamp(1, 100) * per_epoch);
     }
@@ -43,6 +43,7 @@ pub(super) fn usual_steps(draft: &Draft<'_>) -> Option<u64> {
         // Pretrained weights lose more by small images than by not seeing all of them.
         return Some(affordable.max(LEAST_STEPS).min(per_epoch));
     }
+
     let wanted = match (draft.distils(), situation.devices.processor.is_gpu()) {
         (false, _) => (1000 / per_epoch).clamp(10, 40),
         (true, false) => DISTILLED_STEPS.div_ceil(per_epoch).clamp(6, 100),
@@ -56,12 +57,14 @@ fn choose_length(draft: &mut Draft<'_>) -> Option<()> {
     if draft.is_users("steps") || draft.is_users("epochs") {
         return None;
     }
+
     let per_epoch = situation.data.steps_per_epoch(draft.count("batch")?);
     let least = draft
         .users("warmup_epochs")
         .unwrap_or(0)
         .saturating_mul(per_epoch);
     let steps = usual_steps(draft)?.max(least);
+
     let reason = "enough to learn, as far as the devices can afford it";
     if steps < per_epoch {
         draft.choose("steps", steps, reason);
@@ -81,9 +84,11 @@ fn follow_milestones(draft: &mut Draft<'_>) -> Option<()> {
     if *milestones.last()? < epochs {
         return None;
     }
+
     let preset = presets::find(&preset)?;
     let usual = preset.get("epochs").or(presets::defaults().get("epochs"))?;
     let usual = u64::try_from(usual.as_integer()?).ok()?;
+
     let scaled = milestones.iter().map(|at| at * epochs / usual);
     let scaled = scaled.filter(|at| *at > 0).dedup().collect_vec();
     draft.follow("milestones", scaled, &format!("follows epochs = {epochs}"));

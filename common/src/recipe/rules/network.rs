@@ -25,6 +25,7 @@ fn choose_weights_pixels(draft: &mut Draft<'_>) -> Option<()> {
     let Some(Weights::New(pretrained)) = &draft.facts.weights else {
         return None;
     };
+
     let pixels = weights_pixels(pretrained.pixels, draft.get("stem")?);
     let reason = match pretrained.pixels {
         Some(_) => "of the pretrained weights",
@@ -51,10 +52,12 @@ fn choose_pixels_for_weights(draft: &mut Draft<'_>) -> Option<()> {
     if draft.distils() && !situation.devices.processor.is_gpu() {
         suited = suited.min(draft.get::<Arch>("arch")?.traits().distilled_pixels);
     }
+
     let mut pixels = suited;
     while affordable_images(draft, pixels)? < LEAST_IMAGES && pixels > suited / 2 + STRIDE {
         pixels = (pixels - 1) / STRIDE * STRIDE;
     }
+
     let reason = "the size that suits the weights, as far as the devices can afford it";
     draft.choose("pixels", pixels, reason);
     Some(())
@@ -69,6 +72,7 @@ fn choose_pixels(draft: &mut Draft<'_>) -> Option<()> {
         16..64 => 128,
         _ => 224,
     };
+
     let reason = "the size of the images, as far as the devices can afford it";
     draft.choose("pixels", (situation.side / 8 * 8).clamp(32, affordable), reason);
     Some(())
@@ -80,10 +84,12 @@ fn choose_network(draft: &mut Draft<'_>) -> Option<()> {
     let is_large = is_gpu && situation.data.n_samples >= MANY_IMAGES;
     let arch = if is_large { "resnet50" } else { "resnet18" };
     draft.choose("arch", arch, "for the data and the devices");
+
     let has_small_stem =
         is_gpu && draft.count("pixels")? < 64 && draft.get::<Arch>("arch")?.traits().has_small_stem;
     let stem = if has_small_stem { "small" } else { "imagenet" };
     draft.choose("stem", stem, "for the size of the views and the devices");
+
     let hidden_dim = if is_large { 4096 } else { 1024 };
     draft.choose("hidden_dim", hidden_dim, "for the size of the data set");
     let is_wide = is_large || !situation.is_pretrained;

@@ -99,6 +99,7 @@ fn for_pretrained_weights(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
         let reason = "statistics of augmented views would ruin the encoder";
         draft.choose_for_weights("encoder_statistics", "fixed", reason);
     }
+
     let reason = "until the heads give useful gradients";
     draft.choose_for_weights("frozen_steps", (n_steps / 7).min(30), reason);
     draft.choose_for_weights("optimizer", "lars", "its steps follow the scale of the weights");
@@ -138,6 +139,7 @@ fn for_pretrained_weights(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
 /// teacher need not be slow then.
 fn for_short_run(draft: &mut Draft<'_>, batch: u64) {
     draft.choose("initial_blocks", "identity", "a shallow start learns sooner");
+
     let reason = "the predictor's; grows with the root of the batch";
     draft.choose("lr256", lr256(1.0, batch), reason);
     draft.choose("encoder_lr_share", 0.1, "so that the predictor keeps up");
@@ -146,6 +148,7 @@ fn for_short_run(draft: &mut Draft<'_>, batch: u64) {
         0.0,
         "a random projector keeps the features' rank",
     );
+
     draft.choose("weight_decay", 5e-4, "for a short run");
     draft.choose("parameter_momentum", 0.8, "for a short run");
 }

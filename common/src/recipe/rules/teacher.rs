@@ -19,6 +19,7 @@ fn choose_view(draft: &mut Draft<'_>) -> Option<()> {
             (teacher.pixels, teacher.view, teacher.crop, "of the teacher")
         }
     };
+
     draft.choose("distill.pixels", pixels, reason);
     if (view, crop) != (TeacherView::default(), Framing::USUAL.crop) {
         draft.choose("distill.view", view, reason);
@@ -36,6 +37,7 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
     if !teacher.licence.is_empty() {
         draft.choose("run.distill_licence", &teacher.licence, reason);
     }
+
     let multiply_adds = teacher.cost.at(draft.get("distill.pixels")?);
     draft.choose("run.distill_multiply_adds", multiply_adds.round(), reason);
     Some(())
@@ -45,6 +47,7 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
 fn keep(draft: &mut Draft<'_>) -> Option<()> {
     let begun = draft.facts.begun.as_ref()?;
     let distill = begun.training.distill.as_ref()?;
+
     let reason = "as the run began";
     draft.choose("distill.digest", &distill.digest, reason);
     draft.choose("low_dim", begun.model.low_dim, reason);

@@ -14,6 +14,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     } else if draft.has_new_weights() {
         draft.choose_for_weights("augment.crop_area", [0.5, 1.0], "for pretrained weights");
     }
+
     if draft.distils() {
         choose_for_teacher(draft);
     } else {
@@ -42,6 +43,7 @@ fn choose_for_teacher(draft: &mut Draft<'_>) -> Option<()> {
         (Base::ByWorld(_), None) => draft.facts.weights.is_some(),
         _ => draft.automatic()?.is_pretrained,
     };
+
     let reason = "the view must show what the teacher sees";
     draft.choose("augment.crop_area", [0.5, 1.0], reason);
     draft.choose("augment.blur_p", [0.0, 0.0], reason);
@@ -85,6 +87,7 @@ fn hide_colour(draft: &mut Draft<'_>) {
         [0.6, 1.0],
         "without colour, a view must show the shape",
     );
+
     let reason = "few images could be told apart by colour alone";
     draft.choose("augment.brightness", 0.6, reason);
     draft.choose("augment.contrast", 0.6, reason);

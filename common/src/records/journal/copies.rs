@@ -43,7 +43,8 @@ impl JournalState {
     }
 
     pub fn rejects_state(&self, state: &State) -> bool {
-        let ((name, digest), known) = (state, &self.past.known);
+        let (name, digest) = state;
+        let known = &self.past.known;
         let is_another = match self.checkpoints.get(name) {
             Some(counted) => counted.state_digest != *digest,
             None => !known.contains(state) && known.iter().any(|(known, _)| known == name),

@@ -94,7 +94,7 @@ impl JournalState {
 
     /// Lets the undone steps count again, up to the last of these checkpoints, in place of those that repeat them.
     pub(super) fn restore(&mut self, checkpoints: &[CheckpointReport]) {
-        let (Some(undone), Some(last)) = (self.rollbacks.undone.take(), checkpoints.last()) else {
+        let Some((undone, last)) = self.rollbacks.undone.take().zip(checkpoints.last()) else {
             return;
         };
         self.cut_after(undone.after, self.ledger.end());

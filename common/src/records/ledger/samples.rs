@@ -51,12 +51,14 @@ impl<'a> SampleCheck<'a> {
     pub fn check_line(&mut self, line: &SampleLine) -> Result<(), LedgerError> {
         let step = line.step;
         self.check_step(line)?;
+
         for (rank, samples) in (0..).map(Rank).zip(&line.ranks) {
             match samples {
                 Some(samples) => self.of_rank(step, rank, samples)?,
                 None => self.audit.missing += 1,
             }
         }
+
         self.audit.steps = step.0;
         Ok(())
     }
@@ -71,9 +73,12 @@ impl<'a> SampleCheck<'a> {
     }
 
     fn check_step(&self, line: &SampleLine) -> Result<(), LedgerError> {
-        let (SampleLine { step, epoch, ranks }, before) = (line, Step(self.audit.steps));
-        let (n_ranks, world) = (ranks.len(), self.sampler.world);
+        let SampleLine { step, epoch, ranks } = line;
+        let before = Step(self.audit.steps);
+        let n_ranks = ranks.len();
+        let world = self.sampler.world;
         let planned = self.sampler.epoch(before);
+
         let problem = if *step <= before {
             format!("the samples of step {step} are recorded twice")
         } else if *step > before.next() {
@@ -93,7 +98,8 @@ impl<'a> SampleCheck<'a> {
         let what = if samples.len() != plan.len() {
             format!("{} samples instead of {}", samples.len(), plan.len())
         } else if let Some(position) = (0..plan.len()).find(|&i| samples[i] != plan[i]) {
-            let (Sample(found), Sample(planned)) = (samples[position], plan[position]);
+            let Sample(found) = samples[position];
+            let Sample(planned) = plan[position];
             format!("sample {found} at position {position} of its batch, but the plan has sample {planned}")
         } else {
             return Ok(());
