@@ -60,17 +60,20 @@ pub(crate) async fn accept_loop<Attended: Future<Output = ()> + Send>(
 ) {
     let mut was_told = false;
     loop {
-        let accepted = listener.accept().await.inspect_err(|error| {
-            if !std::mem::replace(&mut was_told, true) {
-                tracing::warn!(
-                    "{who} could not accept a connection: {error}; further failures are not logged"
-                );
+        let (stream, address) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                if !was_told {
+                    was_told = true;
+                    tracing::warn!(
+                        "{who} could not accept a connection: {error}; further failures are not logged"
+                    );
+                }
+                sleep(ACCEPT_RETRY_DELAY).await;
+                continue;
             }
-        });
-        let Ok((stream, address)) = accepted else {
-            sleep(ACCEPT_RETRY_DELAY).await;
-            continue;
         };
+
         if connections.is_full() {
             // A flood of connections must not slow the run down, so everybody waits a moment.
             sleep(ACCEPT_DELAY_WHEN_FULL).await;
@@ -79,13 +82,15 @@ pub(crate) async fn accept_loop<Attended: Future<Output = ()> + Send>(
         let Some(connection) = connections.admit() else {
             continue;
         };
+
         let mut peer = Peer {
             connection,
             address,
             binding: None,
             certificate: None,
         };
-        let (tls, attend) = (tls.clone(), attend.clone());
+        let tls = tls.clone();
+        let attend = attend.clone();
         tokio::spawn(async move {
             match handshake(stream, tls, &mut peer).await {
                 Ok(stream) => attend(stream, peer).await,
@@ -106,10 +111,12 @@ async fn handshake(
     let Some(tls) = tls else {
         return Ok(Box::new(tcp));
     };
+
     let stream = tokio::select! {
         opened = timeout(HANDSHAKE_TIMEOUT, tls.accept(tcp)) => opened??,
         () = peer.connection.evicted() => anyhow::bail!("a newer connection took its place"),
     };
+
     let (_, session) = stream.get_ref();
     let binding = session.export_keying_material([0; 32], ChannelBinding::LABEL, None)?;
     peer.binding = Some(ChannelBinding(binding));
@@ -135,6 +142,7 @@ pub(crate) fn incoming(
         // The receiver is gone if the server has ended.
         let _ = server.send(Ok(stream)).await;
     };
+
     tokio::spawn(async move {
         tokio::select! {
             () = accept_loop(listener, tls, Connections::for_grpc(), "gRPC", attend) => {}
@@ -165,12 +173,17 @@ impl Connected for GrpcStream {
 impl AsyncRead for GrpcStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context, buffer: &mut ReadBuf) -> Poll<io::Result<()>> {
         if !self.peer.connection.has_place() {
-            self.deadline
-                .take_if(|deadline| deadline.as_mut().poll(cx).is_ready());
+            // A future that has completed must not be polled again.
+            if let Some(deadline) = &mut self.deadline
+                && deadline.as_mut().poll(cx).is_ready()
+            {
+                self.deadline = None;
+            }
             if self.deadline.is_none() {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
         }
+
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }

@@ -36,6 +36,7 @@ impl Interceptor for Authorizer {
                 "too many calls in one second; call less often",
             ));
         }
+
         let role = self.authorize(peer, &request);
         match role.inspect_err(|denied| self.run.log_refusal(peer.address, *denied)) {
             Ok(role) if peer.connection.take_place(self.right, role) => Ok(request),

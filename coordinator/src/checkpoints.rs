@@ -32,6 +32,7 @@ impl Checkpoints {
             {
                 return Ok(Err(refusal));
             }
+
             let depth = if facts.found.is_empty() {
                 VerifyDepth::Bytes
             } else {
@@ -42,6 +43,7 @@ impl Checkpoints {
                 Err(damage) => facts.damaged.push((name, damage.to_string())),
             }
         }
+
         facts.found.reverse();
         Ok(Ok(facts))
     }
@@ -49,7 +51,8 @@ impl Checkpoints {
     /// Verifies a reported checkpoint byte by byte, and that its state digest is the reported one.
     pub(crate) fn verify(&self, report: &CheckpointReport, recipe: &Recipe) -> Result<(), CheckpointDamage> {
         let manifest = self.folder.inspect(&report.name, recipe, VerifyDepth::Bytes)?;
-        let (found, reported) = (&manifest.state_digest, &report.state_digest);
+        let found = &manifest.state_digest;
+        let reported = &report.state_digest;
         if found != reported {
             let problem = format!("its state digest is {found}, but {reported} was reported");
             return Err(problem.into());
@@ -70,6 +73,7 @@ impl Checkpoints {
             );
             Vec::new()
         });
+
         for name in names.iter().filter(|name| name.step() > after) {
             self.set_aside(name);
         }
@@ -94,12 +98,16 @@ impl Checkpoints {
 
     /// Returns the manifests that lack the head of the hash chain, oldest first.
     pub(crate) fn unchained(&self) -> Vec<Manifest> {
-        let names = self.folder.names().unwrap_or_default();
-        let manifests = names.iter().filter_map(|name| {
-            let manifest = self.folder.manifest(name).ok()?;
-            (manifest.chain.is_none() && manifest.step == name.step()).then_some(manifest)
-        });
-        manifests.collect()
+        let mut manifests = Vec::new();
+        for name in self.folder.names().unwrap_or_default() {
+            if let Ok(manifest) = self.folder.manifest(&name)
+                && manifest.chain.is_none()
+                && manifest.step == name.step()
+            {
+                manifests.push(manifest);
+            }
+        }
+        manifests
     }
 
     pub(crate) fn replace_manifest(&self, manifest: &Manifest) -> Result<(), DiskError> {
@@ -114,6 +122,7 @@ pub(crate) fn verdict(report: CheckpointReport, settings: &CoreSettings) -> Inpu
     let Err(damage) = Checkpoints::of(&settings.output).verify(&report, &settings.recipe) else {
         return Input::CheckpointVerified(report);
     };
+
     let name = report.name;
     match probe::require(&settings.output, &settings.probe) {
         Ok(()) => {

@@ -77,6 +77,7 @@ impl Connections {
                 oldest.evicted.notify_one();
             }
         }
+
         let connection = Arc::new(Connection {
             all: Arc::clone(self),
             purpose: OnceLock::new(),
@@ -117,6 +118,7 @@ impl Connection {
         if self.has_place() {
             return true;
         }
+
         let open = self.all.open();
         let others = open.iter().filter_map(Weak::upgrade);
         let alike = others.filter(|other| other.purpose.get() == Some(&purpose));
@@ -137,6 +139,7 @@ impl Connection {
             let until = Some(Instant::now() + Duration::from_secs(1));
             *calls = CallRate { until, n: 0 };
         }
+
         calls.n = calls.n.saturating_add(1);
         calls.n > MAX_CALLS_PER_SECOND
     }
@@ -174,6 +177,7 @@ mod tests {
         drop((connections, at_work, newcomer, other));
         assert!(all.open().is_empty());
     }
+
     #[test]
     fn whoever_watches_leaves_places_to_machines_and_operators() {
         let all = Connections::at_most(64);

@@ -104,6 +104,7 @@ impl DiskWriter {
     ) -> std::io::Result<Sender<DiskTask>> {
         let (tasks, received) = channel();
         let writer = Self::new(journal, output, mirror, driver.clone());
+
         let work = move || {
             // This closes journal and folder, so that the next coordinator can open them.
             if let Some(outcome) = writer.run(&received) {
@@ -135,9 +136,12 @@ impl DiskWriter {
                 DiskTask::Ledger(ledger) => self.output.ledger = Some(*ledger),
             }
         }
+
         if self.failure.is_none_or(|failure| failure.pause_left().is_zero()) {
             self.write();
         }
+
+        // The order of these arms matters: the two with wildcards apply only if no arm above them does.
         let announcement = match (self.outcome, self.failure) {
             (Some(RunOutcome::Finished), None) => Some(&CoordinatorFile::Finished),
             (Some(RunOutcome::Stopped), None) => Some(&CoordinatorFile::Stopped),
@@ -226,6 +230,7 @@ impl DiskWriter {
                 next_attempt,
                 backoff,
             });
+
             let n_lines: u64 = self.output.files().map(|file| file.n_waiting()).sum();
             self.driver.report(Input::Backlog(Some(Backlog {
                 n_waiting: n_lines + self.records.len() as u64,
@@ -235,9 +240,11 @@ impl DiskWriter {
             })));
             return;
         }
+
         if self.failure.take().is_some() {
             self.driver.report(Input::Backlog(None));
         }
+
         if let Some(mirror) = &self.mirror
             && !self.is_restoring
         {
@@ -253,15 +260,18 @@ impl DiskWriter {
     }
 
     fn write_records(&mut self) -> anyhow::Result<()> {
-        if !self.records.is_empty() {
-            let began = Instant::now();
-            self.journal.append(&self.records)?;
-            self.is_slow = began.elapsed() > self.slow_write;
-            self.n_durable += self.records.len() as u64;
-            self.records.clear();
-            let n_records = self.n_durable;
-            self.driver.report(Input::Persisted { n_records });
+        if self.records.is_empty() {
+            return Ok(());
         }
+
+        let began = Instant::now();
+        self.journal.append(&self.records)?;
+        self.is_slow = began.elapsed() > self.slow_write;
+
+        self.n_durable += self.records.len() as u64;
+        self.records.clear();
+        let n_records = self.n_durable;
+        self.driver.report(Input::Persisted { n_records });
         Ok(())
     }
 
@@ -276,6 +286,7 @@ impl DiskWriter {
         {
             self.write_heads(step)?;
         }
+
         if self.outcome == Some(RunOutcome::Finished) {
             let digest = self.output.seal()?;
             self.journal.append(&[JournalRecord::Sealed {
@@ -289,7 +300,9 @@ impl DiskWriter {
     /// Copies the heads of the hash chain to the journal and to the manifests of the checkpoints up to `upto`.
     fn write_heads(&mut self, upto: Step) -> anyhow::Result<()> {
         self.output.files().try_for_each(|file| file.mend())?;
-        let (mut records, mut manifests) = (Vec::new(), Vec::new());
+
+        let mut records = Vec::new();
+        let mut manifests = Vec::new();
         for mut manifest in self.checkpoints.unchained() {
             let step = manifest.step;
             if step <= upto
@@ -300,16 +313,19 @@ impl DiskWriter {
                 records.push(JournalRecord::Chained { step, head });
             }
         }
+
         if !records.is_empty() {
             self.output.sync_steps()?;
             self.journal.append(&records)?;
         }
+
         for manifest in manifests {
             // The journal has the head, so no run waits for a checkpoint that another user owns.
             if let Err(error) = self.checkpoints.replace_manifest(&manifest) {
                 tracing::warn!("{error}");
             }
         }
+
         self.unchained = None;
         Ok(())
     }

@@ -25,7 +25,6 @@ use crate::driver_handle::{DriverCommand, DriverHandle, Outbox};
 use crate::init;
 use crate::mirror::Feed;
 use crate::open::OpenedRun;
-use crate::publisher::Publisher;
 use crate::run_history::RunHistory;
 
 /// Commands handled before the clock is read again, so that a flood of messages cannot delay timeouts.
@@ -34,6 +33,8 @@ const BATCH: usize = 256;
 const LOGGED_WAIT: Duration = Duration::from_secs(10);
 /// Time between two looks at a wait whose reason has not changed.
 const WAIT_POLL: Duration = Duration::from_millis(500);
+/// Least time between two published statuses.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) struct Driver {
     core: Core,
@@ -51,6 +52,16 @@ pub(crate) struct Driver {
     handle: DriverHandle,
 }
 
+/// Publishes the status to those who watch the run.
+///
+/// Building a status takes a pass over all devices, and the driver wakes for nearly every message. It is therefore
+/// built only while somebody watches, and at intervals. Whoever asks for the status gets a new one from the driver.
+struct Publisher {
+    /// One of its receivers belongs to the server, and watches nothing.
+    status: watch::Sender<Status>,
+    not_before: Instant,
+}
+
 impl Driver {
     /// Starts the threads of driver and disk writer. `handle` leads to `queue`, which closes when the driver ends.
     pub(crate) fn start(
@@ -64,6 +75,7 @@ impl Driver {
         set_context("run", now.experiment);
         set_context("generation", now.generation.0);
         set_context("step", now.progress.map_or(0, |progress| progress.step.0));
+
         let mut driver = Self {
             core: opened.core,
             settings: opened.settings,
@@ -77,6 +89,7 @@ impl Driver {
             logged_wait: None,
             handle,
         };
+
         thread::Builder::new().name("driver".to_owned()).spawn(move || {
             let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(async move {
@@ -92,10 +105,12 @@ impl Driver {
             self.history.log_mirror_lag();
             self.log_wait();
             let unpublished = self.publish_if_due();
+
             let deadline = self.core.next_deadline().map(|due| self.clock.until(due));
             let wait = deadline.into_iter().chain(unpublished).min();
             // Wakes up regularly, to notice when this process stood still.
             let wait = (self.settings.heartbeat_timeout() / 4).min(wait.unwrap_or(Duration::MAX));
+
             let awake = Instant::now();
             tokio::select! {
                 biased;
@@ -103,6 +118,7 @@ impl Driver {
                 () = tokio::time::sleep(wait) => {}
             }
             self.forgive_standstill(awake.elapsed());
+
             for command in batch.drain(..).chain([Input::Tick.into()]) {
                 if let Some(outcome) = self.handle_command(command) {
                     self.publisher.publish(self.status());
@@ -135,18 +151,22 @@ impl Driver {
             self.logged_wait = None;
             return;
         }
+
         let now = Instant::now();
         let (due, logged) = self.logged_wait.get_or_insert((now + LOGGED_WAIT, String::new()));
         if now < *due {
             return;
         }
+
         let reason = self.core.reason();
         if *logged == reason {
             *due = now + WAIT_POLL;
             return;
         }
+
         tracing::info!("the run waits: {reason}");
-        (*due, *logged) = (now + LOGGED_WAIT, reason);
+        *due = now + LOGGED_WAIT;
+        *logged = reason;
     }
 
     /// Stops the core's clock for the time in which this process was suspended or starved of CPU time. Messages
@@ -206,6 +226,7 @@ impl Driver {
     fn handle_input(&mut self, input: Input) {
         let mut effects = Vec::new();
         self.core.handle(self.clock.now(), input, &mut effects);
+
         if effects.iter().any(changes_ledger) {
             self.write(DiskTask::Ledger(Box::new(self.core.run_ledger())));
         }
@@ -247,19 +268,39 @@ impl Driver {
 
     /// Verifies a checkpoint on another thread, because every byte of it is read.
     fn verify(&self, report: CheckpointReport) {
-        let (settings, driver) = (self.settings.clone(), self.handle.clone());
+        let settings = self.settings.clone();
+        let driver = self.handle.clone();
         tokio::task::spawn_blocking(move || driver.report(checkpoints::verdict(report, &settings)));
     }
 
     /// Imports a run's initial weights on another thread, because they may have to be downloaded.
     fn import(&self, weights: InitialWeights) {
-        let (settings, driver) = (self.settings.clone(), self.handle.clone());
+        let settings = self.settings.clone();
+        let driver = self.handle.clone();
         tokio::task::spawn_blocking(move || {
             let imported = init::import_again(weights, &settings.recipe, &settings.output);
             driver.report(Input::WeightsImported(
                 imported.map_err(|error| format!("{error:#}")),
             ));
         });
+    }
+}
+
+impl Publisher {
+    fn new(status: watch::Sender<Status>) -> Self {
+        let not_before = Instant::now();
+        Self { status, not_before }
+    }
+
+    /// Returns how long a change waits until it is published; `None` if nobody watches.
+    fn delay(&self) -> Option<Duration> {
+        let is_watched = self.status.receiver_count() > 1;
+        is_watched.then(|| self.not_before.saturating_duration_since(Instant::now()))
+    }
+
+    fn publish(&mut self, status: Status) {
+        self.status.send_replace(status);
+        self.not_before = Instant::now() + PUBLISH_INTERVAL;
     }
 }
 
@@ -272,7 +313,8 @@ fn log(effect: &Effect) {
         Effect::WriteMetrics(step) => set_context("step", step.report.step.0),
         Effect::TruncateAfter { after } => set_context("step", after.0),
         Effect::Notify { notice, .. } => {
-            let (kind, generation) = (notice.kind(), notice.generation().map(|generation| generation.0));
+            let kind = notice.kind();
+            let generation = notice.generation().map(|generation| generation.0);
             match notice.severity() {
                 Severity::Info => tracing::info!(kind, generation, "{notice}"),
                 Severity::Warning => tracing::warn!(kind, generation, "{notice}"),

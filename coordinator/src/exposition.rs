@@ -61,12 +61,14 @@ pub(crate) fn render(status: &Status, history: &RunHistory) -> String {
     }
     counts(&mut text, &history.counters());
     machines(&mut text, &status.machines);
+
     if let Some(checkpoint) = history.newest_checkpoint() {
         newest_checkpoint(&mut text, &checkpoint);
     }
     if let Some(state) = history.mirror() {
         mirror(&mut text, &state);
     }
+
     evaluations(&mut text, &history.evaluations());
     quality(&mut text, status);
     health::write(&mut text, status, history);
@@ -78,6 +80,7 @@ fn run(text: &mut MetricsText, status: &Status) {
         .sample(&[("version", env!("CARGO_PKG_VERSION"))], 1.0);
     text.gauges("m2t_run_info", "The run's experiment; always 1.")
         .sample(&[("experiment", &status.experiment)], 1.0);
+
     let help = "Phase of the run: 1 for the current one, 0 for the others.";
     text.gauges("m2t_phase", help);
     for phase in PHASES {
@@ -85,6 +88,7 @@ fn run(text: &mut MetricsText, status: &Status) {
         let name = name.as_str().unwrap_or_default();
         text.sample(&[("phase", name)], f64::from(phase == status.phase));
     }
+
     let help = "Current generation; 0 before the first.";
     text.gauge("m2t_generation", help, status.generation.0 as f64);
     text.gauge("m2t_world_ranks", "Ranks of the run.", f64::from(status.world));
@@ -98,16 +102,20 @@ fn write_progress(text: &mut MetricsText, progress: &RunProgress) {
     text.gauge("m2t_last_step", help, progress.total_steps as f64);
     let help = "The epoch of the next step, from 0.";
     text.gauge("m2t_epoch", help, progress.epoch as f64);
+
     text.gauge("m2t_loss", "Mean loss of the last committed step.", progress.loss);
     let help = "Learning rate of the next step.";
     text.gauge("m2t_learning_rate", help, progress.learning_rate);
+
     let help = "Images per second over all ranks in the last committed step.";
     text.gauge("m2t_images_per_second", help, progress.images_per_second);
     let help = "Largest share of the last committed step that a device waited for data.";
     text.gauge("m2t_data_wait_ratio", help, progress.data_wait);
+
     let remaining = progress.remaining.map(|time| time.as_secs_f64());
     let help = "Estimated time until the last step.";
     text.gauge("m2t_remaining_seconds", help, remaining);
+
     let help = "Files replaced because they cannot be decoded.";
     text.gauge("m2t_replaced_files", help, progress.replaced as f64);
 }
@@ -130,6 +138,7 @@ fn counts(text: &mut MetricsText, counters: &RunCounters) {
     text.counter("m2t_regroups_total", help, counters.n_regroups);
     let help = "Machines that were lost.";
     text.counter("m2t_machines_lost_total", help, counters.n_lost_machines);
+
     let help = "Checkpoints written and verified.";
     text.counter("m2t_checkpoints_total", help, counters.n_checkpoints);
     let help = "Checkpoints that could not be written, or were damaged.";
@@ -138,8 +147,10 @@ fn counts(text: &mut MetricsText, counters: &RunCounters) {
         help,
         counters.n_failed_checkpoints,
     );
+
     let help = "Records and lines that wait in the coordinator's memory for the disk.";
     text.gauge("m2t_unwritten_records", help, counters.n_unwritten as f64);
+
     let recoveries = Histogram {
         bounds: &RECOVERY_BOUNDS,
         counts: &counters.recoveries,
@@ -156,22 +167,26 @@ fn machines(text: &mut MetricsText, machines: &[MachineStatus]) {
         let n_devices: usize = doing_it.map(|machine| machine.devices.len()).sum();
         text.sample(&[("state", label)], n_devices as f64);
     }
+
     let devices = machines.iter().flat_map(|machine| &machine.devices);
     let hosting = devices.filter(|device| !device.ranks.is_empty()).count();
     let help = "Devices that host ranks.";
     text.gauge("m2t_devices_with_ranks", help, hosting as f64);
+
     let help = "Time since the last message from a machine.";
     text.gauges("m2t_machine_silent_seconds", help);
     for machine in machines {
         let labels = [("machine", machine.name.as_str())];
         text.sample(&labels, machine.silent_for.as_secs_f64());
     }
+
     let help = "Share of its last steps that a device spent waiting for data.";
     text.gauges("m2t_device_data_wait_ratio", help);
     for machine in machines {
         for device in machine.devices.iter().filter(|device| !device.ranks.is_empty()) {
-            let (name, index) = (machine.name.as_str(), device.index.to_string());
-            text.sample(&[("machine", name), ("device", &index)], device.data_wait);
+            let index = device.index.to_string();
+            let labels = [("machine", machine.name.as_str()), ("device", &index)];
+            text.sample(&labels, device.data_wait);
         }
     }
 }
@@ -182,9 +197,11 @@ fn newest_checkpoint(text: &mut MetricsText, newest: &CheckpointEntry) {
     let at = newest.at.map(|at| at.0 as f64 / 1e3);
     let help = "Unix time at which the newest checkpoint was verified.";
     text.gauge("m2t_checkpoint_last_timestamp_seconds", help, at);
+
     if newest.bytes == 0 {
         return;
     }
+
     let help = "Time to write the newest checkpoint while training continued.";
     text.gauge("m2t_checkpoint_last_seconds", help, newest.write_seconds);
     let help = "Time that training paused for the newest checkpoint.";
@@ -200,6 +217,7 @@ fn quality(text: &mut MetricsText, status: &Status) {
         let holds = status.verdicts.iter().any(|verdict| verdict.kind == kind);
         text.sample(&[("kind", &kind.to_string())], f64::from(holds));
     }
+
     if !status.measures.is_empty() {
         let help = "Newest value of each measure, such as feature_spread and effective_rank.";
         text.gauges("m2t_measure", help);
@@ -217,13 +235,16 @@ fn evaluations(text: &mut MetricsText, evaluations: &[EvaluationLine]) {
     if newest.is_empty() {
         return;
     }
+
     let mut write = |name, help, value: fn(&EvaluationLine) -> f64| {
         text.gauges(name, help);
         for ((encoder, method), line) in &newest {
-            let (encoder, method) = (encoder.to_string(), method.to_string());
+            let encoder = encoder.to_string();
+            let method = method.to_string();
             text.sample(&[("encoder", &encoder), ("method", &method)], value(line));
         }
     };
+
     let help = "Top-1 accuracy on held-out images in the newest evaluation.";
     write("m2t_evaluation_top1_ratio", help, |line| line.top1);
     let help = "Top-5 accuracy on held-out images in the newest evaluation.";

@@ -40,12 +40,14 @@ pub(crate) fn source(args: &Args, recipe: &Recipe, folder: &Path) -> anyhow::Res
     let Some(typed) = args.init.as_deref() else {
         return Ok(stored.map(InitSource::Recorded));
     };
+
     let shown = folder.display();
     let source = m2t_trainer_client::weights_source(typed);
     // The file may be gone by now.
     let is_same = |stored: &str| {
         stored == source || std::path::absolute(typed).is_ok_and(|path| path == Path::new(stored))
     };
+
     match stored {
         Some(stored) if has_begun && is_same(&stored.source) => Ok(Some(InitSource::Recorded(stored))),
         Some(InitRecord { source, .. }) if has_begun => {
@@ -72,6 +74,7 @@ pub(crate) fn import(record: &InitRecord, recipe: &Recipe, folder: &Path) -> any
         warn_if_changed(record, folder);
         return write_record(record, folder);
     }
+
     write_first_checkpoint(record, recipe, folder)?;
     for warning in ImportRecord::of(folder)
         .into_iter()
@@ -79,6 +82,7 @@ pub(crate) fn import(record: &InitRecord, recipe: &Recipe, folder: &Path) -> any
     {
         warn_user(&warning);
     }
+
     tracing::info!(
         "the run begins with the {} of {}",
         recipe.model.arch,
@@ -135,6 +139,7 @@ fn warn_if_changed(record: &InitRecord, folder: &Path) {
         }
         Ok(_) | Err(_) => return,
     };
+
     warn_user(&format!(
         "{source} {change} since the run in {} began with it, and that run keeps the old weights; to train from the new ones, \
          name another folder with --output",
@@ -161,10 +166,11 @@ fn write_record(record: &InitRecord, folder: &Path) -> anyhow::Result<()> {
 }
 
 fn import_into(scratch: &Path, source: &str, recipe: &Recipe) -> anyhow::Result<()> {
-    let (file, run) = (scratch.join("recipe.json"), scratch.join("run"));
+    let file = scratch.join("recipe.json");
     let written = fs::create_dir(scratch).and_then(|()| fs::write(&file, serde_json::to_vec(recipe)?));
     written.with_context(|| format!("could not write {}", file.display()))?;
-    let imported = Trainer::installed()?.import_encoder(source, &file, &run);
+
+    let imported = Trainer::installed()?.import_encoder(source, &file, &scratch.join("run"));
     Ok(imported.map_err(UsageError::of)?)
 }
 
@@ -177,6 +183,7 @@ fn adopt(run: &Path, record: &InitRecord, folder: &Path) -> anyhow::Result<()> {
             folder.display()
         );
     }
+
     write_record(record, folder)?;
     let name = CheckpointName::new(Step(0));
     let checkpoints = CheckpointFolder::of(folder);

@@ -30,6 +30,7 @@ impl RedbJournal {
     pub(crate) fn open(folder: &Path) -> anyhow::Result<(Self, Vec<JournalRecord>)> {
         m2t_system::make_private_folder(folder)
             .with_context(|| format!("could not create the state folder {}", folder.display()))?;
+
         let path = folder.join(JOURNAL);
         let failed = || format!("could not open the journal {}", path.display());
         let database = open_database(&path).with_context(failed)?;
@@ -37,6 +38,7 @@ impl RedbJournal {
         let write = database.begin_write().with_context(failed)?;
         write.open_table(RECORDS).with_context(failed)?;
         write.commit().with_context(failed)?;
+
         let records =
             records(&database).with_context(|| format!("could not read the journal {}", path.display()))?;
         let next = records.last().map_or(0, |(number, _)| number + 1);
@@ -50,6 +52,7 @@ impl RedbJournal {
             Some(database) => database,
             None => open_database(&self.path)?,
         };
+
         let write = database.begin_write()?;
         let mut table = write.open_table(RECORDS)?;
         for (number, json) in (self.next..).zip(records) {
@@ -57,6 +60,7 @@ impl RedbJournal {
         }
         drop(table);
         write.commit()?;
+
         self.database = Some(database);
         self.next += records.len() as u64;
         Ok(())

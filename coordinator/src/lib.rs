@@ -31,7 +31,6 @@ mod mirror;
 mod open;
 mod output;
 mod page;
-mod publisher;
 mod run_history;
 mod security;
 mod served_run;

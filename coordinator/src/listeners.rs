@@ -28,6 +28,7 @@ impl Listeners {
             None if args.insecure || args.loopback => on_some_port(Ipv4Addr::LOCALHOST, USUAL_PORT).await?,
             None => on_some_port(Ipv4Addr::UNSPECIFIED, USUAL_PORT).await?,
         };
+
         let address = grpc
             .local_addr()
             .context("could not read the listening address")?;
@@ -36,6 +37,7 @@ impl Listeners {
             Some(PageAddress::At(address)) => Some(bind("--http", address).await?),
             None => page_listener(address).await,
         };
+
         Ok(Self { grpc, page })
     }
 }

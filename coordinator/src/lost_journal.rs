@@ -26,12 +26,14 @@ pub(crate) fn set_damaged_aside(state: &Path, output: &Path) -> anyhow::Result<(
     if !has_content || !read_whole::<JournalRecord>(&path).is_err_and(|error| error.is_damage()) {
         return Ok(());
     }
+
     let shown = path.display();
     if !output.join(RECIPE).exists() && !output.join(METRICS).metadata().is_ok_and(|file| file.len() > 0) {
         refuse!(
             "could not open the journal {shown}: it is damaged; choose another folder with m2t-coordinator --state"
         );
     }
+
     std::fs::rename(&path, state.join(OUTDATED)).map_err(failed("write", &path))?;
     tracing::warn!("the journal {shown} is damaged, and was renamed to {OUTDATED}");
     Ok(())
@@ -42,14 +44,17 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     let Some(mut ledger) = read::<RunLedger>(output, LEDGER_FILE) else {
         return Vec::new();
     };
+
     let end = ledger.ledger.end();
     let recipe = read::<Recipe>(output, RECIPE).map(Box::new);
     let known = JournalState::of(known);
     let (generation, start) = known.starts.last_key_value().unzip();
     let committed = known.ledger.end().max(start.copied().unwrap_or_default());
+
     // A journal that is ahead of the ledger may have undone its skipped steps.
     let mut spans = ledger.ledger.spans.iter().chain(&ledger.begun);
     let is_current = spans.any(|span| Some(&span.generation) >= generation);
+
     let mut missing = Vec::new();
     if generation.is_none() && (end > Step(0) || ledger.begun.is_some()) {
         missing.extend(recipe.clone().map(|recipe| JournalRecord::Run { recipe }));
@@ -65,15 +70,12 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
         missing.extend(ledger.libtorch.map(|build| JournalRecord::Libtorch { build }));
         missing.extend(ledger.replaced.into_iter().map(JournalRecord::Replaced));
     }
-    let extension = |from| {
-        let recipe = recipe.clone()?;
-        Some(JournalRecord::Extended { from, recipe })
-    };
+
     let mut extended = ledger.extended.into_iter().skip(known.extended.len()).peekable();
     for span in ledger.ledger.spans.into_iter().chain(ledger.begun) {
         let LedgerSpan { from, upto, .. } = span;
         while let Some(step) = extended.next_if(|step| *step <= from) {
-            missing.extend(extension(step));
+            missing.extend(extension(step, recipe.as_deref()));
         }
         if Some(&span.generation) > generation {
             missing.extend([generation_of(span), JournalRecord::Committed { upto }]);
@@ -81,22 +83,31 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
             missing.push(JournalRecord::Committed { upto });
         }
     }
-    missing.extend(extended.filter_map(extension));
+    missing.extend(extended.filter_map(|step| extension(step, recipe.as_deref())));
+
     ledger
         .skipped
         .retain(|step| is_current && !known.skipped.contains(step));
     let skipped = ledger.skipped.into_iter();
     missing.extend(skipped.map(|step| JournalRecord::Skipped { step }));
+
     if !missing.is_empty() {
         missing.extend(ledger.initial_weights.map(JournalRecord::InitialWeights));
         missing.extend(ledger.versions.into_iter().map(JournalRecord::Versions));
     }
+
     let mismatches = ledger.mismatches.into_iter().skip(known.checks.rulings.len());
     missing.extend(mismatches.map(ruling_of));
     if known.finished.is_none() {
         missing.extend(finished(output, end));
     }
+
     missing
+}
+
+fn extension(from: Step, recipe: Option<&Recipe>) -> Option<JournalRecord> {
+    let recipe = Box::new(recipe?.clone());
+    Some(JournalRecord::Extended { from, recipe })
 }
 
 /// Returns the record of the run's end if its last coordinator announced it.
@@ -127,6 +138,7 @@ fn generation_of(span: LedgerSpan) -> JournalRecord {
         step: span.from,
         desynced: Default::default(),
     });
+
     JournalRecord::Generation {
         generation: span.generation,
         placement: span.placement,

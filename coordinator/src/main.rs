@@ -24,8 +24,10 @@ fn main() -> ExitCode {
     if let Some(code) = m2t_program::describe::answer(Cli::command) {
         return code;
     }
+
     let Cli { args } = m2t_program::describe::parse(std::env::args_os(), m2t_common::recipe::key_of_option);
     m2t_program::log::start(PROGRAM, args.log, Audience::Person);
+
     let outcome = run(&args).unwrap_or_else(|error| {
         m2t_program::log::log_exit_reason(PROGRAM, &format!("{error:#}"));
         if error.is::<UsageError>() {
@@ -45,17 +47,21 @@ fn run(args: &Args) -> anyhow::Result<RunOutcome> {
         }
         return Ok(RunOutcome::Finished);
     }
+
     m2t_system::follow_parent()?;
     raise_limit();
+
     let opened = m2t_coordinator::open(args)?;
     if let Some(message) = opened.finished_message() {
         opened.close()?;
         let _ = writeln!(m2t_program::log::Results, "{message}");
         return Ok(RunOutcome::Finished);
     }
+
     let ending = opened.ending();
     let runtime = tokio::runtime::Runtime::new().context("could not start the runtime")?;
     let outcome = runtime.block_on(listen(opened, args))?;
+
     if outcome == RunOutcome::Finished
         && let Some(text) = ending.text()
     {
@@ -72,6 +78,7 @@ async fn listen(opened: OpenedRun, args: &Args) -> anyhow::Result<RunOutcome> {
         .context("could not read the listening address")?;
     // Scripts that pass port 0 read the port from the last line.
     writeln!(m2t_program::log::Messages, "{greeting}")?;
+
     m2t_coordinator::serve(opened, listeners, stop).await
 }
 
@@ -92,6 +99,7 @@ fn stop_on_signal(args: &Args) -> anyhow::Result<mpsc::Receiver<()>> {
     } else {
         RunOutcome::Stopped
     };
+
     let (stop, stopped) = mpsc::channel(1);
     let mut is_stopping = false;
     let handle = move |_| {
@@ -106,6 +114,7 @@ fn stop_on_signal(args: &Args) -> anyhow::Result<mpsc::Receiver<()>> {
         // The receiver is gone if the run has ended.
         let _ = stop.blocking_send(());
     };
+
     m2t_system::on_stop_request(handle).context("could not install signal handlers")?;
     Ok(stopped)
 }

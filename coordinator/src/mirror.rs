@@ -86,6 +86,7 @@ impl Mirror {
             let content = restore::content_of(&head, &*store, &run)?;
             Lease::take(&store, &head, content, &folder.lock_id, beat)
         })?;
+
         let mut generation = Generation(0);
         if let Some(snapshot) = &lease.content().snapshot {
             let copy = MirrorCopy {
@@ -97,6 +98,7 @@ impl Mirror {
             generation = restoration.mirrored.generation;
             folder.renew_probe()?;
         }
+
         Ok(Self {
             uploader: Uploader::new(&store, folder, generation),
             feed: Arc::new(Feed::of(&folder.path)),
@@ -114,6 +116,7 @@ impl Mirror {
         let listed = self.lease.content().snapshot.unwrap_or_default();
         self.uploader.newest = listed.checkpoints.last().cloned();
         history.set_mirror(self.state(None));
+
         let feed = Arc::clone(&self.feed);
         let history = history.clone();
         let work = move || {
@@ -124,6 +127,7 @@ impl Mirror {
             }
             result
         };
+
         let thread = thread::Builder::new().name("mirror".to_owned()).spawn(work);
         let thread = thread.context("could not start a thread")?;
         Ok(RunningMirror { feed, thread })
@@ -135,16 +139,19 @@ impl Mirror {
         let mut backoff = BACKOFF;
         let mut logged: Option<Instant> = None;
         let mut checked = Instant::now();
+
         loop {
             if checked.elapsed() > CHECK_INTERVAL {
                 self.uploader.look_again();
                 checked = Instant::now();
             }
+
             let is_last = self.feed.is_closed();
             let passed = self.pass();
             let state = self.state(passed.as_ref().err());
             let problem = state.problem.clone();
             history.set_mirror(state);
+
             match passed {
                 Err(error) if error.is::<Taken>() => return Err(error),
                 // Only an absent store is worth waiting for at the end.
@@ -152,14 +159,19 @@ impl Mirror {
                 Ok(Pass::Complete) if is_last => return self.end(problem),
                 _ => {}
             }
+
             match &problem {
                 Some(problem) if logged.is_none_or(|at| at.elapsed() > LOG_INTERVAL) => {
                     tracing::warn!("the mirror {url} falls behind: {problem}; trying again");
                     logged = Some(Instant::now());
                 }
-                None if logged.take().is_some() => tracing::info!("the mirror {url} works again"),
+                None if logged.is_some() => {
+                    tracing::info!("the mirror {url} works again");
+                    logged = None;
+                }
                 _ => {}
             }
+
             let Ok(pass) = passed else {
                 self.store.wait(backoff.next_pause());
                 continue;

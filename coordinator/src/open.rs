@@ -54,28 +54,27 @@ pub(crate) fn open_with(args: &Args, store: Option<Arc<dyn Store>>) -> anyhow::R
     let provisional = recipe::provisional(&request)?;
     let usual_output = Path::new("outputs").join(&provisional.name);
     let output_folder = absolute("--output", args.output.as_ref().unwrap_or(&usual_output))?;
+
     // The rest reads the folder, which the mirror may have to fill first.
     let (locked, mirror) = open_mirror(args, store, &output_folder, &provisional)?.unzip();
     mirror::require_whole(&output_folder)?;
+
     let Decision {
         recipe,
         init,
         teacher,
     } = Decision::make(args, &request, &provisional, &output_folder)?;
     init::warn_without_weights(&recipe, &output_folder, init.as_ref());
+
     let world = recipe.training.world;
-    let devices = |option: &str, n: u32| {
-        let refuse = || usage!("{option} {n} is more than the world of {world} ranks; give at most {world}");
-        (n <= world).then_some(n).ok_or_else(refuse)
-    };
-    let min_devices = devices("--min-devices", args.min_devices.unwrap_or(1))?;
-    let start_devices = devices(
-        "--start-devices",
-        args.start_devices.or(args.min_devices).unwrap_or(world),
-    )?;
+    let min_devices = within_world("--min-devices", args.min_devices.unwrap_or(1), world)?;
+    let start_devices = args.start_devices.or(args.min_devices).unwrap_or(world);
+    let start_devices = within_world("--start-devices", start_devices, world)?;
+
     let timeouts = RunTimeouts::of(recipe.run.heartbeat_timeout);
     timeouts.check().map_err(UsageError::of)?;
     m2t_bucket::data_paths::refuse_malformed(&recipe.run.evaluate_on)?;
+
     let data = m2t_bucket::data_paths::join_any(&args.data);
     let data = m2t_bucket::data_paths::absolute(data.as_deref().unwrap_or(Path::new(USUAL_DATA)))?;
     if data.to_str().is_none() {
@@ -84,11 +83,13 @@ pub(crate) fn open_with(args: &Args, store: Option<Arc<dyn Store>>) -> anyhow::R
             data.display()
         ));
     }
+
     let output = OutputFolder::open(locked.map_or_else(|| LockedFolder::take(&output_folder), Ok)?)?;
     crate::teacher::provide(&recipe, teacher.as_ref(), &output_folder)?;
     if let Some(init) = &init {
         init::import(init, &recipe, &output_folder)?;
     }
+
     let settings = CoreSettings {
         start_devices: start_devices.max(min_devices),
         min_devices,
@@ -102,6 +103,16 @@ pub(crate) fn open_with(args: &Args, store: Option<Arc<dyn Store>>) -> anyhow::R
     resume_or_begin(args, settings, output, mirror)
 }
 
+/// Refuses more devices than the run has ranks.
+fn within_world(option: &str, n: u32, world: u32) -> Result<u32, UsageError> {
+    if n > world {
+        return Err(usage!(
+            "{option} {n} is more than the world of {world} ranks; give at most {world}"
+        ));
+    }
+    Ok(n)
+}
+
 fn open_mirror(
     args: &Args,
     store: Option<Arc<dyn Store>>,
@@ -111,6 +122,7 @@ fn open_mirror(
     let Some(store) = store else {
         return Ok(None);
     };
+
     let mut locked = LockedFolder::take(output)?;
     let state = args.state.clone().unwrap_or_else(|| output.join(STATE));
     let mirror = Mirror::open(store, &mut locked, &state, recipe.run.heartbeat_timeout)?;
@@ -123,10 +135,12 @@ fn names_of(args: &Args) -> Vec<String> {
         Some(PageAddress::At(address)) => Some(address),
         Some(PageAddress::Off) | None => None,
     };
+
     let given = [args.listen, page].into_iter().flatten();
     let given = given.filter(|address| !address.ip().is_unspecified());
     let mut names: Vec<String> = given.map(|address| address.ip().to_string()).collect();
     names.extend(["localhost", "127.0.0.1", "::1", &host_name()].map(str::to_owned));
+
     names.sort_unstable();
     names.dedup();
     names
@@ -148,6 +162,7 @@ fn resume_or_begin(
     if security.is_none() || is_elsewhere(credentials) {
         security::remove_tokens(&default);
     }
+
     let (mut journal, mut records) = open_journal(&state, &output.folder, mirror.as_ref())?;
     let checkpoints = Checkpoints::of(&output.folder);
     let reopening = result::reopening(&records, &checkpoints, &settings.recipe, args)?;
@@ -157,6 +172,7 @@ fn resume_or_begin(
         journal.append(&reopening)?;
         records.extend(reopening);
     }
+
     let journalled = JournalState::of(&records);
     let last_step = output.last_step()?;
     let has_other_recipe =
@@ -166,6 +182,7 @@ fn resume_or_begin(
         // The last generation may not have ended, for example after a crash.
         records.push(JournalRecord::Ended);
     }
+
     let core = Core::new(settings.clone(), records).map_err(UsageError::of)?;
     if core.finished().is_none() {
         // Other machines must neither take an extended run for finished, nor look for a killed coordinator.
@@ -175,6 +192,7 @@ fn resume_or_begin(
     if core.finished().is_none() && !core.run_ledger().extended.is_empty() {
         checkpoints.adopt(&settings.recipe)?;
     }
+
     let mut disk = checkpoints
         .scan(&settings.recipe)
         .with_context(|| format!("could not look for checkpoints in {}", output.folder.display()))?
@@ -184,11 +202,13 @@ fn resume_or_begin(
         journal.append(&[JournalRecord::Ended])?;
         output.forget_evaluations()?;
     }
+
     disk.metrics = last_step;
     disk.initial_weights = init::weights_of(&output.folder);
     disk.evaluations = output.evaluations.all(|line| serde_json::from_str(line).ok())?;
     disk.initial_measures = MetricsLine::initial_measures(&output.folder)?;
     disk.newest_measures = MetricsLine::newest_measures(&output.folder)?;
+
     // The files of a finished run stay as they were sealed.
     if core.finished().is_none() {
         output.remove_seal()?;
@@ -200,10 +220,12 @@ fn resume_or_begin(
         output.write_recipe(&settings.recipe)?;
         output.write_data_location(&settings.data);
     }
+
     if args.extend && core.finished().is_none() {
         output.ledger = Some(core.run_ledger());
         output.write()?;
     }
+
     Ok(OpenedRun {
         history: RunHistory::new(&output.folder, &disk),
         core,
@@ -243,6 +265,7 @@ fn open_journal(
     set_damaged_aside(state, output)?;
     let (mut journal, mut records) = RedbJournal::open(state)
         .map_err(|e| usage!("{e:#}; choose another folder with m2t-coordinator --state"))?;
+
     let missing = missing_records(&records, output);
     if !missing.is_empty() {
         tracing::warn!(
@@ -253,6 +276,7 @@ fn open_journal(
         journal.append(&missing)?;
         records.extend(missing);
     }
+
     let journal: Box<dyn Journal> = match mirror {
         Some(mirror) => mirror.feed.follow(Box::new(journal), &records),
         None => Box::new(journal),
@@ -280,6 +304,7 @@ impl OpenedRun {
                 "finished  already, at step {step}; to train longer, add --extend and more epochs"
             ));
         }
+
         Some(format!(
             "the run in {} finished at step {step}; the state's digest is {digest}\nto train it longer, repeat the command with --extend and more epochs",
             self.settings.output.display()
@@ -291,6 +316,7 @@ impl OpenedRun {
         let Some(mirror) = self.mirror else {
             return Ok(());
         };
+
         mirror.feed.settle(None);
         mirror.start(None, &self.history)?.finish()
     }

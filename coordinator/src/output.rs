@@ -1,7 +1,6 @@
 //! The output folder: recipe, metrics, log, events, evaluations, ledger. Only the coordinator writes it.
 
 mod append_file;
-mod events;
 mod locked;
 pub(crate) mod metrics;
 mod samples;
@@ -15,15 +14,16 @@ use std::path::{Path, PathBuf};
 use m2t_common::recipe::LedgerDetail;
 use m2t_common::records::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
 use m2t_common::records::ledger::{LEDGER_FILE, RunLedger, SampleLine};
-use m2t_common::{Recipe, Step, UsageError};
-use m2t_coordinator_core::CommittedStep;
+use m2t_common::{Recipe, Step, Timestamp, UsageError};
+use m2t_coordinator_core::{CommittedStep, EndCause, Notice};
 use m2t_run_files::probe::PROBE;
 use m2t_run_files::seal::{SEAL, Seal};
-use m2t_run_files::{DataLocation, EVALUATIONS, EVENTS, LogLine, METRICS, RECIPE, TRAIN_LOG, if_found};
+use m2t_run_files::{
+    DataLocation, EVALUATIONS, EVENTS, LogLine, LoggedEvent, METRICS, RECIPE, Severity, TRAIN_LOG, if_found,
+};
 use m2t_system::disk_advice;
 
 use append_file::AppendFile;
-pub(crate) use events::logged_event;
 pub(crate) use locked::LockedFolder;
 use samples::SamplesFile;
 pub(crate) use samples::is_retired as is_samples_file_retired;
@@ -53,6 +53,7 @@ impl OutputFolder {
             lock,
             ..
         } = locked;
+
         let lines = |name, step_of| AppendFile::open(&folder.join(name), step_of).map_err(UsageError::of);
         Ok(Self {
             probe,
@@ -133,7 +134,8 @@ impl OutputFolder {
     /// Returns the last step that metrics and log both contain, and removes what a crash left after it. If
     /// one of the two files is gone, the other one counts.
     pub(crate) fn last_step(&mut self) -> Result<Step, DiskError> {
-        let (in_metrics, in_log) = (self.metrics.last_step()?, self.train_log.last_step()?);
+        let in_metrics = self.metrics.last_step()?;
+        let in_log = self.train_log.last_step()?;
         let both = match (in_metrics, in_log) {
             (Some(metrics), Some(log)) => metrics.min(log),
             // A crash leaves at most one extra line. Otherwise somebody removed the other file.
@@ -147,6 +149,7 @@ impl OutputFolder {
             }
             _ => Step(0),
         };
+
         self.truncate_after(both);
         self.write()?;
         Ok(both)
@@ -159,8 +162,10 @@ impl OutputFolder {
         if self.files().any(|file| file.is_displaced()) || !self.folder.join(".probe").exists() {
             self.restore()?;
         }
+
         let written: Vec<Result<(), DiskError>> = self.files().map(AppendFile::write).collect();
         written.into_iter().collect::<Result<(), DiskError>>()?;
+
         if let Some(ledger) = &self.ledger {
             let json = serde_json::to_vec(ledger).expect("a ledger is plain data");
             replace(&self.folder.join(LEDGER_FILE), &json)?;
@@ -184,6 +189,7 @@ impl OutputFolder {
                 replace(&probe, self.probe.as_bytes())?;
             }
         }
+
         self.files()
             .filter(|file| file.is_displaced())
             .try_for_each(AppendFile::restore)
@@ -225,6 +231,34 @@ impl OutputFolder {
             &mut self.events,
         ];
         files.into_iter().chain(samples)
+    }
+}
+
+/// Returns an event of the core as a line of `events.jsonl` and of the page's log.
+pub(crate) fn logged_event(at: Timestamp, notice: &Notice) -> LoggedEvent {
+    LoggedEvent {
+        at,
+        kind: notice.kind().to_owned(),
+        text: notice.to_string(),
+        weight: match notice.severity() {
+            m2t_coordinator_core::Severity::Info => Severity::Usual,
+            m2t_coordinator_core::Severity::Warning => Severity::Trouble,
+            m2t_coordinator_core::Severity::Fatal => Severity::End,
+        },
+        generation: notice.generation(),
+        cause: match notice {
+            Notice::Draining { why } => Some(why.to_string()),
+            Notice::Ended { cause, .. } => Some(cause.to_string()),
+            _ => None,
+        },
+        drained: match notice {
+            Notice::Ended { cause, .. } => Some(matches!(cause, EndCause::Drained { .. })),
+            _ => None,
+        },
+        state_digest: match notice {
+            Notice::Finished { state_digest, .. } => Some(state_digest.clone()),
+            _ => None,
+        },
     }
 }
 

@@ -79,12 +79,14 @@ impl Page {
         let tls = security
             .map(|security| security.acceptor("http/1.1"))
             .transpose()?;
+
         let state = Arc::new(AppState {
             run: Arc::clone(run),
             guard,
             scrapes: Scrapes::default(),
             watchers: Arc::new(Semaphore::new(MAX_WATCHERS as usize)),
         });
+
         let router = routes::router(Arc::clone(&state));
         let attend = move |stream, peer| listener::serve(stream, peer, router);
         let serving = accept_loop(listener, tls, Connections::for_page(), "the page", attend);

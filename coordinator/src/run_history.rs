@@ -9,13 +9,14 @@
 //!  effects of the core ── queued until that thread is done ►┘   checkpoints, counters
 //! ```
 
-mod backfill;
 mod counters;
 mod evaluations;
 mod mirror_lag;
 mod timeline;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Take};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, UNIX_EPOCH};
@@ -26,12 +27,12 @@ use m2t_common::protocol::status::{MirrorStatus, least_missed};
 use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::{Step, Timestamp};
 use m2t_coordinator_core::{Backlog, DiskState, Effect, JournalRecord, Notice};
-use m2t_run_files::LoggedEvent;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::series::{Series, SeriesColumns};
+use m2t_run_files::{EVENTS, LoggedEvent, METRICS};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use backfill::PastFiles;
 pub(crate) use counters::{RECOVERY_BOUNDS, RunCounters};
 
 use crate::lock;
@@ -67,6 +68,13 @@ struct Course {
     log: VecDeque<LoggedEvent>,
 }
 
+/// `metrics.jsonl` and `events.jsonl`, as far as they reached before anything new was written to them.
+#[derive(Debug, Default)]
+struct PastFiles {
+    metrics: Option<Take<File>>,
+    events: Option<Take<File>>,
+}
+
 /// Checkpoint that a generation can start from. Durations and size are zero if its cost is not known.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct CheckpointEntry {
@@ -99,6 +107,7 @@ impl RunHistory {
         for found in &disk.found {
             state.add_checkpoint(&found.report, completed(folder, &found.report.name));
         }
+
         Self {
             folder: folder.to_owned(),
             state: Arc::new(Mutex::new(state)),
@@ -125,6 +134,7 @@ impl RunHistory {
     pub(crate) fn start_backfill(&self) {
         let past = PastFiles::of(&self.folder);
         lock(&self.state).queued = Some(Vec::new());
+
         let history = self.clone();
         let reading = std::thread::Builder::new()
             .name("history".to_owned())
@@ -138,6 +148,7 @@ impl RunHistory {
     /// Inserts the past before the changes that were queued while it was read.
     fn finish_backfill(&self, past: PastFiles) {
         let course = past.read();
+
         let mut state = lock(&self.state);
         state.course = course;
         for effect in state.queued.take().unwrap_or_default() {
@@ -174,6 +185,7 @@ impl RunHistory {
             }
             _ => return,
         }
+
         match &mut state.queued {
             Some(queued) => queued.push(effect.clone()),
             None => state.course.observe(effect),
@@ -258,6 +270,44 @@ impl Course {
         }
         self.log.push_back(event);
     }
+}
+
+impl PastFiles {
+    /// Opens the files in `folder`. A missing file counts as empty.
+    fn of(folder: &Path) -> Self {
+        Self {
+            metrics: present_part(&folder.join(METRICS)),
+            events: present_part(&folder.join(EVENTS)),
+        }
+    }
+
+    fn read(self) -> Course {
+        let mut course = Course::default();
+        parsed_lines(self.metrics).for_each(|line| course.series.add(&line));
+        parsed_lines(self.events).for_each(|event| course.add_event(event));
+        course
+    }
+}
+
+/// Opens a file, to be read up to its present end.
+fn present_part(path: &Path) -> Option<Take<File>> {
+    let file = File::open(path).ok()?;
+    let length = file.metadata().ok()?.len();
+    Some(file.take(length))
+}
+
+/// Returns the lines that parse as a `T`.
+fn parsed_lines<T: DeserializeOwned>(file: Option<Take<File>>) -> impl Iterator<Item = T> {
+    file.into_iter()
+        .flat_map(|file| BufReader::new(file).split(b'\n'))
+        .map_while(|line| line.inspect_err(warn_of_unread_history).ok())
+        .filter_map(|line| serde_json::from_slice(&line).ok())
+}
+
+fn warn_of_unread_history(error: &io::Error) {
+    tracing::warn!(
+        "the run's earlier history is incomplete: could not read it from the output folder: {error}"
+    );
 }
 
 /// Returns when a checkpoint was completed: its manifest is written last.

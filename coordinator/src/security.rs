@@ -13,7 +13,6 @@
 //! client certificates of the user's own authority are accepted as well as tokens.
 
 mod cli;
-mod client_certificates;
 mod folder;
 mod identity;
 mod keyfile;
@@ -26,24 +25,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use m2t_common::Timestamp;
 use m2t_common::protocol::access::{AccessDenied, ChannelBinding, Credential, Fingerprint, Role, Token};
+use m2t_common::{Timestamp, usage};
 use m2t_system::Clock;
 use rustix::rand::{GetRandomFlags, getrandom};
 use rustls::ServerConfig;
 use rustls::crypto::ring;
-use rustls::server::ResolvesServerCert;
+use rustls::pki_types::CertificateDer;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
 use tokio_rustls::TlsAcceptor;
 
 pub use cli::{TlsArgs, TokenCommand};
 pub(crate) use folder::remove_tokens;
 
-use client_certificates::ClientCertificates;
 use folder::SecurityFolder;
 use identity::ServerIdentity;
 use tokens::TokenStore;
 use tokens_in_use::TokensInUse;
-use user_certificate::UserCertificate;
+use user_certificate::{UserCertificate, read_certificates};
 
 /// Interval between two checks whether token files must be renewed. A renewed certificate may need new tokens.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
@@ -64,6 +64,13 @@ pub(crate) struct Security {
     pub(crate) run: Option<String>,
 }
 
+/// Client certificates: every holder may join, and those named with `--operator` may control the run.
+pub(crate) struct ClientCertificates {
+    verifier: Arc<dyn ClientCertVerifier>,
+    /// DNS names (subjectAltName) whose certificates may control the run.
+    operators: Vec<String>,
+}
+
 impl Security {
     /// Opens or creates the files in `state`. Fails if one is malformed or readable by others.
     pub(crate) fn open(
@@ -77,6 +84,7 @@ impl Security {
             (Some(cert), Some(key)) => Arc::new(UserCertificate::read(cert, key)?),
             _ => Arc::new(ServerIdentity::open(&folder, names)?),
         };
+
         let read_clients = |authority| ClientCertificates::read(authority, &tls.operator);
         let security = Self {
             certificate,
@@ -85,6 +93,7 @@ impl Security {
             clients: tls.client_ca.as_deref().map(read_clients).transpose()?,
             tokens: TokenStore::open(folder, keyring)?,
         };
+
         security.tokens.renew(security.fingerprint())?;
         Ok(security)
     }
@@ -107,6 +116,7 @@ impl Security {
             None => builder.with_no_client_auth(),
             Some(clients) => builder.with_client_cert_verifier(Arc::clone(&clients.verifier)),
         };
+
         let mut config = builder.with_cert_resolver(self.certificate.clone());
         config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
         // A connection lasts as long as the run, so session tickets are of no use.
@@ -168,6 +178,36 @@ impl Security {
             }
         }
     }
+}
+
+impl ClientCertificates {
+    /// Reads the certificates of an authority from a PEM file.
+    fn read(authority: &Path, operators: &[String]) -> anyhow::Result<Self> {
+        let verifier =
+            client_verifier(authority).map_err(|e| usage!("--tls-client-ca {}: {e}", authority.display()))?;
+        let operators = operators.to_vec();
+        Ok(Self { verifier, operators })
+    }
+
+    /// Returns the role of a certificate that the authority has signed.
+    pub(crate) fn role_of(&self, certificate: &CertificateDer<'_>) -> Role {
+        let is_operator = |name: &str| self.operators.iter().any(|one| one.eq_ignore_ascii_case(name));
+        match webpki::EndEntityCert::try_from(certificate) {
+            Ok(parsed) if parsed.valid_dns_names().any(is_operator) => Role::Operator,
+            _ => Role::Worker,
+        }
+    }
+}
+
+fn client_verifier(authority: &Path) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {
+    let mut roots = rustls::RootCertStore::empty();
+    for certificate in read_certificates(authority)? {
+        roots.add(certificate)?;
+    }
+
+    let provider = ring::default_provider();
+    let builder = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.into());
+    Ok(builder.allow_unauthenticated().build()?)
 }
 
 /// Returns the Unix time. If the system clock was never set, it counts from 1970 and no token has expired.

@@ -50,10 +50,12 @@ impl ServedRun {
             log.n_untold += 1;
             return;
         }
+
         log.quiet_until = Some(Instant::now() + REFUSAL_LOG_INTERVAL);
         let n_untold = std::mem::take(&mut log.n_untold);
         // Other callers must not wait for a slow log.
         drop(log);
+
         match n_untold {
             0 => tracing::warn!("refused {from}: {denied}"),
             n => tracing::warn!("refused {from}: {denied} (and {n} more since the last message)"),

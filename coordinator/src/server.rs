@@ -47,6 +47,7 @@ pub async fn serve(
 ) -> anyhow::Result<RunOutcome> {
     let address = listeners.grpc.local_addr();
     let address = address.context("could not read the listening address")?;
+
     // Handles are weak, so the driver ends with this function at the latest.
     let (queue, commands) = mpsc::channel(QUEUE);
     let handle = DriverHandle(queue.downgrade());
@@ -59,18 +60,21 @@ pub async fn serve(
         refusals: Mutex::default(),
         grpc_port: address.port(),
     });
+
     if let Some(security) = &run.security {
         tokio::spawn(Arc::clone(security).renew_periodically());
     }
     // Must come before the driver starts to append to the files that the backfill reads.
     run.history.start_backfill();
     let page = listeners.page.map(|page| Page::serve(page, &run)).transpose()?;
+
     let transfers = Transfers::new(&opened.settings, handle.clone());
     let mirror = opened.mirror.take();
     let feed = mirror.as_ref().map(|mirror| Arc::clone(&mirror.feed));
     let mirror = mirror
         .map(|mirror| mirror.start(Some(handle.clone()), &run.history))
         .transpose()?;
+
     let request = if opened.is_service {
         Input::Interrupt
     } else {
@@ -84,6 +88,7 @@ pub async fn serve(
             let _ = handle.send(request).await;
         }
     });
+
     // The queue closes when the driver ends, also by a panic.
     let hurry = async {
         queue.closed().await;
@@ -94,6 +99,7 @@ pub async fn serve(
         () = hurry => {}
     }
     drop(queue);
+
     let joined = tokio::task::spawn_blocking(move || {
         let outcome = driver.join();
         let outcome =
@@ -102,6 +108,7 @@ pub async fn serve(
         Ok(outcome)
     });
     let joined = joined.await;
+
     if let Some(page) = page {
         // After an interruption or a crash the run needs a coordinator, and an alert is right if none follows.
         if matches!(joined, Ok(Ok(outcome)) if outcome != RunOutcome::Interrupted) {
@@ -109,6 +116,7 @@ pub async fn serve(
         }
         page.end().await;
     }
+
     joined.context("could not wait for the driver")?
 }
 
@@ -119,24 +127,19 @@ async fn serve_grpc(
     over: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let tls = run.security.as_ref().map(|security| security.acceptor("h2"));
+
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_serving::<CoordinatorServer<ServedRun>>().await;
     health.set_serving::<CheckpointsServer<Transfers>>().await;
     health.set_serving::<StatusServer<ServedRun>>().await;
     health.set_serving::<ControlServer<ServedRun>>().await;
-    // Each version of reflection lists all services, including the other version.
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(m2t_proto::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
+
     let not_valid = "the descriptors of m2t.v1 are not valid";
     let coordinator = CoordinatorServer::from_arc(run.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let status = StatusServer::from_arc(run.clone()).max_decoding_message_size(MAX_REQUEST);
     let control = ControlServer::from_arc(run.clone()).max_decoding_message_size(MAX_REQUEST);
     let checkpoints = CheckpointsServer::new(transfers).max_decoding_message_size(PIECE_BYTES + MAX_REQUEST);
+
     Server::builder()
         .initial_stream_window_size(TRANSFER_WINDOW_BYTES)
         .initial_connection_window_size(TRANSFER_WINDOW_BYTES)
@@ -155,4 +158,13 @@ async fn serve_grpc(
         .serve_with_incoming_shutdown(acceptor::incoming(listener, tls.transpose()?), over)
         .await
         .context("could not serve gRPC")
+}
+
+/// Each version of reflection lists all services, including the other version.
+fn reflection() -> tonic_reflection::server::Builder<'static> {
+    tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(m2t_proto::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
 }

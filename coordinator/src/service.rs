@@ -34,12 +34,14 @@ impl wire::coordinator_server::Coordinator for ServedRun {
         let stream = StreamId(N_STREAMS.fetch_add(1, Ordering::Relaxed));
         let (outbox, messages) = mpsc::channel(OUTBOX);
         let (alive, gone) = oneshot::channel();
+
         let driver = self.driver.clone();
         driver.send(DriverCommand::Attached { stream, outbox }).await?;
         if placements::are_kept(&request) {
             driver.send(Input::KeepsPlacement { stream }).await?;
         }
         tokio::spawn(receive_messages(stream, request.into_inner(), driver, gone));
+
         let outgoing = ReceiverStream::new(messages).map(move |message| {
             // Dropped with the stream, which signals that the daemon or its connection is gone.
             let _held = &alive;

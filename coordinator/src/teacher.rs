@@ -15,6 +15,7 @@ pub(crate) fn provide(recipe: &Recipe, given: Option<&TeacherFacts>, folder: &Pa
     let Some(distill) = &recipe.training.distill else {
         return Ok(());
     };
+
     let source = given.map_or(&recipe.run.distill_source, |teacher| &teacher.source);
     if m2t_run_files::teacher::is_whole(folder, distill) {
         if given.is_none() {
@@ -22,12 +23,15 @@ pub(crate) fn provide(recipe: &Recipe, given: Option<&TeacherFacts>, folder: &Pa
         }
         return Ok(());
     }
+
     if source.is_empty() || distill.digest.is_empty() {
         refuse!("the recipe has the table [distill], but no teacher; give --distill MODEL");
     }
+
     let copied = Trainer::installed()?.copy_teacher(source, &distill.digest, folder);
     let shown = folder.display();
     let teacher = copied.map_err(|error| usage!("cannot copy the teacher to {shown}: {error}"))?;
+
     // Only `m2t train` has compared a file of features with the images.
     for warning in &given.unwrap_or(&teacher).warnings {
         warn_user(warning);
@@ -41,6 +45,7 @@ fn warn_if_changed(source: &str, digest: &str, folder: &Path) {
     if !m2t_trainer_client::is_on_disk(source) {
         return;
     }
+
     let now = Trainer::installed()
         .ok()
         .map(|trainer| trainer.describe_teacher(source, None));

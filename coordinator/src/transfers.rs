@@ -66,6 +66,7 @@ impl Transfers {
     ) -> Result<Response<PieceStream>, Status> {
         let place = Arc::clone(&self.fetches).acquire_owned().await;
         let place = place.expect("the semaphore is never closed");
+
         let (outgoing, pieces) = mpsc::channel(QUEUED_PIECES);
         // Not a blocking task of the runtime, which would wait for it at the end of the run.
         let sender = std::thread::Builder::new()
@@ -78,6 +79,7 @@ impl Transfers {
                 drop(place);
             });
         sender.map_err(|error| Status::unavailable(format!("cannot start a thread: {error}")))?;
+
         Ok(Response::new(ReceiverStream::new(pieces)))
     }
 
@@ -151,6 +153,7 @@ fn send(wanted: Wanted, outgoing: &Outgoing) -> Result<(), Status> {
         |damage: CheckpointDamage| Status::data_loss(format!("{shown} is not a valid checkpoint: {damage}"));
     let manifest = read_manifest(&folder).map_err(damaged)?;
     let pieces = Pieces::open(&folder, &manifest).map_err(damaged)?;
+
     put(CheckpointPiece::head(&manifest, Generation(0)), outgoing)?;
     send_content(pieces, &folder, outgoing)
 }

@@ -26,15 +26,18 @@ pub(super) fn write(text: &mut MetricsText, status: &Status, history: &RunHistor
     for (cause, label) in PAUSE_CAUSES {
         text.sample(&[("cause", label)], f64::from(status.paused_by == Some(cause)));
     }
+
     let help = "1 while the devices evaluate the encoder or cache features of a frozen teacher, else 0.";
     // The alert on stalled runs must not fire during a frozen teacher's pass either.
     let is_busy = status.is_evaluating || status.teacher_pass.is_some();
     text.gauge("m2t_evaluating", help, f64::from(is_busy));
+
     let devices = hosting(status);
     history.saw_devices(devices.len());
     let counters = history.counters();
     let help = "Most devices that hosted ranks at once, since this coordinator started.";
     text.gauge("m2t_devices_with_ranks_peak", help, counters.most_devices as f64);
+
     let help = "Generations that ended by a fault.";
     text.counter(
         "m2t_regroups_unplanned_total",
@@ -45,6 +48,7 @@ pub(super) fn write(text: &mut MetricsText, status: &Status, history: &RunHistor
     text.counter("m2t_steps_not_finite_total", help, counters.n_not_finite);
     let help = "Verified steps in which two devices computed different results.";
     text.counter("m2t_mismatches_total", help, counters.n_mismatches);
+
     lost_machines(text, status);
     verification(text, status);
     paces(text, &devices);
@@ -72,6 +76,7 @@ fn verification(text: &mut MetricsText, status: &Status) {
         "The last step that a second device has confirmed.",
         passed,
     );
+
     let devices = status.machines.iter().flat_map(|machine| &machine.devices);
     let n_quarantined = devices.filter(|device| device.is_quarantined).count();
     let help = "Devices in quarantine, because they computed wrongly or kept failing.";
@@ -84,6 +89,7 @@ impl ServerFacts {
         let help =
             "1 in the last answers of a coordinator whose run has finished, failed or was stopped; else 0.";
         text.gauge("m2t_ended", help, f64::from(self.has_ended));
+
         let help = "Unix time at which the first token expires that a worker or a scraper uses.";
         text.gauges("m2t_token_expiry_timestamp_seconds", help);
         for (role, at) in &self.token_expiries {
@@ -119,6 +125,7 @@ fn paces(text: &mut MetricsText, devices: &[(&str, &DeviceStatus)]) {
             text.sample(&labels, time.as_secs_f64());
         }
     }
+
     text.gauges("m2t_device_slow", "1 if a device holds the group back, else 0.");
     for (machine, device) in devices {
         let index = device.index.to_string();

@@ -35,6 +35,7 @@ impl MetricsText {
 
     pub(super) fn histogram(&mut self, name: &'static str, help: &str, of: &Histogram<'_>) {
         self.family(name, help, "histogram");
+
         let mut n = 0;
         let upper = of.bounds.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
         for (bound, count) in upper.zip(of.counts) {
@@ -50,6 +51,7 @@ impl MetricsText {
             let label = |&(name, value)| format!("{name}=\"{}\"", escaped(value).replace('"', "\\\""));
             self.out += &format!("{{{}}}", labels.iter().map(label).collect::<Vec<_>>().join(","));
         }
+
         match value {
             f64::INFINITY => self.out += " +Inf\n",
             f64::NEG_INFINITY => self.out += " -Inf\n",

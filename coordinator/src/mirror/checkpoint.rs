@@ -52,13 +52,14 @@ impl OpenCheckpoint {
 
     /// Reads the whole state, and leaves its file at the beginning.
     pub(super) fn state_hash(&self) -> Option<String> {
-        let read = |mut state: &File| -> io::Result<String> {
-            let mut hasher = blake3::Hasher::new();
-            state.rewind()?;
-            hasher.update_reader(state)?;
-            state.rewind()?;
-            Ok(hasher.finalize().to_hex().to_string())
-        };
-        read(self.state.as_ref()?).ok()
+        hash_file(self.state.as_ref()?).ok()
     }
+}
+
+fn hash_file(mut file: &File) -> io::Result<String> {
+    let mut hasher = blake3::Hasher::new();
+    file.rewind()?;
+    hasher.update_reader(file)?;
+    file.rewind()?;
+    Ok(hasher.finalize().to_hex().to_string())
 }

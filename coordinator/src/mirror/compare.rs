@@ -52,6 +52,7 @@ impl<'a> Comparison<'a> {
             .earliest_start_after(mirrored)
             .unwrap_or(Step(u64::MAX));
         let newest = copy.snapshot.checkpoints.last();
+
         let mut seal = None;
         if let Some(digest) = &journalled.seal {
             let own = fs::read(output.join(SEAL)).unwrap_or_default();
@@ -59,6 +60,7 @@ impl<'a> Comparison<'a> {
             let named = [own, theirs].into_iter().find(|text| hash(text) == *digest);
             seal = named.and_then(|text| String::from_utf8(text).ok()).map(Seal);
         }
+
         Ok(Self {
             copy,
             output,
@@ -79,6 +81,7 @@ impl<'a> Comparison<'a> {
         if !self.copy.snapshot.files.contains_key(name) {
             return Ok(None);
         }
+
         let path = self.output.join(name);
         let unreadable = || format!("cannot read {}", path.display());
         let lines = step_of_line(name);
@@ -88,6 +91,7 @@ impl<'a> Comparison<'a> {
         {
             return Ok(None);
         }
+
         let own = if_found(fs::read(&path)).with_context(unreadable)?;
         if own.is_none() && name == SAMPLES_FILE && is_samples_file_retired(self.output) {
             return Ok(None);
@@ -96,6 +100,7 @@ impl<'a> Comparison<'a> {
         let Some(theirs) = self.copy.file(name, bytes)? else {
             return Ok(None);
         };
+
         let right = match lines {
             Some(step_of) => self.joined_lines(name, theirs, bytes, step_of),
             None if name == SEAL && self.journalled.seal != Some(hash(&theirs)) => return Ok(None),
@@ -111,15 +116,17 @@ impl<'a> Comparison<'a> {
         own: Option<&'m ManifestFile>,
         theirs: Option<&'m ManifestFile>,
     ) -> Vec<&'m ManifestFile> {
-        let is_doubtful = |file: &&ManifestFile| {
-            let head = self.journalled.heads.get(&file.manifest.step);
-            let has_other_head = head.is_some() && head != file.manifest.chain.as_ref();
-            has_other_head || !self.is_as_sealed(&in_checkpoint(&file.name(), MANIFEST_FILE), &file.json)
-        };
         let mut manifests: Vec<_> = own.into_iter().chain(theirs).collect();
         manifests.retain(|file| !self.journalled.rejects(&file.manifest));
-        manifests.sort_by_key(is_doubtful);
+        manifests.sort_by_key(|file| self.is_doubtful(file));
         manifests
+    }
+
+    /// Whether a manifest differs from what the journal or the seal says of it.
+    fn is_doubtful(&self, file: &ManifestFile) -> bool {
+        let head = self.journalled.heads.get(&file.manifest.step);
+        let has_other_head = head.is_some() && head != file.manifest.chain.as_ref();
+        has_other_head || !self.is_as_sealed(&in_checkpoint(&file.name(), MANIFEST_FILE), &file.json)
     }
 
     fn is_right(&self, name: &str, own: &[u8], theirs: &[u8]) -> bool {
@@ -145,6 +152,7 @@ impl<'a> Comparison<'a> {
         let Ok(recipe) = serde_json::from_slice::<Recipe>(json) else {
             return false;
         };
+
         let of_run = self
             .journalled
             .recipe
@@ -155,18 +163,14 @@ impl<'a> Comparison<'a> {
 
     /// Users may edit the automatic recipe: its `[run]` at any time, and its schedule to extend a finished run.
     fn computes_the_same(&self, own: &[u8], theirs: &[u8]) -> bool {
-        let recipe = |bytes| {
-            let toml = std::str::from_utf8(bytes).ok()?;
-            let name = automatic::NAME;
-            resolve(RecipeSource::Experiment { name, toml }, &[], None).ok()
-        };
-        let Some(own) = recipe(own) else {
+        let Some(own) = automatic_recipe(own) else {
             return false;
         };
+
         let is_extension =
             |then: &Recipe| self.journalled.finished.is_some() && check_extension(&own, then).is_ok();
         let is_continued = |then: &Recipe| own.differences(then).is_empty() || is_extension(then);
-        recipe(theirs).as_ref().is_none_or(is_continued)
+        automatic_recipe(theirs).as_ref().is_none_or(is_continued)
             || self.journalled.recipe.as_ref().is_some_and(is_continued)
     }
 
@@ -174,6 +178,7 @@ impl<'a> Comparison<'a> {
     fn joined_lines(&self, name: &str, mut theirs: Vec<u8>, own: &[u8], step_of: StepOf) -> Vec<u8> {
         let step = |line: &[u8]| step_of(std::str::from_utf8(line).ok()?.trim_end());
         let holds = |line: &[u8]| name == EVENTS || step(line).is_some_and(|step| self.holds_up_to(step));
+
         let mut end = theirs.len();
         for line in lines_of(&theirs).rev() {
             if line.ends_with(b"\n") && holds(line) {
@@ -185,6 +190,7 @@ impl<'a> Comparison<'a> {
         if own.starts_with(&theirs) {
             return own.to_vec();
         }
+
         let is_later = |line: &&[u8]| match name {
             EVENTS => line.starts_with(b"{\""),
             _ => step(line) > self.lasting,
@@ -205,6 +211,12 @@ fn step_of_line(name: &str) -> Option<StepOf> {
         EVENTS => Some(|_| None),
         _ => None,
     }
+}
+
+fn automatic_recipe(bytes: &[u8]) -> Option<Recipe> {
+    let toml = std::str::from_utf8(bytes).ok()?;
+    let name = automatic::NAME;
+    resolve(RecipeSource::Experiment { name, toml }, &[], None).ok()
 }
 
 fn lines_of(text: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {

@@ -24,6 +24,7 @@ impl MirrorCopy<'_> {
         let Some(hashes) = self.snapshot.files.get(name) else {
             return Ok(None);
         };
+
         let mut content = Vec::new();
         let mut own_segments = own.chunks(SEGMENT_BYTES as usize);
         for expected in hashes {
@@ -51,6 +52,7 @@ impl MirrorCopy<'_> {
             if hash(&bytes) == *expected {
                 continue;
             }
+
             // The last segment is shorter than the others.
             let object = if_stored(self.store.find(&segment(expected)))?;
             let part = object.and_then(|object| bytes.get(..object.size as usize));
@@ -65,6 +67,7 @@ impl MirrorCopy<'_> {
         let Some(lines) = self.file(JOURNAL, &[])? else {
             return Ok(None);
         };
+
         let records: Result<_, _> = serde_json::Deserializer::from_slice(&lines).into_iter().collect();
         let records = records.map_err(|error| {
             usage!(
@@ -81,6 +84,7 @@ impl MirrorCopy<'_> {
         let Some([expected]) = self.snapshot.files.get(&path).map(Vec::as_slice) else {
             return Ok(None);
         };
+
         for place in [segment(expected), path] {
             if let Some(json) = self.object(&place, expected)? {
                 return Ok(ManifestFile::parse(name, json));

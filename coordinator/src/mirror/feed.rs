@@ -88,6 +88,7 @@ impl Feed {
         if last.is_some_and(|last| last.records.len() == state.records.len() && last.awaited == awaited) {
             return;
         }
+
         let mut view = View {
             records: state.records.clone(),
             version: last.map_or(0, |last| last.version + 1),
@@ -96,10 +97,12 @@ impl Feed {
             awaited,
             n_rewinds: 0,
         };
+
         let before = last.and_then(|last| Some(last.newest.as_ref()?.name.clone()));
         let newest = view.settled(&JournalState::of(&view.records)).last().cloned();
         state.has_new_checkpoint |= newest != before;
         view.newest = newest.map(|name| Arc::new(OpenCheckpoint::open(&self.checkpoints, &name)));
+
         state.settled = Some(view);
         self.woken.notify_all();
     }

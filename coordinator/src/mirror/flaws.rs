@@ -26,10 +26,8 @@ impl Flaws {
             .first_seen
             .entry(flaw.to_owned())
             .or_insert(Some(view.version));
-        if first_seen
-            .take_if(|version| view.is_last || *version < view.version)
-            .is_some()
-        {
+        if first_seen.is_some_and(|version| view.is_last || version < view.version) {
+            *first_seen = None;
             tracing::warn!("the mirror {} {flaw}", self.url);
         }
     }
@@ -46,11 +44,13 @@ impl Flaws {
         if name != METRICS {
             return Ok(size);
         }
+
         let found = chain::first_break(BufReader::new(content.by_ref().take(size)))?;
         content.rewind()?;
         let Some(found) = found else {
             return Ok(size);
         };
+
         let sound = metrics::step_of(&found.previous).unwrap_or_default();
         if !view.is_last
             && view
@@ -60,6 +60,7 @@ impl Flaws {
         {
             return Ok(found.offset);
         }
+
         let flaw = format!(
             "has no sound copy of {name}, which is damaged after step {sound}; check the output folder's disk"
         );

@@ -111,6 +111,7 @@ impl StoredHead {
         struct Version {
             format: u32,
         }
+
         let Some((json, etag)) = if_stored(store.get(HEAD))? else {
             return Ok(Self::Missing);
         };
@@ -120,6 +121,7 @@ impl StoredHead {
                 store.url().join(HEAD)
             );
         }
+
         Ok(match serde_json::from_slice::<Head>(&json) {
             Ok(head) if head.is_whole() => Self::Whole(Box::new(head), etag),
             _ => Self::Damaged(etag),

@@ -65,6 +65,7 @@ impl Lease {
             Err(BucketError::ConditionFailed(_)) => return Err(unmet(&**store, found.etag())?.into()),
             written => written?,
         };
+
         let held = Arc::new(Mutex::new(Held {
             store: Arc::clone(store),
             holder,
@@ -78,7 +79,9 @@ impl Lease {
             held: Arc::clone(&held),
             _beating: beating,
         };
+        // The lease exists by now, so a failed probe drops it and thereby releases the head.
         lock(&held).probe()?;
+
         thread::Builder::new().name("lease".to_owned()).spawn(move || {
             while dropped.recv_timeout(beat) == Err(RecvTimeoutError::Timeout) {
                 // `check` tells of a failure.
@@ -137,6 +140,7 @@ impl Held {
             Err(BucketError::ConditionFailed(_)) => return Err(unmet(&*self.store, Some(&self.etag))?.into()),
             written => written?,
         };
+
         let other_version = ETag::parse(&"0".repeat(32));
         for expected in [None, other_version.as_ref()] {
             let head = self.next_head();
@@ -161,6 +165,7 @@ impl Held {
         if self.standing == Standing::Ended {
             return Err(Taken(self.store.url().clone()).into());
         }
+
         self.standing = Standing::InDoubt;
         let head = self.next_head();
         self.etag = match self.store.put_if(HEAD, &head, Some(&self.etag)) {
@@ -186,6 +191,7 @@ impl Held {
             let url = self.store.url().join(HEAD);
             tracing::warn!("{url} was deleted or damaged, and is written again");
         }
+
         Ok(self.store.put_if(HEAD, head, found.etag())?)
     }
 }
@@ -201,6 +207,7 @@ pub(super) fn vacant_head(store: &dyn Store, folder: &str) -> anyhow::Result<Sto
     if other.folder == folder {
         return Ok(found);
     }
+
     let beat = other.beat.min(LONGEST_BEAT);
     let host = other.host.escape_debug();
     let patience = beat * N_MISSED_BEATS;
@@ -208,6 +215,7 @@ pub(super) fn vacant_head(store: &dyn Store, folder: &str) -> anyhow::Result<Sto
         kind = "waiting",
         "a coordinator on {host} has not released {url}; waiting {patience:?} for a sign of it"
     );
+
     for _ in 0..2 * N_MISSED_BEATS {
         store.wait(beat / 2);
         let now = StoredHead::read(store)?;

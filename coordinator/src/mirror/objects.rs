@@ -31,6 +31,7 @@ impl Objects {
         let objects = [self.store.list(RECORDS)?, self.store.list(CHECKPOINTS)?].concat();
         let named = objects.into_iter().map(|object| (object.name.clone(), object));
         self.listed = named.collect();
+
         self.read
             .retain(|name, (etag, _)| self.listed.get(name).is_some_and(|now| now.etag == *etag));
         Ok(())
@@ -74,6 +75,7 @@ impl Objects {
         self.read.remove(name);
         self.store.put(name, content, size)?;
         self.listed.insert(name.to_owned(), self.store.find(name)?);
+
         anyhow::ensure!(
             self.has(name, expected)?,
             "{} does not hold what was written to it",

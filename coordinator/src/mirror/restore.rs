@@ -41,6 +41,7 @@ pub(super) fn prepare(copy: MirrorCopy<'_>, folder: &FolderRun<'_>) -> anyhow::R
     let url = copy.store.url();
     let shown = folder.output.display();
     let advice = "give an empty --output to continue from the mirror, or another --mirror";
+
     let repaired = match relation::of(folder, &run)? {
         Relation::Remains => None,
         Relation::Continued => repair::repair(&run, folder, None)?,
@@ -50,6 +51,7 @@ pub(super) fn prepare(copy: MirrorCopy<'_>, folder: &FolderRun<'_>) -> anyhow::R
             refuse!("{url} holds another run than {shown}, or one that was continued elsewhere; {advice}")
         }
     };
+
     let changes = repaired.map_or_else(|| replace::replace(&run, folder), Ok)?;
     Ok(Restoration {
         changes,

@@ -119,6 +119,7 @@ pub(super) fn patiently<T>(
             Ok(done) => return Ok(done),
             Err(error) => error,
         };
+
         match error.chain().find_map(of_store) {
             Some(away) if away.is_transient() => tracing::warn!("waiting for the mirror: {away}"),
             Some(BucketError::Local { .. }) | None => return Err(error),

@@ -9,9 +9,14 @@ use m2t_common::recipe::Distillation;
 use super::head::segment;
 use super::objects::Objects;
 
-/// Inode, size and time of the last change of a file.
+/// Tells whether a file has changed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Stamp(u64, u64, i64, i64);
+pub(super) struct Stamp {
+    inode: u64,
+    size: u64,
+    /// Time of the last change, in seconds and nanoseconds.
+    changed: (i64, i64),
+}
 
 /// The teacher as it was last read.
 #[derive(Default)]
@@ -22,7 +27,11 @@ impl Stamp {
     pub(super) fn of_teacher(output: &Path, name: &str) -> Option<Self> {
         Distillation::digest_of_file(name)?;
         let file = output.join(name).metadata().ok()?;
-        Some(Self(file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+        Some(Self {
+            inode: file.ino(),
+            size: file.len(),
+            changed: (file.ctime(), file.ctime_nsec()),
+        })
     }
 }
 
@@ -43,6 +52,7 @@ impl KnownTeacher {
         let Some((_, hashes)) = self.0.as_ref().filter(|(then, _)| Some(*then) == stamp) else {
             return Ok(None);
         };
+
         for hash in hashes {
             if !objects.has(&segment(hash), hash)? {
                 return Ok(None);

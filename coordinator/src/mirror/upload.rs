@@ -103,16 +103,19 @@ impl Uploader {
         let Some(view) = feed.view(self.copied) else {
             return Ok(Pass::Complete);
         };
+
         // A coordinator that stood still must learn of its successor before it touches a checkpoint.
         lease.renew()?;
         self.objects.list()?;
         if view.is_last && self.to_read_again.is_none() {
             self.to_read_again = Some(self.objects.verified());
         }
+
         if self.copy(&view, feed, lease)? == Pass::Partial {
             return Ok(Pass::Partial);
         }
         self.copied = Some(view.version);
+
         // This comes last, so that it does not delay the last checkpoint.
         let earlier = self
             .to_read_again
@@ -128,7 +131,8 @@ impl Uploader {
     }
 
     fn copy(&mut self, view: &View, feed: &Feed, lease: &Lease) -> anyhow::Result<Pass> {
-        let (store, output) = (Arc::clone(&self.store), self.output.clone());
+        let store = Arc::clone(&self.store);
+        let output = self.output.clone();
         let before = lease.content().snapshot.unwrap_or_default();
         let journalled = JournalState::of(&view.records);
         let copy = MirrorCopy {
@@ -145,16 +149,19 @@ impl Uploader {
                 .collect(),
             has_uploaded: false,
         };
+
         let wanted = self.open_checkpoints(view, &journalled)?;
         self.newest = self.newest_whole(&pass, &journalled)?;
         self.obstacle = None;
         if wanted.last().map(|checkpoint| &checkpoint.name) < self.newest.as_ref() {
             return Ok(Pass::Complete);
         }
+
         let mut snapshot = self.put_records(view, &pass.comparison, &journalled, &before)?;
         if !feed.still_shows(view) {
             return Ok(Pass::Partial);
         }
+
         let mut progress = Pass::Complete;
         for (i, checkpoint) in wanted.iter().rev().enumerate() {
             match self.place(checkpoint, &mut pass)? {
@@ -167,6 +174,7 @@ impl Uploader {
                 }
             }
         }
+
         if snapshot.checkpoints.last() >= self.newest.as_ref() {
             self.generation = journalled.generation;
             self.commit(&snapshot, &before, lease)?;
@@ -187,14 +195,16 @@ impl Uploader {
             let on_disk = folder.names().context("cannot list the checkpoints")?;
             names.extend(on_disk.into_iter().filter(|name| folder.manifest(name).is_ok()));
         }
-        let open = |name: &CheckpointName| {
+
+        let mut opened = Vec::new();
+        for name in &names {
             let now = OpenCheckpoint::open(&folder, name);
-            match &view.newest {
+            opened.push(match &view.newest {
                 Some(held) if held.name == *name && now.manifest.is_none() => Arc::clone(held),
                 _ => Arc::new(now),
-            }
-        };
-        Ok(names.iter().map(open).collect())
+            });
+        }
+        Ok(opened)
     }
 
     fn newest_whole(
@@ -226,6 +236,7 @@ impl Uploader {
             serde_json::to_writer(&mut journal, record)?;
             journal.push(b'\n');
         }
+
         let mut snapshot = Snapshot {
             folder: self.folder.clone(),
             ..Snapshot::default()
@@ -233,11 +244,13 @@ impl Uploader {
         snapshot
             .files
             .insert(JOURNAL.to_owned(), self.objects.provide_segments(&journal[..])?);
+
         let unreadable = format!("cannot read the files in {}", self.output.display());
         let mut names = record_names(&self.output).context(unreadable.clone())?;
         names.extend(before.files.keys().filter(|name| is_record(name)).cloned());
         // The seal is written before its record, while the other files may still change.
         names.retain(|name| name != SEAL || journalled.seal.is_some());
+
         for name in names {
             let stamp = Stamp::of_teacher(&self.output, &name);
             let hashes = if let Some(hashes) = self.teacher.unchanged(stamp, &mut self.objects)? {
@@ -257,6 +270,7 @@ impl Uploader {
             } else {
                 continue;
             };
+
             self.teacher.note(stamp, &hashes);
             snapshot.files.insert(name, hashes);
         }
@@ -270,6 +284,7 @@ impl Uploader {
         let manifests = pass
             .comparison
             .manifests(checkpoint.manifest.as_ref(), pass.mirrored.get(name));
+
         let stored = self.objects.hash_of(&state)?;
         let mut manifest = manifests.iter().find(|file| Some(file.state_hash()) == stored);
         let is_stored = manifest.is_some();
@@ -282,6 +297,7 @@ impl Uploader {
                 .iter()
                 .find(|file| Some(file.state_hash()) == own.as_deref());
         }
+
         let Some(&manifest) = manifest else {
             let why = format!(
                 "the checkpoint {name} in {} is missing or damaged",
@@ -289,11 +305,13 @@ impl Uploader {
             );
             return Ok(Placed::Never { why });
         };
+
         if !self.claim(manifest, pass.lease)? {
             let url = self.store.url().join(&in_checkpoint(name, ""));
             let why = format!("{url} has objects that are not this run's; move them away");
             return Ok(Placed::Never { why });
         }
+
         if let Some(mut file) = checkpoint.state.as_ref().filter(|_| !is_stored) {
             let size = file.metadata()?.len();
             self.objects.put(&state, &mut file, size, manifest.state_hash())?;
@@ -313,6 +331,7 @@ impl Uploader {
         if is_listed || content.claimed.contains(&name) {
             return Ok(true);
         }
+
         if !self.is_free_for(file)? {
             return Ok(false);
         }
@@ -352,11 +371,13 @@ impl Uploader {
         if content != lease.content() {
             lease.commit(content.clone())?;
         }
+
         let newest = snapshot.checkpoints.last();
         if let Some(newest) = newest.filter(|&newest| Some(newest) != self.newest.as_ref()) {
             tracing::info!("mirrored the run up to checkpoint {newest}");
         }
         self.newest = newest.cloned();
+
         // What cannot be deleted now is tried again in the next pass.
         let _ = self.delete_segments(snapshot, before);
         for name in content.claimed.clone() {
@@ -372,7 +393,8 @@ impl Uploader {
 
     /// Deletes the segments that `snapshot` lacks. One that no head listed is m2t's if its content has its name.
     fn delete_segments(&mut self, snapshot: &Snapshot, before: &Snapshot) -> Result<(), BucketError> {
-        let (needed, listed) = (snapshot.segments(), before.segments());
+        let needed = snapshot.segments();
+        let listed = before.segments();
         for hash in self.objects.segment_names() {
             let name = segment(&hash);
             if !needed.contains(&*hash) && (listed.contains(&*hash) || self.objects.has(&name, &hash)?) {

@@ -50,22 +50,19 @@ impl OpenedRun {
         if is_brief() && address.ip().is_loopback() {
             return self.brief_message(address, listeners);
         }
-        let (recipe, settings) = (&self.settings.recipe, &self.settings);
-        let (start, min) = (settings.start_devices, settings.min_devices);
+
+        let settings = &self.settings;
+        let start = settings.start_devices;
+        let min = settings.min_devices;
         let data = settings.data.display();
         let experiment = match &args.experiment {
-            Some(_) => recipe.name.clone(),
-            None => presets::for_world(recipe.training.world).to_string(),
+            Some(_) => settings.recipe.name.clone(),
+            None => presets::for_world(settings.recipe.training.world).to_string(),
         };
         let grpc = reachable(address);
-        let access = |role| match &self.security {
-            Some(security) => format!(
-                "--token-file {}",
-                quoted(&security.token_file(role).display().to_string())
-            ),
-            None => "--insecure".to_owned(),
-        };
-        let (join, watch) = (access(Role::Worker), access(Role::Operator));
+        let join = self.access_option(Role::Worker);
+        let watch = self.access_option(Role::Operator);
+
         let mut lines = vec![
             format!("experiment {experiment}"),
             self.describe_world(),
@@ -75,6 +72,7 @@ impl OpenedRun {
             format!("join with: m2t-worker --coordinator {grpc} {join}"),
             format!("watch with: m2t status --coordinator {grpc} {watch} --watch"),
         ];
+
         lines.extend(self.line_to_paste(address));
         if let Some(security) = &self.security {
             lines.push(format!("certificate {}", security.fingerprint().short()));
@@ -82,7 +80,19 @@ impl OpenedRun {
         if let Some(page) = &listeners.page {
             lines.push(self.describe_page(page.local_addr()?));
         }
+
         Ok(format!("{}\nlistening on {address}", lines.join("\n")))
+    }
+
+    /// Returns the option with which another program gets access in `role`.
+    fn access_option(&self, role: Role) -> String {
+        match &self.security {
+            Some(security) => format!(
+                "--token-file {}",
+                quoted(&security.token_file(role).display().to_string())
+            ),
+            None => "--insecure".to_owned(),
+        }
     }
 
     /// Returns the command for a machine that shares no file with this one. Only a terminal gets it, because logs
@@ -91,6 +101,7 @@ impl OpenedRun {
         if address.ip().is_loopback() || !io::stdout().is_terminal() {
             return None;
         }
+
         let token = std::fs::read_to_string(self.security.as_ref()?.token_file(Role::Worker)).ok()?;
         let address = addresses(address).into_iter().next()?;
         Some(format!(
@@ -111,12 +122,14 @@ impl OpenedRun {
             let row = page.map(|page| format!("page      {}\n", self.page_address(page)));
             return Ok(format!("{}listening on {address}", row.unwrap_or_default()));
         }
+
         let output = quoted(&self.settings.output.display().to_string());
         let access = if self.security.is_some() {
             ""
         } else {
             " --insecure"
         };
+
         // An automatic recipe has told its batch.
         let mut lines =
             Vec::from_iter((self.settings.recipe.name != automatic::NAME).then(|| self.describe_world()));
@@ -124,12 +137,14 @@ impl OpenedRun {
         if let Some(page) = &listeners.page {
             lines.push(format!("page at {}", self.page_address(page.local_addr()?)));
         }
+
         Ok(format!("{}\nlistening on {address}", lines.join("\n")))
     }
 
     fn describe_world(&self) -> String {
         let recipe = &self.settings.recipe;
-        let (world, per_rank) = (recipe.training.world, recipe.training.batch_per_rank);
+        let world = recipe.training.world;
+        let per_rank = recipe.training.batch_per_rank;
         format!(
             "world {world} ranks, batch {} images, batch_per_rank {per_rank}",
             recipe.global_batch()
@@ -152,6 +167,7 @@ impl OpenedRun {
         let Some(security) = &self.security else {
             return format!("http://{host}/");
         };
+
         let scheme = if page.ip().is_loopback() { "http" } else { "https" };
         let viewer = security.token_file(Role::Viewer);
         let is_shown = io::stdout().is_terminal() || std::env::var_os(TERMINAL_ENV_VAR).is_some();
@@ -160,6 +176,7 @@ impl OpenedRun {
             Ok(token) if is_shown => format!("#token={}", token.trim()),
             _ => String::new(),
         };
+
         format!("{scheme}://{host}/{token}")
     }
 }

@@ -33,6 +33,7 @@ impl Decision {
         if let (Some(typed), None) = (&args.distill, &facts.teacher) {
             facts.teacher = m2t_trainer_client::given_teacher(typed, facts.begun.as_ref(), folder, None)?;
         }
+
         let init = match init::source(args, provisional, folder)? {
             None => None,
             Some(InitSource::Recorded(record)) => {
@@ -52,10 +53,12 @@ impl Decision {
                 })
             }
         };
+
         let resolved = decide(request, &facts).map_err(|error| usage!("{error}"))?;
         if facts.begun.is_none() {
             log_choices(&resolved);
         }
+
         let sets = resolved.for_weights;
         Ok(Self {
             recipe: resolved.recipe,
@@ -77,6 +80,7 @@ pub(super) fn request(args: &Args) -> Result<Request, UsageError> {
         }
         None => Base::ByWorld(presets::for_world(args.world.unwrap_or_default())),
     };
+
     Ok(Request {
         base,
         sets: args.set.clone(),
@@ -108,6 +112,7 @@ fn log_choices(resolved: &ResolvedRecipe) {
     if !chosen.is_empty() {
         tracing::info!("for the pretrained weights: {}", chosen.join(", "));
     }
+
     if !is_brief() {
         resolved.followed().for_each(|choice| tracing::info!("{choice}"));
     }

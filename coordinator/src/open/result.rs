@@ -22,6 +22,7 @@ pub(super) fn reopening(
     let Some(step) = journalled.finished_at() else {
         return Ok(Vec::new());
     };
+
     let folder = &checkpoints.folder;
     let is_whole = |name: &CheckpointName| {
         let manifest = folder.whole(name, VerifyDepth::Bytes);
@@ -32,6 +33,7 @@ pub(super) fn reopening(
         "the run's last checkpoint {} is missing or damaged",
         folder.path(&last).display()
     );
+
     if args.extend {
         let extension = extend(records, recipe).map_err(UsageError::of)?;
         if !is_whole(&last) {
@@ -39,12 +41,14 @@ pub(super) fn reopening(
         }
         return Ok(Vec::from_iter(extension));
     }
+
     if is_whole(&last) {
         return Ok(Vec::new());
     }
     if let Some(then) = &journalled.recipe {
         ResumeError::check(recipe, then).map_err(UsageError::of)?;
     }
+
     match folder.names()?.into_iter().rev().find(is_whole) {
         Some(older) => tracing::warn!("{lost}, so the steps after {older} are repeated"),
         None if args.mirror.is_some() => {
@@ -58,6 +62,7 @@ pub(super) fn reopening(
             return Ok(Vec::new());
         }
     }
+
     Ok(JournalRecord::reopening(step).into())
 }
 

@@ -51,6 +51,7 @@ impl AppendFile {
         if file.metadata().map_err(failed("read", path))?.len() > end {
             file.set_len(end).map_err(failed("read", path))?;
         }
+
         Ok(Self {
             path: path.to_owned(),
             file,
@@ -112,6 +113,7 @@ impl AppendFile {
             io::copy(&mut self.file, anew).map(drop)
         })?;
         self.file = super::open(&self.path)?;
+
         tracing::warn!(
             "{} was removed or replaced, and is written again",
             self.path.display()
@@ -131,6 +133,7 @@ impl AppendFile {
             };
             self.unwritten = chain::link(&previous, &String::from_utf8_lossy(&self.unwritten)).into_bytes();
         }
+
         let mut n_written = 0;
         let result = loop {
             let rest = &self.unwritten[n_written..];
@@ -144,10 +147,12 @@ impl AppendFile {
                 Err(error) => break Err(error),
             }
         };
+
         // A line that was written in part is written again.
         let is_end = |byte: &u8| *byte == b'\n';
         let whole = self.unwritten[..n_written].iter().rposition(is_end);
         let whole = whole.map_or(0, |at| at + 1);
+
         if self.recent.len() > 2 * RECENT_BYTES
             && let Some(end) = self.recent[..RECENT_BYTES].iter().rposition(is_end)
         {
@@ -187,6 +192,7 @@ impl AppendFile {
             let split = chain::split(line).filter(|_| found == step);
             Some(split.map(|(_, head)| head.to_owned()))
         };
+
         let found = last_line(&self.file, head).map_err(failed("read", &self.path))?;
         Ok(found.and_then(|(head, _)| head))
     }
@@ -204,13 +210,15 @@ impl AppendFile {
     /// Removes everything after the last line whose step is at most `after`, whether written or still in memory.
     pub(super) fn truncate_after(&mut self, after: Step) {
         let text = String::from_utf8_lossy(&self.unwritten);
-        let (mut end, mut at) = (0, 0);
+        let mut end = 0;
+        let mut at = 0;
         for line in text.split_inclusive('\n') {
             at += line.len();
             if (self.step_of)(line.trim_end()).is_some_and(|step| step <= after) {
                 end = at;
             }
         }
+
         self.unwritten.truncate(end);
         self.cut = Some(self.cut.map_or(after, |cut| cut.min(after)));
     }
@@ -261,16 +269,14 @@ impl AppendFile {
     /// notice.
     fn cut_file(&mut self, after: Step) -> Result<(), DiskError> {
         self.mend()?;
-        let look = || -> io::Result<_> {
-            let file = File::open(&self.path)?;
-            let end = self.end_of(after, &file)?;
-            Ok((end, end == file.metadata()?.len(), file))
-        };
-        let (end, is_all, file) = look().map_err(failed("read", &self.path))?;
-        if !is_all {
+
+        let file = File::open(&self.path).map_err(failed("read", &self.path))?;
+        let end = self.end_of(after, &file).map_err(failed("read", &self.path))?;
+        if end != file.metadata().map_err(failed("read", &self.path))?.len() {
             super::replace_by(&self.path, |anew| io::copy(&mut file.take(end), anew).map(drop))?;
             self.file = super::open(&self.path)?;
         }
+
         let n_cut = self.end.checked_sub(end).unwrap_or(u64::MAX);
         self.recent
             .truncate(self.recent.len().saturating_sub(n_cut as usize));
@@ -282,7 +288,8 @@ impl AppendFile {
 /// Applies `of` to the complete lines, last one first. Returns its first result and where that line ends.
 fn last_line<T>(file: &File, of: impl Fn(&str) -> Option<T>) -> io::Result<Option<(T, u64)>> {
     // The file before `begin` is unread. `bytes` follow `begin` and end with the last line to examine.
-    let (mut begin, mut bytes) = (file.metadata()?.len(), Vec::new());
+    let mut begin = file.metadata()?.len();
+    let mut bytes = Vec::new();
     loop {
         let end = bytes.iter().rposition(|byte| *byte == b'\n');
         bytes.truncate(end.map_or(0, |end| end + 1));
@@ -297,6 +304,7 @@ fn last_line<T>(file: &File, of: impl Fn(&str) -> Option<T>) -> io::Result<Optio
             bytes = longer;
             continue;
         };
+
         if bytes.is_empty() {
             return Ok(None);
         }

@@ -27,6 +27,7 @@ impl LockedFolder {
         fs::create_dir_all(folder).map_err(|e| {
             usage!("could not create the output folder {shown}: {e}; choose another with --output")
         })?;
+
         let lock = open(&folder.join(".lock")).map_err(UsageError::of)?;
         let mut lock_id = identify(&lock);
         match m2t_system::lock(&lock) {
@@ -44,6 +45,7 @@ impl LockedFolder {
                 "another coordinator works in the output folder {shown}; stop it, or choose another folder with --output"
             ),
         }
+
         Ok(Self {
             path: folder.to_owned(),
             probe: provide_probe(folder).map_err(UsageError::of)?,
@@ -73,6 +75,7 @@ fn provide_probe(folder: &Path) -> Result<String, DiskError> {
     {
         return Ok(probe);
     }
+
     let probe = unique_text(folder);
     replace(&folder.join(PROBE), probe.as_bytes())?;
     Ok(probe)

@@ -45,6 +45,7 @@ impl SamplesFile {
             }
             (LedgerDetail::Full, _) => {}
         }
+
         let mut lines = AppendFile::open(&path, step_of)?;
         lines.truncate_after(upto);
         lines.write()?;

@@ -21,6 +21,9 @@ pub(super) fn line(step: &CommittedStep) -> String {
 fn remaining(seconds: f64) -> String {
     let time = std::time::Duration::try_from_secs_f64(seconds);
     let seconds = time.unwrap_or_default().as_secs();
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
+
+    let days = seconds / 86_400;
+    let hours = seconds / 3_600 % 24;
+    let minutes = seconds / 60 % 60;
     format!("{days}d {hours:02}:{minutes:02}:{:02}", seconds % 60)
 }

@@ -107,6 +107,7 @@ impl Guard {
         let AccessMode::Token(security) = &self.mode else {
             return Ok(None);
         };
+
         let authorization = text(headers, &header::AUTHORIZATION);
         let role = match session::of(headers, security) {
             Some(token) => security.check_token(&token),
@@ -125,6 +126,7 @@ impl Guard {
             AccessMode::Open(_) => Err(RequestDenied::Token),
             AccessMode::ReadOnly => return Err(RequestDenied::NotOnLoopback),
         };
+
         self.is_own(headers).and(may_control)
     }
 

@@ -42,12 +42,14 @@ pub(super) async fn serve(
             answered.unwrap_or_else(|_| Ok(StatusCode::REQUEST_TIMEOUT.into_response()))
         }
     });
+
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADERS_TIMEOUT)
         .max_buf_size(MAX_HEADER_BYTES)
         .max_headers(MAX_HEADER_LINES)
         .serve_connection(TokioIo::new(stream), service);
+
     tokio::select! {
         // The client sees the error as well.
         _ = serving => {}

@@ -7,7 +7,7 @@ use axum::response::IntoResponse;
 use m2t_common::protocol::access::{AccessDenied, Permission, Role};
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, App, refuse, session};
+use super::{Answer, App, Refusal, refuse, session};
 
 #[derive(Deserialize)]
 pub(super) struct LoginRequest {
@@ -36,19 +36,15 @@ pub(super) async fn login(
     let needless = || refuse(StatusCode::NOT_FOUND, "this coordinator requires no login");
     let security = app.run.security.as_ref().ok_or_else(needless)?;
     app.guard.is_own(&headers)?;
+
     // An invalid body may contain most of a token, so the error repeats nothing of it.
     let said = said.map_err(|_| refuse(StatusCode::BAD_REQUEST, "the login must be JSON with a token"))?;
     let malformed = |error| refuse(StatusCode::BAD_REQUEST, format!("this is not a token: {error}"));
     let token = said.token.parse().map_err(malformed)?;
-    let role = security.check_token(&token).map_err(|denied| {
-        app.run.log_refusal("a login on the page", denied);
-        let reason = match denied {
-            // The general message also mentions proofs, which a login does not use.
-            AccessDenied::Unknown => "the token is not one of this coordinator's".to_owned(),
-            other => other.to_string(),
-        };
-        refuse(StatusCode::UNAUTHORIZED, reason)
-    })?;
+    let role = security
+        .check_token(&token)
+        .map_err(|denied| refuse_login(&app, denied))?;
+
     let cookie = session::begin(role, security, app.guard.scheme())
         .map_err(|_| refuse(StatusCode::INTERNAL_SERVER_ERROR, "could not create a session"))?;
     Ok(([(header::SET_COOKIE, cookie)], current_user(&app, Some(role))))
@@ -60,12 +56,25 @@ pub(super) async fn logout(app: App, headers: HeaderMap) -> Answer {
         return Ok(StatusCode::NO_CONTENT.into_response());
     };
     app.guard.is_own(&headers)?;
+
     let cookie = session::end(&security, app.guard.scheme());
     if let Some(session) = session::of(&headers, &security) {
         // The disk may be slow.
         let _ = tokio::task::spawn_blocking(move || security.end_session(&session)).await;
     }
     Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
+}
+
+/// Logs a refused login, and returns its answer.
+fn refuse_login(app: &App, denied: AccessDenied) -> Refusal {
+    app.run.log_refusal("a login on the page", denied);
+
+    let reason = match denied {
+        // The general message also mentions proofs, which a login does not use.
+        AccessDenied::Unknown => "the token is not one of this coordinator's".to_owned(),
+        other => other.to_string(),
+    };
+    refuse(StatusCode::UNAUTHORIZED, reason)
 }
 
 fn current_user(app: &App, role: Option<Role>) -> Json<CurrentUser> {

@@ -40,6 +40,7 @@ pub(super) fn router(state: Arc<AppState>) -> Router {
         .route("/api/chronicle", get(answers::events))
         .route("/metrics", get(scrapes::metrics))
         .route_layer(map_request_with_state(Arc::clone(&state), require_viewer));
+
     Router::new()
         .route("/", get(assets::index))
         .route("/assets/{name}", get(assets::asset))

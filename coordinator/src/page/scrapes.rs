@@ -47,12 +47,14 @@ pub(super) async fn metrics(
     Extension(peer): Extension<SocketAddr>,
     headers: HeaderMap,
 ) -> Answer<impl IntoResponse> {
+    // This is read before the status, so that an answer which tells of the end has the last status.
     let has_ended = app.scrapes.0.borrow().has_ended;
     let status = match app.run.driver.status().await {
         Ok(status) => status,
         // The driver is gone, and has published its last status.
         Err(_) => app.run.published.borrow().clone(),
     };
+
     let security = app.run.security.as_ref();
     let facts = ServerFacts {
         has_ended,
@@ -62,6 +64,7 @@ pub(super) async fn metrics(
     };
     let history = app.run.history.clone();
     let text = blocking(move || exposition::render(&status, &history) + &facts.render()).await?;
+
     if headers.contains_key(SCRAPE_HEADER) {
         app.scrapes.0.send_modify(|state| {
             if has_ended {
@@ -71,6 +74,7 @@ pub(super) async fn metrics(
             }
         });
     }
+
     Ok(([(header::CONTENT_TYPE, exposition::CONTENT_TYPE)], text))
 }
 
@@ -79,15 +83,18 @@ impl Scrapes {
     pub(super) async fn await_last(&self) {
         /// For the last answer to leave this process.
         const FLUSH: Duration = Duration::from_millis(500);
+
         self.0.send_modify(|state| state.has_ended = true);
         let Some(until) = self.0.borrow().awaited_until(Instant::now()) else {
             return;
         };
+
         let seconds = until.duration_since(Instant::now()).as_secs() + 1;
         tracing::info!(
             kind = "waiting",
             "waiting up to {seconds} s for Prometheus to fetch the last status"
         );
+
         let mut state = self.0.subscribe();
         let all_saw = state.wait_for(|state| state.awaited_until(Instant::now()).is_none());
         if timeout_at(until, all_saw).await.is_ok() {
@@ -103,6 +110,7 @@ impl ScrapeState {
             .get(&address)
             .map(|scraper| now.duration_since(scraper.last));
         let wait = interval.map_or(MAX_WAIT, |interval| (interval * 2).clamp(MIN_WAIT, MAX_WAIT));
+
         self.scrapers.retain(|_, scraper| scraper.until > now);
         let until = now + wait;
         self.scrapers.insert(address, Scraper { last: now, until });

@@ -31,7 +31,8 @@ pub(super) fn end(security: &Security, scheme: &str) -> String {
 }
 
 fn line(security: &Security, scheme: &str, value: &str, lives: Duration) -> String {
-    let (name, seconds) = (name(security), lives.as_secs());
+    let name = name(security);
+    let seconds = lives.as_secs();
     let secure = if scheme == "https" { "; Secure" } else { "" };
     format!("{name}={value}; Path=/; HttpOnly; SameSite=Strict; Max-Age={seconds}{secure}")
 }

@@ -27,6 +27,7 @@ pub(super) async fn stream(app: App, request: Extension<ActiveRequest>, headers:
         let reason = "too many clients watch the run already; poll /api/status instead";
         return Err(refuse(StatusCode::SERVICE_UNAVAILABLE, reason));
     };
+
     let (watcher, events) = mpsc::channel(1);
     tokio::spawn(send_statuses(app, headers, watcher));
     let events = ReceiverStream::new(events).map(move |event| {
@@ -49,6 +50,7 @@ async fn send_statuses(
         let pause = pause_after(&published.borrow());
         watcher.send(status).await?;
         tokio::time::sleep(pause).await;
+
         let is_over = tokio::select! {
             changed = published.changed() => changed.is_err(),
             () = tokio::time::sleep(MAX_SEND_INTERVAL) => false,

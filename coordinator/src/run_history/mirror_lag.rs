@@ -52,6 +52,7 @@ impl MirrorLag {
             .checkpoints
             .iter()
             .find(|(step, _)| Some(**step) > state.step);
+
         Some(MirrorStatus {
             url: state.url,
             step: state.step,
@@ -68,6 +69,7 @@ impl MirrorLag {
         if status.lag <= LONG_LAG || status.problem.is_some() || has_warned {
             return None;
         }
+
         self.warned = Some(now);
         Some(format!(
             "the mirror {} is {} steps and {} s behind the run's checkpoints; the coordinator's disk or its link to the store is slow",

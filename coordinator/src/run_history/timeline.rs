@@ -48,6 +48,7 @@ impl Timeline {
             "draining" | "run_finished" | "run_stopped" | "run_failed" => self.spans.back_mut(),
             _ => self.spans.iter_mut().rfind(|span| is_named(span)),
         };
+
         match (event.kind.as_str(), span) {
             ("generation_formed", _) if let Some(generation) = event.generation => {
                 self.formed(generation, event);
@@ -76,6 +77,7 @@ impl Timeline {
         if self.spans.len() == MAX_GENERATIONS {
             self.spans.pop_front();
         }
+
         self.spans.push_back(GenerationSpan {
             generation,
             formed: event.at,

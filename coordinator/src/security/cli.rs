@@ -71,10 +71,12 @@ impl TokenCommand {
         );
         // A mistyped path must not become a new folder.
         anyhow::ensure!(state.join("security").is_dir(), missing);
+
         let folder = SecurityFolder::open(state)?;
         let any_token = Role::ALL.iter().find_map(|role| folder.token(*role).transpose());
         let fingerprint = any_token.ok_or(missing)??.fingerprint;
         let tokens = TokenStore::open(folder, None)?;
+
         match *self {
             Self::New { role, days, .. } => {
                 let expires = now().after(Duration::from_hours(24) * days);
@@ -85,7 +87,8 @@ impl TokenCommand {
                 writeln!(out, "revoked {id}")?;
             }
             Self::Rotate { grace_hours, .. } => {
-                let (key, end) = (random()?, now().after(Duration::from_hours(grace_hours.into())));
+                let key = random()?;
+                let end = now().after(Duration::from_hours(grace_hours.into()));
                 tokens.keys.change(|keys| keys.rotate(key, end))?;
                 tokens.renew(fingerprint)?;
                 writeln!(out, "new tokens are in {}", tokens.folder.0.display())?;

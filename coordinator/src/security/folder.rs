@@ -63,6 +63,7 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, UsageError> {
     let Some(file) = if_found(File::open(path)).map_err(refuse)? else {
         return Ok(None);
     };
+
     refuse_others(path, "600")?;
     let text = io::read_to_string(file.take(MAX_FILE_BYTES));
     text.map(Some).map_err(refuse)
@@ -73,6 +74,7 @@ pub(super) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     let beside = path.with_extension(format!("new{}", std::process::id()));
     // A killed process may have left this file behind, with other permissions.
     let _ = fs::remove_file(&beside);
+
     let mut options = OpenOptions::new();
     let file = options.write(true).create_new(true).mode(0o600).open(&beside);
     file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use m2t_common::protocol::access::{CERTIFICATE_LIFETIME, CERTIFICATE_NAME, Fingerprint};
-use m2t_common::usage;
+use m2t_common::{UsageError, usage};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
@@ -42,13 +42,8 @@ pub(super) struct ServerIdentity {
 impl ServerIdentity {
     /// Reads or creates the root. `names` are the names and addresses of this host.
     pub(super) fn open(folder: &SecurityFolder, mut names: Vec<String>) -> anyhow::Result<Self> {
-        let (certificate, key) = (folder.file(CERTIFICATE), folder.file(KEY));
-        let incomplete = |there: &Path, missing: &Path| {
-            let (there, missing) = (there.display(), missing.display());
-            usage!(
-                "{there} exists, but {missing} is missing; restore it, or delete the other file as well to get a new certificate, which needs new tokens"
-            )
-        };
+        let certificate = folder.file(CERTIFICATE);
+        let key = folder.file(KEY);
         let (root_pem, key_pem) = match (folder::read(&certificate)?, folder::read(&key)?) {
             (Some(root_pem), Some(key_pem)) => (root_pem, key_pem),
             (Some(_), None) => anyhow::bail!(incomplete(&certificate, &key)),
@@ -63,9 +58,11 @@ impl ServerIdentity {
                 (root_pem, key_pair.serialize_pem())
             }
         };
+
         let root = CertificateDer::from_pem_slice(root_pem.as_bytes())
             .map_err(|e| usage!("{} is not a certificate: {e}", certificate.display()))?;
         let key = KeyPair::from_pem(&key_pem).map_err(|e| usage!("{} is not a key: {e}", key.display()))?;
+
         names.push(CERTIFICATE_NAME.to_owned());
         let identity = Self {
             root,
@@ -85,6 +82,7 @@ impl ServerIdentity {
         {
             return Ok(Arc::clone(certified));
         }
+
         let certified = Arc::new(self.issue(now)?);
         *today = Some((now, Arc::clone(&certified)));
         Ok(certified)
@@ -98,10 +96,12 @@ impl ServerIdentity {
             .push(DnType::CommonName, CERTIFICATE_NAME);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
+
         let epoch = date_time_ymd(1970, 1, 1);
         let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         params.not_before = epoch + since.saturating_sub(VALID_BEFORE);
         params.not_after = epoch + since + CERTIFICATE_LIFETIME;
+
         let key = KeyPair::generate().context("could not create a key")?;
         let leaf = params.signed_by(&key, &self.issuer);
         let leaf = leaf.context("could not create a certificate")?;
@@ -122,6 +122,14 @@ impl ResolvesServerCert for ServerIdentity {
             .inspect_err(|error| tracing::warn!("no server certificate is available: {error:#}"))
             .ok()
     }
+}
+
+fn incomplete(there: &Path, missing: &Path) -> UsageError {
+    let there = there.display();
+    let missing = missing.display();
+    usage!(
+        "{there} exists, but {missing} is missing; restore it, or delete the other file as well to get a new certificate, which needs new tokens"
+    )
 }
 
 /// Must never change, because server certificates name the root as their issuer.

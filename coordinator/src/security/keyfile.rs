@@ -33,10 +33,16 @@ impl KeyFile {
     /// Reads the file, or creates it with a first key.
     pub(super) fn open(folder: &SecurityFolder) -> anyhow::Result<Self> {
         let path = folder.file(NAME);
-        let (stamp, found) = (stamp(&path), read(&path)?);
+        // The stamp is taken first, so that a change during the read is noticed later.
+        let stamp = stamp(&path);
+        let found = read(&path)?;
+
         let keys = Arc::new(found.clone().unwrap_or_default());
-        let (read, writing) = (Mutex::new(CachedKeys { keys, stamp }), Mutex::default());
-        let file = Self { path, read, writing };
+        let file = Self {
+            path,
+            read: Mutex::new(CachedKeys { keys, stamp }),
+            writing: Mutex::default(),
+        };
         if found.is_none() {
             let key = super::random()?;
             file.change(|keys| keys.rotate(key, super::now()))?;
@@ -64,6 +70,7 @@ impl KeyFile {
                 }
             }
         }
+
         Arc::clone(&last.keys)
     }
 
@@ -72,6 +79,7 @@ impl KeyFile {
         let _one_at_a_time = self.writing.lock();
         let mut keys = (*self.current()).clone();
         change(&mut keys);
+
         // Clients are checked while the file is written.
         lock(&self.read).keys = Arc::new(keys.clone());
         folder::write(&self.path, &serde_json::to_string_pretty(&keys)?)?;

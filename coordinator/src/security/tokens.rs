@@ -35,7 +35,9 @@ impl TokenStore {
 
     /// Replaces token files that are missing, expire soon or belong to other keys, and updates the keyring.
     pub(super) fn renew(&self, issuer: Fingerprint) -> anyhow::Result<()> {
-        let (keys, soon) = (self.keys.current(), now().after(RENEWAL_THRESHOLD));
+        let keys = self.keys.current();
+        let soon = now().after(RENEWAL_THRESHOLD);
+
         for role in Role::ALL {
             let token = match self.folder.token(role)? {
                 Some(token) if token.fingerprint == issuer && keys.check_token(&token, soon).is_ok() => token,
@@ -45,6 +47,7 @@ impl TokenStore {
                     token
                 }
             };
+
             if let Some(keyring) = &self.keyring
                 && let Err(e) = put(&token, keyring)
             {
@@ -69,6 +72,7 @@ fn put(token: &Token, keyring: &Path) -> anyhow::Result<()> {
     if fs::read_to_string(&path).ok().as_ref() != Some(&exposed) {
         folder::write(&path, &exposed)?;
     }
+
     for entry in fs::read_dir(keyring)? {
         let path = entry?.path();
         let other = fs::read_to_string(&path).unwrap_or_default().parse::<Token>();

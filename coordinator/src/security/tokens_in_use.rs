@@ -30,11 +30,14 @@ impl TokensInUse {
     pub(super) fn expiries(&self, now: Timestamp) -> Vec<(Role, Timestamp)> {
         let mut tokens = lock(&self.0);
         tokens.retain(|_, (_, shown)| now.since(*shown) < REMINDER_INTERVAL * N_MISSED);
-        let earliest = |role| {
+
+        let mut expiries = Vec::new();
+        for role in Role::ALL {
             let of_role = tokens.values().filter(|(grant, _)| grant.role == role);
-            Some((role, of_role.map(|(grant, _)| grant.expires()).min()?))
-        };
-        Role::ALL.into_iter().filter_map(earliest).collect()
+            let earliest = of_role.map(|(grant, _)| grant.expires()).min();
+            expiries.extend(earliest.map(|at| (role, at)));
+        }
+        expiries
     }
 }
 

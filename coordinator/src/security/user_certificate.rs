@@ -75,6 +75,7 @@ fn certified(certificate: &Path, key: &Path) -> Result<CertifiedKey, UsageError>
     refuse_others(key, "600")?;
     let chain =
         read_certificates(certificate).map_err(|e| usage!("--tls-cert {}: {e}", certificate.display()))?;
+
     let refuse = |why: &dyn std::fmt::Display| usage!("--tls-key {}: {why}", key.display());
     let private = PrivateKeyDer::from_pem_file(key).map_err(|e| refuse(&e))?;
     CertifiedKey::from_der(chain, private, &ring::default_provider()).map_err(|e| refuse(&e))

@@ -46,6 +46,7 @@ impl Transfers {
             .into_head()
             .map_err(|error| invalid(&error))?;
         let manifest = accepted(manifest, &self.recipe)?;
+
         let step = manifest.step;
         let is_wanted = || {
             self.driver
@@ -54,14 +55,17 @@ impl Transfers {
         if !is_wanted().await? {
             return Ok(false);
         }
+
         let mut replaced = self.incoming.queue_up((generation, step))?;
         let received = tokio::select! {
             received = self.write(&manifest, pieces) => received?,
             _ = replaced.changed() => return Err(busy()),
         };
+        // The run may have moved on while the files arrived.
         if !is_wanted().await? {
             return Ok(false);
         }
+
         let known = self
             .driver
             .ask(m2t_coordinator_core::Core::known_checkpoints)
@@ -91,9 +95,12 @@ impl Transfers {
         mut pieces: Streaming<CheckpointPiece>,
     ) -> Result<Received, Status> {
         let turn = Arc::clone(&self.incoming.stored).lock_owned().await;
+
         let (to_disk, mut of_network) = mpsc::channel(QUEUED_PIECES);
-        let (checkpoints, files) = (self.checkpoints.clone(), manifest.clone());
-        let (output, probe) = (self.output.clone(), self.probe.clone());
+        let checkpoints = self.checkpoints.clone();
+        let files = manifest.clone();
+        let output = self.output.clone();
+        let probe = self.probe.clone();
         let writing = spawn_blocking(move || {
             m2t_run_files::probe::require(&output, &probe)?;
             let draft = checkpoints.draft("incoming")?;
@@ -102,6 +109,7 @@ impl Transfers {
             received.draft.receive(&files, pieces)?;
             Ok(received)
         });
+
         let mut n_left = manifest.n_bytes();
         while n_left > 0 {
             let content = next(&mut pieces)
@@ -113,6 +121,7 @@ impl Transfers {
                 break; // The disk has failed.
             }
         }
+
         drop(to_disk);
         let written = writing.await.expect(NO_PANIC);
         written.map_err(|error| self.unwritten(&error))
@@ -122,7 +131,9 @@ impl Transfers {
         if error.kind() == ErrorKind::InvalidData {
             return Status::data_loss(error.to_string());
         }
-        let (folder, advice) = (self.checkpoints.folder().display(), disk_advice(error));
+
+        let folder = self.checkpoints.folder().display();
+        let advice = disk_advice(error);
         Status::unavailable(format!(
             "the coordinator cannot write to {folder}: {error}; {advice}"
         ))
@@ -167,6 +178,7 @@ fn accepted(sent: Manifest, recipe: &Recipe) -> Result<Manifest, Status> {
             ..sent
         });
     };
+
     Err(Status::invalid_argument(format!(
         "the checkpoint is refused: {problem}"
     )))

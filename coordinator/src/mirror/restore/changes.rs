@@ -60,6 +60,7 @@ impl Changes {
             is_incomplete: false,
             lost_end: None,
         };
+
         changes.remove_prepared()?;
         Ok(changes)
     }
@@ -111,6 +112,7 @@ impl Changes {
                 .iter()
                 .find(|file| Some(file.state_hash()) == hash.as_deref())
         };
+
         if let Some(&manifest) = manifest_of(own.state_hash()) {
             if own.manifest.as_ref() == Some(manifest) {
                 return Ok(Provided::Kept);
@@ -118,14 +120,17 @@ impl Changes {
             self.put_file(&in_checkpoint(name, MANIFEST_FILE), &manifest.json)?;
             return Ok(Provided::Restored);
         }
+
         if manifests.is_empty() || !copy.snapshot.checkpoints.contains(name) {
             return Ok(Provided::Lost);
         }
+
         let path = self.prepared(&in_checkpoint(name, STATE_FILE));
         let mut state = create(&path)?;
         let Some(manifest) = manifest_of(copy.state(name, &mut state)?) else {
             return Ok(Provided::Lost);
         };
+
         state.sync_all().map_err(failed("write", &path))?;
         write(&path.with_file_name(MANIFEST_FILE), &manifest.json)?;
         sync_folder_of(&path)?;
@@ -138,6 +143,7 @@ impl Changes {
         m2t_system::make_private_folder(&self.state).map_err(failed("write", &self.state))?;
         let prepared = self.state.join(PREPARED);
         RedbJournal::open(&prepared)?.0.append(records)?;
+
         let journal = self.state.join(JOURNAL);
         if journal.exists() {
             self.renames.push((journal.clone(), self.state.join(OUTDATED)));
@@ -159,6 +165,7 @@ impl Changes {
             fs::rename(from, to).map_err(failed("write", to))?;
             sync_folder_of(to)?;
         }
+
         for warning in &self.warnings {
             tracing::warn!("{warning}");
         }

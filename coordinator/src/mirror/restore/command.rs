@@ -67,11 +67,13 @@ pub(in crate::mirror) fn restore(store: &dyn Store, output: &Path) -> anyhow::Re
     {
         return Ok(Restored::NoRun);
     }
+
     let _locked = LockedFolder::take(output)?;
     let folder = FolderRun::read(output, &state)?;
     let Some(changes) = patiently(store, || prepare_newest(store, &folder))? else {
         return Ok(Restored::NoRun);
     };
+
     changes.apply()?;
     Ok(changes.lost_end.map_or(Restored::Run, Restored::WithoutEnd))
 }
@@ -81,6 +83,7 @@ fn prepare_newest(store: &dyn Store, folder: &FolderRun<'_>) -> anyhow::Result<O
         let Some(first) = snapshot(store, folder)? else {
             return Ok(None);
         };
+
         let copy = MirrorCopy {
             store,
             snapshot: &first,
@@ -91,6 +94,7 @@ fn prepare_newest(store: &dyn Store, folder: &FolderRun<'_>) -> anyhow::Result<O
             return prepared.map(Some);
         }
     }
+
     refuse!(
         "the run in {} changes faster than it can be copied; pause it meanwhile with m2t pause",
         store.url()

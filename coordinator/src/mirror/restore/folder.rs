@@ -44,6 +44,7 @@ impl<'a> FolderRun<'a> {
                 path.display()
             ),
         };
+
         Ok(Self {
             output,
             state,
@@ -91,13 +92,17 @@ pub(super) fn chained_steps(metrics: impl BufRead) -> impl Iterator<Item = Chain
     metrics
         .split(b'\n')
         .map_while(Result::ok)
-        .filter_map(move |line| {
-            let line = String::from_utf8(line).ok()?;
-            let (hashed, head) = chain::split(&line)?;
-            let matches = chain::next(&previous, hashed) == head;
-            head.clone_into(&mut previous);
-            let step = step_of(&line).filter(|_| matches)?;
-            let head = head.to_owned();
-            Some(ChainedStep { step, head })
-        })
+        .filter_map(move |line| chained_step(line, &mut previous))
+}
+
+/// Returns `None` unless `line` follows the head `previous`. A line that has a head makes it the previous one.
+fn chained_step(line: Vec<u8>, previous: &mut String) -> Option<ChainedStep> {
+    let line = String::from_utf8(line).ok()?;
+    let (hashed, head) = chain::split(&line)?;
+    let matches = chain::next(previous, hashed) == head;
+    head.clone_into(previous);
+
+    let step = step_of(&line).filter(|_| matches)?;
+    let head = head.to_owned();
+    Some(ChainedStep { step, head })
 }

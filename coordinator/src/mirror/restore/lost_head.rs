@@ -21,11 +21,13 @@ pub(in crate::mirror) fn content_of(
     if let StoredHead::Whole(head, _) = head {
         return Ok(head.content());
     }
+
     let segments = store.list(RECORDS)?;
     let checkpoints = store.list(CHECKPOINTS)?;
     if segments.is_empty() && checkpoints.is_empty() && head.etag().is_none() {
         return Ok(Content::default());
     }
+
     let mut manifests = Vec::new();
     for name in checkpoints
         .iter()
@@ -34,6 +36,7 @@ pub(in crate::mirror) fn content_of(
         let stored = if_stored(store.get(&in_checkpoint(&name, MANIFEST_FILE)))?;
         manifests.extend(stored.and_then(|(json, _)| ManifestFile::parse(&name, json)));
     }
+
     let recipe = fs::read(folder.output.join(RECIPE)).map(|json| segment(&hash(&json)));
     let has_recipe = recipe.is_ok_and(|recipe| segments.iter().any(|object| object.name == recipe));
     let knows_all = manifests
@@ -45,6 +48,7 @@ pub(in crate::mirror) fn content_of(
             "{url} has objects, but its {HEAD} is missing or damaged; restore that object, or give --mirror an empty folder of the bucket"
         );
     }
+
     Ok(Content {
         snapshot: Some(snapshot_of(manifests, folder)),
         ..Content::default()
@@ -55,6 +59,7 @@ pub(in crate::mirror) fn content_of(
 fn snapshot_of(mut manifests: Vec<ManifestFile>, folder: &FolderRun<'_>) -> Snapshot {
     let newest = manifests.pop();
     manifests.retain(|file| folder.journalled.checkpoints.contains_key(&file.name()));
+
     let mut snapshot = Snapshot::default();
     for file in manifests.into_iter().chain(newest) {
         let path = in_checkpoint(&file.name(), MANIFEST_FILE);

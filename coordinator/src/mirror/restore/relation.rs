@@ -67,6 +67,7 @@ pub(super) fn of(folder: &FolderRun<'_>, run: &MirroredRun<'_>) -> anyhow::Resul
     if folder.is_being_restored() {
         return Ok(Relation::Remains);
     }
+
     let theirs = run.records.as_deref();
     if theirs.is_some_and(|theirs| folder.records.starts_with(theirs)) {
         // The journal may lie on another disk, and have outlived its folder. A run without steps may change its recipe.
@@ -77,19 +78,23 @@ pub(super) fn of(folder: &FolderRun<'_>, run: &MirroredRun<'_>) -> anyhow::Resul
             Relation::Continued
         });
     }
+
     if theirs.is_none() && run.copy.snapshot.checkpoints.is_empty() && !run.has_metrics() {
         // Nothing of the mirror is left that a run could lose.
         return Ok(Relation::Continued);
     }
+
     let is_continued_by_mirror = |own| theirs.is_some_and(|theirs| theirs.starts_with(own));
     if folder.restored_records().is_some_and(is_continued_by_mirror) {
         return Ok(Relation::Remains);
     }
+
     let recipe = begun_recipe(folder.output);
     let has_run = recipe.is_some();
     if run.has_other_recipe(recipe) {
         return Ok(Relation::Other);
     }
+
     let has_same_steps = has_newest_steps(folder, run)?;
     if folder.journalled.has_begun() {
         let has_same_states = theirs.is_none() && knows_all_states(folder, run);
@@ -102,10 +107,12 @@ pub(super) fn of(folder: &FolderRun<'_>, run: &MirroredRun<'_>) -> anyhow::Resul
     if has_same_steps {
         return Ok(Relation::ContinuedWithoutJournal);
     }
+
     let first_head = folder.steps().next().filter(|first| first.step == Step(1));
     let Some(first) = first_head else {
         return Ok(Relation::Remains);
     };
+
     if !run.has_steps() {
         let own = fs::read(folder.output.join(INIT)).ok();
         let has_same_weights = run.copy.file(INIT, own.as_deref().unwrap_or_default())? == own;
@@ -115,6 +122,7 @@ pub(super) fn of(folder: &FolderRun<'_>, run: &MirroredRun<'_>) -> anyhow::Resul
             Relation::Other
         });
     }
+
     let metrics = run.copy.file(METRICS, &[])?.unwrap_or_default();
     let begins_otherwise = chained_steps(&metrics[..])
         .next()
@@ -136,6 +144,7 @@ fn has_newest_steps(folder: &FolderRun<'_>, run: &MirroredRun<'_>) -> anyhow::Re
             .steps()
             .any(|found| found.step == newest.step && found.head == *head));
     }
+
     let own = fs::read(folder.output.join(METRICS)).unwrap_or_default();
     let theirs = run.copy.file(METRICS, &own)?;
     Ok(theirs.is_some_and(|theirs| !theirs.is_empty() && own.starts_with(&theirs)))

@@ -39,6 +39,7 @@ pub(super) fn repair(
     let mut records = journal.unwrap_or(&folder.records).to_vec();
     records.extend(missing_records(&records, folder.output));
     let journalled = JournalState::of(&records);
+
     let mut repair = Repair {
         run,
         folder,
@@ -47,11 +48,13 @@ pub(super) fn repair(
         changes: Changes::new(folder)?,
         mended: Vec::new(),
     };
+
     repair.mend_records()?;
     let newest = repair.mend_checkpoints()?;
     if repair.is_behind(newest.as_ref())? || repair.should_repeat_steps(newest.as_ref())? {
         return Ok(None);
     }
+
     repair.changes.lost_end = journalled
         .finished_at()
         .filter(|step| Some(*step) > newest.map(|name| name.step()));
@@ -59,6 +62,7 @@ pub(super) fn repair(
         repair.changes.put_journal(&records)?;
         repair.mended.push("the journal".to_owned());
     }
+
     if !repair.mended.is_empty() {
         repair.changes.warnings.push(format!(
             "restored what was missing or damaged in {} from {}: {}",
@@ -87,10 +91,12 @@ impl Repair<'_> {
         let known = self.journalled.known_names();
         let is_dropped =
             |name: &CheckpointName| known.contains(name) && !self.journalled.checkpoints.contains_key(name);
+
         let mut names = self.run.copy.snapshot.checkpoints.clone();
         names.retain(|name| !is_dropped(name) && self.has_steps_of(name));
         let mirrored = names.clone();
         names.extend(checkpoints.names()?);
+
         let mut newest = None;
         for name in names {
             let own = OpenCheckpoint::open(&checkpoints, &name);
@@ -100,6 +106,7 @@ impl Repair<'_> {
                 .iter()
                 .find(|file| file.name() == name && mirrored.contains(&name));
             let manifests = self.comparison.manifests(own.manifest.as_ref(), theirs);
+
             match self.changes.provide_checkpoint(&own, &manifests, self.run.copy)? {
                 Provided::Lost => continue,
                 Provided::Restored => self.mended.push(format!("the checkpoint {name}")),
@@ -131,6 +138,7 @@ impl Repair<'_> {
         let Some((newest, theirs)) = newest.zip(self.run.manifests.first()) else {
             return Ok(false);
         };
+
         let mirrored = theirs.name();
         let n_ahead = self
             .journalled
@@ -144,6 +152,7 @@ impl Repair<'_> {
         {
             return Ok(false);
         }
+
         Ok(!self.has_records(mirrored.step(), newest.step()) && self.is_mirror_whole()?)
     }
 
@@ -153,6 +162,7 @@ impl Repair<'_> {
         if self.folder.records.is_empty() && is_mended(LEDGER_FILE) {
             return false;
         }
+
         // Machines that outlive a coordinator write checkpoints, and report their steps to the next one.
         let chained = self
             .journalled
@@ -166,17 +176,20 @@ impl Repair<'_> {
         } else {
             chained.unwrap_or_default()
         };
+
         let mut in_metrics = mirrored;
         for found in steps_in(&self.changes.source_of(METRICS)) {
             if found.step.0 == in_metrics.0 + 1 {
                 in_metrics = found.step;
             }
         }
+
         let log = fs::read(self.changes.source_of(TRAIN_LOG)).unwrap_or_default();
         let in_log = String::from_utf8_lossy(&log)
             .lines()
             .rev()
             .find_map(|line| Some(LogLine::parse(line)?.step));
+
         in_metrics >= needed && in_log.unwrap_or(mirrored) >= needed
     }
 
@@ -188,6 +201,7 @@ impl Repair<'_> {
                 return Ok(false);
             }
         }
+
         let newest = self.run.manifests.first().filter(|_| self.run.records.is_some());
         Ok(newest.map(|file| copy.has_state_of(file)).transpose()? == Some(true))
     }

@@ -22,6 +22,7 @@ pub(super) fn replace(run: &MirroredRun<'_>, folder: &FolderRun<'_>) -> anyhow::
     let url = run.copy.store.url();
     let output = folder.output;
     tracing::info!("restoring the run from {url} to {}", output.display());
+
     let own_records = record_names(output).map_err(failed("read", output))?;
     let own_checkpoints = CheckpointFolder::of(output)
         .names()
@@ -30,12 +31,14 @@ pub(super) fn replace(run: &MirroredRun<'_>, folder: &FolderRun<'_>) -> anyhow::
         // If the download fails, no new run may begin here by mistake.
         output::replace(&output.join(RESTORING), &[])?;
     }
+
     let mut records = run.records.clone().ok_or_else(|| damaged(run, "the journal"))?;
     let n_mirrored = records.len();
     let mut changes = Changes::new(folder)?;
     // The machines take a folder with another probe for another run, so no state in their memory counts.
     changes.remove_marker(PROBE);
     changes.remove_marker(COORDINATOR_FILE);
+
     // The mirror of a run that goes on replaces its records sooner than its checkpoints.
     let mut restored = put_records(run, folder, &mut changes)?;
     let checkpoints = put_checkpoints(run, folder, &mut changes)?;
@@ -47,12 +50,14 @@ pub(super) fn replace(run: &MirroredRun<'_>, folder: &FolderRun<'_>) -> anyhow::
         Some(_) => restored.extend(put_record(SEAL, run, folder, &mut changes)?),
         None => records.push(JournalRecord::Ended),
     }
+
     for name in own_records.difference(&restored) {
         changes.set_aside(name);
     }
     for name in own_checkpoints.iter().filter(|name| !checkpoints.contains(name)) {
         changes.set_aside(&checkpoint_path(name));
     }
+
     changes.put_journal(&records)?;
     changes.put_marker(RESTORING, &format!("{n_mirrored} {}", records.len()))?;
     // The marker comes first and goes last.
@@ -90,6 +95,7 @@ fn put_record(
     if !run.copy.snapshot.files.contains_key(name) {
         return Ok(None);
     }
+
     let own = fs::read(folder.output.join(name)).ok();
     let content = run.copy.file(name, own.as_deref().unwrap_or_default())?;
     let content = content.ok_or_else(|| damaged(run, name))?;
@@ -117,6 +123,7 @@ fn put_checkpoints(
         );
         // The folder's journal may have found a faulty device since.
         manifests.retain(|file| !folder.journalled.rejects(&file.manifest));
+
         if changes.provide_checkpoint(&own, &manifests, run.copy)? == Provided::Lost {
             changes.is_incomplete = true;
             changes
@@ -126,6 +133,7 @@ fn put_checkpoints(
             whole.insert(name.clone());
         }
     }
+
     if whole.is_empty() && !listed.is_empty() {
         refuse!(
             "all checkpoints in {} are damaged; restore its objects, or give another --mirror",
