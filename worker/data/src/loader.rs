@@ -217,15 +217,18 @@ impl Loader {
     }
 
     fn start_on(settings: LoaderSettings, reader: FileReader) -> Result<Self, LoadError> {
-        let (found, expected) = (settings.index.n_samples(), settings.shards.n_samples);
+        let found = settings.index.n_samples();
+        let expected = settings.shards.n_samples;
         if found != expected {
             return Err(LoadError::OtherSize { found, expected });
         }
+
         let loader = Self {
             _filler: Filler::start(&settings.index),
             window: Arc::new(Window::new(settings, reader)),
             waiting: None,
         };
+        // If this fails, dropping the loader ends the threads that have started.
         loader.window.start()?;
         Ok(loader)
     }
@@ -279,7 +282,8 @@ impl Loader {
 
     /// Files whose reads are slow at this moment. They are detected only while the owner waits for a batch.
     pub fn slow_files(&self) -> Vec<SlowFile> {
-        let (state, index) = (self.window.lock(), &self.window.settings.index);
+        let state = self.window.lock();
+        let index = &self.window.settings.index;
         let watchdogs = state.threads.iter().map(|thread| &thread.watchdog);
         watchdogs.filter_map(|read| read.slow_file(index)).collect()
     }
@@ -301,6 +305,7 @@ impl Stopper {
 impl Drop for Loader {
     fn drop(&mut self) {
         self.window.end(LoadError::Ended);
+
         let threads = std::mem::take(&mut self.window.lock().threads);
         for thread in threads.into_iter().filter(|thread| !thread.watchdog.is_slow()) {
             // A thread catches its own panics, so the result contains no information.

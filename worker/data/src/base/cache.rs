@@ -40,6 +40,7 @@ impl Cache {
                 .or_else(|| named("HOME").map(|home| home.join(".cache")))
                 .map(|folder| folder.join("m2t")),
         };
+
         Self {
             listings: folder.as_deref().map(Listings::of_process).unwrap_or_default(),
             ..Self::new(folder)
@@ -101,6 +102,7 @@ impl Cache {
         if self.size.is_some() || text.is_empty() {
             return Ok(self.size);
         }
+
         match parse_size(&text.to_string_lossy()) {
             Ok(size) => Ok(Some(size)),
             Err(problem) => Err(IndexError::Bucket(format!(

@@ -153,6 +153,7 @@ pub fn name_kind(path: &Path, listing: RulesVersion) -> NameKind {
     if is_image(path, listing) {
         return NameKind::Image;
     }
+
     let extension = path.extension().unwrap_or_default();
     let mut formats = ForeignFormat::ALL.into_iter();
     let foreign = formats.find(|format| is_among(extension, format.extensions));

@@ -37,11 +37,13 @@ impl Note {
 /// Names come from files of others, so control characters are escaped.
 impl std::fmt::Display for Note {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.text()
-            .chars()
-            .try_for_each(|letter| match letter.is_control() {
-                true => write!(f, "{}", letter.escape_default()),
-                false => write!(f, "{letter}"),
-            })
+        for letter in self.text().chars() {
+            if letter.is_control() {
+                write!(f, "{}", letter.escape_default())?;
+            } else {
+                write!(f, "{letter}")?;
+            }
+        }
+        Ok(())
     }
 }

@@ -20,10 +20,20 @@ pub(crate) fn try_map<I, M, T: Send, E: Send>(
     work: impl Fn(&mut M, I) -> Result<T, E> + Sync,
 ) -> Result<Vec<T>, E> {
     let n_threads = n_threads.max(1).min(items.size_hint().1.unwrap_or(usize::MAX));
-    let (items, failed) = (Mutex::new(items.enumerate()), Mutex::new(BTreeMap::new()));
-    let next = || lock(&failed).is_empty().then(|| lock(&items).next())?;
+    let items = Mutex::new(items.enumerate());
+    let failed = Mutex::new(BTreeMap::new());
+
+    let next = || {
+        let failed = lock(&failed);
+        if failed.is_empty() {
+            lock(&items).next()
+        } else {
+            None
+        }
+    };
     let run = || {
-        let (mut memory, mut made) = (memory(), Vec::new());
+        let mut memory = memory();
+        let mut made = Vec::new();
         while let Some((number, item)) = next() {
             match work(&mut memory, item) {
                 Ok(result) => made.push((number, result)),
@@ -32,12 +42,15 @@ pub(crate) fn try_map<I, M, T: Send, E: Send>(
         }
         made
     };
+
     let mut made = Vec::new();
     std::thread::scope(|scope| {
+        // The handles are collected, so that all threads start before the first is joined.
         for thread in Vec::from_iter((0..n_threads).map(|_| scope.spawn(run))) {
             made.extend(thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
         }
     });
+
     made.sort_unstable_by_key(|(number, _)| *number);
     match lock(&failed).pop_first() {
         Some((_, error)) => Err(error),
@@ -72,6 +85,7 @@ pub(crate) fn catch_panic_quietly<T>(work: impl FnOnce() -> T) -> Result<T, Stri
     thread_local! {
         static IS_QUIET: Cell<bool> = const { Cell::new(false) };
     }
+
     HOOK.call_once(|| {
         let usual = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
@@ -80,6 +94,7 @@ pub(crate) fn catch_panic_quietly<T>(work: impl FnOnce() -> T) -> Result<T, Stri
             }
         }));
     });
+
     IS_QUIET.set(true);
     let result = catch_panic(work);
     IS_QUIET.set(false);

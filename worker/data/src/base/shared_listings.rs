@@ -84,11 +84,13 @@ impl Listings {
         if let Some(found) = own.as_deref().and_then(read) {
             return Ok(found);
         }
+
         let inherited = self
             .inherited
             .as_ref()
             .and_then(|folder| read(&folder.join(name.as_str())));
         let found = inherited.map_or_else(list, Ok)?;
+
         if let Some(file) = own {
             write(&file, &found);
         }
@@ -109,11 +111,13 @@ impl Listings {
             .mode(0o700)
             .create(&self.folder)
             .ok()?;
+
         for entry in fs::read_dir(&self.folder).ok()?.flatten() {
             if File::open(entry.path()).is_ok_and(|folder| folder.try_lock().is_ok()) {
                 let _ = fs::remove_dir_all(entry.path());
             }
         }
+
         let folder = tempfile::Builder::new()
             .prefix(PREFIX)
             .rand_bytes(16)
@@ -131,6 +135,7 @@ fn read(file: &Path) -> Option<Folder> {
     if checksum_of(file, text) != *checksum {
         return None;
     }
+
     let (objects, folders): Stored = serde_json::from_slice(text).ok()?;
     let object = |(name, size, etag): (String, u64, String)| {
         // In quotes, as the store sent it.
@@ -147,6 +152,7 @@ fn write(file: &Path, found: &Folder) {
         .iter()
         .map(|object| (&object.name, object.size, object.etag.to_string()));
     let stored = (Vec::from_iter(objects), &found.folders);
+
     let mut bytes = serde_json::to_vec(&stored).expect("a listing is plain data");
     bytes.extend(checksum_of(file, &bytes));
     if fs::write(file, bytes).is_err() {

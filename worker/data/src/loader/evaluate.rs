@@ -52,16 +52,19 @@ pub fn center_views(index: &Index, samples: Range<u64>, crop: CenterCrop) -> Res
     let size = 3 * (crop.pixels as usize).pow(2);
     let mut views = vec![0.0; samples.clone().count() * size];
     let places = samples.map(Sample).zip(views.chunks_exact_mut(size));
+
     let canvas = || Canvas::new(crop.pixels, crop.normalization);
     let memory = || (DecodeScratch::new(crop.decoding), canvas());
     let load = |(scratch, canvas): &mut (DecodeScratch, Canvas), (sample, out)| {
         if let Err(error) = reader.decode(index, sample, scratch)? {
-            let (path, reason) = (index.entry(sample).path(), error_chain(&error));
+            let path = index.entry(sample).path();
+            let reason = error_chain(&error);
             return Ok(Some((sample, DamagedFile { path, reason })));
         }
         center_view(&scratch.image, crop.framing, canvas, out);
         Ok(None)
     };
+
     let loaded = catch_panic(|| try_map(crop.threads as usize, places, memory, load));
     let loaded = loaded.map_err(LoadError::Panicked)??;
     let damaged = loaded.into_iter().flatten().collect();

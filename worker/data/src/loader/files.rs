@@ -78,7 +78,9 @@ impl FileReader {
         let Err(error) = self.decode(index, sample, scratch)? else {
             return Ok(None);
         };
-        let (reason, path) = (error_chain(&error), index.entry(sample).path());
+
+        let reason = error_chain(&error);
+        let path = index.entry(sample).path();
         let tried = n.min(MAX_DAMAGED_IN_A_ROW);
         for offset in 1..tried {
             let by = Sample((sample.0 + offset) % n);
@@ -91,6 +93,7 @@ impl FileReader {
                 }));
             }
         }
+
         let first = index.locate(sample);
         Err(LoadError::NothingDecodes { first, reason, tried })
     }
@@ -114,14 +117,17 @@ impl FileReader {
         sample: Sample,
         scratch: &mut DecodeScratch,
     ) -> Result<(), LoadError> {
-        let (bytes, times) = (&mut scratch.bytes, &mut scratch.times);
+        let bytes = &mut scratch.bytes;
+        let times = &mut scratch.times;
         let mut pauses = self.pauses.iter();
         let mut read = || timed(&mut times.read, || (self.read)(index, sample, bytes));
+
         while let Err(source) = scratch.watchdog.watch(sample, scratch.claim, &mut read) {
             // Requests to a bucket have been repeated already.
             if StoreFailure::within(&source).is_some() {
                 return Err(LoadError::Store(source));
             }
+
             let path = index.locate(sample);
             if !is_transient(source.kind()) && index.is_away(sample) {
                 let folder = index.root().to_owned();
@@ -134,6 +140,7 @@ impl FileReader {
             if let Some(&ChangedSize { indexed, found }) = changed {
                 return Err(LoadError::Changed { path, indexed, found });
             }
+
             match pauses.next() {
                 Some(pause) if is_transient(source.kind()) => std::thread::sleep(*pause),
                 _ => return Err(LoadError::Read { path, source }),

@@ -4,6 +4,7 @@
 //! the cache of one machine among many would take many epochs to fill. One process of a machine fills at a time.
 
 use std::fs::File;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -39,6 +40,7 @@ impl Filler {
         if !index.is_in_bucket() {
             return None;
         }
+
         let filler = Self {
             has_ended: Arc::default(),
         };
@@ -50,6 +52,7 @@ impl Filler {
                 thread::sleep(PAUSE);
             }
         };
+
         thread::Builder::new()
             .name("m2t-filler".to_owned())
             .spawn(life)
@@ -73,18 +76,22 @@ fn fill(files: &[RemoteFile], has_ended: &AtomicBool) -> Result<(), Stop> {
     let cache = files.first().and_then(RemoteFile::cache).ok_or(Stop::ForGood)?;
     let turn = File::create(cache.folder.join(LOCK)).map_err(|_| Stop::ForNow)?;
     turn.try_lock().map_err(|_| Stop::ForNow)?;
+
     let spans = files.iter().flat_map(|file| {
         let starts = (0..file.n_blocks()).step_by(BLOCKS_PER_REQUEST as usize);
         starts.map(move |start| (file, start..file.n_blocks().min(start + BLOCKS_PER_REQUEST)))
     });
-    let is_wanted = || !has_ended.load(Ordering::Relaxed);
-    let fetch = |(): &mut (), (file, numbers): (&RemoteFile, _)| match file.fill(numbers, is_wanted) {
+    let fetch = |(): &mut (), (file, numbers): (&RemoteFile, _)| fetch_span(file, numbers, has_ended);
+    parallel::try_map(REQUESTS_AT_ONCE, spans, || (), fetch).map(drop)
+}
+
+fn fetch_span(file: &RemoteFile, numbers: Range<u64>, has_ended: &AtomicBool) -> Result<(), Stop> {
+    match file.fill(numbers, || !has_ended.load(Ordering::Relaxed)) {
         Ok(true) => Ok(()),
         Err(error) if StoreFailure::within(&error).is_some_and(StoreFailure::is_transient) => {
             Err(Stop::ForNow)
         }
         // The loader reports an error when it needs the block.
         Ok(false) | Err(_) => Err(Stop::ForGood),
-    };
-    parallel::try_map(REQUESTS_AT_ONCE, spans, || (), fetch).map(drop)
+    }
 }

@@ -65,11 +65,15 @@ impl PendingBatch {
         settings: &LoaderSettings,
         pool: &ViewPool,
     ) -> Self {
-        let (sampler, look) = (&settings.shards, settings.precomputed.0.as_ref());
+        let sampler = &settings.shards;
+        let look = settings.precomputed.0.as_ref();
         let view_size = settings.element.view_size(settings.pixels);
         let epoch = settings.cycle.source_epoch(sampler.epoch(step));
         let n = settings.ranks.len() * sampler.batch_per_rank as usize;
-        let (mut ranks, mut images, mut doubted) = (Vec::new(), Vec::with_capacity(n), Vec::new());
+
+        let mut ranks = Vec::new();
+        let mut images = Vec::with_capacity(n);
+        let mut doubted = Vec::new();
         for &rank in &settings.ranks {
             let (_, samples) = sampler.samples(step, rank);
             let precomputed = match look.map_or(Lookup::Unknown, |look| look(epoch, &samples)) {
@@ -80,12 +84,13 @@ impl PendingBatch {
                 }
                 Lookup::IfUnchanged(_) | Lookup::Unknown => None,
             };
+
             let mut views = [(); 2].map(|()| pool.take(samples.len() * view_size));
-            for &sample in samples.iter().filter(|_| precomputed.is_none()) {
-                images.push((
-                    sample,
-                    views.each_mut().map(|view| view.bytes.split_to(view_size)),
-                ));
+            if precomputed.is_none() {
+                for &sample in &samples {
+                    let parts = views.each_mut().map(|view| view.bytes.split_to(view_size));
+                    images.push((sample, parts));
+                }
             }
             ranks.push(RankViews {
                 rank,
@@ -95,6 +100,7 @@ impl PendingBatch {
                 precomputed,
             });
         }
+
         let (purpose, images) = match doubted.is_empty() {
             true => (ClaimPurpose::Views, images),
             false => (ClaimPurpose::Content, doubted),
@@ -106,6 +112,7 @@ impl PendingBatch {
             sample: *sample,
             purpose,
         };
+
         Self {
             step,
             ranks,
@@ -132,7 +139,8 @@ impl PendingBatch {
 
     /// Returns the content of a complete batch, or the error of its first failed image.
     pub(super) fn into_batch(mut self) -> Result<Batch, LoadError> {
-        let (mut replaced, mut times) = (Vec::new(), StageTimes::default());
+        let mut replaced = Vec::new();
+        let mut times = StageTimes::default();
         let mut images = self.finished.into_iter();
         for rank in self.ranks.iter_mut().filter(|rank| rank.precomputed.is_none()) {
             for image in images.by_ref().take(rank.samples.len()) {
@@ -145,6 +153,7 @@ impl PendingBatch {
                 }
             }
         }
+
         Ok(Batch {
             step: self.step,
             ranks: self.ranks,

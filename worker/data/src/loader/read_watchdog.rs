@@ -60,7 +60,11 @@ impl ReadWatchdog {
         let read = read.as_mut()?;
         let waited = read.since.elapsed();
         let was_slow = std::mem::replace(&mut read.is_slow, waited > slow_after(timeout));
-        read.claim.take_if(|_| was_slow && waited > timeout)
+        if was_slow && waited > timeout {
+            read.claim.take()
+        } else {
+            None
+        }
     }
 
     pub(super) fn is_slow(&self) -> bool {
@@ -70,7 +74,9 @@ impl ReadWatchdog {
     pub(super) fn slow_file(&self, index: &Index) -> Option<SlowFile> {
         let read = lock(&self.0);
         let read = read.as_ref().filter(|read| read.is_slow)?;
-        let (path, waited) = (index.entry(read.sample).path(), read.since.elapsed());
-        Some(SlowFile { path, waited })
+        Some(SlowFile {
+            path: index.entry(read.sample).path(),
+            waited: read.since.elapsed(),
+        })
     }
 }

@@ -38,6 +38,7 @@ impl Unreadable {
             Some(last) => (last.outage.since, last.backoff),
             None => (now, BACKOFF),
         };
+
         let outage = Outage { since, reason };
         let due = Some(now + backoff.next_pause());
         self.0.insert(claim, Failure { outage, backoff, due });
@@ -55,8 +56,13 @@ impl Unreadable {
     /// Returns an image to read again now.
     pub(super) fn claim(&mut self) -> Option<ImageClaim> {
         let now = Instant::now();
-        let mut failures = self.0.iter_mut();
-        failures.find_map(|(claim, failure)| failure.due.take_if(|due| *due <= now).map(|_| *claim))
+        for (claim, failure) in &mut self.0 {
+            if failure.due.is_some_and(|due| due <= now) {
+                failure.due = None;
+                return Some(*claim);
+            }
+        }
+        None
     }
 
     /// Returns how long until an image is due.

@@ -70,6 +70,7 @@ impl ViewPool {
             bytes.truncate(size);
             bytes
         });
+
         let pool = self.clone();
         Views { bytes, pool }
     }
@@ -91,6 +92,7 @@ impl ElementType {
         let scales = canvas.normalization.0;
         let normalized = |channel: usize, level| scales[channel].normalized(level);
         let rounded = |channel, level| bf16::from_f32(normalized(channel, level));
+
         match self {
             Self::F32 => interleave(canvas, out, |c, level| normalized(c, level).to_ne_bytes()),
             Self::Bf16 => interleave(canvas, out, |c, level| rounded(c, level).to_ne_bytes()),
@@ -158,7 +160,8 @@ mod tests {
         let n = (PIXELS as usize).pow(2);
         let [f32s, bf16s, levels] = [ElementType::F32, ElementType::Bf16, ElementType::U8].map(written);
         for (i, expected) in planar.iter().enumerate() {
-            let (channel, pixel) = (i / n, i % n);
+            let channel = i / n;
+            let pixel = i % n;
             let at = 3 * pixel + channel;
             assert_eq!(f32s[at], *expected, "{channel} {pixel}");
             assert_eq!(bf16s[at], bf16::from_f32(*expected).to_f32());

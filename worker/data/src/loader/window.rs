@@ -80,15 +80,18 @@ impl Window {
             if state.end.is_some() || state.batches.is_empty() {
                 return Err(state.end.replace(LoadError::Ended).unwrap_or(LoadError::Ended));
             }
+
             if let Some(oldest) = state.batches.pop_front_if(|oldest| oldest.is_complete()) {
                 if oldest.purpose == ClaimPurpose::Views {
                     break oldest;
                 }
+                // This batch only read its files, so the step is planned again with what is known now.
                 let again = PendingBatch::new(oldest.step, Some(oldest.purpose), &self.settings, &self.pool);
                 state.batches.push_front(again);
                 self.work.notify_all();
                 continue;
             }
+
             self.check_threads(&mut state)?;
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -98,6 +101,7 @@ impl Window {
             let waited = self.progress.wait_timeout(state, pause);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         };
+
         let mut batch = oldest.into_batch().inspect_err(|_| {
             state.end = Some(LoadError::Ended);
             self.work.notify_all();
@@ -140,6 +144,7 @@ impl Window {
             state.postpone(claim, reason);
             self.work.notify_one();
         }
+
         for _ in state.threads.len()..self.n_threads() + state.n_slow().min(MAX_SUBSTITUTES) {
             let window = Arc::clone(self);
             let scratch = DecodeScratch::new(self.settings.decoding);
@@ -160,9 +165,11 @@ impl Window {
     fn work(&self, mut scratch: DecodeScratch) {
         let normalization = Normalization::of(&self.settings.augment);
         let mut canvas = Canvas::new(self.settings.pixels, normalization);
+
         let mut state = self.lock();
         while let Some(claim) = self.claim(state) {
             let finished = self.make(claim, &mut scratch, &mut canvas);
+
             state = self.lock();
             let Some(finished) = finished else { continue };
             state.unreadable.remove(&claim);
@@ -185,10 +192,12 @@ impl Window {
                 self.work.notify_all();
                 break;
             }
+
             let due = state.unreadable.claim();
             if let Some(claim) = due.or_else(|| state.batches.iter_mut().find_map(PendingBatch::claim)) {
                 return Some(claim);
             }
+
             let pause = state.unreadable.next_due().unwrap_or(FOREVER);
             let waited = self.work.wait_timeout(state, pause);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
@@ -205,6 +214,7 @@ impl Window {
     ) -> Option<FinishedImage> {
         let settings = &self.settings;
         scratch.claim = Some(claim);
+
         let result = match claim.purpose {
             ClaimPurpose::Views => self.reader.find(&settings.index, claim.sample, scratch),
             ClaimPurpose::Content => self
@@ -212,12 +222,18 @@ impl Window {
                 .read(&settings.index, claim.sample, scratch)
                 .map(|()| None),
         };
-        let (image, mut times) = (&scratch.image, std::mem::take(&mut scratch.times));
-        if let Some(error) = result.as_ref().err().filter(|error| error.is_transient()) {
+        let mut times = std::mem::take(&mut scratch.times);
+        if let Err(error) = &result
+            && error.is_transient()
+        {
             self.lock().postpone(claim, error_chain(error));
             return None;
         }
+
+        // Of two threads that have read the same image, only the first gets its parts.
         let mut parts = self.lock().batch(claim)?.waiting[claim.place].take()?;
+
+        let image = &scratch.image;
         let has_views = result.is_ok() && claim.purpose == ClaimPurpose::Views;
         let n_views = if has_views { settings.n_views } else { 0 };
         for (view, part) in parts.iter_mut().enumerate().take(n_views) {
@@ -234,6 +250,7 @@ impl Window {
             });
             timed(&mut times.write, || settings.element.write(canvas, part));
         }
+
         let checksum = scratch.checksum();
         Some(FinishedImage {
             parts,

@@ -69,10 +69,12 @@ impl ViewParameters {
         let view = key.view;
         let numbers = [key.seed, key.epoch, key.sample.0, view as u64];
         let (vertical_flip, quarter_turns) = draw_turn(augment, &numbers);
+
         let mut stream = RandomStream::new("augment", &numbers);
         let jitter = draw_jitter(augment, &mut stream);
         let blur = stream.chance(augment.blur_p[view]);
         let sigma = stream.uniform(augment.blur_sigma[0], augment.blur_sigma[1]);
+        // The fields draw from the stream in the order in which they are written.
         Self {
             jitter,
             blur_sigma: blur.then_some(sigma),
@@ -99,14 +101,17 @@ impl ViewParameters {
     pub fn render_watched(&self, image: &Image, canvas: &mut Canvas, mut after: impl FnMut(&'static str)) {
         self.crop(image, canvas);
         after("crop");
+
         for operation in &self.jitter {
             canvas.jitter(*operation);
         }
         after("jitter");
+
         if let Some(sigma) = self.blur_sigma {
             canvas.gaussian_blur(sigma);
         }
         after("blur");
+
         if self.grayscale {
             canvas.grayscale();
         }
@@ -141,6 +146,7 @@ fn draw_turn(augment: &Augment, key: &[u64]) -> (bool, u8) {
     if augment.vertical_flip_p == 0.0 && augment.quarter_turn_p == 0.0 {
         return (false, 0);
     }
+
     let mut stream = RandomStream::new("turn", key);
     let vertical_flip = stream.chance(augment.vertical_flip_p);
     let is_turned = stream.chance(augment.quarter_turn_p);
@@ -161,6 +167,7 @@ fn draw_jitter(augment: &Augment, stream: &mut RandomStream) -> ArrayVec<Jitter,
             Jitter::Hue(stream.uniform(-augment.hue, augment.hue)),
         ),
     ];
+
     stream.shuffle(&mut operations);
     let applied = |(spread, operation)| (jitter && spread > 0.0).then_some(operation);
     operations.into_iter().filter_map(applied).collect()

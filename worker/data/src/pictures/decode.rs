@@ -131,20 +131,22 @@ pub fn decode(bytes: &[u8]) -> Result<Image, DecodeError> {
 
 /// Returns the values that a picture uses, if a range applies to them and the file decodes.
 pub fn extent(bytes: &[u8], bands: Bands) -> Option<Extent> {
-    let measure = || {
-        let format = kind::format(bytes)?;
-        let may_be_deep = match format {
-            ImageKind::Png => png::is_deep(bytes),
-            ImageKind::Tiff => tiff::is_deep(bytes, bands),
-            other => other == ImageKind::Pnm,
-        };
-        if !may_be_deep {
-            return None;
-        }
-        let stored = read(bytes, format, RulesVersion::V2, bands, &mut Image::default());
-        stored.ok()?.raster.select(bands).ok()?.extent()
+    catch_panic(|| extent_or_panic(bytes, bands)).ok()?
+}
+
+fn extent_or_panic(bytes: &[u8], bands: Bands) -> Option<Extent> {
+    let format = kind::format(bytes)?;
+    let may_be_deep = match format {
+        ImageKind::Png => png::is_deep(bytes),
+        ImageKind::Tiff => tiff::is_deep(bytes, bands),
+        other => other == ImageKind::Pnm,
     };
-    catch_panic(measure).ok()?
+    if !may_be_deep {
+        return None;
+    }
+
+    let stored = read(bytes, format, RulesVersion::V2, bands, &mut Image::default());
+    stored.ok()?.raster.select(bands).ok()?.extent()
 }
 
 impl Decoder {
@@ -175,6 +177,7 @@ impl Decoder {
     fn decode_or_panic(&mut self, bytes: &[u8], image: &mut Image) -> Result<(), DecodeError> {
         self.traits = Traits::default();
         let DecodeRules { version, bands, .. } = self.rules;
+
         let orientation = match kind::format(bytes) {
             Some(ImageKind::Jpeg) => {
                 let orientation = jpeg::decode(bytes, version, &mut self.jpeg, image)?;
@@ -195,6 +198,7 @@ impl Decoder {
                     .select(bands)?
                     .into_rgb(&self.rules, &mut self.traits);
                 stored.orientation.apply(image);
+
                 self.traits.has_more_pages = stored.has_more_pages;
                 self.traits.has_channels_as_pages =
                     stored.has_more_pages && tiff::has_channels_as_pages(bytes);
@@ -205,6 +209,7 @@ impl Decoder {
             None if bytes.is_empty() => return Err(DecodeError::Empty),
             None => return Err(kind::foreign(bytes).map_or(DecodeError::Unrecognised, DecodeError::Foreign)),
         };
+
         self.traits.is_turned = orientation != Orientation::UPRIGHT;
         Ok(())
     }
@@ -218,6 +223,7 @@ fn read(
     bands: Bands,
     image: &mut Image,
 ) -> Result<Stored, DecodeError> {
+    // The order matters: version 1 of the rules reads only the formats above its arm.
     match format {
         ImageKind::Png => png::read(bytes, version, image),
         ImageKind::Webp => others::read(bytes, ImageFormat::WebP, version, image),
@@ -240,7 +246,9 @@ impl Image {
 
     /// Sets width and height. Returns the size of the pixels in bytes, or an error above [`MAX_PIXELS`].
     fn set_size(&mut self, width: u32, height: u32) -> Result<usize, DecodeError> {
-        (self.width, self.height) = (width, height);
+        self.width = width;
+        self.height = height;
+
         let pixels = u64::from(width) * u64::from(height);
         if pixels > MAX_PIXELS {
             return Err(DecodeError::TooLarge { width, height });
@@ -261,6 +269,7 @@ impl Image {
                 limit,
             });
         }
+
         Ok((needed > MAX_MEMORY).then(|| lock(&LARGE_FILE)))
     }
 }

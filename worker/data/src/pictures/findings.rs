@@ -70,7 +70,9 @@ pub(crate) struct Appearance {
 
 impl Appearance {
     pub(crate) fn of(image: &Image, traits: Traits) -> Self {
-        let (mut lowest, mut highest, mut span) = ([u8::MAX; 3], [0; 3], 0);
+        let mut lowest = [u8::MAX; 3];
+        let mut highest = [0; 3];
+        let mut span = 0;
         for pixel in image.pixels.as_chunks::<3>().0 {
             for (channel, level) in pixel.iter().copied().enumerate() {
                 lowest[channel] = level.min(lowest[channel]);
@@ -81,6 +83,7 @@ impl Appearance {
                 break;
             }
         }
+
         let [short, long] = [image.width.min(image.height), image.width.max(image.height)].map(f64::from);
         Self {
             traits,
@@ -98,6 +101,7 @@ impl Findings {
             is_elongated,
         } = appearance;
         self.n_images += 1;
+
         let tallies = [
             (&mut self.turned, traits.is_turned),
             (&mut self.transparent, traits.is_transparent),
@@ -119,6 +123,7 @@ impl Findings {
             (&mut self.veiled, traits.is_veiled),
             (&mut self.elongated, is_elongated),
         ];
+
         for (tally, applies) in tallies {
             if applies {
                 tally.n += 1;
@@ -143,6 +148,7 @@ impl Findings {
                 ranges.float,
             ),
         ];
+
         let mut notes = Vec::new();
         for (tally, values, key, range) in scaled {
             match range {
@@ -155,6 +161,7 @@ impl Findings {
                 )),
             }
         }
+
         notes.extend(self.sentence(&self.turned, "turned upright by their orientation tag"));
         notes.extend(self.sentence(&self.transparent, "transparent, and laid over images.background"));
         notes
@@ -171,10 +178,12 @@ impl Findings {
         );
         let other_channel =
             format!("a band that is neither a colour nor alpha is left out; {SELECT_BANDS} select three");
+
         let elongated = Some(&self.elongated).filter(|tally| NOTABLE * tally.n >= self.n_images);
         let elongated = elongated.map(|tally| {
             (tally, "so long or high that features and accuracies see less than a third, at the centre; cut them into tiles to use all")
         });
+
         let warnings = [
             (&self.veiled, veiled.as_str()),
             (
@@ -193,13 +202,16 @@ impl Findings {
             ),
             (&self.other_channel, other_channel.as_str()),
         ];
+
         let each = warnings.into_iter().chain(elongated);
         each.filter_map(|(tally, what)| self.sentence(tally, what))
             .collect()
     }
 
     fn sentence(&self, tally: &Tally, what: &str) -> Option<String> {
-        let (n, all, first) = (tally.n, self.n_images, tally.first.as_ref()?.display());
+        let n = tally.n;
+        let all = self.n_images;
+        let first = tally.first.as_ref()?.display();
         Some(format!("{n} of {all} images, such as {first}: {what}"))
     }
 }

@@ -12,10 +12,8 @@ mod ahead;
 mod blocks;
 mod claim;
 mod file;
-mod key;
 mod room;
 mod span;
-mod version;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsString;
@@ -35,12 +33,10 @@ use crate::base::shared_listings::Listings;
 use crate::base::store_failure::to_io;
 use ahead::Budget;
 pub(crate) use blocks::Block;
-use blocks::BlockCache;
+use blocks::{BLOCK, BlockCache};
 pub use blocks::{bytes_of_buckets, give_up_room};
 use file::Downloads;
 pub(crate) use file::{Reading, RemoteFile};
-use key::ObjectKey;
-use version::Version;
 
 /// A whole bucket, as far as it was listed.
 pub(crate) struct Remote {
@@ -66,6 +62,16 @@ struct Listed {
 }
 
 type Names = BTreeMap<String, FileKind>;
+
+/// The listed version of an object.
+struct Version {
+    object: Object,
+    key: ObjectKey,
+    claimed: Once,
+}
+
+/// A hash of an object's store, address, ETag and size.
+type ObjectKey = [u8; 16];
 
 impl Remote {
     pub(crate) fn open(path: &Path, cache: &Cache) -> Result<Self, IndexError> {
@@ -94,6 +100,7 @@ impl Remote {
             self.folder("")?;
             return Ok(Some(FileKind::Folder));
         }
+
         let known = lock(&self.listed).folder(above);
         let siblings = match known {
             Some(siblings) => siblings,
@@ -124,6 +131,7 @@ impl Remote {
         if lock(&self.listed).is_complete(&top) {
             return Ok(());
         }
+
         let list = || {
             Ok(Folder {
                 objects: self.bucket.list(&top)?,
@@ -131,6 +139,7 @@ impl Remote {
             })
         };
         let objects = self.shared.get(&self.identity("tree", &top), list)?.objects;
+
         let mut folders: HashMap<String, Names> = HashMap::new();
         for object in &objects {
             let (mut name, mut kind) = match object.misnamed_in() {
@@ -148,6 +157,7 @@ impl Remote {
                 kind = FileKind::Folder;
             }
         }
+
         self.remember(folders, objects);
         lock(&self.listed).complete.push(top);
         Ok(())
@@ -167,20 +177,16 @@ impl Remote {
             }
             Some(_) => drop(hasher.update(&self.key_of(&name))),
         }
+
         let hash = hasher.finalize();
         let mut bytes = hash.as_slice();
         Ok(Times::default().map(|time| time.map(|_| bytes.get_i64_le())))
     }
 
     pub(crate) fn listed_etag(&self, path: &Path) -> Option<ETag> {
-        Some(
-            lock(&self.listed)
-                .objects
-                .get(&name_of(path))?
-                .object
-                .etag
-                .clone(),
-        )
+        let listed = lock(&self.listed);
+        let version = listed.objects.get(&name_of(path))?;
+        Some(version.object.etag.clone())
     }
 
     /// Opens the listed version of an object.
@@ -193,6 +199,7 @@ impl Remote {
             version = listed();
         }
         let version = version.ok_or(io::ErrorKind::NotFound)?;
+
         if let Ok(blocks) = &self.blocks {
             version.claimed.call_once(|| blocks.claim().add(version.key));
         }
@@ -218,29 +225,29 @@ impl Remote {
 
     fn key_of(&self, name: &str) -> ObjectKey {
         let listed = lock(&self.listed);
-        listed
-            .objects
-            .get(name)
-            .map(|version| version.key)
-            .unwrap_or_default()
+        let version = listed.objects.get(name);
+        version.map(|version| version.key).unwrap_or_default()
     }
 
     fn folder(&self, name: &str) -> Result<Arc<Names>, BucketError> {
         if let Some(names) = lock(&self.listed).folder(name) {
             return Ok(names);
         }
+
         let list = || self.bucket.list_folder(name);
         let found = self.shared.get(&self.identity("folder", name), list)?;
-        let files = found
-            .objects
-            .iter()
-            .filter(|object| object.misnamed_in().is_none());
-        let files = files.map(|object| (&object.name, FileKind::File));
-        let folders = found.folders.iter().map(|name| (name, FileKind::Folder));
-        let names = files
-            .chain(folders)
-            .map(|(name, kind)| (split(name).1.to_owned(), kind));
-        self.remember(HashMap::from([(name.to_owned(), names.collect())]), found.objects);
+
+        let mut names = Names::new();
+        for object in &found.objects {
+            if object.misnamed_in().is_none() {
+                names.insert(split(&object.name).1.to_owned(), FileKind::File);
+            }
+        }
+        for folder in &found.folders {
+            names.insert(split(folder).1.to_owned(), FileKind::Folder);
+        }
+
+        self.remember(HashMap::from([(name.to_owned(), names)]), found.objects);
         Ok(lock(&self.listed).folder(name).expect("it was just listed"))
     }
 
@@ -248,19 +255,15 @@ impl Remote {
         let mut listed = lock(&self.listed);
         for object in objects {
             if let Some(folder) = object.misnamed_in() {
-                listed
-                    .misnamed
-                    .entry(folder.to_owned())
-                    .or_default()
-                    .insert(object.name);
+                let names = listed.misnamed.entry(folder.to_owned()).or_default();
+                names.insert(object.name);
                 continue;
             }
+
             let url = self.bucket.url().join(&object.name);
             let identity = format!("{}\0{url}\0{}\0{}", self.endpoint, object.etag, object.size);
-            let key = *blake3::hash(identity.as_bytes())
-                .as_bytes()
-                .first_chunk()
-                .expect("a key is shorter");
+            let hash = blake3::hash(identity.as_bytes());
+            let key = *hash.as_bytes().first_chunk().expect("a key is shorter");
             let entry = listed.objects.entry(object.name.clone());
             entry.or_insert_with(|| {
                 Arc::new(Version {
@@ -270,6 +273,7 @@ impl Remote {
                 })
             });
         }
+
         for (folder, names) in folders {
             listed.folders.entry(folder).or_insert_with(|| Arc::new(names));
         }
@@ -291,6 +295,20 @@ impl Listed {
 
     fn is_complete(&self, name: &str) -> bool {
         self.complete.iter().any(|top| Path::new(name).starts_with(top))
+    }
+}
+
+impl Version {
+    fn n_blocks(&self) -> u64 {
+        self.object.size.div_ceil(BLOCK)
+    }
+
+    fn block(&self, number: u64) -> Block {
+        Block {
+            object: self.key,
+            number,
+            size: (self.object.size - number * BLOCK).min(BLOCK) as usize,
+        }
     }
 }
 

@@ -92,6 +92,7 @@ impl Place {
     /// Replaces the content of `bytes` with the `size` bytes of this member of `archive`.
     pub(crate) fn read(self, archive: &DataFile, size: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
         let read = self.read_and_verify(archive, size, bytes);
+        // The order matters: a failure of the disk or the store is passed on, whatever its kind.
         read.map_err(|error| match error.kind() {
             _ if error.raw_os_error().is_some() || StoreFailure::within(&error).is_some() => error,
             io::ErrorKind::OutOfMemory => error,
@@ -105,12 +106,14 @@ impl Place {
         let length = usize::try_from(size).map_err(io::Error::other)?;
         bytes.try_reserve(length.saturating_sub(bytes.len()))?;
         bytes.resize(length, 0);
+
         if self.framing == Framing::ZipDeflated {
             let stored = BufReader::with_capacity(64 << 10, ReadAt::new(archive, start).take(self.stored));
             DeflateDecoder::new(stored).read_exact(bytes)?;
         } else {
             archive.read_exact_at(bytes, start)?;
         }
+
         match self.framing {
             Framing::Zip | Framing::ZipDeflated if crc(bytes) != self.check => Err(changed()),
             _ => Ok(()),
@@ -135,6 +138,7 @@ impl Place {
                 if !header.starts_with(b"PK\x03\x04") {
                     return Err(changed());
                 }
+
                 let mut lengths = &header[ZIP_HEADER - 4..];
                 let name_and_extra = u64::from(lengths.get_u16_le()) + u64::from(lengths.get_u16_le());
                 Ok(self.offset + ZIP_HEADER as u64 + name_and_extra)

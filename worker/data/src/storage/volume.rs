@@ -48,6 +48,7 @@ impl Volume {
         if let Some(remote) = self.remote(path) {
             return remote.kind(path);
         }
+
         Ok(fs::metadata(path).ok().map(|found| match found.file_type() {
             kind if kind.is_dir() => FileKind::Folder,
             kind if kind.is_file() => FileKind::File,
@@ -65,6 +66,7 @@ impl Volume {
         if let Some(remote) = self.remote(folder) {
             return unless_denied(remote.names(folder));
         }
+
         let entries = fs::read_dir(folder.join(".")).into_iter().flatten().flatten();
         let named = entries.map(|entry| match entry.path().is_dir() {
             true => (entry.file_name(), FileKind::Folder),

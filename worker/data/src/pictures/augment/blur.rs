@@ -25,6 +25,7 @@ kernel! {
         let Buffers { other, padded, sums } = buffers;
         sums.resize(side, 0);
         other.resize(side * side, 0);
+
         for plane in planes.chunks_exact_mut(side * side) {
             for line in plane.chunks_exact_mut(side) {
                 for _ in 0..BoxFilter::PASSES {
@@ -66,6 +67,7 @@ impl BoxFilter {
         let part = (2.0 * whole + 1.0) * (whole * (whole + 1.0) - 3.0 * variance)
             / (6.0 * (variance - (whole + 1.0) * (whole + 1.0)));
         let extended = whole + part;
+
         let radius = extended as u32;
         let inner = (Self::ONE as f32 / (extended * 2.0 + 1.0)) as u32;
         Self {
@@ -88,6 +90,7 @@ impl BoxFilter {
         padded.resize(margin, line[0]);
         padded.extend_from_slice(line);
         padded.resize(n + 2 * margin, line[n - 1]);
+
         // For each byte of the row, the byte at position `shift` of its window.
         let shifted = |shift: usize| &padded[shift..shift + n];
         sum(sums, (1..=2 * self.radius + 1).map(shifted));
@@ -114,11 +117,13 @@ impl BoxFilter {
     fn combine(&self, line: &mut [u8], sums: &[u16], before: &[u8], after: &[u8]) {
         // Weights have at most 25 bits. The high part of a product wraps only if the product exceeds 32 bits.
         let split = |weight: u32| ((weight >> 16) as u16, weight as u16);
-        let (inner, outer) = (split(self.inner), split(self.outer));
+        let inner = split(self.inner);
+        let outer = split(self.outer);
         let product = |value: u16, (high, low): (u16, u16)| {
             let high = u32::from(value).wrapping_mul(u32::from(high)) << 16;
             high.wrapping_add(u32::from(value).wrapping_mul(u32::from(low)))
         };
+
         for (((value, sum), before), after) in line.iter_mut().zip(sums).zip(before).zip(after) {
             let edges = u16::from(*before) + u16::from(*after);
             // The total is at most 2²⁴ · 255 + 2²³.

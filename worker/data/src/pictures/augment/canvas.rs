@@ -44,6 +44,7 @@ impl Canvas {
             columns.end <= image.width && rows.end <= image.height && part.width > 0 && part.height > 0,
             "the crop lies within the image it was drawn for"
         );
+
         let side = u64::from(self.side);
         let whole = |from| AxisResize {
             from,
@@ -72,6 +73,7 @@ impl Canvas {
                 kept: first..first + side,
             }
         };
+
         self.resize(image, &centre(image.width), &centre(image.height));
     }
 
@@ -81,7 +83,8 @@ impl Canvas {
     }
 
     pub(super) fn jitter(&mut self, operation: Jitter) {
-        let (level, planes) = (self.level, &mut self.planes);
+        let level = self.level;
+        let planes = &mut self.planes;
         match operation {
             Jitter::Brightness(factor) => color::blend_with_constant(level, planes, 0, factor as f32),
             Jitter::Contrast(factor) => color::contrast(level, split(planes), factor as f32),
@@ -91,7 +94,8 @@ impl Canvas {
     }
 
     pub(super) fn gaussian_blur(&mut self, sigma: f64) {
-        let (filter, side) = (BoxFilter::for_sigma(sigma as f32), self.side as usize);
+        let filter = BoxFilter::for_sigma(sigma as f32);
+        let side = self.side as usize;
         if !filter.is_identity() {
             blur::gaussian(self.level, &mut self.planes, side, &filter, &mut self.blur);
         }

@@ -19,6 +19,7 @@ impl CropBox {
     pub(super) fn draw(augment: &Augment, (width, height): (u32, u32), stream: &mut RandomStream) -> Self {
         let area = f64::from(width) * f64::from(height);
         let [narrow, wide] = augment.crop_ratio;
+
         for _ in 0..Self::TRIES {
             let target = area * stream.uniform(augment.crop_area[0], augment.crop_area[1]);
             let ratio = stream.uniform(narrow.ln(), wide.ln()).exp();
@@ -33,6 +34,7 @@ impl CropBox {
                 };
             }
         }
+
         let ratio = f64::from(width) / f64::from(height);
         let rounded = |side: f64| (side.round_ties_even() as u32).max(1);
         let (w, h) = if ratio < narrow {
@@ -42,6 +44,7 @@ impl CropBox {
         } else {
             (width, height)
         };
+
         Self {
             top: (height - h) / 2,
             left: (width - w) / 2,

@@ -24,12 +24,14 @@ kernel! {
 /// Returns hue (255 is a full turn), saturation and value.
 #[inline(always)]
 fn hsv(r: u8, g: u8, b: u8) -> (u8, u8, u8) {
-    let (max, min) = (r.max(g).max(b), r.min(g).min(b));
+    let max = r.max(g).max(b);
+    let min = r.min(g).min(b);
     // XOR of all three channels, the maximum and the minimum leaves the middle channel.
     let middle = r ^ g ^ b ^ max ^ min;
     // For a grey pixel, the divisor is 1. Its saturation is 0, so its hue does not matter.
     let range = f32::from(max.wrapping_sub(min));
     let part = f32::from(max.wrapping_sub(middle)) / range.max(1.0);
+
     // In sixths of a turn: the largest channel determines the position, the smallest the direction.
     let (place, rising) = if r == max {
         (0.0, b == min)
@@ -45,6 +47,7 @@ fn hsv(r: u8, g: u8, b: u8) -> (u8, u8, u8) {
     };
     let turn = sixths / 6.0;
     let turn = if turn < 0.0 { turn + 1.0 } else { turn };
+
     let saturation = range / f32::from(max).max(1.0);
     (to_level(turn * 255.0), to_level(saturation * 255.0), max)
 }
@@ -55,11 +58,13 @@ fn rgb(hue: u8, saturation: u8, value: u8) -> (u8, u8, u8) {
     let sector = to_level(f32::from(sixths) / 255.0);
     let past = f32::from(sixths.wrapping_sub(u16::from(sector).wrapping_mul(255))) / 255.0;
     let saturation = f32::from(saturation) / 255.0;
+
     // Equals C's `round`, because the results lie between 0 and 255.
     let level = |part: f32| to_level(f32::from(value) * part + 0.5);
     let low = level(1.0 - saturation);
     let falling = level(1.0 - saturation * past);
     let rising = level(1.0 - saturation * (1.0 - past));
+
     // Sector 6 equals sector 0.
     let channel = |of: [u8; 6]| {
         let mut channel = of[0];

@@ -81,6 +81,7 @@ impl Resizer {
             short,
             made,
         } = self;
+
         across.plan(to[0]);
         down.plan(to[1]);
         let source = Source {
@@ -89,8 +90,10 @@ impl Resizer {
             columns: across.needed.clone(),
             rows: down.needed.clone(),
         };
-        let (width, height) = (across.firsts.len(), down.firsts.len());
+        let width = across.firsts.len();
+        let height = down.firsts.len();
         made.fit(height, 3 * width);
+
         if are_rows_first(to) {
             let n_columns = source.columns.len();
             rows.fit(source.rows.len(), 3 * n_columns);
@@ -103,6 +106,7 @@ impl Resizer {
             narrow(level, across, &source, block, rows);
             shorten(level, down, rows, made);
         }
+
         made.write(width, planes);
     }
 }
@@ -161,10 +165,12 @@ kernel! {
     /// Changes the number of columns and separates the colours.
     fn narrow(across: &Windows, source: &Source<'_>, block: &mut Block, made: &mut Rows) {
         let Block { wide, narrow, lines } = block;
-        let (width, lanes_per_row) = (across.firsts.len(), made.lanes_per_row);
+        let width = across.firsts.len();
+        let lanes_per_row = made.lanes_per_row;
         wide.resize(across.needed.len(), [0; LANES]);
         narrow.resize(width, [0; LANES]);
         lines.resize(ROWS * width, 0);
+
         let blocks = made.lanes.chunks_mut(ROWS * lanes_per_row);
         for (first, made) in source.rows.clone().step_by(ROWS).zip(blocks) {
             // The last block may have fewer rows. The old content below them is not used.
@@ -195,6 +201,7 @@ fn lay(place: usize, pixels: &[u8], block: &mut [Lanes]) {
         c[at..at + 4].copy_from_slice(&[v, w, x, y]);
         d[at..at + 4].copy_from_slice(&(u32::from_le_bytes([x, y, z, last]) >> 8).to_le_bytes());
     }
+
     for (column, pixel) in last_columns.iter_mut().zip(rest.as_chunks::<3>().0) {
         column[at..at + 3].copy_from_slice(pixel);
     }
@@ -241,13 +248,15 @@ kernel! {
 #[inline(always)]
 fn weighted_sum(values: &[Lanes], stride: usize, weights: &[u32]) -> Lanes {
     const HALF: u32 = 1 << (ONE_BITS - 1);
-    let (mut sums, mut levels) = ([HALF; LANES], [0; LANES]);
+    let mut sums = [HALF; LANES];
     for (values, weight) in values.iter().step_by(stride).zip(weights) {
         for (sum, value) in sums.iter_mut().zip(values) {
             // Cannot wrap, because the weights sum to about 2 to the power of `ONE_BITS`.
             *sum = sum.wrapping_add(u32::from(*value).wrapping_mul(*weight));
         }
     }
+
+    let mut levels = [0; LANES];
     for (level, sum) in levels.iter_mut().zip(sums) {
         // The rounded weights may sum to slightly more than 1.
         *level = (sum >> ONE_BITS).min(255) as u8;

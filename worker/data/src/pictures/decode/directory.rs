@@ -39,6 +39,7 @@ impl<'a> Directory<'a> {
             b"MM\0+" => (ByteOrder::Big, 8),
             _ => return None,
         };
+
         let header = Self {
             file,
             order,
@@ -53,6 +54,7 @@ impl<'a> Directory<'a> {
         if self.next == 0 {
             return None;
         }
+
         let rest = self.file.get(usize::try_from(self.next).ok()?..)?;
         let (count, rest) = rest.split_at_checked(if self.word == 4 { 2 } else { 8 })?;
         let count = usize::try_from(self.order.number(count)).ok()?;
@@ -71,7 +73,8 @@ impl<'a> Directory<'a> {
 
     /// Returns `None` unless the tag is there, holds unsigned integers or text, and lies within the file.
     pub(super) fn field(&self, tag: u16) -> Option<Field<'a>> {
-        let (order, entry) = (self.order, self.entry(tag)?);
+        let order = self.order;
+        let entry = self.entry(tag)?;
         let size = match order.number(&entry[2..4]) {
             // BYTE, ASCII and UNDEFINED; SHORT; LONG; LONG8.
             1 | 2 | 7 => 1,
@@ -80,6 +83,7 @@ impl<'a> Directory<'a> {
             16 => 8,
             _ => return None,
         };
+
         let (count, value) = entry[4..].split_at(self.word);
         let length = order.number(count).checked_mul(size as u64)?;
         // Values that fit into the entry stand in the place of their offset.

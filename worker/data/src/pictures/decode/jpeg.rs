@@ -63,9 +63,11 @@ pub(super) fn decode(
     let frame = markers.frame.as_ref().ok_or(DecodeError::Truncated)?;
     let size = image.set_size(frame.width, frame.height)?;
     let colors = colors(markers, frame)?;
+
     let orientation = markers.orientation.filter(|_| version > RulesVersion::V1);
     let orientation = orientation.unwrap_or_default();
     let _turn = image.afford(frame.memory(markers.n_scans) + orientation.memory(size), bytes)?;
+
     decode_frame(bytes, colors, buffers, &mut image.pixels)?;
     orientation.apply(image);
     Ok(orientation)
@@ -85,6 +87,7 @@ pub(super) fn decode_chunk(
     if !has_size || frame.components.len() != expected.n_channels {
         return Err(DecodeError::Tiff("a JPEG in it does not fit its strip or tile"));
     }
+
     let is_unmarked = !markers.jfif && markers.adobe.is_none();
     let colors = match colors(markers, frame)? {
         Colors::YCbCr if expected.is_rgb && is_unmarked => Colors::Rgb,
@@ -103,15 +106,18 @@ fn decode_frame(
     let Buffers { markers, alone } = buffers;
     let frame = markers.frame.as_ref().ok_or(DecodeError::Truncated)?;
     let size = 3 * frame.width as usize * frame.height as usize;
+
     // Where a file ends early, the picture must be black, not show the previous picture.
     pixels.clear();
     if pixels.capacity() > MAX_REUSED_BYTES.max(size) {
         pixels.shrink_to(size);
     }
+
     if frame.is_rare(markers.n_scans) {
         markers.image_alone(bytes, adobe_transform(colors), alone);
         return decode_rare(alone, colors, size, pixels);
     }
+
     // zune-jpeg does not recognise plain RGB by the Adobe marker. Without a marker, it passes three components
     // through if YCbCr is requested.
     let transform = adobe_transform(colors).filter(|_| frame.components.len() == 4);
@@ -137,6 +143,7 @@ pub(super) fn kind(bytes: &[u8]) -> ImageKind {
 
 /// Determines the colour space by libjpeg's rules.
 fn colors(markers: &Markers, frame: &Frame) -> Result<Colors, DecodeError> {
+    // The order matters: with three components, JFIF comes before the Adobe marker and the components' names.
     match (frame.components.len(), markers.adobe) {
         (1, _) => Ok(Colors::Grey),
         (3, _) if markers.jfif => Ok(Colors::YCbCr),
@@ -175,6 +182,7 @@ fn decode_rare(image: &[u8], colors: Colors, size: usize, rgb: &mut Vec<u8>) -> 
     // The decoder's buffer has up to four components per pixel; `size` counts three.
     decoder.set_max_decoding_buffer_size(size / 3 * 4);
     let pixels = decoder.decode().map_err(DecodeError::RareJpeg)?;
+
     match colors {
         Colors::Grey => rgb.extend(pixels.iter().flat_map(|&value| [value; 3])),
         Colors::YCbCr | Colors::Rgb => rgb.extend(&pixels),

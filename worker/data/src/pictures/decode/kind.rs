@@ -64,6 +64,8 @@ pub(super) fn foreign(bytes: &[u8]) -> Option<ForeignFormat> {
     let brands = bytes.get(8..bytes.len().min(32)).filter(|_| has(4, b"ftyp"));
     let is_branded =
         |start: &[u8]| brands.is_some_and(|all| all.chunks(4).any(|brand| brand.starts_with(start)));
+
+    // AVIF files also have the brand `mif1`, so they are recognised first.
     if is_branded(b"avi") {
         Some(ForeignFormat::AVIF)
     } else if is_branded(b"hei") || is_branded(b"hev") || is_branded(b"mif1") {

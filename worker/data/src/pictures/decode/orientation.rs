@@ -42,9 +42,11 @@ impl Orientation {
         if self == Self::UPRIGHT || image.pixels.is_empty() {
             return;
         }
+
         if self.swaps_sides() {
             transpose(image);
         }
+
         let (pixels, _) = image.pixels.as_chunks_mut::<3>();
         // A half turn mirrors both axes, and mirroring the rows takes one of them back.
         if matches!(self.0, 3 | 4 | 7 | 8) {
@@ -63,9 +65,11 @@ impl Orientation {
 }
 
 fn transpose(image: &mut Image) {
-    let (width, height) = (image.width as usize, image.height as usize);
+    let width = image.width as usize;
+    let height = image.height as usize;
     let (old, _) = image.pixels.as_chunks::<3>();
     let mut new = vec![[0; 3]; old.len()];
+
     for top in (0..height).step_by(BLOCK) {
         let bottom = height.min(top + BLOCK);
         for x in 0..width {
@@ -75,6 +79,7 @@ fn transpose(image: &mut Image) {
             }
         }
     }
+
     image.pixels = new.into_flattened();
     std::mem::swap(&mut image.width, &mut image.height);
 }

@@ -27,6 +27,7 @@ pub(super) fn read(
     // `afford` limits the memory.
     reader.limits(Limits::no_limits());
     let mut decoder = reader.into_decoder().map_err(error)?;
+
     let (width, height) = decoder.dimensions();
     let size = image.set_size(width, height)?;
     if size == 0 && version > RulesVersion::V1 {
@@ -34,6 +35,7 @@ pub(super) fn read(
     }
     let exif = webp_chunk(bytes, *b"EXIF").filter(|_| version > RulesVersion::V1);
     let orientation = exif.map_or(Orientation::UPRIGHT, Orientation::of_exif);
+
     let mut needed = decoder.total_bytes() + size as u64 + orientation.memory(size);
     if format == ImageFormat::Gif {
         // The first frame may need a buffer of its own, and declares its own size.
@@ -43,6 +45,7 @@ pub(super) fn read(
         needed += decoder.total_bytes();
     }
     let turn = image.afford(needed, bytes)?;
+
     let mut raster = raster(decoder)?;
     match format {
         ImageFormat::Pnm if raster.format.value_type == ValueType::U16 => unscale(&mut raster, bytes)?,
@@ -50,6 +53,7 @@ pub(super) fn read(
         ImageFormat::Bmp if is_invisible(&raster) => raster.format.alpha = Alpha::Opaque,
         _ => {}
     }
+
     let loops = memmem::find(&bytes[..bytes.len().min(GIF_HEAD)], b"\x0bNETSCAPE2.0").is_some();
     Ok(Stored {
         raster,
@@ -68,6 +72,7 @@ fn raster(decoder: impl ImageDecoder) -> Result<Raster, DecodeError> {
     if is_deep && cfg!(target_endian = "big") {
         bytes.chunks_exact_mut(2).for_each(<[u8]>::reverse);
     }
+
     let value_type = if is_deep { ValueType::U16 } else { ValueType::U8 };
     let format = PixelFormat::plain(value_type, color.channel_count().into());
     Ok(Raster { bytes, format })

@@ -29,7 +29,10 @@ pub(super) fn read(bytes: &[u8], version: RulesVersion, image: &mut Image) -> Re
     decoder.set_ignore_text_chunk(true);
     decoder.set_ignore_iccp_chunk(true);
     let header = decoder.read_header_info().map_err(error)?;
-    let (width, height, stored_color) = (header.width, header.height, header.color_type);
+
+    let width = header.width;
+    let height = header.height;
+    let stored_color = header.color_type;
     let size = image.set_size(width, height)?;
     let exif = chunk(&bytes, *b"eXIf").filter(|_| version > RulesVersion::V1);
     let orientation = exif.map_or(Orientation::UPRIGHT, Orientation::of_exif);
@@ -41,6 +44,7 @@ pub(super) fn read(bytes: &[u8], version: RulesVersion, image: &mut Image) -> Re
     let is_rgb = (color, depth) == (ColorType::Rgb, BitDepth::Eight);
     let of_rgb = if is_rgb { 0 } else { size as u64 };
     let turn = image.afford(raw_size as u64 + of_rgb + orientation.memory(size), &bytes)?;
+
     let mut raw = vec![0; raw_size];
     reader.next_frame(&mut raw).map_err(error)?;
     let value_type = match (depth, version) {
@@ -54,6 +58,7 @@ pub(super) fn read(bytes: &[u8], version: RulesVersion, image: &mut Image) -> Re
         }
         _ => ValueType::U8,
     };
+
     let format = PixelFormat::plain(value_type, color.samples());
     Ok(Stored {
         raster: Raster { bytes: raw, format },

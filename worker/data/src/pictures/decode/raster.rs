@@ -105,8 +105,11 @@ impl PixelFormat {
 
     /// Replaces `levels` with those of the pixels `values`. Returns the number of colour values outside `range`.
     fn scale(&self, values: &[f64], range: ValueRange, levels: &mut Vec<u8>) -> usize {
-        let (of_colors, of_alpha) = (Scale::of(range), Scale::of(self.nominal));
-        let (n_colors, mut n_clipped) = (self.n_colors(), 0);
+        let of_colors = Scale::of(range);
+        let of_alpha = Scale::of(self.nominal);
+        let n_colors = self.n_colors();
+
+        let mut n_clipped = 0;
         levels.clear();
         for pixel in values.chunks_exact(self.n_channels) {
             let (colors, others) = pixel.split_at(n_colors);
@@ -134,12 +137,14 @@ impl PixelFormat {
         if self.alpha == Alpha::Opaque {
             return;
         }
+
         let n_colors = self.n_colors();
         for (color, pixel) in rgb[first..].iter_mut().zip(pixels) {
             let alpha = u32::from(pixel[n_colors]);
             if alpha == 255 {
                 continue;
             }
+
             veil.n_transparent += 1;
             let previous = veil.previous.replace(*color);
             veil.n_varying += usize::from(previous.is_some_and(|previous| previous != *color));
@@ -159,6 +164,7 @@ impl Raster {
         let Some(positions) = bands.positions() else {
             return Ok(self);
         };
+
         let format = &mut self.format;
         let is_single = format.n_channels == 1 || matches!(format.colors, Colors::Palette(_));
         let n_channels = if is_single { 3 } else { format.n_channels };
@@ -166,6 +172,7 @@ impl Raster {
             let band = missing + 1;
             return Err(DecodeError::MissingBand { band, n_channels });
         }
+
         format.alpha = Alpha::Opaque;
         if let Colors::Palette(colors) = &mut format.colors {
             for color in colors {
@@ -175,6 +182,7 @@ impl Raster {
         if is_single {
             return Ok(self);
         }
+
         let size = format.value_type.size();
         let pixels = self.bytes.chunks_exact(format.size());
         let mut selected = Vec::with_capacity(3 * size * pixels.len());
@@ -183,6 +191,7 @@ impl Raster {
                 selected.extend_from_slice(&pixel[position * size..][..size]);
             }
         }
+
         format.n_channels = 3;
         format.colors = Colors::Rgb;
         self.bytes = selected;
@@ -195,11 +204,15 @@ impl Raster {
         if format.colors == Colors::Rgb && format.value_type == ValueType::U8 && format.n_channels == 3 {
             return bytes;
         }
+
         let n_pixels = bytes.len() / format.size();
         let known = format.kind().and_then(|kind| kind.range(rules.ranges));
         let range = known.unwrap_or(format.nominal);
+
         let mut rgb = Vec::with_capacity(n_pixels);
-        let (mut values, mut scaled, mut n_clipped) = (Vec::new(), Vec::new(), 0);
+        let mut values = Vec::new();
+        let mut scaled = Vec::new();
+        let mut n_clipped = 0;
         let mut veil = Veil::default();
         for run in bytes.chunks(RUN * format.size()) {
             let levels = if format.value_type == ValueType::U8 {
@@ -211,6 +224,7 @@ impl Raster {
             };
             format.blend(levels, rules.background, &mut rgb, &mut veil);
         }
+
         traits.is_transparent = veil.n_transparent > 0;
         let is_nowhere_opaque = veil.n_transparent == n_pixels;
         traits.is_veiled = 4 * veil.n_varying > n_pixels || (is_nowhere_opaque && veil.n_varying > 0);
@@ -225,6 +239,7 @@ impl Raster {
         let format = &self.format;
         let kind = format.kind()?;
         let pixels = self.bytes.chunks_exact(format.size());
+
         // An odd step does not stay in a few columns of the usual widths.
         let step = pixels.len().div_ceil(MAX_MEASURED) | 1;
         let mut used: Vec<f64> = Vec::new();
@@ -236,6 +251,7 @@ impl Raster {
                 used.extend(colors.iter().filter(|value| format.is_data(**value)));
             }
         }
+
         used.sort_unstable_by(f64::total_cmp);
         let last = used.len().checked_sub(1)?;
         let outliers = used.len().div_ceil(1000).min(last / 2);

@@ -7,7 +7,6 @@
 
 mod compression;
 mod page;
-mod scheme;
 
 use m2t_common::recipe::Bands;
 
@@ -41,12 +40,14 @@ pub(super) fn read(bytes: &[u8], bands: Bands, image: &mut Image) -> Result<Stor
         || DecodeError::UnsupportedTiff("nothing but a thumbnail on their pages".to_owned());
     let fields = pages.next().ok_or_else(only_thumbnails)?;
     let page = Page::read(fields, bands)?;
+
     let size = image.set_size(page.width, page.height)?;
     let orientation = Orientation::of(&fields);
     let needed = page
         .memory()
         .saturating_add(size as u64 + orientation.memory(size));
     let turn = image.afford(needed, bytes)?;
+
     Ok(Stored {
         raster: raster(page)?,
         orientation,
@@ -57,14 +58,17 @@ pub(super) fn read(bytes: &[u8], bands: Bands, image: &mut Image) -> Result<Stor
 
 /// Whether the description of ImageJ or OME names more channels than the first page has.
 pub(super) fn has_channels_as_pages(bytes: &[u8]) -> bool {
-    let has_more = |fields: Directory<'_>| {
-        let description = String::from_utf8_lossy(fields.field(DESCRIPTION)?.bytes);
-        let (_, rest) =
-            (description.split_once("\nchannels=")).or_else(|| description.split_once(" SizeC=\""))?;
-        let n_channels: u64 = rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()?;
-        Some(n_channels > fields.number(SAMPLES_PER_PIXEL).unwrap_or(1))
+    let Some(fields) = pages(bytes).next() else {
+        return false;
     };
-    pages(bytes).next().and_then(has_more).unwrap_or(false)
+    n_described_channels(&fields).is_some_and(|n| n > fields.number(SAMPLES_PER_PIXEL).unwrap_or(1))
+}
+
+fn n_described_channels(fields: &Directory<'_>) -> Option<u64> {
+    let description = String::from_utf8_lossy(fields.field(DESCRIPTION)?.bytes);
+    let of_imagej = description.split_once("\nchannels=");
+    let (_, rest) = of_imagej.or_else(|| description.split_once(" SizeC=\""))?;
+    rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
 fn pages(bytes: &[u8]) -> impl Iterator<Item = Directory<'_>> {
@@ -73,19 +77,26 @@ fn pages(bytes: &[u8]) -> impl Iterator<Item = Directory<'_>> {
 }
 
 fn raster(page: Page<'_>) -> Result<Raster, DecodeError> {
-    let (width, height) = (page.width as usize, page.height as usize);
-    let (chunk_width, chunk_height) = (page.chunk_width as usize, page.chunk_height as usize);
-    let (n_across, n_down) = (width.div_ceil(chunk_width), height.div_ceil(chunk_height));
-    let (value_size, pixel_size) = (page.format.value_type.size(), page.format.size());
+    let width = page.width as usize;
+    let height = page.height as usize;
+    let chunk_width = page.chunk_width as usize;
+    let chunk_height = page.chunk_height as usize;
+    let n_across = width.div_ceil(chunk_width);
+    let n_down = height.div_ceil(chunk_height);
+    let value_size = page.format.value_type.size();
+    let pixel_size = page.format.size();
+
     let mut bytes = vec![0; width * height * pixel_size];
     let mut inflater = Inflater::default();
-    let (mut chunk, mut values) = (Vec::new(), Vec::new());
+    let mut chunk = Vec::new();
+    let mut values = Vec::new();
     for (number, data) in page.chunks()?.enumerate() {
         let left = number % n_across * chunk_width;
         let top = number / n_across % n_down * chunk_height;
         let plane = number / (n_across * n_down);
         chunk.resize(chunk_height.min(height - top) * page.row_size(), 0);
         inflater.inflate(&page, data?, &mut chunk)?;
+
         for (y, row) in (top..).zip(chunk.chunks_exact_mut(page.row_size())) {
             let row = restore(&page, row, &mut values);
             let place = &mut bytes[y * width * pixel_size..][left * pixel_size..width * pixel_size];
@@ -94,27 +105,29 @@ fn raster(page: Page<'_>) -> Result<Raster, DecodeError> {
                 place[..n].copy_from_slice(&row[..n]);
                 continue;
             }
-            for (pixel, value) in place
-                .chunks_exact_mut(pixel_size)
-                .zip(row.chunks_exact(value_size))
-            {
+            let pixels = place.chunks_exact_mut(pixel_size);
+            for (pixel, value) in pixels.zip(row.chunks_exact(value_size)) {
                 pixel[plane * value_size..][..value_size].copy_from_slice(value);
             }
         }
     }
+
     let format = page.format;
     Ok(Raster { bytes, format })
 }
 
 /// Returns the values of a stored row, in whole bytes and little-endian. They are in `row` or in `spare`.
 fn restore<'a>(page: &Page<'_>, row: &'a mut [u8], spare: &'a mut Vec<u8>) -> &'a [u8] {
-    let (size, n_channels) = (page.format.value_type.size(), page.n_chunk_channels());
+    let size = page.format.value_type.size();
+    let n_channels = page.n_chunk_channels();
     let n_values = page.chunk_width as usize * n_channels;
     spare.clear();
+
     if page.bits as usize != 8 * size {
         unpack(row, page.bits, size, spare);
         return &spare[..n_values * size];
     }
+
     if page.predictor == Predictor::Float {
         // The row holds differences of bytes: the highest byte of all values first, whatever the file's byte order.
         accumulate::<1>(row, n_channels);
@@ -123,6 +136,7 @@ fn restore<'a>(page: &Page<'_>, row: &'a mut [u8], spare: &'a mut Vec<u8>) -> &'
         }
         return spare;
     }
+
     if page.fields.order == ByteOrder::Big {
         row.chunks_exact_mut(size).for_each(<[u8]>::reverse);
     }
@@ -138,7 +152,8 @@ fn restore<'a>(page: &Page<'_>, row: &'a mut [u8], spare: &'a mut Vec<u8>) -> &'
 
 /// Appends the values of `bits` bits each, the highest bit first, in `size` bytes each.
 fn unpack(row: &[u8], bits: u32, size: usize, values: &mut Vec<u8>) {
-    let (mut held, mut n_held) = (0u32, 0);
+    let mut held = 0u32;
+    let mut n_held = 0;
     for &byte in row {
         held = held << 8 | u32::from(byte);
         n_held += 8;

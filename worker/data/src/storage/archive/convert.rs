@@ -63,6 +63,7 @@ impl Compression {
             }
             Self::Deflate(_) => Box::new(DeflateDecoder::new(compressed)),
         };
+
         let mut out = CrcWriter::new(out);
         let mut buffer = vec![0; BUFFER];
         let mut n_inflated = 0;
@@ -72,6 +73,7 @@ impl Compression {
             out.write_all(&buffer[..n]).map_err(Flaw::Spool)?;
             reached(position.get());
         }
+
         match self {
             Self::Deflate(expected) if out.crc().sum() != expected => {
                 Err(Flaw::damaged("its checksum does not match"))
@@ -94,28 +96,30 @@ impl Read for Watched<'_> {
 
 /// Returns the files of a small tar file in memory, which may be compressed with gzip. The error is a clause.
 pub(crate) fn unpack_small_tar(bytes: &[u8]) -> Result<Vec<(PathBuf, Vec<u8>)>, String> {
-    let unpack = || {
-        let mut inflated = Vec::new();
-        let mut archive = bytes;
-        if Compression::of(&bytes)? == Some(Compression::Gzip) {
-            read::MultiGzDecoder::new(bytes)
-                .take(MAX_TABLE + 1)
-                .read_to_end(&mut inflated)?;
-            archive = &inflated;
-        }
-        if archive.size() > MAX_TABLE {
-            return Err(Flaw::Unsupported(format!(
-                "it inflates to more than the limit of {MAX_TABLE} bytes"
-            )));
-        }
-        let members = tar::list(&archive, &mut |_| {})?.into_iter();
-        let content = |offset: u64, size: u64| archive[offset as usize..][..size as usize].to_vec();
-        Ok(members
-            .map(|member| (member.path, content(member.place.offset, member.size)))
-            .collect())
-    };
-    unpack().map_err(|flaw| match flaw {
+    files_of_small_tar(bytes).map_err(|flaw| match flaw {
         Flaw::Disk(error) | Flaw::Spool(error) => error.to_string(),
         Flaw::Damaged(problem) | Flaw::Unsupported(problem) | Flaw::Unclear(problem) => problem,
     })
+}
+
+fn files_of_small_tar(bytes: &[u8]) -> Result<Vec<(PathBuf, Vec<u8>)>, Flaw> {
+    let mut inflated = Vec::new();
+    let mut archive = bytes;
+    if Compression::of(&bytes)? == Some(Compression::Gzip) {
+        read::MultiGzDecoder::new(bytes)
+            .take(MAX_TABLE + 1)
+            .read_to_end(&mut inflated)?;
+        archive = &inflated;
+    }
+    if archive.size() > MAX_TABLE {
+        return Err(Flaw::Unsupported(format!(
+            "it inflates to more than the limit of {MAX_TABLE} bytes"
+        )));
+    }
+
+    let members = tar::list(&archive, &mut |_| {})?.into_iter();
+    let content = |offset: u64, size: u64| archive[offset as usize..][..size as usize].to_vec();
+    Ok(members
+        .map(|member| (member.path, content(member.place.offset, member.size)))
+        .collect())
 }

@@ -49,6 +49,7 @@ pub(super) fn member_path(name: &[u8]) -> Result<PathBuf, Flaw> {
             "the name {name:?} in it leads out of the archive"
         )));
     }
+
     let names = name
         .components()
         .filter(|part| matches!(part, Component::Normal(_)));

@@ -58,6 +58,7 @@ fn extract_rows(
 ) -> Result<(Vec<Member>, Option<Note>), Flaw> {
     let reader = SerializedFileReader::new(Guarded(table.clone()))?;
     let columns = Columns::of(reader.metadata().file_metadata(), image_column)?;
+
     let mut out = BufWriter::with_capacity(1 << 20, out);
     let mut members = Vec::new();
     let mut offset = 0;
@@ -67,6 +68,7 @@ fn extract_rows(
         let mut images = open(columns.image)?;
         let mut names = columns.name.map(open).transpose()?;
         let mut labels = columns.label.map(open).transpose()?;
+
         for _ in 0..group.metadata().num_rows() {
             let row = members.len();
             let Value::Bytes(image) = next(&mut images)? else {
@@ -75,10 +77,12 @@ fn extract_rows(
             };
             let name = names.as_mut().map_or(Ok(Value::Null), next)?;
             let label = labels.as_mut().map_or(Ok(Value::Null), next)?;
+
             let size = image.len() as u64;
             let n_declared = offset + size + row as u64 * BYTES_PER_ROW;
             check_inflation(table.size(), n_declared).map_err(Flaw::Unsupported)?;
             out.write_all(image.data()).map_err(Flaw::Spool)?;
+
             members.push(Member {
                 path: file_name(&name)
                     .unwrap_or_else(|| format!("{stem}-{row:08}.{}", extension(image.data())).into()),
@@ -97,6 +101,7 @@ fn extract_rows(
             reached(offset);
         }
     }
+
     out.flush().map_err(Flaw::Spool)?;
     Ok((members, columns.note))
 }
@@ -122,6 +127,7 @@ fn next(column: &mut ColumnReader) -> Result<Value, Flaw> {
         }
         _ => unreachable!("only columns of bytes and whole numbers are chosen"),
     };
+
     if n_rows == 0 {
         return Err(Flaw::damaged("a column has fewer rows than the file declares"));
     }

@@ -67,6 +67,7 @@ impl Flaw {
 
 impl From<io::Error> for Flaw {
     fn from(error: io::Error) -> Self {
+        // The order matters: a failure of the disk or the store is no flaw of the archive, whatever its kind.
         match error.kind() {
             _ if error.raw_os_error().is_some() || StoreFailure::within(&error).is_some() => {
                 Self::Disk(error)

@@ -32,6 +32,7 @@ pub(crate) fn list(archive: &impl Region, reached: &mut dyn FnMut(u64)) -> Resul
     let mut position = 0;
     // Zeros end an archive. Another may follow them, as after `cat a.tar b.tar`.
     let mut n_zeros = 0;
+
     while n_zeros == 0 || position + TAR_BLOCK <= archive.size() {
         reached(position);
         archive.read(position, header.as_mut_bytes())?;
@@ -43,12 +44,14 @@ pub(crate) fn list(archive: &impl Region, reached: &mut dyn FnMut(u64)) -> Resul
             }
             continue;
         }
+
         if !has_right_checksum(&header) || n_zeros == TAR_BLOCK {
             return Err(Flaw::damaged(format!(
                 "it has no valid tar header at byte {position}"
             )));
         }
         n_zeros = 0;
+
         position = start_of_content(archive, &header, position)?;
         let mut size = header.entry_size()?;
         match header.entry_type() {
@@ -64,6 +67,7 @@ pub(crate) fn list(archive: &impl Region, reached: &mut dyn FnMut(u64)) -> Resul
                 members.extend(std::mem::take(&mut extended).member(&header, position, size)?);
             }
         }
+
         archive.require(position, size)?;
         position += size.next_multiple_of(TAR_BLOCK);
     }
@@ -76,6 +80,7 @@ impl Extended {
             let problem = format!("a header in it is larger than the limit of {MAX_EXTENDED_HEADER} bytes");
             return Err(Flaw::Unsupported(problem));
         }
+
         let mut records = vec![0; size as usize];
         archive.read(position, &mut records)?;
         // The crate takes a value with a line break, as in the extended attributes of macOS, for malformed records.
@@ -98,6 +103,8 @@ impl Extended {
         let path = member_path(&name)?;
         let target = self.target.map(Into::into).or_else(|| header.link_name_bytes());
         let target = target.unwrap_or_default();
+
+        // The order matters: pax marks a sparse file in its extended header, and a final slash marks a folder.
         let content = match header.entry_type() {
             _ if self.is_sparse => Content::Unsupported(SPARSE),
             EntryType::GNUSparse => Content::Unsupported(SPARSE),
@@ -108,6 +115,7 @@ impl Extended {
             EntryType::Symlink => Content::Link(link_target(&path, &target)),
             _ => return Ok(None),
         };
+
         let place = Place {
             framing: Framing::Tar,
             holder: 0,
@@ -126,13 +134,15 @@ impl Extended {
 
 /// The checksum is the sum of the header's bytes, with spaces in its own place.
 fn has_right_checksum(header: &Header) -> bool {
-    let sum = |bytes: &[u8]| {
-        bytes
-            .iter()
-            .fold(0u32, |sum, byte| sum.wrapping_add(u32::from(*byte)))
-    };
-    let expected = sum(header.as_bytes()) - sum(&header.as_bytes()[CHECKSUM]) + sum(b"        ");
+    let bytes = header.as_bytes();
+    let expected = sum(bytes) - sum(&bytes[CHECKSUM]) + sum(b"        ");
     header.cksum().is_ok_and(|found| found == expected)
+}
+
+fn sum(bytes: &[u8]) -> u32 {
+    bytes
+        .iter()
+        .fold(0u32, |sum, byte| sum.wrapping_add(u32::from(*byte)))
 }
 
 /// Folders, links and devices have no content, whatever their size says. Only pax lets a hard link repeat its file's.
@@ -146,6 +156,7 @@ fn has_content(
         .name
         .as_deref()
         .map_or_else(|| header.path_bytes(), Into::into);
+
     Ok(match header.entry_type() {
         EntryType::Directory | EntryType::Symlink | EntryType::Char | EntryType::Block | EntryType::Fifo => {
             false
@@ -179,6 +190,7 @@ fn long_text(archive: &impl Region, position: u64, size: u64) -> Result<Vec<u8>,
     if size > MAX_NAME as u64 + 1 {
         return Err(long_name());
     }
+
     let mut text = vec![0; size as usize];
     archive.read(position, &mut text)?;
     text.truncate(memchr::memchr(0, &text).unwrap_or(text.len()));

@@ -19,8 +19,7 @@ use std::thread;
 use m2t_bucket::Bucket;
 
 use super::blocks::{Block, BlockCache};
-use super::span;
-use super::version::Version;
+use super::{Version, span};
 
 /// The most blocks that all readers of a bucket together have asked for and not yet taken.
 const MOST_AHEAD: u64 = 64;
@@ -77,16 +76,16 @@ impl ReadAhead {
         }
         self.last = Some(number);
         self.plan(number, supply);
-        while let Some(request) = self
-            .requests
-            .front_mut()
-            .filter(|first| first.numbers.start <= number)
+
+        while let Some(request) = self.requests.front_mut()
+            && request.numbers.start <= number
         {
             let arrived = request.blocks.recv().ok();
             request.numbers.start += 1;
             if request.numbers.is_empty() {
                 self.requests.pop_front();
             }
+
             match (arrived, supply.cache) {
                 (Some((block, bytes)), _) if block.number == number => return Some(bytes),
                 (Some((block, bytes)), Some(cache)) => cache.keep(block, &bytes),
@@ -97,15 +96,10 @@ impl ReadAhead {
     }
 
     fn plan(&mut self, number: u64, supply: &Supply<'_>) {
-        let is_missing = |number| {
-            !supply
-                .cache
-                .is_some_and(|cache| cache.has(supply.version.block(number)))
-        };
         self.planned = self.planned.max(number + 1);
         while self.planned < supply.end && self.planned + BLOCKS_PER_REQUEST <= number + 1 + self.window {
             let next = self.planned..supply.end.min(self.planned + BLOCKS_PER_REQUEST);
-            let Some(numbers) = span::first_missing(next.clone(), is_missing) else {
+            let Some(numbers) = span::first_missing(next.clone(), |number| supply.lacks(number)) else {
                 self.planned = next.end;
                 continue;
             };
@@ -115,6 +109,13 @@ impl ReadAhead {
             self.planned = request.numbers.end;
             self.requests.push_back(request);
         }
+    }
+}
+
+impl Supply<'_> {
+    fn lacks(&self, number: u64) -> bool {
+        self.cache
+            .is_none_or(|cache| !cache.has(self.version.block(number)))
     }
 }
 
@@ -128,6 +129,7 @@ impl Request {
             blocks,
             _share: Arc::clone(&share),
         };
+
         let bucket = supply.bucket.clone();
         let version = Arc::clone(supply.version);
         let life = move || {
@@ -139,6 +141,7 @@ impl Request {
             let _ = span::download(&bucket, &version, numbers, send);
             drop(share);
         };
+
         thread::Builder::new()
             .name("m2t-ahead".to_owned())
             .spawn(life)
@@ -154,6 +157,7 @@ impl Budget {
             budget: self.clone(),
             n_blocks,
         };
+        // A share that exceeds the budget is dropped here, which gives its blocks back.
         (n_before + n_blocks <= MOST_AHEAD).then_some(share)
     }
 }

@@ -19,9 +19,9 @@ use std::path::{Path, PathBuf};
 
 use flate2::Crc;
 
+use super::ObjectKey;
 use super::claim::Claim;
-use super::key::{ObjectKey, file_of};
-use super::room::Room;
+use super::room::{Room, file_of};
 use crate::base::cache::Cache;
 
 /// Small enough that a first step downloads little. Those who want more ask for several blocks in one request.
@@ -98,6 +98,7 @@ impl BlockCache {
         let Ok(file) = File::open(&path) else {
             return false;
         };
+
         let is_intact = PAGES.with_borrow_mut(|pages| block.read(&file, offset, out, pages));
         if !is_intact {
             let _ = fs::remove_file(&path);
@@ -134,12 +135,11 @@ impl Block {
         let end = (offset + out.len()).div_ceil(PAGE) * STORED_PAGE;
         let length = end.min(self.stored_size()) - first * STORED_PAGE;
         pages.resize(pages.len().max(length), 0);
-        if file
-            .read_exact_at(&mut pages[..length], (first * STORED_PAGE) as u64)
-            .is_err()
-        {
+        let read = file.read_exact_at(&mut pages[..length], (first * STORED_PAGE) as u64);
+        if read.is_err() {
             return false;
         }
+
         let mut skipped = offset % PAGE;
         for (number, stored) in (first..).zip(pages[..length].chunks(STORED_PAGE)) {
             let (page, checksum) = stored.split_at(stored.len() - CHECKSUM);

@@ -10,7 +10,7 @@ use std::sync::Mutex;
 
 use tempfile::NamedTempFile;
 
-use super::key::ObjectKey;
+use super::ObjectKey;
 use crate::base::parallel::lock;
 
 const CLAIMS: &str = "claims";
@@ -84,7 +84,9 @@ impl Claim {
     fn create(&self) -> io::Result<NamedTempFile> {
         // Only within the cache's folder, which its creator makes private.
         let _ = fs::create_dir(&self.folder);
+        // This removes the claims of processes that have ended.
         self.living();
+
         let file = tempfile::Builder::new()
             .prefix("claim-")
             .tempfile_in(&self.folder)?;

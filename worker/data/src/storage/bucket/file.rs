@@ -11,8 +11,7 @@ use m2t_bucket::{BucketUrl, ETag};
 
 use super::ahead::{ReadAhead, Supply};
 use super::blocks::{BLOCK, Block, BlockCache};
-use super::version::Version;
-use super::{Remote, span};
+use super::{Remote, Version, span};
 use crate::base::parallel::lock;
 use crate::base::store_failure::to_io;
 
@@ -74,6 +73,7 @@ impl RemoteFile {
         let mut bytes = Vec::new();
         bytes.try_reserve_exact(length)?;
         bytes.resize(length, 0);
+
         self.read_exact_at(&mut bytes, range.start)?;
         self.ahead = (range.start, bytes.into());
         Ok(())
@@ -83,25 +83,26 @@ impl RemoteFile {
         if offset.saturating_add(buffer.len() as u64) > self.size() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         let (start, ahead) = &self.ahead;
         let within = offset.checked_sub(*start).map(|within| within as usize);
         if let Some(bytes) = within.and_then(|within| ahead.get(within..within + buffer.len())) {
             buffer.copy_from_slice(bytes);
             return Ok(());
         }
+
         while !buffer.is_empty() {
             let block = self.version.block(offset / BLOCK);
             let within = (offset % BLOCK) as usize;
             let length = buffer.len().min(block.size - within);
-            if !self
-                .cache()
-                .is_some_and(|cache| cache.read(block, within, &mut buffer[..length]))
-            {
+            let part = &mut buffer[..length];
+            if !self.cache().is_some_and(|cache| cache.read(block, within, part)) {
                 if self.in_order.is_none() && !self.cache().is_some_and(|cache| cache.has_room(block)) {
                     return self.download(offset, buffer);
                 }
                 buffer[..length].copy_from_slice(&self.fetch(block)?[within..][..length]);
             }
+
             buffer = &mut buffer[length..];
             offset += length as u64;
         }
@@ -139,6 +140,7 @@ impl RemoteFile {
         let Some(cache) = self.cache() else {
             return Ok(false);
         };
+
         let is_missing = |number| !cache.has(self.version.block(number));
         let may_fetch = |number| is_wanted() && cache.has_room(self.version.block(number));
         let asked = numbers.clone();
@@ -151,6 +153,7 @@ impl RemoteFile {
                 self.fetch(self.version.block(missing.start))?;
                 continue;
             }
+
             let mut has_given_up = false;
             let keep = |block: Block, bytes: &mut Vec<u8>| {
                 cache.keep(block, bytes);
@@ -166,6 +169,7 @@ impl RemoteFile {
             }
             downloaded?;
         }
+
         Ok(span::first_missing(asked, is_missing).is_none())
     }
 
@@ -176,6 +180,7 @@ impl RemoteFile {
         if let Some(bytes) = &*content {
             return Ok(bytes.clone());
         }
+
         let arrived = self.take_from_ahead(block);
         let has_arrived = arrived.is_some();
         let mut bytes = arrived.unwrap_or_else(|| vec![0; block.size]);
@@ -188,6 +193,7 @@ impl RemoteFile {
                 cache.keep(block, &bytes);
             }
         }
+
         if self.in_order.is_none() {
             self.remote.downloads.remove(block);
         } else if let Some(passed) = block.number.checked_sub(N_RECENT) {
@@ -209,11 +215,10 @@ impl RemoteFile {
 
     fn download(&self, offset: u64, mut buffer: &mut [u8]) -> io::Result<()> {
         let range = offset..offset + buffer.len() as u64;
-        let downloaded = self
-            .remote
-            .bucket
-            .download(&self.version.object, range, &mut buffer);
-        downloaded.map_err(to_io)
+        let bucket = &self.remote.bucket;
+        bucket
+            .download(&self.version.object, range, &mut buffer)
+            .map_err(to_io)
     }
 }
 
@@ -233,6 +238,7 @@ impl Downloads {
         let position = recent.iter().position(|(known, _)| *known == block);
         let known = position.and_then(|position| recent.remove(position));
         let download = known.map(|(_, download)| download).unwrap_or_default();
+
         recent.push_front((block, Arc::clone(&download)));
         recent.truncate(MAX_DOWNLOADS);
         download

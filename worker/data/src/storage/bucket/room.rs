@@ -7,7 +7,7 @@
 //! reads every sample once in a random order, so no block is worth more than another, and exchanging them would only
 //! cost downloads.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, DirBuilder, DirEntry, File, TryLockError};
 use std::io::{self, IoSlice, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
@@ -16,11 +16,12 @@ use std::time::{Duration, Instant};
 
 use m2t_system::free_bytes;
 
+use super::ObjectKey;
 use super::claim::Claim;
-use super::key::{BLOCKS, object_of};
 use crate::base::cache::Cache;
 use crate::base::parallel::lock;
 
+const BLOCKS: &str = "blocks";
 const USED: &str = "used";
 /// Only the holder of the lock writes it.
 const HALF_WRITTEN: &str = "half-written";
@@ -64,6 +65,7 @@ impl Room {
             next_sweep: Mutex::new(Instant::now()),
             next_attempt: Mutex::new(Instant::now()),
         };
+
         let count = room.open_count()?;
         let used = read_count(&count).unwrap_or_else(|| room.files().iter().map(|file| file.size).sum());
         let free = free_bytes(folder)?;
@@ -79,9 +81,8 @@ impl Room {
             return self.limit;
         };
 
-        let entries = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
-        let caches = entries(self.folder.with_file_name(Cache::FEATURES));
-        let files = caches.flat_map(|cache| entries(cache.path()));
+        let caches = entries(&self.folder.with_file_name(Cache::FEATURES));
+        let files = caches.flat_map(|cache| entries(&cache.path()));
         let of_features = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
         self.limit.min(size.saturating_sub(of_features))
     }
@@ -96,6 +97,7 @@ impl Room {
         if self.is_pausing() || free_bytes(&self.folder).is_ok_and(|free| free < self.floor) {
             return false;
         }
+
         match Self::used(&self.folder) {
             Some(used) if used + size <= self.share() => true,
             Some(_) if !self.is_sweep_due() => false,
@@ -109,11 +111,13 @@ impl Room {
         if !self.has(size) {
             return;
         }
+
         self.under_lock(|count| {
             let used = self.make_room(count, size)?;
             if used + size > self.share() || path.exists() {
                 return Ok(false);
             }
+
             // First, so that a process that is killed leaves a count that is too high rather than too low.
             write_count(count, used + size)?;
             fs::create_dir_all(path.with_file_name(""))?;
@@ -163,6 +167,7 @@ impl Room {
             .recursive(true)
             .mode(0o700)
             .create(&self.folder)?;
+
         let mut options = File::options();
         options.read(true).write(true).create(true).truncate(false);
         options.open(self.folder.join(USED))
@@ -193,10 +198,12 @@ impl Room {
     /// Returns the bytes in use, after trying to make room for `size` more.
     fn make_room(&self, count: &File, size: u64) -> io::Result<u64> {
         self.claim.publish();
-        let counted = read_count(count);
-        if let Some(used) = counted.filter(|used| used + size <= self.share() || !self.is_sweep_due()) {
+        if let Some(used) = read_count(count)
+            && (used + size <= self.share() || !self.is_sweep_due())
+        {
             return Ok(used);
         }
+
         let used = self.sweep(size);
         if used + size > self.share() {
             *lock(&self.next_sweep) = Instant::now() + SWEEP_PAUSE;
@@ -229,8 +236,7 @@ impl Room {
     }
 
     fn files(&self) -> Vec<StoredFile> {
-        let entries = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
-        let files = entries(self.folder.join(BLOCKS)).flat_map(|folder| entries(folder.path()));
+        let files = entries(&self.folder.join(BLOCKS)).flat_map(|folder| entries(&folder.path()));
         let described = files.filter_map(|file| {
             let found = file.metadata().ok()?;
             Some(StoredFile {
@@ -249,8 +255,26 @@ struct StoredFile {
     written: std::time::SystemTime,
 }
 
+/// Returns the file of an object's block, relative to the cache.
+pub(super) fn file_of(object: ObjectKey, number: u64) -> String {
+    let spread = object[0].wrapping_add(number as u8);
+    let object = u128::from_be_bytes(object);
+    format!("{BLOCKS}/{spread:02X}/{object:032X}-{number}")
+}
+
+/// Returns the object to which the file of a block belongs.
+fn object_of(file: &Path) -> Option<ObjectKey> {
+    let (object, _) = file.file_name()?.to_str()?.split_once('-')?;
+    Some(u128::from_str_radix(object, 16).ok()?.to_be_bytes())
+}
+
 pub(super) fn on_disk(size: u64) -> u64 {
     size.next_multiple_of(CLUSTER)
+}
+
+/// Leaves out what cannot be read.
+fn entries(folder: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+    fs::read_dir(folder).into_iter().flatten().flatten()
 }
 
 fn write_parts(path: &Path, mut parts: &mut [IoSlice<'_>]) -> io::Result<()> {

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use m2t_bucket::Bucket;
 
+use super::Version;
 use super::blocks::{BLOCK, Block};
-use super::version::Version;
 use crate::base::store_failure::to_io;
 
 /// Cuts the body of an answer into blocks.
@@ -51,6 +51,7 @@ impl<F: FnMut(Block, &mut Vec<u8>) -> io::Result<()>> Write for Cutter<'_, F> {
         let n_taken = bytes.len().min(n_lacking);
         self.bytes.reserve_exact(n_lacking);
         self.bytes.extend_from_slice(&bytes[..n_taken]);
+
         if n_taken == n_lacking {
             self.number += 1;
             (self.take)(block, &mut self.bytes)?;

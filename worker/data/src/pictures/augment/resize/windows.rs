@@ -42,10 +42,12 @@ impl Windows {
         let centers = || stretch.kept.clone().map(|pixel| (pixel as f64 + 0.5) * scale);
         // The source pixels under a triangle; at least one. The cast turns a negative start into 0.
         let under = |at: f64| (at - support + 0.5) as usize..n_pixels.min((at + support + 0.5) as usize);
+
         self.length = centers().map(|center| under(center).len()).max().unwrap_or(0);
         // No window may reach beyond the source, so the last ones are padded in front.
         let last = n_pixels - self.length;
         let first = centers().next().map_or(0, |center| under(center).start.min(last));
+
         self.firsts.clear();
         self.weights.clear();
         for center in centers() {
@@ -56,6 +58,7 @@ impl Windows {
             self.weigh(window.map(|place| (place as f64 - center + 0.5) * (1.0 / support)));
             self.weights.resize(self.firsts.len() * self.length, 0);
         }
+
         let begin = stretch.from.start as usize + first;
         let end = self.firsts.last().map_or(0, |last| last + self.length);
         self.needed = begin..begin + end;

@@ -61,7 +61,9 @@ impl Frame {
         let factors = self.components.iter().map(factors);
         let largest = |axis: usize| factors.clone().map(|factors| factors[axis]).max().unwrap_or(1);
         let n_blocks: u64 = factors.clone().map(|[across, down]| across * down).sum();
-        let (width, height) = (u64::from(self.width), u64::from(self.height));
+
+        let width = u64::from(self.width);
+        let height = u64::from(self.height);
         // The samples of all components, padded to whole blocks as in the file.
         let planes = 64 * n_blocks * width.div_ceil(8 * largest(0)) * height.div_ceil(8 * largest(1));
         let coefficients = if self.is_progressive { 2 * planes } else { 0 };
@@ -81,6 +83,7 @@ impl Markers {
             tables,
             ..Self::default()
         };
+
         let mut at = 2;
         loop {
             at = next_marker(bytes, at).ok_or(DecodeError::Truncated)?;
@@ -98,6 +101,7 @@ impl Markers {
                 _ => return Err(DecodeError::Truncated),
             }
         }
+
         self.scans.end = at + 1;
         Ok(())
     }
@@ -125,10 +129,14 @@ impl Markers {
                 ));
             }
             (0xC4, _) => self.has_huffman_tables = true,
-            (0xDA, _) if self.n_scans == 0 => (self.scans.start, self.n_scans) = (segment.start, 1),
+            (0xDA, _) if self.n_scans == 0 => {
+                self.scans.start = segment.start;
+                self.n_scans = 1;
+            }
             (0xDA, _) => self.n_scans += 1,
             _ => {}
         }
+
         let is_needed = matches!(code, 0xC0..=0xC2 | 0xC4 | 0xDB | 0xDD);
         if is_needed && self.n_scans == 0 {
             self.tables.push(segment);
@@ -150,6 +158,7 @@ impl Markers {
         if !self.has_huffman_tables {
             image.extend_from_slice(b"\xFF\xE0\0\x08AVI1\0\0");
         }
+
         for segment in self.tables.iter().chain([&self.scans]) {
             image.push(0xFF);
             image.extend_from_slice(&bytes[segment.clone()]);

@@ -8,8 +8,7 @@ use flate2::bufread::ZlibDecoder;
 use weezl::{BitOrder, LzwStatus};
 
 use super::super::{DecodeError, jpeg};
-use super::page::{Page, RGB};
-use super::scheme::Compression;
+use super::page::{Compression, Page, RGB};
 
 /// The tag with the quantisation and Huffman tables that all chunks share.
 const JPEG_TABLES: u16 = 347;
@@ -55,6 +54,7 @@ impl Inflater {
         self.prepared.clear();
         self.prepared.extend_from_slice(tables.unwrap_or(&[0xFF, 0xD8]));
         self.prepared.extend_from_slice(scans);
+
         let n_channels = page.n_chunk_channels();
         let expected = jpeg::Chunk {
             width: page.chunk_width,
@@ -63,6 +63,7 @@ impl Inflater {
             is_rgb: page.photometric == RGB,
         };
         jpeg::decode_chunk(&self.prepared, &expected, &mut self.jpeg, &mut self.rgb)?;
+
         for (stored, rgb) in rows.chunks_exact_mut(n_channels).zip(self.rgb.chunks_exact(3)) {
             stored.copy_from_slice(&rgb[..n_channels]);
         }
@@ -88,7 +89,10 @@ fn lzw_decoder() -> weezl::decode::Decoder {
 
 fn lzw(decoder: &mut weezl::decode::Decoder, mut data: &[u8], mut rows: &mut [u8]) -> Option<()> {
     // Data begin with the clear code. Those of programs before TIFF 6.0 have their bits in another order.
-    data.first().filter(|byte| **byte == 0x80)?;
+    if data.first() != Some(&0x80) {
+        return None;
+    }
+
     decoder.reset();
     loop {
         let result = decoder.decode_bytes(data, rows);
@@ -134,6 +138,7 @@ fn fax(data: &[u8], page: &Page<'_>, rows: &mut [u8]) -> Option<()> {
     rows.fill(0);
     let mut rows = rows.chunks_exact_mut(page.row_size());
     let height = u16::try_from(rows.len()).ok()?;
+
     decode_g4(data.iter().copied(), width, Some(height), |transitions| {
         let Some(row) = rows.next() else { return };
         for (x, color) in pels(transitions, width).enumerate() {

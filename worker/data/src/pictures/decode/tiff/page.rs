@@ -6,7 +6,6 @@ use super::super::DecodeError;
 use super::super::directory::Directory;
 use super::super::raster::{Alpha, Colors, PixelFormat};
 use super::super::values::ValueType;
-use super::scheme::Compression;
 use super::unsupported;
 
 /// Numbers of the tags.
@@ -68,6 +67,17 @@ pub(super) struct Page<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Compression {
+    None,
+    /// CCITT group 4.
+    Fax,
+    Lzw,
+    Jpeg,
+    Deflate,
+    PackBits,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Predictor {
     None,
     Horizontal,
@@ -77,18 +87,18 @@ pub(super) enum Predictor {
 impl<'a> Page<'a> {
     /// Channels without a known meaning are refused, unless `bands` will select among them.
     pub(super) fn read(fields: Directory<'a>, bands: Bands) -> Result<Self, DecodeError> {
-        let (width, height) = (size(&fields, tag::WIDTH)?, size(&fields, tag::HEIGHT)?);
+        let width = size(&fields, tag::WIDTH)?;
+        let height = size(&fields, tag::HEIGHT)?;
         let (chunk_width, chunk_height) = if fields.has(tag::TILE_WIDTH) {
             (size(&fields, tag::TILE_WIDTH)?, size(&fields, tag::TILE_HEIGHT)?)
         } else {
-            (
-                width,
-                number(&fields, tag::ROWS_PER_STRIP, height)?.clamp(1, height),
-            )
+            let n_rows = number(&fields, tag::ROWS_PER_STRIP, height)?;
+            (width, n_rows.clamp(1, height))
         };
         if number(&fields, tag::DEPTH, 1)? > 1 {
             return Err(unsupported("volumes"));
         }
+
         let compression = Compression::of(number(&fields, tag::COMPRESSION, 1)?)?;
         let photometric = number(&fields, tag::PHOTOMETRIC, u32::MAX)?;
         let bits = number(&fields, tag::BITS, 1)?;
@@ -100,6 +110,7 @@ impl<'a> Page<'a> {
             (3, Compression::Lzw | Compression::Deflate) => Predictor::Float,
             (other, _) => return Err(unsupported(&format!("predictor {other} in this compression"))),
         };
+
         let page = Self {
             fields,
             width,
@@ -122,6 +133,7 @@ impl<'a> Page<'a> {
         let is_jpeg = self.compression == Compression::Jpeg;
         let is_packed = self.bits as usize != 8 * self.format.value_type.size();
         let n_channels = self.n_chunk_channels();
+
         let problem = if self.photometric == Y_CB_CR && !(is_jpeg && n_channels == 3) {
             "YCbCr colours outside JPEG"
         } else if is_jpeg && self.bits != 8 {
@@ -149,6 +161,7 @@ impl<'a> Page<'a> {
         } else {
             0
         };
+
         // A row may be held twice, and a JPEG has up to 16 rows of padding.
         let n_chunk_pixels = u128::from(self.chunk_width) * (u128::from(self.chunk_height) + 16);
         u64::try_from(n_pixels * pixel_size + n_chunk_pixels * (pixel_size + of_jpeg)).unwrap_or(u64::MAX)
@@ -174,6 +187,7 @@ impl<'a> Page<'a> {
         let [Some(offsets), Some(sizes)] = tags.map(|tag| fields.field(tag)) else {
             return Err(DecodeError::Tiff("the positions of its data are missing"));
         };
+
         let n_across = self.width.div_ceil(self.chunk_width) as usize;
         let n_chunks = n_across * self.height.div_ceil(self.chunk_height) as usize * self.n_planes;
         let places = offsets.numbers().zip(sizes.numbers());
@@ -181,6 +195,29 @@ impl<'a> Page<'a> {
             return Err(DecodeError::Tiff("its strips or tiles do not cover the picture"));
         }
         Ok(places.map(move |(offset, size)| fields.part(offset, size).ok_or(DecodeError::Truncated)))
+    }
+}
+
+impl Compression {
+    fn of(code: u32) -> Result<Self, DecodeError> {
+        let name = match code {
+            1 => return Ok(Self::None),
+            4 => return Ok(Self::Fax),
+            5 => return Ok(Self::Lzw),
+            7 => return Ok(Self::Jpeg),
+            8 | 32946 => return Ok(Self::Deflate),
+            32773 => return Ok(Self::PackBits),
+            2 | 3 => "CCITT group 3",
+            6 => "old-style JPEG",
+            33003..=33005 | 34712 => "JPEG 2000",
+            34887 => "LERC",
+            34925 => "LZMA",
+            34926 | 50000 => "Zstandard",
+            34927 | 50001 => "WebP",
+            50002 | 52546 => "JPEG XL",
+            _ => return Err(unsupported(&format!("the compression {code}"))),
+        };
+        Err(unsupported(&format!("{name} compression")))
     }
 }
 
@@ -192,6 +229,7 @@ fn format(
 ) -> Result<PixelFormat, DecodeError> {
     let n_channels = number(fields, tag::CHANNELS, 1)? as usize;
     let value_type = value_type(fields, bits)?;
+
     // What the last channel is, if it is no colour. Without the tag, viewers take it for alpha.
     let last_extra = fields
         .field(tag::EXTRA_CHANNELS)
@@ -202,6 +240,8 @@ fn format(
         Some(_) => Alpha::Opaque,
     };
     let has_alpha = matches!(last_extra, Some(1 | 2));
+
+    // The order matters: selected bands come first, because they admit channels that later arms refuse.
     let (colors, alpha) = match (photometric, n_channels) {
         (MIN_IS_WHITE | MIN_IS_BLACK | RGB, 2 | 4..=MAX_BANDS) if !bands.is_empty() => {
             (Colors::Grey, Alpha::Opaque)
@@ -221,11 +261,13 @@ fn format(
         (INKS, 4) if number(fields, tag::INK_SET, 1)? == 1 => (Colors::Cmyk, Alpha::Opaque),
         _ => return Err(unsupported("other colours than grey, RGB, CMYK or a palette")),
     };
+
     let colors = match colors {
         Colors::Grey | Colors::InvertedGrey if bits < 8 && n_channels == 1 => greys(bits, &colors),
         _ if bits < 8 && n_channels > 1 => return Err(unsupported("several channels of fewer than 8 bits")),
         colors => colors,
     };
+
     Ok(PixelFormat {
         value_type,
         nominal: value_type.nominal_range(bits),
@@ -237,15 +279,13 @@ fn format(
 }
 
 fn value_type(fields: &Directory<'_>, bits: u32) -> Result<ValueType, DecodeError> {
-    for field in [tag::BITS, tag::VALUE_FORMAT]
-        .map(|tag| fields.field(tag))
-        .into_iter()
-        .flatten()
-    {
+    let of_channels = [tag::BITS, tag::VALUE_FORMAT].map(|tag| fields.field(tag));
+    for field in of_channels.into_iter().flatten() {
         if field.numbers().min() != field.numbers().max() {
             return Err(unsupported("channels of different types"));
         }
     }
+
     // Unsigned, signed, floating point; 4 is "undefined", which readers take as unsigned.
     Ok(match (number(fields, tag::VALUE_FORMAT, 1)?, bits) {
         (1 | 4, 1..=8) => ValueType::U8,
@@ -272,6 +312,7 @@ fn palette(fields: &Directory<'_>, bits: u32) -> Result<Colors, DecodeError> {
         .ok_or(DecodeError::Tiff("its palette is missing"))?
         .numbers()
         .collect();
+
     // The values have 16 bits, but some programs write 8.
     let shift = if values.iter().all(|value| *value < 256) {
         0

@@ -32,6 +32,7 @@ impl Columns {
         let all = file.schema_descr().columns();
         let field = |column: usize| all[column].path().parts()[0].as_str();
         let single = (0..all.len()).filter(|column| all[*column].max_rep_level() == 0);
+
         let images = single
             .clone()
             .filter(|column| is_binary(&all[*column]))
@@ -43,6 +44,7 @@ impl Columns {
                 "none of its columns ({names}) holds one image in each row"
             )));
         }
+
         let (chosen, note) = choose_images(&names, wanted)?;
         let image = images[chosen];
         let is_name = |column: &usize| all[*column].path().parts() == [field(image), "path"];
@@ -63,6 +65,7 @@ impl Columns {
         let names = names
             .map(|name| class_name(name.as_str().unwrap_or_default()))
             .collect_vec();
+
         Ok(Self {
             image,
             name,
@@ -99,12 +102,14 @@ fn choose_images(names: &[&str], wanted: Option<&str>) -> Result<(usize, Option<
             choose(&all, &IMAGES, |column| names[column]).or(photographs.iter().copied().exactly_one().ok())
         }
     };
+
     let listed = names.join(", ");
     let Some(chosen) = chosen else {
         return Err(Flaw::Unclear(format!(
             "its columns of images are {listed}; name one of them with --image-column"
         )));
     };
+
     let text = format!(
         "of the columns of images ({listed}), only {} is read; --image-column names another",
         names[chosen]
@@ -118,13 +123,14 @@ fn choose_images(names: &[&str], wanted: Option<&str>) -> Result<(usize, Option<
 }
 
 fn choose<'a>(columns: &[usize], usual: &[&str], field: impl Fn(usize) -> &'a str) -> Option<usize> {
-    let called = |name: &&str| {
-        columns
-            .iter()
-            .copied()
-            .find(|column| field(*column).eq_ignore_ascii_case(name))
-    };
-    usual.iter().find_map(called)
+    for name in usual {
+        for &column in columns {
+            if field(column).eq_ignore_ascii_case(name) {
+                return Some(column);
+            }
+        }
+    }
+    None
 }
 
 fn is_binary(column: &ColumnDescPtr) -> bool {
@@ -154,6 +160,7 @@ fn distinct(names: &[String]) -> Vec<String> {
     for name in names {
         *counts.entry(name).or_default() += 1;
     }
+
     let name = |(number, name): (usize, &String)| match counts[name] {
         1 => name.clone(),
         _ => format!("{name} ({number})"),

@@ -29,12 +29,14 @@ impl ChunkReader for Guarded {
             region: self.0.clone(),
             position: start,
         };
+
         let mut header = Vec::new();
         stream().take(18).read_to_end(&mut header)?;
         if let Some([_, inflated, compressed]) = first_numbers(&header) {
             check_inflation(compressed.min(self.len()), inflated).map_err(ParquetError::NYI)?;
             reserve(inflated + compressed.min(self.len()))?;
         }
+
         Ok(BufReader::new(stream()))
     }
 
@@ -42,6 +44,7 @@ impl ChunkReader for Guarded {
         if self.0.require(start, length as u64).is_err() {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
+
         let mut bytes = reserve(length as u64)?;
         bytes.resize(length, 0);
         self.0.fill(start, &mut bytes)?;
@@ -63,19 +66,25 @@ fn reserve(n_bytes: u64) -> Result<Vec<u8>> {
 /// Reads the type and both sizes of a page, with which its header begins.
 fn first_numbers(header: &[u8]) -> Option<[u64; 3]> {
     let mut bytes = header.iter().copied();
-    let mut number = || {
-        if bytes.next()? != NEXT_NUMBER {
-            return None;
+    Some([
+        next_number(&mut bytes)?,
+        next_number(&mut bytes)?,
+        next_number(&mut bytes)?,
+    ])
+}
+
+fn next_number(bytes: &mut impl Iterator<Item = u8>) -> Option<u64> {
+    if bytes.next()? != NEXT_NUMBER {
+        return None;
+    }
+
+    let mut zigzag = 0;
+    for shift in [0, 7, 14, 21, 28] {
+        let byte = bytes.next()?;
+        zigzag |= u64::from(byte & 0x7F) << shift;
+        if byte < 0x80 {
+            return Some(zigzag >> 1);
         }
-        let mut zigzag = 0;
-        for shift in [0, 7, 14, 21, 28] {
-            let byte = bytes.next()?;
-            zigzag |= u64::from(byte & 0x7F) << shift;
-            if byte < 0x80 {
-                return Some(zigzag >> 1);
-            }
-        }
-        None
-    };
-    Some([number()?, number()?, number()?])
+    }
+    None
 }
