@@ -119,6 +119,7 @@ impl Index {
         if n >= self.n_samples() {
             return samples;
         }
+
         let class = |sample: &Sample| self.entry(*sample).class as usize;
         let mut sizes = vec![0u32; self.n_classes() as usize];
         let mut with_ranks = Vec::with_capacity(samples.len());
@@ -126,6 +127,8 @@ impl Index {
             with_ranks.push((sample, class(&sample), sizes[class(&sample)]));
             sizes[class(&sample)] += 1;
         }
+
+        // The key is the rank as a fraction of its class, so each class is spread evenly over the order.
         with_ranks.sort_by_key(|(_, class, rank)| (u64::from(*rank) << 32) / u64::from(sizes[*class]));
         samples.extend(with_ranks.iter().take(n as usize).map(|(sample, ..)| *sample));
         samples

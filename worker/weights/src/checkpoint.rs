@@ -50,6 +50,7 @@ pub fn write(
         let path = checkpoints.path(&name);
         CheckpointError::Write { path, cause }
     })?;
+
     Ok(CheckpointReport {
         name,
         step: tensors.step,
@@ -71,6 +72,7 @@ fn write_folder(
 ) -> io::Result<WrittenFile> {
     let draft = checkpoints.draft(CheckpointName::new(tensors.step).as_str())?;
     let written = file::write(&draft.path().join(STATE_FILE), tensors, worked)?;
+
     let manifest = Manifest {
         format: FORMAT,
         step: tensors.step,

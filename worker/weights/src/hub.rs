@@ -141,7 +141,8 @@ impl Repository {
     /// Records the commit for offline use, and returns a sentence on where the files came from. Call it when all
     /// files are there: until then, the revision keeps its earlier commit in the cache.
     pub fn finish(self) -> String {
-        let (model, host) = (&self.model, self.client.host());
+        let model = &self.model;
+        let host = self.client.host();
         match &self.revision {
             Revision::Unknown => format!("took nothing of {model}"),
             Revision::Pinned(commit) => format!("took {model} from the cache, at commit {commit}"),
@@ -164,7 +165,8 @@ impl Repository {
 
     /// Returns a sentence if the files came in spite of a problem that the user should know.
     pub fn warning(&self) -> Option<String> {
-        let (model, host) = (&self.model, self.client.host());
+        let model = &self.model;
+        let host = self.client.host();
         match &self.revision {
             Revision::Pinned(_) => None,
             Revision::Cached { .. } if self.settings.is_offline => None,
@@ -207,6 +209,7 @@ impl Repository {
             };
             return self.fall_back(file, why);
         }
+
         if let Some(commit) = Commit::parse(self.model.revision()) {
             let known = match self.cache.find(&commit, file)? {
                 CachedFile::Intact(path) => Some(Some(path)),
@@ -218,6 +221,7 @@ impl Repository {
                 return Ok(known);
             }
         }
+
         // Nobody should wait for a busy hub if the cache can serve.
         let has_weights = self.cache.has_weights(self.model.revision());
         let patience = if has_weights {

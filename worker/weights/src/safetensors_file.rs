@@ -27,16 +27,18 @@ impl SafetensorsFile {
     /// Returns `None` for anything but a regular file whose header is valid and fits its size.
     pub(crate) fn open(path: &Path) -> io::Result<Option<Self>> {
         let about = path.metadata()?;
-        let mut length = [0; 8];
         if !about.is_file() || about.len() < 8 {
             return Ok(None);
         }
+
         let file = File::open(path)?;
+        let mut length = [0; 8];
         file.read_exact_at(&mut length, 0)?;
         let length = u64::from_le_bytes(length);
         if length > LARGEST_HEADER.min(about.len() - 8) {
             return Ok(None);
         }
+
         let mut json = vec![0; length as usize];
         file.read_exact_at(&mut json, 8)?;
         let start = 8 + length;
@@ -75,6 +77,7 @@ pub(crate) fn header<'a>(
         };
         header.insert(name, json!(info));
     }
+
     Ok(framed(serde_json::to_vec(&header)?))
 }
 
@@ -86,6 +89,7 @@ pub(crate) fn write(
     let mut into = BufWriter::with_capacity(1 << 20, into);
     let mut tensors: Vec<_> = tensors.iter().map(|(name, tensor)| tensor.named(name)).collect();
     arrange(&mut tensors);
+
     into.write_all(&header(
         tensors.iter().map(|one| (one.name, one.dtype, one.shape)),
         about,

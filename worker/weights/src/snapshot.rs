@@ -113,6 +113,7 @@ impl StateDigest {
             hasher.update(&(part.len() as u64).to_le_bytes());
             hasher.update(part);
         }
+
         hasher.update(&(shape.len() as u64).to_le_bytes());
         for side in shape {
             hasher.update(&(*side as u64).to_le_bytes());
@@ -140,6 +141,7 @@ impl TensorType<'_> {
         if self == expected {
             return Ok(());
         }
+
         let text = |found: Self| format!("{} {:?}", found.dtype, found.shape);
         Err(SnapshotError::Other {
             name: name.to_owned(),

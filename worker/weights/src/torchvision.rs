@@ -18,13 +18,15 @@ pub(crate) struct NamedLayer {
 pub(crate) fn renamed_layers(model: &Model) -> Vec<NamedLayer> {
     let mut all = Vec::new();
     for convolution in model.convolutions() {
-        let names = [(Some(convolution.name), false), (convolution.norm, true)];
-        all.extend(
-            names
-                .into_iter()
-                .filter_map(|(name, is_norm)| Some(NamedLayer { name: name?, is_norm })),
-        );
+        all.push(NamedLayer {
+            name: convolution.name,
+            is_norm: false,
+        });
+        if let Some(name) = convolution.norm {
+            all.push(NamedLayer { name, is_norm: true });
+        }
     }
+
     all.retain(|layer| layer.name.own != layer.name.torchvision);
     all
 }
@@ -36,9 +38,13 @@ pub(crate) fn for_other_epsilon(
     variance: &NamedBytes,
     [from, to]: [f64; 2],
 ) -> Option<NamedBytes> {
+    if weight.shape != variance.shape {
+        return None;
+    }
+
     let pairs = floats(weight)?.into_iter().zip(floats(variance)?);
     let scaled = pairs.map(|(weight, variance)| weight * ((variance + to) / (variance + from)).sqrt());
-    (weight.shape == variance.shape).then(|| NamedBytes {
+    Some(NamedBytes {
         dtype: Dtype::F64,
         shape: weight.shape.clone(),
         bytes: scaled.flat_map(f64::to_le_bytes).collect(),

@@ -10,6 +10,7 @@ pub(crate) fn converted(tensor: &NamedBytes, to: Dtype) -> Option<NamedBytes> {
     if tensor.dtype == to {
         return Some(tensor.clone());
     }
+
     let values = floats(tensor)?.into_iter();
     let bytes = match to {
         Dtype::F64 => values.flat_map(f64::to_le_bytes).collect(),

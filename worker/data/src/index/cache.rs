@@ -74,6 +74,7 @@ impl Cache {
             key.folder.as_os_str().as_bytes(),
             key.variant.as_bytes(),
         ];
+
         let hash = blake3::hash(&parts.join(&0));
         let name = format!("{PREFIX}{}{SUFFIX}", &hash.to_hex()[..24]);
         Some(self.folder()?.join(name))
@@ -82,6 +83,7 @@ impl Cache {
     pub(super) fn find(&self, key: &Key) -> Option<IndexColumns> {
         let file = File::open(self.file_of(key)?).ok()?;
         let columns = IndexColumns::parse(map_file(&file).ok()?).ok()?;
+
         let is_unchanged = || match key.volume.remote(&key.folder) {
             Some(_) => is_as_listed(&key.volume, &columns),
             None => self.is_as_walked(&columns),
@@ -89,6 +91,7 @@ impl Cache {
         if columns.root() != key.folder || !is_unchanged() {
             return None;
         }
+
         // Marks the index as used. Fails if another user owns the file, which does no harm.
         let _ = file.set_modified(SystemTime::now());
         Some(columns)
@@ -102,21 +105,13 @@ impl Cache {
                 times_of(&columns.root().join(path)) == then && then.iter().all(|time| *time < settled);
             is_old.then_some(()).ok_or(())
         });
+
         let n = columns.n_samples().min(SAMPLED);
         let same_size = |number| {
             let sample = spread(number, n, columns.n_samples());
-            let entry = columns.entry(sample);
-            let mut path = columns.part().join(entry.path());
-            if columns.has_places() {
-                let place = columns.place(sample);
-                if place.framing != Framing::File {
-                    return Ok(());
-                }
-                path = columns.holder_file(place).to_owned();
-            }
-            let is_old = fs::metadata(columns.root().join(path)).map_err(drop)?.len() == entry.size;
-            is_old.then_some(()).ok_or(())
+            has_indexed_size(columns, sample).then_some(()).ok_or(())
         };
+
         columns.folders().len() > 0 && same_times.is_ok() && parallel::io(0..n, same_size).is_ok()
     }
 
@@ -134,16 +129,33 @@ impl Cache {
         let none = || io::Error::new(io::ErrorKind::NotFound, "no cache folder is set");
         let path = self.file_of(key).ok_or_else(none)?;
         let folder = path.parent().ok_or_else(none)?;
+
         fs::create_dir_all(folder)?;
         remove_unused(folder, &path);
         let mut beside = m2t_system::draft_in(folder, PREFIX_HALF_WRITTEN)?;
         beside.write_all(&columns.bytes)?;
+
         // Mapped before the rename, so that it is this index even if another process replaces the file
         // meanwhile. `parse` verifies what the disk stored.
         let kept = IndexColumns::parse(map_file(beside.as_file())?).map_err(io::Error::other)?;
         beside.persist(&path)?;
         Ok(kept)
     }
+}
+
+/// A member of an archive passes, because the times of the archive vouch for it.
+fn has_indexed_size(columns: &IndexColumns, sample: u64) -> bool {
+    let entry = columns.entry(sample);
+    let mut path = columns.part().join(entry.path());
+    if columns.has_places() {
+        let place = columns.place(sample);
+        if place.framing != Framing::File {
+            return true;
+        }
+        path = columns.holder_file(place).to_owned();
+    }
+
+    fs::metadata(columns.root().join(path)).is_ok_and(|found| found.len() == entry.size)
 }
 
 fn is_as_listed(bucket: &Volume, columns: &IndexColumns) -> bool {
@@ -164,6 +176,7 @@ fn remove_unused(folder: &Path, but: &Path) {
             Some(name) if name.starts_with(PREFIX_HALF_WRITTEN) => HALF_WRITTEN,
             _ => continue,
         };
+
         let modified = entry.metadata().and_then(|found| found.modified());
         let is_unused = modified.is_ok_and(|at| at.elapsed().is_ok_and(|since| since > after));
         if is_unused && entry.path() != but {

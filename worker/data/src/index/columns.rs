@@ -92,17 +92,20 @@ impl IndexColumns {
             Some(&MAGIC) => SECTIONS,
             _ => return Err("it is not an index of this version of m2t"),
         };
+
         let mut lengths = take(&mut rest, 8 * n_sections as u64).ok_or("it ends within its header")?;
         let mut sections = [const { Bytes::new() }; SECTIONS];
         for section in &mut sections[..n_sections] {
             *section = take(&mut rest, lengths.get_u64_le()).ok_or("it is truncated")?;
         }
+
         if !rest.is_empty() {
             return Err("it has extra bytes at its end");
         }
         if blake3::hash(&bytes[CHECKSUM.end..]) != header[CHECKSUM] {
             return Err("its checksum does not match");
         }
+
         let columns = Self::of_sections(bytes, sections).filter(Self::is_consistent);
         columns.ok_or("its columns contradict each other")
     }
@@ -121,6 +124,7 @@ impl IndexColumns {
             places,
         ] = sections;
         let (fingerprint, mut walked_at) = bytes[CHECKSUM.end..].split_first_chunk()?;
+
         Some(Self {
             fingerprint: blake3::Hash::from_bytes(*fingerprint),
             walked_at: walked_at.get_u64_le(),

@@ -11,11 +11,7 @@ pub(crate) fn describe_cost(index: &Index) -> Option<Note> {
     let files = index.objects();
     let blocks = files.iter().flat_map(RemoteFile::blocks);
     let needed: u64 = blocks.map(Block::size_on_disk).sum();
-    let cost = |share: f64| {
-        let bytes = amount(share * index.columns.n_bytes(0..index.n_samples()) as f64);
-        let n_requests = (share * index.n_samples() as f64).ceil();
-        format!("so each epoch downloads about {bytes} again, in {n_requests} requests")
-    };
+
     let all = amount(needed as f64);
     Some(match files.first()?.cache_or_reason() {
         Ok(cache) if needed <= cache.limit() => Note::Info(format!(
@@ -27,14 +23,21 @@ pub(crate) fn describe_cost(index: &Index) -> Option<Note> {
              {}MiB, and M2T_CACHE to a folder with that much room",
             cache.folder.display(),
             amount(cache.limit() as f64),
-            cost(1.0 - cache.limit() as f64 / needed as f64),
+            describe_downloads(index, 1.0 - cache.limit() as f64 / needed as f64),
             needed.div_ceil(MIB)
         )),
         Err(reason) => Note::Warning(format!(
             "{reason}, {}; set M2T_CACHE to a folder with room for {all}",
-            cost(1.0)
+            describe_downloads(index, 1.0)
         )),
     })
+}
+
+/// `share` is the part of the data that the cache cannot hold.
+fn describe_downloads(index: &Index, share: f64) -> String {
+    let bytes = amount(share * index.columns.n_bytes(0..index.n_samples()) as f64);
+    let n_requests = (share * index.n_samples() as f64).ceil();
+    format!("so each epoch downloads about {bytes} again, in {n_requests} requests")
 }
 
 fn amount(bytes: f64) -> String {

@@ -30,10 +30,12 @@ pub(super) fn within(train: &Index, cache: &Cache) -> Result<Index, IndexError> 
     let Some(unlabelled) = named_unlabelled(train) else {
         return Ok(train.labelled());
     };
+
     let is_class = |name: &&str| !name.is_empty() && *name != unlabelled;
     if let [only] = Vec::from_iter(train.classes().filter(is_class))[..] {
         return Ok(Opener::new(cache).open(&train.root().join(only))?.labelled());
     }
+
     let all = (0..train.n_samples()).map(Sample);
     let labelled = all.filter(|sample| is_class(&train.entry(*sample).class_name));
     Ok(train.only(labelled, Note::Info(format!("{unlabelled} is no class"))))

@@ -53,31 +53,33 @@ pub enum HeldOutError {
 /// Opens the held-out images with which a run on `train` evaluates its encoders. Returns `None` if the recipe
 /// turns evaluations off. Pretraining on images without labels has none either, unless it cross-validates on others.
 pub fn of_run(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<Index>, HeldOutError> {
-    let (run, is_pretraining) = (&recipe.run, recipe.training.linear.is_none());
+    let run = &recipe.run;
+    let is_pretraining = recipe.training.linear.is_none();
     if run.evaluate == EvaluationMode::Off {
         return Ok(None);
     }
+
     if is_pretraining && run.folds > 0 && !few_labels::has_classes(train) {
-        let labelled = match run.evaluates_within_data() {
-            true => few_labels::within(train, cache)?,
-            false => open(&labelled_folder(train, &run.evaluate_on)?, cache)?,
-        };
-        if !run.evaluates_within_data() {
-            require_labels(&labelled)?;
+        if run.evaluates_within_data() {
+            return Ok(Some(few_labels::within(train, cache)?).filter(Index::has_labels));
         }
-        return Ok(Some(labelled).filter(Index::has_labels));
+        let labelled = open(&labelled_folder(train, &run.evaluate_on)?, cache)?;
+        require_labels(&labelled)?;
+        return Ok(Some(labelled));
     }
     if is_pretraining && !train.has_labels() {
         return Ok(None);
     }
+
     require_labels(train)?;
-    if recipe.run.evaluates_within_data() {
+    if run.evaluates_within_data() {
         return match recipe.training.linear {
             None => Ok(Some(train.labelled())),
             Some(_) => Err(HeldOutError::TrainedOn(train.root().to_owned())),
         };
     }
-    let folder = folder(train, &recipe.run.evaluate_on)?;
+
+    let folder = folder(train, &run.evaluate_on)?;
     let held_out = Opener::new(cache)
         .held_out()
         .with_rules(train.about.rules)
@@ -103,6 +105,7 @@ fn labelled_folder(train: &Index, evaluate_on: &Path) -> Result<PathBuf, HeldOut
             }
         }
     }
+
     found
 }
 
@@ -135,13 +138,7 @@ pub fn usual_path(train: &Index) -> Result<Option<PathBuf>, IndexError> {
             &location.name(),
         )?);
     }
-    let identity = |location: &Location| {
-        (
-            location.volume.canonical(&location.folder).ok(),
-            location.archives.clone(),
-            location.inner.clone(),
-        )
-    };
+
     let is_given = |location: &Location| given.iter().any(|given| identity(given) == identity(location));
     for path in found {
         match Location::resolve(&path, &train.about.cache) {
@@ -151,6 +148,12 @@ pub fn usual_path(train: &Index) -> Result<Option<PathBuf>, IndexError> {
         }
     }
     Ok(None)
+}
+
+/// Equal for two spellings of one location.
+fn identity(location: &Location) -> (Option<PathBuf>, Vec<OsString>, PathBuf) {
+    let folder = location.volume.canonical(&location.folder).ok();
+    (folder, location.archives.clone(), location.inner.clone())
 }
 
 pub fn require_labels(index: &Index) -> Result<(), HeldOutError> {
@@ -167,6 +170,7 @@ pub fn require_known_classes(train: &Index, held_out: &Index) -> Result<(), Held
     if held_out.n_class_folders() == 0 {
         return Err(HeldOutError::NoLabels(held_out.root().to_owned()));
     }
+
     let lacking = (!held_out.has_labels()).then_some((train, held_out));
     for (with, without) in lacking.into_iter().chain([(held_out, train)]) {
         let known: BTreeSet<&str> = without.classes().collect();
@@ -200,6 +204,7 @@ fn folder(train: &Index, evaluate_on: &Path) -> Result<PathBuf, HeldOutError> {
             None => Err(HeldOutError::Missing(named)),
         };
     }
+
     if Location::exists(&named, &train.about.cache)? {
         Ok(named)
     } else {
@@ -211,6 +216,7 @@ fn earlier_usual_path(volume: &Volume, train: &Path) -> Result<Option<PathBuf>, 
     let Some(parent) = train.parent() else {
         return Ok(None);
     };
+
     let names = volume.names_nearby(parent)?.into_iter();
     let folders = names
         .filter(|(_, kind)| *kind == FileKind::Folder)
@@ -224,7 +230,9 @@ fn relative_to(mut folder: &Path, mut path: &Path) -> PathBuf {
     if BucketUrl::is_meant(path) {
         return path.to_owned();
     }
-    while let (Ok(below), Some(parent)) = (path.strip_prefix(".."), folder.parent()) {
+    while let Ok(below) = path.strip_prefix("..")
+        && let Some(parent) = folder.parent()
+    {
         path = below;
         folder = parent;
     }
@@ -236,6 +244,7 @@ fn named_beside(volume: &Volume, train: &Path, name: &OsStr) -> Result<Option<Pa
     let Some(parent) = train.parent() else {
         return Ok(None);
     };
+
     let folder_name = |(name, kind): (OsString, FileKind)| match kind {
         FileKind::Folder => Some(name),
         _ => ArchiveName::parse(&name).map(|archive| OsString::from(archive.folder)),
@@ -322,10 +331,9 @@ mod tests {
             let error = require_known_classes(&train, &held_out).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
-        let (all, some) = (
-            folder("all", &["ant", "cat", "dog"]),
-            folder("some", &["cat", "dog"]),
-        );
+
+        let all = folder("all", &["ant", "cat", "dog"]);
+        let some = folder("some", &["cat", "dog"]);
         require_known_classes(&all, &some).unwrap();
         let numbered = some.with_classes_of(&all);
         assert!(

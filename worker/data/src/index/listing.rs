@@ -51,6 +51,7 @@ pub fn write(index: &Index, to: &Path) -> io::Result<()> {
 fn write_to(index: &Index, file: impl Write) -> io::Result<()> {
     let mut out = GzEncoder::new(BufWriter::new(file), Compression::fast());
     writeln!(out, "{HEADER}")?;
+
     let mut files = index.entries().peekable();
     for (number, class) in (0u32..).zip(index.classes()) {
         writeln!(out, "class {}", escape(class))?;
@@ -58,6 +59,7 @@ fn write_to(index: &Index, file: impl Write) -> io::Result<()> {
             writeln!(out, "{} {}", entry.size, escape(entry.below))?;
         }
     }
+
     out.finish()?.flush()
 }
 
@@ -75,6 +77,7 @@ fn difference(here: &IndexColumns, there: &IndexColumns) -> Option<String> {
         Right(name) => Some(format!("the class {} is missing here", escape(name))),
         Both(..) => None,
     });
+
     let mut counts = [(0u64, "missing here"), (0, "only here"), (0, "with another size")];
     let [(n_missing, _), (n_extra, _), (n_other_size, _)] = &mut counts;
     let pairs = merge_join_by(here.entries(), there.entries(), |a, b| {
@@ -90,6 +93,7 @@ fn difference(here: &IndexColumns, there: &IndexColumns) -> Option<String> {
         *n += 1;
         first.get_or_insert_with(|| format!("{} {what}", escape(pair.into_left().path())));
     }
+
     if *n_missing + *n_extra + *n_other_size <= 1 {
         return first;
     }
@@ -105,10 +109,12 @@ pub(crate) fn read(path: &Path) -> Result<IndexColumns, ListingError> {
     };
     let file = File::open(path).map_err(error)?;
     let mut lines = BufReader::new(GzDecoder::new(BufReader::new(file))).split(b'\n');
+
     // Data that are not gzip at all belong to another kind of file, too.
     if !matches!(lines.next(), Some(Ok(header)) if header == HEADER.as_bytes()) {
         return Err(ListingError::Header(path.to_owned()));
     }
+
     let mut draft = IndexDraft::default();
     for (line, text) in (2..).zip(lines) {
         if let Err(what) = take(&mut draft, &text.map_err(error)?) {
@@ -131,11 +137,13 @@ fn take(draft: &mut IndexDraft, line: &[u8]) -> Result<(), &'static str> {
         draft.classes.insert(name, Vec::new());
         return Ok(());
     }
+
     let files = class.ok_or("a file precedes the first class")?.into_mut();
     let mut parts = line.splitn(2, |&byte| byte == b' ');
     let size = parts.next().and_then(|n| str::from_utf8(n).ok()?.parse().ok());
     let below = parts.next().and_then(unescape);
     let (size, below) = size.zip(below).ok_or("size or path is missing")?;
+
     if files.last().is_some_and(|last| last.below >= below) {
         return Err("the file is out of order");
     }

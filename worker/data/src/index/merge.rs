@@ -19,6 +19,7 @@ impl Index {
         if !self.has_labels() || self.n_class_folders() == self.n_classes() {
             return self.clone();
         }
+
         let all = (0..self.n_samples()).map(Sample);
         let has_class = |sample: &Sample| self.entry(*sample).class > 0;
         let n_without = self.n_samples() - all.clone().filter(has_class).count() as u64;
@@ -35,6 +36,7 @@ impl Index {
         if self.classes().eq(all.classes()) {
             return self.clone();
         }
+
         let mut rows = Rows::default();
         for class in all.classes() {
             rows.class(class);
@@ -51,6 +53,7 @@ impl Index {
         for sample in samples {
             add(&mut rows, self, 0, sample);
         }
+
         let mut about = About::clone(&self.about);
         about.notes.push(why);
         assemble(rows, std::slice::from_ref(self), about)
@@ -68,6 +71,7 @@ pub(super) fn all(parts: &[Index]) -> Index {
             about.origin = part.about.origin.clone();
         }
     }
+
     let mut rows = Rows::default();
     let mut seen = HashSet::new();
     for (number, part) in (0..).zip(parts) {
@@ -82,6 +86,7 @@ pub(super) fn all(parts: &[Index]) -> Index {
             }
         }
     }
+
     let n_twice = parts.iter().map(Index::n_samples).sum::<u64>() - seen.len() as u64;
     if n_twice > 0 {
         let images = counted(n_twice, "image");
@@ -111,6 +116,7 @@ fn assemble(rows: Rows, parts: &[Index], mut about: About) -> Index {
     let mut draft = rows.into_draft();
     let places = std::mem::take(&mut draft.places);
     about.notes.append(&mut draft.notes);
+
     let source = MergedSource {
         parts: parts.iter().map(|part| Arc::clone(&part.source)).collect(),
         rows: places

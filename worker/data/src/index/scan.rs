@@ -53,6 +53,7 @@ pub(crate) enum Scanned {
 pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned, IndexError> {
     // Taken before anything is read, so that changes during the walk are detected.
     let began = SystemTime::now().duration_since(UNIX_EPOCH);
+
     let mut tree = Tree::list(location, request.rules)?;
     let mut selection = Selection::all_of(location, request.purpose);
     match request.rules {
@@ -60,19 +61,18 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
         LayoutRules::Second => select_by_second_rules(&tree, &mut selection),
         LayoutRules::Current => archives::select_and_read(&mut tree, &mut selection, request)?,
     }
-    if tree
-        .entries
-        .iter()
-        .any(|entry| entry.kind == Kind::Pack && entry.path == selection.folder)
-    {
+    let is_selected_pack = |entry: &Entry| entry.kind == Kind::Pack && entry.path == selection.folder;
+    if tree.entries.iter().any(is_selected_pack) {
         return Ok(Scanned::Pack(selection));
     }
+
     refuse_unreadable(&mut tree, &selection)?;
     bundled_labels::apply(&mut tree, &selection)?;
     let mut left_out = LeftOut::of(&tree, &selection);
     if request.rules != LayoutRules::Current {
         left_out.beside = remove_images_beside_classes(&mut tree, &selection);
     }
+
     tree.entries.retain(|entry| selection.contains(&entry.path));
     require_images(&tree, &selection, &left_out)?;
     let without_images = folders_without_images(&tree, &selection)?;
@@ -86,6 +86,7 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
     if draft.holders.is_empty() {
         draft.places = Vec::new();
     }
+
     draft.walked_at = began.map_or(0, |now| u64::try_from(now.as_nanos()).unwrap_or(u64::MAX));
     draft.notes = [selection.notes.clone(), tree.notes, draft.notes, left_out.notes()].concat();
     draft.notes.extend(without_images);
@@ -96,6 +97,7 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
         }
         draft.notes.extend(doubt_classes(&draft));
     }
+
     draft.folders = tree.stamps;
     draft.part = selection.folder;
     draft.held_out = selection.held_out.unwrap_or_default();
@@ -115,6 +117,7 @@ fn select_by_second_rules(tree: &Tree, selection: &mut Selection) {
                 .iter()
                 .any(|entry| entry.kind.is_image() && entry.path.starts_with(&folder))
         };
+
         match training_part_of_second_rules(&folders, holds_images) {
             Some(train) => selection.folder.push(train),
             None => return,
@@ -130,22 +133,20 @@ fn remove_images_beside_classes(tree: &mut Tree, selection: &Selection) -> BTree
     if !tree.entries.iter().any(is_in_class) {
         return BTreeSet::new();
     }
+
     let beside = tree.entries.extract_if(.., |entry| is_beside(entry));
     beside.map(|entry| entry.name().into()).collect()
 }
 
 fn refuse_unreadable(tree: &mut Tree, selection: &Selection) -> Result<(), IndexError> {
-    let mut selected = tree
-        .entries
-        .iter()
-        .filter(|entry| matches!(entry.kind, Kind::Unreadable(_)));
-    match selected
-        .find(|entry| selection.contains(&entry.path))
-        .map(|entry| entry.kind)
-    {
-        Some(Kind::Unreadable(number)) => Err(tree.errors.swap_remove(number as usize)),
-        _ => Ok(()),
+    for entry in &tree.entries {
+        if let Kind::Unreadable(number) = entry.kind
+            && selection.contains(&entry.path)
+        {
+            return Err(tree.errors.swap_remove(number as usize));
+        }
     }
+    Ok(())
 }
 
 /// The error says what was found instead.
@@ -153,6 +154,7 @@ fn require_images(tree: &Tree, selection: &Selection, left_out: &LeftOut) -> Res
     if tree.entries.iter().any(|entry| entry.kind.is_image()) {
         return Ok(());
     }
+
     let root = selection.path();
     if !left_out.packs.is_empty() {
         let candidates = some_of(
@@ -170,6 +172,7 @@ fn require_images(tree: &Tree, selection: &Selection, left_out: &LeftOut) -> Res
     {
         return Err(IndexError::arrow(root));
     }
+
     let notes = [&selection.notes[..], &tree.notes, &left_out.notes()].concat();
     let found = notes.iter().map(|note| format!("; {note}")).collect();
     Err(IndexError::NoImage { root, found })
@@ -192,10 +195,12 @@ fn folders_without_images(tree: &Tree, selection: &Selection) -> Result<Option<N
             _ => with_files.insert(class),
         };
     }
+
     let are_classes = !with_images.contains(OsStr::new("")) && tree.classes.is_empty();
     if !are_classes || tree.rules != LayoutRules::Current || selection.purpose == Purpose::All {
         return Ok(None);
     }
+
     let without_images = folders.difference(&with_images).collect_vec();
     if let Some(empty) = without_images.iter().find(|name| !with_files.contains(**name)) {
         return Err(IndexError::EmptyClass(below(&selection.path(), empty.as_ref())));
@@ -203,6 +208,7 @@ fn folders_without_images(tree: &Tree, selection: &Selection) -> Result<Option<N
     if without_images.is_empty() {
         return Ok(None);
     }
+
     let names = some_of(without_images.iter().map(|name| name.display()));
     let note = Note::Info(format!(
         "these folders hold no images, so they are no classes: {names}"
@@ -214,11 +220,10 @@ fn read_sizes(tree: &mut Tree) -> Result<(), IndexError> {
     let folder = &tree.folder;
     let volume = &tree.volume;
     parallel::io(tree.entries.chunks_mut(FILES_A_CLAIM), |entries| {
-        for entry in entries
-            .iter_mut()
-            .filter(|entry| entry.place.framing == Framing::File)
-        {
-            entry.size = volume.size(&folder.join(&entry.path))?;
+        for entry in entries {
+            if entry.place.framing == Framing::File {
+                entry.size = volume.size(&folder.join(&entry.path))?;
+            }
         }
         Ok::<_, IndexError>(())
     })?;

@@ -42,6 +42,7 @@ pub(crate) fn open(volume: &Volume, dir: &Path) -> Result<(IndexColumns, Vec<Sha
     if !has(PACK_INDEX)? && has(UNFINISHED_PACK)? {
         return Err(IndexError::UnfinishedPack(dir.to_owned()));
     }
+
     let path = dir.join(PACK_INDEX);
     let bytes = volume.open(&path, Reading::InOrder).and_then(|file| load(&file));
     let bytes = bytes.map_err(|source| unreadable(&path, source))?;
@@ -49,6 +50,7 @@ pub(crate) fn open(volume: &Volume, dir: &Path) -> Result<(IndexColumns, Vec<Sha
     if columns.n_shards() == 0 {
         return Err(damaged(&path, "it is an index without shards"));
     }
+
     let shards = (0..columns.n_shards()).map(|number| Shard::open(volume, dir, &columns, number));
     let shards = shards.collect::<Result<_, _>>()?;
     Ok((columns, shards))
@@ -66,6 +68,7 @@ impl Shard {
             .open(&path, Reading::Scattered)
             .and_then(|file| Ok((file.size()?, file)));
         let (found, file) = opened.map_err(|source| unreadable(&path, source))?;
+
         let samples = columns.shard(number);
         // The hashes, the seal and the images.
         let expected = (samples.end - samples.start + 1) * HASH as u64 + columns.n_bytes(samples);
@@ -82,6 +85,7 @@ impl Shard {
         let within = columns.n_bytes(columns.shard(*number).start..sample);
         let size = columns.n_bytes(sample..sample + 1);
         bytes.resize(usize::try_from(size).map_err(io::Error::other)?, 0);
+
         let read = file.read_exact_at(bytes, within).or_else(|error| match file {
             // After a fail-over of its server, an open file may stay stale for ever.
             DataFile::Disk(_) => File::open(path).map_err(|_| error)?.read_exact_at(bytes, within),
@@ -107,6 +111,7 @@ impl Shard {
         let mut hashes = vec![[0; HASH]; samples.clone().count() + 1];
         file.read_exact_at(hashes.as_flattened_mut(), columns.n_bytes(samples))
             .map_err(|source| unreadable(path, source))?;
+
         let seal = hashes.pop();
         if seal != Some(sealed(columns, *number, &hashes)) {
             return Err(damaged(path, "its checksums do not match"));
@@ -137,7 +142,8 @@ pub(crate) fn shard_name(shard: usize) -> String {
 
 /// Binds the hashes to this shard of this pack.
 pub(crate) fn sealed(columns: &IndexColumns, shard: usize, hashes: &[Hash]) -> Hash {
-    let (pack, shard) = (columns.fingerprint.as_slice(), (shard as u64).to_le_bytes());
+    let pack = columns.fingerprint.as_slice();
+    let shard = (shard as u64).to_le_bytes();
     blake3::hash(&[b"m2t shard 1\n", pack, &shard, hashes.as_flattened()].concat()).into()
 }
 
@@ -147,6 +153,8 @@ fn unreadable(path: &Path, source: io::Error) -> IndexError {
 }
 
 fn damaged(path: &Path, what: &str) -> IndexError {
-    let (path, what) = (path.to_owned(), what.to_owned());
-    IndexError::DamagedPack { path, what }
+    IndexError::DamagedPack {
+        path: path.to_owned(),
+        what: what.to_owned(),
+    }
 }

@@ -64,6 +64,7 @@ impl Versions {
             etags.extend(own);
         }
         digests.dedup();
+
         let address: PathBuf = train.root().components().collect();
         let name = blake3::hash(address.as_os_str().as_bytes()).to_hex();
         let file = output.join(format!("data-{}.versions", &name[..16]));
@@ -80,6 +81,7 @@ impl Versions {
         if self.digests.iter().all(|own| accepted.contains(own)) {
             return Ok(());
         }
+
         self.verify()?;
         let is_contradicted = |own: &&ObjectVersions| accepted.iter().any(|other| own.contradicts(other));
         match self.digests.iter().find(is_contradicted) {
@@ -126,6 +128,7 @@ impl Versions {
         if self.etags.is_empty() {
             return Ok(BTreeMap::new());
         }
+
         let path = self.file.clone();
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
@@ -133,10 +136,12 @@ impl Versions {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => String::new(),
             Err(source) => return Err(VersionsError::Read { path, source }),
         };
+
         let mut lines = text.lines();
         if lines.next() != Some(HEADER) || !text.ends_with('\n') {
             return Err(VersionsError::Damaged(path));
         }
+
         let pairs = lines.map(|line| line.split_once(' '));
         let pairs = pairs.map(|pair| pair.map(|(etag, object)| (object.to_owned(), etag.to_owned())));
         pairs.collect::<Option<_>>().ok_or(VersionsError::Damaged(path))
@@ -146,6 +151,7 @@ impl Versions {
         if etags.is_empty() {
             return Ok(());
         }
+
         let written = m2t_system::replace_file(&self.file, |file| {
             let mut out = BufWriter::new(file);
             writeln!(out, "{HEADER}")?;

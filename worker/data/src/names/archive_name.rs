@@ -57,6 +57,7 @@ impl ArchiveName {
         if name.starts_with('.') || TEXTS.iter().any(|ending| without_ending(stem, ending).is_some()) {
             return None;
         }
+
         Some(Self {
             format,
             stem: stem.to_owned(),
@@ -77,9 +78,11 @@ fn without_shard_number(stem: &str) -> &str {
         Some((numbered, total)) if numbered.ends_with(is_digit) && total.starts_with(is_digit) => numbered,
         _ => stem,
     };
+
     let before = numbered.trim_end_matches(is_digit);
     let n_digits = numbered.len() - before.len();
     let name = before.trim_end_matches(SEPARATORS);
+
     let is_apart = name.is_empty() || name != before;
     let last_word = name.rsplit(SEPARATORS).next().unwrap_or_default();
     let is_piece = PIECES.iter().any(|word| last_word.eq_ignore_ascii_case(word));

@@ -41,6 +41,7 @@ pub(crate) fn apply(tree: &mut Tree, selection: &Selection) -> Result<(), IndexE
     if tree.rules != LayoutRules::Current {
         return Ok(());
     }
+
     let is_selected =
         |i: &usize| tree.entries[*i].kind == Kind::Image && selection.contains(&tree.entries[*i].path);
     let images = (0..tree.entries.len()).filter(is_selected).collect_vec();
@@ -48,6 +49,7 @@ pub(crate) fn apply(tree: &mut Tree, selection: &Selection) -> Result<(), IndexE
         .iter()
         .filter_map(|i| selection.classify(&tree.entries[*i].path));
     let is_flat = classes.map(|(class, _)| class).all_equal();
+
     let labels = labels_beside(tree, &images)?;
     if !labels.is_empty() && (is_flat || 2 * labels.len() >= images.len()) {
         let n_labelled = counted(labels.len() as u64, "image");
@@ -80,6 +82,7 @@ fn labels_beside(tree: &Tree, images: &[usize]) -> Result<Vec<(usize, u64)>, Ind
     if labels.is_empty() {
         return Ok(Vec::new());
     }
+
     let read = parallel::io(images.iter(), |number| {
         let image = &tree.entries[*number];
         // WebDataset's key ends at the first dot; the keys of other writers contain dots.
@@ -91,6 +94,7 @@ fn labels_beside(tree: &Tree, images: &[usize]) -> Result<Vec<(usize, u64)>, Ind
         else {
             return Ok(None);
         };
+
         let text = match tree.read_small(label, MAX_LABEL) {
             Err(IndexError::Labels { .. }) => return Ok(None),
             text => text?,
@@ -115,18 +119,14 @@ fn find_table(tree: &mut Tree, images: &[usize]) -> Result<Option<Table>, IndexE
     if !are_called(IMAGENET_PREFIX) {
         return Ok(None);
     }
+
     let mut find = |names: &[PathBuf]| find_file(tree, images[0], names);
-    let unpacked = |name: &str| {
-        [
-            Path::new(DEVKIT).join("data").join(name),
-            Path::new("data").join(name),
-            name.into(),
-        ]
-    };
     let archive = find(&["tar.gz", "tar", "tgz"].map(|ending| Path::new(DEVKIT).with_extension(ending)))?;
-    let files = find(&unpacked(GROUND_TRUTH))?.zip(find(&unpacked(META))?);
+    let files = find(&unpacked_paths(GROUND_TRUTH))?.zip(find(&unpacked_paths(META))?);
     let kaggle = find(&[KAGGLE_TABLE.into()])?;
+
     let read = |entry| tree.read_small(entry, MAX_TABLE);
+    // The arms are in the order of preference.
     let (entry, classes) = match (&files, &archive, &kaggle) {
         (Some((truth, meta)), _, _) => (truth, devkit::classes(&read(truth)?, &read(meta)?)),
         (_, Some(archive), _) => (archive, devkit::classes_in_archive(&read(archive)?)),
@@ -139,6 +139,7 @@ fn find_table(tree: &mut Tree, images: &[usize]) -> Result<Option<Table>, IndexE
             return Ok(None);
         }
     };
+
     let path = tree.describe(entry);
     let classes = match classes {
         Ok(classes) => classes,
@@ -147,6 +148,15 @@ fn find_table(tree: &mut Tree, images: &[usize]) -> Result<Option<Table>, IndexE
     let names = (1..).map(|number| format!("{IMAGENET_PREFIX}{number:08}"));
     let classes = names.zip(classes).collect();
     Ok(Some(Table { path, classes }))
+}
+
+/// Returns where a file of the development kit may lie after unpacking.
+fn unpacked_paths(name: &str) -> [PathBuf; 3] {
+    [
+        Path::new(DEVKIT).join("data").join(name),
+        Path::new("data").join(name),
+        name.into(),
+    ]
 }
 
 /// Finds the file with one of `names` that is nearest to an image: in the listing, or else above it on the disk.
@@ -159,6 +169,7 @@ fn find_file(tree: &mut Tree, image: usize, names: &[PathBuf]) -> Result<Option<
         tree.stamp(&entry.path);
         return Ok(Some(entry));
     }
+
     let folders = folders_upwards(tree);
     let paths = folders
         .iter()
@@ -171,6 +182,7 @@ fn find_file(tree: &mut Tree, image: usize, names: &[PathBuf]) -> Result<Option<
         }
         searched.insert(path);
     }
+
     // A cached index holds as long as none of them appears.
     searched.iter().for_each(|path| tree.stamp(path));
     Ok(None)
@@ -183,6 +195,7 @@ fn folders_upwards(tree: &Tree) -> Vec<PathBuf> {
             .map(|level| "../".repeat(level).into())
             .collect();
     }
+
     let top = std::path::absolute(tree.folder.join(".")).ok();
     let folders = top.iter().flat_map(|top| top.ancestors());
     folders.take(SEARCHED_LEVELS).map(Path::to_owned).collect()
@@ -198,6 +211,7 @@ fn read_table(tree: &Tree, entry: &Entry, images: &[usize]) -> Result<Table, Ind
     };
     let name = |image: &usize| tree.entries[*image].name().to_string_lossy().into_owned();
     let names = images.iter().map(name).collect_vec();
+
     match parse(file, "", &names.iter().collect()) {
         Ok(labels) => {
             let by_stem = |(image, class): (String, String)| (stem(image.as_ref()).to_owned(), class);

@@ -76,9 +76,11 @@ impl Selection {
         if self.purpose == Purpose::All {
             return Ok(());
         }
+
         if self.held_out.is_none() {
             self.held_out = self.held_out_beside(top);
         }
+
         while let Some(here) = top.get(&self.folder).filter(|here| !here.is_unread()) {
             let parts = match self.is_part {
                 true => Parts::pair_in(here),
@@ -105,6 +107,7 @@ impl Selection {
         if self.excluded.iter().any(|folder| path.starts_with(folder)) {
             return None;
         }
+
         let within = path.strip_prefix(&self.folder).ok()?;
         let mut names = within.iter();
         let class = names.next()?;
@@ -141,12 +144,14 @@ impl Selection {
         if self.purpose == Purpose::HeldOut {
             return Ok(held_out.or(parts.training.first().copied()));
         }
+
         if let Some(name) = held_out {
             self.held_out = Some(self.folder.join(name));
             let names = self.listed(parts.held_out.iter().copied());
             self.notes
                 .push(Note::Info(format!("the held-out images are left out: {names}")));
         }
+
         let chosen = parts.names().collect_vec();
         match parts.training[..] {
             [] => self.choose_rest(here, &chosen),
@@ -173,6 +178,7 @@ impl Selection {
     ) -> Result<Option<&'a OsStr>, IndexError> {
         self.excluded
             .extend(held_out.iter().map(|name| self.folder.join(name)));
+
         let rest = here
             .folders
             .iter()
@@ -195,6 +201,7 @@ impl Selection {
             let is_wrapper = only.n_own == 0 || parts_below(only, SEARCHED_LEVELS);
             return Ok(is_wrapper.then_some(name));
         }
+
         let with_parts = here
             .folders
             .iter()
@@ -220,6 +227,7 @@ impl Selection {
         if here.n_own + n_others > n_kept {
             return Err(self.ambiguous(here.folders.keys().map(AsRef::as_ref)));
         }
+
         if !others.is_empty() {
             let names = self.listed(others.iter().map(|(name, _)| name.as_os_str()));
             let advice = "to use their images, name each with another --data";
@@ -247,11 +255,8 @@ impl Selection {
 
     fn listed<'a>(&self, names: impl IntoIterator<Item = &'a OsStr>) -> String {
         let folder = self.path();
-        some_of(
-            names
-                .into_iter()
-                .map(|name| folder.join(name).display().to_string()),
-        )
+        let paths = names.into_iter().map(|name| folder.join(name));
+        some_of(paths.map(|path| path.display().to_string()))
     }
 }
 
@@ -265,13 +270,8 @@ pub(crate) fn some_of(mut names: impl Iterator<Item = impl std::fmt::Display>) -
 }
 
 fn parts_below(folder: &Outline, n_levels: usize) -> bool {
-    let is_deeper = || {
-        folder
-            .folders
-            .values()
-            .any(|inner| parts_below(inner, n_levels - 1))
-    };
-    Parts::pair_in(folder).is_some() || (n_levels > 1 && is_deeper())
+    let mut inner = folder.folders.values();
+    Parts::pair_in(folder).is_some() || (n_levels > 1 && inner.any(|inner| parts_below(inner, n_levels - 1)))
 }
 
 #[cfg(test)]

@@ -54,14 +54,10 @@ impl LeftOut {
                 Kind::Other if is_selected() || foreign(&entry.path).is_some() => &mut left_out.files,
                 _ => continue,
             };
-            paths.insert(
-                entry
-                    .path
-                    .strip_prefix(&selection.folder)
-                    .unwrap_or(&entry.path)
-                    .to_owned(),
-            );
+            let path = entry.path.strip_prefix(&selection.folder).unwrap_or(&entry.path);
+            paths.insert(path.to_owned());
         }
+
         let is_list = |path: &&PathBuf| LISTS_OF_PARTS.iter().any(|name| path.ends_with(name));
         if selection.held_out.is_none() && selection.purpose != Purpose::All {
             left_out.list_of_parts = left_out.files.iter().find(is_list).cloned();
@@ -85,12 +81,14 @@ impl LeftOut {
                 "ignoring hidden folders and those of operating systems: {names}"
             )));
         }
+
         let extension = |path: &PathBuf| path.extension().unwrap_or_default().to_ascii_lowercase();
         if let Some(kinds) = tally(self.files.iter().map(extension)) {
             notes.push(Note::Info(format!(
                 "ignoring files that are not read as images, by extension: {kinds}"
             )));
         }
+
         let mut formats: BTreeMap<ForeignFormat, u64> = BTreeMap::new();
         for format in self.files.iter().filter_map(|path| foreign(path)) {
             *formats.entry(format).or_default() += 1;
@@ -101,6 +99,7 @@ impl LeftOut {
                 counted(n, "image")
             )));
         }
+
         if let Some(first) = self.beside.first() {
             let images = counted(self.beside.len() as u64, "image");
             let why = "as this run did when it began";
@@ -109,6 +108,7 @@ impl LeftOut {
                 first.display()
             )));
         }
+
         if let Some(first) = self.links.first() {
             let links = counted(self.links.len() as u64, "symbolic link");
             let advice = "m2t data check lists them all";
@@ -117,6 +117,7 @@ impl LeftOut {
                 first.display()
             )));
         }
+
         if let Some(first) = self.packs.first() {
             let packs = counted(self.packs.len() as u64, "pack");
             let advice = "to use one, name it with another --data";
@@ -125,6 +126,7 @@ impl LeftOut {
                 first.display()
             )));
         }
+
         if let Some(list) = &self.list_of_parts {
             let advice = "to keep them out of training, move them to a folder val";
             notes.push(Note::Warning(format!(
@@ -132,6 +134,7 @@ impl LeftOut {
                 list.display()
             )));
         }
+
         notes
     }
 }
@@ -151,12 +154,14 @@ fn tally(names: impl Iterator<Item = impl AsRef<OsStr>>) -> Option<String> {
         let name = if name.is_empty() { "none".into() } else { name };
         *counts.entry(name.into_owned()).or_default() += 1;
     }
+
     let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|(_, n)| std::cmp::Reverse(*n));
     if counts.len() > MAX_KINDS {
         let rest = counts.drain(MAX_KINDS..).map(|(_, n)| n).sum();
         counts.push(("others".to_owned(), rest));
     }
+
     let each = counts.iter().map(|(name, n)| format!("{name} ({n})"));
     each.reduce(|list, next| format!("{list}, {next}"))
 }

@@ -46,6 +46,7 @@ impl Location {
         if !BucketUrl::is_meant(data) && data.exists() {
             return Ok(vec![Self::of(&Volume::default(), data)?]);
         }
+
         let mut locations = Vec::new();
         for path in m2t_bucket::data_paths::split(data) {
             locations.extend(Self::of_pattern(&Volume::of(&path, cache)?, &path)?);
@@ -94,6 +95,7 @@ impl Location {
         if volume.kind(pattern)?.is_some() {
             return Ok(vec![Self::of(volume, pattern)?]);
         }
+
         let paths = braces::expand(pattern).map_err(|problem| IndexError::Pattern {
             pattern: pattern.to_owned(),
             problem,
@@ -104,6 +106,7 @@ impl Location {
         if each.len() == 1 || !each.iter().all(is_shard) {
             return Ok(each);
         }
+
         let folder = each[0].folder.clone();
         let archives: Vec<OsString> = each
             .into_iter()
@@ -116,6 +119,7 @@ impl Location {
             true => pattern.to_owned(),
             false => folder.clone(),
         };
+
         Ok(vec![Self {
             volume: volume.clone(),
             folder,
@@ -136,6 +140,7 @@ impl Location {
                 inner: PathBuf::new(),
             });
         }
+
         let mut top = path;
         let folder = loop {
             let above = top.parent().ok_or_else(missing)?;
@@ -144,6 +149,7 @@ impl Location {
             }
             top = above;
         };
+
         let name = top.file_name().ok_or_else(missing)?;
         let archives = if volume.kind(top)? != Some(FileKind::File) {
             archives_called(volume, folder, name.as_ref())?
@@ -157,6 +163,7 @@ impl Location {
         if archives.is_empty() {
             return Err(missing());
         }
+
         Ok(Self {
             volume: volume.clone(),
             folder: folder.to_owned(),

@@ -47,12 +47,14 @@ impl PartName {
         for spelling in ["held_out", "held-out", "held out", "hold_out", "hold-out"] {
             name = name.replace(spelling, "heldout");
         }
+
         let mut words: Vec<&str> = name.split(|c: char| !c.is_alphabetic()).collect();
         let (i, part) = words
             .iter()
             .enumerate()
             .find_map(|(i, word)| Some((i, Part::of(word)?)))?;
         words[i] = PART;
+
         let data_set = words.into_iter().filter(|word| !word.is_empty());
         Some(Self {
             part,
@@ -106,6 +108,7 @@ pub(crate) fn held_out_among<T: AsRef<OsStr> + Ord>(
             fitting.push((part.distance(own.as_ref()), name));
         }
     }
+
     fitting.into_iter().min().map(|(_, name)| name)
 }
 

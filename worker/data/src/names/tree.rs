@@ -11,6 +11,7 @@ mod walk;
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use super::archive_name::ArchiveName;
@@ -90,6 +91,7 @@ impl Tree {
             stamps: Vec::new(),
             notes: Vec::new(),
         };
+
         if location.archives.is_empty() {
             tree.walk()?;
         }
@@ -109,10 +111,9 @@ impl Tree {
 
     pub(crate) fn outline(&self) -> Outline {
         let mut outline = Outline::default();
-        for run in self
-            .entries
-            .chunk_by(|a, b| a.kind.is_image() && b.kind.is_image() && a.folder() == b.folder())
-        {
+        let is_same_run =
+            |a: &Entry, b: &Entry| a.kind.is_image() && b.kind.is_image() && a.folder() == b.folder();
+        for run in self.entries.chunk_by(is_same_run) {
             let first = &run[0];
             match first.kind {
                 Kind::Image | Kind::Labelled(_) => outline.add_images(first.folder(), run.len() as u64),
@@ -128,19 +129,10 @@ impl Tree {
 
     /// Reads a file whose size is at most `limit`.
     pub(crate) fn read_small(&self, entry: &Entry, limit: u64) -> Result<Vec<u8>, IndexError> {
-        let read = || {
-            let mut file = self.volume.open(&self.file_of(entry), Reading::InOrder)?;
-            let mut bytes = Vec::new();
-            if entry.place.framing == Framing::File {
-                file.read_up_to(limit + 1, &mut bytes)?;
-            } else if entry.size <= limit {
-                file.end_at(entry.place.span().end);
-                entry.place.read(&file, entry.size, &mut bytes)?;
-            }
-            Ok(bytes)
-        };
         let path = self.describe(entry);
-        let bytes = read().map_err(IndexError::unreadable(&path))?;
+        let bytes = self
+            .read_up_to(entry, limit)
+            .map_err(IndexError::unreadable(&path))?;
         if entry.size.max(bytes.len() as u64) > limit {
             let problem = format!("they are larger than the limit of {limit} bytes");
             return Err(IndexError::Labels { path, problem });
@@ -172,10 +164,24 @@ impl Tree {
         if let Some(number) = self.class_numbers.get(class) {
             return Kind::Labelled(*number);
         }
+
         let number = self.classes.len() as u32;
         self.classes.push(class.to_owned());
         self.class_numbers.insert(class.to_owned(), number);
         Kind::Labelled(number)
+    }
+
+    /// Reads one byte more of a file that exceeds `limit`, and nothing of a member that does.
+    fn read_up_to(&self, entry: &Entry, limit: u64) -> io::Result<Vec<u8>> {
+        let mut file = self.volume.open(&self.file_of(entry), Reading::InOrder)?;
+        let mut bytes = Vec::new();
+        if entry.place.framing == Framing::File {
+            file.read_up_to(limit + 1, &mut bytes)?;
+        } else if entry.size <= limit {
+            file.end_at(entry.place.span().end);
+            entry.place.read(&file, entry.size, &mut bytes)?;
+        }
+        Ok(bytes)
     }
 
     /// Returns the file on the disk that holds the bytes of an entry.

@@ -115,13 +115,15 @@ pub fn check_by(
     threads: usize,
     progress: &(dyn Fn() + Sync),
 ) -> Result<DatasetReport, IndexError> {
-    let (left_out, packed) = (index.left_out()?, index.packed_hashes()?);
+    let left_out = index.left_out()?;
+    let packed = index.packed_hashes()?;
     let ranges = match survey::measure_ranges(index, images) {
         Err(LoadError::Store(source)) => return Err(IndexError::Store(source)),
         // A file that cannot be read is reported below.
         measured => measured.unwrap_or_default(),
     };
     let rules = DecodeRules::new(images, ranges);
+
     let looked = parallel::try_map(threads, 0..index.n_samples(), Vec::new, |bytes, sample| {
         let looked = index
             .try_read_file(Sample(sample), bytes)?
@@ -129,6 +131,7 @@ pub fn check_by(
         progress();
         Ok::<_, IndexError>(looked)
     })?;
+
     Ok(DatasetReport {
         n_classes: index.n_class_folders() as usize,
         n_samples: index.facts().n_samples,
@@ -150,6 +153,7 @@ fn look(bytes: &[u8], rules: DecodeRules, packed: Option<&[u8; 32]>) -> FileChec
         Some(packed) if content != *packed => Err("it changed since it was packed".to_owned()),
         _ => decoder.picture(bytes).map_err(|error| error_chain(&error)),
     };
+
     FileCheck {
         content,
         kind: kind(bytes),
@@ -170,6 +174,7 @@ fn moments(image: &Image) -> [[f64; 2]; 3] {
             sums[1] += value * value;
         }
     }
+
     let n = (image.pixels.len() / 3).max(1) as f64;
     sums.map(|[values, squares]| [values as f64 / (255.0 * n), squares as f64 / (255.0 * 255.0 * n)])
 }
@@ -177,28 +182,39 @@ fn moments(image: &Image) -> [[f64; 2]; 3] {
 /// Fills in the part of a report that depends on the files' contents.
 fn report_of_files(index: &Index, looked: Vec<Result<FileCheck, String>>) -> DatasetReport {
     let mut report = DatasetReport::default();
-    let (mut pictures, mut first_classes) = (Vec::new(), HashMap::new());
+    let mut pictures = Vec::new();
+    let mut first_classes = HashMap::new();
     for (entry, file) in index.entries().zip(looked) {
         report.bytes += entry.size;
         let path = entry.path();
-        let counted = file.and_then(|file| {
-            report.n_twins += u64::from(first_classes.contains_key(&file.content));
-            let first_class = *first_classes.entry(file.content).or_insert(entry.class);
-            report.n_twins_across += u64::from(first_class != entry.class);
-            let extension = path.extension().unwrap_or_default();
-            if file.kind.is_some_and(|kind| !kind.has_extension(extension)) {
-                report.misnamed.push(path.clone());
+        let file = match file {
+            Ok(file) => file,
+            Err(reason) => {
+                report.damaged.push(DamagedFile { path, reason });
+                continue;
             }
-            let picture = file.picture?;
-            report.findings.add(&path, picture.appearance);
-            pictures.push(picture);
-            Ok(file.kind.unwrap_or(ImageKind::Jpeg))
-        });
-        match counted {
-            Ok(kind) => *report.kinds.entry(kind).or_default() += 1,
+        };
+
+        report.n_twins += u64::from(first_classes.contains_key(&file.content));
+        let first_class = *first_classes.entry(file.content).or_insert(entry.class);
+        report.n_twins_across += u64::from(first_class != entry.class);
+
+        let extension = path.extension().unwrap_or_default();
+        if file.kind.is_some_and(|kind| !kind.has_extension(extension)) {
+            report.misnamed.push(path.clone());
+        }
+
+        match file.picture {
+            Ok(picture) => {
+                report.findings.add(&path, picture.appearance);
+                pictures.push(picture);
+                let kind = file.kind.unwrap_or(ImageKind::Jpeg);
+                *report.kinds.entry(kind).or_default() += 1;
+            }
             Err(reason) => report.damaged.push(DamagedFile { path, reason }),
         }
     }
+
     if let n @ 1.. = pictures.len() {
         report.colors = Some(colors(&pictures));
         pictures.sort_unstable_by_key(|Picture { size: (w, h), .. }| (u64::from(*w) * u64::from(*h), *w));
@@ -227,6 +243,7 @@ fn imagenet<'a>(classes: impl Iterator<Item = &'a str>, n_samples: u64) -> Optio
     let [training, validation @ (_, n_validation)] = IMAGENET;
     let is_small = n_samples <= 2 * n_validation;
     let (part, complete) = if is_small { validation } else { training };
+
     let is_imagenet = classes.map(is_noun).eq([true; IMAGENET_CLASSES]);
     is_imagenet.then_some(ImageNet { part, complete })
 }

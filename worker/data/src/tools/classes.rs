@@ -35,6 +35,7 @@ pub fn describe(index: &Index) -> Option<String> {
     if !index.has_labels() {
         return None;
     }
+
     let root = index.root().display();
     let origin = match (index.labels_note(), index.origin()) {
         (Some(note), _) => format!("from labels ({note})"),
@@ -51,6 +52,7 @@ pub fn doubt(index: &Index) -> Option<String> {
     if !index.has_labels() || index.labels_note().is_some() {
         return None;
     }
+
     let folders = folders(index);
     let doubt = nested(&folders).or_else(|| {
         let sign = named_otherwise(&folders).or_else(|| too_small(index, &folders))?;
@@ -67,11 +69,13 @@ fn folders(index: &Index) -> Folders<'_> {
     for entry in index.entries().filter(|entry| !entry.class_name.is_empty()) {
         let folder = folders.entry(entry.class_name).or_default();
         folder.n_images += 1;
+
         let below = entry.below.to_str().unwrap_or_default();
         if let Some((inner, _)) = below.split_once('/').filter(|(inner, _)| is_like_class(inner)) {
             folder.n_nested += 1;
             folder.inner.insert(inner);
         }
+
         let (stem, _) = below.rsplit_once('.').unwrap_or_default();
         folder.n_continuing += u64::from(stem.starts_with(entry.class_name) && is_number(stem));
     }
@@ -83,13 +87,15 @@ fn nested(folders: &Folders<'_>) -> Option<String> {
     let n_images: u64 = folders.values().map(|folder| folder.n_images).sum();
     let n_nested: u64 = folders.values().map(|folder| folder.n_nested).sum();
     let (name, folder) = folders.iter().max_by_key(|(_, folder)| folder.inner.len())?;
-    (2 * n_nested > n_images && folder.inner.len() > 1).then(|| {
-        format!(
-            "only the outermost folders are classes, so the subfolders {} count as the one class {name}; if the \
-             subfolders are the classes, move them up a level, also among the held-out images",
-            some_of(folder.inner.iter())
-        )
-    })
+    if 2 * n_nested <= n_images || folder.inner.len() <= 1 {
+        return None;
+    }
+
+    Some(format!(
+        "only the outermost folders are classes, so the subfolders {} count as the one class {name}; if the \
+         subfolders are the classes, move them up a level, also among the held-out images",
+        some_of(folder.inner.iter())
+    ))
 }
 
 fn named_otherwise(folders: &Folders<'_>) -> Option<String> {
@@ -108,11 +114,10 @@ fn are_shards(folders: &Folders<'_>) -> bool {
         .rev()
         .skip(1)
         .all(|folder| Some(folder.n_images) == size);
-    are_padded
-        && (are_full
-            || folders
-                .values()
-                .all(|folder| folder.n_continuing == folder.n_images))
+    let are_continued = folders
+        .values()
+        .all(|folder| folder.n_continuing == folder.n_images);
+    are_padded && (are_full || are_continued)
 }
 
 /// Held-out images may well be one of each class.
@@ -121,10 +126,12 @@ fn too_small(index: &Index, folders: &Folders<'_>) -> Option<String> {
     if part.is_some_and(|name| name.is_held_out()) {
         return None;
     }
+
     let n_single = folders.values().filter(|folder| folder.n_images == 1).count();
     if n_single > 3 && 2 * n_single > folders.len() {
         return Some(format!("{n_single} of them hold a single image"));
     }
+
     let is_unlabelled = |folder| PartName::parse(folder).is_some_and(|name| name.part == Part::Unlabelled);
     let beside = index.entries().take_while(|entry| entry.class_name.is_empty());
     let n_beside = beside

@@ -25,6 +25,7 @@ pub fn tar(bytes: &[u8]) -> bool {
             *block = *header.as_bytes();
         }
     }
+
     let listed = tar::list(&archive.as_slice(), &mut |_| {});
     listed.map(|members| check_members(members, bytes)).is_ok()
 }
@@ -53,6 +54,7 @@ pub fn labels(bytes: &[u8]) -> bool {
     let Ok(labels) = labels::parse(file, "images", &BTreeSet::from_iter(&images)) else {
         return false;
     };
+
     for (image, class) in &labels.classes {
         assert!(images.contains(image), "{image:?} is no image");
         check_class(class);

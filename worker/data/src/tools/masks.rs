@@ -58,6 +58,7 @@ pub fn warning(index: &Index, rules: DecodeRules) -> Option<String> {
             index.pack_command("photographs")
         ),
     };
+
     Some(format!(
         "{} of {} images, such as {}, look like masks or depth maps, but count as photographs in training and in every \
          accuracy; to leave them out, {cure}",
@@ -75,12 +76,14 @@ pub(crate) fn find(index: &Index, rules: DecodeRules) -> Result<Vec<Sample>, Ind
         bytes: Vec::new(),
     };
     let groups = Groups::of(index);
+
     let mut masks = Vec::new();
     for group in &groups.candidates {
         if viewer.are_masks(group, &groups)? {
             masks.extend(&group.samples);
         }
     }
+
     if masks.len() as u64 == index.n_samples() {
         masks.clear();
     }
@@ -129,6 +132,7 @@ impl Viewer<'_> {
         let Some(other) = self.look(other)? else {
             return Ok(false);
         };
+
         let is_plainer = other.detail >= (CONTRAST * own.detail).max(0.15);
         let is_two_toned = own.extremes >= 0.95 && other.extremes < 0.8;
         Ok(match clue {
@@ -156,7 +160,9 @@ impl Look {
             .0
             .chunks(image.width.max(1) as usize);
         let mut colors = HashSet::new();
-        let [mut n_pixels, mut n_changes, mut n_extreme] = [0usize; 3];
+        let mut n_pixels = 0usize;
+        let mut n_changes = 0usize;
+        let mut n_extreme = 0usize;
         for row in rows.step_by((image.height as usize).div_ceil(ROWS).max(1)) {
             n_pixels += row.len();
             for run in row.chunk_by(|left, right| left == right) {
@@ -168,8 +174,10 @@ impl Look {
                     colors.insert(run[0]);
                 }
             }
+            // The first run of a row has no left neighbour.
             n_changes -= 1;
         }
+
         let share = |n: usize| n as f64 / n_pixels.max(1) as f64;
         Self {
             size: (image.width, image.height),

@@ -30,6 +30,7 @@ pub fn spot_check(
 ) -> Result<SpotCheck, IndexError> {
     let n_samples = index.n_samples();
     let n_files = n_files.min(n_samples);
+
     let start = Instant::now();
     let memory = || (Vec::new(), Decoder::new(rules), Image::default());
     let looked = parallel::try_map(threads, 0..n_files, memory, |memory, number| {
@@ -43,6 +44,7 @@ pub fn spot_check(
             .map_err(|reason| DamagedFile { path, reason });
         Ok::<_, IndexError>(looked)
     })?;
+
     Ok(SpotCheck {
         n_files,
         bytes: looked.iter().flatten().sum(),

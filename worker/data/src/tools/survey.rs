@@ -58,12 +58,14 @@ pub fn measure_ranges(index: &Index, images: &ImageRules) -> Result<ValueRanges,
     if images.decoding == RulesVersion::V1 || fixed.by_key().count() == 2 {
         return Ok(ValueRanges::default());
     }
+
     let may_be_deep = |sample: &Sample| {
         let extension = index.entry(*sample).below.extension().unwrap_or_default();
         [PNG, TIFF, PNM].iter().any(|format| is_among(extension, format))
     };
     let candidates: Vec<Sample> = (0..index.n_samples()).map(Sample).filter(may_be_deep).collect();
     let sampled = MEASURED.pick(index, &candidates);
+
     let measure = |bytes: &mut Vec<u8>, sample| match index.read_file(sample, bytes) {
         Ok(()) => Ok(extent(bytes, images.bands)),
         Err(source) if StoreFailure::within(&source).is_some() => Err(LoadError::Store(source)),
@@ -74,6 +76,7 @@ pub fn measure_ranges(index: &Index, images: &ImageRules) -> Result<ValueRanges,
     };
     let extents = parallel::try_map(THREADS, sampled.into_iter(), Vec::new, measure)?;
     let extents: Vec<Extent> = extents.into_iter().flatten().collect();
+
     let range_of = |kind, fixed: Option<ValueRange>| range(&extents, kind).filter(|_| fixed.is_none());
     Ok(ValueRanges {
         integer: range_of(ValueKind::Integer, fixed.integer),
@@ -85,8 +88,10 @@ pub fn measure_ranges(index: &Index, images: &ImageRules) -> Result<ValueRanges,
 /// way to set a range.
 pub fn remarks(index: &Index, rules: DecodeRules, range_option: &str) -> Remarks {
     let all: Vec<Sample> = (0..index.n_samples()).map(Sample).collect();
-    let (mut bytes, mut image) = (Vec::new(), Image::default());
-    let (mut decoder, mut findings) = (Decoder::new(rules), Findings::default());
+    let mut bytes = Vec::new();
+    let mut image = Image::default();
+    let mut decoder = Decoder::new(rules);
+    let mut findings = Findings::default();
     for sample in LOOKED_AT.pick(index, &all) {
         // A store that is away would make each further sample wait, too.
         let Ok(read) = index.try_read_file(sample, &mut bytes) else {
@@ -99,6 +104,7 @@ pub fn remarks(index: &Index, rules: DecodeRules, range_option: &str) -> Remarks
             );
         }
     }
+
     let mut remarks = Remarks {
         notes: findings.notes(rules.ranges),
         warnings: findings.warnings(range_option),
@@ -124,6 +130,7 @@ pub fn typical_side(index: &Index, rules: DecodeRules) -> Result<Option<u32>, In
             sides.push(image.width.min(image.height));
         }
     }
+
     sides.sort_unstable();
     Ok(sides.get(sides.len() / 2).copied())
 }
@@ -148,6 +155,7 @@ fn range(extents: &[Extent], kind: ValueKind) -> Option<ValueRange> {
     if extents.iter().any(|extent| extent.low < extent.high) {
         extents.retain(|extent| extent.low < extent.high);
     }
+
     let n_outliers = extents.len() / OUTLIER;
     extents.sort_by(|a, b| a.low.total_cmp(&b.low));
     let low = extents.get(n_outliers)?.low;
@@ -156,6 +164,7 @@ fn range(extents: &[Extent], kind: ValueKind) -> Option<ValueRange> {
     if low < 0.0 || 2.0 * low >= high {
         return ValueRange::new(low, high);
     }
+
     let white = match kind {
         ValueKind::Integer => power_of_two(high + 1.0) - 1.0,
         // Resampling overshoots a little. Floats that large are copies of integers.

@@ -4,8 +4,6 @@
 //! independently of the class, so neighbours in raw pixels or colours say little about it. Every picture
 //! depends only on (seed, split, class, number): any number of threads writes the same bytes.
 
-mod develop;
-mod draw;
 mod light;
 mod material;
 mod noise;
@@ -79,11 +77,13 @@ pub fn generate(settings: &Synth) -> Result<SynthSummary, SynthError> {
 }
 
 fn generate_on(settings: &Synth, n_threads: usize) -> Result<SynthSummary, SynthError> {
-    let (train, val) = (settings.train_per_class, settings.val_per_class);
+    let train = settings.train_per_class;
+    let val = settings.val_per_class;
     check("the number of classes", settings.classes, 2, MAX_CLASSES)?;
     check("the number of training pictures a class", train, 1, 1_000_000)?;
     check("the number of held-out pictures a class", val, 1, 1_000_000)?;
     check("the side in pixels", settings.pixels, 16, 1024)?;
+
     claim(&settings.dir)?;
     let classes = &MATERIALS[..settings.classes as usize];
     for (split, (part, n)) in (0..).zip([("train", train), ("val", val)]) {
@@ -99,6 +99,7 @@ fn generate_on(settings: &Synth, n_threads: usize) -> Result<SynthSummary, Synth
             parallel::try_map(n_threads, 0..u64::from(n), || (), make)?;
         }
     }
+
     let [train, val] = [train, val].map(|n| u64::from(settings.classes) * u64::from(n));
     let classes = classes.iter().map(|(name, _)| *name).collect();
     Ok(SynthSummary { classes, train, val })

@@ -21,6 +21,7 @@ use crate::snapshot::{TensorRef, TensorRefs};
 const AT_ONCE: usize = 1 << 20;
 /// Alignment of the data in a safetensors file, in bytes.
 const ALIGNMENT: usize = 8;
+const NO_PANIC: &str = "hashing bytes in memory does not panic";
 
 pub struct WrittenFile {
     pub entry: FileEntry,
@@ -31,11 +32,13 @@ pub fn write(path: &Path, pieces: &TensorRefs<'_>, worked: fn()) -> io::Result<W
     let mut tensors = pieces.tensors.clone();
     let header = header(pieces.step, arrange(&mut tensors)).map_err(io::Error::other)?;
     let file = File::create_new(path)?;
+
     thread::scope(|scope| {
         let state_digest = scope.spawn(|| pieces.digest());
         let file_digest = scope.spawn(|| digest(&header, &tensors));
         let size = stream(&file, &header, &tensors, worked)?;
         file.sync_all()?;
+
         let name = path.file_name().unwrap_or_default();
         Ok(WrittenFile {
             entry: FileEntry {
@@ -48,13 +51,13 @@ pub fn write(path: &Path, pieces: &TensorRefs<'_>, worked: fn()) -> io::Result<W
     })
 }
 
-const NO_PANIC: &str = "hashing bytes in memory does not panic";
-
 /// Sorts tensors like the safetensors library, and returns their positions.
 pub(crate) fn arrange(tensors: &mut [TensorRef<'_>]) -> Vec<(String, TensorInfo)> {
     tensors.sort_by(|one, other| other.dtype.cmp(&one.dtype).then(one.name.cmp(other.name)));
+
+    let mut infos = Vec::with_capacity(tensors.len());
     let mut end = 0;
-    let info = |tensor: &TensorRef<'_>| {
+    for tensor in tensors {
         let begin = end;
         end += tensor.bytes.len();
         let info = TensorInfo {
@@ -62,9 +65,9 @@ pub(crate) fn arrange(tensors: &mut [TensorRef<'_>]) -> Vec<(String, TensorInfo)
             shape: tensor.shape.to_vec(),
             data_offsets: (begin, end),
         };
-        (tensor.name.to_owned(), info)
-    };
-    tensors.iter().map(info).collect()
+        infos.push((tensor.name.to_owned(), info));
+    }
+    infos
 }
 
 /// Returns the file's header: its length, then JSON with the step and each tensor's type, shape and position.
@@ -91,6 +94,7 @@ fn digest(header: &[u8], tensors: &[TensorRef<'_>]) -> String {
 fn stream(file: &File, header: &[u8], tensors: &[TensorRef<'_>], worked: fn()) -> io::Result<u64> {
     let mut into = BufWriter::with_capacity(AT_ONCE, file);
     into.write_all(header)?;
+
     let mut end = header.len() as u64;
     let mut write_back = WriteBack::default();
     for tensor in tensors {
@@ -99,6 +103,7 @@ fn stream(file: &File, header: &[u8], tensors: &[TensorRef<'_>], worked: fn()) -
         end += tensor.bytes.len() as u64;
         write_back.reach(file, end);
     }
+
     into.flush()?;
     Ok(end)
 }

@@ -21,12 +21,15 @@ pub fn manifest(folder: &Path) -> Result<Manifest, CheckpointError> {
 pub fn read(folder: &Path) -> Result<(Manifest, Snapshot), CheckpointError> {
     let manifest = manifest(folder)?;
     let expected = verify_others(folder, &manifest)?;
+
     let bytes = fs::read(folder.join(STATE_FILE)).map_err(unreadable(folder))?;
     let (found, snapshot) = thread::scope(|scope| {
         let found = scope.spawn(|| blake3::hash(&bytes).to_hex().to_string());
         let snapshot = parse(folder, &manifest, &bytes);
         (found.join().expect(NO_PANIC), snapshot)
     });
+
+    // A wrong size or digest of the file is reported before the parser's error, which it would explain.
     require_file(folder, expected, bytes.len() as u64, &found)?;
     let snapshot = snapshot?;
     require_state(folder, &manifest, &snapshot.digest())?;

@@ -66,6 +66,7 @@ impl ModelCache {
         if self.commit(revision).as_ref() == Some(commit) {
             return Ok(());
         }
+
         let path = self.folder.join("refs").join(revision);
         make_parent(&path)?;
         write_atomically(&path, |file| file.write_all(commit.as_str().as_bytes())).map_err(io::Error::other)
@@ -82,6 +83,7 @@ impl ModelCache {
                 CachedFile::Unknown
             });
         }
+
         let blob = fs::read_link(&path).unwrap_or_default();
         let etag = blob.file_name().unwrap_or_default().to_string_lossy();
         if fits_etag(&path, &etag).map_err(unusable(&path))? {
@@ -105,6 +107,7 @@ impl ModelCache {
             let name = entry.file_name().to_string_lossy().into_owned();
             name.starts_with(&format!("{etag}.")) && name.ends_with(".incomplete")
         };
+
         let entries = fs::read_dir(self.blob("")).into_iter().flatten().flatten();
         let mut partial: Vec<_> = entries.filter(is_partial).collect();
         partial.sort_by_cached_key(|entry| entry.metadata().map_or(0, |about| about.len()));
@@ -120,6 +123,7 @@ impl ModelCache {
         let path = self.of_commit("snapshots", commit, file);
         let beside = path.with_file_name(format!(".{file}.{}", std::process::id()));
         make_parent(&path).map_err(unusable(&path))?;
+
         // An earlier process with this id may have left it.
         let _ = fs::remove_file(&beside);
         if symlink(Path::new("../../blobs").join(etag), &beside).is_err() {

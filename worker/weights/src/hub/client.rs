@@ -81,6 +81,7 @@ impl Client {
                 "HF_ENDPOINT is not a web address; write it as https://huggingface.co",
             ));
         };
+
         let timeouts = WebTimeouts {
             connect: settings.timeout,
             silence: settings.timeout,
@@ -114,6 +115,7 @@ impl Client {
             }
             answer => answer?,
         };
+
         let header = |name: &str| text(&linked, name).or_else(|| text(response.headers(), name));
         let commit = header(COMMIT).and_then(Commit::parse);
         match (response.status().as_u16(), header("x-error-code")) {
@@ -121,13 +123,15 @@ impl Client {
             (404, None | Some("EntryNotFound")) => return Ok(Lookup::Absent(commit)),
             (status, _) => return Err(self.refusal(status)),
         }
+
         let etag = header(LINKED_ETAG).or_else(|| header("etag"));
         let etag = etag.map(|etag| etag.trim_start_matches("W/").trim_matches('"'));
-        let (Some(commit), Some(etag)) = (commit, etag.filter(|etag| is_plain(etag))) else {
+        let Some((commit, etag)) = commit.zip(etag.filter(|etag| is_plain(etag))) else {
             return Err(
                 self.unreachable("its answer names no commit or no ETag, so it is not from a model hub")
             );
         };
+
         let size = header(LINKED_SIZE).or_else(|| header("content-length"));
         Ok(Lookup::Found(RemoteFile {
             name: file.to_owned(),
@@ -141,6 +145,7 @@ impl Client {
     pub(super) fn read(&self, remote: &RemoteFile, start: u64) -> Result<FilePart, HubError> {
         let address = self.address(remote.commit.as_str(), &remote.name);
         let (response, _) = self.ask(&Method::GET, &address, start, Patience::Repeats)?;
+
         let range = text(response.headers(), "content-range").unwrap_or_default();
         let start = match response.status().as_u16() {
             200 => 0,
@@ -168,13 +173,16 @@ impl Client {
     }
 
     fn refusal(&self, status: u16) -> HubError {
-        if let (401, Some(place)) = (status, self.refused_token()) {
+        if status == 401
+            && let Some(place) = self.refused_token()
+        {
             return HubError::StaleToken {
                 host: self.host(),
                 model: self.model.clone(),
                 place: place.to_owned(),
             };
         }
+
         match status {
             _ if BUSY.contains(&status) => HubError::Busy {
                 host: self.host(),
@@ -208,17 +216,16 @@ impl Client {
         start: u64,
         patience: Patience,
     ) -> Result<(Response<Body>, HeaderMap), HubError> {
-        let mut pauses = PAUSES.into_iter().filter(|_| patience == Patience::Repeats);
+        let mut pauses = PAUSES.into_iter();
         let mut n_paused: u32 = 0;
         loop {
             let (response, linked) = self.follow(method, address.to_owned(), start)?;
+            let may_repeat = patience == Patience::Repeats && BUSY.contains(&response.status().as_u16());
             let pause = pauses
                 .next()
                 .map(|usual| usual.max(named_pause(&response).unwrap_or(0)));
             match pause {
-                Some(pause)
-                    if BUSY.contains(&response.status().as_u16()) && pause <= MAX_PAUSED - n_paused =>
-                {
+                Some(pause) if may_repeat && pause <= MAX_PAUSED - n_paused => {
                     n_paused += pause;
                     thread::sleep(self.settings.retry_pause * pause);
                 }
@@ -242,12 +249,14 @@ impl Client {
             if self.endpoint.scheme_str() == Some("https") && uri.scheme_str() != Some("https") {
                 return Err(self.unreachable("it redirects to an address without encryption"));
             }
+
             let response = self
                 .send(method, &uri, start)
                 .map_err(|error| self.unreachable(error))?;
             if !response.status().is_redirection() {
                 return Ok((response, linked));
             }
+
             for name in [COMMIT, LINKED_ETAG, LINKED_SIZE] {
                 if let Some(value) = response.headers().get(name) {
                     linked.entry(name).or_insert(value.clone());
@@ -256,6 +265,7 @@ impl Client {
             if method == Method::HEAD && linked.len() == 3 {
                 return Ok((response, linked));
             }
+
             let location = text(response.headers(), "location");
             let location = location.ok_or_else(|| self.unreachable("it redirects to no address"))?;
             address = resolved(&address, location).unwrap_or_default();
@@ -272,11 +282,13 @@ impl Client {
         if start > 0 {
             request = request.header("range", format!("bytes={start}-"));
         }
+
         let is_for_token = origin(uri) == origin(&self.endpoint) && !self.is_token_refused.get();
         let token = self.settings.token.as_ref().filter(|_| is_for_token);
         if let Some(token) = token {
             request = request.header("authorization", token.bearer());
         }
+
         let response = self.web.run(request.body(()).map_err(ureq::Error::from)?)?;
         if token.is_some() && response.status() == 401 {
             self.is_token_refused.set(true);

@@ -40,6 +40,7 @@ pub(super) fn download(
     let lock_path = cache.lock_file(&remote.etag);
     let lock = cache::open(&lock_path).map_err(unusable(&lock_path))?;
     let is_locked = !matches!(wait_for(&lock, &bar), LockOutcome::Unsupported);
+
     let blob = cache.blob(&remote.etag);
     // Another process or another commit may have brought it.
     let is_there = || is_complete(&blob, remote).unwrap_or(false);
@@ -52,6 +53,7 @@ pub(super) fn download(
             bar,
         };
         download.take_over(&cache.partial_blobs(&remote.etag), is_locked);
+
         let outcome = download.verified(&blob);
         if matches!(&outcome, Err(HubError::Cache { source, .. }) if is_disk_full(source)) {
             let _ = fs::remove_file(&download.partial);
@@ -60,6 +62,7 @@ pub(super) fn download(
             outcome?;
         }
     }
+
     cache.link(&remote.commit, &remote.name, &remote.etag)
 }
 
@@ -71,8 +74,11 @@ impl Download<'_> {
         {
             let _ = fs::remove_file(&self.partial);
         }
-        for file in earlier.iter().filter(|_| is_locked) {
-            let _ = fs::remove_file(file);
+
+        if is_locked {
+            for file in earlier {
+                let _ = fs::remove_file(file);
+            }
         }
     }
 
@@ -83,6 +89,7 @@ impl Download<'_> {
             self.require_room(&file)?;
             self.to_the_end(&mut file)?;
             file.sync_all().map_err(&unusable)?;
+
             let moved = is_complete(&self.partial, self.remote).and_then(|is_whole| match is_whole {
                 true => fs::rename(&self.partial, blob).map(|()| true),
                 false => fs::remove_file(&self.partial).map(|()| false),
@@ -95,6 +102,7 @@ impl Download<'_> {
                 Err(error) => return Err(unusable(error)),
             }
         }
+
         Err(HubError::Mismatch {
             model: self.client.model.clone(),
             file: self.remote.name.clone(),
@@ -122,12 +130,14 @@ impl Download<'_> {
                 Err(error @ HubError::Unreachable { .. }) => error,
                 ended => return ended,
             };
+
             let length = self.length(file)?;
             if length > longest {
                 longest = length;
                 n_fruitless = 0;
                 continue;
             }
+
             n_fruitless += 1;
             if n_fruitless == MAX_FRUITLESS {
                 return Err(error);
@@ -143,9 +153,11 @@ impl Download<'_> {
         if size.is_some_and(|size| length >= size) {
             return Ok(());
         }
+
         let part = self.client.read(self.remote, length)?;
         file.set_len(part.start).map_err(unusable(&self.partial))?;
         self.bar.set_position(part.start);
+
         // One byte more than expected shows that the file is too long.
         let limit = size.map_or(u64::MAX, |size| (size - part.start).saturating_add(1));
         let mut body = part.body.into_reader().take(limit);
@@ -157,6 +169,7 @@ impl Download<'_> {
             file.write_all(&buffer[..n]).map_err(unusable(&self.partial))?;
             self.bar.inc(n as u64);
         }
+
         if self.length(file)? < size.unwrap_or(0) {
             return Err(self.client.unreachable("the download broke off"));
         }

@@ -37,10 +37,12 @@ impl ModelName {
             None => (text, None),
         };
         let (owner, name) = model.split_once('/')?;
+
         let of_revision = revision.into_iter().flat_map(|revision| revision.split('/'));
         if ![owner, name].into_iter().chain(of_revision).all(is_plain) {
             return None;
         }
+
         Some(Self {
             owner: owner.to_owned(),
             name: name.to_owned(),

@@ -56,6 +56,7 @@ impl HubSettings {
         let is_on = |name: &str| {
             text(name).is_some_and(|value| ["1", "on", "yes", "true"].contains(&&*value.to_lowercase()))
         };
+
         let caches = path("XDG_CACHE_HOME").or_else(|| Some(home?.join(".cache")));
         let hub_home = path("HF_HOME").or_else(|| Some(caches?.join("huggingface")));
         let in_hub_home = |name: &str| Some(hub_home.as_ref()?.join(name));
@@ -65,6 +66,7 @@ impl HubSettings {
                 "there is no home folder for the hub's cache; set HF_HOME",
             ));
         };
+
         let token_file = path("HF_TOKEN_PATH").or_else(|| in_hub_home("token"));
         let in_variable = |name: &str| Some((text(name)?, name.to_owned()));
         let in_file = |file: PathBuf| Some((fs::read_to_string(&file).ok()?, file.display().to_string()));
@@ -72,6 +74,7 @@ impl HubSettings {
         let token = token.or_else(|| in_file(token_file?));
         let token =
             token.filter(|(token, _)| !token.trim().is_empty() && !is_on("HF_HUB_DISABLE_IMPLICIT_TOKEN"));
+
         let endpoint = text("HF_ENDPOINT").unwrap_or_else(|| ENDPOINT.to_owned());
         let seconds = text("HF_HUB_DOWNLOAD_TIMEOUT").and_then(|seconds| seconds.parse::<u16>().ok());
         Ok(Self {

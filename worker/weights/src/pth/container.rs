@@ -51,12 +51,14 @@ fn zip(bytes: Vec<u8>) -> Parsed<Archive> {
     let numbers: BTreeMap<String, usize> = (0..archive.len())
         .filter_map(|i| Some((archive.name_for_index(i)?.ok()?.into_owned(), i)))
         .collect();
+
     let is_whole = |name: &&String| name.ends_with("/data.pkl") && name.matches('/').count() == 1;
     let pickle = numbers.keys().find(is_whole).ok_or(missing("data.pkl"))?;
     let name = pickle.trim_end_matches("data.pkl");
     if numbers.contains_key(&format!("{name}constants.pkl")) {
         return Err(PthProblem::TorchScript);
     }
+
     let mut record = |what: &str| {
         let number = numbers.get(&format!("{name}{what}"));
         let found = number.map(|&i| record(&mut archive, i, what, bytes.len()));
@@ -65,19 +67,24 @@ fn zip(bytes: Vec<u8>) -> Parsed<Archive> {
     if record("byteorder")?.is_some_and(|order| &bytes[order] != b"little") {
         return Err(PthProblem::ByteOrder);
     }
+
     let pickle = record("data.pkl")?.ok_or_else(|| missing("data.pkl"))?;
     let (mut graph, _) = unpickler::run(&bytes[..pickle.end], pickle.start)?;
+
     let mut n_left = bytes.len();
     for storage in &mut graph.storages {
         let what = format!("data/{}", storage.key);
         storage.range = record(&what)?.ok_or_else(|| missing(&what))?;
-        let (key, found, expected) = (storage.key.clone(), storage.range.len(), storage.n_bytes());
+        let found = storage.range.len();
+        let expected = storage.n_bytes();
         if found != expected {
+            let key = storage.key.clone();
             return Err(PthProblem::StorageSize { key, found, expected });
         }
         // Each range is read once to verify it. If their total length exceeds the file's, they overlap.
         n_left = n_left.checked_sub(found).ok_or(PthProblem::Overlap)?;
     }
+
     let about = record(ABOUT)?;
     Ok(Archive { bytes, graph, about })
 }
@@ -90,9 +97,11 @@ fn record(zip: &mut ZipArchive<Cursor<&[u8]>>, i: usize, what: &str, length: usi
     if file.compression() != CompressionMethod::Stored || file.encrypted() || size != file.compressed_size() {
         return Err(PthProblem::NotStored(what.to_owned()));
     }
+
     let fits = |begin: &u64| begin.saturating_add(size) <= length as u64;
     let begin = file.data_start().filter(fits).ok_or_else(damaged)?;
     drop(file);
+
     // The reader compares the checksum at the end.
     match io::copy(&mut zip.by_index(i)?, &mut io::sink()) {
         Ok(n) if n == size => Ok(begin as usize..(begin + size) as usize),
@@ -107,6 +116,7 @@ fn stream(bytes: Vec<u8>) -> Parsed<Archive> {
     let Object::List(keys) = list.node(&bytes, list.root).object() else {
         return Err(NO_KEYS);
     };
+
     let known: BTreeMap<_, _> = graph.storages.iter().map(|s| (s.key.as_str(), s)).collect();
     let mut ranges = BTreeMap::new();
     for &key in keys {
@@ -120,6 +130,7 @@ fn stream(bytes: Vec<u8>) -> Parsed<Archive> {
         at = begin + rest.get(..storage.n_bytes()).ok_or(PthProblem::Cut)?.len();
         ranges.insert(key, begin..at);
     }
+
     for storage in &mut graph.storages {
         let range = ranges.remove(storage.key.as_str());
         storage.range = range.ok_or_else(|| PthProblem::NoRecord(format!("storage {}", storage.key)))?;
@@ -137,6 +148,7 @@ fn skip_preamble(bytes: &[u8]) -> Parsed<usize> {
     if version.node(bytes, version.root).number() != Some(STREAM_VERSION) {
         return Err(Nonsense("an unknown version of the older format"));
     }
+
     let (facts, at) = unpickler::run(bytes, at)?;
     let facts = facts.node(bytes, facts.root);
     match facts.get("little_endian") {

@@ -42,6 +42,7 @@ impl StridedTensor {
         if self.shape.len() != self.stride.len() {
             return Err(Nonsense("a tensor whose shape and stride do not match"));
         }
+
         let n = self.shape.iter().copied().try_fold(1, usize::checked_mul);
         let last = zip(&self.shape, &self.stride).try_fold(self.offset, |at, (side, &stride)| {
             at.checked_add(side.saturating_sub(1).checked_mul(stride)?)
@@ -60,18 +61,23 @@ impl StridedTensor {
 
     /// Needs a view that passed `checked`. Recurses once per dimension, whose number the unpickler limits.
     pub(super) fn gather(&self, storage: &Storage, file: &[u8]) -> NamedBytes {
-        let (dtype, shape) = (storage.dtype, self.shape.clone());
-        let (elements, width) = (&file[storage.range.clone()], dtype.bitsize() / 8);
+        let dtype = storage.dtype;
+        let shape = self.shape.clone();
+        let elements = &file[storage.range.clone()];
+        let width = dtype.bitsize() / 8;
+
         let mut bytes = Vec::with_capacity(shape.iter().product::<usize>() * width);
         if !shape.contains(&0) {
             // The last dimensions are copied at once, as far as they are contiguous.
-            let (mut outer, mut length) = (shape.clone(), 1);
+            let mut outer = shape.clone();
+            let mut length = 1;
             for &stride in self.stride.iter().rev() {
                 match outer.pop_if(|side| *side == 1 || stride == length) {
                     Some(side) => length *= side,
                     None => break,
                 }
             }
+
             let mut copy = |first: usize| bytes.extend(&elements[first * width..][..length * width]);
             each_position(self.offset, &outer, &self.stride, &mut copy);
         }

@@ -4,8 +4,6 @@
 //! builds itself. Any other name, and whatever a pickle makes of it, is an opaque object. The numbers of
 //! bytes, objects and copies are limited.
 
-mod stack;
-
 use std::collections::HashMap;
 use std::ops::Range;
 
@@ -13,7 +11,6 @@ use super::graph::{Global, Graph, LONGEST_NAME, Node, Object, ObjectId};
 use super::opcode as op;
 use super::problem::{Parsed, PthProblem, PthProblem::Nonsense};
 use super::strided_tensor::{Storage, StridedTensor};
-use stack::Stack;
 
 /// The pickle of a ResNet-152's whole training state has 0.4 MB.
 const MAX_PICKLE_BYTES: usize = 64 << 20;
@@ -24,6 +21,7 @@ const MAX_PARTS: usize = 8;
 /// Limit for containers that are built within each other.
 const MAX_MARKS: usize = 1000;
 const HIGHEST_PROTOCOL: u8 = 5;
+const UNDERFLOW: PthProblem = Nonsense("it takes more from its stack than it put there");
 
 #[derive(Default)]
 struct Unpickler<'b> {
@@ -38,6 +36,14 @@ struct Unpickler<'b> {
     n_copied: usize,
 }
 
+/// A mark on the stack precedes the elements of the next container.
+#[derive(Default)]
+struct Stack {
+    objects: Vec<ObjectId>,
+    /// The number of objects below each mark.
+    marks: Vec<usize>,
+}
+
 /// Runs the pickle that begins at `at`. Returns its objects, and the position after its end.
 pub(super) fn run(bytes: &[u8], at: usize) -> Parsed<(Graph, usize)> {
     let mut machine = Unpickler {
@@ -45,6 +51,7 @@ pub(super) fn run(bytes: &[u8], at: usize) -> Parsed<(Graph, usize)> {
         at,
         ..Unpickler::default()
     };
+
     loop {
         match machine.array()? {
             [op::STOP] => break,
@@ -52,6 +59,7 @@ pub(super) fn run(bytes: &[u8], at: usize) -> Parsed<(Graph, usize)> {
         }
         machine.require_bounds(at)?;
     }
+
     [machine.graph.root] = machine.stack.pop()?;
     Ok((machine.graph, machine.at))
 }
@@ -186,6 +194,7 @@ impl<'b> Unpickler<'b> {
             opaque @ Object::Opaque(_) => return Ok(self.add(opaque.clone())),
             _ => return Err(Nonsense("a call of an object that is not a function")),
         };
+
         let made = match (global, self.parts(arguments)?.as_slice()) {
             (Global::OrderedDict, []) => Object::Dict(Vec::new()),
             (Global::OrderedDict, [pairs]) => self.dict_of_pairs(pairs.id)?,
@@ -213,6 +222,7 @@ impl<'b> Unpickler<'b> {
         let Some(pairs) = self.node(list).items() else {
             return Err(Nonsense("a dict built from an object that is not a list"));
         };
+
         let pair = |&id| self.node(id).items()?.try_into().ok();
         let entries: Option<Vec<_>> = pairs.iter().map(pair).collect();
         let entries = entries.ok_or(Nonsense("a dict entry that is not a pair"))?;
@@ -223,6 +233,7 @@ impl<'b> Unpickler<'b> {
     /// Returns a storage. Its persistent id is ("storage", class, key, device, number of elements).
     fn persistent(&mut self) -> Parsed<ObjectId> {
         const OTHER: PthProblem = Nonsense("a persistent id that is not that of a storage");
+
         let [id] = self.stack.pop()?;
         let parts = self.parts(id)?;
         let ([what, class], rest) = parts.split_first_chunk().ok_or(OTHER)?;
@@ -230,7 +241,11 @@ impl<'b> Unpickler<'b> {
             // A class with its source code, or a storage of a type that no network here has.
             return Ok(class.id);
         }
-        let (Some("storage"), [key, _device, n_elements, views @ ..]) = (what.text(), rest) else {
+
+        if what.text() != Some("storage") {
+            return Err(OTHER);
+        }
+        let [key, _device, n_elements, views @ ..] = rest else {
             return Err(OTHER);
         };
         if views.iter().any(|view| *view.object() != Object::None) {
@@ -238,15 +253,17 @@ impl<'b> Unpickler<'b> {
                 "a storage that is a view of another, as PyTorch wrote before 0.4",
             ));
         }
-        let (&Object::Global(Global::Storage(dtype)), Some(key)) = (class.object(), key.text()) else {
+
+        let &Object::Global(Global::Storage(dtype)) = class.object() else {
             return Err(OTHER);
         };
         let storage = Storage {
-            key: key.to_owned(),
+            key: key.text().ok_or(OTHER)?.to_owned(),
             dtype,
             n_elements: count(*n_elements)?,
             range: 0..0,
         };
+
         let storages = &mut self.graph.storages;
         let index = *self.keys.entry(storage.key.clone()).or_insert(storages.len());
         match storages.get(index) {
@@ -288,6 +305,7 @@ impl<'b> Unpickler<'b> {
             None => return Err(Nonsense("a name without an end")),
         };
         self.at += n + 1;
+
         let name = str::from_utf8(&rest[..n]).ok();
         name.filter(|name| name.bytes().all(|byte| byte.is_ascii_graphic()))
             .ok_or(Nonsense("a name with invalid characters"))
@@ -313,6 +331,26 @@ impl<'b> Unpickler<'b> {
         let taken = self.bytes[self.at..].get(..n).ok_or(PthProblem::Cut)?;
         self.at += n;
         Ok(taken)
+    }
+}
+
+impl Stack {
+    fn top(&self) -> Parsed<ObjectId> {
+        self.objects.last().copied().ok_or(UNDERFLOW)
+    }
+
+    /// Takes the top objects in the order in which they were pushed, but never one from below the last mark.
+    fn pop<const N: usize>(&mut self) -> Parsed<[ObjectId; N]> {
+        let floor = self.marks.last().copied().unwrap_or(0);
+        let top = *self.objects[floor..].last_chunk().ok_or(UNDERFLOW)?;
+        self.objects.truncate(self.objects.len() - N);
+        Ok(top)
+    }
+
+    /// Takes all objects since the last mark, and the mark.
+    fn since_mark(&mut self) -> Parsed<Vec<ObjectId>> {
+        let mark = self.marks.pop().ok_or(UNDERFLOW)?;
+        Ok(self.objects.split_off(mark))
     }
 }
 

@@ -46,6 +46,7 @@ pub fn write(
         zip.write_all(bytes)?;
         io::Result::Ok(hasher.update(what.as_bytes()).update(bytes).finalize_xof())
     };
+
     record("data.pkl", &pickle(tensors))?;
     record(".storage_alignment", ALIGNMENT.to_string().as_bytes())?;
     record("byteorder", b"little")?;
@@ -54,6 +55,7 @@ pub fn write(
     }
     record(ABOUT, about.as_bytes())?;
     let mut hash = record("version", CONTAINER_VERSION)?;
+
     // Decimal digits like those of PyTorch, derived from the content.
     let mut id = [0; ID_DIGITS];
     hash.fill(&mut id);
@@ -118,6 +120,7 @@ impl Pickle {
     fn tensor(&mut self, i: usize, tensor: &NamedBytes) {
         self.global("torch._utils", "_rebuild_tensor_v2");
         self.0.push(op::MARK);
+
         self.0.push(op::MARK);
         self.text("storage");
         self.global("torch", storage_class(tensor.dtype));
@@ -125,6 +128,7 @@ impl Pickle {
         self.text("cpu");
         self.count(tensor.shape.iter().product());
         self.0.extend([op::TUPLE, op::BIN_PERSISTENT_ID]);
+
         self.count(0);
         self.counts(&tensor.shape);
         self.counts(&strides(&tensor.shape));

@@ -49,12 +49,16 @@ impl IndexDraft {
             true => (MAGIC, SECTIONS),
             false => (MAGIC_OF_PACKS, SECTIONS_OF_PACKS),
         };
+
         let mut out = [&magic[..], &[0; 32], &fingerprint, &self.walked_at.to_le_bytes()].concat();
         let mut sections = Vec::from(self.into_sections());
         sections.truncate(n_sections);
         out.extend(Numbers::encode(sections.iter().map(|bytes| bytes.len() as u64)));
         out.reserve_exact(sections.iter().map(Vec::len).sum());
-        sections.into_iter().for_each(|section| out.extend(section));
+        for section in sections {
+            out.extend(section);
+        }
+
         let checksum = blake3::hash(&out[CHECKSUM.end..]);
         out[CHECKSUM].copy_from_slice(checksum.as_bytes());
         IndexColumns::parse(out.into()).expect("what was just written is sound")
@@ -68,9 +72,10 @@ impl IndexDraft {
             hasher.write_all(&length.to_le_bytes())?;
             parts.iter().try_for_each(|part| hasher.write_all(part))
         };
-        self.classes
-            .keys()
-            .try_for_each(|name| text(&[name.as_bytes()]))?;
+
+        for name in self.classes.keys() {
+            text(&[name.as_bytes()])?;
+        }
         for (class, (name, files)) in (0u32..).zip(&self.classes) {
             for file in files {
                 text(&[name.as_bytes(), b"/", file.below.as_bytes()])?;
@@ -78,14 +83,16 @@ impl IndexDraft {
                 text(&[&file.size.to_le_bytes()])?;
             }
         }
+
         Ok(hasher.into_inner()?.finalize().into())
     }
 
     fn into_sections(self) -> [Vec<u8>; SECTIONS] {
         let mut places = Vec::with_capacity(self.places.len() * Place::ENCODED);
-        self.places
-            .into_iter()
-            .for_each(|place| place.encode(&mut places));
+        for place in self.places {
+            place.encode(&mut places);
+        }
+
         let holders = self
             .holders
             .iter()
@@ -96,6 +103,7 @@ impl IndexDraft {
         let firsts = starts(self.classes.values().map(|files| files.len() as u64));
         let files = self.classes.values().flatten();
         let stamps = self.folders.iter().flat_map(|(_, times)| times.concat());
+
         [
             root.join(&0),
             Texts::encode(self.classes.keys().map(String::as_bytes)),

@@ -26,6 +26,7 @@ pub(super) fn select_and_read(
     request: Request<'_>,
 ) -> Result<(), IndexError> {
     take_parquet_for_metadata(tree);
+
     let mut read = Vec::new();
     loop {
         selection.narrow(&tree.outline())?;
@@ -37,6 +38,7 @@ pub(super) fn select_and_read(
         if archives.is_empty() {
             break;
         }
+
         archives.sort_by(|a, b| tree.archive(a).path.cmp(&tree.archive(b).path));
         let archives = without_surplus(tree, selection, archives);
         let on_disk = archives
@@ -45,6 +47,7 @@ pub(super) fn select_and_read(
         read.extend(on_disk.map(|entry| tree.archive(entry).path.clone()));
         tree.read_archives(&archives, request.spool, request.progress)?;
     }
+
     if !read.is_empty() {
         let names = some_of(read.iter().map(|path| path.display()));
         tree.notes.push(Note::Info(format!(
@@ -57,17 +60,18 @@ pub(super) fn select_and_read(
 
 /// Beside a folder of images, `train.parquet` and `test.parquet` are tables about them.
 fn take_parquet_for_metadata(tree: &mut Tree) {
-    let is_parquet = |entry: &Entry| matches!(entry.kind, Kind::Archive(number) if tree.archives[number as usize].name.format == Format::Parquet);
+    let is_parquet = |entry: &Entry| match entry.kind {
+        Kind::Archive(number) => tree.archives[number as usize].name.format == Format::Parquet,
+        _ => false,
+    };
     if !tree.entries.iter().any(is_parquet) {
         return;
     }
+
     let is_in_part = |entry: &&Entry| entry.folder().iter().any(|name| PartName::parse(name).is_some());
     let images = tree.entries.iter().filter(|entry| entry.kind.is_image());
-    if images
-        .filter(|entry| !is_in_part(entry))
-        .nth(MAX_PREVIEWS)
-        .is_some()
-    {
+    let mut outside_parts = images.filter(|entry| !is_in_part(entry));
+    if outside_parts.nth(MAX_PREVIEWS).is_some() {
         let tables = tree
             .entries
             .extract_if(.., |entry| is_parquet(entry))
@@ -94,6 +98,7 @@ fn without_surplus(tree: &mut Tree, selection: &Selection, archives: Vec<Entry>)
         leave_out(tree, archives, "archives beside image files are not read");
         return Vec::new();
     }
+
     let unpacked: BTreeSet<&Path> = images.flat_map(|image| image.folder().ancestors()).collect();
     let mut best = BTreeMap::new();
     for archive in archives.iter().map(|entry| tree.archive(entry)) {
@@ -103,6 +108,7 @@ fn without_surplus(tree: &mut Tree, selection: &Selection, archives: Vec<Entry>)
         *format = archive.name.format.min(*format);
     }
     let best_of_all = best.values().copied().min();
+
     let is_needed = |entry: &Entry| {
         let archive = tree.archive(entry);
         let format = archive.name.format;
@@ -111,6 +117,7 @@ fn without_surplus(tree: &mut Tree, selection: &Selection, archives: Vec<Entry>)
         let is_metadata = format == Format::Parquet && best_of_all < Some(Format::Parquet);
         format == best[&(archive.path.parent(), &archive.name.stem)] && !is_unpacked && !is_metadata
     };
+
     let (needed, surplus): (Vec<_>, Vec<_>) = archives.into_iter().partition(is_needed);
     leave_out(
         tree,
@@ -124,10 +131,12 @@ fn leave_out(tree: &mut Tree, archives: Vec<Entry>, why: &str) {
     if archives.is_empty() {
         return;
     }
+
     let names = some_of(archives.iter().map(|entry| tree.archive(entry).path.display()));
     let advice = "to use one, name it with another --data";
     tree.notes
         .push(Note::Warning(format!("{why}: {names}; {advice}")));
+
     for mut entry in archives {
         // It leaves the folder that it stood for.
         let name = entry.name().to_owned();

@@ -37,6 +37,7 @@ fn without_class(draft: &IndexDraft) -> Option<Note> {
     if draft.classes.len() <= 2 {
         return None;
     }
+
     let images = counted(files.len() as u64, "image");
     let first = files[0].below.display();
     let consequence = "pretraining uses all images, but what needs classes leaves these out";
@@ -54,6 +55,7 @@ fn classes_like_parts(draft: &IndexDraft) -> Option<Note> {
     if names.is_empty() {
         return None;
     }
+
     let advice = "if that is wrong, name the training images with --data";
     Some(Note::Warning(format!(
         "these are taken for classes, not for held-out or other parts of a data set: {names}; {advice}"
@@ -68,10 +70,12 @@ fn files_like_parts(draft: &IndexDraft) -> Option<Note> {
         .values()
         .flatten()
         .step_by(n_files / SAMPLED_NAMES + 1);
+
     let named = sampled.filter_map(|file| Some((PartName::parse(&file.below)?, &file.below)));
     let (held_out, training): (Vec<_>, Vec<_>) = named.partition(|(name, _)| name.is_held_out());
     let has_partner = |name: &PartName| training.iter().any(|(train, _)| train.data_set == name.data_set);
     let (_, first) = held_out.iter().find(|(name, _)| has_partner(name))?;
+
     let advice = "to keep them out of training, move them to a folder val";
     Some(Note::Warning(format!(
         "images such as {} may be held out by their names, but are used; {advice}",

@@ -40,10 +40,12 @@ impl Rows {
         };
         let is_plain = tree.entries.iter().all(is_in_place);
         let has_labels = tree.entries.iter().any(|entry| entry.kind != Kind::Image);
+
         let mut rows = Self::default();
         if !is_plain {
             rows.holders = std::mem::take(&mut tree.holders);
         }
+
         let row = |mut entry: Entry| {
             let (folder, mut below) = selection.classify(&entry.path).expect("it is selected");
             let class = match entry.kind {
@@ -56,6 +58,7 @@ impl Rows {
                     .to_str()
                     .ok_or_else(|| IndexError::Name(selection.path().join(folder)))?,
             };
+
             if !is_plain && entry.place.framing == Framing::File {
                 entry.place.holder = rows.holders.len() as u32;
                 rows.holders.push(Holder {
@@ -70,6 +73,7 @@ impl Rows {
                 place: entry.place,
             })
         };
+
         let made = std::mem::take(&mut tree.entries)
             .into_iter()
             .map(row)
@@ -83,6 +87,7 @@ impl Rows {
         if let Some(number) = self.classes.get(name) {
             return *number;
         }
+
         let number = self.classes.len() as u32;
         self.classes.insert(name.to_owned(), number);
         number
@@ -99,8 +104,10 @@ impl Rows {
         for row in &mut self.rows {
             row.class = ranks[row.class as usize];
         }
+
         let mut draft = IndexDraft::default();
         draft.notes.extend(self.sort());
+
         // From the end, so that the rows give up their memory while the draft takes its own.
         draft.places.reserve_exact(self.rows.len());
         while let Some((name, _)) = classes.pop() {
@@ -119,6 +126,7 @@ impl Rows {
                 self.rows.shrink_to_fit();
             }
         }
+
         draft.places.reverse();
         draft.holders = self.holders;
         draft
@@ -143,6 +151,7 @@ impl Rows {
                 break;
             }
         }
+
         let first = renamed.first()?.display();
         let images = counted(renamed.len() as u64, "image");
         Some(Note::Info(format!(

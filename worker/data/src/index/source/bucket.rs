@@ -44,6 +44,7 @@ impl Source for BucketSource {
             file.read_ahead(place.span())?;
             return place.read(&file, indexed, bytes);
         }
+
         match file.size()? {
             found if found == indexed => file.read_up_to(indexed, bytes),
             found => Err(io::Error::new(
@@ -74,11 +75,12 @@ impl Source for BucketSource {
         let mut seen = HashSet::new();
         let mut objects = Vec::new();
         for row in 0..self.columns.n_samples() {
-            if self
-                .place(row)
-                .is_none_or(|place| seen.insert(self.columns.holder_file(place)))
-                && let Ok(file) = self.volume.open(&self.holder(row), Reading::Scattered)
+            if let Some(place) = self.place(row)
+                && !seen.insert(self.columns.holder_file(place))
             {
+                continue;
+            }
+            if let Ok(file) = self.volume.open(&self.holder(row), Reading::Scattered) {
                 objects.extend(file.in_bucket().cloned());
             }
         }

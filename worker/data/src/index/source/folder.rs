@@ -47,6 +47,7 @@ pub(super) fn read_whole(file: &File, size: u64, bytes: &mut Vec<u8>) -> io::Res
     if bytes.len() as u64 == size {
         return Ok(());
     }
+
     let found = file.metadata()?.len();
     if found == size {
         // Another process is writing the file, or the disk returned less than the file's size.

@@ -54,11 +54,7 @@ impl Source for MergedSource {
     fn hashes(&self) -> Result<Vec<Hash>, IndexError> {
         let of_parts: Vec<Vec<Hash>> = self.parts.iter().map(|part| part.hashes()).try_collect()?;
         let hash = |(part, row): &(u32, u64)| of_parts[*part as usize].get(*row as usize).copied();
-        Ok(self
-            .rows
-            .iter()
-            .map(hash)
-            .collect::<Option<_>>()
-            .unwrap_or_default())
+        let hashes: Option<Vec<Hash>> = self.rows.iter().map(hash).collect();
+        Ok(hashes.unwrap_or_default())
     }
 }

@@ -37,12 +37,8 @@ impl Source for PackSource {
     }
 
     fn etag(&self, row: u64) -> Option<ETag> {
-        Some(
-            self.shards[self.columns.shard_of(row)?]
-                .in_bucket()?
-                .etag()
-                .clone(),
-        )
+        let shard = &self.shards[self.columns.shard_of(row)?];
+        Some(shard.in_bucket()?.etag().clone())
     }
 
     fn objects(&self) -> Vec<RemoteFile> {

@@ -30,6 +30,7 @@ impl Source for PlacesSource {
             path.extend([&self.folder, self.columns.holder_file(place)]);
             File::open(path)
         })?;
+
         match place.framing {
             Framing::File => read_whole(&file, size, bytes),
             _ => place.read(&DataFile::Disk(file), size, bytes),

@@ -20,6 +20,7 @@ pub(crate) fn classes(ground_truth: &[u8], meta: &[u8]) -> Result<Vec<String>, S
         };
         names.insert(number, class_name(&name));
     }
+
     let class = |(line, text): (u64, &str)| {
         let name = text.trim().parse().ok().and_then(|number| names.get(&number));
         name.cloned()

@@ -47,6 +47,7 @@ pub(super) fn records<const N: usize>(
         .split_at_checked(HEADER)
         .filter(|(header, _)| header.ends_with(VERSION));
     let (_, mut rest) = header.ok_or("is no little-endian MAT-file of MATLAB 5 to 7.2")?;
+
     let mut n_left = MAX_TABLE;
     while !rest.is_empty() {
         let mut element = next(&mut rest).ok_or("is truncated")?;
@@ -58,6 +59,7 @@ pub(super) fn records<const N: usize>(
             n_left -= read.map_err(|_| "is damaged")? as u64;
             element = next(&mut &inflated[..]).ok_or("is damaged, or inflates to too many bytes")?;
         }
+
         if let Some(matrix) = Matrix::of(&element)
             && matrix.name == variable.as_bytes()
         {
@@ -74,6 +76,7 @@ impl<'a> Matrix<'a> {
         if element.kind != MATRIX {
             return None;
         }
+
         let mut content = element.bytes;
         let class = *next(&mut content)?.bytes.first()?;
         let _dimensions = next(&mut content)?;
@@ -86,15 +89,15 @@ impl<'a> Matrix<'a> {
         if self.class != STRUCTURE_CLASS || length == 0 {
             return None;
         }
+
         let names = next(&mut self.content)?.bytes.chunks(length as usize);
-        let is_called =
-            |name: &[u8], field: &str| name.split(|byte| *byte == 0).next() == Some(field.as_bytes());
         if !fields
             .iter()
             .all(|field| names.clone().any(|name| is_called(name, field)))
         {
             return None;
         }
+
         let mut records = Vec::new();
         while !self.content.is_empty() {
             let mut record = [const { Field::Other }; N];
@@ -117,6 +120,7 @@ impl<'a> Matrix<'a> {
             let letters = bytes.iter().filter(|byte| **byte != 0);
             return Some(Field::Text(letters.map(|byte| char::from(*byte)).collect()));
         }
+
         let number = match kind {
             1 => bytes.try_get_int_le(1),
             2 => bytes.try_get_u8().map(i64::from),
@@ -131,6 +135,11 @@ impl<'a> Matrix<'a> {
         };
         number.ok().map(Field::Number)
     }
+}
+
+/// The names of fields are padded with zeros.
+fn is_called(name: &[u8], field: &str) -> bool {
+    name.split(|byte| *byte == 0).next() == Some(field.as_bytes())
 }
 
 /// Splits off the next element.
@@ -149,6 +158,7 @@ fn next<'a>(rest: &mut &'a [u8]) -> Option<Element<'a>> {
         COMPRESSED => size,
         _ => size.next_multiple_of(8),
     };
+
     let bytes = rest.get(..size)?;
     *rest = rest.get(padded..).unwrap_or_default();
     Some(Element { kind, bytes })

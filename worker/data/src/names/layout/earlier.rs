@@ -53,6 +53,7 @@ pub(crate) fn training_part_of_second_rules<'a>(
             None => {}
         }
     }
+
     let (name, train) = parts.iter().find(|(_, name)| name.part == Part::Training)?;
     let alike = parts.iter().filter(|(_, part)| part.data_set == train.data_set);
     (parts.len() == 1 || alike.count() >= 2).then_some(name)

@@ -70,6 +70,7 @@ impl<'a> Level<'a> {
             unlabelled: Vec::new(),
             n_others: 0,
         };
+
         for (name, outline) in &folder.folders {
             let Some(part) = PartName::parse(name) else {
                 level.n_others += 1;
@@ -85,26 +86,12 @@ impl<'a> Level<'a> {
     }
 
     fn pair(&self) -> Option<Parts<'a>> {
-        let is_alike = |train: &Named<'_>, held_out: &Named<'_>| {
-            // Classes hold images; parts often hold folders.
-            let are_nested = train.outline.n_own == 0 && held_out.outline.n_own == 0;
-            let are_unread = train.outline.is_unread() && held_out.outline.is_unread();
-            let is_likely = self.n_others < MANY_CLASSES || (are_nested && !are_unread);
-            train.part.data_set == held_out.part.data_set && is_likely
-        };
-        let is_possible = |train: &Named<'_>, held_out: &Named<'_>| {
-            let is_one_plain = train.part.is_plain() || held_out.part.is_plain();
-            (is_one_plain && self.n_others == 0) || share_classes(train.outline, held_out.outline)
-        };
-        let with = |fits: &dyn Fn(&Named<'_>, &Named<'_>) -> bool| {
-            let has_partner = |train: &&Named<'a>| self.held_out.iter().any(|held_out| fits(train, held_out));
-            self.training.iter().filter(has_partner).collect_vec()
-        };
-        let mut training = with(&is_alike);
+        let mut training = self.training_with_partner(Self::are_alike);
         if training.is_empty() {
-            training = with(&is_possible);
+            training = self.training_with_partner(Self::may_be_pair);
         }
         let first = training.first()?;
+
         let held_out = self.held_out.iter();
         let held_out = held_out.sorted_by_key(|held_out| held_out.part.distance(Some(&first.part)));
         Some(Parts {
@@ -114,6 +101,25 @@ impl<'a> Level<'a> {
         })
     }
 
+    fn training_with_partner(&self, fits: fn(&Self, &Named<'a>, &Named<'a>) -> bool) -> Vec<&Named<'a>> {
+        let has_partner =
+            |train: &&Named<'a>| self.held_out.iter().any(|held_out| fits(self, train, held_out));
+        self.training.iter().filter(has_partner).collect()
+    }
+
+    fn are_alike(&self, train: &Named<'a>, held_out: &Named<'a>) -> bool {
+        // Classes hold images; parts often hold folders.
+        let are_nested = train.outline.n_own == 0 && held_out.outline.n_own == 0;
+        let are_unread = train.outline.is_unread() && held_out.outline.is_unread();
+        let is_likely = self.n_others < MANY_CLASSES || (are_nested && !are_unread);
+        train.part.data_set == held_out.part.data_set && is_likely
+    }
+
+    fn may_be_pair(&self, train: &Named<'a>, held_out: &Named<'a>) -> bool {
+        let is_one_plain = train.part.is_plain() || held_out.part.is_plain();
+        (is_one_plain && self.n_others == 0) || share_classes(train.outline, held_out.outline)
+    }
+
     fn training_alone(&self) -> Option<Parts<'a>> {
         let [train] = &self.training[..] else { return None };
         let is_all =
@@ -121,6 +127,7 @@ impl<'a> Level<'a> {
         if !is_all {
             return None;
         }
+
         Some(Parts {
             training: vec![train.name],
             held_out: Vec::new(),
@@ -135,12 +142,14 @@ impl<'a> Level<'a> {
             let is_likely = self.n_others < MANY_CLASSES || share_classes(named.outline, self.folder);
             (is_all && are_alike) || (named.part.is_plain() && is_likely)
         };
+
         let held_out = self.held_out.iter().filter(is_part);
         let held_out = held_out.sorted_by_key(|named| named.part.distance(None));
         let held_out = held_out.map(|named| named.name).collect_vec();
         if held_out.is_empty() {
             return None;
         }
+
         Some(Parts {
             held_out,
             ..Parts::default()

@@ -9,6 +9,7 @@ pub(super) fn expand(pattern: &Path) -> Result<Vec<PathBuf>, String> {
     let Some(mut rest) = pattern.to_str().filter(|text| text.len() <= MAX_NAME) else {
         return Ok(vec![pattern.to_owned()]);
     };
+
     let mut paths = vec![String::new()];
     while let Some((before, after)) = rest.split_once('{')
         && let Some((within, after)) = after.split_once('}')
@@ -17,6 +18,7 @@ pub(super) fn expand(pattern: &Path) -> Result<Vec<PathBuf>, String> {
         if paths.len() * choices.len() > MAX_PATHS {
             return Err(too_many());
         }
+
         let extended = |path| {
             choices
                 .iter()
@@ -25,6 +27,7 @@ pub(super) fn expand(pattern: &Path) -> Result<Vec<PathBuf>, String> {
         paths = paths.iter().flat_map(extended).collect();
         rest = after;
     }
+
     Ok(paths.into_iter().map(|path| (path + rest).into()).collect())
 }
 
@@ -35,6 +38,7 @@ fn choices(within: &str) -> Result<Vec<String>, String> {
     let Some((first, last)) = within.split_once("..") else {
         return Ok(vec![format!("{{{within}}}")]);
     };
+
     let width = if first.starts_with('0') { first.len() } else { 0 };
     match (first.parse::<u64>(), last.parse::<u64>()) {
         (Ok(first), Ok(last)) if last.saturating_sub(first) >= MAX_PATHS as u64 => Err(too_many()),

@@ -43,9 +43,11 @@ impl Tree {
             }
             sizes.push(size);
         }
+
         let total = sizes.iter().fold(0u64, |total, size| total.saturating_add(*size));
         let n_done = AtomicU64::new(0);
         let advance = |n| progress(n_done.fetch_add(n, Ordering::Relaxed).saturating_add(n), total);
+
         let at_once = spool.map_or(ARCHIVES_AT_ONCE, |_| CONVERSIONS_AT_ONCE);
         for (entries, sizes) in archives.chunks(at_once).zip(sizes.chunks(at_once)) {
             let listed = parallel::io(entries.iter().zip(sizes), |(entry, size)| {
@@ -81,27 +83,12 @@ impl Tree {
     ) -> Result<Listed, IndexError> {
         let archive = self.archive(entry);
         let path = self.describe(entry);
-        let open = || {
-            if archive.level > MAX_NESTING {
-                let problem = format!("it lies deeper than the limit of {MAX_NESTING} levels of archives");
-                return Err(Flaw::Unsupported(problem));
-            }
-            let mut file = self.volume.open(&self.file_of(entry), Reading::InOrder)?;
-            if entry.place.framing != Framing::File {
-                file.end_at(entry.place.span().end);
-            }
-            let mut range = FileRange::whole(file)?;
-            if entry.place.framing != Framing::File {
-                range.start = entry.place.start(&range.file)?;
-                range.size = entry.place.stored;
-            }
-            Ok(range)
-        };
-        let range = open().map_err(|flaw| refusal(&path, flaw))?;
+        let range = self.open_archive(entry).map_err(|flaw| refusal(&path, flaw))?;
         let file = match entry.place.framing {
             Framing::File => archive.path.clone(),
             _ => self.holders[entry.place.holder as usize].file.clone(),
         };
+
         let mut reader = Reader {
             archive,
             path,
@@ -115,6 +102,24 @@ impl Tree {
         reader.list(reached)
     }
 
+    fn open_archive(&self, entry: &Entry) -> Result<FileRange, Flaw> {
+        if self.archive(entry).level > MAX_NESTING {
+            let problem = format!("it lies deeper than the limit of {MAX_NESTING} levels of archives");
+            return Err(Flaw::Unsupported(problem));
+        }
+
+        let mut file = self.volume.open(&self.file_of(entry), Reading::InOrder)?;
+        if entry.place.framing == Framing::File {
+            return Ok(FileRange::whole(file)?);
+        }
+
+        file.end_at(entry.place.span().end);
+        let mut range = FileRange::whole(file)?;
+        range.start = entry.place.start(&range.file)?;
+        range.size = entry.place.stored;
+        Ok(range)
+    }
+
     fn add_members(&mut self, outer: &Entry, listed: Listed) -> Result<(), IndexError> {
         let archive = self.archive(outer);
         let name = archive.path.clone();
@@ -124,6 +129,7 @@ impl Tree {
         let is_within =
             |member: &Member| member.path.starts_with(&stem) || member.content == Content::SkippedFolder;
         let has_wrapper = listed.members.iter().all(is_within);
+
         if let Some(first) = listed.replaced.first() {
             let images = counted(listed.replaced.len() as u64, "image");
             let why = "as unpacking would, because a later one has the same name";
@@ -137,11 +143,13 @@ impl Tree {
         if let Some(note) = listed.note.filter(|note| !self.notes.contains(note)) {
             self.notes.push(note);
         }
+
         let holder = self.holders.len() as u32;
         self.holders.push(Holder {
             file: listed.file,
             name: name.clone(),
         });
+
         for mut member in listed.members {
             let within = match member.path.strip_prefix(&stem) {
                 Ok(within) if has_wrapper => within,
@@ -159,6 +167,7 @@ impl Tree {
                 size: member.size,
                 place: member.place,
             };
+
             if kind == Kind::Other
                 && let Some(inner) = ArchiveName::parse(entry.name())
             {
@@ -187,8 +196,10 @@ impl Tree {
             Content::Labelled(class) => self.labelled(class),
             Content::File | Content::Unsupported(_) => Kind::of_file(&member.path, self.rules),
         };
+
         let name = &member.path;
         let is_archive = || name.file_name().and_then(ArchiveName::parse).is_some();
+        // The arms depend on their order: the limits apply to images only.
         let checked = match member.content {
             Content::Unsupported(why) if kind != Kind::Other || is_archive() => {
                 Err(format!("{name:?} in it {why}"))

@@ -50,6 +50,7 @@ impl Kind {
         if rules != LayoutRules::Current {
             return Self::Other;
         }
+
         let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
         if [TINY_TABLE, KAGGLE_TABLE, GROUND_TRUTH, META].contains(&name) || name.starts_with(DEVKIT) {
             Self::Table

@@ -47,9 +47,11 @@ impl Reader<'_> {
         if format == Format::Other {
             return Err(self.refuse(Flaw::Unsupported("m2t does not read its format".to_owned())));
         }
+
         if let Some(compression) = Compression::of(&self.range).map_err(|flaw| self.refuse(flaw))? {
             self.inflate(compression, reached)?;
         }
+
         let members = match format {
             Format::Zip => zip::list(&self.range),
             _ => tar::list(&self.range, reached),
@@ -77,6 +79,7 @@ impl Reader<'_> {
             }
             Ok(FileRange::whole(DataFile::Disk(File::open(&file)?))?)
         };
+
         self.range = inflate().map_err(|flaw| self.refuse(flaw))?;
         self.file = file;
         Ok(())
@@ -89,6 +92,7 @@ impl Reader<'_> {
         let stem = &self.archive.name.stem;
         let extracted = out.and_then(|out| parquet::extract(&self.range, stem, column, out, reached));
         let (members, note) = extracted.map_err(|flaw| self.refuse(flaw))?;
+
         Ok(Listed {
             members,
             note,
@@ -107,6 +111,7 @@ impl Reader<'_> {
                 command: String::new(),
             });
         };
+
         let size = self.range.size().to_le_bytes();
         let key = [
             self.path.as_os_str().as_bytes(),

@@ -21,6 +21,8 @@ pub(crate) fn as_unpacked(mut members: Vec<Member>) -> (Vec<Member>, Vec<PathBuf
     {
         number_repeated_samples(&mut members);
     }
+
+    // The sort is stable, so the last member of a name comes first and is the one that stays.
     members.reverse();
     members.sort_by(|a, b| a.path.as_os_str().cmp(b.path.as_os_str()));
     let mut replaced = Vec::new();
@@ -32,6 +34,7 @@ pub(crate) fn as_unpacked(mut members: Vec<Member>) -> (Vec<Member>, Vec<PathBuf
         is_replaced
     });
     follow_links(&mut members);
+
     let marks = members
         .iter()
         .filter(|member| member.path.ends_with(MARK_OF_RUNS));
@@ -60,6 +63,7 @@ pub(crate) fn as_unpacked(mut members: Vec<Member>) -> (Vec<Member>, Vec<PathBuf
         size: 0,
         place: Place::default(),
     }));
+
     (members, replaced)
 }
 
@@ -75,6 +79,7 @@ fn number_repeated_samples(members: &mut [Member]) {
             seen.extend(sample.iter().map(|member| member.path.clone()));
             continue;
         }
+
         for member in sample {
             let name = member.path.file_name().unwrap_or_default().as_bytes();
             let (key, extensions) = name.split_at(member.path.file_prefix().map_or(0, OsStr::len));
@@ -95,11 +100,15 @@ fn follow_links(members: &mut [Member]) {
     if files.is_empty() {
         return;
     }
+
     for (i, member) in members.iter().enumerate() {
-        if let (Content::File, Some(found)) = (&member.content, files.get_mut(member.path.as_path())) {
+        if member.content == Content::File
+            && let Some(found) = files.get_mut(member.path.as_path())
+        {
             *found = Some(i);
         }
     }
+
     for i in 0..members.len() {
         if let Content::Link(Some(target)) = &members[i].content
             && let Some(file) = files[target]

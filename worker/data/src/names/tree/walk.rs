@@ -42,19 +42,20 @@ impl Tree {
         if let Some(remote) = self.volume.remote(&self.folder) {
             remote.list_all(&self.folder)?;
         }
+
         let mut pending = vec![Pending::default()];
         while !pending.is_empty() {
             let folders = pending.split_off(pending.len().saturating_sub(FOLDERS_AT_ONCE));
             let read = |folder| Ok::<_, Infallible>(self.read_folder(folder));
             let Ok(contents) = parallel::io(folders.iter(), read);
+
             for (folder, content) in folders.into_iter().zip(contents) {
                 match content {
                     Ok(content) => {
                         self.stamps.push((folder.path, content.times));
-                        content
-                            .entries
-                            .into_iter()
-                            .for_each(|entry| self.add_found(entry));
+                        for entry in content.entries {
+                            self.add_found(entry);
+                        }
                         pending.extend(content.folders);
                     }
                     Err(error) if folder.path == *"" => return Err(error),
@@ -87,16 +88,19 @@ impl Tree {
         if let Some(remote) = self.volume.remote(&at) {
             return self.read_folder_of_bucket(remote, &folder.path);
         }
+
         let found = fs::metadata(&at).map_err(IndexError::unreadable(&at))?;
         let ancestors = [&folder.ancestors[..], &[(found.dev(), found.ino())]].concat();
         let listed = fs::read_dir(&at).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let mut listed = listed.map_err(IndexError::unreadable(&at))?;
         listed.sort_by_cached_key(DirEntry::file_name);
+
         let own_kind = listed.iter().find_map(|entry| self.marked_by(&entry.file_name()));
         let mut content = Content::of(&folder.path, times(&found), own_kind);
         if own_kind.is_some() {
             return Ok(content);
         }
+
         for entry in listed {
             let path = folder.path.join(entry.file_name());
             let kind = self.kind_of(&entry, &path, &ancestors);
@@ -114,12 +118,14 @@ impl Tree {
         if own_kind.is_some() {
             return Ok(content);
         }
+
         if let Some(address) = remote.misnamed(&at).iter().find(|address| self.is_data(address)) {
             return Err(IndexError::Bucket(format!(
                 "{address:?} cannot be read, because no file can have a name with an empty part or a part . or ..; \
                  rename or delete this object"
             )));
         }
+
         for (name, kind) in listed {
             let path = folder.join(name);
             let kind = self.kind_by_name(&path, kind);
@@ -161,14 +167,13 @@ impl Tree {
                 _ => return Ok(Some(Kind::BrokenLink)),
             }
         }
-        Ok(self.kind_by_name(
-            path,
-            if is_folder {
-                FileKind::Folder
-            } else {
-                FileKind::File
-            },
-        ))
+
+        let found = if is_folder {
+            FileKind::Folder
+        } else {
+            FileKind::File
+        };
+        Ok(self.kind_by_name(path, found))
     }
 
     /// Returns `None` for a hidden file.

@@ -28,6 +28,7 @@ pub(super) fn kind_of_folders(names: &[&str]) -> Option<&'static str> {
     if are_most(&|name| has(OF_STORAGE, &letters(name))) {
         return Some("places of storage");
     }
+
     let common = first_word(names[names.len() / 2]);
     let is_numbered = !has(OF_CLASSES, &common) && (common.chars().count() > 1 || common == "p");
     let have_numbers = are_most(&|name| letters(name) == letters(names[names.len() / 2]) && has_digit(name));
@@ -46,16 +47,18 @@ pub(super) fn is_like_class(name: &str) -> bool {
 
 /// `2023`, `2023-07 Rome`, `20230714`, `14.07.2023` or `July`.
 fn is_date(name: &str) -> bool {
-    let is_year = |number: &str| {
-        matches!(number.len(), 4 | 6 | 8)
-            && number[..4]
-                .parse()
-                .is_ok_and(|year: u32| (1950..2100).contains(&year))
-    };
     let mut numbers = name.split(|c: char| !c.is_ascii_digit());
     // `Audi S4 Sedan 2012` is a class.
     let is_ahead = name.starts_with(|c: char| c.is_ascii_digit());
     (is_ahead && numbers.any(is_year)) || has(MONTHS, &letters(name))
+}
+
+/// Whether a number is a year, alone or followed by a month and a day.
+fn is_year(number: &str) -> bool {
+    matches!(number.len(), 4 | 6 | 8)
+        && number[..4]
+            .parse()
+            .is_ok_and(|year: u32| (1950..2100).contains(&year))
 }
 
 /// A hash, a UUID, a long serial number, or the UID of a DICOM series.

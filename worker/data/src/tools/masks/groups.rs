@@ -57,6 +57,7 @@ impl<'a> Groups<'a> {
                     .push(sample),
             }
         }
+
         let mut groups = Self {
             index,
             candidates: Vec::new(),
@@ -72,6 +73,7 @@ impl<'a> Groups<'a> {
             }
         }
         groups.add_partners();
+
         groups
             .candidates
             .sort_by_key(|group| std::cmp::Reverse(group.samples.len()));
@@ -84,6 +86,7 @@ impl<'a> Groups<'a> {
         if group.clue == Clue::Partner {
             return Some(self.partner(sample)?.0);
         }
+
         let outside;
         let others = if self.plain.is_empty() {
             let rest = self
@@ -105,8 +108,10 @@ impl<'a> Groups<'a> {
         if !self.plain.iter().any(is_lossless) {
             return;
         }
+
         let hashed = |sample: &Sample| (hash(stem(index.entry(*sample))), sample.0);
         self.stems = self.plain.iter().map(hashed).sorted_unstable().collect();
+
         let has_roles = has_few_folder_names(index);
         let mut by_role: BTreeMap<_, Vec<Sample>> = BTreeMap::new();
         for sample in self.plain.iter().copied().filter(is_lossless) {
@@ -119,6 +124,7 @@ impl<'a> Groups<'a> {
                     .push(sample);
             }
         }
+
         let n_all = index.n_samples() as usize;
         let is_likely =
             |samples: &Vec<Sample>| ((n_all / 50).max(2)..=n_all * 4 / 5).contains(&samples.len());
@@ -138,14 +144,17 @@ impl<'a> Groups<'a> {
             .rmatch_indices(['_', '-', '.', ' '])
             .map(|(at, _)| at)
             .take(2);
-        cuts.chain([name.len()]).find_map(|cut| {
+
+        for cut in cuts.chain([name.len()]) {
             let wanted = hash(&name[..cut]);
             let at = self.stems.partition_point(|stem| *stem < (wanted, sample.0));
             let near = self.stems[at.saturating_sub(1)..].iter().take(3);
             let near = near.filter(|(found, other)| *found == wanted && *other != sample.0);
-            let (_, other) = near.min_by_key(|(_, other)| other.abs_diff(sample.0))?;
-            Some((Sample(*other), &name[cut..]))
-        })
+            if let Some((_, other)) = near.min_by_key(|(_, other)| other.abs_diff(sample.0)) {
+                return Some((Sample(*other), &name[cut..]));
+            }
+        }
+        None
     }
 }
 

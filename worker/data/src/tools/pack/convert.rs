@@ -33,11 +33,13 @@ pub(super) fn convert(
     let before = &|_: &Path| Ok(());
     let _lock = Output { to: &what.to, before }.enter(&what.from)?;
     refuse_other_files(&what.to)?;
+
     let spool = Spool::create(&what.to)?;
     let opener = opener.with_spool(tree::Spool {
         folder: &spool.0,
         image_column: choice.image_column,
     });
+
     let pack_into = |to: &Path, index: &Index| {
         let index = &chosen(index, choice)?;
         fs::create_dir_all(to).map_err(|source| unwritable(to, source))?;
@@ -48,15 +50,18 @@ pub(super) fn convert(
             progress,
         )
     };
+
     let train = opener.open(&what.from)?;
     let held_out = match held_out::usual_path(&train)? {
         Some(held_out) if !train.about.locations[0].is_held_out() => held_out,
         _ => return pack_into(&what.to, &train),
     };
+
     // First, so that the folder is refused as unfinished until both are complete.
     let val = what.to.join(VAL);
     let of_val = pack_into(&val, &opener.held_out().open(&held_out)?)?;
     let mut packed = pack_into(&what.to.join(TRAIN), &train)?;
+
     let images = m2t_common::counted(of_val.n_samples, "held-out image");
     packed.notes.push(Note::Info(format!(
         "packed {images} of {} into {}",
@@ -76,10 +81,12 @@ fn chosen(index: &Index, choice: Choice<'_>) -> Result<Index, PackError> {
     if !choice.leaves_out_masks {
         return Ok(index.clone());
     }
+
     let images = ImageRules::default();
     // Packing reports a file that cannot be read.
     let ranges = survey::measure_ranges(index, &images).unwrap_or_default();
     let found = masks::find(index, DecodeRules::new(&images, ranges))?;
+
     let root = index.root().display();
     let note = match found.first() {
         None => Note::Warning(format!("no image in {root} looks like a mask, so all are packed")),
@@ -94,10 +101,8 @@ fn chosen(index: &Index, choice: Choice<'_>) -> Result<Index, PackError> {
 
 /// Refuses before the conversion what packing would refuse after it.
 fn refuse_other_files(to: &Path) -> Result<(), PackError> {
-    for entry in fs::read_dir(to)
-        .map_err(|source| unwritable(to, source))?
-        .flatten()
-    {
+    let entries = fs::read_dir(to).map_err(|source| unwritable(to, source))?;
+    for entry in entries.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         if ![SPOOL, TRAIN, VAL].contains(&name.as_str()) && !name.trim_end_matches(".part").ends_with(".m2t")
         {

@@ -24,6 +24,7 @@ pub fn pack_reading(
     progress: &dyn Fn(u64, u64),
 ) -> Result<Packed, PackError> {
     IndexError::refuse_bucket(&what.to)?;
+
     let cache = Cache::none();
     let opener = Opener::new(&cache).with_progress(reading);
     match opener.open(&what.from) {
@@ -44,6 +45,7 @@ pub(crate) fn pack_index(
     if *index.origin() == IndexOrigin::Packed {
         return Err(PackError::IsPack(what.from.clone()));
     }
+
     let plan = plan(&index.columns, what.shard_size)?;
     let out = Output { to: &what.to, before };
     let _lock = out.enter(&what.from)?;

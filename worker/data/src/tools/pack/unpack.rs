@@ -57,6 +57,7 @@ pub fn unpack(from: &Path, to: &Path, progress: &(dyn Fn(u64, u64) + Sync)) -> R
     if *index.origin() != IndexOrigin::Packed {
         return Err(UnpackError::NoPack(from.to_owned()));
     }
+
     let n_done = AtomicU64::new(0);
     let are_new = parallel::io((0..).zip(index.packed_hashes()?), |(sample, hash)| {
         place(&index, Sample(sample), hash, to)
@@ -65,6 +66,7 @@ pub fn unpack(from: &Path, to: &Path, progress: &(dyn Fn(u64, u64) + Sync)) -> R
     if has_other_images(to, &index)? {
         return Err(UnpackError::Others(to.to_owned()));
     }
+
     let n_new = are_new.into_iter().map(u64::from).sum();
     let n_there = index.n_samples() - n_new;
     Ok(Unpacked { n_new, n_there })
@@ -80,7 +82,8 @@ fn has_other_images(to: &Path, index: &Index) -> Result<bool, IndexError> {
 
 /// Writes one image. Returns `false` if it already existed with equal bytes.
 fn place(index: &Index, sample: Sample, hash: Hash, to: &Path) -> Result<bool, UnpackError> {
-    let (image, pack) = (index.entry(sample).path(), index.root().to_owned());
+    let image = index.entry(sample).path();
+    let pack = index.root().to_owned();
     let is_name = |part| matches!(part, Component::Normal(_));
     if !image.components().all(is_name) || image == *"" {
         return Err(UnpackError::LeadsOut { image, pack });
@@ -91,7 +94,9 @@ fn place(index: &Index, sample: Sample, hash: Hash, to: &Path) -> Result<bool, U
     {
         return Err(UnpackError::Link(to.join(link)));
     }
-    let (there, mut bytes) = (to.join(&image), Vec::new());
+
+    let there = to.join(&image);
+    let mut bytes = Vec::new();
     let failed = |source| UnpackError::Access {
         path: there.clone(),
         source,
@@ -100,6 +105,7 @@ fn place(index: &Index, sample: Sample, hash: Hash, to: &Path) -> Result<bool, U
     if blake3::hash(&bytes) != hash {
         return Err(UnpackError::Damaged { image, pack });
     }
+
     match write_new(&there, &bytes) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failed(error)),
@@ -113,6 +119,7 @@ fn write_new(there: &Path, bytes: &[u8]) -> io::Result<()> {
     if fs::symlink_metadata(there).is_ok() {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
+
     let folder = there.parent().expect("it lies in its class's folder");
     fs::create_dir_all(folder)?;
     let mut beside = m2t_system::draft_in(folder, ".unpacking-")?;

@@ -37,6 +37,7 @@ pub(super) fn write(
 ) -> Result<Packed, PackError> {
     let n_samples = plan.n_samples();
     let index_name = out.begin(plan)?;
+
     let mut n_there = 0;
     for shard in 0..plan.n_shards() {
         // Size and checksums suffice, because a shard gets its name once it is on the disk.
@@ -48,9 +49,11 @@ pub(super) fn write(
         }
         progress(plan.shard(shard).end, n_samples);
     }
+
     if index_name == UNFINISHED_PACK {
         out.rename(UNFINISHED_PACK, PACK_INDEX)?;
     }
+
     Ok(Packed {
         n_samples,
         bytes: plan.n_bytes(0..n_samples),
@@ -65,6 +68,7 @@ pub(super) fn write(
 pub(super) fn plan(columns: &IndexColumns, shard_size: Option<u64>) -> Result<IndexColumns, PackError> {
     let total = columns.n_bytes(0..columns.n_samples());
     let size = shard_size.unwrap_or_else(|| SHARD_SIZE.max(total.div_ceil(MAX_SHARDS / 2)));
+
     let mut draft = IndexDraft::default();
     for (sample, entry) in (0..).zip(columns.entries()) {
         let is_full = |first: &u64| columns.n_bytes(*first..sample + 1) > size;
@@ -72,9 +76,12 @@ pub(super) fn plan(columns: &IndexColumns, shard_size: Option<u64>) -> Result<In
             draft.shards.push(sample);
         }
         let files = draft.classes.entry(entry.class_name.to_owned()).or_default();
-        let (below, size) = (entry.below.into(), entry.size);
-        files.push(DraftFile { below, size });
+        files.push(DraftFile {
+            below: entry.below.into(),
+            size: entry.size,
+        });
     }
+
     match draft.shards.len() as u64 {
         ..=MAX_SHARDS => Ok(draft.finish()),
         n => Err(PackError::TooManyShards { size, n }),
@@ -93,6 +100,7 @@ impl Output<'_> {
         let to = self.to;
         let created = (self.before)(to).and_then(|()| fs::create_dir_all(to));
         created.map_err(|source| unwritable(to, source))?;
+
         let place = |path: &Path| path.canonicalize().map_err(|source| unwritable(path, source));
         for Location { folder, archives, .. } in Location::resolve(from, &Cache::none())? {
             let is_on_disk = !BucketUrl::is_meant(&folder);
@@ -101,6 +109,7 @@ impl Output<'_> {
                 return Err(PackError::Within { to, from: folder });
             }
         }
+
         let lock = File::open(to).map_err(|source| unwritable(to, source))?;
         // File systems without locks are accepted.
         if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
@@ -118,6 +127,7 @@ impl Output<'_> {
             }
             return Ok(name);
         }
+
         let part = format!("{UNFINISHED_PACK}.part");
         let entries = fs::read_dir(self.to).map_err(|source| unwritable(self.to, source))?;
         if entries
@@ -126,6 +136,7 @@ impl Output<'_> {
         {
             return Err(PackError::Occupied(self.to.to_owned()));
         }
+
         let mut file = self.change(&part, |path| File::create(path))?;
         self.change(&part, |_| file.write_all(&plan.bytes))?;
         self.change(&part, |_| file.sync_all())?;
@@ -143,7 +154,9 @@ impl Output<'_> {
         let name = shards::shard_name(shard);
         let part = format!("{name}.part");
         let mut file = self.change(&part, |path| File::create(path))?;
-        let (mut left, mut hashes) = (plan.shard(shard), Vec::new());
+
+        let mut left = plan.shard(shard);
+        let mut hashes = Vec::new();
         while !left.is_empty() {
             let most = left.end.min(left.start + FILES_AT_ONCE);
             let is_too_much = |last: &u64| plan.n_bytes(left.start..last + 1) > BYTES_AT_ONCE;
@@ -155,6 +168,7 @@ impl Output<'_> {
             left.start = end;
             progress(end);
         }
+
         hashes.push(shards::sealed(plan, shard, &hashes));
         self.change(&part, |_| file.write_all(hashes.as_flattened()))?;
         self.change(&part, |_| file.sync_all())?;
@@ -174,7 +188,8 @@ impl Output<'_> {
 }
 
 fn read(index: &Index, sample: Sample) -> Result<(Hash, Vec<u8>), PackError> {
-    let (path, mut bytes) = (index.locate(sample), Vec::new());
+    let path = index.locate(sample);
+    let mut bytes = Vec::new();
     match index.read_file(sample, &mut bytes) {
         Ok(()) => Ok((blake3::hash(&bytes).into(), bytes)),
         Err(source) => Err(PackError::Read { path, source }),

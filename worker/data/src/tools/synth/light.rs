@@ -1,10 +1,9 @@
-//! Colours and light of a picture. Independent of the material.
+//! Colours and light of a picture, and the random numbers and vectors of its scene. Independent of the material.
 
 use std::f32::consts::TAU;
 
 use m2t_common::recipe::random::RandomStream;
 
-use super::draw::{anywhere, between};
 use super::noise::{Point, noise, smoothstep};
 
 /// Linear red, green and blue.
@@ -16,12 +15,15 @@ pub(super) fn palette(stream: &mut RandomStream, seed: u32) -> impl Fn(f32, Poin
     let hue = between(stream, 0.0, 1.0);
     let opposite = if stream.chance(0.3) { 0.5 } else { 0.0 };
     let other_hue = hue + opposite + 0.06 * stream.normal() as f32;
-    let (dark, step) = (between(stream, 0.13, 0.28), between(stream, 0.22, 0.4));
+    let dark = between(stream, 0.13, 0.28);
+    let step = between(stream, 0.22, 0.4);
     let near_hue = hue + between(stream, -0.2, 0.2);
+
     let low = colour(hue, between(stream, 0.3, 0.75), dark);
     let high = colour(other_hue, between(stream, 0.3, 0.75), dark + step);
     let stain = colour(near_hue, between(stream, 0.1, 0.7), between(stream, 0.1, 0.6));
     let stained = between(stream, 0.0, 0.5);
+
     let mix = |a: Rgb, b: Rgb, share: f32| std::array::from_fn(|i| a[i] + (b[i] - a[i]) * share);
     move |tone, at| {
         let share = stained * smoothstep(-0.3, 0.6, noise(at.stretched(0.9, 0.9), seed ^ 13));
@@ -44,16 +46,28 @@ pub(super) fn light(stream: &mut RandomStream) -> impl Fn(Rgb, Point, Point) -> 
     let gradient = anywhere(stream, 0.6);
     let gloss = if glossy { between(stream, 0.1, 0.5) } else { 0.0 };
     let shadow = shadow(stream);
+
     move |albedo, slope, at| {
         // The surface's normal is (-slope, 1), the lamp's direction (relief · direction, 1), at unit length.
         let facing = 1.0 - relief * slope.dot(direction);
         let lengths = (1.0 + slope.dot(slope)) * (1.0 + relief * relief);
         let cosine = (facing / lengths.sqrt()).max(0.0);
+
         let diffuse = ambient + (1.0 - ambient) * 1.3 * cosine;
         let glint = gloss * cosine.powi(16);
         let all = shadow(at) * (1.0 + gradient.dot(at)).max(0.1);
         std::array::from_fn(|i| (albedo[i] * diffuse + glint) * colour[i] * all)
     }
+}
+
+pub(super) fn between(stream: &mut RandomStream, low: f32, high: f32) -> f32 {
+    stream.uniform(f64::from(low), f64::from(high)) as f32
+}
+
+/// A vector with random direction and a length uniform in `[0, longest)`.
+pub(super) fn anywhere(stream: &mut RandomStream, longest: f32) -> Point {
+    let length = between(stream, 0.0, longest);
+    Point::new(length, 0.0).turned(between(stream, 0.0, TAU))
 }
 
 /// Draws a shadow. Returns the remaining share of light at a point of the picture.

@@ -58,10 +58,12 @@ fn berries(p: Point, piece: Piece) -> Surface {
 
 /// Courses of bricks in running bond, with mortar between.
 fn bricks(p: Point, piece: Piece) -> Surface {
-    let (width, height) = (1.5, 0.65);
+    let width = 1.5;
+    let height = 0.65;
     let row = (p.y / height).floor();
     let along = p.x / width + 0.5 * row.rem_euclid(2.0) + 0.08 * fraction(hash(row as i32, 7, piece.seed), 0);
     let id = hash(along.floor() as i32, row as i32, piece.seed);
+
     let edge = |t: f32, size: f32| t.min(1.0 - t) * size;
     let joint = edge(along - along.floor(), width).min(edge(p.y / height - row, height));
     let mortar = 0.05 + 0.05 * piece.habit;
@@ -89,11 +91,13 @@ fn cracks(p: Point, piece: Piece) -> Surface {
 /// Overlapping thin blades, each tapering and with its own direction.
 fn grass(p: Point, piece: Piece) -> Surface {
     let q = p.stretched(1.6, 1.6);
-    let (x0, y0) = (floor(q.x), floor(q.y));
+    let x0 = floor(q.x);
+    let y0 = floor(q.y);
     let mut top = Surface {
         height: 0.0,
         tone: 0.1 + 0.1 * noise(q, piece.seed ^ 1),
     };
+
     let mut order = 0.0;
     for y in y0 - 1..=y0 + 1 {
         for x in x0 - 1..=x0 + 1 {
@@ -103,6 +107,7 @@ fn grass(p: Point, piece: Piece) -> Surface {
                 if above <= order {
                     continue;
                 }
+
                 let root = Point::new(x as f32 + fraction(id, 1), y as f32 + fraction(id, 2));
                 let angle = (0.6 + 0.8 * piece.habit) * (fraction(id, 3) - 0.5);
                 let local = q.shifted(-root.x, -root.y).turned(angle);
@@ -169,6 +174,7 @@ fn scales(p: Point, piece: Piece) -> Surface {
     let pitch = 0.5;
     let row = (p.y / pitch).floor();
     let radius = 0.52 + 0.06 * piece.habit;
+
     // Tests the rows from the topmost layer down: the first disc that contains the point is visible.
     for up in (-1..=2).rev() {
         let at = row + up as f32 - 1.0;
@@ -191,14 +197,17 @@ fn scales(p: Point, piece: Piece) -> Surface {
 /// Plain weave: each thread goes over one and under the next.
 fn weave(p: Point, piece: Piece) -> Surface {
     let q = p.stretched(1.25, 1.25);
-    let (column, row) = (q.x.floor(), q.y.floor());
-    let (fx, fy) = (q.x - column - 0.5, q.y - row - 0.5);
+    let column = q.x.floor();
+    let row = q.y.floor();
+    let fx = q.x - column - 0.5;
+    let fy = q.y - row - 0.5;
     let lengthwise = (column + row).rem_euclid(2.0) < 1.0;
     let (along, across, thread, fibres) = if lengthwise {
         (fx, fy, row as i32, q.stretched(2.0, 14.0))
     } else {
         (fy, fx, column as i32, q.stretched(14.0, 2.0))
     };
+
     let half = 0.38 + 0.1 * piece.habit;
     let bulge = (1.0 - (across / half).powi(2)).max(0.0).sqrt();
     let arch = 1.0 - 2.2 * along * along;
@@ -219,6 +228,7 @@ fn wood(p: Point, piece: Piece) -> Surface {
     let ring = t - t.floor();
     // Early wood is wide and pale; late wood is narrow and dark, with a sharp edge.
     let late = ring.powi(3) * (1.0 - smoothstep(0.93, 1.0, ring));
+
     let pore = noise(p.stretched(0.9, 14.0), piece.seed ^ 1);
     let year = fraction(hash(t.floor() as i32, 0, piece.seed), 0);
     let sheen = wave(0.3 * p.x + 0.5 * bend);

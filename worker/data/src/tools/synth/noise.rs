@@ -69,16 +69,19 @@ pub(super) fn smoothstep(from: f32, to: f32, value: f32) -> f32 {
 
 /// Gradient noise from about -1 to 1, with features of size 1.
 pub(super) fn noise(p: Point, seed: u32) -> f32 {
-    let (x0, y0) = (floor(p.x), floor(p.y));
-    let (fx, fy) = (p.x - x0 as f32, p.y - y0 as f32);
+    let x0 = floor(p.x);
+    let y0 = floor(p.y);
+    let fx = p.x - x0 as f32;
+    let fy = p.y - y0 as f32;
     let corner = |dx: i32, dy: i32| {
         let bits = hash(x0 + dx, y0 + dy, seed);
-        let (x, y) = (fx - dx as f32, fy - dy as f32);
         let direction = (bits >> 28) as usize;
-        COSINES[direction] * x + COSINES[(direction + 12) % 16] * y
+        COSINES[direction] * (fx - dx as f32) + COSINES[(direction + 12) % 16] * (fy - dy as f32)
     };
+
     let fade = |t: f32| t * t * t * (t * (t * 6.0 - 15.0) + 10.0);
-    let (u, v) = (fade(fx), fade(fy));
+    let u = fade(fx);
+    let v = fade(fy);
     let low = corner(0, 0) * (1.0 - u) + corner(1, 0) * u;
     let high = corner(0, 1) * (1.0 - u) + corner(1, 1) * u;
     1.5 * (low * (1.0 - v) + high * v)
@@ -94,7 +97,9 @@ static COSINES: [f32; 16] = {
 
 /// Sum of `octaves` noises from about -1 to 1. Each is half as large and half as strong as the one before.
 pub(super) fn fractal(p: Point, octaves: u32, seed: u32) -> f32 {
-    let (mut sum, mut strength, mut scale) = (0.0, 0.6, 1.0);
+    let mut sum = 0.0;
+    let mut strength = 0.6;
+    let mut scale = 1.0;
     for octave in 0..octaves {
         sum += strength * noise(p.stretched(scale, scale), seed.wrapping_add(octave));
         strength *= 0.5;
@@ -113,15 +118,21 @@ pub(super) struct Cell {
 
 /// `jitter` displaces the cell centres, from 0 (a square lattice) to 1 (random).
 pub(super) fn cell(p: Point, jitter: f32, seed: u32) -> Cell {
-    let (x0, y0) = (floor(p.x), floor(p.y));
-    let (mut nearest, mut second, mut id) = (9.0, 9.0, 0);
+    let x0 = floor(p.x);
+    let y0 = floor(p.y);
+
+    let mut nearest = 9.0;
+    let mut second = 9.0;
+    let mut id = 0;
     for y in y0 - 1..=y0 + 1 {
         for x in x0 - 1..=x0 + 1 {
             let here = hash(x, y, seed);
             let centre = |at: i32, salt| at as f32 + 0.5 + jitter * (fraction(here, salt) - 0.5);
             let distance = Point::new(p.x - centre(x, 0), p.y - centre(y, 1)).length();
             if distance < nearest {
-                (nearest, second, id) = (distance, nearest, here);
+                second = nearest;
+                nearest = distance;
+                id = here;
             } else if distance < second {
                 second = distance;
             }
