@@ -51,7 +51,8 @@ are in doubt, and the output names it; 2 the folder holds no run.";
 
 /// Audits the run and writes the result to `out`. A fault of the run gives exit code 1, not an error.
 pub fn run(options: &AuditOptions, out: &mut impl Write) -> Result<ExitCode> {
-    let (run, shown) = (&options.run, options.run.display());
+    let run = &options.run;
+    let shown = run.display();
     let recipe: Recipe = read(run, RECIPE)?;
     let account: RunLedger = read(run, LEDGER_FILE)?;
     let plan = recipe.plan(account.n_samples);
@@ -62,6 +63,7 @@ pub fn run(options: &AuditOptions, out: &mut impl Write) -> Result<ExitCode> {
         account,
         plan,
     };
+
     let proof = prove(&audited, options).map_err(|fault| format!("{fault:#}"));
     match &proof {
         Ok(proof) => writeln!(out, "{proof}")?,
@@ -90,14 +92,18 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
         });
         return Ok(line.to_string());
     }
+
     let mut text = format!("clean: {ledger}\n");
     let last = plan.schedule.total_steps;
     if ledger.steps < last {
         text += &format!("the run is not finished: its last step will be {last}\n");
     }
+
     for span in &account.ledger.spans {
         let devices = counted(span.placement.devices.len() as u64, "device");
-        let (generation, from, upto) = (span.generation, span.from, span.upto);
+        let generation = span.generation;
+        let from = span.from;
+        let upto = span.upto;
         text += &format!("generation {generation}: steps {from} to {upto} on {devices}\n");
     }
     for mismatch in &account.mismatches {
@@ -107,9 +113,13 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
         text += &format!("skipped: step {step}, which was not finite\n");
     }
     for file in &account.replaced {
-        let (path, sample, by, reason) = (&file.path, file.sample.0, file.by.0, &file.reason);
+        let path = &file.path;
+        let sample = file.sample.0;
+        let by = file.by.0;
+        let reason = &file.reason;
         text += &format!("replaced: {path} (sample {sample}) by sample {by}: {reason}\n");
     }
+
     if let Some(SampleAuditReport { steps, missing }) = samples {
         text += &format!("samples of {steps} steps: each rank consumed the planned ones\n");
         if missing > 0 {
@@ -122,7 +132,8 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
 }
 
 fn read<T: serde::de::DeserializeOwned>(run: &Path, file: &str) -> Result<T> {
-    let (path, run) = (run.join(file), run.display());
+    let path = run.join(file);
+    let run = run.display();
     match fs::read(&path).map(|bytes| serde_json::from_slice(&bytes)) {
         Ok(Ok(content)) => Ok(content),
         Ok(Err(error)) => refuse!("{} is damaged or of another version: {error}", path.display()),

@@ -26,8 +26,10 @@ impl StatusStream {
 pub(super) async fn subscribe(coordinator: &CoordinatorEndpoint) -> anyhow::Result<StatusStream> {
     let watching = connect(coordinator).await?.watch(wire::WatchRequest {}).await;
     let answer = watching.map_err(|status| went_away(coordinator, &status))?;
-    let (coordinator, stream) = (coordinator.clone(), answer.into_inner());
-    Ok(StatusStream { coordinator, stream })
+    Ok(StatusStream {
+        coordinator: coordinator.clone(),
+        stream: answer.into_inner(),
+    })
 }
 
 fn went_away(coordinator: &CoordinatorEndpoint, status: &tonic::Status) -> anyhow::Error {
@@ -51,7 +53,9 @@ pub(super) async fn losses(coordinator: &CoordinatorEndpoint) -> anyhow::Result<
 
 /// Explains a failed call.
 pub(super) fn did_not_answer(coordinator: &CoordinatorEndpoint, status: &tonic::Status) -> anyhow::Error {
-    let (code, message, hint) = (status.code(), status.message(), coordinator.hint());
+    let code = status.code();
+    let message = status.message();
+    let hint = coordinator.hint();
     if let Code::Unauthenticated | Code::PermissionDenied | Code::ResourceExhausted = code {
         return anyhow!("the coordinator at {coordinator} refused the request: {message}");
     }

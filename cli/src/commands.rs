@@ -77,6 +77,7 @@ pub fn run(command: ControlCommand, out: &mut impl Write) -> Result<ExitCode> {
         ControlCommand::Dismiss(to) => (to.whom, OperatorCommand::Dismiss(to.machine)),
         ControlCommand::Begin(whom) => (whom, OperatorCommand::Begin),
     };
+
     let answer = crate::event_loop()?.block_on(send(&whom.endpoint()?, command))?;
     writeln!(out, "{answer}")?;
     Ok(ExitCode::SUCCESS)
@@ -89,11 +90,8 @@ pub(crate) async fn send(coordinator: &CoordinatorEndpoint, command: OperatorCom
         OperatorCommand::Pause => client.pause(wire::PauseRequest {}).await,
         OperatorCommand::Resume => client.resume(wire::ResumeRequest { from_step: None }).await,
         OperatorCommand::ResumeFrom(Step(step)) => {
-            client
-                .resume(wire::ResumeRequest {
-                    from_step: Some(step),
-                })
-                .await
+            let from_step = Some(step);
+            client.resume(wire::ResumeRequest { from_step }).await
         }
         OperatorCommand::Stop => client.stop(wire::StopRequest {}).await,
         OperatorCommand::Drain(name) => {
@@ -110,6 +108,7 @@ pub(crate) async fn send(coordinator: &CoordinatorEndpoint, command: OperatorCom
         }
         OperatorCommand::Begin => client.begin(wire::BeginRequest {}).await,
     };
+
     match answer {
         Ok(accepted) => Ok(accepted.into_inner().sentence),
         Err(refused) if refused.code() == Code::FailedPrecondition => refuse!("{}", refused.message()),

@@ -38,16 +38,19 @@ pub fn run(messages: &mut impl Write, out: &mut impl Write) -> anyhow::Result<Ex
         writeln!(messages, "$ m2t data synth {PHOTOGRAPHS}")?;
         make_photographs()?;
     }
+
     writeln!(messages, "$ {TRAIN}")?;
     let code = run_programs(&TrainOptions::parse_from(TRAIN.split(' ').skip(1)))?.code;
     if code != ExitCode::SUCCESS {
         return Ok(code);
     }
+
     let mut results = Vec::new();
     for (features, _) in FEATURES {
         writeln!(messages, "$ m2t knn {KNN} {features}")?;
         results.push(Trainer::installed()?.knn(KNN.split(' ').chain([features]))?);
     }
+
     write!(out, "{}", table(&results))?;
     Ok(ExitCode::SUCCESS)
 }

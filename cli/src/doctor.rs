@@ -103,6 +103,7 @@ impl Subject {
         let loaded = load(experiment, &options.set, options.world, crate::recipe::read);
         let recipe = loaded.map_err(UsageError::of)?.recipe;
         tell_assumption(experiment, options.world);
+
         Ok(Self {
             recipe,
             devices: options.devices.clone().unwrap_or(Devices::Cpu(1)),
@@ -124,9 +125,11 @@ impl Subject {
         training.shared.devices.clone_from(&options.devices);
         training.shared.run.set.clone_from(&options.set);
         training.shared.run.world = options.world;
+
         let invocation = Invocation::on_this_machine(&training, MachinePosition::of_environment()?)?;
         let stored = StoredRun::read(&invocation.output)?;
         let mut recipe = invocation.provisional_recipe(&stored)?;
+
         let choice = match Decision::make(&invocation, &stored) {
             Ok(decision) => {
                 recipe.clone_from(&decision.resolved.recipe);
@@ -137,6 +140,7 @@ impl Subject {
             }
             Err(error) => Finding::error("recipe", format!("{error:#}")),
         };
+
         Ok(Self {
             recipe,
             devices: invocation.devices(stored.begun.as_ref()),
@@ -170,6 +174,7 @@ fn examine(options: &DoctorOptions, version: &'static str) -> anyhow::Result<Vec
         let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
         subject.recipe.run.fit_to_gpus(gpus.len(), n_cores);
     }
+
     let wanted = &Requirements {
         devices: subject.devices,
         estimate: Estimate::of(&subject.recipe),
@@ -186,15 +191,18 @@ fn examine(options: &DoctorOptions, version: &'static str) -> anyhow::Result<Vec
     let processes = probe::machine::processes(Path::new("/proc"));
     let coordinator = coordinator.as_ref().map(probe::link::link);
     let probe_data = |folder| probe::folders::data(folder, &wanted.recipe);
-    let folder = subject.data;
-    let data = folder.as_deref().map(probe_data);
+    let data = subject.data.as_deref().map(probe_data);
+
     let gpus = check::gpus::all(&programs.tensor, &wanted.devices);
     let can_train = matches!(data, Some(Ok(_))) && gpus.iter().all(|found| found.state == CheckStatus::Ok);
-    let loading = folder
-        .filter(|_| can_train)
-        .map(|folder| probe::loading::loading(&folder, wanted));
+    let loading = match &subject.data {
+        Some(folder) if can_train => Some(probe::loading::loading(folder, wanted)),
+        _ => None,
+    };
+
     let output = subject.output.as_deref().map(probe::folders::output);
     let joins = matches!(coordinator, Some(Ok(_)));
+
     let findings = itertools::chain![
         subject.choice,
         check::programs::all(&programs),

@@ -12,8 +12,6 @@
 //!
 //! `m2t train` is a launch without hosts: its programs are children of the launcher, and stop with it.
 
-mod dry_run;
-mod environment;
 mod host_connection;
 mod host_names;
 mod hosts;
@@ -131,7 +129,7 @@ pub struct LaunchOptions {
     programs: Option<PathBuf>,
     /// Set a variable for the programs on all hosts, such as NCCL_DEBUG=INFO; a name alone takes its value here. May be
     /// given several times
-    #[arg(long, value_name = "NAME[=VALUE]", value_parser = environment::variable)]
+    #[arg(long, value_name = "NAME[=VALUE]", value_parser = variable)]
     env: Vec<(String, String)>,
     /// Print what would run on each host, and connect to none
     #[arg(long)]
@@ -143,9 +141,10 @@ pub fn launch(options: &LaunchOptions) -> anyhow::Result<ExitCode> {
     let text = std::fs::read_to_string(&options.hosts)
         .map_err(|error| usage!("cannot read the hosts in {path}: {error}"))?;
     let hosts = hosts::read(&text).map_err(|problem| usage!("{path}: {problem}"))?;
+
     let plan = LaunchPlan::new(options, &hosts)?;
     if options.dry_run {
-        dry_run::describe(&plan, options.listen, &mut m2t_program::log::Results)?;
+        plan.describe(options.listen, &mut m2t_program::log::Results)?;
         return Ok(ExitCode::SUCCESS);
     }
     event_loop()?.block_on(run(&plan, m2t_program::log::write_stderr))
@@ -157,11 +156,15 @@ pub(crate) async fn run(plan: &LaunchPlan, print: impl Fn(&str)) -> anyhow::Resu
     let (signal, mut signals) = mpsc::unbounded_channel();
     let pass_on = move |received| signal.send(received).unwrap_or_default();
     m2t_system::on_stop_request(pass_on).context("cannot listen for signals")?;
-    let ((events, mut inbox), mut hosts) = (mpsc::unbounded_channel(), Vec::new());
+
+    let (events, mut inbox) = mpsc::unbounded_channel();
+    let mut hosts = Vec::new();
     for number in 0..plan.programs.len() {
         let (sender, commands) = mpsc::unbounded_channel();
         hosts.push(sender);
-        let (events, host) = (events.clone(), plan.hosts.get(number).cloned());
+
+        let events = events.clone();
+        let host = plan.hosts.get(number).cloned();
         let report = move |event| drop(events.send(LaunchInput::Host(number, event)));
         tokio::spawn(async move {
             let last = match host {
@@ -173,6 +176,7 @@ pub(crate) async fn run(plan: &LaunchPlan, print: impl Fn(&str)) -> anyhow::Resu
             report(last.unwrap_or_else(|error| HostEvent::Refused(format!("{error:#}"))));
         });
     }
+
     let mut launcher = Launcher::new(plan.clone());
     loop {
         let input = tokio::select! {
@@ -192,6 +196,23 @@ pub(crate) async fn run(plan: &LaunchPlan, print: impl Fn(&str)) -> anyhow::Resu
             }
         }
     }
+}
+
+/// Parses `--env`: `NAME=VALUE`, or `NAME` for the value that the variable has here. Values reach the hosts with the
+/// commands of the launcher, and stand in no command line there.
+fn variable(typed: &str) -> Result<(String, String), String> {
+    let name = typed.split('=').next().unwrap_or_default();
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    if name.is_empty() || !is_plain {
+        return Err("write NAME=VALUE or NAME, with letters, digits and underscores in the name".to_owned());
+    }
+
+    let value = match typed.split_once('=') {
+        Some((_, value)) => value.to_owned(),
+        None => std::env::var(name)
+            .map_err(|_| format!("{name} is not set here, or is not UTF-8; write {name}=VALUE"))?,
+    };
+    Ok((name.to_owned(), value))
 }
 
 /// Calls `attempt` for up to ten seconds.

@@ -13,7 +13,6 @@ mod loader_speed;
 pub mod metrics;
 pub mod progress;
 pub mod recipe;
-mod replaced_file;
 pub mod report;
 mod rows;
 pub mod status;
@@ -22,8 +21,9 @@ pub mod train;
 pub mod watch;
 
 use std::ffi::OsString;
+use std::io::Read;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::Context;
@@ -86,6 +86,7 @@ pub fn run_trainer(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
     // Its help then names the command as it was typed.
     let status = Command::new(&trainer).arg0("m2t").args(arguments).status();
     let status = status.with_context(|| format!("cannot run {}; {INSTALL_ALL}", trainer.display()))?;
+
     // There is no code if a signal killed the trainer, which is a failure.
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
@@ -98,6 +99,17 @@ fn step_speed(recipe: &Recipe, devices: &Devices) -> Result<f64, TrainerError> {
         Devices::Cpu(_) => None,
     };
     Trainer::installed()?.images_per_second(recipe, gpu)
+}
+
+/// Returns the beginning of the file that `option` would replace, which shows who wrote it. Refuses a folder.
+fn head_of_replaced(option: &str, path: &Path) -> anyhow::Result<Option<String>> {
+    if path.is_dir() {
+        refuse!("{option} {} is a folder; name a file in it", path.display());
+    }
+
+    let mut head = Vec::new();
+    let read = std::fs::File::open(path).map(|file| file.take(1024).read_to_end(&mut head));
+    Ok(read.ok().map(|_| String::from_utf8_lossy(&head).into_owned()))
 }
 
 /// Returns the value of an option as it is typed.

@@ -21,6 +21,8 @@ pub(crate) fn loader_speed(index: &Index, recipe: &Recipe, n_devices: u32) -> Re
     recipe.measured = m2t_data::survey::measure_ranges(index, &recipe.images)?;
     let n_samples = index.n_samples();
     let batch_per_rank = n_samples.min(4 * u64::from(n_threads)) as u32;
+
+    let has_one_view = recipe.training.linear.is_some() || recipe.training.distill.is_some();
     let began = Instant::now();
     let mut loader = Loader::start(LoaderSettings {
         index: Arc::new(index.clone()),
@@ -36,11 +38,7 @@ pub(crate) fn loader_speed(index: &Index, recipe: &Recipe, n_devices: u32) -> Re
         ranks: vec![Rank(0)],
         cycle: recipe.view_cycle(),
         precomputed: PrecomputedFeatures::default(),
-        n_views: if recipe.training.linear.is_some() || recipe.training.distill.is_some() {
-            1
-        } else {
-            2
-        },
+        n_views: if has_one_view { 1 } else { 2 },
         pixels: recipe.training.pixels,
         element: ElementType::U8,
         first_step: Step(0),
@@ -50,10 +48,12 @@ pub(crate) fn loader_speed(index: &Index, recipe: &Recipe, n_devices: u32) -> Re
         ahead: recipe.run.loader_ahead,
         read_timeout: recipe.run.read_timeout,
     })?;
+
     let mut n_batches = 0;
     while n_batches < MAX_BATCHES && began.elapsed() < DURATION {
         let batch = loader.next_within(recipe.run.read_timeout)?;
         n_batches += u64::from(batch.is_some());
     }
+
     Ok((n_batches * u64::from(batch_per_rank)) as f64 / began.elapsed().as_secs_f64())
 }

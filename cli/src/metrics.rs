@@ -4,12 +4,12 @@
 //! `--follow`, the export grows with the run.
 
 mod csv;
-mod file;
 mod live;
 mod tensorboard;
 
 use std::collections::BTreeSet;
-use std::io::Write;
+use std::fs::File;
+use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -53,6 +53,7 @@ pub fn run(options: &MetricsOptions, out: &mut impl Write) -> anyhow::Result<Exi
     for folder in &options.runs {
         m2t_run_files::require_run(folder)?;
     }
+
     let names = m2t_run_files::names(&options.runs);
     let mut csv = options.csv.as_deref().map(Csv::create).transpose()?;
     let mut exports = Vec::new();
@@ -60,12 +61,14 @@ pub fn run(options: &MetricsOptions, out: &mut impl Write) -> anyhow::Result<Exi
         let logs = options.tensorboard.as_ref().map(|logs| logs.join(safe(&name)));
         exports.push(RunExport::open(folder, name, logs.as_deref())?);
     }
+
     let (stop, stop_requests) = std::sync::mpsc::channel();
     if options.follow {
         // Sending fails only after the export.
         m2t_system::on_stop_request(move |signal| stop.send(signal).unwrap_or_default())
             .context("cannot listen for signals")?;
     }
+
     loop {
         // Checked before the last export, so that nothing can be written after it.
         let is_last =
@@ -78,6 +81,7 @@ pub fn run(options: &MetricsOptions, out: &mut impl Write) -> anyhow::Result<Exi
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+
     for export in &mut exports {
         // The metrics may lack the steps of some evaluations.
         export.evaluations_upto(u64::MAX, csv.as_mut())?;
@@ -124,6 +128,7 @@ impl RunExport {
         let events = EventSummary::read(folder, &mut warnings)?;
         let begun = events.span.map_or(0, |(first, _)| first / 1000);
         let event_file = tensorboard.map(|logs| EventFile::create(logs, begun));
+
         Ok(Self {
             folder: folder.to_owned(),
             name,
@@ -140,12 +145,14 @@ impl RunExport {
     fn export_new(&mut self, mut csv: Option<&mut Csv>) -> anyhow::Result<()> {
         let path = self.folder.join(METRICS);
         self.reopen(&path)?;
+
         self.evaluations = evaluations(&self.folder, &mut Warnings::default())?;
         self.evaluations
             .retain(|one| !self.evaluated.contains(&(one.step, kind(one))));
         let Some((inode, mut lines)) = self.lines.take() else {
             return Ok(());
         };
+
         let unreadable = || format!("could not read {}", path.display());
         while let Some(step) = lines.read().with_context(unreadable)? {
             if step.step > self.resumed && self.step_order.follows(step.step, &mut lines.stats) {
@@ -153,10 +160,11 @@ impl RunExport {
             }
         }
         self.lines = Some((inode, lines));
+
         Ok(self.flush(csv)?)
     }
 
-    fn flush(&mut self, csv: Option<&mut Csv>) -> std::io::Result<()> {
+    fn flush(&mut self, csv: Option<&mut Csv>) -> io::Result<()> {
         self.event_file.as_mut().map_or(Ok(()), |file| file.0.flush())?;
         csv.map_or(Ok(()), Csv::flush)
     }
@@ -181,6 +189,7 @@ impl RunExport {
             self.events = EventSummary::read(&self.folder, &mut Warnings::default())?;
             self.clock.follow(&self.events);
         }
+
         let reckoned = self.clock.at(step, self.batch);
         self.last = Some(reckoned);
         if let Some(file) = &mut self.event_file {
@@ -189,6 +198,7 @@ impl RunExport {
         if let Some(csv) = csv.as_deref_mut() {
             csv.step(&self.name, step, self.events.span.and(self.last))?;
         }
+
         self.n_steps += 1;
         self.evaluations_upto(step.step, csv)
     }
@@ -216,12 +226,14 @@ impl RunExport {
     }
 
     fn report(&mut self, out: &mut impl Write) -> anyhow::Result<()> {
-        let (name, steps) = (&self.name, counted(self.n_steps, "step"));
+        let name = &self.name;
+        let steps = counted(self.n_steps, "step");
         let exported = format!("{steps} and {}", counted(self.n_evaluations, "evaluation"));
         match &self.event_file {
             Some(file) => writeln!(out, "{name}: {exported} to {}", file.0.get_ref().name)?,
             None => writeln!(out, "{name}: {exported}")?,
         }
+
         match &self.lines {
             Some((_, lines)) => self.warnings.add_line_stats(METRICS, &lines.stats),
             None => self.warnings.add(format_args!(
@@ -235,6 +247,34 @@ impl RunExport {
         }
         Ok(())
     }
+}
+
+/// A file of an export, whose errors name it.
+struct ExportFile {
+    name: String,
+    file: File,
+}
+
+impl ExportFile {
+    fn create(path: &Path) -> io::Result<Self> {
+        let name = path.display().to_string();
+        let file = File::create(path).map_err(naming(&name))?;
+        Ok(Self { name, file })
+    }
+}
+
+impl Write for ExportFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write(bytes).map_err(naming(&self.name))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+fn naming(file: &str) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("could not write {file}: {error}"))
 }
 
 /// Turns a run's name, which may be a path, into the name of a single folder.

@@ -47,6 +47,7 @@ impl RunProgressBar {
         }
         shown.at = Instant::now();
         shown.bar = None;
+
         let message = if is_hidden {
             format!("{}: {}", status.title(), headline(status, 0.0))
         } else {
@@ -69,7 +70,8 @@ impl RunProgressBar {
                 let left = progress
                     .remaining
                     .map_or_else(String::new, |left| format!("{} left, ", span(left)));
-                let (step, total) = (progress.step.0, progress.total_steps);
+                let step = progress.step.0;
+                let total = progress.total_steps;
                 if is_hidden {
                     return m2t_program::log::write_stderr(&format!("{step}/{total} steps, {left}{message}"));
                 }
@@ -77,6 +79,7 @@ impl RunProgressBar {
                 bar.with_position(step).with_message(format!("{left}{message}"))
             }
         };
+
         bar.tick();
         shown.bar = Some(bar);
     }
@@ -119,18 +122,18 @@ fn headline(status: &Status, least_wait: f64) -> String {
         let phase = phase_name(status.phase);
         return format!("{phase}: {}", status.reason);
     };
+
     if status.is_evaluating {
         return format!(
             "evaluating the encoder: {:.0} %",
             100.0 * status.evaluated_share.unwrap_or(0.0)
         );
     }
-    if progress.loss.is_none() {
+    let Some(loss) = progress.loss else {
         return "computing the first step".to_owned();
-    }
-    let loss = progress
-        .loss
-        .map_or_else(String::new, |loss| format!("loss {loss:.3}, "));
+    };
+
+    let loss = format!("loss {loss:.3}, ");
     let quality = match (status.verdicts.first(), status.evaluations.first()) {
         (Some(verdict), _) => format!("{}, ", verdict.kind.to_string().replace('_', " ")),
         (None, Some(result)) => format!("{} {:.1} %, ", result.method, 100.0 * result.top1),

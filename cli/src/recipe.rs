@@ -95,6 +95,7 @@ other's run; 1 they compute different results; 2 a recipe is invalid.";
 
 /// Runs the command and writes its result to `out`. Fails with [`UsageError`] if a recipe is invalid.
 pub fn run(options: &RecipeOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    // The arms are ordered: images and the refusals come before the cases that take the name for a recipe.
     match (&options.command, &options.name) {
         (Some(Command::Diff { one, other }), _) => return diff([one, other], out),
         (None, Some(name)) if is_data(name) => print_automatic(name, options, out)?,
@@ -136,17 +137,20 @@ fn print_automatic(data: &str, options: &RecipeOptions, out: &mut impl Write) ->
     training.shared.devices.clone_from(&options.devices);
     training.shared.run.set.clone_from(&options.set);
     training.shared.run.world = options.world;
+
     let invocation = Invocation::on_this_machine(&training, MachinePosition::of_environment()?)?;
     let stored = StoredRun::default();
     let decision = Decision::make(&invocation, &stored)?;
     let plan = decision.check(&invocation, &stored)?;
     let overview = Overview::of(&invocation, &decision, &plan).expect("a new automatic run has an overview");
+
     if options.json {
         let mut json = as_json(&decision.resolved);
         json["steps"] = json!(plan.schedule.total_steps);
         json["expected_seconds"] = json!(overview.duration.map(|duration| duration.as_secs()));
         return Ok(writeln!(out, "{json}")?);
     }
+
     writeln!(out, "{}", as_toml(&decision.resolved))?;
     for line in overview.to_string().lines() {
         writeln!(out, "# {}", line.replace(char::is_control, " "))?;
@@ -186,8 +190,10 @@ pub(crate) fn read(path: &Path) -> std::io::Result<String> {
 /// Formats a recipe as an experiment file with aligned comments.
 fn as_toml(ResolvedRecipe { recipe, entries, .. }: &ResolvedRecipe) -> String {
     let lines = entries.iter().map(line).collect_vec();
-    let (name, width) = (&recipe.name, widest(lines.iter()));
+    let name = &recipe.name;
+    let width = widest(lines.iter());
     let mut text = format!("# {name}: all keys, each with the origin of its value\n\n");
+
     let mut table = "";
     for (line, entry) in lines.iter().zip(entries) {
         let own_table = entry.key.split_once('.').map_or("", |(table, _)| table);
@@ -199,7 +205,9 @@ fn as_toml(ResolvedRecipe { recipe, entries, .. }: &ResolvedRecipe) -> String {
         let origin = entry.origin.to_string().replace(char::is_control, " ");
         text += &format!("{line:width$}  # {origin}\n");
     }
-    let (training, batch) = (&recipe.training, recipe.global_batch());
+
+    let training = &recipe.training;
+    let batch = recipe.global_batch();
     text + &format!(
         "\n# batch per rank      {} images: {batch} over {} ranks\n\
          # peak learning rate  {}: lr256 * {batch} / 256\n\
@@ -256,6 +264,7 @@ fn list() -> String {
                 "preset", "batch", "/rank", "optimizer", "peak lr", "weight decay", "epochs"
             );
         }
+
         let value = |key| value_of(&resolved, key).replace('"', "");
         text += &format!(
             "  {name:<18}{:>8}{:>8}{:>11}{:>9}{:>14}{:>8}\n",
@@ -267,6 +276,7 @@ fn list() -> String {
             value("epochs"),
         );
     }
+
     let demonstrations = presets::demonstrations().join(", ");
     let of_peers = presets::of_peers().join(", ");
     text + &format!(
@@ -283,10 +293,12 @@ fn rounded(number: f64) -> String {
 }
 
 fn diff(names: [&str; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let (one, other) = (find(names[0], &[], None)?, find(names[1], &[], None)?);
+    let one = find(names[0], &[], None)?;
+    let other = find(names[1], &[], None)?;
     for name in names {
         tell_assumption(name, None);
     }
+
     // The keys that differ, in the order of the defaults.
     let is_shared = |key: &String| one.entries.iter().any(|entry| entry.key == *key);
     let added = other.entries.iter().filter(|entry| !is_shared(&entry.key));
@@ -296,6 +308,7 @@ fn diff(names: [&str; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
     if !rows.is_empty() {
         rows.insert(0, ["key", names[0], names[1]].map(str::to_owned));
     }
+
     let [first, second, third] = [0, 1, 2].map(|column| widest(rows.iter().map(|row| &row[column])));
     let can_change_result = |key: &str| RunConfig::AFFECTING_RESULT.contains(&key);
     for [key, mine, theirs] in &rows {
@@ -307,7 +320,9 @@ fn diff(names: [&str; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
         }
         writeln!(out, "{}", line.trim_end())?;
     }
-    let [one, other] = [one.recipe.digest(), other.recipe.digest()];
+
+    let one = one.recipe.digest();
+    let other = other.recipe.digest();
     writeln!(out, "digest {one}  {}", names[0])?;
     writeln!(out, "digest {other}  {}", names[1])?;
     let verdict = if one != other {

@@ -25,7 +25,7 @@ use clap::Args;
 use itertools::Itertools;
 use m2t_common::refuse;
 
-use crate::replaced_file::head_of_replaced;
+use crate::head_of_replaced;
 use pictures::Pictures;
 use run::RunReport;
 
@@ -65,7 +65,8 @@ pub struct ReportOptions {
 }
 
 pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let (n, to) = (options.runs.len(), options.to.display());
+    let n = options.runs.len();
+    let to = options.to.display();
     if n > MAX_RUNS {
         refuse!("{n} runs are too many to tell apart in a plot; give at most {MAX_RUNS}");
     }
@@ -85,6 +86,7 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
             plots.display()
         );
     }
+
     let named = options.runs.iter().zip(m2t_run_files::names(&options.runs));
     let mut runs: Vec<_> = named
         .map(|(run, name)| RunReport::read(run, name))
@@ -93,10 +95,12 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
     for run in &mut runs {
         pictures.add(run, options)?;
     }
+
     if let Some(folder) = &options.plots {
         let n_plots = m2t_common::counted(plots::write(folder, &runs, &pictures.features)?, "plot");
         writeln!(out, "wrote {n_plots} to {}, as SVG", folder.display())?;
     }
+
     let page = page::page(&runs, &pictures);
     m2t_system::replace_file(&options.to, |file| file.write_all(page.as_bytes()))
         .with_context(|| format!("could not write {to}"))?;
@@ -107,6 +111,7 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
             "it contains small copies of some images, and the names of their files"
         )?;
     }
+
     for run in &runs {
         for sentence in run.warnings.sentences() {
             m2t_program::log::write_stderr(&format!("m2t: {}: {sentence}", run.name));

@@ -57,6 +57,7 @@ fn phrases(text: &str) -> Vec<String> {
     // Words that still belong to the last phrase, unless an option lengthens it.
     let mut n_awaited = 0;
     let mut is_typed = false;
+
     for word in text.split_whitespace() {
         let is_option = word.starts_with("--");
         let continues = n_awaited > 0 || (is_typed && is_option);
@@ -64,6 +65,7 @@ fn phrases(text: &str) -> Vec<String> {
             Some(last) if continues || word.starts_with('%') => *last += &format!(" {word}"),
             _ => phrases.push(word.to_owned()),
         }
+
         let ends = word.ends_with([',', ';', ':']);
         is_typed = !ends && (continues || is_option || word == "m2t");
         n_awaited = match word {

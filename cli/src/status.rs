@@ -49,6 +49,7 @@ async fn show(options: &StatusOptions, out: &mut impl Write) -> anyhow::Result<E
         writeln!(out, "{}", at_rest(run, outcome, options.json)?)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let coordinator = &options.whom.endpoint()?;
     let mut print = |status: Status| {
         match (options.json, options.watch) {
@@ -58,6 +59,7 @@ async fn show(options: &StatusOptions, out: &mut impl Write) -> anyhow::Result<E
         }
         out.flush()
     };
+
     if !options.watch {
         let answer = connect(coordinator).await?.get(wire::GetRequest {}).await;
         let answer = answer.map_err(|status| did_not_answer(coordinator, &status))?;
@@ -108,6 +110,7 @@ fn at_rest(run: &Path, outcome: RunOutcome, as_json: bool) -> anyhow::Result<Str
             .map(|ledger| ledger.mismatches)
             .unwrap_or_default(),
     };
+
     let mut rows = String::new();
     if outcome == RunOutcome::Finished {
         let ending = Ending::read(run, &shlex::try_quote(&shown)?);
@@ -122,6 +125,7 @@ fn at_rest(run: &Path, outcome: RunOutcome, as_json: bool) -> anyhow::Result<Str
             ..status
         };
     }
+
     for mismatch in &status.mismatches {
         rows += &format!("\nmismatch  {mismatch}");
     }

@@ -33,6 +33,7 @@ pub fn render(status: &Status) -> String {
     } else {
         lines.extend(status.machines.iter().flat_map(machine));
     }
+
     lines.push(String::new());
     lines.extend(notable_events(status).into_iter().tail(SHOWN_EVENTS).map(event));
     let text = lines.iter().map(|line| printable(line)).join("\n");
@@ -61,7 +62,6 @@ pub(super) fn machines(status: &Status) -> Vec<(&MachineStatus, Vec<String>)> {
 
 /// Returns the lines above the machines.
 pub(super) fn summary(status: &Status) -> Vec<String> {
-    let (experiment, world, batch_per_rank) = (status.title(), status.world, status.batch_per_rank);
     let sign = match status.phase {
         PhaseName::Training | PhaseName::Finished => GOOD,
         PhaseName::Failed => BAD,
@@ -69,35 +69,37 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
         _ => PENDING,
     };
     let phase = format!("{sign} {}: {}", phase_name(status.phase), status.reason);
+
+    let world = status.world;
+    let batch_per_rank = status.batch_per_rank;
     let batch = u64::from(world) * u64::from(batch_per_rank);
     let fewest = counted(status.min_devices.into(), "device");
     let ranks = format!("{world} ranks of {batch_per_rank} images (batch {batch}), on at least {fewest}");
+
+    let experiment = status.title();
     let mut run = format!("{experiment}, generation {}", status.generation);
     if let Some(shortfall) = missing::shortfall(status) {
         run += &format!("  {shortfall}");
     }
 
     let mut rows = vec![("run", run), ("phase", phase.trim_end_matches(": ").to_owned())];
-    rows.extend(
-        missing::lost_machines(status)
-            .into_iter()
-            .map(|text| ("lost", text)),
-    );
+    for text in missing::lost_machines(status) {
+        rows.push(("lost", text));
+    }
     rows.push(("world", ranks));
     rows.extend(status.progress.iter().flat_map(progress));
+
     let checkpoint = status.checkpoint.as_ref().map(|checkpoint| {
         let name = format!("{}  digest {}", checkpoint.name, short(&checkpoint.state_digest));
         [name].into_iter().chain(checkpoint.cost.describe()).join("  ")
     });
     rows.push(("checkpoint", checkpoint.unwrap_or("none yet".to_owned())));
     rows.extend(status.mirror.iter().map(|state| ("mirror", mirror(state))));
-    rows.extend(
-        status
-            .verification
-            .iter()
-            .map(|checks| ("verified", verification(checks))),
-    );
+    if let Some(checks) = &status.verification {
+        rows.push(("verified", verification(checks)));
+    }
     rows.extend(mismatches(status).into_iter().map(|text| ("mismatch", text)));
+
     for result in &status.evaluations {
         rows.push(("evaluation", format!("{result}, after epoch {}", result.epoch)));
     }
@@ -107,12 +109,10 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
         .map(|(name, value)| measures::describe(name, *value));
     rows.push(("features", features.join(", ")));
     rows.extend(comparison(status));
-    rows.extend(
-        status
-            .verdicts
-            .iter()
-            .map(|verdict| ("warning", format!("{BAD} {verdict}"))),
-    );
+
+    for verdict in &status.verdicts {
+        rows.push(("warning", format!("{BAD} {verdict}")));
+    }
     rows.extend(slow_warnings(status));
     let timeout = |(name, wait): &(String, Duration)| format!("{name} {}", span(*wait));
     rows.push(("timeouts", status.changed_timeouts().map(timeout).join(", ")));
@@ -141,25 +141,23 @@ fn comparison(status: &Status) -> Vec<(&'static str, String)> {
             rows.push(("verdict", comparison.text.clone()));
         }
     }
+
     let name = if status.comparison.is_some() {
         "closeness"
     } else {
         "verdict"
     };
-    rows.extend(
-        status
-            .closeness
-            .iter()
-            .map(|closeness| (name, closeness.text.clone())),
-    );
-    let newest = status.evaluations.first();
-    let warnings = newest.and_then(|line| Some(line.context?.warnings(line.n_images)));
-    rows.extend(
-        warnings
-            .into_iter()
-            .flatten()
-            .map(|warning| ("warning", format!("{BAD} {warning}"))),
-    );
+    if let Some(closeness) = &status.closeness {
+        rows.push((name, closeness.text.clone()));
+    }
+
+    if let Some(newest) = status.evaluations.first()
+        && let Some(context) = newest.context
+    {
+        for warning in context.warnings(newest.n_images) {
+            rows.push(("warning", format!("{BAD} {warning}")));
+        }
+    }
     rows
 }
 
@@ -176,6 +174,7 @@ fn mirror(mirror: &MirrorStatus) -> String {
             span(mirror.lag)
         )
     };
+
     match &mirror.problem {
         Some(problem) => format!("{}  {step}, {lag}  {BAD} {problem}", mirror.url),
         None => format!("{}  {step}, {lag}", mirror.url),
@@ -238,18 +237,24 @@ pub(super) fn phase_name(phase: PhaseName) -> String {
 }
 
 fn progress(at: &RunProgress) -> Vec<(&'static str, String)> {
-    let (step, total, per_epoch) = (at.step.0, at.total_steps.max(1), at.steps_per_epoch.max(1));
+    let step = at.step.0;
+    let total = at.total_steps.max(1);
     let done = (step as f64 / total as f64).min(1.0);
     let bar = "█".repeat((done * BAR as f64) as usize);
     let left = at
         .remaining
         .map_or(String::new(), |left| format!(", {} left", span(left)));
+
+    let per_epoch = at.steps_per_epoch.max(1);
     let n_epochs = total.div_ceil(per_epoch);
-    let (epoch, in_epoch) = ((at.epoch + 1).min(n_epochs), at.step_in_epoch);
+    let epoch = (at.epoch + 1).min(n_epochs);
+    let in_epoch = at.step_in_epoch;
     let step =
         format!("{step} of {total}; epoch {epoch} of {n_epochs}, step {in_epoch} of {per_epoch} in it");
-    let (parameters, statistics) = (at.parameter_momentum, at.statistics_momentum);
+    let parameters = at.parameter_momentum;
+    let statistics = at.statistics_momentum;
     let momenta = format!("momenta: parameters {parameters:.6}, statistics {statistics:.6}");
+
     let limit = at.bottleneck.map_or("", |stage| match stage {
         LoaderStage::Read => ", limited by reading from storage",
         LoaderStage::Decode => ", limited by decoding",
@@ -258,6 +263,7 @@ fn progress(at: &RunProgress) -> Vec<(&'static str, String)> {
     let waiting = format!("{:.1} % of a step waiting for data{limit}", at.data_wait * 100.0);
     let speed = format!("{:.1} images/s, {waiting}", at.images_per_second);
     let loss = at.loss.map_or("none yet".to_owned(), |loss| format!("{loss:.4}"));
+
     let mut rows = vec![
         ("progress", format!("{bar:░<BAR$} {:.1} %{left}", done * 100.0)),
         ("step", step),
@@ -294,11 +300,9 @@ fn heading(machine: &MachineStatus, sign: char) -> String {
 fn device_lines(machine: &MachineStatus, own: &DeviceStatus) -> Vec<String> {
     let id = format!("{}/{}", machine.name, own.index);
     let slow = |file| format!("  {PENDING} slow file {file}, read by device {id}");
-    let first = device(own, sign_of(machine.activity));
-    [first]
-        .into_iter()
-        .chain(own.slow_files.iter().map(slow))
-        .collect()
+    let mut lines = vec![device(own, sign_of(machine.activity))];
+    lines.extend(own.slow_files.iter().map(slow));
+    lines
 }
 
 fn is_behind(device: &DeviceStatus) -> bool {
@@ -328,12 +332,14 @@ fn device(device: &DeviceStatus, sign: char) -> String {
         }
         all => all.iter().join(","),
     };
+
     let sign = if sign == GOOD && is_behind(device) {
         PENDING
     } else {
         sign
     };
-    let (images, wait) = (format!("{:?}", device.shard), device.data_wait * 100.0);
+    let images = format!("{:?}", device.shard);
+    let wait = device.data_wait * 100.0;
     let stage = device
         .bottleneck
         .map_or(String::new(), |stage| format!(" {stage}"));
@@ -351,7 +357,8 @@ pub(super) fn event(event: &RunEvent) -> String {
 /// Formats a duration with at most two units.
 pub(super) fn span(duration: Duration) -> String {
     let seconds = duration.as_secs();
-    let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
+    let hours = seconds / 3600;
+    let minutes = seconds / 60 % 60;
     match (hours, minutes) {
         (0, 0) => format!("{:.1} s", duration.as_secs_f64()),
         (0, _) => format!("{minutes} min {} s", seconds % 60),

@@ -61,6 +61,7 @@ pub fn train(options: &TrainOptions, out: &mut impl Write) -> anyhow::Result<Exi
     // The Python module names itself, so that its run does not outlive it.
     m2t_system::follow_parent()?;
     let outcome = run_programs(options)?;
+
     if outcome.code == ExitCode::SUCCESS && outcome.decision.resolved.recipe.training.linear.is_none() {
         let shown = outcome.output.to_string_lossy();
         let ending = Ending::read(&outcome.output, &shlex::try_quote(&shown)?);
@@ -71,6 +72,7 @@ pub fn train(options: &TrainOptions, out: &mut impl Write) -> anyhow::Result<Exi
         } else {
             rows::lines(&[on_data, ending.rows].concat())
         };
+
         if options.live.json {
             write_stderr(&ending);
         } else {
@@ -92,19 +94,23 @@ pub(crate) fn run_programs(options: &TrainOptions) -> anyhow::Result<Outcome> {
     if position.machine > 0 {
         return follow(&invocation);
     }
+
     invocation.check_for_machine_0()?;
     if let Some(mirror) = &options.shared.run.mirror {
         restore(mirror, &invocation.output)?;
     }
+
     let _listings = m2t_data::SharedListings::begin();
     let stored = StoredRun::read(&invocation.output)?;
     let decision = Decision::make(&invocation, &stored)?;
     let plan = decision.check(&invocation, &stored)?;
     record(&invocation, &decision)?;
+
     match Detail::of(options) {
         Detail::Brief => write_stderr(&for_terminal(&overview::brief(&invocation, &decision, &plan))),
         Detail::Full => announce(&invocation, &decision, &plan),
     }
+
     let recipe = &decision.resolved.recipe;
     let leader = Leader::new(&invocation, recipe, &decision.devices, &decision.facts);
     Ok(Outcome {
@@ -136,6 +142,7 @@ fn follow(invocation: &Invocation<'_>) -> anyhow::Result<Outcome> {
     if invocation.options.live.json && (invocation.is_automatic() || invocation.options.output.is_some()) {
         children::print_output_folder(&invocation.output);
     }
+
     let error = Command::new(&program).args(follower.daemon.arguments).exec();
     Err(error).with_context(|| format!("cannot run {}", program.display()))
 }
@@ -150,6 +157,7 @@ fn restore(mirror: &str, output: &Path) -> anyhow::Result<()> {
         .args(["--", mirror])
         // It is not the child of the process that this variable names.
         .env_remove(m2t_system::PARENT_ENV_VAR);
+
     let status = restore
         .status()
         .with_context(|| format!("cannot run {}", program.display()))?;
@@ -164,6 +172,7 @@ fn record(invocation: &Invocation<'_>, decision: &Decision) -> Result<(), UsageE
     if decision.situation().is_none() {
         return Ok(());
     }
+
     let file = Path::new(&invocation.experiment);
     let toml = automatic::record(&decision.resolved);
     let written = std::fs::create_dir_all(&invocation.output)
@@ -186,6 +195,7 @@ fn announce(invocation: &Invocation<'_>, decision: &Decision, plan: &TrainingPla
     if let Some(doubt) = decision.doubt_about_classes() {
         write_stderr(&format!("warning: {doubt}"));
     }
+
     let file = &invocation.experiment;
     if let Some(overview) = Overview::of(invocation, decision, plan) {
         write_stderr(&format!(

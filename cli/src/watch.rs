@@ -51,15 +51,18 @@ pub async fn watch(coordinator: &CoordinatorEndpoint) -> anyhow::Result<ExitCode
     for (step, loss) in client::losses(coordinator).await? {
         view.losses.add(step, Some(loss.into()));
     }
+
     let (events, mut inbox) = mpsc::unbounded_channel();
     listen_for_signals(&events)?;
     tokio::spawn(follow(coordinator.clone(), statuses, events.clone()));
+
     let mut screen = Screen::enter().context("cannot use this terminal; m2t status shows a table")?;
     let keys = events.clone();
     // Runs until the process exits, because nothing can interrupt a read.
     std::thread::spawn(move || {
         while crossterm::event::read().is_ok_and(|event| keys.send(ViewEvent::Terminal(event)).is_ok()) {}
     });
+
     while !view.status.phase.is_over() {
         screen.draw(&mut view).context("cannot draw on the terminal")?;
         match tokio::time::timeout(INTERVAL, inbox.recv()).await.unwrap_or(None) {
@@ -70,7 +73,8 @@ pub async fn watch(coordinator: &CoordinatorEndpoint) -> anyhow::Result<ExitCode
             Some(ViewEvent::Terminal(TerminalEvent::Key(key))) => match view.handle_key(key) {
                 Some(KeyAction::Quit) => return Ok(ExitCode::SUCCESS),
                 Some(KeyAction::Send(command)) => {
-                    let (to, events) = (coordinator.clone(), events.clone());
+                    let to = coordinator.clone();
+                    let events = events.clone();
                     tokio::spawn(async move {
                         let answer = commands::send(&to, command).await;
                         let failure = |error| format!("{} not done: {error:#}", table::BAD);
@@ -79,10 +83,12 @@ pub async fn watch(coordinator: &CoordinatorEndpoint) -> anyhow::Result<ExitCode
                 }
                 None => {}
             },
+            // The terminal may have been resized, so all rows are drawn again.
             Some(ViewEvent::Terminal(_)) => screen.rows.clear(),
             None => {}
         }
     }
+
     drop(screen);
     writeln!(Messages, "{}", table::render(&view.status))?;
     Ok(ExitCode::SUCCESS)
@@ -102,6 +108,7 @@ async fn follow(
                 Err(error) => break format!("{error:#}"),
             }
         };
+
         events.send(ViewEvent::Lost(reason)).ok()?;
         statuses = loop {
             tokio::time::sleep(INTERVAL).await;
@@ -134,13 +141,14 @@ impl Screen {
     fn draw(&mut self, view: &mut View) -> std::io::Result<()> {
         let (width, height) = terminal::size()?;
         let rows = view.draw(width.into(), height.into(), Instant::now());
+
         let mut text = String::new();
-        for (y, row) in (0..)
-            .zip(&rows)
-            .filter(|(y, row)| self.rows.get(usize::from(*y)) != Some(row))
-        {
-            text += &format!("{}{}{row}", cursor::MoveTo(0, y), Clear(ClearType::UntilNewLine));
+        for (y, row) in (0_u16..).zip(&rows) {
+            if self.rows.get(usize::from(y)) != Some(row) {
+                text += &format!("{}{}{row}", cursor::MoveTo(0, y), Clear(ClearType::UntilNewLine));
+            }
         }
+
         self.rows = rows;
         execute!(Messages, crossterm::style::Print(text))
     }

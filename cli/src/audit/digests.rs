@@ -44,6 +44,7 @@ impl Digests {
             stored_seal: Seal::read(run).context(SEAL)?,
             ..Self::default()
         };
+
         match journal {
             Ok(journal) => {
                 digests.journalled_seal = journal.seal;
@@ -80,6 +81,7 @@ impl Digests {
             self.chained_steps += 1;
         }
         ensure!(self.head.is_some() || previous.is_none(), "the line has no hash");
+
         for RecordedHead { head, place } in self.expected.remove(&step).unwrap_or_default() {
             if self.head != Some(head) {
                 bail!("the lines up to here are not those that {place} recorded");
@@ -93,11 +95,13 @@ impl Digests {
         if let Some((step, heads)) = self.expected.pop_first() {
             bail!("{METRICS} lacks step {step}, which {} recorded", heads[0].place);
         }
+
         if let Some(seal) = &self.stored_seal {
             let found = Seal::compute(run).with_context(|| run.display().to_string())?;
             seal.difference(&found).map_or(Ok(()), |fault| bail!(fault))?;
             self.seal = Some(seal.digest());
         }
+
         match (&self.journalled_seal, &self.seal) {
             (Some(_), None) => bail!("{SEAL} is missing, though the journal recorded it"),
             (Some(recorded), Some(found)) if recorded != found => {

@@ -45,6 +45,7 @@ impl RunAudit<'_> {
         if !path.exists() {
             return Ok(None);
         }
+
         let mut check = SampleCheck::new(&self.plan.sampler);
         for (number, line) in (1..).zip(lines(&path)?) {
             let place = || format!("{}, line {number}", path.display());
@@ -62,11 +63,14 @@ impl RunAudit<'_> {
                 Err(_) if !folder.path(&name).join(MANIFEST_FILE).exists() => continue,
                 Err(damage) => bail!("checkpoint {name}: {damage}"),
             };
-            let (theirs, ours) = (manifest.n_samples, self.account.n_samples);
+
+            let theirs = manifest.n_samples;
+            let ours = self.account.n_samples;
             // Imported weights that name no data set have 0.
             if theirs != ours && theirs != 0 {
                 bail!("checkpoint {name} was made with {theirs} images, but the ledger names {ours}");
             }
+
             // A checkpoint that this run began with may have the head of another run.
             let is_own = manifest.step > self.account.ledger.imported();
             if let Some(head) = manifest.chain.filter(|_| is_own) {
@@ -78,18 +82,21 @@ impl RunAudit<'_> {
 
     /// Checks that metrics and log have one line for each step of the ledger, in order, and tell the same.
     fn check_steps(&self, digests: &mut Digests) -> Result<()> {
-        let [metrics, log] = [METRICS, TRAIN_LOG].map(|file| lines(&self.run.join(file)));
-        let (metrics, mut log) = (metrics?, log?);
+        let metrics = lines(&self.run.join(METRICS))?;
+        let mut log = lines(&self.run.join(TRAIN_LOG))?;
         let end = self.account.ledger.end();
         let mut last = self.account.ledger.imported().0;
+
         for parsed in parse_ahead(metrics) {
             let number = last.saturating_add(1);
-            let ((line, text), logged) = (parsed?, log.next().transpose()?);
+            let (line, text) = parsed?;
+            let logged = log.next().transpose()?;
             let place = || format!("{METRICS}, step {number}");
             let line = line.with_context(place)?;
             if line.step != number {
                 bail!("{}: it is of step {} instead of {number}", place(), line.step);
             }
+
             // Later lines are not final.
             if line.step <= end.0 {
                 self.check_line(&line).with_context(place)?;
@@ -98,6 +105,7 @@ impl RunAudit<'_> {
             digests.follow(Step(number), &text).with_context(place)?;
             last = line.step;
         }
+
         if Step(last) < end {
             bail!("{METRICS} ends at step {last}, and the ledger at {end}");
         }
@@ -113,10 +121,12 @@ impl RunAudit<'_> {
             let found = line.generation;
             bail!("its generation is {found}, but {generation} in the ledger");
         }
+
         let epoch = self.plan.sampler.epoch(before);
         if line.epoch != epoch {
             bail!("its epoch is {} instead of {epoch}", line.epoch);
         }
+
         let is_scheduled = self.account.extended.last().is_none_or(|from| before >= *from);
         let rates = self.plan.schedule.at(before);
         let check = |name, found: Option<f64>, planned, scale| {
@@ -126,10 +136,12 @@ impl RunAudit<'_> {
             Ok(())
         };
         let peak = self.plan.schedule.peak_learning_rate;
-        let (parameters, statistics) = (rates.parameter_momentum, rates.statistics_momentum);
+        let parameters = rates.parameter_momentum;
+        let statistics = rates.statistics_momentum;
         check("learning_rate", line.learning_rate, rates.learning_rate, peak)?;
         check("parameter_momentum", line.parameter_momentum, parameters, 1.0)?;
         check("statistics_momentum", line.statistics_momentum, statistics, 1.0)?;
+
         let world = self.recipe.training.world;
         // Only some devices of a large group send them. If it loses all of those, its last steps count when the next
         // generation begins.
@@ -140,9 +152,11 @@ impl RunAudit<'_> {
         if line.loss_by_rank.is_empty() && span.is_some_and(may_have_lost_witnesses) {
             return Ok(());
         }
+
         let mean = line.loss_by_rank.iter().flatten().sum::<f64>() / f64::from(world);
         let is_whole = line.loss_by_rank.len() == world as usize;
         let is_mean = is_whole && line.loss.is_some_and(|loss| is_near(loss, mean, mean.abs()));
+        // The loss is the mean of the ranks in every step except those that were skipped.
         if is_mean == self.account.skipped.binary_search(&Step(line.step)).is_ok() {
             bail!("its loss is not the mean of its {world} ranks");
         }
@@ -171,6 +185,7 @@ fn check_log(line: &MetricsLine, logged: &str) -> Result<()> {
     let Some(logged) = LogLine::parse(logged).filter(|logged| logged.step.0 == step) else {
         bail!("{TRAIN_LOG} has no line of step {step} in its place");
     };
+
     let text = |number: Option<f64>| format!("{:.6}", number.unwrap_or(f64::NAN));
     for (what, found, ours) in [
         ("learning rate", logged.learning_rate, text(line.learning_rate)),

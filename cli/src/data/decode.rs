@@ -45,33 +45,30 @@ pub struct DecodeOptions {
 }
 
 pub fn decode(options: &DecodeOptions) -> anyhow::Result<ExitCode> {
-    let (file, to) = (options.file.display(), options.to.display());
+    let file = options.file.display();
+    let to = options.to.display();
     let is_piped = options.to == Path::new("-");
-    if !is_piped
-        && options
-            .to
-            .extension()
-            .is_none_or(|end| !end.eq_ignore_ascii_case("png"))
-    {
+    let extension = options.to.extension();
+    if !is_piped && extension.is_none_or(|end| !end.eq_ignore_ascii_case("png")) {
         refuse!("--to {to} must end in .png, or be - for standard output");
     }
     if !is_piped && options.to.exists() {
         refuse!("{to} exists; remove it, or give --to another name");
     }
+
     let rules = DecodeRules::of(&options.recipe()?);
     let bytes = std::fs::read(&options.file).map_err(|error| usage!("cannot read {file}: {error}"))?;
     let mut decoder = Decoder::new(rules);
     let image = decoder.picture(&bytes);
     let image = image.map_err(|error| usage!("cannot decode {file}: {}", error_chain(&error)))?;
-    if decoder
-        .traits()
-        .values
-        .is_some_and(|kind| kind.range(rules.ranges).is_none())
-    {
+
+    let values = decoder.traits().values;
+    if values.is_some_and(|kind| kind.range(rules.ranges).is_none()) {
         write_stderr(&format!(
             "m2t: no range is given for the values of {file}, so that of their type applies; a run measures one on its data"
         ));
     }
+
     let written = if is_piped {
         let header = format!("P6\n{} {}\n255\n", image.width, image.height);
         m2t_program::log::Results.write_all(&[header.as_bytes(), &image.pixels].concat())
@@ -89,6 +86,7 @@ impl DecodeOptions {
             let recipe = m2t_run_files::checkpoint_recipe(run);
             return recipe.ok_or_else(|| usage!("{} holds no checkpoint; {advice}", run.display()));
         }
+
         let defaults = RecipeSource::Experiment {
             name: "defaults",
             toml: "",

@@ -71,6 +71,7 @@ pub fn pack(options: PackOptions, out: &mut impl Write) -> anyhow::Result<ExitCo
             make::pack_reading(&what, choice, reading, packing)
         })
     });
+
     match packed {
         Ok(done) => {
             tell(&done.notes);
@@ -100,7 +101,8 @@ pub fn unpack(options: UnpackOptions, out: &mut impl Write) -> anyhow::Result<Ex
     let UnpackOptions { pack, dir } = options;
     match with_progress_bar("unpacking", |progress| unpack::unpack(&pack, &dir, progress)) {
         Ok(done) => {
-            let (dir, [new, there]) = (dir.display(), [done.n_new, done.n_there].map(HumanCount));
+            let dir = dir.display();
+            let [new, there] = [done.n_new, done.n_there].map(HumanCount);
             writeln!(out, "{dir}: {new} images unpacked, {there} already present")?;
             Ok(ExitCode::SUCCESS)
         }

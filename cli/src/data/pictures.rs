@@ -31,14 +31,13 @@ pub fn pictures(options: &PicturesOptions, out: &mut impl Write) -> anyhow::Resu
     let train = Opener::new(&cache).open_for_run(&data_paths::join(&options.data), &recipe, None);
     let train = train.map_err(UsageError::of)?;
     recipe.measured = survey::measure_ranges(&train, &recipe.images).map_err(|error| usage!("{error}"))?;
+
     // A run without held-out images has its own way to say so.
     let held_out = held_out::of_run(&recipe, &train, &cache).ok().flatten();
     let held_out = held_out.filter(|_| !recipe.run.evaluates_within_data());
-    writeln!(
-        out,
-        "{}",
-        train.n_samples() + held_out.as_ref().map_or(0, Index::n_samples)
-    )?;
+
+    let n_images = train.n_samples() + held_out.as_ref().map_or(0, Index::n_samples);
+    writeln!(out, "{n_images}")?;
     send(&train, "", &recipe, out)?;
     if let Some(held_out) = held_out {
         send(&held_out, TeacherFacts::HELD_OUT, &recipe, out)?;
@@ -66,10 +65,8 @@ fn recipe(options: &PicturesOptions) -> Result<Recipe, UsageError> {
 fn send(index: &Index, folder: &str, recipe: &Recipe, out: &mut impl Write) -> anyhow::Result<()> {
     let samples = Vec::from_iter((0..index.n_samples()).map(Sample));
     for some in samples.chunks(std::thread::available_parallelism().map_or(1, usize::from)) {
-        for (sample, picture) in some
-            .iter()
-            .zip(whole_pictures(index, some, DecodeRules::of(recipe))?)
-        {
+        let pictures = whole_pictures(index, some, DecodeRules::of(recipe))?;
+        for (sample, picture) in some.iter().zip(pictures) {
             let name = format!("{folder}{}", index.entry(*sample).path().to_string_lossy());
             let picture = picture.unwrap_or_default();
             writeln!(out, "{}", json!([name, picture.width, picture.height]))?;

@@ -21,8 +21,10 @@ pub(super) fn write(report: &DatasetReport, index: &Index, out: &mut impl Write)
         0 => "without classes".to_owned(),
         n => format!("of {} classes", HumanCount(n as u64)),
     };
-    let (n, bytes) = (HumanCount(report.n_samples), HumanBytes(report.bytes));
+    let n = HumanCount(report.n_samples);
+    let bytes = HumanBytes(report.bytes);
     writeln!(out, "{}: {n} images {classes}, {bytes}", index.root().display())?;
+
     let classes = m2t_data::classes::describe(index).map(|text| ("classes", text));
     for (label, text) in classes.into_iter().chain(rows(report)) {
         writeln!(out, "{label:12} {text}")?;
@@ -43,21 +45,25 @@ fn rows(report: &DatasetReport) -> Vec<(&'static str, String)> {
     }
     let kind = |(kind, n): (&ImageKind, &u64)| format!("{} {}", name(*kind), HumanCount(*n));
     rows.push(("kinds", report.kinds.iter().map(kind).join(", ")));
+
     let notes = report.findings.notes(report.ranges);
     rows.extend(notes.into_iter().map(|note| ("decoding", note)));
     let warnings = report
         .findings
         .warnings("m2t data check --range here, and images.integer_range or images.float_range in a run");
     rows.extend(warnings.into_iter().map(|warning| ("warning", warning)));
+
     if let Some(found) = report.imagenet {
         let fate = match found.complete.abs_diff(n_samples) {
             0 => "complete".to_owned(),
             n if n_samples < found.complete => format!("{} images are missing", HumanCount(n)),
             n => format!("{} images too many", HumanCount(n)),
         };
-        let (part, complete) = (found.part, HumanCount(found.complete));
+        let part = found.part;
+        let complete = HumanCount(found.complete);
         rows.push(("ImageNet", format!("the {part} set of {complete}: {fate}")));
     }
+
     rows.extend(
         count_and_names(&report.misnamed).map(|names| ("misnamed", names + " (read by their content)")),
     );
@@ -68,6 +74,7 @@ fn rows(report: &DatasetReport) -> Vec<(&'static str, String)> {
         let text = format!("{all} files equal an earlier one, {across} of them in another class");
         rows.push(("duplicates", text));
     }
+
     for link in &report.broken_links {
         let text = format!("{}: it has no target; training skips it", link.display());
         rows.push(("broken link", text));
@@ -101,7 +108,9 @@ fn verdict(report: &DatasetReport) -> String {
             unused => format!("all {all} images decode, but m2t does not use {unused} other files"),
         };
     }
-    let (share, limit) = (100.0 * report.damaged_share(), 100.0 * REPLACED_LIMIT);
+
+    let share = 100.0 * report.damaged_share();
+    let limit = 100.0 * REPLACED_LIMIT;
     let fate = if report.damaged_share() > REPLACED_LIMIT {
         format!(
             "more than the {limit} % at which a run fails; repair or remove them, or raise `run.replaced_limit`"
@@ -118,6 +127,7 @@ pub(super) fn write_arranged(done: &Arranged, to: &Path, out: &mut impl Write) -
     let [classes, new, there] = [done.n_classes as u64, done.n_new, done.n_there].map(HumanCount);
     let counts = format!("{classes} classes, {new} images arranged, {there} already present");
     writeln!(out, "{}: {counts}", to.display())?;
+
     for note in &done.notes {
         writeln!(out, "note: {note}")?;
     }

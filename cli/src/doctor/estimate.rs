@@ -22,7 +22,7 @@ pub(super) struct Estimate {
 
 impl Estimate {
     pub(super) fn of(recipe: &Recipe) -> Self {
-        let (model, training) = (&recipe.model, &recipe.training);
+        let training = &recipe.training;
         let (element, of_activation) = match training.dtype {
             Dtype::Float64 => (8.0, 8.0),
             Dtype::Float32 => (4.0, 4.0),
@@ -35,7 +35,7 @@ impl Estimate {
             1.0
         };
         let images = n_views_at_once * f64::from(training.batch_per_rank);
-        let activations = images * n_activations(model, training.pixels) * KEPT * of_activation;
+        let activations = images * n_activations(&recipe.model, training.pixels) * KEPT * of_activation;
 
         let checkpoint = recipe.most_state_bytes();
         let student = recipe.n_parameters() as f64 * element;

@@ -63,7 +63,8 @@ impl Finding {
     /// Becomes a warning if there is something to mend.
     pub(super) fn or_warn(mut self, mend: Option<impl Display>) -> Self {
         if let Some(mend) = mend {
-            (self.state, self.mend) = (CheckStatus::Warn, Some(mend.to_string()));
+            self.state = CheckStatus::Warn;
+            self.mend = Some(mend.to_string());
         }
         self
     }
@@ -71,7 +72,8 @@ impl Finding {
     /// Becomes bad if there is something to mend.
     pub(super) fn or_bad(mut self, mend: Option<impl Display>) -> Self {
         if let Some(mend) = mend {
-            (self.state, self.mend) = (CheckStatus::Bad, Some(mend.to_string()));
+            self.state = CheckStatus::Bad;
+            self.mend = Some(mend.to_string());
         }
         self
     }
@@ -88,6 +90,7 @@ pub(super) fn any_bad(findings: &[Finding]) -> bool {
 
 pub(super) fn write_text(findings: &[Finding], out: &mut impl Write) -> io::Result<()> {
     use CheckStatus::{Bad, Ok, Skip, Warn};
+
     let width = crate::table::widest(findings.iter().map(|finding| finding.check));
     for finding in findings {
         let state = format!("{:?}", finding.state).to_lowercase();
@@ -95,6 +98,7 @@ pub(super) fn write_text(findings: &[Finding], out: &mut impl Write) -> io::Resu
         let text = [&found].into_iter().chain(&finding.mend).join("; TO DO: ");
         writeln!(out, "{state:<4}  {:<width$}  {text}", finding.check)?;
     }
+
     let count = |state| findings.iter().filter(|finding| finding.state == state).count();
     let [ok, warn, bad, skip] = [Ok, Warn, Bad, Skip].map(count);
     writeln!(out, "{ok} ok, {warn} warn, {bad} bad, {skip} skip")

@@ -88,12 +88,15 @@ pub(super) async fn run(
         heard: 0,
         backoff: BACKOFF,
     };
+
     loop {
         let ended = host.connect(&report).await;
-        let (Err(error), Some(HostCommand::Run(_, heard))) = (&ended, host.sent.first_mut()) else {
+        let Err(error) = &ended else { return ended };
+        let Some(HostCommand::Run(_, heard)) = host.sent.first_mut() else {
             return ended;
         };
         *heard = Some(host.heard);
+
         let wait = host.backoff.next_pause();
         report(HostEvent::Notice(format!(
             "{error:#}; its part of the run continues; reconnecting in {wait:?}"
@@ -107,7 +110,9 @@ pub(super) async fn run(
 
 impl HostConnection {
     async fn connect(&mut self, report: &(impl Fn(HostEvent) + Sync)) -> anyhow::Result<HostEvent> {
-        let [(stdin, mut input), (output, stdout), (errors, stderr)] = [pipe()?, pipe()?, pipe()?];
+        let (stdin, mut input) = pipe()?;
+        let (output, stdout) = pipe()?;
+        let (errors, stderr) = pipe()?;
         let words = self.route.command();
         let mut ssh = Command::new(&words[0])
             .args(&words[1..])
@@ -119,10 +124,13 @@ impl HostConnection {
             .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("cannot run {}; install ssh, or name it with --ssh", words[0]))?;
+
         let (sender, mut lines) = mpsc::unbounded_channel();
         forward_lines(output, sender.clone());
         forward_lines(errors, sender);
-        let (mut is_greeted, mut complaint) = (false, "no message".to_owned());
+
+        let mut is_greeted = false;
+        let mut complaint = "no message".to_owned();
         loop {
             let line = tokio::select! {
                 line = lines.recv() => line,
@@ -133,6 +141,8 @@ impl HostConnection {
                 }
             };
             let Some(line) = line else { break };
+
+            // The arms are ordered: each guarded arm is an exception to a more general one below it.
             match serde_json::from_str(&line) {
                 Ok(HostEvent::Hello(version)) if version != VERSION => {
                     bail!(self.route.explain(None, &version))
@@ -166,6 +176,7 @@ impl HostConnection {
                 Err(_) => complaint = line,
             }
         }
+
         anyhow::ensure!(!is_greeted, "the connection ended");
         bail!(self.route.explain(ssh.wait().await?.code(), complaint.trim()))
     }

@@ -26,6 +26,7 @@ pub(super) fn split_gpus(target: &str) -> anyhow::Result<(&str, Option<Devices>)
 pub(super) fn expand(pattern: &str) -> Result<Vec<String>, UsageError> {
     let invalid =
         || usage!("{pattern:?} has no valid range; write numbers in brackets, such as node[01-04,7]");
+
     let mut hosts = vec![String::new()];
     let mut rest = pattern;
     // Brackets may also enclose an address of IPv6.
@@ -35,6 +36,7 @@ pub(super) fn expand(pattern: &str) -> Result<Vec<String>, UsageError> {
         if hosts.len() * numbers.len() > MAX_HOSTS {
             refuse!("{pattern:?} means more than {MAX_HOSTS} hosts; check its ranges");
         }
+
         let pairs = itertools::iproduct!(&hosts, &numbers);
         hosts = pairs
             .map(|(host, number)| format!("{host}{before}{number}"))
@@ -54,11 +56,8 @@ fn numbers(list: &str) -> Option<Vec<String>> {
         if range.is_empty() {
             return None;
         }
-        numbers.extend(
-            range
-                .take(MAX_HOSTS + 1)
-                .map(|number| format!("{number:0width$}")),
-        );
+        let range = range.take(MAX_HOSTS + 1);
+        numbers.extend(range.map(|number| format!("{number:0width$}")));
     }
     Some(numbers)
 }

@@ -55,6 +55,7 @@ pub(super) fn read(text: &str) -> Result<Vec<Host>, UsageError> {
             hosts.push(host);
         }
     }
+
     if hosts.is_empty() {
         refuse!("there is no host in it; write one per line, such as node-1 gpu:8 --data /fast/packed");
     }
@@ -62,14 +63,9 @@ pub(super) fn read(text: &str) -> Result<Vec<Host>, UsageError> {
 }
 
 fn hosts_of(line: &str) -> anyhow::Result<Vec<Host>> {
-    // clap's message begins with `error: ` and ends with a usage text that does not apply here.
-    let first_line = |error: clap::Error| {
-        let text = error.to_string();
-        let first = text.lines().next().unwrap_or_default();
-        usage!("{}", first.trim_start_matches("error: "))
-    };
-    let line = HostLine::try_parse_from(line.split_whitespace()).map_err(first_line)?;
+    let line = HostLine::try_parse_from(line.split_whitespace()).map_err(|error| first_line(&error))?;
     let (pattern, gpus) = host_names::split_gpus(&line.target)?;
+
     if gpus.is_some() && line.devices.is_some() {
         refuse!(
             "{:?} names its GPUs, and devices follow; keep one of the two",
@@ -82,19 +78,29 @@ fn hosts_of(line: &str) -> anyhow::Result<Vec<Host>> {
     for data in &line.data {
         m2t_data::data_paths::refuse_malformed(data)?;
     }
+
     let devices = gpus.or(line.devices);
-    let host = |target: String| {
-        Ok(Host {
-            name: line
-                .name
-                .clone()
-                .map_or_else(|| address_of(&target).parse(), Ok)?,
+    let mut hosts = Vec::new();
+    for target in host_names::expand(pattern)? {
+        let name = match &line.name {
+            Some(name) => name.clone(),
+            None => address_of(&target).parse()?,
+        };
+        hosts.push(Host {
             target,
+            name,
             devices: devices.clone(),
             data: line.data.clone(),
-        })
-    };
-    host_names::expand(pattern)?.into_iter().map(host).collect()
+        });
+    }
+    Ok(hosts)
+}
+
+/// clap's message begins with `error: ` and ends with a usage text that does not apply here.
+fn first_line(error: &clap::Error) -> UsageError {
+    let text = error.to_string();
+    let first = text.lines().next().unwrap_or_default();
+    usage!("{}", first.trim_start_matches("error: "))
 }
 
 fn address_of(target: &str) -> &str {

@@ -98,6 +98,7 @@ impl Launcher {
             LaunchInput::Timeout if self.deadline.is_some_and(|due| due <= now) => self.time_out(now),
             LaunchInput::Timeout => {}
         }
+
         if self.phase > Phase::Running && self.running.is_empty() {
             self.actions
                 .push(LaunchAction::Finish(self.code.unwrap_or(STOPPED)));
@@ -127,8 +128,9 @@ impl Launcher {
             HostEvent::Output(line, _) => {
                 self.actions
                     .push(LaunchAction::Print(self.label(number, " | ") + &line));
-                if let (COORDINATOR, Phase::Starting, Some(address)) =
-                    (number, self.phase, line.strip_prefix(LISTENING))
+                if number == COORDINATOR
+                    && self.phase == Phase::Starting
+                    && let Some(address) = line.strip_prefix(LISTENING)
                 {
                     self.phase = Phase::Running;
                     let address = self.plan.reachable(address);
@@ -194,13 +196,16 @@ impl Launcher {
         if phase <= self.phase {
             return;
         }
+
         let (command, wait) = match phase {
             Phase::StoppingCoordinator => (Some(HostCommand::Stop), None),
             Phase::StoppingDaemons => (Some(HostCommand::Stop), Some(STOP_TIMEOUT)),
             Phase::Killing => (Some(HostCommand::Kill), Some(2 * EXIT_TIMEOUT)),
             _ => (None, Some(EXIT_TIMEOUT)),
         };
-        (self.phase, self.deadline) = (phase, wait.map(|wait| now + wait));
+        self.phase = phase;
+        self.deadline = wait.map(|wait| now + wait);
+
         for &number in &self.running {
             if let Some(command) = &command
                 && (number == COORDINATOR || phase > Phase::StoppingCoordinator)

@@ -11,12 +11,14 @@ const QUESTION: &str = "--timeout=2 get-property org.freedesktop.login1 /org/fre
 pub(super) fn warning() -> Option<String> {
     std::env::var_os("XDG_SESSION_ID")?;
     let user = std::env::var("USER").ok()?;
+
     let mut busctl = Command::new("busctl");
     let answer = busctl
         .args(QUESTION.split(' '))
         .stdin(Stdio::null())
         .output()
         .ok()?;
+
     kills(&String::from_utf8_lossy(&answer.stdout), &user)?.then(|| {
         format!(
             "this host ends all processes of a login with it (KillUserProcesses), so its part of the run stops when \
@@ -30,6 +32,7 @@ fn kills(answer: &str, user: &str) -> Option<bool> {
     let [all, only, excluded] = answer.lines().collect::<Vec<_>>()[..] else {
         return None;
     };
+
     let has_user = |list: &str| list.contains(&format!("\"{user}\""));
     let is_empty = |list: &str| list == "as 0";
     if has_user(excluded) || (is_empty(excluded) && user == "root") {

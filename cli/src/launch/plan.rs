@@ -1,8 +1,10 @@
 //! The programs of a launch and their hosts, derived from the options. Runs nothing.
 
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, absolute};
 
+use itertools::Itertools;
 use m2t_common::refuse;
 use m2t_worker::endpoint::SECURITY;
 
@@ -33,6 +35,7 @@ impl LaunchPlan {
         let Some(ssh) = shlex::split(&options.ssh).filter(|words| !words.is_empty()) else {
             refuse!("--ssh is not a command; leave it out, or name one, such as --ssh \"ssh -p 2222\"");
         };
+
         let this = sibling_program("m2t")?;
         let there = options.programs.as_ref().map(|folder| folder.join("m2t"));
         let route = |host: &Host| HostRoute {
@@ -42,8 +45,10 @@ impl LaunchPlan {
         };
         let mut first = route(&hosts[0]);
         if options.here {
-            (first.ssh, first.program) = (Vec::new(), this.display().to_string());
+            first.ssh = Vec::new();
+            first.program = this.display().to_string();
         }
+
         let output = absolute(&options.output)?;
         // The path of the output folder identifies the run on its hosts.
         let run = crc32c::crc32c(output.as_os_str().as_encoded_bytes());
@@ -54,6 +59,7 @@ impl LaunchPlan {
             .then(|| hosts[0].address().to_owned())
             .or(options.address.clone());
         plan.hosts.push(("coordinator".to_owned(), first));
+
         for host in hosts {
             let mut daemon = Program::new("m2t-worker");
             daemon.key = format!("{run:08x}-worker-{}", host.name);
@@ -66,6 +72,7 @@ impl LaunchPlan {
             plan.programs.push(daemon);
             plan.hosts.push((host.name.to_string(), route(host)));
         }
+
         for program in &mut plan.programs {
             program.environment.clone_from(&options.env);
         }
@@ -80,6 +87,29 @@ impl LaunchPlan {
             _ => printed.to_owned(),
         }
     }
+
+    /// Writes for each program how its host is reached, and its command, as `--dry-run` shows them. Variables may be
+    /// secrets, so only their names are shown.
+    pub(super) fn describe(&self, listen: SocketAddr, out: &mut impl Write) -> io::Result<()> {
+        for (number, (program, (label, route))) in self.programs.iter().zip(&self.hosts).enumerate() {
+            let mut words = vec![program.name.clone()];
+            for word in &program.arguments {
+                words.push(word.to_string_lossy().into_owned());
+            }
+            if number > 0 {
+                words.extend(["--coordinator".to_owned(), self.reachable(&listen.to_string())]);
+            }
+
+            writeln!(out, "{label}")?;
+            writeln!(out, "  connects  {}", quoted(&route.command()))?;
+            writeln!(out, "  runs      {}", quoted(&words))?;
+            if !program.environment.is_empty() {
+                let names = program.environment.iter().map(|(name, _)| name).join(", ");
+                writeln!(out, "  sets      {names}")?;
+            }
+        }
+        Ok(())
+    }
 }
 
 fn coordinator(options: &LaunchOptions, output: &Path) -> anyhow::Result<Program> {
@@ -89,22 +119,25 @@ fn coordinator(options: &LaunchOptions, output: &Path) -> anyhow::Result<Program
         file if file.ends_with(".toml") => program.path("--experiment", absolute(file)?),
         name => program.option("--experiment", [name]),
     }
-    program.path(
-        "--data",
-        m2t_data::data_paths::absolute(&m2t_data::data_paths::join(&options.data))?,
-    );
+
+    let data = m2t_data::data_paths::absolute(&m2t_data::data_paths::join(&options.data))?;
+    let init = options.init.as_deref().map(m2t_trainer_client::weights_source);
+    let distill = options.distill.as_deref().map(m2t_trainer_client::weights_source);
+    program.path("--data", data);
     program.path("--output", output);
-    program.option(
-        "--init",
-        options.init.as_deref().map(m2t_trainer_client::weights_source),
-    );
-    program.option(
-        "--distill",
-        options.distill.as_deref().map(m2t_trainer_client::weights_source),
-    );
+    program.option("--init", init);
+    program.option("--distill", distill);
+
     program.option("--listen", [options.listen]);
     program.option("--http", &options.http);
     options.run.pass_to(&mut program);
     program.flag("--insecure", options.insecure);
     Ok(program)
+}
+
+/// Joins words as a command for a shell.
+fn quoted(words: &[String]) -> String {
+    // Fails only for a zero byte, which no shell could pass on.
+    let quote = |word: &String| shlex::try_quote(word).map_or_else(|_| format!("{word:?}"), Into::into);
+    words.iter().map(quote).join(" ")
 }

@@ -24,12 +24,11 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::protocol::{Commands, FAILED, HostCommand, HostEvent, Program, STOPPED, forward_lines};
-
-/// Pauses before the restarts of a killed program.
-const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(32));
 use super::remote_folder::{ENDED, KEEPER, RemoteFolder};
 use crate::{event_loop, sibling_program, until};
 
+/// Pauses before the restarts of a killed program.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(32));
 /// Time for a program to exit at once, and for its last output to arrive.
 const GRACE: Duration = Duration::from_secs(3);
 
@@ -39,7 +38,9 @@ pub(super) async fn run_here(mut commands: Commands, report: impl Fn(HostEvent))
     let Some(HostCommand::Run(program, _)) = commands.recv().await else {
         return Ok(STOPPED);
     };
-    let ((reader, writer), (sender, mut lines)) = (std::io::pipe()?, mpsc::unbounded_channel());
+
+    let (reader, writer) = std::io::pipe()?;
+    let (sender, mut lines) = mpsc::unbounded_channel();
     forward_lines(reader, sender);
     let mut running = std::pin::pin!(run(&program, commands, OwnedFd::from(writer).into()));
     let code = loop {
@@ -48,6 +49,7 @@ pub(super) async fn run_here(mut commands: Commands, report: impl Fn(HostEvent))
             Some(line) = lines.recv() => report(HostEvent::Output(line, 0)),
         }
     };
+
     // The last line says why it exited. Only a grandchild that keeps the pipe open can use up the time.
     while let Ok(Some(line)) = timeout(GRACE, lines.recv()).await {
         report(HostEvent::Output(line, 0));
@@ -60,16 +62,19 @@ pub fn supervise() -> anyhow::Result<()> {
     let program: Program = serde_json::from_reader(std::io::stdin())?;
     // Fails only if this process already leads a group, as it does when started from a shell.
     let _ = setsid();
+
     let (sender, commands) = mpsc::unbounded_channel();
     m2t_system::on_stop_request(move |signal| match signal {
         Signal::INT => drop(sender.send(HostCommand::Kill)),
         _ => drop(sender.send(HostCommand::Stop)),
     })?;
+
     let folder = RemoteFolder::open(&program.key)?;
     // An agent that looks for a supervisor holds the lock for a moment.
     let _lock =
         super::retry(|| folder.lock().transpose()).context("another supervisor runs the program")??;
     folder.write(KEEPER, std::process::id())?;
+
     let ended = event_loop()?.block_on(run(&program, commands, folder.log()?));
     if let Err(error) = &ended {
         writeln!(folder.log()?, "m2t: {error:#}")?;
@@ -79,7 +84,10 @@ pub fn supervise() -> anyhow::Result<()> {
 
 async fn run(program: &Program, mut commands: Commands, mut log: File) -> anyhow::Result<u8> {
     let mut child = start(program, &log)?;
-    let (mut n_restarts, mut is_stopped, mut deadline) = (0, false, None);
+    let mut n_restarts = 0;
+    let mut is_stopped = false;
+    let mut deadline = None;
+
     loop {
         let ended = tokio::select! {
             ended = child.wait() => ended?,
@@ -96,6 +104,7 @@ async fn run(program: &Program, mut commands: Commands, mut log: File) -> anyhow
                 continue;
             }
         };
+
         // A program that has only just started does not handle these yet.
         let requests = [Signal::USR1, Signal::INT, Signal::TERM].map(Signal::as_raw);
         let Some(signal) = ended
@@ -104,6 +113,7 @@ async fn run(program: &Program, mut commands: Commands, mut log: File) -> anyhow
         else {
             return Ok(ended.code().map_or(STOPPED, |code| code as u8));
         };
+
         let killed = format!("m2t: {} was killed by signal {signal}", program.name);
         // If the log cannot be written, these messages have nowhere to go.
         if is_stopped || n_restarts == program.n_restarts {
@@ -113,6 +123,7 @@ async fn run(program: &Program, mut commands: Commands, mut log: File) -> anyhow
             );
             return Ok(FAILED);
         }
+
         let wait = BACKOFF.pause_after(n_restarts);
         n_restarts += 1;
         let _ = writeln!(log, "{killed}; restarting it in {wait:?}");

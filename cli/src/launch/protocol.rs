@@ -116,8 +116,8 @@ mod tests {
     fn lines_are_read_as_they_were_written() {
         let mut program = Program::new("m2t-worker");
         program.option("--name", ["a b'\nc"]);
-        let ((reader, mut writer), (sender, mut lines)) =
-            (std::io::pipe().unwrap(), mpsc::unbounded_channel());
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        let (sender, mut lines) = mpsc::unbounded_channel();
         forward_lines(reader, sender);
         for command in [
             HostCommand::Run(program, Some(7)),

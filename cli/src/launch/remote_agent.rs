@@ -26,6 +26,7 @@ pub fn serve_launcher() -> anyhow::Result<()> {
     let Some(HostCommand::Run(program, heard)) = next_command() else {
         return Ok(());
     };
+
     if heard.is_none()
         && let Some(warning) = super::logout::warning()
     {
@@ -47,14 +48,17 @@ fn serve(program: &Program, heard: Option<u64>) -> anyhow::Result<()> {
     let from = begin(program, heard, &folder)?;
     let mut log = BufReader::new(folder.log()?);
     log.seek(SeekFrom::Start(from))?;
+
     let (sender, commands) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         std::iter::from_fn(next_command).try_for_each(|command| sender.send(command).ok())
     });
+
     let mut line = Vec::new();
     loop {
         // Before reading the log, so that no output before the exit is missed.
-        let (keeper, ended) = (folder.keeper(), folder.read(ENDED));
+        let keeper = folder.keeper();
+        let ended = folder.read(ENDED);
         while log.read_until(b'\n', &mut line)? > 0 && line.pop_if(|last| *last == b'\n').is_some() {
             let text = String::from_utf8_lossy(&std::mem::take(&mut line)).into_owned();
             if let Some(file) = &program.token_file
@@ -65,6 +69,7 @@ fn serve(program: &Program, heard: Option<u64>) -> anyhow::Result<()> {
             }
             send(&HostEvent::Output(text, log.stream_position()?))?;
         }
+
         if let Some(code) = ended {
             send(&HostEvent::Ended(code))?;
             if commands.iter().any(|command| command == HostCommand::Done) {
@@ -72,6 +77,7 @@ fn serve(program: &Program, heard: Option<u64>) -> anyhow::Result<()> {
             }
             break;
         }
+
         // If the supervisor was killed, the launcher reconnects, and a new one starts.
         let Some(keeper) = keeper else { break };
         let _ = match commands.recv_timeout(POLL_INTERVAL) {
@@ -95,11 +101,13 @@ fn begin(program: &Program, heard: Option<u64>, folder: &RemoteFolder) -> anyhow
         );
         return Ok(heard.unwrap_or(0));
     };
+
     folder
         .clear()
         .and_then(|()| folder.write(ARGUMENTS, &program.arguments))
         .context("cannot write to the temporary folder")?;
     drop(lock);
+
     let mut keeper = Command::new(std::env::current_exe()?);
     keeper
         .arg(super::KEEPER)

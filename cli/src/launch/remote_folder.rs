@@ -42,11 +42,13 @@ impl RemoteFolder {
             !key.is_empty() && key.chars().all(legal),
             "{key:?} cannot be part of a folder's name"
         );
+
         let user = getuid().as_raw();
         let path = parent.join(format!("m2t-launch-{user}-{key}"));
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
         let shown = path.display();
         created.with_context(|| format!("cannot create {shown}; set TMPDIR to a writable folder"))?;
+
         let is = fs::symlink_metadata(&path).with_context(|| format!("cannot inspect {shown}"))?;
         ensure!(
             is.is_dir() && is.uid() == user && !matches!(privacy(&path)?, Privacy::Open { .. }),

@@ -10,8 +10,8 @@ use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::refuse;
 use m2t_run_files::MetricsLine;
 
-use super::file::ExportFile;
-use crate::replaced_file::head_of_replaced;
+use super::ExportFile;
+use crate::head_of_replaced;
 
 /// `time` is in seconds since 1970, and `regroup_seconds` the sum of `recovery`. The other names are those of
 /// `metrics.jsonl`.
@@ -34,7 +34,9 @@ impl Csv {
         let beside = path.with_extension("evaluations.csv");
         require_replaceable(path, STEPS)?;
         require_replaceable(&beside, EVALUATIONS)?;
-        let (steps, evaluations) = (begin(path, STEPS)?, begin(&beside, EVALUATIONS)?);
+
+        let steps = begin(path, STEPS)?;
+        let evaluations = begin(&beside, EVALUATIONS)?;
         Ok(Self { steps, evaluations })
     }
 
@@ -91,7 +93,8 @@ fn moment(at: f64) -> String {
 
 /// Refuses to replace a file with other columns.
 fn require_replaceable(path: &Path, header: &str) -> Result<()> {
-    let (shown, head) = (path.display(), head_of_replaced("--csv", path)?);
+    let shown = path.display();
+    let head = head_of_replaced("--csv", path)?;
     if head.is_some_and(|head| head.lines().next().map(str::trim_end) != Some(header)) {
         refuse!(
             "{shown} exists and was not written by m2t metrics; name another file with --csv, or remove it"

@@ -36,6 +36,7 @@ impl LiveExport {
                 logs.join(safe(&name))
             }
         };
+
         let (control, orders) = channel();
         let thread = std::thread::Builder::new().spawn(move || {
             if orders.recv().is_ok()
@@ -64,6 +65,7 @@ impl LiveExport {
 
 fn follow(run: &Path, name: String, folder: &Path, orders: &Receiver<()>) -> anyhow::Result<()> {
     let goes_on = || orders.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Disconnected);
+
     // The file is named after the first event, so that a continued run replaces it.
     let mut is_running = true;
     while EventSummary::read(run, &mut Warnings::default())?.span.is_none() {
@@ -72,10 +74,12 @@ fn follow(run: &Path, name: String, folder: &Path, orders: &Receiver<()>) -> any
         }
         is_running = goes_on();
     }
+
     let mut export = RunExport::open(run, name, Some(folder))?;
     while goes_on() {
         export.export_new(None)?;
     }
+
     export.export_new(None)?;
     export.evaluations_upto(u64::MAX, None)?;
     Ok(export.flush(None)?)

@@ -13,7 +13,7 @@ use m2t_common::quality::measures::Measures;
 use m2t_run_files::MetricsLine;
 use prost::Message;
 
-use super::file::ExportFile;
+use super::ExportFile;
 
 /// Version of the layout, in the first record of every file.
 const VERSION: &str = "brain.Event:2";
@@ -76,6 +76,7 @@ impl EventFile {
             ("placement/generation", Some(step.generation as f64)),
             ("placement/regroup_seconds", step.regroup_seconds()),
         ];
+
         self.measures(0, wall_time, &step.initial_measures)?;
         self.scalars(step.step, wall_time, &scalars)?;
         self.measures(step.step, wall_time, &step.measures)
@@ -99,10 +100,12 @@ impl EventFile {
 
     fn scalars(&mut self, step: u64, wall_time: f64, scalars: &[(&str, Option<f64>)]) -> io::Result<()> {
         let known = |&(tag, value): &(&str, Option<f64>)| {
-            let (tag, simple_value) = (tag.to_owned(), Some(value? as f32));
+            let simple_value = Some(value? as f32);
+            let tag = tag.to_owned();
             Some(Value { tag, simple_value })
         };
         let value = scalars.iter().filter_map(known).collect();
+
         self.write(&Event {
             wall_time,
             step: i64::try_from(step).unwrap_or(i64::MAX),

@@ -46,6 +46,7 @@ pub(super) fn compare(run: &mut RunReport, images: &RunImages, wanted: Wanted) -
     let step = checkpoints::read_manifest(&newest)
         .ok()
         .map(|manifest| manifest.step);
+
     let trainer = Trainer::installed()?;
     let scratch = tempfile::tempdir().context("could not create a temporary folder")?;
     let mut encoders = vec![SampleEncoder::Checkpoint(newest)];
@@ -56,6 +57,7 @@ pub(super) fn compare(run: &mut RunReport, images: &RunImages, wanted: Wanted) -
             Err(error) => no_start = Some(format!("{error:#}")),
         }
     }
+
     let n_images =
         (PIXELS / u64::from(images.recipe.training.pixels).pow(2).max(1)).clamp(FEWEST_IMAGES, MOST_IMAGES);
     let answer = trainer.sample_features(&SampleRequest {
@@ -65,11 +67,13 @@ pub(super) fn compare(run: &mut RunReport, images: &RunImages, wanted: Wanted) -
         samples: images.some(n_images).iter().map(|sample| sample.0).collect(),
         encoders,
     })?;
+
     let samples: Vec<Sample> = answer.samples.into_iter().map(Sample).collect();
     ensure!(
         !samples.is_empty(),
         "none of a sample of the images can be decoded"
     );
+
     let index = images.index.pick(samples.iter().copied());
     let table =
         |rows: Result<Vec<f32>, String>| FeatureTable::of_images(rows.map_err(anyhow::Error::msg)?, &index);
@@ -79,6 +83,7 @@ pub(super) fn compare(run: &mut RunReport, images: &RunImages, wanted: Wanted) -
         no_start = Some(format!("{error:#}"));
         None
     });
+
     if let Some(reason) = no_start {
         run.warnings
             .add(format!("The neighbours at the start are missing: {reason}."));
@@ -101,6 +106,7 @@ fn first_encoder(
     if checkpoints::is_checkpoint(&first(&run.folder)) {
         return Ok(SampleEncoder::Checkpoint(first(&run.folder)));
     }
+
     let Some(InitRecord { source, blake3, .. }) = InitRecord::of(&run.folder)? else {
         let in_ledger = run
             .account
@@ -114,7 +120,9 @@ fn first_encoder(
             None => Ok(SampleEncoder::Random),
         };
     };
-    let (file, to) = (scratch.join("recipe.json"), scratch.join("run"));
+
+    let file = scratch.join("recipe.json");
+    let to = scratch.join("run");
     std::fs::write(&file, serde_json::to_vec(recipe)?).context("could not write a temporary file")?;
     trainer.import_encoder_offline(&source, &file, &to)?;
     let is_same = imported_weights(&to).is_some_and(|now| now.blake3 == blake3);

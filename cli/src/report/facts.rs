@@ -70,10 +70,12 @@ pub(super) fn summary(run: &RunReport) -> String {
         .or(knn)
         .or_else(|| best(run))
         .or_else(|| run.quality().features());
+
     let mut mismatches = run.account.iter().flat_map(|account| &account.mismatches);
     let doubt = mismatches
         .find(|mismatch| mismatch.is_open)
         .map(|open| open.ruling.clone());
+
     [doubt, quality, steps(run), state(run), loss]
         .iter()
         .flatten()
@@ -121,13 +123,15 @@ fn with_licence(name: &str, licence: &str) -> String {
 }
 
 fn world(run: &RunReport) -> Option<String> {
-    let (world, batch) = (run.number("world")?, run.number("batch")?);
+    let world = run.number("world")?;
+    let batch = run.number("batch")?;
     let each = batch.checked_div(world)?;
     Some(format!("{world} ranks × {each} images = {batch} per step"))
 }
 
 fn data(run: &RunReport) -> Option<String> {
-    let (n_images, n_steps) = (run.account.as_ref()?.n_samples, run.steps_per_epoch()?);
+    let n_images = run.account.as_ref()?.n_samples;
+    let n_steps = run.steps_per_epoch()?;
     let kept_out = run.number("kept_out").filter(|n| *n > 0);
     let kept_out = kept_out.map_or_else(String::new, |n| format!(", {n} of them kept out of training"));
     Some(format!("{n_images} images{kept_out}, {n_steps} steps per epoch"))
@@ -138,6 +142,7 @@ fn steps(run: &RunReport) -> Option<String> {
     let Some(per_epoch) = run.steps_per_epoch() else {
         return (done > 0).then(|| format!("{done} steps"));
     };
+
     let total = run
         .number("steps")
         .or_else(|| run.number("epochs")?.checked_mul(per_epoch))?;
@@ -157,8 +162,10 @@ fn state(run: &RunReport) -> Option<String> {
 
 fn time(run: &RunReport) -> Option<String> {
     let (first, last) = run.events.span?;
-    let (began, all) = (utc(first), span(Duration::from_millis(last - first)));
-    let (day, hour, minute) = (began.date(), began.hour(), began.minute());
+    let began = utc(first);
+    let all = span(Duration::from_millis(last - first));
+    let day = began.date();
+    let (hour, minute, _) = began.as_hms();
     let stepping = seconds(run.stepping_seconds)?;
     Some(format!(
         "{all} from {day} {hour:02}:{minute:02} UTC; {stepping} in steps"
@@ -193,7 +200,9 @@ fn best(run: &RunReport) -> Option<String> {
 }
 
 fn evaluations(run: &RunReport) -> Option<String> {
-    let (n, best, last) = (run.evaluations.len(), best(run)?, run.own_evaluations().last()?);
+    let n = run.evaluations.len();
+    let best = best(run)?;
+    let last = run.own_evaluations().last()?;
     Some(format!(
         "{n}, on {} images; best: {best}; last: {}",
         last.n_images,

@@ -46,22 +46,13 @@ impl FeatureView {
             step,
             start,
         } = compared;
+
         let mut photos = BTreeMap::new();
-        let mut examples = |features: &FeatureTable| {
-            let Some(images) = images.filter(|_| !samples.is_empty()) else {
-                return Vec::new();
-            };
-            let mut rows = Vec::new();
-            for query in features.spread(QUERIES) {
-                let row = [query].into_iter().chain(features.neighbours(query, NEIGHBOURS));
-                let row = row.map(|image| {
-                    let make = || photo(images, samples[image], features.class(image));
-                    photos.entry(image).or_insert_with(make).clone()
-                });
-                rows.push(row.collect::<Value>());
-            }
-            rows
+        let mut examples = |features: &FeatureTable| match images {
+            Some(images) if !samples.is_empty() => neighbour_rows(features, images, &samples, &mut photos),
+            _ => Vec::new(),
         };
+
         let dots = end.spread(MAX_DOTS);
         let plane = pca::plane(&end, &dots);
         Self {
@@ -80,17 +71,21 @@ impl FeatureView {
 
 /// Returns the images that the rows of a file of features belong to. Images that cannot be decoded have no row.
 pub(super) fn samples(features: &FeatureTable, index: &Index) -> Result<Vec<Sample>, UsageError> {
-    let (theirs, ours) = (features.n() as u64, index.n_samples());
+    let theirs = features.n() as u64;
+    let ours = index.n_samples();
     let root = index.root().display();
     if theirs > ours || (features.files.is_empty() && theirs != ours) {
         refuse!(
             "--data {root} has {ours} images, but the features are of {theirs}; give the folder that they were computed from"
         );
     }
+
     let mut samples = (0..ours).map(Sample);
     if features.files.is_empty() {
         return Ok(samples.collect());
     }
+
+    // Each search continues where the last one ended, so the files must be in the order of the index.
     let mut found = Vec::new();
     for file in &features.files {
         let Some(sample) = samples.find(|sample| index.entry(*sample).path() == Path::new(file)) else {
@@ -101,6 +96,25 @@ pub(super) fn samples(features: &FeatureTable, index: &Index) -> Result<Vec<Samp
         found.push(sample);
     }
     Ok(found)
+}
+
+/// Returns rows of an image and its neighbours. `photos` keeps each photograph, so that it is made only once.
+fn neighbour_rows(
+    features: &FeatureTable,
+    images: &RunImages,
+    samples: &[Sample],
+    photos: &mut BTreeMap<usize, Value>,
+) -> Vec<Value> {
+    let mut rows = Vec::new();
+    for query in features.spread(QUERIES) {
+        let mut row = Vec::new();
+        for image in [query].into_iter().chain(features.neighbours(query, NEIGHBOURS)) {
+            let make = || photo(images, samples[image], features.class(image));
+            row.push(photos.entry(image).or_insert_with(make).clone());
+        }
+        rows.push(Value::Array(row));
+    }
+    rows
 }
 
 fn photo(images: &RunImages, sample: Sample, label: &str) -> Value {

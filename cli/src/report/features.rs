@@ -27,6 +27,7 @@ impl FeatureTable {
         if path.extension().is_some_and(|extension| extension == "npy") {
             refuse!("{shown} has no labels; write the features to a file that ends in .safetensors");
         }
+
         let bytes =
             std::fs::read(path).map_err(|error| usage!("--features {shown} cannot be read: {error}"))?;
         Self::parse(&bytes)
@@ -49,14 +50,18 @@ impl FeatureTable {
     fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
         let (_, metadata) = SafeTensors::read_metadata(bytes)?;
         let tensors = SafeTensors::deserialize(bytes)?;
-        let (features, labels) = (tensors.tensor("features")?, tensors.tensor("labels")?);
-        let (&[n, width], Dtype::F32) = (features.shape(), features.dtype()) else {
-            bail!("the tensor features is not a float32 matrix");
+        let features = tensors.tensor("features")?;
+        let labels = tensors.tensor("labels")?;
+
+        let (n, width) = match features.shape() {
+            &[n, width] if features.dtype() == Dtype::F32 => (n, width),
+            _ => bail!("the tensor features is not a float32 matrix"),
         };
         ensure!(n > 0 && width > 0, "it contains no image");
         if labels.shape() != [n] || labels.dtype() != Dtype::I64 {
             bail!("the tensor labels does not hold {n} int64 numbers");
         }
+
         let texts = |key: &str| -> Option<Vec<String>> {
             serde_json::from_str(metadata.metadata().as_ref()?.get(key)?).ok()
         };
@@ -64,6 +69,7 @@ impl FeatureTable {
         let (classes, labels) = named(texts("classes").unwrap_or_default(), &labels);
         let files = texts("files").filter(|all| all.len() == n).unwrap_or_default();
         let rows = of_unit_length(numbers(features.data(), f32::from_le_bytes), width)?;
+
         Ok(Self {
             width,
             rows,
@@ -119,6 +125,7 @@ fn named(names: Vec<String>, labels: &[i64]) -> (Vec<String>, Vec<usize>) {
     if labels.iter().all(fits) {
         return (names, labels.iter().map(|&label| label as usize).collect());
     }
+
     let numbers = labels.iter().copied().sorted().dedup().collect_vec();
     let place = |label: &i64| numbers.partition_point(|number| number < label);
     let names = numbers.iter().map(|number| format!("class {number}"));

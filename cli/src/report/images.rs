@@ -29,6 +29,7 @@ impl RunImages {
         });
         let cache = Cache::usual();
         let open = |recipe: &Recipe| Opener::new(&cache).open_for_run(data, recipe, bound.as_ref());
+
         let mut opened = open(&recipe);
         let are_own = opened.as_ref().is_ok_and(|index| Some(index.facts()) == bound);
         let newest: ImageRules = recipe.images.corrected();
@@ -37,6 +38,7 @@ impl RunImages {
             opened = open(&recipe);
         }
         let index = opened.map_err(UsageError::of)?;
+
         let measured = survey::measure_ranges(&index, &recipe.images).map_err(|error| usage!("{error}"))?;
         recipe.measured = recipe.measured.or(measured);
         Ok(Self {

@@ -30,6 +30,7 @@ pub(super) fn page(runs: &[RunReport], pictures: &Pictures) -> String {
         "views": pictures.views,
         "version": env!("CARGO_PKG_VERSION"),
     });
+
     // The modules become one.
     let lines = SCRIPTS.iter().flat_map(|script| script.split_inclusive('\n'));
     let script: String = lines.filter(|line| !line.starts_with("import ")).collect();
@@ -50,6 +51,7 @@ fn run(run: &RunReport) -> Value {
     let evaluations = own
         .chain(level)
         .map(|(kind, step, top1)| json!({ "kind": kind, "step": step, "top1": top1 }));
+
     let quality = run.quality();
     json!({
         "name": run.name,

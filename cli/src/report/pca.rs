@@ -18,8 +18,10 @@ pub(super) fn plane(features: &FeatureTable, images: &[usize]) -> Plane {
     let mut rows: Vec<Vec<f64>> = images.iter().map(row).collect(); // [N, D]
     let mean = weighted_sum(&rows, &vec![1.0 / rows.len() as f64; rows.len()]);
     rows.iter_mut().for_each(|row| add(row, -1.0, &mean));
+
     let total = rows.iter().map(|row| dot(row, row)).sum::<f64>() + f64::MIN_POSITIVE;
-    let [x, y] = [remove_component(&mut rows), remove_component(&mut rows)];
+    let x = remove_component(&mut rows);
+    let y = remove_component(&mut rows);
     Plane {
         shares: [dot(&x, &x) / total, dot(&y, &y) / total],
         points: x.into_iter().zip(y).collect(),
@@ -37,6 +39,7 @@ fn remove_component(rows: &mut [Vec<f64>]) -> Vec<f64> {
         direction.iter_mut().for_each(|x| *x /= length);
         scores = rows.iter().map(|row| dot(row, &direction)).collect();
     }
+
     for (row, score) in rows.iter_mut().zip(&scores) {
         add(row, -score, &direction);
     }

@@ -24,6 +24,7 @@ impl Pictures {
         let shown = images.as_ref().filter(|_| !options.no_pictures);
         self.views
             .extend(shown.map(|images| ViewRows::of(&run.name, images)));
+
         let compared = match (given, &images) {
             (Some(end), _) => {
                 // The features may be of any images, so only --data says which they are.
@@ -51,6 +52,7 @@ impl Pictures {
             }
             (None, None) => return Ok(()),
         };
+
         self.features.push(FeatureView::of(&run.name, compared, shown));
         Ok(())
     }
@@ -67,6 +69,8 @@ fn find_images(run: &mut RunReport, options: &ReportOptions) -> anyhow::Result<O
     if named.is_none() && (!options.pictures || is_linear) {
         return Ok(None);
     }
+
+    // The arms are ordered: a missing recipe or a linear head rules out pictures, wherever the images are.
     let problem = match (recipe, named, DataLocation::of(&run.folder)) {
         (None, ..) => "the run has no recipe that says how to read them".to_owned(),
         _ if is_linear => "the run trains a linear head; report the run of its encoder".to_owned(),

@@ -28,6 +28,7 @@ const QUANTITIES: [(&str, &str, f64); 7] = [
 /// Writes the plots that have something to show, and returns their number.
 pub(super) fn write(folder: &Path, runs: &[RunReport], views: &[FeatureView]) -> anyhow::Result<u64> {
     std::fs::create_dir_all(folder).with_context(|| format!("could not create {}", folder.display()))?;
+
     let mut plots = vec![(
         "accuracy".to_owned(),
         over_steps("Top-1 accuracy, %", accuracies(runs), runs),
@@ -40,6 +41,7 @@ pub(super) fn write(folder: &Path, runs: &[RunReport], views: &[FeatureView]) ->
         let curves = own.map(|run| quantity(run, name, factor)).collect();
         plots.push((name.to_owned(), over_steps(title, curves, runs)));
     }
+
     let measures: BTreeSet<&String> = runs
         .iter()
         .flat_map(|run| run.series.measures.shown())
@@ -52,10 +54,12 @@ pub(super) fn write(folder: &Path, runs: &[RunReport], views: &[FeatureView]) ->
             over_steps(&name.replace('_', " "), curves, runs),
         ));
     }
+
     for view in views {
         plots.push((format!("features-{}", view.name.replace('/', "-")), map(view)));
     }
     plots.retain(|(_, plot)| plot.curves.iter().any(|curve| !curve.points.is_empty()));
+
     for (name, plot) in &plots {
         let path = folder.join(format!("{name}.svg"));
         let drawing = svg::draw(plot).with_context(|| format!("could not draw {}", path.display()))?;
@@ -88,6 +92,7 @@ fn quantity(run: &RunReport, name: &str, factor: f64) -> Curve {
             izip!(&series.last, values).map(|(&step, &value)| (step as f64, factor * f64::from(value)));
         points.filter(|(_, value)| value.is_finite()).collect_vec()
     };
+
     let mut band = Vec::new();
     if series.stride > 1 {
         band.extend(column("lowest_"));
@@ -128,12 +133,15 @@ fn accuracies(runs: &[RunReport]) -> Vec<Curve> {
                 band: Vec::new(),
             });
         }
-        curves.extend(run.baseline().map(|(name, top1)| Curve {
-            name: format!("{}: {name}", run.name),
-            style: Style::LineWithDots,
-            points: vec![(0.0, 100.0 * top1), (run.last_step as f64, 100.0 * top1)],
-            band: Vec::new(),
-        }));
+
+        if let Some((name, top1)) = run.baseline() {
+            curves.push(Curve {
+                name: format!("{}: {name}", run.name),
+                style: Style::LineWithDots,
+                points: vec![(0.0, 100.0 * top1), (run.last_step as f64, 100.0 * top1)],
+                band: Vec::new(),
+            });
+        }
     }
     curves
 }
@@ -148,6 +156,7 @@ fn map(view: &FeatureView) -> Plot {
             band: Vec::new(),
         }
     };
+
     let [first, second] = view.shares.map(|share| 100.0 * share);
     Plot {
         title: format!("Features of {}", view.name),

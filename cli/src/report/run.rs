@@ -50,6 +50,7 @@ impl RunReport {
     /// Reads the output folder of a run. Fails if it holds no run, or if a file cannot be read.
     pub(super) fn read(folder: &Path, name: String) -> anyhow::Result<Self> {
         m2t_run_files::require_run(folder)?;
+
         let mut warnings = Warnings::default();
         let of = |file: &str| format!("could not read {}", folder.join(file).display());
         let mut run = Self {
@@ -61,6 +62,7 @@ impl RunReport {
             evaluations: evaluations(folder, &mut warnings).with_context(|| of(EVALUATIONS))?,
             ..Self::default()
         };
+
         let batch = run.number("batch").unwrap_or(0);
         MetricsLine::each(folder, &mut warnings, |line| run.add_step(line, batch))
             .with_context(|| of(METRICS))?;
@@ -150,10 +152,12 @@ impl RunReport {
                 seconds: line.regroup_seconds(),
             });
         }
+
         self.series.add(line);
         self.first_loss = self.first_loss.or(line.loss);
         self.last_loss = line.loss.or(self.last_loss);
         self.n_not_finite += u64::from(line.loss.is_none());
+
         let seconds = line.seconds(batch).unwrap_or(0.0);
         self.stepping_seconds += seconds;
         self.waiting_seconds += seconds * line.data_wait.unwrap_or(0.0);

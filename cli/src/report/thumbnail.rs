@@ -45,7 +45,8 @@ pub(super) fn address_of_whole(image: &Image) -> anyhow::Result<String> {
 
 fn encoded(image: &Image) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
-    let (width, height) = (image.width.try_into()?, image.height.try_into()?);
+    let width = image.width.try_into()?;
+    let height = image.height.try_into()?;
     Encoder::new(&mut bytes, QUALITY).encode(&image.pixels, width, height, ColorType::Rgb)?;
     Ok(format!("data:image/jpeg;base64,{}", STANDARD.encode(bytes)))
 }
@@ -62,24 +63,22 @@ fn middle(image: &Image) -> Image {
 }
 
 fn scaled(image: &Image, columns: Axis, rows: Axis) -> Image {
-    let width = image.width as usize;
-    let mean = |(y, x, channel): (usize, usize, usize)| {
-        let level = |(row, column): (usize, usize)| image.pixels[(row * width + column) * 3 + channel];
-        let (rows, columns) = (rows.covered(y), columns.covered(x));
-        let n_levels = rows.len() * columns.len();
-        (iproduct!(rows, columns)
-            .map(level)
-            .map(usize::from)
-            .sum::<usize>()
-            / n_levels) as u8
-    };
+    let pixels = iproduct!(0..rows.scaled, 0..columns.scaled, 0..3)
+        .map(|(y, x, channel)| mean(image, columns.covered(x), rows.covered(y), channel));
     Image {
         width: columns.scaled as u32,
         height: rows.scaled as u32,
-        pixels: iproduct!(0..rows.scaled, 0..columns.scaled, 0..3)
-            .map(mean)
-            .collect(),
+        pixels: pixels.collect(),
     }
+}
+
+/// Returns the mean level of one channel in a rectangle of the image.
+fn mean(image: &Image, columns: Range<usize>, rows: Range<usize>, channel: usize) -> u8 {
+    let width = image.width as usize;
+    let n_levels = rows.len() * columns.len();
+    let level = |(row, column): (usize, usize)| image.pixels[(row * width + column) * 3 + channel];
+    let sum: usize = iproduct!(rows, columns).map(level).map(usize::from).sum();
+    (sum / n_levels) as u8
 }
 
 #[cfg(test)]
@@ -89,7 +88,8 @@ mod tests {
     #[test]
     fn the_middle_square_is_shown() {
         // Red at both sides of a green square.
-        let (width, height) = (600, 300);
+        let width = 600;
+        let height = 300;
         let row = (0..width).flat_map(|x| {
             if (150..450).contains(&x) {
                 [0, 200, 0]

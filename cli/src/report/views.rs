@@ -1,5 +1,6 @@
 //! Some images beside the views that the network gets of them in the first epoch.
 
+use m2t_common::Recipe;
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::augment::Normalization;
 use m2t_data::{Canvas, Image, ViewKey, ViewParameters};
@@ -40,27 +41,32 @@ impl ViewRows {
 fn addresses(images: &RunImages, sample: Sample) -> anyhow::Result<Vec<String>> {
     let picture = images.picture(sample)?;
     let recipe = &images.recipe;
-    let side = recipe.training.pixels;
-    let view = |view| {
-        let key = ViewKey {
-            seed: recipe.training.seed,
-            epoch: 0,
-            sample,
-            view,
-        };
-        let mut canvas = Canvas::new(side, Normalization::of(&recipe.augment));
-        ViewParameters::draw(&recipe.augment, (picture.width, picture.height), key)
-            .render(&picture, &mut canvas);
-        let planes = canvas.planes();
-        let n = planes.len() / 3;
-        thumbnail::address(&Image {
-            width: side,
-            height: side,
-            pixels: (0..3 * n).map(|i| planes[i % 3 * n + i / 3]).collect(),
-        })
-    };
     let n_views = if recipe.training.distill.is_some() { 1 } else { 2 };
-    std::iter::once(thumbnail::address_of_whole(&picture))
-        .chain((0..n_views).map(view))
-        .collect()
+
+    let mut addresses = vec![thumbnail::address_of_whole(&picture)?];
+    for view in 0..n_views {
+        addresses.push(thumbnail::address(&render(recipe, &picture, sample, view))?);
+    }
+    Ok(addresses)
+}
+
+fn render(recipe: &Recipe, picture: &Image, sample: Sample, view: usize) -> Image {
+    let side = recipe.training.pixels;
+    let key = ViewKey {
+        seed: recipe.training.seed,
+        epoch: 0,
+        sample,
+        view,
+    };
+    let mut canvas = Canvas::new(side, Normalization::of(&recipe.augment));
+    ViewParameters::draw(&recipe.augment, (picture.width, picture.height), key).render(picture, &mut canvas);
+
+    // A canvas has a plane for each channel, but an image has the channels of a pixel side by side.
+    let planes = canvas.planes();
+    let n = planes.len() / 3;
+    Image {
+        width: side,
+        height: side,
+        pixels: (0..3 * n).map(|i| planes[i % 3 * n + i / 3]).collect(),
+    }
 }

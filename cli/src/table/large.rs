@@ -14,24 +14,22 @@ const MAX_LISTED: usize = 128;
 const MAX_LINES: usize = 16;
 
 pub(super) fn is_large(status: &Status) -> bool {
-    status.machines.len() > 1
-        && status
-            .machines
-            .iter()
-            .map(|machine| machine.devices.len())
-            .sum::<usize>()
-            > MAX_LISTED
+    let n_devices: usize = status.machines.iter().map(|machine| machine.devices.len()).sum();
+    status.machines.len() > 1 && n_devices > MAX_LISTED
 }
 
 /// Returns all machines with their lines, the most urgent first.
 pub(super) fn machines(status: &Status) -> Vec<(&MachineStatus, Vec<String>)> {
     let all = status.machines.iter().map(|machine| (machine, lines_of(machine)));
-    let calm = |(machine, lines): &(&MachineStatus, Vec<String>)| {
-        let sign = sign_of(machine.activity);
-        let has_remark = machine.state.contains(';');
-        (sign != BAD, lines.len() == 1 && !has_remark, sign != PENDING)
-    };
-    all.sorted_by_key(calm).collect()
+    all.sorted_by_key(|(machine, lines)| calmness(machine, lines))
+        .collect()
+}
+
+/// Returns a key that sorts failed machines first, then those with details or a remark, then pending ones.
+fn calmness(machine: &MachineStatus, lines: &[String]) -> (bool, bool, bool) {
+    let sign = sign_of(machine.activity);
+    let has_remark = machine.state.contains(';');
+    (sign != BAD, lines.len() == 1 && !has_remark, sign != PENDING)
 }
 
 /// Returns the lines of the first machines, and one that counts the others.
@@ -43,6 +41,7 @@ pub(super) fn first_machines(status: &Status) -> Vec<String> {
     {
         lines.extend(own);
     }
+
     let signs = machines.map(|(machine, _)| sign(machine)).sorted().collect_vec();
     if !signs.is_empty() {
         let n_more = counted(signs.len() as u64, "more machine");
@@ -60,11 +59,11 @@ pub(super) fn first_machines(status: &Status) -> Vec<String> {
 
 fn lines_of(machine: &MachineStatus) -> Vec<String> {
     let mut lines = vec![heading(machine, sign(machine)) + &totals(&machine.devices)];
-    let network = machine
-        .network
-        .iter()
-        .filter(|network| network.warning().is_some());
-    lines.extend(network.map(|network| format!("  {PENDING} {network}")));
+    if let Some(network) = &machine.network
+        && network.warning().is_some()
+    {
+        lines.push(format!("  {PENDING} {network}"));
+    }
     let troubled = machine.devices.iter().filter(|device| is_troubled(device));
     lines.extend(troubled.flat_map(|device| device_lines(machine, device)));
     lines
@@ -86,6 +85,7 @@ fn totals(devices: &[DeviceStatus]) -> String {
     let Some(step) = hosts.clone().map(|device| device.step).min() else {
         return format!("  {}, no rank", counted(devices.len() as u64, "device"));
     };
+
     let n_ranks: usize = hosts.clone().map(|device| device.ranks.len()).sum();
     let ranks = counted(n_ranks as u64, "rank");
     let n_hosts = counted(hosts.count() as u64, "device");

@@ -44,9 +44,11 @@ pub(super) fn lead(leader: &Leader, live: &LiveOptions, output: &Path) -> anyhow
     let export = logs
         .map(|logs| LiveExport::prepare(output, logs.as_deref()))
         .transpose()?;
+
     let bar = RunProgressBar::new();
     let screen = (*detail == Detail::Brief).then(|| Arc::new(Mutex::new(Screen::new(bar.clone(), output))));
     let view = View { bar, screen };
+
     let print = |line: &str| {
         // Only now is it certain that the output folder is this run's.
         if let Some(address) = line.strip_prefix(LISTENING) {
@@ -63,9 +65,11 @@ pub(super) fn lead(leader: &Leader, live: &LiveOptions, output: &Path) -> anyhow
             Detail::Brief => view.on_screen(|screen| screen.hear(line)),
         }
     };
+
     let code = event_loop()?.block_on(launch::run(plan, print));
     view.on_screen(Screen::show_evaluations);
     view.bar.clear();
+
     if code.as_ref().is_ok_and(|code| *code == ExitCode::SUCCESS) {
         // The coordinator of a run that was finished before may not have listened.
         export.iter().for_each(LiveExport::begin);

@@ -42,6 +42,7 @@ impl Images {
         });
         drop(listing);
         let index = index.map_err(UsageError::of)?;
+
         if let Some(bound) = stored.data.as_ref().filter(|bound| **bound != index.facts()) {
             refuse!(
                 "{} differs from the data of the run in {}: {}; restore the data, or begin another run with a new --output, where \
@@ -52,6 +53,7 @@ impl Images {
                 output.display()
             );
         }
+
         Ok(Self {
             index,
             held_out: None,
@@ -73,6 +75,7 @@ impl Images {
         if held_out == HeldOut::None {
             held_out = self.find_held_out(recipe).map_err(UsageError::of)?;
         }
+
         Ok(DataFacts {
             n_samples: self.index.n_samples(),
             side: None,
@@ -84,6 +87,7 @@ impl Images {
     /// serve for evaluations.
     pub(super) fn survey(&mut self, mut recipe: Recipe) -> Result<DataFacts, UsageError> {
         let side = self.typical_side(&recipe)?;
+
         recipe.run.evaluate = EvaluationMode::Light;
         let mut held_out = match few_labels::has_classes(&self.index) {
             true => match self.find_held_out(&recipe) {
@@ -96,6 +100,7 @@ impl Images {
         if held_out == HeldOut::WithinData && 10 * n_labelled < 9 * self.index.n_samples() {
             held_out = HeldOut::PartOfData(n_labelled);
         }
+
         Ok(DataFacts {
             n_samples: self.index.n_samples(),
             side: Some(side),
@@ -108,6 +113,7 @@ impl Images {
         if let HeldOutError::Index(error @ (IndexError::Store(_) | IndexError::Bucket(_))) = error {
             return Err(UsageError::of(error));
         }
+
         let warning = format!("the held-out images are not used: {}", error_chain(&error));
         write_stderr(&format!("warning: {warning}"));
         self.unused = Some(warning);
@@ -117,11 +123,8 @@ impl Images {
     pub(super) fn plan(&self, recipe: &Recipe) -> Result<TrainingPlan, UsageError> {
         recipe.plan(self.index.n_samples()).map_err(|error| {
             // What was left out may be the reason.
-            let warnings = self
-                .index
-                .notes()
-                .iter()
-                .filter(|note| matches!(note, Note::Warning(_)));
+            let notes = self.index.notes().iter();
+            let warnings = notes.filter(|note| matches!(note, Note::Warning(_)));
             let warnings: String = warnings.map(|warning| format!("; {warning}")).collect();
             usage!("{error}{warnings}")
         })
@@ -141,6 +144,7 @@ impl Images {
         if stored.data.is_none() {
             return Ok(());
         }
+
         let held_out = self.held_out.as_ref().or(instead.as_ref());
         Versions::of(&self.index, held_out, output)
             .verify()
@@ -162,12 +166,11 @@ impl Images {
             let root = held_out.root().display();
             warnings.extend(warnings_about(held_out, recipe).map(|warning| format!("{root}: {warning}")));
         }
+
         let classes = self.judged(recipe).and_then(classes::describe);
-        let classes = classes.map(|text| ("classes", text));
-        let rows = classes
-            .into_iter()
-            .chain(warnings.into_iter().map(|text| ("warning", text)));
-        rows.collect()
+        let mut rows = Vec::from_iter(classes.map(|text| ("classes", text)));
+        rows.extend(warnings.into_iter().map(|text| ("warning", text)));
+        rows
     }
 
     fn judged(&self, recipe: &Recipe) -> Option<&Index> {
@@ -197,6 +200,7 @@ impl Images {
             folded.run.evaluate_on = ".".into();
             found = of(&folded);
         }
+
         let is_within = folded.run.evaluates_within_data();
         self.held_out = found.or_else(|error| self.leave_unused(error).map(|()| None))?;
         Ok(match &self.held_out {
@@ -223,6 +227,7 @@ impl Images {
         if self.index.n_samples() < 2 {
             refuse!("{root} has one image, and training needs at least two; name a folder with more");
         }
+
         let side = survey::typical_side(&self.index, DecodeRules::of(recipe)).map_err(UsageError::of)?;
         side.ok_or_else(|| {
             usage!("none of a sample of the images in {root} can be decoded; m2t data check says why")

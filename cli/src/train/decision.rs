@@ -32,6 +32,7 @@ impl Decision {
         let provisional = decide(&request, &facts)
             .map_err(|error| usage!("{error}"))?
             .recipe;
+
         let mut images = Images::open(
             &invocation.options.data(),
             &provisional,
@@ -42,15 +43,18 @@ impl Decision {
             Base::Automatic => images.survey(provisional)?,
             _ => images.count(&provisional)?,
         });
+
         if let Some(init) = &invocation.options.init
             && stored.begun.is_none()
         {
             facts.weights = Some(Weights::New(Trainer::installed()?.describe_weights(init)?));
         }
         if let Some(typed) = &invocation.options.distill {
-            let (begun, data) = (stored.begun.as_ref(), invocation.options.data());
+            let begun = stored.begun.as_ref();
+            let data = invocation.options.data();
             facts.teacher = m2t_trainer_client::given_teacher(typed, begun, &invocation.output, Some(&data))?;
         }
+
         let devices = invocation.devices(stored.begun.as_ref());
         facts.devices = Some(probe(&devices, invocation.position)?);
         Ok(Self {
@@ -119,6 +123,7 @@ fn probe(devices: &Devices, position: MachinePosition) -> anyhow::Result<DeviceF
         Devices::Cpu(_) if m2t_system::has_bfloat16() => Processor::CpuWithBfloat16,
         Devices::Cpu(_) => Processor::Cpu,
     };
+
     Ok(DeviceFacts {
         n_devices: position.n_devices(devices),
         n_cores: (n_cores() / u32::try_from(devices.count())?).max(1),

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 use m2t_common::protocol::manifest::Manifest;
-use m2t_common::quality::evaluation::Method;
+use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::recipe::{RulesVersion, decide};
 use m2t_common::{Recipe, UsageError, refuse, usage};
@@ -126,6 +126,7 @@ pub fn eval(options: &EvalOptions, out: &mut impl std::io::Write) -> anyhow::Res
     let training = options.with_data_of(&encoder).training(&encoder)?;
     let folder = training.output("")?;
     folder::refuse_another_evaluation(&folder, &recipe_of(&training)?)?;
+
     let code = run_programs(&training)?.code;
     if code == ExitCode::SUCCESS {
         write!(out, "{}", accuracy_summary(&folder).unwrap_or_default())?;
@@ -158,6 +159,7 @@ fn find(run: &Path) -> Result<EncoderCheckpoint, UsageError> {
             "{shown} holds no checkpoint; give a run's output folder, or the folder of one of its checkpoints"
         );
     }
+
     let manifest = checkpoints::read_manifest(folder).map_err(|damage| {
         usage!("{shown} is not a valid checkpoint: {damage}; give another, or evaluate it with the version that wrote it")
     })?;
@@ -192,11 +194,8 @@ impl EvalOptions {
             && !held_out::is_default(&encoder.manifest.recipe)
             && let Ok(held_out) = quoted(&run.evaluate_on)
         {
-            options
-                .shared
-                .run
-                .set
-                .insert(0, format!("run.evaluate_on={held_out}"));
+            let set = format!("run.evaluate_on={held_out}");
+            options.shared.run.set.insert(0, set);
         }
         options
     }
@@ -222,16 +221,16 @@ impl EvalOptions {
         listing: RulesVersion,
     ) -> Result<TrainOptions, UsageError> {
         let preset = format!("linear_{}", value_name(&self.head));
-        let (experiment, shared) = (self.experiment.clone().unwrap_or(preset), self.shared.clone());
         let mut options = TrainOptions {
             distill: None,
             live: super::options::LiveOptions::default(),
             images: Vec::new(),
             init: None,
             output: self.output.clone(),
-            experiment,
-            shared,
+            experiment: self.experiment.clone().unwrap_or(preset),
+            shared: self.shared.clone(),
         };
+
         // The recipe of a linear head is incomplete before the encoder is known.
         let recipe = recipe_of(&options);
         if recipe.is_ok_and(|recipe| recipe.training.linear.is_none()) {
@@ -240,6 +239,7 @@ impl EvalOptions {
                 options.experiment
             );
         }
+
         let cache = Cache::usual();
         let index = with_archive_bar(|progress| {
             let opener = Opener::new(&cache).with_listing(listing).with_progress(progress);
@@ -250,6 +250,7 @@ impl EvalOptions {
             _ => UsageError::of(error),
         })?;
         held_out::require_labels(&index).map_err(|error| usage!("{error}"))?;
+
         // The user's keys come later, and win.
         options.shared.run.set.splice(..0, self.sets(encoder, &index)?);
         if self.experiment.is_none() {
@@ -267,6 +268,7 @@ impl EvalOptions {
             ),
             Err(error) => return Err(UsageError::of(error)),
         }
+
         if self.output.is_none() && (self.run.is_none() || self.shared.experiment_name.is_none()) {
             // A checkpoint that was copied out of its run is named after its recipe.
             let run = run_name(&encoder.folder).unwrap_or(&encoder.manifest.recipe.name);
@@ -305,13 +307,12 @@ impl EvalOptions {
             format!("linear.classes={}", index.n_class_folders()),
             format!("run.encoder={}", quoted(&encoder.folder)?),
         ];
+
         let ranges = recipe.value_ranges().by_key();
         sets.extend(ranges.map(|(key, range)| format!("images.{key}={range}")));
         if let Some(val) = &self.val {
-            sets.push(format!(
-                "run.evaluate_on={}",
-                quoted(&m2t_data::data_paths::absolute(val)?)?
-            ));
+            let val = m2t_data::data_paths::absolute(val)?;
+            sets.push(format!("run.evaluate_on={}", quoted(&val)?));
         }
         sets.extend(self.cache_features.map(|draws| format!("linear.draws={draws}")));
         Ok(sets)
@@ -349,18 +350,23 @@ fn quoted(path: &Path) -> Result<String, UsageError> {
 fn accuracy_summary(folder: &Path) -> Option<String> {
     let mut lines = m2t_run_files::evaluations(folder, &mut Warnings::default()).ok()?;
     lines.retain(|line| line.method == Method::Linear);
+
     // The earliest of equal results.
     let best = lines.iter().rev().max_by_key(|line| line.n_correct)?;
-    let [last, best] = [lines.last()?, best].map(|line| {
-        let (top1, top5, n, epoch) = (100.0 * line.top1, 100.0 * line.top5, line.n_images, line.epoch);
-        format!("{top1:.2} % top-1, {top5:.2} % top-5 of {n} held-out images, after epoch {epoch}")
-    });
+    let [last, best] = [lines.last()?, best].map(accuracy);
     Some(format!("last  {last}\nbest  {best}\n"))
+}
+
+fn accuracy(line: &EvaluationLine) -> String {
+    let top1 = 100.0 * line.top1;
+    let top5 = 100.0 * line.top5;
+    let n = line.n_images;
+    let epoch = line.epoch;
+    format!("{top1:.2} % top-1, {top5:.2} % top-5 of {n} held-out images, after epoch {epoch}")
 }
 
 #[cfg(test)]
 mod tests {
-    use m2t_common::quality::evaluation::EvaluationLine;
     use m2t_common::recipe::EncoderKind;
     use m2t_common::{Generation, Step};
     use m2t_run_files::EVALUATIONS;

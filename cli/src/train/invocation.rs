@@ -61,6 +61,7 @@ impl<'a> Invocation<'a> {
         } else {
             options.output(&name_of_recipe(options, &experiment)?)?
         };
+
         Ok(Self {
             options,
             position,
@@ -81,11 +82,13 @@ impl<'a> Invocation<'a> {
                 "--coordinator {coordinator} is not allowed on machine 0, which runs the coordinator itself; to join another machine, set MACHINE and MACHINE_TOTAL, otherwise leave --coordinator out"
             );
         }
+
         let data = self.options.data();
         data_paths::refuse_malformed(&data)?;
         if Index::exists(&data) {
             return Ok(());
         }
+
         if let Some(Some(logs)) = &self.options.live.tensorboard
             && data == Path::new(USUAL_DATA)
         {
@@ -131,6 +134,7 @@ impl<'a> Invocation<'a> {
         if !is_open || matches!(self.devices, Devices::Gpus(_)) {
             return self.devices.clone();
         }
+
         let Some(Recipe { training, .. }) = begun else {
             return Devices::Cpu(n_cores().div_ceil(CORES_A_DEVICE));
         };
@@ -191,12 +195,12 @@ fn usual_name<'a>(data: &Path, models: impl IntoIterator<Item = &'a str>) -> Str
         .find(|part| part != "train")
         .unwrap_or_default()
         .into_owned();
-    for model in models
-        .into_iter()
-        .filter_map(|model| Path::new(model).file_name())
-    {
-        name = format!("{name}-{}", model.to_string_lossy());
+    for model in models {
+        if let Some(file) = Path::new(model).file_name() {
+            name = format!("{name}-{}", file.to_string_lossy());
+        }
     }
+
     let name = name.replace(
         |c: char| !c.is_alphanumeric() && !matches!(c, '.' | '_' | '-'),
         "_",

@@ -36,6 +36,7 @@ impl Overview {
         let situation = &decision.situation()?;
         let recipe = &decision.resolved.recipe;
         let duration = duration(decision, situation, plan);
+
         let data = format!(
             "{} images of about {} pixels",
             situation.data.n_samples, situation.side
@@ -45,6 +46,7 @@ impl Overview {
             "{} from {origin}, at {} pixels",
             recipe.model.arch, recipe.training.pixels
         );
+
         let mut rows = vec![("data", data), ("encoder", encoder)];
         rows.push(match teacher(recipe) {
             Some(text) => ("teacher", text),
@@ -73,6 +75,7 @@ pub(super) fn brief(invocation: &Invocation<'_>, decision: &Decision, plan: &Tra
     let recipe = &decision.resolved.recipe;
     let file = &invocation.experiment;
     let mut rows = Vec::new();
+
     if let Some(overview) = Overview::of(invocation, decision, plan) {
         rows.push(("recipe", format!("automatic, saved in {file}")));
         for (name, text) in overview.rows {
@@ -97,6 +100,7 @@ pub(super) fn brief(invocation: &Invocation<'_>, decision: &Decision, plan: &Tra
             .followed()
             .filter(|_| decision.facts.begun.is_none());
         rows.extend(followed.map(|choice| ("note", choice.to_string())));
+
         let pixels = recipe.training.pixels;
         rows.push(("encoder", format!("{} at {pixels} pixels", recipe.model.arch)));
         let steps = counted(plan.schedule.total_steps, "step");
@@ -104,6 +108,7 @@ pub(super) fn brief(invocation: &Invocation<'_>, decision: &Decision, plan: &Tra
         rows.push(("optimizer", optimizer(recipe)));
         rows.push(("output", invocation.output.display().to_string()));
     }
+
     rows.extend(decision.doubt_about_classes().map(|doubt| ("warning", doubt)));
     rows
 }
@@ -128,7 +133,8 @@ fn peak_rate(recipe: &Recipe) -> String {
 }
 
 fn teacher(recipe: &Recipe) -> Option<String> {
-    let (distill, source) = (recipe.training.distill.as_ref()?, &recipe.run.distill_source);
+    let distill = recipe.training.distill.as_ref()?;
+    let source = &recipe.run.distill_source;
     Some(match distill.framing() {
         Some(_) => format!(
             "{source}, frozen; it sees each image once, at {} pixels",
@@ -172,6 +178,7 @@ fn views(recipe: &Recipe) -> String {
     if cure.is_empty() {
         return crops;
     }
+
     let loss = if is_grey(recipe) {
         "mostly grey"
     } else {
@@ -206,6 +213,7 @@ fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {
         0 => text += ", no warm-up",
         n_steps => text += &format!(" after a warm-up of {}", counted(n_steps, "step")),
     }
+
     if warm_start.encoder_statistics != EncoderStatistics::Batch {
         let frozen = counted(warm_start.frozen_steps, "step");
         text += &format!(
@@ -222,11 +230,15 @@ fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {
 }
 
 fn judges(situation: &Situation, recipe: &Recipe, labels: &Path) -> String {
-    let (run, labels, kept_out) = (&recipe.run, labels.display(), recipe.training.kept_out);
+    let run = &recipe.run;
+    let labels = labels.display();
+    let kept_out = recipe.training.kept_out;
     let is_compared =
         recipe.training.distill.is_some() && kept_out.min(run.compared_images.into()) >= LEAST_COMPARED;
     let closeness = format!("closeness to the teacher on {kept_out} images that are kept out of training");
     let held_out = situation.data.held_out;
+
+    // The arms are ordered: the guards on the recipe overrule the kinds of held-out images below them.
     let images = match held_out {
         _ if is_compared && (held_out == HeldOut::None || run.evaluate == EvaluationMode::Off) => closeness,
         HeldOut::None => {
@@ -255,6 +267,7 @@ fn judges(situation: &Situation, recipe: &Recipe, labels: &Path) -> String {
             "accuracy on a fifth of the training images, because none are held out".to_owned()
         }
     };
+
     if !situation.is_pretrained {
         return images;
     }
@@ -272,6 +285,7 @@ fn outlook(situation: &Situation, recipe: &Recipe, plan: &TrainingPlan) -> Optio
     let suited = suited_pixels(weights_pixels, situation.side);
     let pixels = recipe.training.pixels;
     let n_steps = plan.schedule.total_steps;
+
     // A distillation of the usual length gains even at 64 pixels.
     let is_distilled = recipe.training.distill.is_some() && n_steps >= GAINFUL_STEPS;
     if pixels * if is_distilled { 4 } else { 2 } <= suited {
@@ -302,10 +316,12 @@ fn duration(decision: &Decision, situation: &Situation, plan: &TrainingPlan) -> 
     let speed = of_step.min(decision.loader_speed().unwrap_or(f64::INFINITY));
     let a_rank = f64::from(training.batch_per_rank) / speed;
     let a_step = a_rank * f64::from(training.world.div_ceil(situation.devices.n_devices));
+
     let n_steps = plan.schedule.total_steps;
     let judging = recipe.judging_cost(plan, situation.data.labelled(), situation.side);
     let besides = judging + recipe.teaching_cost(plan, situation.side);
     let seconds = a_step * (n_steps as f64 + besides / recipe.global_batch() as f64);
+
     // More digits would claim too much.
     let unit = if seconds < 120.0 { 10.0 } else { 60.0 };
     Duration::try_from_secs_f64((seconds / unit).ceil() * unit).ok()

@@ -91,7 +91,9 @@ impl MachinePosition {
     }
 
     pub(super) fn read(machine: Option<OsString>, total: Option<OsString>) -> Result<Self, UsageError> {
-        let (machine, of) = (number("MACHINE", machine, 0)?, number("MACHINE_TOTAL", total, 1)?);
+        let machine = number("MACHINE", machine, 0)?;
+        let of = number("MACHINE_TOTAL", total, 1)?;
+
         if of == 0 {
             refuse!("MACHINE_TOTAL=0 is no number of machines; set it to 1 or more");
         }

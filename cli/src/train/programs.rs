@@ -51,6 +51,7 @@ impl Leader {
         let mut run = options.shared.run.clone();
         run.start_devices
             .get_or_insert(position.n_devices(devices).min(recipe.training.world));
+
         let insecure = options.shared.access.insecure;
         let access = |file| AccessArgs {
             insecure,
@@ -75,6 +76,7 @@ impl Leader {
         coordinator.flag("--insecure", insecure);
         let facts = serde_json::to_string(facts).expect("facts are plain data");
         coordinator.environment.push((facts::ENV_VAR.to_owned(), facts));
+
         let mut daemon = daemon(invocation, devices);
         daemon.arguments.extend(access("worker.token").to_args());
         daemon.environment.push((SHARED_LOG.to_owned(), "1".to_owned()));
@@ -90,6 +92,7 @@ impl Leader {
             let route = m2t_system::address_of_route().unwrap_or(Ipv4Addr::LOCALHOST.into());
             plan.address = Some(route.to_string());
         }
+
         Self {
             plan,
             access: access("operator.token"),
@@ -106,6 +109,7 @@ impl Follower {
         let mut daemon = daemon(invocation, &invocation.devices(begun_recipe(output).as_ref()));
         let mut access = options.shared.access.clone();
         let mut extension = None;
+
         daemon.option("--coordinator", &options.shared.coordinator);
         if options.shared.coordinator.is_none() {
             // The folder may not exist yet, and is then known from an address by its slash.
@@ -117,6 +121,7 @@ impl Follower {
             if access == AccessArgs::default() {
                 access.token_file = Some(output.join(SECURITY).join("worker.token"));
             }
+
             let is_named = options.output.is_some() || options.shared.experiment_name.is_some();
             if options.shared.run.extend {
                 extension = Some(RunExtension {
@@ -128,6 +133,7 @@ impl Follower {
                 invocation.provisional_recipe(&StoredRun::default())?;
             }
         }
+
         daemon.arguments.extend(access.to_args());
         let data = options.data();
         if data != Path::new(USUAL_DATA) || Index::exists(&data) {

@@ -80,6 +80,8 @@ impl Screen {
         let Ok(line) = serde_json::from_str::<LogLine>(text) else {
             return self.bar.println(text);
         };
+
+        // The arms are ordered: errors and warnings are shown whatever their kind, except the verdicts.
         let (name, text) = match (line.level.as_str(), line.kind.as_str()) {
             // Status and ending have the verdicts.
             (_, "below_start" | "collapsed") => return,
@@ -105,10 +107,12 @@ impl Screen {
         let Some(progress) = &status.progress else {
             return;
         };
+
         let total = progress.total_steps;
         if is_first && progress.step > Step(0) {
             self.show("resuming", &format!("from step {} of {total}", progress.step));
         }
+
         // The ending has those on the last state.
         for verdict in status.verdicts.iter().filter(|_| progress.step.0 < total) {
             if !self.verdicts.contains(&verdict.kind) {
@@ -124,6 +128,7 @@ impl Screen {
         if std::mem::replace(&mut self.n_bytes_read, n_bytes) == n_bytes {
             return;
         }
+
         for (line, text) in accuracies(&self.output) {
             if Some(line.step) > self.evaluated {
                 self.evaluated = Some(line.step);
@@ -142,24 +147,28 @@ fn accuracies(output: &Path) -> Vec<(EvaluationLine, String)> {
     // The ending reports a file that cannot be read.
     let mut lines = m2t_run_files::evaluations(output, &mut Warnings::default()).unwrap_or_default();
     lines.retain(|line| line.encoder == EncoderKind::Teacher || line.method == Method::Linear);
-    let figure = |line: &EvaluationLine| {
-        let method = match line.method {
-            Method::Knn => "k-NN accuracy",
-            Method::Probe => "linear probe",
-            Method::Linear => "top-1 accuracy",
-        };
-        format!("{method} {:.1} %", 100.0 * line.top1)
-    };
-    let describe = |of_step: &[EvaluationLine]| {
+
+    let mut accuracies = Vec::new();
+    for of_step in lines.chunk_by(|one, other| one.step == other.step) {
         // The probe comes after k-NN.
-        let last = of_step.last().filter(|line| line.method != Method::Knn)?;
+        let Some(last) = of_step.last().filter(|line| line.method != Method::Knn) else {
+            continue;
+        };
         let figures = of_step.iter().map(figure).join(", ");
         let text = match last.step {
             Step(0) => format!("{figures} on {} held-out images, before training", last.n_images),
             _ => figures,
         };
-        Some((last.clone(), text))
+        accuracies.push((last.clone(), text));
+    }
+    accuracies
+}
+
+fn figure(line: &EvaluationLine) -> String {
+    let method = match line.method {
+        Method::Knn => "k-NN accuracy",
+        Method::Probe => "linear probe",
+        Method::Linear => "top-1 accuracy",
     };
-    let steps = lines.chunk_by(|one, other| one.step == other.step);
-    steps.filter_map(describe).collect()
+    format!("{method} {:.1} %", 100.0 * line.top1)
 }

@@ -27,12 +27,10 @@ impl StoredRun {
     }
 
     pub(super) fn facts(&self) -> Facts {
+        let init = self.init.as_ref();
         Facts {
             begun: self.begun.clone(),
-            weights: self
-                .init
-                .as_ref()
-                .map(|init| Weights::Recorded(init.sets.clone())),
+            weights: init.map(|init| Weights::Recorded(init.sets.clone())),
             ..Facts::default()
         }
     }

@@ -28,6 +28,7 @@ impl LossChart {
         let Some((low, high)) = range.filter(|(low, high)| low < high) else {
             return Vec::new();
         };
+
         let eighths = |loss: &f32| (1.0 + (loss - low) / (high - low) * (8 * height - 1) as f32) as usize;
         let row = |row: usize| {
             let label = match row {
@@ -47,6 +48,7 @@ impl LossChart {
         let Some(last) = columns.last.last() else {
             return Vec::new();
         };
+
         let bucket = |bar: u64| columns.last.partition_point(|step| step * n < bar * last);
         let mean = |losses: &[f32]| losses.iter().sum::<f32>() / losses.len() as f32;
         (0..n)

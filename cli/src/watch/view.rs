@@ -75,6 +75,8 @@ impl View {
         if let Some(progress) = &status.progress {
             self.losses.add(progress.step.0, progress.loss);
         }
+
+        // A status repeats events that the view has already, so only those after the last known one are added.
         let mut events = std::mem::take(&mut self.status.events);
         let known = status
             .events
@@ -82,7 +84,9 @@ impl View {
             .rposition(|event| Some(event) == events.last());
         events.extend(status.events.drain(known.map_or(0, |i| i + 1)..));
         events.drain(..events.len().saturating_sub(MAX_EVENTS));
-        (self.status, self.lost) = (Status { events, ..status }, None);
+
+        self.status = Status { events, ..status };
+        self.lost = None;
     }
 
     pub(super) fn connection_lost(&mut self, reason: String, now: Instant) {
@@ -95,6 +99,8 @@ impl View {
     pub(super) fn handle_key(&mut self, key: KeyEvent) -> Option<KeyAction> {
         use KeyCode::Char;
         KEYS.clone_into(&mut self.prompt);
+
+        // The arms are ordered: while a command awaits its confirmation, any other key only withdraws it.
         match (key.code, self.asked.take()) {
             (Char('c' | 'd'), _) if key.modifiers == KeyModifiers::CONTROL => return Some(KeyAction::Quit),
             (Char('y' | 'Y') | KeyCode::Enter, Some(command)) => {
@@ -133,7 +139,8 @@ impl View {
     }
 
     fn ask(&mut self, command: OperatorCommand, question: &str) {
-        (self.asked, self.prompt) = (Some(command), format!("{PENDING} {question}  y yes  n no"));
+        self.asked = Some(command);
+        self.prompt = format!("{PENDING} {question}  y yes  n no");
     }
 
     fn toggle(&mut self, page: Page) {
@@ -143,32 +150,22 @@ impl View {
 
     /// Returns the rows of the screen, with control sequences for colours and the selected row.
     pub(super) fn draw(&mut self, width: usize, height: usize, now: Instant) -> Vec<String> {
-        let wrap = |line: &str| -> Vec<String> {
-            let options =
-                textwrap::Options::new(width).subsequent_indent(&INDENT[..INDENT.len().min(width / 4)]);
-            textwrap::wrap(&table::printable(line), options)
-                .iter()
-                .map(ToString::to_string)
-                .collect()
-        };
-        let silence = self.lost.as_ref().map(|(since, reason)| {
+        let mut head: Vec<String> = Vec::new();
+        if let Some((since, reason)) = &self.lost {
             let silence = table::span(now - *since);
-            format!("{BAD} NO COORDINATOR for {silence}; training may continue. {reason}")
-        });
-        let head = Vec::from_iter(
-            silence
-                .iter()
-                .flat_map(|line| wrap(line))
-                .map(|row| coloured(&row)),
-        );
-        let foot = wrap(&self.prompt);
+            let line = format!("{BAD} NO COORDINATOR for {silence}; training may continue. {reason}");
+            head.extend(wrap(&line, width).iter().map(|row| coloured(row)));
+        }
+        let foot = wrap(&self.prompt, width);
         let room = height.saturating_sub(head.len() + foot.len());
 
-        let (mut rows, mut machines) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut machines = Vec::new();
         for (line, machine) in self.lines(width, height) {
-            rows.extend(wrap(&line));
+            rows.extend(wrap(&line, width));
             machines.resize(rows.len(), machine);
         }
+
         let first_row = |name: &MachineName| machines.iter().position(|of| of.as_ref() == Some(name));
         // The cursor stays with its machine when rows above come and go.
         if let Some((name, before)) = &self.selected
@@ -184,6 +181,7 @@ impl View {
         self.selected = machines[self.cursor]
             .as_ref()
             .and_then(|name| Some((name.clone(), first_row(name)?)));
+
         rows.drain(..self.top);
         rows.resize(room, String::new());
 
@@ -218,15 +216,15 @@ impl View {
             let end_of_facts = summary.iter().take_while(|line| !line.is_empty()).count();
             summary.splice(end_of_facts..end_of_facts, chart);
             lines.extend(summary.into_iter().map(|line| (line, None)));
+
             for (machine, described) in table::machines(&self.status) {
-                lines.extend(
-                    described
-                        .into_iter()
-                        .map(|line| (line, Some(machine.name.clone()))),
-                );
+                for line in described {
+                    lines.push((line, Some(machine.name.clone())));
+                }
             }
             lines.push((String::new(), None));
         }
+
         let (title, kinds) = match self.page {
             Page::Status | Page::Log => ("log", &[""][..]),
             Page::Regroups => ("regroups", &OF_REGROUPS[..]),
@@ -237,6 +235,15 @@ impl View {
         lines.extend(events.map(|event| (table::event(event), None)));
         lines
     }
+}
+
+fn wrap(line: &str, width: usize) -> Vec<String> {
+    let options = textwrap::Options::new(width).subsequent_indent(&INDENT[..INDENT.len().min(width / 4)]);
+    let line = table::printable(line);
+    textwrap::wrap(&line, options)
+        .iter()
+        .map(ToString::to_string)
+        .collect()
 }
 
 /// crossterm leaves colours out if `NO_COLOR` is set.

@@ -22,6 +22,7 @@ pub(crate) fn data(data: Option<&Result<DatasetProbe>>, wanted: &Requirements) -
         Some(Err(error)) => return super::first_failed(checks, error, "the data folder cannot be used"),
         Some(Ok(data)) => data,
     };
+
     let held_out = match &data.held_out {
         Ok(Some((folder, n))) => Finding::ok("held-out", format!("{n} images in {}", folder.display())),
         Ok(None) => Finding::skip("held-out", "the run evaluates nothing"),
@@ -31,11 +32,14 @@ pub(crate) fn data(data: Option<&Result<DatasetProbe>>, wanted: &Requirements) -
 }
 
 fn index(data: &DatasetProbe, wanted: &Requirements) -> Finding {
-    let (n, folders) = (data.n_samples, counted(data.n_classes.into(), "class folder"));
+    let n = data.n_samples;
+    let folders = counted(data.n_classes.into(), "class folder");
     let notes: String = data.notes.iter().map(|note| format!("; {note}")).collect();
     let found = format!("{n} images in {folders}, fingerprint {}{notes}", data.fingerprint);
+
     let refused = |error| Finding::error("data", format!("{found}: {error}"));
     let linear = &wanted.recipe.training.linear;
+    // The arms are ordered: the first problem that applies is the one that is reported.
     match (wanted.recipe.plan(n), linear, &data.origin) {
         (Err(error), ..) if wanted.is_recipe_given => refused(error),
         (Err(error), ..) => refused(error).at_most(CheckStatus::Warn),
@@ -57,14 +61,17 @@ fn index(data: &DatasetProbe, wanted: &Requirements) -> Finding {
 }
 
 fn decoding(data: &DatasetProbe, recipe: &Recipe) -> Finding {
-    let (n, damaged) = (data.sampled.n_files, &data.sampled.damaged);
+    let n = data.sampled.n_files;
+    let damaged = &data.sampled.damaged;
     let n_good = n - damaged.len() as u64;
     let seconds = data.sampled.took.as_secs_f64().max(1e-9);
-    let (images, megabytes) = (n as f64 / seconds, data.sampled.bytes as f64 / 1e6 / seconds);
+    let images = n as f64 / seconds;
+    let megabytes = data.sampled.bytes as f64 / 1e6 / seconds;
     let found = format!("{n_good} of {n} sampled files decode, {images:.0} images/s, {megabytes:.1} MB/s");
     if damaged.is_empty() {
         return Finding::ok("decoding", found);
     }
+
     let describe = |file: &DamagedFile| format!("{}: {}", file.path.display(), file.reason);
     let found = format!("{found}; {}", some_of(damaged.iter().map(describe)));
     let mend = "run m2t data check DIR to list all damaged files, then repair or remove them";
@@ -73,11 +80,11 @@ fn decoding(data: &DatasetProbe, recipe: &Recipe) -> Finding {
 }
 
 pub(crate) fn output(output: Option<&Result<OutputProbe>>, wanted: &Requirements) -> [Finding; 2] {
-    let (checks, checkpoint) = (["output", "output-space"], wanted.estimate.checkpoint);
+    let checks = ["output", "output-space"];
     match output {
         None => checks.map(|check| Finding::skip(check, "--output was not given")),
         Some(Err(error)) => super::first_failed(checks, error, "the output folder cannot be used"),
-        Some(Ok(output)) => [writing(output, checkpoint), space(output, wanted)],
+        Some(Ok(output)) => [writing(output, wanted.estimate.checkpoint), space(output, wanted)],
     }
 }
 
@@ -90,14 +97,17 @@ fn writing(output: &OutputProbe, checkpoint: u64) -> Finding {
         Ok(probe) => probe,
         Err(error) => return Finding::bad("output", format!("{place}: {error:#}"), way_out(error)),
     };
+
     let speed = probe.bytes as f64 / probe.wrote_in.as_secs_f64().max(1e-6);
-    let (seconds, megabytes) = (checkpoint as f64 / speed, speed / 1e6);
+    let seconds = checkpoint as f64 / speed;
+    let megabytes = speed / 1e6;
     let [size, checkpoint] = [probe.bytes, checkpoint].map(BinaryBytes);
     let found =
         format!("{place}: {size} written, synced, renamed and read back; {megabytes:.0} MB/s to the disk");
     if seconds <= MAX_CHECKPOINT_SECONDS {
         return Finding::ok("output", found);
     }
+
     let found = format!("{found}; a checkpoint of {checkpoint} takes {seconds:.0} s");
     let mend =
         "use a faster file system for --output, or write checkpoints less often (run.checkpoint_every)";
@@ -116,7 +126,8 @@ fn way_out(error: &anyhow::Error) -> &'static str {
 
 /// At least two checkpoints must fit, because the old one is kept until the new one is complete.
 fn space(output: &OutputProbe, Requirements { recipe, estimate, .. }: &Requirements) -> Finding {
-    let (name, kept) = (&recipe.name, u64::from(recipe.run.keep_checkpoints) + 1);
+    let name = &recipe.name;
+    let kept = u64::from(recipe.run.keep_checkpoints) + 1;
     let [free, size] = [output.free, estimate.checkpoint].map(BinaryBytes);
     let found =
         format!("{free} free; a checkpoint of {name} takes about {size}, and up to {kept} exist at a time");
@@ -135,6 +146,7 @@ pub(crate) fn shared(output: Option<&Result<OutputProbe>>, joins: bool) -> Findi
     if output.presence == Presence::Marked {
         return Finding::ok(CHECK, "the coordinator's marker file is visible on this machine");
     }
+
     let folder = output.folder.display();
     let found = format!(
         "{folder} is not the coordinator's output folder, so checkpoints will travel over the network"

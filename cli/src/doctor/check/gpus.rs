@@ -18,6 +18,7 @@ pub(crate) fn all(tensor: &anyhow::Result<TorchInfo>, devices: &Devices) -> [Fin
     let Devices::Gpus(asked) = devices else {
         return for_cpu(tensor);
     };
+
     let nccl = nccl(&tensor.nccl, asked);
     match &tensor.cuda {
         CudaStatus::Usable { driver, gpus } => {
@@ -49,11 +50,13 @@ pub(crate) fn loading(measured: Option<&anyhow::Result<LoadingProbe>>, wanted: &
         Some(Err(error)) => return Finding::error(CHECK, error).at_most(CheckStatus::Warn),
         Some(Ok(measured)) => *measured,
     };
+
     let n_threads = wanted.recipe.run.loader_threads;
     let found = format!(
         "{} for each GPU load {loaded:.0} images/s in all, and the GPUs ask for {asked:.0}",
         counted(n_threads.into(), "thread")
     );
+
     let n_needed = (f64::from(n_threads) * asked / loaded.max(1.0)).ceil();
     let mend = format!(
         "the GPUs will wait for images; give each about {n_needed} cores and as many run.loader_threads, shrink the images with m2t data pack, or set augment_on=device"
@@ -72,6 +75,7 @@ fn for_cpu(tensor: &TorchInfo) -> [Finding; 3] {
         CudaStatus::Absent(_) => ("no driver or no GPU".to_owned(), 0),
         CudaStatus::Unusable(_) => ("a driver that this libtorch cannot use".to_owned(), 0),
     };
+
     let usable = format!("{n_gpus} usable");
     [("driver", driver), ("gpus", usable), ("nccl", release)]
         .map(|(check, found)| Finding::skip(check, found + "; not needed, because --devices names no GPU"))
@@ -93,6 +97,7 @@ fn availability(present: &[GpuStatus], asked: &[GpuName]) -> Finding {
         }
         used.push(gpu.clone());
     }
+
     let found = format!("{}; no other process uses their memory", listed(&used));
     Finding::ok("gpus", found)
 }

@@ -44,7 +44,9 @@ fn threads(n_cpus: u64, Requirements { devices, recipe, .. }: &Requirements) -> 
         Devices::Gpus(_) => (recipe.run.loader_threads.into(), "loading thread"),
     };
     let n = devices.count() as u64;
-    let (devices, threads) = (counted(n, "device"), counted(each, kind));
+
+    let devices = counted(n, "device");
+    let threads = counted(each, kind);
     let found = format!("{devices} with {threads} each, on {n_cpus} CPUs");
     let mend = format!("use fewer --devices, or give this machine {} CPUs", n * each);
     Finding::ok("threads", found).or_warn((n * each > n_cpus).then_some(mend))
@@ -55,6 +57,7 @@ fn memory_limit(resources: &Resources) -> Finding {
     let Some((limit, used)) = resources.limit.filter(|(limit, _)| *limit < resources.memory) else {
         return Finding::ok("memory-limit", format!("m2t may use all {all}"));
     };
+
     let [limit, used] = [limit, used].map(BinaryBytes);
     let found =
         format!("a control group limits this process to {limit} ({used} in use) of the machine's {all}");
@@ -69,7 +72,9 @@ fn memory(resources: &Resources, wanted: &Requirements) -> Finding {
     let Devices::Cpu(n) = wanted.devices else {
         return Finding::ok("memory", format!("{available} available"));
     };
-    let (devices, recipe) = (counted(n.into(), "device"), &wanted.recipe.name);
+
+    let devices = counted(n.into(), "device");
+    let recipe = &wanted.recipe.name;
     let each = BinaryBytes(wanted.estimate.memory);
     let found = format!("{available} available; estimated need of {devices} with {recipe}: {each} each");
     let mend = "use fewer --devices, use more ranks (--world) with fewer images each, or stop other programs";
@@ -129,6 +134,7 @@ fn shared_room(shared: &SharedMemory, devices: &Devices) -> Finding {
     const CHECK: &str = "shared-memory";
     let n = devices.count() as u64;
     let needed = BinaryBytes(n * n.saturating_sub(1) * SHARED_BY_PAIR);
+
     let [free, size] = [shared.free, shared.size].map(BinaryBytes);
     let found = format!("/dev/shm: {free} free of {size}");
     let mend = "enlarge it: docker run --shm-size=1g, an emptyDir of medium Memory at /dev/shm in Kubernetes, or mount -o remount,size=1g /dev/shm";
@@ -146,6 +152,7 @@ fn leftovers(SharedMemory { left, .. }: &SharedMemory) -> Finding {
     if left.is_empty() {
         return Finding::ok("leftovers", "no segments of exited trainers in /dev/shm");
     }
+
     let segments = counted(left.len() as u64, "segment");
     let size = BinaryBytes(left.iter().map(|(_, bytes)| bytes).sum());
     let paths = some_of(left.iter().map(|(path, _)| path.display()));
@@ -164,7 +171,9 @@ pub(crate) fn strays(processes: &[ProcessInfo]) -> Finding {
         let trainers = counted(named("m2t-trainer").count() as u64, "trainer");
         return Finding::ok("strays", format!("{daemons} and {trainers} running"));
     }
-    let (some, all) = (some_of(pids.iter()), pids.iter().join(" "));
+
+    let some = some_of(pids.iter());
+    let all = pids.iter().join(" ");
     let found = format!("trainers without an m2t-worker, by process id: {some}");
     let mend = format!("unless you started them by hand, run kill {all}");
     Finding::warn("strays", found, mend)

@@ -36,7 +36,9 @@ pub(crate) fn all(programs: &Programs) -> [Finding; 3] {
 fn beside(programs: &Programs) -> Finding {
     const CHECK: &str = "programs";
     let (own_release, own_commit) = release_and_commit(programs.own);
-    let (mut missing, mut other_commits) = ("", Vec::new());
+
+    let mut missing = "";
+    let mut other_commits = Vec::new();
     for (name, said) in BESIDE.into_iter().zip(&programs.beside) {
         let (release, commit) = match said {
             Ok(said) => release_and_commit(said.trim_start_matches(name).trim_start()),
@@ -46,6 +48,7 @@ fn beside(programs: &Programs) -> Finding {
             }
             Err(error) => return Finding::bad(CHECK, format!("{name}: {error:#}"), BUILD),
         };
+
         if release != own_release {
             let found = format!("{name} has version {release}, but m2t has version {own_release}");
             return Finding::bad(CHECK, found, BUILD);
@@ -55,6 +58,7 @@ fn beside(programs: &Programs) -> Finding {
             other_commits.push(format!("{name} of commit {commit}"));
         }
     }
+
     let ours = format!("m2t {own_release} of commit {own_commit}");
     if !other_commits.is_empty() {
         return Finding::warn(CHECK, format!("{ours}, but {}", other_commits.join(", ")), BUILD);
@@ -79,6 +83,7 @@ fn instruction_set(used: &str, flags: &[String]) -> Finding {
     let found = format!(
         "libtorch uses {used} (the processor has {bfloat16}); a run only takes machines with equal instructions"
     );
+
     let best = FLAGS.iter().rposition(|flag| flag.iter().all(has));
     let mend = match (SETS.iter().position(|set| *set == used), best) {
         (Some(used), Some(best)) if used < best => Some(format!(

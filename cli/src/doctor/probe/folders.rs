@@ -60,13 +60,11 @@ pub(crate) fn data(folder: &Path, recipe: &Recipe) -> Result<DatasetProbe> {
     let held_out = held_out::of_run(recipe, &index, &cache).map_err(|error| error_chain(&error));
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let rules = DecodeRules::of(recipe);
+
     let mut notes = index.notes().to_vec();
-    notes.extend(
-        masks::warning(&index, rules)
-            .into_iter()
-            .chain(classes::doubt(&index))
-            .map(Note::Warning),
-    );
+    notes.extend(masks::warning(&index, rules).into_iter().map(Note::Warning));
+    notes.extend(classes::doubt(&index).map(Note::Warning));
+
     Ok(DatasetProbe {
         n_samples: index.n_samples(),
         n_classes: index.n_class_folders(),
@@ -94,6 +92,7 @@ pub(crate) fn output(output: &Path) -> Result<OutputProbe> {
     while !folder.exists() && folder.pop() {
         presence = Presence::Absent;
     }
+
     let room = rustix::fs::statvfs(&folder).with_context(unusable)?;
     Ok(OutputProbe {
         probe: probe(&folder),
@@ -107,19 +106,24 @@ fn probe(folder: &Path) -> Result<DiskProbe> {
     // File systems cannot compress it.
     let mut content = vec![0; PROBE];
     blake3::Hasher::new().finalize_xof().fill(&mut content);
+
     let begin = Instant::now();
     let file = tempfile::NamedTempFile::with_prefix_in(".doctor-", folder);
     let mut file = file.context("cannot create a file")?;
     file.write_all(&content).context("cannot write a file")?;
     file.as_file().sync_all().context("cannot sync a file")?;
-    let (bytes, wrote_in) = (PROBE as u64, begin.elapsed());
+    let wrote_in = begin.elapsed();
+    let bytes = PROBE as u64;
+
     let renamed = tempfile::TempPath::try_from_path(file.path().with_extension("renamed"))?;
     fs::rename(&file, &renamed).context("cannot rename a file")?;
     m2t_system::sync_folder(folder).context("cannot sync the folder of a file")?;
+
     let found = fs::read(&renamed).context("cannot read back a file")?;
     ensure!(
         found == content,
         "cannot read back a file: the content differs from what was written"
     );
+
     Ok(DiskProbe { bytes, wrote_in })
 }

@@ -29,24 +29,32 @@ pub(crate) fn link(coordinator: &CoordinatorEndpoint) -> Result<CoordinatorInfo>
 
 async fn query_coordinator(coordinator: &CoordinatorEndpoint) -> Result<CoordinatorInfo> {
     let mut client = crate::client::connect(coordinator).await?;
+
     let mut calls = Vec::new();
     for _ in 0..CALLS {
-        let (sent, begin) = (SystemTime::now(), Instant::now());
+        let sent = SystemTime::now();
+        let begin = Instant::now();
         let answer = client.get(wire::GetRequest {}).await.map_err(|status| {
-            let (code, message) = (status.code(), status.message());
+            let code = status.code();
+            let message = status.message();
             anyhow!("{coordinator} answers, but not as a coordinator of this version does ({code:?}: {message}); start m2t-coordinator there")
         })?;
-        let (round_trip, theirs) = (begin.elapsed(), answer.get_ref().at_unix_ms);
+        let round_trip = begin.elapsed();
+
+        let theirs = answer.get_ref().at_unix_ms;
         let status = Status::try_from(answer.into_inner()).map_err(|error| {
             anyhow!("the coordinator at {coordinator} is of another version ({error}); install one build on all machines")
         })?;
-        let (world, phase) = (status.world, crate::table::phase_name(status.phase));
+        let world = status.world;
+        let phase = crate::table::phase_name(status.phase);
         calls.push(CoordinatorInfo {
             run: format!("{} with {world} ranks: {phase}", status.experiment),
             round_trip,
             ahead_ms: ahead(theirs, sent, round_trip),
         });
     }
+
+    // The fastest call leaves the least doubt about the moment at which the coordinator read its clock.
     let fastest = calls.into_iter().min_by_key(|call| call.round_trip);
     fastest.context("the coordinator was not called")
 }

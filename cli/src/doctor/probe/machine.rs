@@ -44,6 +44,7 @@ pub(crate) fn room() -> Result<Resources> {
     let memory = fs::read_to_string("/proc/meminfo").context("/proc/meminfo")?;
     let bytes = |name| meminfo(&memory, name).with_context(|| format!("/proc/meminfo has no line {name}"));
     let online = n_listed(&text_of("/sys/devices/system/cpu/online"));
+
     Ok(Resources {
         online: online.unwrap_or(usable).max(usable),
         usable,
@@ -68,7 +69,8 @@ pub(super) fn n_listed(list: &str) -> Option<u64> {
     let mut n = 0;
     for part in list.trim().split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok()?);
+        let first: u64 = first.parse().ok()?;
+        let last: u64 = last.parse().ok()?;
         n += (last + 1).checked_sub(first)?;
     }
     Some(n)
@@ -86,12 +88,14 @@ pub(super) fn memory_limit(root: &Path, groups: &str) -> Option<(u64, u64)> {
         } else {
             continue;
         };
+
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
             let texts = files.map(|file| text_of(root.join(group).join(format!("memory.{file}"))));
             let [limit, used] = texts.map(|text| text.trim().parse::<u64>().ok());
             limits.extend(limit.map(|limit| (limit, used.unwrap_or(0))));
         }
     }
+
     limits
         .into_iter()
         .min_by_key(|(max, used)| max.saturating_sub(*used))
@@ -100,6 +104,7 @@ pub(super) fn memory_limit(root: &Path, groups: &str) -> Option<(u64, u64)> {
 pub(crate) fn shared_memory(folder: &Path, processes: &Path) -> Result<SharedMemory> {
     let shown = || folder.display().to_string();
     let room = rustix::fs::statvfs(folder).with_context(shown)?;
+
     let mut left = Vec::new();
     for entry in fs::read_dir(folder).with_context(shown)? {
         let entry = entry.with_context(shown)?;
@@ -112,12 +117,14 @@ pub(crate) fn shared_memory(folder: &Path, processes: &Path) -> Result<SharedMem
             left.push((entry.path(), file.len()));
         }
     }
+
     if !left.is_empty() {
         for (_, maps) in of_each_process(processes, "maps") {
             left.retain(|(path, _)| !maps.contains(&format!(" {}\n", path.display())));
         }
     }
     left.sort();
+
     let [size, free] = [room.f_blocks, room.f_bavail].map(|n| n * room.f_frsize);
     Ok(SharedMemory { size, free, left })
 }

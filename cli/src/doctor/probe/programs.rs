@@ -46,8 +46,11 @@ fn version_of(program: &str) -> Result<String> {
         .arg("--version")
         .output()
         .with_context(|| format!("{} cannot be run", path.display()))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
+    }
+
     match String::from_utf8_lossy(&output.stderr).trim().lines().last() {
-        _ if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
         Some(line) => bail!("{}", line.trim().trim_start_matches(&format!("{program}: "))),
         None => bail!("it ended with {}", output.status),
     }

@@ -62,7 +62,9 @@ pub(super) fn draw(plot: &Plot) -> anyhow::Result<String> {
     };
     let n_letters = named.iter().map(|curve| curve.name.chars().count()).max();
     let legend_width = LETTER * (n_letters.unwrap_or(0) as u32 + 4);
+
     let mut text = String::new();
+    // The drawing borrows the text until the end of this block.
     {
         let size = (SIZE.0 + legend_width, SIZE.1);
         let page = SVGBackend::with_string(&mut text, size).into_drawing_area();
@@ -83,6 +85,7 @@ fn draw_chart(area: &DrawingArea<SVGBackend<'_>, Shift>, plot: &Plot) -> anyhow:
     };
     let across = range(points().map(|point| point.0));
     let up = range(points().map(|point| point.1));
+
     let mut chart = ChartBuilder::on(area)
         .caption(printable(&plot.title), (FONT, 24))
         .margin(16)
@@ -98,8 +101,10 @@ fn draw_chart(area: &DrawingArea<SVGBackend<'_>, Shift>, plot: &Plot) -> anyhow:
         .y_label_formatter(&|&y| number(y, &up))
         .x_desc(&plot.x_title)
         .draw()?;
+
     let marks = plot.marks.iter().filter(|x| across.contains(x));
     chart.draw_series(marks.map(|&x| PathElement::new([(x, up.start), (x, up.end)], BLACK.mix(0.35))))?;
+
     for (curve, colour) in plot.curves.iter().zip(COLOURS.iter().cycle()) {
         if !curve.band.is_empty() {
             chart.draw_series([Polygon::new(curve.band.clone(), colour.mix(0.2))])?;
@@ -108,12 +113,11 @@ fn draw_chart(area: &DrawingArea<SVGBackend<'_>, Shift>, plot: &Plot) -> anyhow:
             chart.draw_series(LineSeries::new(curve.points.clone(), colour.stroke_width(2)))?;
         }
         if curve.style != Style::Line || curve.points.len() == 1 {
-            chart.draw_series(
-                curve
-                    .points
-                    .iter()
-                    .map(|&point| Circle::new(point, 3, colour.filled())),
-            )?;
+            let dots = curve
+                .points
+                .iter()
+                .map(|&point| Circle::new(point, 3, colour.filled()));
+            chart.draw_series(dots)?;
         }
     }
     Ok(())
@@ -145,6 +149,7 @@ fn number(tick: f64, axis: &Range<f64>) -> String {
     if tick.abs() < 1e-9 * (axis.end - axis.start) {
         return "0".to_owned();
     }
+
     let rounded: f64 = format!("{tick:.8e}").parse().unwrap_or(tick);
     if !(1e-4..1e8).contains(&rounded.abs()) {
         return format!("{rounded:e}");

@@ -14,6 +14,7 @@ pub(super) fn choose_name(usual: String, former: String, recipe: &Recipe) -> Str
     if begun(&usual).is_some() || !begun(&former).is_some_and(is_same) {
         return usual;
     }
+
     m2t_program::log::write_stderr(&format!(
         "m2t: outputs/{former} holds this evaluation; continuing there"
     ));
