@@ -20,11 +20,13 @@ pub fn accumulate(
     ready: impl Fn() + Send + Sync + 'static,
 ) -> Result<Vec<Tensor>, TorchError> {
     assert_eq!(weights.len(), buffers.len(), "each weight has a buffer");
+
     let mut aliases: Vec<Tensor> = weights.iter().map(Tensor::shallow_clone).collect();
     let weights: Vec<_> = aliases.iter_mut().map(Tensor::as_mut_ptr).collect();
     let buffers: Vec<_> = buffers.iter().map(Tensor::as_ptr).collect();
     let callback: Box<Callback> = Box::new(Box::new(ready));
     let context = Box::into_raw(callback).cast::<c_void>();
+
     // SAFETY: both lists hold equally many live tensors. The shim owns `context` from now on, even if it fails, and
     // passes it to `drop_callback` after its last use. The callback is `Send` and `Sync`, so any thread may call it.
     checked(unsafe {
@@ -46,6 +48,7 @@ pub(crate) fn gradients(outputs: &[[&Tensor; 2]], leaves: &[&Tensor]) -> Result<
     let places: Vec<_> = found.iter_mut().map(Tensor::as_mut_ptr).collect();
     let leaves: Vec<_> = leaves.iter().map(|leaf| leaf.as_ptr()).collect();
     let [y, dy] = [0, 1].map(|i| Vec::from_iter(outputs.iter().map(|pair| pair[i].as_ptr())));
+
     // SAFETY: each pair of lists holds equally many live tensors, and the shim replaces only those that nobody else uses.
     checked(unsafe {
         m2t_gradients(
@@ -114,9 +117,11 @@ mod tests {
         let weights = [Kind::Float, Kind::BFloat16, Kind::Float]
             .map(|kind| Tensor::full([1], 2.0, (kind, Device::Cpu)));
         let flat = Tensor::zeros([3], (Kind::Float, Device::Cpu));
-        let (buffers, (sender, order)) = (flat.split(1, 0), std::sync::mpsc::channel());
+        let buffers = flat.split(1, 0);
+        let (sender, order) = std::sync::mpsc::channel();
         let [late, early] = [1..3, 0..1].map(|layer| {
-            let (sender, first) = (sender.clone(), layer.start);
+            let sender = sender.clone();
+            let first = layer.start;
             accumulate(&weights[layer.clone()], &buffers[layer], move || {
                 sender.send(first).unwrap()
             })

@@ -62,6 +62,7 @@ pub trait Collective: Send + Sync {
             }
             _ => self.all_reduce(tensor, op)?.wait()?,
         }
+
         self.prove()?.check()
     }
 

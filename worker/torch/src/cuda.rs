@@ -6,7 +6,6 @@ mod arithmetic;
 mod context;
 mod driver;
 mod gpu;
-mod memory;
 mod module;
 mod nvrtc;
 mod stream;
@@ -18,10 +17,9 @@ use std::ptr;
 use std::sync::Arc;
 
 pub use arithmetic::{configure, configure_exact, configure_repeatable, with_tf32_products};
-pub use context::{Context, MAX_USED_VARIABLE, max_used_mib};
+pub use context::{Context, GpuMemory, MAX_USED_VARIABLE, PeakMemory, max_used_mib};
 pub use driver::Driver;
 pub use gpu::{check_kernels, find, gpus};
-pub use memory::{GpuMemory, PeakMemory};
 pub(crate) use module::{Kernel, Module};
 pub use nvrtc::{Compiled, Header, Nvrtc, NvrtcError, Source};
 pub(crate) use stream::{CudaEvent, CudaStream, timed};
@@ -91,9 +89,11 @@ impl CudaError {
         if of_memory.iter().any(|words| text.contains(words)) {
             return Some(Self::OutOfMemory);
         }
+
         if text.contains("was unable to find an engine") || text.contains("Cuda(NoEngine)") {
             return Some(Self::NoEngine);
         }
+
         let marks = ["CUDA error: ", "CUDA driver error: ", "cuDNN error: "];
         let from = marks.iter().find_map(|mark| text.find(mark))?;
         let line = text[from..].split(['\n', '\\', '"']).next()?;
@@ -150,6 +150,7 @@ fn places_of_libtorch() -> Vec<PathBuf> {
     if let Some(named) = std::env::var_os("M2T_TORCH_CUDA") {
         return vec![named.into()];
     }
+
     let name = "libtorch_cuda.so";
     let beside = folder_of_libtorch().map(|folder| folder.join(name));
     beside.into_iter().chain([name.into()]).collect()
@@ -160,6 +161,7 @@ pub fn load_from(driver: &[PathBuf], libtorch_cuda: &[PathBuf]) -> Result<Arc<Dr
     let mut driver = Driver::open(driver)?;
     let libtorch = OpenLibrary::open(libtorch_cuda, Scope::Process).map_err(CudaError::NoLibtorchCuda)?;
     driver.runtime = release_of_runtime(&libtorch);
+
     if let Some(needed) = driver.runtime
         && driver.release().major() < needed.major()
     {
@@ -176,7 +178,9 @@ fn release_of_runtime(libtorch: &OpenLibrary) -> Option<CudaRelease> {
     // SAFETY: cudaRuntimeGetVersion has this type in every release of CUDA.
     let get =
         unsafe { libtorch.function::<unsafe extern "C" fn(*mut c_int) -> c_int>("cudaRuntimeGetVersion") };
-    let (get, mut release) = (get.ok()?, 0);
+    let get = get.ok()?;
+
+    let mut release = 0;
     // SAFETY: the out-pointer refers to a live local, and the call touches no device.
     (unsafe { get(ptr::from_mut(&mut release)) } == 0).then_some(CudaRelease(release))
 }

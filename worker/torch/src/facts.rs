@@ -15,10 +15,12 @@ pub struct LibtorchInfo {
 
 /// Touches no device, so it may run before CUDA is loaded.
 pub fn libtorch() -> LibtorchInfo {
-    let (mut release, mut instruction_set): (*mut c_char, *mut c_char) = (ptr::null_mut(), ptr::null_mut());
+    let mut release: *mut c_char = ptr::null_mut();
+    let mut instruction_set: *mut c_char = ptr::null_mut();
     // SAFETY: both out-pointers refer to live locals.
     let answer = checked(unsafe { m2t_libtorch(&raw mut release, &raw mut instruction_set) });
     answer.expect("copying two short texts does not fail");
+
     // SAFETY: on success both strings come from strdup(3), belong to this function and are used only here.
     unsafe {
         LibtorchInfo {
@@ -35,6 +37,7 @@ pub fn configuration() -> String {
     // SAFETY: the out-pointer refers to a live local.
     let answer = checked(unsafe { m2t_libtorch_config(&raw mut config) });
     answer.expect("copying a text does not fail");
+
     // SAFETY: on success the string comes from strdup(3), belongs to this function and is used only here.
     unsafe { taken(config) }
 }

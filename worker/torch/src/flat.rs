@@ -47,6 +47,7 @@ pub fn largest(x: &Tensor) -> Result<Tensor, TorchError> {
             .f_norm_scalaropt_dim(f64::INFINITY, 0, true)?
             .f_to_kind(Kind::Double)?);
     }
+
     let mut largest = 0.0;
     // SAFETY: `x` is live, and the shim checks its layout. The out-pointer refers to a live local.
     checked(unsafe { shim::m2t_largest(x.as_ptr(), &raw mut largest) })?;
@@ -58,6 +59,7 @@ pub fn norm(x: &Tensor) -> Result<Tensor, TorchError> {
     if !is_here(x) {
         return Ok(x.f_norm_scalaropt_dim(2.0, 0, true)?.f_to_kind(Kind::Double)?);
     }
+
     let mut square: f64 = 0.0;
     // SAFETY: `x` is live, and the shim checks its layout. The out-pointer refers to a live local.
     checked(unsafe { shim::m2t_square(x.as_ptr(), &raw mut square) })?;
@@ -80,10 +82,12 @@ pub fn quantise(
         }
         return Ok(());
     }
+
     let scale = scale.double_value(&[0]);
     if scale.is_nan() {
         return Ok(total.f_zero_().map(drop)?);
     }
+
     // SAFETY: both tensors are live, `total` is mutably borrowed, and the shim checks lengths and kinds.
     checked(unsafe { shim::m2t_quantise(x.as_ptr(), scale, into as u8, total.as_mut_ptr()) })
 }
@@ -93,6 +97,7 @@ pub fn dequantise(total: &Tensor, scale: &Tensor, x: &mut Tensor) -> Result<(), 
     if !is_here(x) {
         return Ok(total.f_mul_out(x, scale).map(drop)?);
     }
+
     // SAFETY: both tensors are live, `x` is mutably borrowed, and the shim checks lengths and kinds.
     checked(unsafe { shim::m2t_dequantise(total.as_ptr(), scale.double_value(&[0]), x.as_mut_ptr()) })
 }
@@ -141,6 +146,7 @@ pub fn ema_update(teacher: &mut Tensor, student: &Tensor, momentum: f64) -> Resu
     if !is_here(teacher) {
         return Ok(teacher.f_lerp_(student, 1.0 - momentum).map(drop)?);
     }
+
     // SAFETY: both tensors are live, `teacher` is mutably borrowed, and the shim checks lengths and kinds.
     checked(unsafe { shim::m2t_follow(teacher.as_mut_ptr(), student.as_ptr(), momentum) })
 }

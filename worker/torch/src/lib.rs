@@ -88,6 +88,7 @@ pub fn put_bytes(into: &mut Tensor, first: usize, bytes: &[u8]) {
         "cannot write {} bytes from element {first} on: the tensor has {n_elements} elements of {width} bytes",
         bytes.len()
     );
+
     // SAFETY: the tensor is live and contiguous on the CPU, and the asserts keep the range within it. `bytes`
     // cannot overlap, because no code creates slices of tensor memory.
     unsafe {

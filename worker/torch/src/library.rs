@@ -43,16 +43,22 @@ impl OpenLibrary {
             Scope::Apart => RTLD_LOCAL | RTLD_DEEPBIND,
             Scope::Process => RTLD_GLOBAL,
         };
-        let (mut reason, mut is_of_file) = ("no path was given".to_owned(), false);
+
+        let mut reason = "no path was given".to_owned();
+        let mut is_of_file = false;
         for path in places.iter().cloned() {
             // SAFETY: opening runs the library's initialisers. The operator or this program names the
             // library, and all of them are made to be loaded at run time. They are never unloaded.
             match unsafe { Library::open(Some(&path), RTLD_NOW | visibility) }.map(ManuallyDrop::new) {
                 Ok(library) => return Ok(Self { library, path }),
                 Err(_) if is_of_file => {}
-                Err(error) => (reason, is_of_file) = (text_of(&error), path.is_file()),
+                Err(error) => {
+                    reason = text_of(&error);
+                    is_of_file = path.is_file();
+                }
             }
         }
+
         let tried = places.iter().map(|place| place.display()).join(", ");
         Err(LibraryError::NotOpened { tried, reason })
     }

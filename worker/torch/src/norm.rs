@@ -67,7 +67,8 @@ impl Epilogue<'_> {
 
 /// Returns mean and *biased* variance of `x`, which is `[B, C]` or `[B, C, H, W]`: `[C]` each, in float32 at least.
 pub fn moments(x: &Tensor) -> Result<[Tensor; 2], TorchError> {
-    let (mut mean, mut variance) = (Tensor::new(), Tensor::new());
+    let mut mean = Tensor::new();
+    let mut variance = Tensor::new();
     // SAFETY: all tensors are live, the shim keeps none, and it replaces two that nobody else uses.
     checked(unsafe { m2t_moments(x.as_ptr(), mean.as_mut_ptr(), variance.as_mut_ptr()) })?;
     Ok([mean, variance])
@@ -84,6 +85,7 @@ pub fn normalise(
 ) -> Result<Tensor, TorchError> {
     let (residual, activation) = epilogue.raw();
     let mut out = ptr::null_mut();
+
     // SAFETY: all pointers are to live tensors or null, and the shim keeps none. `x` is owned, so it may be
     // overwritten. The shim checks the shapes. On success `out` is a new tensor without another owner.
     unsafe {
@@ -114,6 +116,7 @@ pub fn blended_norm(
     let [mut mean, mut variance] = blend.base;
     let mut moments = [Tensor::new(), Tensor::new()];
     let mut out = ptr::null_mut();
+
     // SAFETY: all pointers are to live tensors or null, and the shim keeps none. Those that it overwrites or replaces
     // are owned. It checks the shapes. On success `out` is a new tensor without another owner.
     unsafe {
@@ -147,6 +150,7 @@ pub fn batch_norm(
 ) -> Result<Tensor, TorchError> {
     let (residual, activation) = epilogue.raw();
     let mut out = ptr::null_mut();
+
     // SAFETY: all pointers are to live tensors or null, and the shim counts its references for the backward
     // pass. It checks the shapes. On success `out` is a new tensor without another owner.
     unsafe {
@@ -176,6 +180,7 @@ pub fn fixed_norm(
 ) -> Result<Tensor, TorchError> {
     let (residual, activation) = epilogue.raw();
     let mut out = ptr::null_mut();
+
     // SAFETY: all pointers are to live tensors or null, and the shim counts its references for the backward
     // pass. It checks the shapes. On success `out` is a new tensor without another owner.
     unsafe {

@@ -22,6 +22,7 @@ pub fn profiled<T>(
     // SAFETY: the call takes no pointers, and the shim's callbacks use only locked or thread-local state.
     checked(unsafe { m2t_profile_begin(crate::stream::ordinal(device).unwrap_or(-1)) })?;
     let result = work();
+
     let mut table: Vec<OperationTime> = Vec::new();
     // SAFETY: the shim calls `add` only before it returns and on this thread. Nothing else uses `table`.
     checked(unsafe { m2t_profile_end(add, (&raw mut table).cast()) })?;
@@ -30,9 +31,10 @@ pub fn profiled<T>(
 }
 
 extern "C" fn add(table: *mut c_void, name: *const c_char, seconds: f64, calls: i64) {
-    // SAFETY: `table` comes from `profiled`, which waits. `name` is a C string, valid for this call.
-    let (table, name) = unsafe { (&mut *table.cast::<Vec<OperationTime>>(), CStr::from_ptr(name)) };
-    let name = name.to_string_lossy().into_owned();
+    // SAFETY: `table` comes from `profiled`, which waits.
+    let table = unsafe { &mut *table.cast::<Vec<OperationTime>>() };
+    // SAFETY: `name` is a C string, valid for this call.
+    let name = unsafe { CStr::from_ptr(name) }.to_string_lossy().into_owned();
     table.push(OperationTime { name, seconds, calls });
 }
 

@@ -3,10 +3,9 @@
 //! Each thread submits its operations to a current stream. Streams run independently unless an [`Event`] orders them.
 //! A CPU does all work at once, so streams and events have no effect there.
 
-mod moment;
-
 use std::ffi::c_void;
 use std::ptr::{self, NonNull};
+use std::time::{Duration, Instant};
 
 use tch::kind::Element;
 use tch::{Device, Kind, Tensor};
@@ -14,7 +13,6 @@ use zerocopy::{Immutable, IntoBytes};
 
 use crate::shim::{self, RawStream, checked};
 use crate::{TorchError, put_bytes};
-pub use moment::Moment;
 
 /// A stream beside the default one.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +31,14 @@ pub struct Event(Option<NonNull<c_void>>);
 
 // SAFETY: an event belongs to its device, not to a thread, and this value is its only owner.
 unsafe impl Send for Event {}
+
+/// The moment at which a device has done the work that the current stream has now, on the device's clock. The host runs
+/// ahead of a GPU, so its own clock says nothing about the GPU's work.
+#[derive(Debug)]
+pub struct Moment {
+    event: Event,
+    on_host: Instant,
+}
 
 impl SideStream {
     pub fn enter(self, device: Device) -> Result<StreamGuard, TorchError> {
@@ -80,6 +86,34 @@ impl Drop for Event {
     }
 }
 
+impl Moment {
+    /// Waits for nothing.
+    pub fn record(device: Device) -> Result<Self, TorchError> {
+        let mut event = ptr::null_mut();
+        if let Some(gpu) = ordinal(device) {
+            // SAFETY: the out-pointer refers to a live local.
+            checked(unsafe { shim::m2t_event_record_timed(gpu, &raw mut event) })?;
+        }
+        Ok(Self {
+            event: Event(NonNull::new(event)),
+            on_host: Instant::now(),
+        })
+    }
+
+    /// Returns the time since `earlier`. Neither waits nor copies, so it is `None` unless the device has passed both.
+    pub fn since(&self, earlier: &Self) -> Option<Duration> {
+        let (Some(from), Some(to)) = (earlier.event.0, self.event.0) else {
+            return self.on_host.checked_duration_since(earlier.on_host);
+        };
+
+        let mut milliseconds = 0.0;
+        // SAFETY: both events live as long as their moments, and the out-pointer refers to a live local.
+        checked(unsafe { shim::m2t_event_elapsed(from.as_ptr(), to.as_ptr(), &raw mut milliseconds) })
+            .ok()?;
+        Duration::try_from_secs_f64(milliseconds / 1e3).ok()
+    }
+}
+
 /// Declares that the current stream uses a tensor of another stream, so that its memory is not reused too early.
 pub fn record_stream(tensor: &Tensor) -> Result<(), TorchError> {
     if !tensor.device().is_cuda() {
@@ -97,6 +131,7 @@ pub fn upload<T: Element + IntoBytes + Immutable>(values: &[T], device: Device) 
     if !device.is_cuda() || values.is_empty() {
         return Tensor::from_slice(values).to_device(device);
     }
+
     let mut staged = pinned(values.len(), T::KIND);
     put_bytes(&mut staged, 0, values.as_bytes());
     staged.to_device_(device, T::KIND, true, false)
@@ -110,6 +145,7 @@ pub fn download(vector: &Tensor) -> Tensor {
     if !vector.device().is_cuda() || vector.numel() == 0 {
         return vector.to_device(Device::Cpu);
     }
+
     let mut staged = pinned(vector.numel(), vector.kind());
     staged.copy_(vector);
     staged
@@ -117,14 +153,11 @@ pub fn download(vector: &Tensor) -> Tensor {
 
 /// libtorch keeps pinned buffers in a pool, and reuses one only when the copies that read it are over.
 fn pinned(length: usize, kind: Kind) -> Tensor {
+    let n_bytes = (length * kind.elt_size_in_bytes()) as i64;
     let mut bytes = ptr::null_mut();
     // SAFETY: on success `bytes` is a new tensor without another owner.
     let bytes = unsafe {
-        let made = checked(shim::m2t_pinned(
-            (length * kind.elt_size_in_bytes()) as i64,
-            &raw mut bytes,
-        ));
-        made.unwrap_or_else(|error| panic!("{error}"));
+        checked(shim::m2t_pinned(n_bytes, &raw mut bytes)).unwrap_or_else(|error| panic!("{error}"));
         Tensor::from_ptr(bytes)
     };
     bytes.view_dtype(kind)

@@ -50,6 +50,7 @@ impl DaemonConnection {
         let reader = writer
             .try_clone()
             .context("cannot clone the connection to the daemon")?;
+
         let (tasks, receiver) = channel();
         std::thread::Builder::new()
             .name("daemon link".to_owned())
@@ -61,6 +62,7 @@ impl DaemonConnection {
                 gone();
             })
             .context("cannot start a thread")?;
+
         let writer = Mutex::new(writer);
         Ok((Self { writer }, receiver))
     }
@@ -159,6 +161,7 @@ impl MessageListener {
             }
             current.quiesce();
         }
+
         let membership = Arc::new(Membership::new(generation));
         self.current = Some(Arc::clone(&membership));
         self.submit(TrainerTask::Start(config, membership));

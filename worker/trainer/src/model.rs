@@ -4,7 +4,6 @@
 //! teacher are the same [`Network`] with different weights and a different [`Normalise`]. The teacher stops
 //! before the predictor. Shapes: B images per rank, C channels, d features, h hidden, z projected.
 
-pub mod classifier;
 pub mod encoder;
 pub mod head;
 pub mod initial;
@@ -47,11 +46,13 @@ impl Network {
         let mut layout = ParameterLayout::default();
         let encoder = Encoder::new(&model.layers(), kernels, &mut layout);
         let encoder_extent = layout.prefix();
+
         let [hidden, low] = [model.hidden_dim, model.low_dim].map(i64::from);
         let width = model.feature_width();
         let projector = Head::new(&mut layout, [0, 1, 3], [width, hidden, low]);
         let teacher = layout.prefix();
         let without_predictor = layout.clone();
+
         let predictor = Head::new(&mut layout, [4, 5, 7], [low, hidden, low]);
         Self {
             width,

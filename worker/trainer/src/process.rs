@@ -124,6 +124,7 @@ impl TrainerProcess {
             &prepare.data,
             prepare.bound.as_ref(),
         );
+
         let recipe = run.data.with_ranges(&prepare.recipe)?;
         run.data.evaluator(&recipe)?;
         if run.objective.is_none() {
@@ -133,19 +134,22 @@ impl TrainerProcess {
                 self.hardware.device(),
             )?);
         }
+
         self.report_state(None);
         Ok(())
     }
 
     /// Computes the trial step now, so that no group has to wait for it.
     fn measure_arithmetic(&mut self, recipe: &Recipe) -> anyhow::Result<()> {
-        let is_needed = recipe.run.verify_every > 0 && recipe.training.world > 1;
+        if recipe.run.verify_every == 0 || recipe.training.world <= 1 {
+            return Ok(());
+        }
         let Some(RunCache {
             data,
             objective: Some(objective),
             past,
             ..
-        }) = self.run.as_mut().filter(|_| is_needed)
+        }) = &mut self.run
         else {
             return Ok(());
         };
@@ -168,37 +172,45 @@ impl TrainerProcess {
         self.writer.begin(config.generation);
         self.check_nccl(&config.recipe)?;
         self.configure(&config.recipe)?;
+
         let patience = RunTimeouts::of(config.recipe.run.heartbeat_timeout).startup_or_drain();
         let _reports = ProgressReports::start(Arc::clone(&self.events), config.generation, patience);
         let end = cuda::catch_failure(|| self.train(config, membership));
         let end = end.unwrap_or_else(|error| Err(GroupExit::Failed(error.into())));
+
         let was_quiesced = membership.leave().is_err();
         match end {
             Ok(end) => Ok(end),
-            Err(GroupExit::Failed(error)) => Err(match error.downcast_ref() {
-                Some(CudaError::OutOfMemory) => {
-                    let fitting = self.fitting_batch(config);
-                    self.out_of_memory(config, fitting)
-                }
-                Some(CudaError::NoEngine) => match self.fitting_batch(config) {
-                    Some(n) if n < config.recipe.training.batch_per_rank => self.out_of_memory(config, Some(n)),
-                    _ => error.context(format!(
-                        "{} failed, and not for lack of memory (CUDNN_LOGLEVEL_DBG=2 CUDNN_LOGDEST_DBG=stderr shows why)",
-                        self.hardware
-                    )),
-                },
-                Some(_) => error.context(format!("{} failed", self.hardware)),
-                None => error,
-            }),
+            Err(GroupExit::Failed(error)) => Err(self.explain_failure(config, error)),
             Err(GroupExit::NotConnected(reason)) => {
                 let broken = Some(reason.clone());
-                self.events.send(config.generation, DeviceEvent::NotConnected { reason });
+                self.events
+                    .send(config.generation, DeviceEvent::NotConnected { reason });
                 Ok(GenerationEnd::LeftGroup { broken })
             }
             Err(GroupExit::Broken(reason)) if !was_quiesced => {
                 Ok(GenerationEnd::LeftGroup { broken: Some(reason) })
             }
             Err(GroupExit::Broken(_) | GroupExit::Quiesced) => Ok(GenerationEnd::LeftGroup { broken: None }),
+        }
+    }
+
+    /// Names the GPU in an error of it. If its memory ran out, returns a refusal with advice instead.
+    fn explain_failure(&mut self, config: &GenerationConfig, error: anyhow::Error) -> anyhow::Error {
+        match error.downcast_ref() {
+            Some(CudaError::OutOfMemory) => {
+                let fitting = self.fitting_batch(config);
+                self.out_of_memory(config, fitting)
+            }
+            Some(CudaError::NoEngine) => match self.fitting_batch(config) {
+                Some(n) if n < config.recipe.training.batch_per_rank => self.out_of_memory(config, Some(n)),
+                _ => error.context(format!(
+                    "{} failed, and not for lack of memory (CUDNN_LOGLEVEL_DBG=2 CUDNN_LOGDEST_DBG=stderr shows why)",
+                    self.hardware
+                )),
+            },
+            Some(_) => error.context(format!("{} failed", self.hardware)),
+            None => error,
         }
     }
 
@@ -215,12 +227,13 @@ impl TrainerProcess {
                 return Some(0);
             }
         }
+
         fitting_batch(&config.recipe, self.hardware.device())
     }
 
     /// Returns a refusal, because another trainer would run out of memory, too.
     fn out_of_memory(&self, config: &GenerationConfig, fitting: Option<u32>) -> anyhow::Error {
-        let (training, gpu) = (&config.recipe.training, &self.hardware);
+        let training = &config.recipe.training;
         let advice = match fitting {
             Some(0) => "the teacher alone does not fit: lower distill.pixels, or give --distill a file of its features".to_owned(),
             Some(n) if n < training.batch_per_rank => format!(
@@ -230,7 +243,9 @@ impl TrainerProcess {
             Some(_) => "one rank would fit: raise --min-devices, or evaluate on fewer images".to_owned(),
             None => "use a smaller network, or fewer pixels".to_owned(),
         };
+
         let n = training.batch_per_rank;
+        let gpu = &self.hardware;
         let error = anyhow::anyhow!("{gpu} ran out of memory with {n} images per rank; {advice}");
         InputError::new(error).into()
     }

@@ -23,7 +23,7 @@ use m2t_weights::snapshot::{NamedBytes, Snapshot, SnapshotError, StateDigest, Te
 use m2t_weights::tensor_table::{self, StatisticsVectors, TensorEntry, TensorRow, entries};
 use tch::{Device, Kind, Tensor};
 
-use crate::model::classifier::Classifier;
+use crate::model::head::Classifier;
 use crate::model::view::view;
 use crate::model::{Network, initial};
 pub use frozen::{BufferPool, FrozenState};
@@ -107,7 +107,9 @@ impl State {
         if device == self.device() {
             return self;
         }
-        let (layout, there) = (&self.spec.layout, |flat: &Tensor| flat.to_device(device));
+
+        let layout = &self.spec.layout;
+        let there = |flat: &Tensor| flat.to_device(device);
         let buffers = self.buffers.iter().map(|(name, buffer)| (*name, there(buffer)));
         Self {
             student: Parameters::new(layout, layout.prefix(), there(&self.student.flat)),
@@ -165,6 +167,7 @@ impl State {
         if let RunningStatistics::PerRank(_) = self.statistics {
             return None;
         }
+
         let mut digest = StateDigest::of(self.step);
         for (name, tensor) in self.bytes(self.statistics.local_vectors()) {
             digest.begin(&name, tensor.dtype, &tensor.shape);
@@ -178,7 +181,8 @@ impl State {
         let rows = self.rows(statistics);
         let vectors: Vec<Tensor> = rows.iter().map(|row| download(&row.vector)).collect();
         entries(&self.spec.layout, &rows).into_iter().map(move |entry| {
-            let (dtype, shape) = (self.dtype(), entry.sides());
+            let dtype = self.dtype();
+            let shape = entry.sides();
             let bytes = bytes_of(&view(&vectors[entry.row], entry.offset, &entry.shape));
             (entry.name, NamedBytes { dtype, shape, bytes })
         })
@@ -191,6 +195,7 @@ impl State {
             let NamedBytes { dtype, shape, .. } = snapshot.tensors.get(name)?;
             Some(TensorType { dtype: *dtype, shape })
         })?;
+
         for entry in entries {
             let mut target = view(&rows[entry.row].vector, entry.offset, &entry.shape);
             let bytes = &snapshot.tensors[&entry.name].bytes;
@@ -207,7 +212,9 @@ impl State {
     ) -> Result<Vec<TensorEntry>, SnapshotError> {
         let entries = entries(&self.spec.layout, &self.rows(self.statistics.local_vectors()));
         for entry in &entries {
-            let (name, dtype, shape) = (&entry.name, self.dtype(), &entry.sides());
+            let name = &entry.name;
+            let dtype = self.dtype();
+            let shape = &entry.sides();
             let found = checkpoint(name).ok_or_else(|| SnapshotError::Missing { name: name.clone() })?;
             found.require(TensorType { dtype, shape }, name)?;
         }
@@ -235,6 +242,7 @@ pub fn spec(recipe: &Recipe) -> StateSpec {
     let buffers = recipe.training.optimizer.buffers();
     let has_loss_scale = recipe.training.dtype == Dtype::Float16;
     let nothing = ParameterLayout::default().prefix();
+
     match &recipe.training.linear {
         None => {
             let network = Network::new(recipe);

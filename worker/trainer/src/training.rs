@@ -92,6 +92,7 @@ impl TrainingLoop<'_> {
             let n_bytes = self.trainer.state().n_frozen_bytes(self.world());
             self.writer.preallocate(n_bytes);
         }
+
         // A group that only saves its state must not need data for another step.
         let mut stop_request = self.agree()?;
         if stop_request == StopRequest::Continue && !self.is_last() && self.verifies() {
@@ -126,6 +127,7 @@ impl TrainingLoop<'_> {
         if is_beginning {
             self.match_statistics()?;
         }
+
         let mut began = Instant::now();
         while !self.is_last() && stop_request == StopRequest::Continue {
             let loaded = feed.batch(|event| self.context.send(event))?;
@@ -143,9 +145,10 @@ impl TrainingLoop<'_> {
             m2t_program::log::set_context("step", report.step.0);
             self.context.send(DeviceEvent::Stepped(report));
             began = Instant::now();
+
             // `end` writes the last checkpoint, and a quiesced device keeps its state in memory.
             let goes_on = !self.is_last() && stop_request == StopRequest::Continue;
-            if let Some(policy) = self.due_checkpoint().filter(|_| goes_on) {
+            if goes_on && let Some(policy) = self.due_checkpoint() {
                 // The run may go back to it, and the check has not covered the commit.
                 if !is_verified || self.is_writer_confirmed()? {
                     self.checkpoint(policy)?;
@@ -157,11 +160,13 @@ impl TrainingLoop<'_> {
                 }
                 self.past.owes_fallback = false;
             }
+
             measured?;
             if goes_on || self.is_last() {
                 stop_request = stop_request.max(self.evaluate()?);
             }
         }
+
         if stop_request == StopRequest::Quiesce && !self.is_last() {
             return Ok(GenerationEnd::LeftGroup { broken: None });
         }
@@ -202,7 +207,8 @@ impl TrainingLoop<'_> {
     fn train_on(&mut self, loaded: &DeviceBatch) -> Result<Option<Committed>, GroupExit> {
         let DeviceBatch { batch, uploaded } = loaded;
         let membership = self.context.membership;
-        let (inputs, schedule) = (self.inputs(batch, uploaded)?, &self.context.plan.schedule);
+        let inputs = self.inputs(batch, uploaded)?;
+        let schedule = &self.context.plan.schedule;
         let stop_request = membership.stop_request();
         let Attempt {
             contributions,
@@ -220,6 +226,7 @@ impl TrainingLoop<'_> {
             let committed = self.trainer.commit(reduced?, schedule);
             return Ok(Some(Committed { check, ..committed }));
         };
+
         // All devices have this error, and decide alike.
         self.n_skipped += 1;
         let skips = self.context.config.recipe.run.on_not_finite == OnNotFinite::Skip;
@@ -232,6 +239,7 @@ impl TrainingLoop<'_> {
         if !is_skipped {
             return Ok(None);
         }
+
         let stop_request = self.agree()?;
         let skipped = self.trainer.skip(stop_request);
         Ok(Some(Committed { check, ..skipped }))
@@ -239,12 +247,16 @@ impl TrainingLoop<'_> {
 
     /// Sends the final event when the last checkpoint is on the disk.
     fn end(&mut self) -> Result<GenerationEnd, GroupExit> {
-        let (step, world) = (self.step(), self.world());
+        let step = self.step();
         self.save()?;
         // All wait for the checkpoint. If the device that writes it is lost, the others still have the state.
         self.trainer.group().barrier()?.wait()?;
+
         let end = if self.is_last() {
-            let snapshot = self.trainer.state().snapshot(world, self.trainer.group())?;
+            let snapshot = self
+                .trainer
+                .state()
+                .snapshot(self.world(), self.trainer.group())?;
             let state_digest = snapshot.digest();
             DeviceEvent::Finished { step, state_digest }
         } else {
@@ -265,6 +277,7 @@ impl TrainingLoop<'_> {
         if !is_loaded {
             self.checkpoint(WritePolicy::Required)?;
         }
+
         self.writer.flush(membership)?;
         let travels = is_spooled && !is_loaded && self.trainer.group().index() == 0;
         if travels && let Some(loss) = membership.delivery(step)? {
@@ -276,11 +289,14 @@ impl TrainingLoop<'_> {
 
     /// On the first device, passes a copy of the state to the writer. The others contribute their part.
     fn checkpoint(&mut self, policy: WritePolicy) -> Result<(), GroupExit> {
-        let (config, group) = (self.context.config, self.trainer.group());
-        let (state, world) = (self.trainer.state(), self.world());
+        let config = self.context.config;
+        let group = self.trainer.group();
+        let state = self.trainer.state();
+        let world = self.world();
         if group.index() > 0 {
             return Ok(state.statistics.gather(world, group).map(drop)?);
         }
+
         let began = Instant::now();
         let frozen = state.freeze(world, group, &self.writer.buffers)?;
         let job = CheckpointJob {
@@ -306,7 +322,6 @@ impl TrainingLoop<'_> {
     }
 
     fn report(&self, committed: Committed, batch: &Batch, duration: Duration) -> StepReport {
-        let (state, recipe) = (self.trainer.state(), &self.context.config.recipe);
         let replaced = batch.replaced.iter().map(|file| ReplacedFile {
             sample: file.sample,
             by: file.by,
@@ -317,10 +332,12 @@ impl TrainingLoop<'_> {
             rank: of_rank.rank,
             samples: of_rank.samples.clone(),
         });
-        let samples = (recipe.run.ledger == LedgerDetail::Full).then(|| consumed.collect());
+        let is_full = self.context.config.recipe.run.ledger == LedgerDetail::Full;
+        let samples = if is_full { consumed.collect() } else { Vec::new() };
         let is_worth_a_word = batch.waited.as_secs_f64() > DATA_WAIT_THRESHOLD * duration.as_secs_f64();
+
         StepReport {
-            step: state.step,
+            step: self.step(),
             loss: committed.loss,
             loss_by_rank: committed.loss_by_rank,
             gradient_norm: committed.gradient_norm,
@@ -332,7 +349,7 @@ impl TrainingLoop<'_> {
             replaced: replaced.collect(),
             state_digest: None,
             check: committed.check,
-            samples: samples.unwrap_or_default(),
+            samples,
             measures: Measures::new(),
             initial_measures: Measures::new(),
         }
@@ -343,13 +360,12 @@ impl TrainingLoop<'_> {
         let load = |chunk: &Chunk| self.load_patiently(chunk);
         let inputs = self.of_each_rank(batch, uploaded, |images| {
             let mut inputs = self.trainer.objective.inputs(images);
-            inputs.extend(
-                self.teacher
-                    .map(|teacher| teacher.targets(&images.shown(), &load))
-                    .transpose()?,
-            );
+            if let Some(teacher) = self.teacher {
+                inputs.push(teacher.targets(&images.shown(), &load)?);
+            }
             Ok((images.rank.rank, inputs))
         });
+
         let inputs: anyhow::Result<_> = inputs.into_iter().collect();
         inputs.map_err(|error| self.without_inputs(error))
     }
@@ -378,6 +394,7 @@ impl TrainingLoop<'_> {
         if let Err(quiesced) = self.context.membership.check() {
             return quiesced.into();
         }
+
         match error.downcast::<LoadError>() {
             Ok(away) if away.is_transient() => {
                 GroupExit::Broken(format!("this device stops without its data: {away}"))
@@ -406,8 +423,9 @@ fn describe(error: &StepError, batch: &Batch, index: &Index) -> Option<String> {
     let StepError::NotFinite { what, ranks, losses } = error else {
         return None;
     };
-    let hosted = batch.ranks.iter().filter(|of_rank| ranks.contains(&of_rank.rank));
-    let mut described = hosted.map(|of_rank| {
+
+    let mut described = Vec::new();
+    for of_rank in batch.ranks.iter().filter(|of_rank| ranks.contains(&of_rank.rank)) {
         let rank = of_rank.rank;
         let loss = losses.iter().find(|(other, _)| *other == rank);
         let loss = loss.map_or_else(String::new, |(_, loss)| format!(" (loss {loss})"));
@@ -417,8 +435,10 @@ fn describe(error: &StepError, batch: &Batch, index: &Index) -> Option<String> {
             0 => String::new(),
             n => format!(" and {n} others"),
         };
-        format!("{what} of rank {rank}{loss} is not finite for {images}{others}")
-    });
+        described.push(format!(
+            "{what} of rank {rank}{loss} is not finite for {images}{others}"
+        ));
+    }
     Some(described.join("; ")).filter(|text| !text.is_empty())
 }
 

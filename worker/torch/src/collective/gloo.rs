@@ -13,7 +13,6 @@
 //! A broken or aborted device closes its connections. Its neighbours notice ([`peers::PeerWatch`]) and do so
 //! too, until the whole group knows. `drop` waits for started operations; abort first if they may never end.
 
-mod message;
 mod peers;
 mod rendezvous_store;
 mod ring;
@@ -66,15 +65,18 @@ impl Gloo {
         timeouts: GlooTimeouts,
     ) -> Result<Self, TorchError> {
         let peers = Arc::new(Peers::connect(&store, address, place, timeouts)?);
+
         let mut neighbours = BTreeSet::from([ring::next(&peers), ring::previous(&peers)]);
         neighbours.remove(&peers.index);
         let watches = neighbours
             .into_iter()
             .map(|neighbour| PeerWatch::over(&peers, neighbour))
             .collect::<Result<_, _>>()?;
+
         let (queue, started) = channel();
         let of_runner = Arc::clone(&peers);
         let runner = spawn("collectives", move || run(&of_runner, watches, &started))?;
+
         Ok(Self {
             peers,
             queue: Some(queue),
@@ -110,6 +112,7 @@ fn run(peers: &Peers, mut watches: Vec<PeerWatch>, commands: &Receiver<RunnerCom
             // Fails if the handle was dropped.
             let _ = ended.send(result);
         }
+
         if peers.working().is_err() {
             watches.clear();
             peers.close();

@@ -17,7 +17,6 @@ mod abort;
 mod communicator;
 mod group_state;
 mod library;
-mod remains;
 mod runner;
 mod shared_memory;
 mod unique_id;
@@ -132,7 +131,9 @@ impl Nccl {
     ) -> Result<Self, TorchError> {
         let state = Arc::new(GroupState::default());
         let (commands, received) = channel();
-        let (shared, of_runner) = (Arc::clone(&state), backend.clone());
+
+        let shared = Arc::clone(&state);
+        let of_runner = backend.clone();
         spawn("collectives", move || {
             let begin = || Communicator::begin(&of_runner, id, place);
             let body = || runner::run(&shared, &of_runner.context, begin, timeouts, &received);
@@ -142,6 +143,7 @@ impl Nccl {
                 shared.end(DeviceRelease::Stuck);
             }
         })?;
+
         Ok(Self {
             state,
             orders: commands,
@@ -177,6 +179,7 @@ impl Nccl {
             group.order(RunnerCommand::Abandon);
             to_abort.push(Arc::clone(&group.state));
         }
+
         if !to_abort.is_empty() {
             abort::begin(to_abort);
         }
@@ -204,6 +207,7 @@ impl Collective for Nccl {
     fn start(&self, operation: Operation, tensor: &Tensor) -> Result<Handle, TorchError> {
         self.state.working()?;
         communicator::check(tensor, self.device)?;
+
         let ready = CudaEvent::of_libtorch(&self.context, tensor.device())?;
         let (number, end) = self.state.start()?;
         self.order(RunnerCommand::Run(StartedOperation {
@@ -245,6 +249,7 @@ impl Drop for Nccl {
             self.state
                 .until_left(self.timeouts.operation + self.timeouts.parting);
         }
+
         self.abort();
         // A stuck thread keeps what it needs, so the result does not matter here.
         let _ = self.wait_released(self.timeouts.parting);

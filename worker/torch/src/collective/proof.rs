@@ -46,10 +46,13 @@ impl Proof {
         let mut random = RandomStream::new("proof", &key);
         let draw = |_| random.below(N_SHARES).cast_signed();
         let shares: Vec<i64> = (0..group.size()).map(draw).collect();
+
         let device = group.tensor_device().unwrap_or(tch::Device::Cpu);
         let total = upload(&[shares[group.index()]], device);
+        // The sum is repeated on purpose: see step 3 in the description of this module.
         group.all_reduce(&total, ReduceOp::Sum)?.wait()?;
         group.all_reduce(&total, ReduceOp::Sum)?.wait()?;
+
         let expected = shares.iter().sum::<i64>().wrapping_mul(group.size() as i64);
         Ok(Self(Some(Totals {
             found: total.f_to_kind(Kind::Double)?,
@@ -70,6 +73,7 @@ impl Proof {
         let Some(Totals { found, expected }) = self.0 else {
             return Ok(Tensor::f_cat(&vectors, 0)?.try_into()?);
         };
+
         vectors.push(found);
         let mut numbers: Vec<f64> = Tensor::f_cat(&vectors, 0)?.try_into()?;
         if numbers.pop() != Some(expected) {

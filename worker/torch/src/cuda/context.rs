@@ -1,4 +1,4 @@
-//! The primary context of a GPU in this process, which libtorch uses too.
+//! The primary context of a GPU in this process, which libtorch uses too, and the GPU's memory use.
 
 use std::ptr;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use m2t_common::protocol::gpu::GpuInfo;
 
 use super::driver::RawContext;
-use super::{CudaError, CudaRelease, Driver, GpuMemory};
+use super::{CudaError, CudaRelease, Driver};
 
 /// Environment variable with the MiB that may be in use, for a GPU that also drives a desktop.
 pub const MAX_USED_VARIABLE: &str = "M2T_GPU_MAX_USED_MIB";
@@ -25,6 +25,22 @@ pub struct Context {
 unsafe impl Send for Context {}
 // SAFETY: the fields never change, and the driver locks the context's own state.
 unsafe impl Sync for Context {}
+
+/// The driver reports these numbers for the whole GPU.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GpuMemory {
+    pub free: u64,
+    pub total: u64,
+}
+
+/// Peak memory use of a GPU, minus the use at the start.
+///
+/// libtorch keeps what it has allocated, so the peak is what a run needs, including the context and NCCL's buffers.
+pub struct PeakMemory {
+    context: Context,
+    at_start: u64,
+    most: u64,
+}
 
 impl Context {
     /// Retains the context of a GPU. Fails if its memory is full or another process has it exclusively.
@@ -55,7 +71,8 @@ impl Context {
     }
 
     pub fn memory(&self) -> Result<GpuMemory, CudaError> {
-        let (mut free, mut total) = (0, 0);
+        let mut free = 0;
+        let mut total = 0;
         // SAFETY: both out-pointers refer to live locals.
         unsafe { self.enter()?.memory(&raw mut free, &raw mut total) }?;
         Ok(GpuMemory {
@@ -77,11 +94,36 @@ impl Context {
     }
 }
 
+impl GpuMemory {
+    pub fn used(self) -> u64 {
+        self.total.saturating_sub(self.free)
+    }
+}
+
+impl PeakMemory {
+    pub fn begin(context: &Context) -> Result<Self, CudaError> {
+        let at_start = context.memory()?.used();
+        Ok(Self {
+            context: context.clone(),
+            at_start,
+            most: 0,
+        })
+    }
+
+    /// Samples the memory in use and returns the peak so far, in bytes.
+    pub fn update(&mut self) -> Result<u64, CudaError> {
+        let used = self.context.memory()?.used();
+        self.most = self.most.max(used.saturating_sub(self.at_start));
+        Ok(self.most)
+    }
+}
+
 /// Returns how much of a GPU's memory may be in use when a trainer starts.
 pub fn max_used_mib() -> Result<u64, CudaError> {
     let Some(typed) = std::env::var_os(MAX_USED_VARIABLE).filter(|typed| !typed.is_empty()) else {
         return Ok(MAX_USED_MIB);
     };
+
     let typed = typed.to_string_lossy();
     typed
         .trim()

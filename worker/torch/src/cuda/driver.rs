@@ -79,16 +79,19 @@ impl Driver {
         let library = OpenLibrary::open(places, Scope::Own).map_err(CudaError::NoDriver)?;
         // SAFETY: the declared types are those of cuda.h.
         let functions = unsafe { Functions::of(&library) }.map_err(CudaError::NoDriver)?;
+
         let mut release = CudaRelease(0);
         let driver = Self {
             functions,
             release,
             runtime: None,
         };
+
         // SAFETY: cuInit takes no pointers and may be repeated.
         unsafe { driver.init(0) }?;
         // SAFETY: the out-pointer refers to a live local.
         unsafe { driver.version(&raw mut release.0) }?;
+
         match driver.n_gpus()? {
             0 => Err(CudaError::NoGpu),
             _ => Ok(Self { release, ..driver }),
@@ -142,6 +145,7 @@ impl Driver {
         if known != 0 || text.is_null() {
             return "unknown error".to_owned();
         }
+
         // SAFETY: on success `text` is a NUL-terminated string that lives as long as the driver.
         unsafe { CStr::from_ptr(text) }.to_string_lossy().into_owned()
     }

@@ -36,6 +36,7 @@ pub fn find(gpus: &[GpuInfo], name: &GpuName) -> Result<GpuInfo, CudaError> {
         GpuName::Number(number) => gpu.number == *number,
         GpuName::Uuid(uuid) => gpu.uuid.eq_ignore_ascii_case(uuid),
     });
+
     let describe = |gpu: &GpuInfo| format!("{} ({}, {})", gpu.number, gpu.name, gpu.uuid);
     found.cloned().ok_or_else(|| CudaError::UnknownGpu {
         wanted: name.to_string(),
@@ -45,22 +46,27 @@ pub fn find(gpus: &[GpuInfo], name: &GpuName) -> Result<GpuInfo, CudaError> {
 
 pub(super) fn gpu(driver: &Driver, number: u32) -> Result<GpuInfo, CudaError> {
     let device = driver.device(number)?;
-    let (mut uuid, mut name) = ([0; 16], [0; 128]);
+
+    let mut uuid = [0; 16];
+    let mut name = [0; 128];
     // SAFETY: both arrays are live locals. The driver writes at most 127 bytes of the name, so the last one stays NUL.
     let name = unsafe {
         driver.device_uuid(&raw mut uuid, device)?;
         driver.device_name(name.as_mut_ptr(), 127, device)?;
         CStr::from_ptr(name.as_ptr()).to_string_lossy().into_owned()
     };
+
     let digits = format!("{:032x}", u128::from_be_bytes(uuid));
     let groups = [0..8, 8..12, 12..16, 16..20, 20..32].map(|group| &digits[group]);
     let uuid = format!("GPU-{}", groups.join("-"));
+
     let mut release = [0; 2];
     for (part, attribute) in release.iter_mut().zip(COMPUTE_CAPABILITY) {
         // SAFETY: `part` is a live local, and the driver checks the attribute.
         unsafe { driver.device_attribute(part, attribute, device) }?;
     }
     let capability = Capability((10 * release[0] + release[1]).cast_unsigned());
+
     Ok(GpuInfo {
         number,
         uuid,

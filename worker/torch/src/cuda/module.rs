@@ -29,6 +29,7 @@ impl Module {
         let driver = context.enter()?;
         // SAFETY: `raw` is a live local, and the image is a whole one from NVRTC.
         unsafe { driver.module_load(&raw mut raw, compiled.image().as_ptr().cast()) }?;
+
         let context = context.clone();
         Ok(Self { context, raw })
     }
@@ -39,6 +40,7 @@ impl Module {
         let driver = self.context.enter()?;
         // SAFETY: `raw` is a live local, the module is never unloaded, and the name ends in NUL.
         unsafe { driver.module_function(&raw mut raw, self.raw, name.as_ptr()) }?;
+
         let context = self.context.clone();
         Ok(Kernel { context, raw })
     }
@@ -59,6 +61,7 @@ impl Kernel {
     ) -> Result<(), CudaError> {
         let driver = self.context.enter()?;
         let parameters = &raw mut parameter;
+
         // SAFETY: the caller guarantees parameter and stream.
         unsafe {
             driver.launch(

@@ -94,6 +94,7 @@ impl Nvrtc {
         if let Some(named) = std::env::var_os("M2T_NVRTC") {
             return Self::open(&[named.into()]);
         }
+
         folder_of_libtorch().map_or_else(
             || Self::open(&of_system(runtime)),
             |folder| Self::beside(&folder, runtime),
@@ -126,6 +127,7 @@ impl Nvrtc {
             .collect();
         let header_pointers: Vec<_> = headers.iter().map(|text| text.as_ptr()).collect();
         let name_pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
+
         let options: [&str; 4] = [
             &format!("--gpu-architecture=sm_{}", target.0),
             &format!("-D{}", source.definition),
@@ -133,6 +135,7 @@ impl Nvrtc {
             "--ptxas-options=--verbose",
         ];
         let options = options.map(terminated);
+
         let mut program = ptr::null_mut();
         // SAFETY: `program` is a live local, all texts end in NUL, and both lists have an entry for each header.
         // The program is destroyed after its last use.
@@ -159,6 +162,7 @@ impl Nvrtc {
         // SAFETY: the caller guarantees the program, and each buffer has the size that NVRTC asked for.
         unsafe {
             let translated = self.translate(program, options.len() as c_int, options.as_ptr());
+
             self.log_size(program, &raw mut size)?;
             let mut log = vec![0; size];
             self.log(program, log.as_mut_ptr())?;
@@ -169,6 +173,7 @@ impl Nvrtc {
                     .next()
                     .map_or(error, |line| NvrtcError::Compilation(line.to_owned())));
             }
+
             self.image_size(program, &raw mut size)?;
             let mut image = vec![0; size];
             self.image(program, image.as_mut_ptr())?;
@@ -180,6 +185,7 @@ impl Nvrtc {
         if code == 0 {
             return Ok(());
         }
+
         // SAFETY: NVRTC has a text for any code, which ends in NUL and lives as long as the library.
         let message = unsafe { CStr::from_ptr((self.functions.error_string)(code)) };
         let message = message.to_string_lossy().into_owned();
@@ -207,14 +213,20 @@ pub(super) fn preload(libtorch: &Path, runtime: Option<CudaRelease>) {
 /// Returns the files whose names consist of `name` and a release that suits the runtime.
 fn places(libtorch: &Path, name: &str, runtime: Option<CudaRelease>) -> Vec<PathBuf> {
     let listings = FOLDERS.map(|folder| std::fs::read_dir(libtorch.join(folder)));
-    let files = listings.into_iter().flatten().flatten().flatten();
     let beginnings = with_releases(name, runtime);
-    let named = files.filter(|file| {
+
+    let mut named = Vec::new();
+    for file in listings.into_iter().flatten().flatten().flatten() {
         let found = file.file_name();
-        let mut beginnings = beginnings.iter();
-        beginnings.any(|beginning| found.as_encoded_bytes().starts_with(beginning.as_bytes()))
-    });
-    named.map(|file| file.path()).collect()
+        let found = found.as_encoded_bytes();
+        if beginnings
+            .iter()
+            .any(|beginning| found.starts_with(beginning.as_bytes()))
+        {
+            named.push(file.path());
+        }
+    }
+    named
 }
 
 /// Returns the bare names, for which the loader searches.

@@ -31,7 +31,8 @@ unsafe impl Send for CudaStream {}
 
 impl CudaStream {
     pub(crate) fn new(context: &Context) -> Result<Self, CudaError> {
-        let (context, mut raw) = (context.clone(), ptr::null_mut());
+        let context = context.clone();
+        let mut raw = ptr::null_mut();
         // SAFETY: `raw` is a live local.
         unsafe { context.enter()?.stream_new(&raw mut raw, APART) }?;
         Ok(Self { context, raw })
@@ -73,18 +74,18 @@ unsafe impl Send for CudaEvent {}
 impl CudaEvent {
     /// Records an event that completes after the work on libtorch's current stream.
     pub(crate) fn of_libtorch(context: &Context, device: Device) -> Result<Self, TorchError> {
-        Ok(Self::recorded(
-            context,
-            crate::stream::current(device)?,
-            WITHOUT_TIME,
-        )?)
+        let stream = crate::stream::current(device)?;
+        Ok(Self::recorded(context, stream, WITHOUT_TIME)?)
     }
 
     fn recorded(context: &Context, stream: *mut RawStream, flags: c_uint) -> Result<Self, CudaError> {
-        let (driver, context, mut raw) = (context.enter()?, context.clone(), ptr::null_mut());
+        let driver = context.enter()?;
+        let context = context.clone();
+        let mut raw = ptr::null_mut();
         // SAFETY: `raw` is a live local.
         unsafe { driver.event_new(&raw mut raw, flags) }?;
         let event = Self { context, raw };
+
         // SAFETY: the event is new, and the stream is libtorch's or that of a live `CudaStream`.
         unsafe { driver.event_record(raw, stream) }.map(|()| event)
     }
@@ -117,6 +118,7 @@ pub(crate) fn timed(
     let began = CudaEvent::recorded(context, stream, WITH_TIME)?;
     work()?;
     let ended = CudaEvent::recorded(context, stream, WITH_TIME)?;
+
     let driver = context.enter()?;
     let mut milliseconds = 0.0;
     // SAFETY: both events are live and recorded, and the out-pointer refers to a live local.

@@ -76,6 +76,7 @@ impl Case {
             [b, c, h, w] => rows.to_kind(kind).view([b, h, w, c]).permute([0, 3, 1, 2]),
             _ => rows.to_kind(kind),
         };
+
         let level = noise(n_channels, 0) * 2.0;
         Self {
             x: activation(rows(1) * (noise(n_channels, 2) + 2.0) + &level),
@@ -121,6 +122,7 @@ impl Case {
             Ending::Relu => Epilogue::Relu,
             Ending::AddRelu => Epilogue::AddRelu(&case.residual),
         };
+
         let x = case.x.shallow_clone();
         let own = || [mean, variance].map(Tensor::shallow_clone);
         let (y, moments) = match operation {
@@ -142,6 +144,7 @@ impl Case {
                 own(),
             ),
         };
+
         let gradients = case.gradients(&y)?;
         Ok(results(y, moments, gradients))
     }
@@ -150,6 +153,7 @@ impl Case {
     pub fn deviation(&self, operation: Operation, exact: Kind) -> Result<Deviation, TorchError> {
         let found = self.copy().run(operation)?;
         let (expected, gain) = self.converted(exact, exact).formula(operation, &found[0].1)?;
+
         let mut sizes = Vec::new();
         for ((name, found), (_, expected)) in found.iter().zip(&expected) {
             // Even a result that is all but zero has the rounding of its terms, which are about `gain`.
@@ -162,9 +166,11 @@ impl Case {
             if let Some(share) = half_a_unit(found.kind()) {
                 allowed = expected.abs() * share + allowed;
             }
+
             let errors = (found.to_kind(exact) - expected).abs() / allowed;
             sizes.push(errors.nan_to_num(f64::INFINITY, f64::INFINITY, None).max());
         }
+
         let sizes = Vec::<f64>::try_from(Tensor::stack(&sizes, 0).to_kind(Kind::Double))?;
         let all = found
             .iter()
@@ -186,11 +192,13 @@ impl Case {
             4 => (&[0, 2, 3], &[-1, 1, 1]),
             _ => (&[0], &[-1]),
         };
+
         let batch_mean = case.x.mean_dim(others, false, None);
         let batch_variance = (&case.x - batch_mean.view(spread))
             .square()
             .mean_dim(others, false, None);
         let n = (case.x.numel() / mean.numel()) as f64;
+
         let own = || [mean, variance].map(Tensor::shallow_clone);
         let ([by_mean, by_variance], moments) = match operation {
             Operation::Normalise | Operation::FixedNorm => (own(), own()),
@@ -210,6 +218,7 @@ impl Case {
                 ([batch_mean, batch_variance], running)
             }
         };
+
         let inverse = (by_variance + EPSILON).rsqrt();
         let gain = inverse.detach().max().clamp_min(1.0);
         let scale = weight * inverse;
@@ -217,6 +226,7 @@ impl Case {
         if case.ending == Ending::AddRelu {
             y += &case.residual;
         }
+
         if case.ending == Ending::Nothing {
             let gradients = case.gradients(&y)?;
             return Ok((results(y, moments, gradients), gain));
@@ -254,6 +264,7 @@ impl Case {
         if !y.requires_grad() {
             return Ok(Vec::new());
         }
+
         let second = super::fork(y)?;
         let mut outputs = vec![[y, &self.dy]];
         outputs.extend(self.dy_of_fork.as_ref().map(|dy| [&second, dy]));
@@ -268,6 +279,7 @@ fn results(y: Tensor, [mean, variance]: [Tensor; 2], gradients: Vec<Tensor>) -> 
         SUMS[1],
         "gradient of the residual",
     ];
+
     let forward = [("output", y), ("mean", mean), ("variance", variance)];
     let all = forward.into_iter().chain(names.into_iter().zip(gradients));
     all.map(|(name, tensor)| (name, tensor.detach())).collect()

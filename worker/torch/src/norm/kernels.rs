@@ -173,6 +173,7 @@ unsafe extern "C" fn launch(
         let Err(error) = kernel.launch(grid, what.n_threads, what.arguments, what.stream) else {
             return 0;
         };
+
         let message = error.to_string();
         text.copy_from_nonoverlapping(message.as_ptr(), message.len().min(room - 1));
         1

@@ -74,12 +74,7 @@ pub fn select(
     widths: &BTreeSet<i64>,
     criterion: Criterion,
 ) -> Result<Vec<(Operation, Verdict)>, TorchError> {
-    let options = (kernels.element.kind(), kernels.context.device());
-    let case = |shape: &[i64], ending| match Case::new(shape, ending, options, 0) {
-        // The output of a block has two uses.
-        case if ending == Ending::AddRelu => case.forked(),
-        case => case,
-    };
+    let case = |shape: &[i64], ending| generated_case(kernels, shape, ending);
     let of_network = layers
         .iter()
         .map(|layer| case(&affordable(&layer.shape), layer.ending));
@@ -99,9 +94,21 @@ pub fn select(
     for operation in Operation::ALL {
         verdicts.push((operation, judge(kernels, operation, &cases, timed)?));
     }
+
     let used = verdicts.iter().filter(|(_, verdict)| verdict.is_used());
     kernels.use_for(&Vec::from_iter(used.map(|&(operation, _)| operation)));
     Ok(verdicts)
+}
+
+fn generated_case(kernels: &NormKernels, shape: &[i64], ending: Ending) -> Case {
+    let options = (kernels.element.kind(), kernels.context.device());
+    let case = Case::new(shape, ending, options, 0);
+    // The output of a block has two uses.
+    if ending == Ending::AddRelu {
+        case.forked()
+    } else {
+        case
+    }
 }
 
 fn judge(
@@ -118,12 +125,15 @@ fn judge(
             return Ok(Verdict::Differs(deviation));
         }
     }
+
     if timed.is_empty() {
         return Ok(Verdict::Used(None));
     }
+
     let ours = total_time(kernels, operation, timed)?;
     kernels.use_for(&[]);
     let theirs = total_time(kernels, operation, timed)?;
+
     let speed = theirs.div_duration_f64(ours);
     Ok(if speed < 1.0 {
         Verdict::Slower(speed)

@@ -29,6 +29,7 @@ impl InputError {
                 || cause.is::<TorchError>()
                 || of_disk.is_some_and(|cause| !is_permanent(cause.kind()))
         });
+
         if is_transient {
             error
         } else {

@@ -64,6 +64,7 @@ impl Membership {
         }
         let at_hold = std::mem::take(&mut heard.on_quiesce);
         drop(heard);
+
         self.changed.notify_all();
         for end in at_hold {
             end();
@@ -111,6 +112,7 @@ impl Membership {
             heard.on_quiesce.push(Box::new(end));
             return Ok(());
         }
+
         drop(heard);
         end();
         Err(Quiesced)
@@ -125,7 +127,8 @@ impl Membership {
         self: &Arc<Self>,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Quiesced> {
-        let ((done, result), membership) = (channel(), Arc::clone(self));
+        let (done, result) = channel();
+        let membership = Arc::clone(self);
         std::thread::spawn(move || {
             // Fails if nobody waits any more.
             let _ = done.send(catch_unwind(AssertUnwindSafe(work)));
@@ -133,6 +136,7 @@ impl Membership {
             let _heard = membership.heard.lock();
             membership.changed.notify_all();
         });
+
         let result = self.wait_for(|_| result.try_recv().ok())?;
         Ok(result.unwrap_or_else(|panic| resume_unwind(panic)))
     }

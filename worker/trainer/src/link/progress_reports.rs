@@ -49,6 +49,7 @@ impl ProgressReports {
                 }
             }
         });
+
         Self {
             _until_dropped: until_dropped,
         }

@@ -51,31 +51,8 @@ struct Residual {
 
 impl Encoder {
     pub fn new(layers: &[Layer], kernels: CpuKernels, layout: &mut ParameterLayout) -> Self {
-        let part = |layer: &Layer| match layer {
-            Layer::Convolution(convolution) => Part::Convolution(Conv::new(convolution, kernels, layout)),
-            Layer::MaxPool => Part::MaxPool,
-            Layer::AveragePool { .. } => Part::AveragePool(kernels),
-            Layer::Gate { layers, .. } => Part::Gate(Self::new(layers, kernels, layout)),
-            Layer::Residual {
-                branch,
-                shortcut,
-                activation,
-                ..
-            } => {
-                let [first @ .., Layer::Convolution(last)] = &branch[..] else {
-                    unreachable!("a branch ends with a convolution");
-                };
-                Part::Residual(Box::new(Residual {
-                    first: Self::new(first, kernels, layout),
-                    last: Conv::new(last, kernels, layout),
-                    shortcut: shortcut
-                        .as_ref()
-                        .map(|shortcut| Conv::new(shortcut, kernels, layout)),
-                    activation: *activation,
-                }))
-            }
-        };
-        Self(layers.iter().map(part).collect())
+        let parts = layers.iter().map(|layer| Part::new(layer, kernels, layout));
+        Self(parts.collect())
     }
 
     pub fn forward(&self, input: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
@@ -98,20 +75,54 @@ impl Encoder {
 
     /// Returns the last BatchNorm weight of each block whose shortcut is its input. Zeros there make it the identity.
     pub fn branch_scales(&self) -> Vec<ParameterId> {
-        let scale = |part: &Part| match part {
-            Part::Residual(block) if block.shortcut.is_none() => match block.last.offset {
-                Offset::Norm(norm) => Some(norm.weight),
-                Offset::Bias(_) => None,
-            },
-            _ => None,
-        };
-        self.0.iter().filter_map(scale).collect()
+        let mut scales = Vec::new();
+        for part in &self.0 {
+            if let Part::Residual(block) = part
+                && block.shortcut.is_none()
+                && let Offset::Norm(norm) = block.last.offset
+            {
+                scales.push(norm.weight);
+            }
+        }
+        scales
+    }
+}
+
+impl Part {
+    fn new(layer: &Layer, kernels: CpuKernels, layout: &mut ParameterLayout) -> Self {
+        match layer {
+            Layer::Convolution(convolution) => Self::Convolution(Conv::new(convolution, kernels, layout)),
+            Layer::MaxPool => Self::MaxPool,
+            Layer::AveragePool { .. } => Self::AveragePool(kernels),
+            Layer::Gate { layers, .. } => Self::Gate(Encoder::new(layers, kernels, layout)),
+            Layer::Residual {
+                branch,
+                shortcut,
+                activation,
+                ..
+            } => {
+                let [first @ .., Layer::Convolution(last)] = &branch[..] else {
+                    unreachable!("a branch ends with a convolution");
+                };
+
+                // The order of these fields is that of their parameters in the layout.
+                Self::Residual(Box::new(Residual {
+                    first: Encoder::new(first, kernels, layout),
+                    last: Conv::new(last, kernels, layout),
+                    shortcut: shortcut
+                        .as_ref()
+                        .map(|shortcut| Conv::new(shortcut, kernels, layout)),
+                    activation: *activation,
+                }))
+            }
+        }
     }
 }
 
 impl Conv {
     fn new(convolution: &Convolution, kernels: CpuKernels, layout: &mut ParameterLayout) -> Self {
-        let (name, shape) = (&convolution.name.own, convolution.shape);
+        let name = &convolution.name.own;
+        let shape = convolution.shape;
         let weight = layout.parameter(
             format!("{name}.weight"),
             &shape.sides(),
@@ -125,6 +136,7 @@ impl Conv {
                 ParameterRole::ConvolutionBias,
             )),
         };
+
         Self {
             weight,
             shape,
@@ -156,13 +168,16 @@ impl Conv {
         norm: &mut impl Normalise,
         epilogue: Epilogue<'_>,
     ) -> Tensor {
-        let (weight, ConvShape { stride, kernel, .. }) = (&weights[self.weight.0], self.shape);
+        let weight = &weights[self.weight.0];
+        let ConvShape { stride, kernel, .. } = self.shape;
+
         match self.offset {
             Offset::Norm(own) => {
-                let y = self
-                    .uses_own_kernels(x)
-                    .then(|| own_conv2d(x, weight, stride))
-                    .flatten();
+                let y = if self.uses_own_kernels(x) {
+                    own_conv2d(x, weight, stride)
+                } else {
+                    None
+                };
                 let y = y.unwrap_or_else(|| conv2d(x, weight, stride, kernel / 2));
                 own.forward(y, weights, norm, epilogue)
             }
@@ -179,6 +194,7 @@ impl Residual {
             Some(shortcut) => shortcut.forward(&x, weights, norm),
             None => x,
         };
+
         match self.activation {
             Activation::Relu => self
                 .last

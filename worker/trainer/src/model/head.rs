@@ -1,5 +1,6 @@
-//! Projector and predictor: Linear, BatchNorm, ReLU, Linear.
+//! The heads on an encoder: projector, predictor, and the classifier of a linear evaluation.
 
+use m2t_common::network::Model;
 use m2t_torch::norm::Epilogue;
 use m2t_weights::layout::{ParameterId, ParameterLayout, ParameterRole};
 use tch::Tensor;
@@ -7,7 +8,7 @@ use tch::Tensor;
 use super::norm::{Norm, Normalise};
 use super::product::linear;
 
-/// Maps [B, in] to [B, out].
+/// Projector or predictor: Linear, BatchNorm, ReLU, Linear. Maps [B, in] to [B, out].
 #[derive(Debug)]
 pub struct Head {
     first: Linear,
@@ -15,8 +16,17 @@ pub struct Head {
     last: Linear,
 }
 
+/// The published linear head: a linear layer, then BatchNorm over the classes. Maps features [B, d] to logits
+/// [B, classes].
 #[derive(Debug)]
-pub(super) struct Linear {
+pub struct Classifier {
+    pub layout: ParameterLayout,
+    linear: Linear,
+    norm: Norm,
+}
+
+#[derive(Debug)]
+struct Linear {
     weight: ParameterId,
     bias: ParameterId,
 }
@@ -40,9 +50,27 @@ impl Head {
     }
 }
 
+impl Classifier {
+    pub fn new(encoder: &Model, classes: u32) -> Self {
+        let width = encoder.feature_width();
+        let classes = i64::from(classes);
+        let roles = [ParameterRole::ClassifierWeight, ParameterRole::ClassifierBias];
+
+        let mut layout = ParameterLayout::default();
+        let linear = Linear::new(&mut layout, "fc", [width, classes], roles);
+        let norm = Norm::new(&mut layout, "bn", classes);
+        Self { layout, linear, norm }
+    }
+
+    pub fn forward(&self, features: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
+        let logits = self.linear.forward(features, weights); // [B, classes]
+        self.norm.forward(logits, weights, norm, Epilogue::Nothing)
+    }
+}
+
 impl Linear {
     /// `roles` are those of weight and bias.
-    pub(super) fn new(
+    fn new(
         layout: &mut ParameterLayout,
         name: &str,
         [from, to]: [i64; 2],
@@ -53,7 +81,7 @@ impl Linear {
         Self { weight, bias }
     }
 
-    pub(super) fn forward(&self, x: &Tensor, weights: &[Tensor]) -> Tensor {
+    fn forward(&self, x: &Tensor, weights: &[Tensor]) -> Tensor {
         linear(x, &weights[self.weight.0], &weights[self.bias.0])
     }
 }

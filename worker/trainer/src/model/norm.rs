@@ -161,15 +161,16 @@ impl TeacherNorm {
 
 impl Normalise for TeacherNorm {
     fn normalise(&mut self, layer: NormId, x: Tensor, affine: Affine<'_>, epilogue: Epilogue<'_>) -> Tensor {
-        let (i, n) = (layer.0, values_a_channel(&x));
+        let n = values_a_channel(&x);
         let blend = Blend {
             base: self.blended.layer(layer),
             mean_share: self.alpha,
             variance_share: self.alpha * twice_unbiased(n),
         };
         let (y, moments) = norm::blended_norm(x, affine, blend, EPSILON, epilogue).expect(SHAPES);
-        [self.means[i], self.variances[i]] = moments;
-        self.counts[i] = n;
+
+        [self.means[layer.0], self.variances[layer.0]] = moments;
+        self.counts[layer.0] = n;
         y
     }
 }
@@ -198,6 +199,7 @@ impl<N: Normalise> Normalise for PartlyFixedNorm<'_, N> {
         if layer.0 >= self.n_fixed {
             return self.rest.normalise(layer, x, affine, epilogue);
         }
+
         let [mean, var] = self.fixed.layer(layer);
         let by = statistics(&mean, &var);
         if affine.weight.requires_grad() {

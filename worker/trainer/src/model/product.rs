@@ -26,11 +26,13 @@ pub(super) fn conv2d(x: &Tensor, weight: &Tensor, stride: i64, padding: i64) -> 
     if is_faster_as_product(&input, &weight, stride) {
         return as_product(&input, &weight, stride).to_kind(x.kind());
     }
+
     if let n_missing @ 1.. = n_missing_channels(&weight, stride) {
         let after_channels = [0, 0, 0, 0, 0, n_missing];
         input = input.constant_pad_nd(after_channels);
         weight = weight.constant_pad_nd(after_channels);
     }
+
     let groups = input.size()[1] / weight.size()[1];
     let y = input.conv2d(&weight, None::<Tensor>, [stride; 2], [padding; 2], [1, 1], groups);
     y.to_kind(x.kind())
@@ -45,20 +47,23 @@ pub(super) fn own_conv2d(x: &Tensor, weight: &Tensor, stride: i64) -> Option<Ten
 
 /// Neither the number of images nor a timing counts, so that an image has the same bits in every batch and on every day.
 fn fastest_method(x: &Tensor, weight: &Tensor, stride: i64) -> Option<Method> {
-    let ([_, channels, height, width], [to, from, kernel, _]) =
-        (x.size4().ok()?.into(), weight.size4().ok()?.into());
+    let (_, channels, height, width) = x.size4().ok()?;
+    let (to, from, kernel, _) = weight.size4().ok()?;
     if x.kind() == Kind::BFloat16 || x.numel() == 0 {
         return None;
     }
+
     if from < channels {
         return (from == 1 && to == channels && matches!((kernel, stride), (3 | 5, 1 | 2)))
             .then_some(Method::Depthwise);
     }
+
     // A tile of 4 × 4 outputs takes 36 multiplications, as many as 4 outputs take directly.
     let n_tiles = ((height + 3) / 4) * ((width + 3) / 4);
     if (kernel, stride) == (3, 1) && from >= LEAST_WINOGRAD_CHANNELS && height * width >= 6 * n_tiles {
         return Some(Method::Winograd);
     }
+
     // That product leaves out the taps that see only padding.
     let is_one_window = height <= stride && width <= stride;
     (!is_one_window || !is_faster_as_product(x, weight, stride)).then_some(Method::Direct)
@@ -84,6 +89,7 @@ fn as_product(x: &Tensor, weight: &Tensor, stride: i64) -> Tensor {
         .size4()
         .expect("an activation of the encoder has four dimensions");
     let [n_rows, n_columns] = [height, width].map(|side| (side - 1) / stride + 1);
+
     let mut taps = weight.permute([0, 2, 3, 1]); // [out, 3, 3, C]
     let x = x.permute([0, 2, 3, 1]); // [B, H, W, C]
     let windows = if (n_rows, n_columns) == (1, 1) {
@@ -99,6 +105,7 @@ fn as_product(x: &Tensor, weight: &Tensor, stride: i64) -> Tensor {
             .collect();
         padded.index_select(1, &Tensor::from_slice(&places))
     };
+
     let y = windows
         .reshape([n * n_rows * n_columns, -1])
         .linear(&taps.flatten(1, -1), None::<Tensor>);
@@ -141,7 +148,8 @@ mod tests {
         let random =
             |size: [i64; 4]| Tensor::randn(size, (Kind::Double, Device::Cpu)).set_requires_grad(true);
         for (stride, height, width) in iproduct!(1..=2, 1..=4, 1..=4) {
-            let (x, weight) = (random([3, 5, height, width]), random([4, 5, 3, 3]));
+            let x = random([3, 5, height, width]);
+            let weight = random([4, 5, 3, 3]);
             let expected = x.conv2d(&weight, None::<Tensor>, [stride; 2], [1; 2], [1, 1], 1);
             let [found, expected] = [as_product(&x, &weight, stride), expected].map(|y| {
                 let mut all = Tensor::run_backward(&[y.sin().sum(None)], &[&x, &weight], false, false);

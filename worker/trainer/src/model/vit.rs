@@ -21,6 +21,7 @@ pub fn features(vit: &Vit<Tensor>, images: &Tensor, kernels: CpuKernels) -> Tens
     let products = Products(kernels);
     let mut tokens = embed(vit, images, products);
     let rotation = Rotation::of(vit, &tokens, images.size()[2] / patch_pixels(vit));
+
     for (number, block) in (1..).zip(&vit.blocks) {
         // Of the last block's results, only the class token is read.
         let n_wanted = if number == vit.blocks.len() {
@@ -32,6 +33,7 @@ pub fn features(vit: &Vit<Tensor>, images: &Tensor, kernels: CpuKernels) -> Tens
             rotation: rotation.as_ref(),
             n_wanted,
         };
+
         tokens = mix(
             vit,
             block,
@@ -40,6 +42,7 @@ pub fn features(vit: &Vit<Tensor>, images: &Tensor, kernels: CpuKernels) -> Tens
         );
         crate::progress::made();
     }
+
     normalise(vit, &vit.norm, &tokens.select(1, 0))
 }
 
@@ -50,7 +53,9 @@ fn embed(vit: &Vit<Tensor>, images: &Tensor, products: Products) -> Tensor {
     let patches = products.by_image([images], |[images]| {
         images.conv2d(weight, bias.as_ref(), [patch_pixels(vit); 2], [0, 0], [1, 1], 1)
     });
-    let (n_images, grid) = (patches.size()[0], patches.size()[2]);
+
+    let n_images = patches.size()[0];
+    let grid = patches.size()[2];
     let for_each_image = |tokens: &Tensor| tokens.expand([n_images, -1, -1], false);
     let (class_token, patches) = match &vit.positions {
         Positions::Learnt(all, resizing) => (
@@ -59,6 +64,7 @@ fn embed(vit: &Vit<Tensor>, images: &Tensor, products: Products) -> Tensor {
         ),
         Positions::Rotary(_) => (vit.class_token.shallow_clone(), patches),
     };
+
     let mut parts = vec![for_each_image(&class_token)];
     parts.extend(vit.registers.iter().map(for_each_image));
     parts.push(patches.flatten(2, -1).transpose(1, 2));
@@ -71,6 +77,7 @@ fn positions(all: &Tensor, resizing: Resizing, grid: i64) -> Tensor {
     let side = n_learnt.isqrt();
     let learnt = all.narrow(1, 1, n_learnt).view([1, side, side, -1]);
     let learnt = learnt.permute([0, 3, 1, 2]);
+
     let scale = (grid as f64 + 0.1) / side as f64;
     match resizing {
         _ if side == grid => learnt,
@@ -99,10 +106,12 @@ impl Rotation {
             (0..n_frequencies)
                 .map(move |i| std::f64::consts::TAU * centre / base.powf(i as f64 / n_frequencies as f64))
         };
+
         let n_tokens = tokens.size()[1];
         let mut angles = vec![0.0; ((n_tokens - grid * grid) * 2 * n_frequencies) as usize];
         angles
             .extend((0..grid * grid).flat_map(|patch| of_place(patch / grid).chain(of_place(patch % grid))));
+
         let angles = Tensor::from_slice(&angles).view([n_tokens, -1]).repeat([1, 2]);
         let like_tokens = |values: Tensor| values.to_kind(tokens.kind()).to_device(tokens.device());
         Some(Self {
@@ -113,7 +122,8 @@ impl Rotation {
 
     /// `x` has the first tokens, [B, heads, t, D / heads].
     fn apply(&self, x: &Tensor) -> Tensor {
-        let (halves, n_tokens) = (x.chunk(2, -1), x.size()[2]);
+        let halves = x.chunk(2, -1);
+        let n_tokens = x.size()[2];
         let turned = Tensor::cat(&[&-&halves[1], &halves[0]], -1);
         x * self.cos.narrow(0, 0, n_tokens) + turned * self.sin.narrow(0, 0, n_tokens)
     }
@@ -139,6 +149,7 @@ fn attend(
     let [query, key, value] = &block.projections;
     let query = products.linear(query, &normalised.narrow(1, 0, n_wanted));
     let [key, value] = [key, value].map(|layer| products.linear(layer, &normalised));
+
     let attended = products.by_image([&query, &key, &value], |all| {
         // [B, heads, T, D / heads].
         let [query, key, value] = all.map(|x| x.unflatten(2, [i64::from(vit.n_heads), -1]).transpose(1, 2));
@@ -156,12 +167,14 @@ fn attend(
         );
         attended.transpose(1, 2).flatten(2, -1)
     });
+
     products.add(&block.attention, &attended, &tokens.narrow(1, 0, n_wanted))
 }
 
 /// Returns the tokens after a block's MLP.
 fn mix(vit: &Vit<Tensor>, block: &Block<Tensor>, tokens: &Tensor, products: Products) -> Tensor {
     let hidden = products.linear(&block.hidden, &normalise(vit, &block.mlp.norm, tokens));
+
     let halves = hidden.chunk(if block.is_gated { 2 } else { 1 }, -1);
     let hidden = match (&halves[..], vit.activation) {
         ([gate, values], Activation::Gelu) => products.by_image([gate], |[x]| x.gelu("none")) * values,
@@ -177,6 +190,7 @@ fn mix(vit: &Vit<Tensor>, block: &Block<Tensor>, tokens: &Tensor, products: Prod
             hidden
         }
     };
+
     products.add(&block.mlp, &hidden, tokens)
 }
 
@@ -190,6 +204,7 @@ impl Products {
         if self.0 == CpuKernels::Libtorch {
             return x.linear(&layer.weight, layer.bias.as_ref());
         }
+
         let [pixels, weight] =
             [x.flatten(0, 1), layer.weight.shallow_clone()].map(|rows| rows.unsqueeze(2).unsqueeze(3));
         let y = convolve(&pixels, &weight, 1, Method::Direct).expect("a layer has the width of its input");
@@ -226,16 +241,18 @@ impl Products {
         if self.0 == CpuKernels::Libtorch {
             return compute(inputs.map(Tensor::shallow_clone));
         }
-        // Some kernels round by where in a cache line their input begins.
-        let aligned = |part: Tensor| {
-            if part.data_ptr().addr().is_multiple_of(64) {
-                part
-            } else {
-                part.copy()
-            }
-        };
+
         let of_image = |image| compute(inputs.map(|x| aligned(x.narrow(0, image, 1))));
         Tensor::cat(&Vec::from_iter((0..inputs[0].size()[0]).map(of_image)), 0)
+    }
+}
+
+/// Some kernels round by where in a cache line their input begins.
+fn aligned(part: Tensor) -> Tensor {
+    if part.data_ptr().addr().is_multiple_of(64) {
+        part
+    } else {
+        part.copy()
     }
 }
 

@@ -54,21 +54,28 @@ impl FusedNorms {
         if wish == self.checked {
             return Ok(());
         }
+
         self.turn_off();
         self.checked = wish;
         let Some(wish) = wish else {
             return Ok(());
         };
+
         let name = format!("checking-kernels-{}", context.gpu.uuid);
         let mark = self.marks.as_ref().map(|folder| folder.join(name));
         if mark.as_ref().is_some_and(|mark| mark.exists()) {
             tell_unused("an earlier trainer of this GPU ended while it checked them");
             return Ok(());
         }
+
         // Without the mark, a kernel that fails only costs more restarts.
-        let _ = mark.as_ref().map(|mark| fs::write(mark, ""));
+        if let Some(mark) = &mark {
+            let _ = fs::write(mark, "");
+        }
         self.check(context, wish, recipe)?;
-        let _ = mark.map(fs::remove_file);
+        if let Some(mark) = mark {
+            let _ = fs::remove_file(mark);
+        }
         Ok(())
     }
 
@@ -112,12 +119,7 @@ impl FusedNorms {
 
     fn accept(&mut self, verdicts: &[(Operation, Verdict)]) {
         let (used, unused): (Vec<_>, Vec<_>) = verdicts.iter().partition(|(_, verdict)| verdict.is_used());
-        let list = |verdicts: &[(Operation, Verdict)]| {
-            let each = verdicts
-                .iter()
-                .map(|(operation, verdict)| format!("{operation} ({verdict})"));
-            each.format(", ").to_string()
-        };
+
         if !used.is_empty() {
             tracing::info!("fused norms are used for: {}", list(&used));
         }
@@ -127,6 +129,7 @@ impl FusedNorms {
                 list(&unused)
             );
         }
+
         self.used = used.into_iter().map(|(operation, _)| operation).collect();
 
         let right = verdicts
@@ -157,11 +160,13 @@ impl Wish {
 
 /// Returns layers of the first stage, of the last stage and of the heads, for the images of one rank.
 fn typical_layers(recipe: &Recipe) -> [Layer; 3] {
-    let (model, training) = (&recipe.model, &recipe.training);
+    let model = &recipe.model;
+    let training = &recipe.training;
     let n_images = i64::from(training.batch_per_rank);
     let first_side = training
         .pixels
         .div_ceil(if model.stem == Stem::Imagenet { 4 } else { 1 });
+
     let layer = |n_channels, side: u32, ending| Layer {
         shape: vec![n_images, n_channels, side.into(), side.into()],
         ending,
@@ -183,6 +188,13 @@ fn widths(recipe: &Recipe) -> BTreeSet<i64> {
 fn require_working(context: &Context) -> Result<(), CudaError> {
     cuda::catch_failure(|| tch::Cuda::synchronize(context.gpu.number.into()))?;
     context.memory().map(drop)
+}
+
+fn list(verdicts: &[(Operation, Verdict)]) -> String {
+    verdicts
+        .iter()
+        .map(|(operation, verdict)| format!("{operation} ({verdict})"))
+        .join(", ")
 }
 
 fn tell_unused(why: impl std::fmt::Display) {

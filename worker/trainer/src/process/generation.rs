@@ -48,12 +48,16 @@ pub fn run(
     repeatable: &RepeatableDevice,
     writer: &mut CheckpointWriter,
 ) -> Result<GenerationEnd, GroupExit> {
-    let (config, ranks, device) = (context.config, &context.ranks, hardware.device());
+    let config = context.config;
+    let ranks = &context.ranks;
+    let device = hardware.device();
     m2t_program::log::set_context("ranks", ranks.iter().map(|rank| rank.0).collect::<Vec<_>>());
+
     let transfer = initial_state(context, &mut kept.state, device)?;
     let evaluator = open_evaluator(context, kept, device)?;
     let objective = kept.objective.as_deref().context(NO_OBJECTIVE)?;
     let mut feed = Feed::start(context, objective.loading(config, &context.index), device)?;
+
     let group = group::join_group(context, hardware)?;
     group::run_in(config, &*group, || {
         if let Some(transfer) = transfer {
@@ -67,6 +71,7 @@ pub fn run(
         let trainer = Trainer::new(&config.recipe, ranks, state, objective, Arc::clone(&group));
         let step = trainer.state().step;
         context.send(DeviceEvent::Ready { step });
+
         let mut training = TrainingLoop {
             context,
             trainer,
@@ -103,18 +108,9 @@ fn agree_on_ranges(
 
     let giver = match &config.start_from {
         StateSource::Peer { device, .. } => config.placement.index_of(device),
-        _ => all.iter().position_min_by_key(|bits| {
-            let others = config
-                .placement
-                .devices
-                .iter()
-                .zip(&all)
-                .filter(|(_, other)| other != bits);
-            others
-                .map(|(placed, _)| &placed.device.machine)
-                .collect::<BTreeSet<_>>()
-                .len()
-        }),
+        _ => all
+            .iter()
+            .position_min_by_key(|bits| n_dissenting_machines(config, &all, bits)),
     };
     let giver = giver.unwrap_or_default();
 
@@ -131,6 +127,17 @@ fn agree_on_ranges(
     )))
 }
 
+/// Counts the machines with a device whose row of `all` differs from `bits`.
+fn n_dissenting_machines(config: &GenerationConfig, all: &[Vec<i64>], bits: &[i64]) -> usize {
+    let mut machines = BTreeSet::new();
+    for (placed, other) in config.placement.devices.iter().zip(all) {
+        if other.as_slice() != bits {
+            machines.insert(&placed.device.machine);
+        }
+    }
+    machines.len()
+}
+
 /// Creates the evaluator, and the objective and the teacher if the process has none yet.
 fn open_evaluator(
     context: &GenerationContext<'_>,
@@ -139,21 +146,31 @@ fn open_evaluator(
 ) -> Result<Option<Evaluator>, GroupExit> {
     if kept.n_mismatches != context.config.n_mismatches {
         kept.n_mismatches = context.config.n_mismatches;
-        (kept.objective, kept.teacher) = (None, None);
+        kept.objective = None;
+        kept.teacher = None;
     }
-    let (has_objective, has_teacher) = (kept.objective.is_some(), kept.teacher.is_some());
-    let (data, config) = (Arc::clone(&kept.data), context.config.clone());
+
+    let has_objective = kept.objective.is_some();
+    let has_teacher = kept.teacher.is_some();
+    let data = Arc::clone(&kept.data);
+    let config = context.config.clone();
     let read = move || {
-        let (recipe, train) = (&config.recipe, data.index()?);
+        let recipe = &config.recipe;
+        let train = data.index()?;
         let evaluator = data.evaluator(recipe)?;
-        let objective = (!has_objective)
-            .then(|| objective::open(recipe, &train, device))
-            .transpose()?;
-        let distill = recipe.training.distill.as_ref().filter(|_| !has_teacher);
-        let teacher = distill.map(|distill| Teacher::open(&config, distill, &train, device));
-        anyhow::Ok((evaluator, objective, teacher.transpose()?))
+        let objective = if has_objective {
+            None
+        } else {
+            Some(objective::open(recipe, &train, device)?)
+        };
+        let teacher = match &recipe.training.distill {
+            Some(distill) if !has_teacher => Some(Teacher::open(&config, distill, &train, device)?),
+            _ => None,
+        };
+        anyhow::Ok((evaluator, objective, teacher))
     };
     let (evaluator, objective, teacher) = context.membership.run_detached(read)?.map_err(input_error)?;
+
     kept.objective = objective.or(kept.objective.take());
     kept.teacher = teacher.or(kept.teacher.take());
     Ok(evaluator)
@@ -170,6 +187,7 @@ pub fn open_index(
     let index = membership
         .run_detached(move || data.verified_index(&output, &accepted))?
         .map_err(input_error)?;
+
     let n_found = index.n_samples();
     if n_found != config.n_samples {
         let other = anyhow::anyhow!(
@@ -231,8 +249,10 @@ fn initial_state(
         let transfer = StateTransfer::check(config, device, *step, own).map_err(anyhow::Error::from)?;
         return Ok(Some(transfer));
     }
+
     *kept = None;
-    let (config, ranks) = (config.clone(), context.ranks.clone());
+    let config = config.clone();
+    let ranks = context.ranks.clone();
     let state = move || match &config.start_from {
         StateSource::Checkpoint(name) => Ok(read(&config, &ranks, name)?.on(device)),
         StateSource::Initial | StateSource::Peer { .. } => {
@@ -261,6 +281,7 @@ fn read(config: &GenerationConfig, ranks: &[Rank], name: &CheckpointName) -> any
         "{} holds another state than the run wrote there",
         folder.display()
     );
+
     let blank = State::blank(&config.recipe, ranks, Device::Cpu);
     Ok(checkpoint::load(&folder, &manifest, blank)?)
 }

@@ -46,8 +46,11 @@ pub fn join_group(
     context: &GenerationContext<'_>,
     hardware: &Hardware,
 ) -> Result<Arc<dyn Collective>, GroupExit> {
-    let (config, timeouts) = (context.config, timeouts(context.config));
-    let (device, generation) = (&config.device, config.generation);
+    let config = context.config;
+    let GenerationConfig {
+        device, generation, ..
+    } = config;
+    let timeouts = timeouts(config);
     let unplaced = || format!("device {device} is not in the placement of generation {generation}");
     let meeting = Meeting {
         index: config.placement.index_of(device).with_context(unplaced)?,
@@ -63,6 +66,7 @@ pub fn join_group(
         },
         membership: Arc::clone(context.membership),
     };
+
     meeting.join(hardware, |text| {
         let rendezvous = Rendezvous(text.into_bytes());
         context.send(DeviceEvent::Rendezvous { rendezvous });
@@ -82,6 +86,7 @@ pub fn connect_alone(gpu: &NcclBackend, timeouts: RunTimeouts) -> anyhow::Result
         operation: timeouts.gpu_connect(),
         parting: timeouts.gpu_abort(),
     };
+
     let connect = || {
         let group = Nccl::start_connecting(gpu, gpu.library.fresh_id()?, (0, 1), timeouts)?;
         group.wait_connected()?;
@@ -147,8 +152,10 @@ impl Meeting {
         } else {
             self.rendezvous("the id of a group of GPUs")?
         };
+
         let group = Nccl::start_connecting(gpu, id, (self.index, self.size), self.timeouts)?;
         let group = self.until_quiesced(group)?;
+
         // NCCL opens the connections between GPUs only in the first operation.
         let first_operation = || group.barrier()?.wait();
         let connected = group.wait_connected();
@@ -163,11 +170,13 @@ impl Meeting {
     }
 
     fn by_gloo(&self, announce: impl FnOnce(String)) -> Result<Gloo, GroupExit> {
-        let (address, place, membership) = (self.address, (self.index, self.size), &self.membership);
+        let address = self.address;
+        let membership = &self.membership;
         let timeouts = GlooTimeouts {
             connecting: self.timeouts.connecting,
             operation: self.timeouts.operation,
         };
+
         let store = if self.index == 0 {
             let opened =
                 membership.run_detached(move || RendezvousStore::open(address, timeouts.connecting))?;
@@ -182,6 +191,8 @@ impl Meeting {
                 GroupExit::Broken(format!("cannot reach the group's rendezvous {point}: {error}"))
             })?
         };
+
+        let place = (self.index, self.size);
         let connected = membership.run_detached(move || Gloo::connect(store, address, place, timeouts))?;
         connected.map_err(|error| self.unconnected(&error))
     }
@@ -204,6 +215,7 @@ impl Meeting {
     fn unconnected(&self, error: &TorchError) -> GroupExit {
         let device = format!("device {} of {}", self.index, self.size);
         let reason = format!("{device} cannot connect with the others: {error}");
+
         match error {
             TorchError::Nccl(NcclError::Call { fault, .. }) => match fault {
                 // A trainer sees only its own GPU, so NCCL cannot ask CUDA whether it reaches the memory of others.

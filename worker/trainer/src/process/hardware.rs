@@ -59,6 +59,7 @@ impl Hardware {
         };
         let gpus = cuda::gpus(&driver)?;
         let gpu = &cuda::find(&gpus, name)?;
+
         let cleared = clear_stale(Path::new("/dev/shm"), Path::new("/proc"))
             .context("cannot search /dev/shm for the remains of dead trainers")?;
         if cleared.n_files > 0 {
@@ -68,6 +69,7 @@ impl Hardware {
                 cleared.n_bytes >> 20
             );
         }
+
         let context = match sharing {
             GpuSharing::Exclusive => wait_until_unused(&driver, gpu)?,
             GpuSharing::Shared => Context::retain(&driver, gpu.number)?,
@@ -126,11 +128,15 @@ impl fmt::Display for Hardware {
 fn wait_until_unused(driver: &Arc<Driver>, gpu: &GpuInfo) -> anyhow::Result<Context> {
     let attempt =
         || Context::retain(driver, gpu.number).and_then(|context| context.check_unused().map(|()| context));
-    let (began, mut result) = (Instant::now(), attempt());
+
     let unusable = || format!("{} is not free{}", gpu.uuid, users(gpu).unwrap_or_default());
+
+    let began = Instant::now();
+    let mut result = attempt();
     if result.is_err() {
         tracing::warn!("{}; waiting up to {CLEAN_UP:?}", unusable());
     }
+
     while result.is_err() && began.elapsed() < CLEAN_UP {
         std::thread::sleep(Duration::from_millis(100));
         result = attempt();
@@ -143,6 +149,7 @@ fn users(gpu: &GpuInfo) -> Option<String> {
     let mut query = Command::new("nvidia-smi");
     query.args(["--query-compute-apps=pid,process_name", "--format=csv,noheader"]);
     let listed = String::from_utf8(query.args(["-i", &gpu.uuid]).output().ok()?.stdout).ok()?;
+
     let processes = listed.lines().filter_map(|line| line.split_once(", "));
     let others = processes.filter(|(pid, _)| pid.parse() != Ok(std::process::id()));
     Some(others.fold(String::new(), |text, (pid, name)| {
@@ -166,9 +173,11 @@ pub fn gpus(names: &[GpuName]) -> anyhow::Result<Vec<GpuInfo>> {
     if names.is_empty() {
         return Ok(all);
     }
+
     // A wrong limit would otherwise fail one trainer after another.
     cuda::max_used_mib()?;
     let named: Vec<GpuInfo> = names.iter().map(|name| cuda::find(&all, name)).try_collect()?;
+
     let mut models = BTreeSet::new();
     for gpu in &named {
         if models.insert(&gpu.name) {

@@ -48,8 +48,10 @@ impl StateTransfer {
         if config.recipe.training.teacher_statistics == TeacherStatistics::Local {
             return Err(PeerRecoveryError::PerRankStatistics(source.clone()));
         }
+
         let root = config.placement.index_of(source);
         let root = root.ok_or_else(|| PeerRecoveryError::NotPlaced { peer: source.clone() })?;
+
         if *source == config.device && kept != Some(step) {
             return Err(PeerRecoveryError::NothingToGive {
                 expected: step,
@@ -72,6 +74,7 @@ impl StateTransfer {
         if group.combine(&[f64::from(needs)], ReduceOp::Max)? == [0.0] {
             return Ok(());
         }
+
         match kept {
             Some(state) if has_it(state) => {
                 let aside: Vec<Tensor> = vectors(state).iter().map(Tensor::copy).collect();

@@ -40,6 +40,7 @@ impl RunCache {
         if slot.as_ref().is_some_and(|run| run.recipe != digest) {
             *slot = None;
         }
+
         let run = slot.get_or_insert_with(|| Self {
             recipe: digest,
             data: RunData::of(recipe, folder, bound),
@@ -49,6 +50,7 @@ impl RunCache {
             state: None,
             past: ProcessPast::default(),
         });
+
         if run.data.folder != folder {
             run.data = RunData::of(recipe, folder, bound);
         }
@@ -108,6 +110,7 @@ impl RunData {
         if !train.is_in_bucket() && !held_out::is_named_in_bucket(&self.recipe) {
             return Ok(train);
         }
+
         let held_out = self.held_out(&self.recipe, &train)?;
         let list = || Ok(Arc::new(Versions::of(&train, held_out.as_ref(), output)));
         let versions = once(&self.versions, list)?;
@@ -136,14 +139,12 @@ impl RunData {
         if recipe.run.evaluate == EvaluationMode::Off {
             return Ok(None);
         }
-        if let Some((_, kept)) = self
-            .evaluator
-            .lock()
-            .as_ref()
-            .filter(|(run, _)| *run == recipe.run)
+        if let Some((run, kept)) = &*self.evaluator.lock()
+            && *run == recipe.run
         {
             return Ok(kept.clone());
         }
+
         let train = self.index()?;
         let labelled = self.held_out(recipe, &train)?;
         let evaluator = labelled

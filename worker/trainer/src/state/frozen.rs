@@ -70,25 +70,28 @@ fn copy(rows: &[TensorRow<Tensor>], mut bytes: &mut [u8]) {
         let vector = download(vector);
         let n = vector.numel();
         for (i, part) in parts.iter_mut().enumerate() {
-            let (from, to) = (n * i / n_parts, n * (i + 1) / n_parts);
+            let from = n * i / n_parts;
+            let to = n * (i + 1) / n_parts;
             let own = vector.narrow(0, from as i64, (to - from) as i64);
             let (into, others) = bytes.split_at_mut(length(&own));
             bytes = others;
             part.push((own, into));
         }
     }
-    let copy = |part: Vec<(Tensor, &mut [u8])>| {
-        for (own, into) in part {
-            own.copy_data_u8(into, own.numel());
-        }
-    };
+
     let here = parts.pop().unwrap_or_default();
     thread::scope(|scope| {
         for part in parts {
-            scope.spawn(move || copy(part));
+            scope.spawn(move || copy_part(part));
         }
-        copy(here);
+        copy_part(here);
     });
+}
+
+fn copy_part(part: Vec<(Tensor, &mut [u8])>) {
+    for (own, into) in part {
+        own.copy_data_u8(into, own.numel());
+    }
 }
 
 /// Returns the size of a vector in bytes.
@@ -102,6 +105,7 @@ impl FrozenState {
         let lengths: Vec<usize> = rows.iter().map(|row| length(&row.vector)).collect();
         let mut buffer = pool.take(lengths.iter().sum());
         copy(rows, &mut buffer);
+
         let entries = entries(&state.spec.layout, rows);
         let shapes = entries.iter().map(TensorEntry::sides).collect();
         Self {
@@ -123,11 +127,13 @@ impl FrozenState {
             for (i, &n) in self.lengths.iter().enumerate() {
                 let (vector, others) = std::mem::take(&mut rest).split_at_mut(n);
                 rest = others;
+
                 let entries = self.entries.iter().filter(move |entry| entry.row == i);
                 let mut turned = entries.filter(|entry| entry.memory_order().unit() > 1).peekable();
                 if turned.peek().is_none() {
                     continue;
                 }
+
                 scope.spawn(move || {
                     for entry in turned {
                         entry

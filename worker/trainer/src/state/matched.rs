@@ -23,10 +23,12 @@ impl State {
             set.student.copy_first(spec.encoder.n_channels, to);
             set.teacher.copy_first(spec.encoder.n_channels, to);
         }
+
         let student = Parameters::new(&spec.layout, spec.layout.prefix(), self.student.flat.copy());
         let teacher = Parameters::new(&spec.layout, spec.teacher, self.teacher.flat.copy());
         rescale(spec, &student, &from.student, to);
         rescale(spec, &teacher, &from.teacher, to);
+
         Self {
             step: self.step,
             student,
@@ -51,6 +53,7 @@ fn rescale(spec: &StateSpec, parameters: &Parameters, from: &Statistics, to: &St
             .map(|(_, view)| view.shallow_clone())
     };
     let layers = of_role(ParameterRole::NormWeight).zip(of_role(ParameterRole::NormBias));
+
     for (layer, (mut gamma, mut beta)) in layers.take(spec.encoder.n_norms).enumerate() {
         let [old_mean, old_deviation] = mean_and_deviation(from, NormId(layer));
         let [mean, deviation] = mean_and_deviation(to, NormId(layer));

@@ -1,7 +1,7 @@
 //! A network's parameters: one flat vector, and a view of it for each parameter.
 
 use m2t_torch::flat;
-use m2t_weights::layout::{LayoutPrefix, Parameter, ParameterLayout, ParameterRole};
+use m2t_weights::layout::{LayoutPrefix, ParameterLayout, ParameterRole};
 use tch::{Device, Kind, Tensor};
 
 use crate::model::view;
@@ -27,18 +27,20 @@ impl Parameters {
     /// Returns weights for forward passes: those of normalisations unchanged, all others in `kind`.
     pub fn cast(&self, layout: &ParameterLayout, kind: Kind) -> Vec<Tensor> {
         let all = self.flat.to_kind(kind);
-        let cast = |(own, parameter): (&Tensor, &Parameter)| {
+
+        let mut weights = Vec::with_capacity(self.views.len());
+        for (own, parameter) in self.views.iter().zip(&layout.parameters) {
             let is_of_norm = matches!(
                 parameter.role,
                 ParameterRole::NormWeight | ParameterRole::NormBias
             );
             if is_of_norm || own.kind() == kind {
-                own.shallow_clone()
+                weights.push(own.shallow_clone());
             } else {
-                view::parameter(&all, parameter)
+                weights.push(view::parameter(&all, parameter));
             }
-        };
-        self.views.iter().zip(&layout.parameters).map(cast).collect()
+        }
+        weights
     }
 
     /// teacher ← m·teacher + (1−m)·student, for the parameters that both have.
@@ -52,6 +54,7 @@ impl Parameters {
 /// Returns a vector with zeros only in the padding, because filling 400 MB takes as long as reading them.
 pub(super) fn blank(layout: &ParameterLayout, prefix: LayoutPrefix, options: (Kind, Device)) -> Tensor {
     let flat = Tensor::empty([prefix.n_elements], options);
+
     let parameters = &layout.parameters[..prefix.n_parameters];
     let ends = parameters.iter().map(|p| p.offset + p.len());
     let begins = parameters
@@ -59,6 +62,7 @@ pub(super) fn blank(layout: &ParameterLayout, prefix: LayoutPrefix, options: (Ki
         .skip(1)
         .map(|p| p.offset)
         .chain([prefix.n_elements]);
+
     for (end, begin) in ends.zip(begins) {
         let _ = flat.narrow(0, end, begin - end).zero_();
     }

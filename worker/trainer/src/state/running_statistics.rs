@@ -72,10 +72,10 @@ impl RunningStatistics {
         let Self::PerRank(sets) = self else {
             return Ok(self.map(Tensor::shallow_clone));
         };
+
         let mut gathered = BTreeMap::new();
         for rank in (0..world).map(Rank) {
-            // Every device takes part for each rank. The rank's device gives
-            // the values, others add zeros.
+            // Every device takes part for each rank. The rank's device gives the values, and the others add zeros.
             let zeros = self.any().views().map(|like| like.zeros_like());
             let mut vectors = sets.get(&rank).map_or(zeros, StatisticsSet::views);
             for vector in &mut vectors {
@@ -154,6 +154,7 @@ pub(crate) fn add_as_integers(vector: &Tensor, group: &dyn Collective) -> Result
         Kind::Double => (Kind::Double, Kind::Int64),
         other => (other, Kind::Int),
     };
+
     let mut integers = vector.view_dtype(bits).copy();
     group.all_reduce_blocking(&mut integers, ReduceOp::Sum)?;
     Ok(integers.view_dtype(kind))

@@ -20,21 +20,25 @@ pub fn finish_views(levels: &Tensor, views: &[ViewParameters], normalization: No
             images.jitter(place, views);
         }
         images.blur(views);
+
         let those = |is_asked: fn(&ViewParameters) -> bool| {
             views.iter().map(move |view| is_asked(view).then_some(1.0))
         };
         images.change(those(|view| view.grayscale), |x, _| luma(x).expand_as(x));
         images.change(those(|view| view.flip), |x, _| x.flip([3]));
         images.change(those(|view| view.vertical_flip), |x, _| x.flip([2]));
+
         for quarters in 1..4 {
             let turned = views
                 .iter()
                 .map(|view| (view.quarter_turns == quarters).then_some(1.0));
             images.change(turned, |x, _| x.rot90(quarters.into(), [2, 3]));
         }
+
         images.change(those(|view| view.solarize), |x, _| {
             x.where_self(&x.lt(128), &(255.0 - x))
         });
+
         normalize(&images.0, normalization)
     })
 }
@@ -66,6 +70,7 @@ impl ImageBatch {
                 None => {}
             }
         }
+
         self.change(brightness, |x, factor| whole(&(x * factor)));
         self.change(contrast, |x, factor| blend(&mean_luma(x), x, factor));
         self.change(saturation, |x, factor| blend(&luma(x), x, factor));
@@ -80,6 +85,7 @@ impl ImageBatch {
         };
         let weight = |weight: u32| f64::from(weight) / f64::from(BoxFilter::ONE);
         let largest = views.iter().filter_map(filter).map(|filter| filter.radius).max();
+
         for radius in 0..=largest.unwrap_or(0) {
             let of_radius = |view| filter(view).filter(|filter| filter.radius == radius);
             let inner = views.iter().map(|view| Some(weight(of_radius(view)?.inner)));
@@ -109,6 +115,7 @@ impl ImageBatch {
         if rows.is_empty() {
             return;
         }
+
         let rows = upload(&rows, self.0.device());
         let chosen = self.0.index_select(0, &rows); // [b, 3, H, W]
         let changed = change(&chosen, &column(&numbers, &chosen));
@@ -151,18 +158,24 @@ fn mean_luma(x: &Tensor) -> Tensor {
 /// Adds `shift` to the 8-bit hue, modulo 256, with the same rounding at each step as `m2t-data`.
 fn turn_hue(x: &Tensor, shift: &Tensor) -> Tensor {
     let channel = |channel| x.narrow(1, channel, 1); // [b, 1, H, W]
-    let (r, g, b) = (channel(0), channel(1), channel(2));
-    let (max, min) = (x.amax([1], true), x.amin([1], true));
+    let r = channel(0);
+    let g = channel(1);
+    let b = channel(2);
+    let max = x.amax([1], true);
+    let min = x.amin([1], true);
     let middle = &r + &g + &b - &max - &min;
     let range = &max - &min;
     let part = (&max - middle) / range.clamp_min(1.0);
-    let (is_r, is_g) = (r.eq_tensor(&max), g.eq_tensor(&max));
+
+    let is_r = r.eq_tensor(&max);
+    let is_g = g.eq_tensor(&max);
     let of_greatest = |r: &Tensor, g: &Tensor, b: &Tensor| r.where_self(&is_r, &g.where_self(&is_g, b));
     let rising = of_greatest(&b.eq_tensor(&min), &r.eq_tensor(&min), &g.eq_tensor(&min));
     let place = of_greatest(&r.zeros_like(), &r.full_like(2.0), &r.full_like(4.0));
     let sixths = (&place + 1.0 - &part).where_self(&rising, &(&place - 1.0 + &part));
     let turn = divided(&sixths, 6.0);
     let turn = (&turn + 1.0).where_self(&turn.lt(0.0), &turn);
+
     let hue = ((turn * 255.0).floor() + shift).remainder(256.0);
     let saturation = (range / max.clamp_min(1.0) * 255.0).floor();
     rgb(&hue, &saturation, &max)
@@ -173,16 +186,19 @@ fn rgb(hue: &Tensor, saturation: &Tensor, value: &Tensor) -> Tensor {
     let sector = divided(&sixths, 255.0).floor();
     let past = divided(&(sixths - &sector * 255.0), 255.0);
     let saturation = divided(saturation, 255.0);
+
     let level = |part: Tensor| (value * part + 0.5).floor();
     let low = level(1.0 - &saturation);
     let falling = level(1.0 - &saturation * &past);
     let rising = level(1.0 - &saturation * (1.0 - &past));
+
     // Sector 6 equals sector 0.
     let channel = |of: [&Tensor; 6]| {
         (1..6).fold(of[0].shallow_clone(), |channel, number| {
             of[number].where_self(&sector.eq(number as i64), &channel)
         })
     };
+
     let red = channel([value, &falling, &low, &low, &rising, value]);
     let green = channel([&rising, value, value, &falling, &low, &low]);
     let blue = channel([&low, &low, &rising, value, value, &falling]);
@@ -194,6 +210,7 @@ fn box_filter(x: &Tensor, axis: i64, radius: i64, inner: &Tensor, outer: &Tensor
     let margin = radius + 1;
     let (across, down) = if axis == 3 { (margin, 0) } else { (0, margin) };
     let padded = x.replication_pad2d([across, across, down, down]);
+
     let n = x.size()[axis as usize];
     let seen = |shift: i64| padded.narrow(axis, shift, n);
     let bulk = (2..=2 * radius + 1).fold(seen(1), |sum, shift| sum + seen(shift));

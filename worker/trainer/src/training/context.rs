@@ -34,6 +34,7 @@ impl<'a> GenerationContext<'a> {
         let mut devices = config.placement.devices.iter();
         let placed = devices.find(|placed| placed.device == config.device);
         let placed = placed.with_context(|| format!("device {} hosts no rank", config.device))?;
+
         Ok(Self {
             config,
             plan,

@@ -45,6 +45,7 @@ impl StateEvaluation<'_> {
             ..
         } = *self;
         let statistics = &state.statistics.of_rank_0(recipe.training.world, pass.group)?;
+
         let began = Instant::now();
         evaluator.require_same_images(pass.group)?;
         let all = match self.objective.candidates(state, statistics) {
@@ -62,6 +63,7 @@ impl StateEvaluation<'_> {
                 scores: vec![evaluator.evaluate_head(&*judge, CenterCrop::of(recipe), pass)?],
             }],
         };
+
         let duration = began.elapsed();
         Ok(all
             .into_iter()
@@ -83,12 +85,15 @@ impl StateEvaluation<'_> {
                 .iter()
                 .map(|side| Encoder::of_state(self.recipe, self.state, *side, statistics)),
         );
+
         // Before the first step, student and teacher are usually one network.
         if self.state.step == Step(0) && encoders.windows(2).all(|pair| pair[0].is_same(&pair[1])) {
             encoders.truncate(1);
         }
+
         let encoders: Vec<&dyn Embedder> = encoders.iter().map(|encoder| encoder as _).collect();
         let scores = self.evaluator.evaluate(&encoders, pass)?;
+
         let pixels = Some(self.recipe.training.pixels);
         let scored = sides.into_iter().zip(scores.into_iter().cycle());
         Ok(scored
@@ -104,27 +109,31 @@ impl StateEvaluation<'_> {
     fn baselines(&self, statistics: &StatisticsSet, pass: Pass<'_>) -> Result<Vec<Scored>, PassError> {
         let encoder = EncoderKind::Untouched;
         let mut weights = Encoder::of_state(self.recipe, self.state, encoder, statistics);
-        let at_size = |pixels| {
+
+        let mut all = Vec::new();
+        for pixels in self.recipe.baseline_sizes() {
             weights.view.pixels = pixels;
             let scores = self.evaluator.evaluate(&[&weights], pass)?.concat();
-            Ok(Scored {
+            all.push(Scored {
                 encoder,
                 pixels: Some(pixels),
                 scores,
-            })
-        };
-        self.recipe.baseline_sizes().into_iter().map(at_size).collect()
+            });
+        }
+        Ok(all)
     }
 
     fn frozen_teacher(&self, pass: Pass<'_>) -> Result<Option<Scored>, PassError> {
         let Some(teacher) = self.teacher else {
             return Ok(None);
         };
+
         self.evaluator.memory.index().note_contents();
         let view = CenterCrop::of(self.recipe);
         let Some(judged) = teacher.for_evaluation(&self.evaluator.held_out, view, pass.group)? else {
             return Ok(None);
         };
+
         Ok(Some(Scored {
             encoder: EncoderKind::Frozen,
             pixels: teacher.network().map(|_| judged.view().pixels),

@@ -1,9 +1,9 @@
 //! Loads the batches of one generation. Quiescing ends every wait for data, and dropping never blocks.
 
-mod upload;
-
 use std::ops::Range;
+use std::panic::resume_unwind;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use m2t_common::protocol::machine::StopRequest;
@@ -11,17 +11,17 @@ use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::recipe::{AugmentOn, Dtype};
 use m2t_common::{Rank, Step};
 use m2t_data::decode::DecodeRules;
-use m2t_data::loader::Outage;
+use m2t_data::loader::{Outage, RankViews};
 use m2t_data::{Batch, ElementType, LoadError, Loader, LoaderSettings};
-use tch::Device;
+use m2t_torch::TorchError;
+use m2t_torch::stream::{Event, SideStream, record_stream, upload};
+use tch::{Device, Tensor};
 
 use crate::link::membership::Membership;
 use crate::progress;
 use crate::training::context::GenerationContext;
 use crate::training::group_exit::GroupExit;
 use crate::training::objective::Loading;
-pub use upload::DeviceBatch;
-use upload::Upload;
 
 /// How often a device that waits for data checks why.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,6 +39,16 @@ pub struct Feed {
     /// On a GPU: the next batch, if the loader had it a step early.
     ahead: Option<Result<Upload, LoadError>>,
 }
+
+#[derive(Debug)]
+pub struct DeviceBatch {
+    pub batch: Batch,
+    /// For each rank, the bytes of its views on the GPU; empty on a CPU.
+    pub uploaded: Vec<Vec<Tensor>>,
+}
+
+/// Copies a batch to a GPU on a thread and a stream of its own, while the previous step computes.
+struct Upload(JoinHandle<Result<(DeviceBatch, Event), TorchError>>);
 
 impl Feed {
     /// Starts loading the batches of this device, from the generation's first step on.
@@ -84,6 +94,7 @@ impl Feed {
             precomputed: loading.precomputed,
             n_views: loading.n_views,
         })?;
+
         let stopper = loader.stopper();
         let feed = Self {
             loader: Some(loader),
@@ -101,26 +112,29 @@ impl Feed {
     /// Waits for the next step's batch, unless the generation is quiesced first. Reports files that are slow to
     /// read, and data that cannot be read. Such data may take any time; a stop request ends the wait for them.
     pub fn batch(&mut self, report: impl Fn(DeviceEvent)) -> Result<DeviceBatch, GroupExit> {
-        let (device, n_views) = (self.device, self.n_views);
+        let device = self.device;
+        let n_views = self.n_views;
         if !device.is_cuda() {
             return Ok(DeviceBatch {
                 batch: self.load(report)?,
                 uploaded: Vec::new(),
             });
         }
-        let upload = |batch| Upload::start(batch, n_views, device);
+
+        let start_upload = |batch| Upload::start(batch, n_views, device);
         let current = match self.ahead.take() {
-            None | Some(Err(LoadError::Ended)) => upload(self.load(report)?),
+            None | Some(Err(LoadError::Ended)) => start_upload(self.load(report)?),
             Some(ahead) => {
                 self.check_slow_files(report);
                 ahead?
             }
         };
         let current = current.finish()?;
+
         self.ahead = self
             .loader()
             .next_if_complete()
-            .map(|next| next.map(upload))
+            .map(|next| next.map(start_upload))
             .transpose();
         Ok(current)
     }
@@ -135,6 +149,7 @@ impl Feed {
                 }
                 result => result?,
             };
+
             if !self.slow.is_empty() || batch.is_none() {
                 self.check_slow_files(&report);
             }
@@ -144,9 +159,11 @@ impl Feed {
                 let reason = outage.as_ref().map(|outage| outage.reason.clone());
                 report(DeviceEvent::DataAway { reason });
             }
+
             if let Some(batch) = batch {
                 return Ok(batch);
             }
+
             let n_before = std::mem::replace(&mut n_ready, self.loader().n_ready());
             if n_ready > n_before || outage.is_some() {
                 progress::made();
@@ -171,6 +188,7 @@ impl Feed {
         if names == self.slow {
             return;
         }
+
         for file in slow {
             tracing::warn!(
                 "reading {} has taken {:.1} s so far",
@@ -192,4 +210,32 @@ impl Drop for Feed {
         }
         std::thread::spawn(move || drop(loader));
     }
+}
+
+impl Upload {
+    fn start(batch: Batch, n_views: usize, device: Device) -> Self {
+        Self(std::thread::spawn(move || {
+            let _stream = SideStream::Upload.enter(device)?;
+            let ranks = batch.ranks.iter();
+            let uploaded = ranks.map(|rank| upload_views(rank, n_views, device)).collect();
+            Ok((DeviceBatch { batch, uploaded }, Event::record(device)?))
+        }))
+    }
+
+    /// Hands the batch to the current stream.
+    fn finish(self) -> Result<DeviceBatch, TorchError> {
+        let (batch, copied) = self.0.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+        copied.wait()?;
+        batch.uploaded.iter().flatten().try_for_each(record_stream)?;
+        Ok(batch)
+    }
+}
+
+fn upload_views(rank: &RankViews, n_views: usize, device: Device) -> Vec<Tensor> {
+    if rank.precomputed.is_some() {
+        return Vec::new();
+    }
+
+    let views = rank.views[..n_views].iter();
+    views.map(|view| upload(view.bytes(), device)).collect()
 }

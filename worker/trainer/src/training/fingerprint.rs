@@ -51,12 +51,14 @@ impl Fingerprints {
                 length: norm.channels,
             }));
         }
+
         parts.push(Part {
             name: "the loss".to_owned(),
             source: Source::Loss,
             offset: 0,
             length: 1,
         });
+
         parts.extend(layout.parameters.iter().rev().map(|parameter| Part {
             name: format!("the gradient of {}", parameter.name),
             source: Source::Gradient,
@@ -104,16 +106,9 @@ impl Fingerprints {
     ) -> Result<Vec<Fingerprint>, TorchError> {
         let width = n_files + 1 + self.parts.len();
         let mut table = vec![0; n_rows * width];
-        for (
-            row,
-            Fingerprint {
-                files,
-                views,
-                tensors,
-            },
-        ) in own
-        {
-            table[row * width..][..width].copy_from_slice(&[files, &[*views][..], tensors].concat());
+        for (row, own) in own {
+            let numbers = [&own.files[..], &[own.views][..], &own.tensors[..]].concat();
+            table[row * width..][..width].copy_from_slice(&numbers);
         }
 
         let table = group.combine(&table, ReduceOp::Sum)?;

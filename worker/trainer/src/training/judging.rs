@@ -29,12 +29,14 @@ impl TrainingLoop<'_> {
     /// Evaluates the encoders with the group, if that is due. Returns the stop request that interrupted the
     /// evaluation, if any. The evaluation of the last step is never interrupted.
     pub(super) fn evaluate(&self) -> Result<StopRequest, GroupExit> {
-        let (step, recipe) = (self.step(), &self.context.config.recipe);
+        let step = self.step();
+        let recipe = &self.context.config.recipe;
         let is_known = step == Step(0) && self.context.config.is_start_evaluated;
         let is_due = recipe.is_evaluation(step, &self.context.plan) && !is_known;
         let Some(evaluator) = self.evaluator.filter(|_| is_due) else {
             return Ok(StopRequest::Continue);
         };
+
         let group = self.trainer.group();
         let n_references = recipe.baseline_sizes().len() + usize::from(self.teacher.is_some());
         let n_passes = 1 + if step == Step(0) { n_references as u64 } else { 0 };
@@ -46,6 +48,7 @@ impl TrainingLoop<'_> {
             teacher: self.teacher,
             state: self.trainer.state(),
         };
+
         let events = match evaluation.run(Pass { group, observer }) {
             Ok(figures) => figures.into_iter().map(DeviceEvent::Evaluated).collect(),
             Err(PassError::Failed(error)) => vec![DeviceEvent::EvaluationFailed {
@@ -56,6 +59,7 @@ impl TrainingLoop<'_> {
             Err(PassError::Collective(error)) => return Err(error.into()),
             Err(PassError::Useless(error)) => return Err(error.into()),
         };
+
         observer.finish();
         if group.index() == 0 {
             events.into_iter().for_each(|event| self.context.send(event));
@@ -69,6 +73,7 @@ impl TrainingLoop<'_> {
         let Some(evaluator) = self.evaluator.filter(|evaluator| evaluator.may_be_copied) else {
             return Ok(StopRequest::Continue);
         };
+
         let GenerationContext {
             config, plan, index, ..
         } = self.context;
@@ -77,7 +82,9 @@ impl TrainingLoop<'_> {
                 .pick(plan.sampler.trained_in(plan.schedule.total_steps))
                 .quiet()
         };
-        let (group, observer) = (self.trainer.group(), &ProgressReporter::new(self, 2));
+
+        let group = self.trainer.group();
+        let observer = &ProgressReporter::new(self, 2);
         match evaluator.look_for_copies(trained, CenterCrop::of(&config.recipe), Pass { group, observer }) {
             Err(PassError::Interrupted(stop_request)) => return Ok(stop_request),
             Err(PassError::Collective(error)) => return Err(error.into()),
@@ -95,10 +102,12 @@ impl TrainingLoop<'_> {
     /// Measures the teacher's features with the group, if that is due. Training never waits for measures: if the images
     /// cannot be read, there are none.
     pub(super) fn measure(&self) -> Result<Measures, GroupExit> {
-        let (step, recipe) = (self.step(), &self.context.config.recipe);
+        let step = self.step();
+        let recipe = &self.context.config.recipe;
         if !recipe.is_measurement(step, &self.context.plan) {
             return Ok(Measures::new());
         }
+
         let measured = self.measure_teacher();
         if let Err(error) = &measured {
             tracing::warn!("the features of step {step} are not measured: {error:#}");
@@ -124,17 +133,20 @@ impl TrainingLoop<'_> {
             if !is_transient || self.stop_request_between_steps() != StopRequest::Continue {
                 break loaded;
             }
+
             if !is_away {
                 let reason = Some(format!("{reason:#}"));
                 context.send(DeviceEvent::DataAway { reason });
             }
             is_away = true;
+
             progress::made();
             let pause = backoff.next_pause();
             context
                 .membership
                 .run_detached(move || std::thread::sleep(pause))?;
         };
+
         if is_away {
             context.send(DeviceEvent::DataAway { reason: None });
         }
@@ -150,11 +162,14 @@ impl TrainingLoop<'_> {
 
     fn measure_teacher(&self) -> Result<Measures, PassError> {
         let recipe = &self.context.config.recipe;
-        let (group, state) = (self.trainer.group(), self.trainer.state());
+        let group = self.trainer.group();
+        let state = self.trainer.state();
         let statistics = state.statistics.of_rank_0(self.world(), group)?;
         let teacher = Encoder::of_state(recipe, state, EncoderKind::Teacher, &statistics);
+
         let n_images = recipe.run.measured_images.into();
         let images = ImageSet::sampled(&self.context.index, n_images).quiet();
+
         let observer = &Impatient(self.context);
         let pass = Pass { group, observer };
         let mut all = measures::measure(&teacher, &images, pass)?;
@@ -174,12 +189,14 @@ impl TrainingLoop<'_> {
         let Some(frozen) = frozen.for_evaluation(&images, encoder.view, pass.group)? else {
             return Ok(Measures::new());
         };
+
         let of = |encoder: &dyn Embedder| {
             measures::features(encoder, &images, pass).map(|all| Neighbourhoods::of(&all))
         };
         let wanted = of(&*frozen)?;
         let [share, mut error] = wanted.shared_with(&of(&encoder)?)?;
         let mut all = Measures::from([(TEACHER_NEIGHBOURS.to_owned(), share)]);
+
         if self.step() == Step(0) {
             for pixels in self.context.config.recipe.baseline_sizes() {
                 encoder.view.pixels = pixels;
@@ -188,6 +205,7 @@ impl TrainingLoop<'_> {
                 error = error.max(own_error);
             }
         }
+
         all.insert(TEACHER_NEIGHBOURS_ERROR.to_owned(), error);
         Ok(all)
     }
@@ -198,6 +216,7 @@ impl TrainingLoop<'_> {
         if unseen.n_images() == 0 {
             unseen = self.evaluator?.unseen()?.clone();
         }
+
         let n = self.context.config.recipe.run.compared_images;
         let images = unseen.pick(unseen.index().some(n.into())).quiet();
         (images.n_images() >= LEAST_COMPARED).then_some(images)
@@ -213,6 +232,7 @@ impl PassObserver for Impatient<'_> {
         let chunk = chunk.clone();
         // Sending fails only if the chunk is no longer awaited.
         std::thread::spawn(move || drop(sender.send(chunk.load())));
+
         let patience = self.0.config.recipe.run.read_timeout;
         let answer = self
             .0
@@ -255,8 +275,10 @@ impl<'a> ProgressReporter<'a> {
 
 impl PassObserver for ProgressReporter<'_> {
     fn progress(&self, round: u64, n_rounds: u64) {
-        let (done, of) = (self.n_passed.get() * n_rounds + round, self.n_passes * n_rounds);
+        let done = self.n_passed.get() * n_rounds + round;
+        let of = self.n_passes * n_rounds;
         self.n_passed.set(done / n_rounds);
+
         let is_first = self.training.trainer.group().index() == 0;
         if is_first && (round == n_rounds || self.last_report.get().elapsed() > PROGRESS_INTERVAL) {
             let step = self.training.step();

@@ -25,6 +25,7 @@ impl TrainingLoop<'_> {
         if recipe.training.warm_start.encoder_statistics != EncoderStatistics::Matched {
             return Ok(());
         }
+
         let group = self.trainer.group();
         let state = self.trainer.state();
         let stored = state.statistics.of_rank_0(self.world(), group)?;
@@ -34,9 +35,11 @@ impl TrainingLoop<'_> {
         } else {
             stored.student.map(Tensor::zeros_like)
         };
+
         let mean = add_as_integers(&own.mean, group)?;
         let variance = add_as_integers(&own.var, group)?;
         group.prove()?.check()?;
+
         let matched = state.matched(&stored, &own.with_values(mean, variance));
         self.trainer.begin_from(matched);
         Ok(())
@@ -48,6 +51,7 @@ impl TrainingLoop<'_> {
         let n_batches = N_VIEWS.div_ceil(context.config.recipe.training.batch_per_rank);
         let n_ranks = n_batches.min(self.world());
         let steps = 0..u64::from(n_batches.div_ceil(n_ranks));
+
         let loading = Loading {
             n_views: 1,
             precomputed: PrecomputedFeatures::default(),
@@ -60,6 +64,7 @@ impl TrainingLoop<'_> {
             ranks,
             steps.clone(),
         )?;
+
         let mut views = Vec::new();
         for _ in steps {
             let DeviceBatch { batch, uploaded } = feed.batch(|event| context.send(event))?;

@@ -33,13 +33,15 @@ impl RankImages<'_> {
     /// Returns view 0 or 1, [B, 3, H, W]. Finishes the augmentation if the loader left it to the device.
     pub fn view(&self, view: usize) -> Tensor {
         let training = &self.recipe.training;
-        let (b, side) = (i64::from(training.batch_per_rank), i64::from(training.pixels));
+        let b = i64::from(training.batch_per_rank);
+        let side = i64::from(training.pixels);
         let size = [b, side, side, 3];
         let loaded = match self.uploaded.get(view) {
             Some(levels) => levels.view(size),
             None => Tensor::from_data_size(self.rank.views[view].bytes(), &size, loaded(self.recipe)),
         };
         let loaded = loaded.permute([0, 3, 1, 2]); // [B, 3, H, W]
+
         let normalization = Normalization::of(&self.recipe.augment);
         match training.augment_on {
             AugmentOn::Cpu if loaded.is_floating_point() => loaded,
@@ -86,24 +88,29 @@ fn loaded(recipe: &Recipe) -> Kind {
 
 /// Returns two views of noise, with channels last like those of the loader; for a distillation, one view and targets.
 pub fn generated_views(recipe: &Recipe, rank: Rank, device: Device) -> Vec<Tensor> {
-    let [b, side] = [recipe.training.batch_per_rank, recipe.training.pixels].map(i64::from);
-    let view = |view: u64| {
-        let mut stream = RandomStream::new("measure", &[u64::from(rank.0), view]);
-        let values: Vec<f32> = (0..b * side * side * 3).map(|_| stream.normal() as f32).collect();
-        Tensor::from_slice(&values)
-            .view([b, side, side, 3])
-            .to_kind(activations(recipe))
-            .to_device(device)
-            .permute([0, 3, 1, 2])
-    };
+    let view = |view| generated_view(recipe, rank, view, device);
     if recipe.training.distill.is_none() {
         return vec![view(0), view(1)];
     }
+
     let mut stream = RandomStream::new("targets", &[u64::from(rank.0)]);
+    let b = i64::from(recipe.training.batch_per_rank);
     let width = i64::from(recipe.model.low_dim);
     let targets: Vec<f32> = (0..b * width).map(|_| stream.normal() as f32).collect();
     vec![
         view(0),
         unit(&Tensor::from_slice(&targets).view([b, width])).to_device(device),
     ]
+}
+
+fn generated_view(recipe: &Recipe, rank: Rank, view: u64, device: Device) -> Tensor {
+    let [b, side] = [recipe.training.batch_per_rank, recipe.training.pixels].map(i64::from);
+    let mut stream = RandomStream::new("measure", &[u64::from(rank.0), view]);
+    let values: Vec<f32> = (0..b * side * side * 3).map(|_| stream.normal() as f32).collect();
+
+    Tensor::from_slice(&values)
+        .view([b, side, side, 3])
+        .to_kind(activations(recipe))
+        .to_device(device)
+        .permute([0, 3, 1, 2])
 }

@@ -93,11 +93,13 @@ impl Summation {
         if is_finite(sum)? {
             return Ok(());
         }
+
         let mut flags = vec![0.0; self.world as usize];
         for (rank, part) in parts {
             flags[rank.0 as usize] = f64::from(!is_finite(part)?);
         }
         let flags = self.group.combine(&flags, ReduceOp::Max)?;
+
         let flagged = (0..).zip(flags).filter(|(_, flag)| *flag > 0.0);
         Err(StepError::NotFinite {
             what,

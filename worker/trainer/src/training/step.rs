@@ -130,8 +130,10 @@ impl<'a> Trainer<'a> {
         objective: &'a dyn Objective,
         group: Arc<dyn Collective>,
     ) -> Self {
-        let (layout, training) = (&state.spec.layout, &recipe.training);
+        let layout = &state.spec.layout;
+        let training = &recipe.training;
         let gradient = |_| Parameters::new(layout, layout.prefix(), state.student.flat.zeros_like());
+
         Self {
             gradients: ranks.iter().map(gradient).collect(),
             optimizer: optimizer::of(training),
@@ -216,10 +218,10 @@ impl<'a> Trainer<'a> {
     }
 
     pub fn begin(&self) -> PendingStep {
-        let (layout, kind) = (&self.state.spec.layout, self.activations);
+        let layout = &self.state.spec.layout;
         PendingStep {
-            student: self.start().student.cast(layout, kind),
-            teacher: self.start().teacher.cast(layout, kind),
+            student: self.start().student.cast(layout, self.activations),
+            teacher: self.start().teacher.cast(layout, self.activations),
             outputs: Vec::new(),
             reducer: None,
             readiness: Arc::clone(&self.readiness),
@@ -249,8 +251,12 @@ impl<'a> Trainer<'a> {
         let is_last = local_index + 1 == self.ranks.len();
         let output = self.run_pass(&pass, at, || {
             if is_last {
-                let (parts, summation) = (self.gradients_by_rank(), self.summation.clone());
-                pending.reducer = Some(GradientReducer::start(&self.readiness, parts, summation));
+                let parts = self.gradients_by_rank();
+                pending.reducer = Some(GradientReducer::start(
+                    &self.readiness,
+                    parts,
+                    self.summation.clone(),
+                ));
                 // The gradients of frozen parameters are complete: they stay zero.
                 (0..self.n_frozen()).for_each(|i| self.readiness.mark_ready(i, self.state.device()));
             }
@@ -297,11 +303,13 @@ impl<'a> Trainer<'a> {
         } else {
             (0..weights.len()).map(|i| i..i + 1).collect()
         };
+
         let n_frozen = self.n_frozen();
         let mut attached = Vec::from_iter(weights[..n_frozen].iter().map(Tensor::shallow_clone));
         for group in groups.into_iter().filter(|group| group.end > n_frozen) {
             let group = group.start.max(n_frozen)..group.end;
-            let (weights, buffers) = (&weights[group.clone()], &buffers[group.clone()]);
+            let weights = &weights[group.clone()];
+            let buffers = &buffers[group.clone()];
             let readiness = Arc::clone(&self.readiness);
             let ready = move || group.clone().for_each(|i| readiness.mark_ready(i, device));
             attached.extend(autograd::accumulate(weights, buffers, ready).map_err(StepError::Gradients)?);
@@ -347,6 +355,7 @@ impl<'a> Trainer<'a> {
         let outputs = std::mem::take(&mut pending.outputs);
         let ReducedGradient { mut gradient, busy } = reducer.wait()?;
         let exposed = began.elapsed();
+
         if let Some(scale) = self.loss_scale {
             gradient *= scale.attempt.scale.recip();
         }
@@ -380,6 +389,7 @@ impl<'a> Trainer<'a> {
             }
             checked?;
         }
+
         Ok(ReducedStep {
             gradient,
             timing: ReductionTiming {
@@ -395,8 +405,12 @@ impl<'a> Trainer<'a> {
     /// Updates optimizer, statistics and teacher. It cannot fail.
     pub fn commit(&mut self, reduced: ReducedStep, at: &Schedule) -> Committed {
         self.adopt_prepared();
-        let (state, values) = (&mut *self.state, reduced.values);
-        let (step, world) = (state.step, self.summation.world);
+
+        let state = &mut *self.state;
+        let values = reduced.values;
+        let step = state.step;
+        let world = self.summation.world;
+
         tch::no_grad(|| {
             self.optimizer.update(Update {
                 layout: &state.spec.layout,
@@ -433,6 +447,7 @@ impl<'a> Trainer<'a> {
     pub fn skip(&mut self, stop_request: StopRequest) -> Committed {
         self.adopt_prepared();
         self.state.step = self.state.step.next();
+
         Committed {
             loss: f64::NAN,
             loss_by_rank: vec![f64::NAN; self.summation.world as usize],

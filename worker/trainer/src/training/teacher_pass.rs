@@ -30,10 +30,13 @@ impl TrainingLoop<'_> {
         let Some((teacher, network)) = teacher.and_then(|teacher| Some((teacher, teacher.network()?))) else {
             return Ok(StopRequest::Continue);
         };
-        let (config, group) = (self.context.config, self.trainer.group());
+
+        let group = self.trainer.group();
+        let config = self.context.config;
         let n_steps = self.context.plan.schedule.total_steps - self.step().0;
         let wanted = teacher.wanted(n_steps.saturating_mul(config.recipe.global_batch()));
         let missing = network.missing(&wanted, group)?;
+
         if let n_images @ 1.. = missing.n_images() {
             let observer = &PassReporter {
                 training: self,
@@ -51,6 +54,7 @@ impl TrainingLoop<'_> {
                 Ok(()) => {}
             }
         }
+
         network.share(&wanted, config, group)?;
         Ok(StopRequest::Continue)
     }

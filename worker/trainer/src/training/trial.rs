@@ -17,20 +17,29 @@ pub const N_IMAGES: u64 = 1_281_167;
 
 /// Halves the recipe's batch per rank until a pretraining step of one rank fits into the device's memory.
 pub fn fitting_batch(recipe: &Recipe, device: Device) -> Option<u32> {
-    let step = |n_images: u32| {
-        let mut recipe = recipe.clone();
-        let training = &mut recipe.training;
-        (training.batch_per_rank, training.warmup_epochs, training.linear) = (n_images, 0, None);
-        let (rank, objective) = (Rank(0), objective::pretraining(&recipe));
-        let mut state = State::initial(&recipe, &[rank], device);
-        let group = Arc::new(SingleDevice::default());
-        let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
-        let batch = [(rank, objective.generated_inputs(&recipe, device))];
-        anyhow::Ok(trainer.step(&batch, &recipe.plan(N_IMAGES)?.schedule, StopRequest::Continue)?)
-    };
     let halved = std::iter::successors(Some(recipe.training.batch_per_rank), |n| Some(n / 2));
     // An operation that fails within `tch::no_grad` leaves gradients off.
-    halved
-        .take_while(|n| *n > 1)
-        .find(|n| matches!(cuda::catch_failure(|| tch::with_grad(|| step(*n))), Ok(Ok(_))))
+    halved.take_while(|n| *n > 1).find(|&n| {
+        matches!(
+            cuda::catch_failure(|| tch::with_grad(|| try_step(recipe, n, device))),
+            Ok(Ok(()))
+        )
+    })
+}
+
+fn try_step(recipe: &Recipe, n_images: u32, device: Device) -> anyhow::Result<()> {
+    let mut recipe = recipe.clone();
+    recipe.training.batch_per_rank = n_images;
+    recipe.training.warmup_epochs = 0;
+    recipe.training.linear = None;
+
+    let rank = Rank(0);
+    let objective = objective::pretraining(&recipe);
+    let mut state = State::initial(&recipe, &[rank], device);
+    let group = Arc::new(SingleDevice::default());
+    let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
+
+    let batch = [(rank, objective.generated_inputs(&recipe, device))];
+    trainer.step(&batch, &recipe.plan(N_IMAGES)?.schedule, StopRequest::Continue)?;
+    Ok(())
 }

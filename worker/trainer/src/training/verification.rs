@@ -189,6 +189,7 @@ impl TrainingLoop<'_> {
                 now,
             });
         }
+
         testimonies[dispute.pair.owner].earlier = Some(dispute.of_owner.clone());
         testimonies[dispute.pair.checker].earlier = Some(dispute.of_checker.clone());
         Ok(testimonies)

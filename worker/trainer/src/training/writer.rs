@@ -6,14 +6,14 @@
 //! writer retries it until it is written, a later one is requested, or the next generation begins, in which another
 //! device may write.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::time::Duration;
 
 use m2t_common::Generation;
-use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::report::{CheckpointReport, DeviceEvent};
 use m2t_data::Cache;
 use m2t_run_files::checkpoints::CHECKPOINTS;
 use m2t_run_files::probe;
@@ -23,7 +23,7 @@ use crate::embedding::cache;
 use crate::link::EventSink;
 use crate::link::membership::{Membership, Quiesced};
 use crate::state::checkpoint::{CheckpointError, CheckpointMetadata, write};
-use crate::state::frozen::{BufferPool, FrozenState};
+use crate::state::frozen::{BufferPool, FileOrderedState, FrozenState};
 
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -75,6 +75,7 @@ impl CheckpointWriter {
         let generation = Arc::<AtomicU64>::default();
         let newest = Arc::clone(&generation);
         std::thread::spawn(move || work(&receiver, &*reports, &newest));
+
         Self {
             requests,
             events,
@@ -97,7 +98,10 @@ impl CheckpointWriter {
     /// Hands over a state. If the disk is slower than the run, leaves this checkpoint out, or waits if it is
     /// required. Quiescing ends the wait, not the write.
     pub fn write(&mut self, job: CheckpointJob, membership: &Arc<Membership>) -> Result<(), Quiesced> {
-        let (generation, step, policy) = (job.generation, job.frozen.step, job.policy);
+        let generation = job.generation;
+        let step = job.frozen.step;
+        let policy = job.policy;
+
         match self.requests.try_send(WriterRequest::Write(Box::new(job))) {
             Ok(()) => {}
             Err(TrySendError::Full(_)) if policy == WritePolicy::BestEffort => {
@@ -129,6 +133,7 @@ const WORKS: &str = "the writer's thread lives as long as the process";
 fn work(requests: &Receiver<WriterRequest>, events: &dyn EventSink, newest: &AtomicU64) {
     let mut unwritten = None;
     let mut waiting = Vec::new();
+
     loop {
         let request = match unwritten {
             None => requests.recv().map_err(|_| RecvTimeoutError::Disconnected),
@@ -144,12 +149,14 @@ fn work(requests: &Receiver<WriterRequest>, events: &dyn EventSink, newest: &Ato
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
+
         if let Some(attempt) = &unwritten {
             match attempt() {
                 AfterAttempt::Done => unwritten = None,
                 AfterAttempt::Retry => {}
             }
         }
+
         if unwritten.is_none() {
             for done in waiting.drain(..) {
                 // The caller may have stopped waiting.
@@ -170,26 +177,8 @@ enum AfterAttempt {
 fn attempts(job: CheckpointJob, events: &dyn EventSink, newest: &AtomicU64) -> impl Fn() -> AfterAttempt {
     let step = job.frozen.step;
     let state = job.frozen.into_file_order();
-    let try_to_write = move || {
-        let path = job.output.join(CHECKPOINTS);
-        if let Some(text) = &job.probe
-            && let Err(cause) = probe::require(&job.output, text)
-        {
-            return Err(CheckpointError::Write { path, cause });
-        }
-        let write = || write(&path, &state.tensor_refs(), &job.metadata);
-        match write() {
-            Err(CheckpointError::Write { cause, .. }) if is_disk_full(&cause) => {
-                cache::give_up_room(&job.output, &Cache::usual());
-                let n_bytes = job.metadata.recipe.most_state_bytes();
-                // More than enough, because loaders go on filling that cache.
-                m2t_data::give_up_room(&Cache::usual(), &job.output, n_bytes.saturating_mul(3));
-                write()
-            }
-            outcome => outcome,
-        }
-    };
-    move || match try_to_write() {
+
+    move || match try_to_write(&job.output, job.probe.as_deref(), &state, &job.metadata) {
         Ok(mut report) => {
             report.cost.stall = job.stall;
             report.is_fallback = job.policy == WritePolicy::Fallback;
@@ -206,5 +195,31 @@ fn attempts(job: CheckpointJob, events: &dyn EventSink, newest: &AtomicU64) -> i
                 WritePolicy::Required | WritePolicy::BestEffort | WritePolicy::Fallback => AfterAttempt::Done,
             }
         }
+    }
+}
+
+fn try_to_write(
+    output: &Path,
+    probe: Option<&str>,
+    state: &FileOrderedState,
+    metadata: &CheckpointMetadata,
+) -> Result<CheckpointReport, CheckpointError> {
+    let path = output.join(CHECKPOINTS);
+    if let Some(text) = probe
+        && let Err(cause) = probe::require(output, text)
+    {
+        return Err(CheckpointError::Write { path, cause });
+    }
+
+    let write = || write(&path, &state.tensor_refs(), metadata);
+    match write() {
+        Err(CheckpointError::Write { cause, .. }) if is_disk_full(&cause) => {
+            cache::give_up_room(output, &Cache::usual());
+            let n_bytes = metadata.recipe.most_state_bytes();
+            // More than enough, because loaders go on filling that cache.
+            m2t_data::give_up_room(&Cache::usual(), output, n_bytes.saturating_mul(3));
+            write()
+        }
+        outcome => outcome,
     }
 }

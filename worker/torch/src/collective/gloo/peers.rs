@@ -15,11 +15,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tch::{Device, Kind, Tensor};
 
-use super::message::Message;
 use super::{GlooTimeouts, RendezvousStore, milliseconds};
 use crate::TorchError;
 use crate::collective::{int, spawn};
-use crate::shim::{self, RawGroup, c_string, checked};
+use crate::shim::{self, RawGroup, RawWork, c_string, checked};
 
 const TAG: i32 = 0;
 const TAG_OF_WATCHES: i32 = 1;
@@ -53,7 +52,8 @@ impl Peers {
         timeouts: GlooTimeouts,
     ) -> Result<Self, TorchError> {
         let mut group = ptr::null_mut();
-        let (host, timeout) = (c_string(address), milliseconds(timeouts.connecting));
+        let host = c_string(address);
+        let timeout = milliseconds(timeouts.connecting);
         // SAFETY: `store` and `host` live during the call, and `group` is a live local.
         checked(unsafe {
             shim::m2t_gloo_new(
@@ -65,6 +65,7 @@ impl Peers {
                 &raw mut group,
             )
         })?;
+
         Ok(Self {
             group: Mutex::new(Some(ProcessGroup(group))),
             last_line: timeouts.operation,
@@ -77,12 +78,14 @@ impl Peers {
 
     /// Starts to send a contiguous tensor, which must not change until it is sent.
     pub(super) fn send(&self, tensor: &Tensor, to: usize) -> Result<Arc<Message>, TorchError> {
-        let (mut kept, mut work) = (tensor.shallow_clone(), ptr::null_mut());
+        let mut kept = tensor.shallow_clone();
+        let mut work = ptr::null_mut();
         let group = self.group.lock();
         let group = group.as_ref().ok_or_else(|| lost(to))?;
+
         // SAFETY: group and tensor are live, and the work holds its own reference to the tensor.
         checked(unsafe { shim::m2t_gloo_send(group.0, kept.as_mut_ptr(), int(to), &raw mut work) })?;
-        Ok(Arc::new(Message::new(work, to)))
+        Ok(Arc::new(Message { work, peer: to }))
     }
 
     /// Starts to receive into a contiguous tensor of the sender's shape and kind.
@@ -91,14 +94,16 @@ impl Peers {
     }
 
     fn receive_tagged(&self, into: &Tensor, from: usize, tag: i32) -> Result<Arc<Message>, TorchError> {
-        let (mut kept, mut work) = (into.shallow_clone(), ptr::null_mut());
+        let mut kept = into.shallow_clone();
+        let mut work = ptr::null_mut();
         let group = self.group.lock();
         let group = group.as_ref().ok_or_else(|| lost(from))?;
+
         // SAFETY: group and tensor are live, and the work holds its own reference to the tensor.
         checked(unsafe {
             shim::m2t_gloo_receive(group.0, kept.as_mut_ptr(), int(from), tag, &raw mut work)
         })?;
-        Ok(Arc::new(Message::new(work, from)))
+        Ok(Arc::new(Message { work, peer: from }))
     }
 
     /// Waits until the message is transferred, its peer is lost, or the group is aborted.
@@ -110,6 +115,7 @@ impl Peers {
             pending.under_way.push(Arc::clone(message));
             pending.lost.contains(&message.peer)
         };
+
         let done = if is_lost {
             Ok(false)
         } else {
@@ -120,10 +126,12 @@ impl Peers {
             Ok(false) if self.working().is_ok() => message.wait(AT_ONCE).map_err(|_| lost(message.peer)),
             done => done,
         };
+
         self.pending
             .lock()
             .under_way
             .retain(|other| !Arc::ptr_eq(other, message));
+
         match result {
             Ok(true) => Ok(()),
             Ok(false) => self.working().and(Err(lost(message.peer))),
@@ -177,6 +185,43 @@ impl Drop for ProcessGroup {
     }
 }
 
+/// A message that was started, as c10d's `Work`. It keeps the group's connections open while it lives. It may be
+/// dropped early, because Gloo checks that the buffer still exists.
+pub(super) struct Message {
+    /// Comes from the shim, and belongs to this value.
+    work: *mut RawWork,
+    peer: usize,
+}
+
+// SAFETY: c10d's `Work` is not tied to a thread.
+unsafe impl Send for Message {}
+// SAFETY: one thread may wait for a `Work` while another aborts it, because its buffer has a lock.
+unsafe impl Sync for Message {}
+
+impl Message {
+    /// Waits until the message is transferred. Returns `false` if the wait was aborted.
+    fn wait(&self, timeout: Duration) -> Result<bool, TorchError> {
+        let mut done = 0;
+        // SAFETY: `self` owns the work, and `done` is a live local.
+        checked(unsafe { shim::m2t_work_wait(self.work, milliseconds(timeout), &raw mut done) })?;
+        Ok(done != 0)
+    }
+
+    /// Ends the current or the next wait for this message.
+    fn abort(&self) {
+        // SAFETY: `self` owns the work, and its buffer has a lock, so an abort is allowed at any time. If the
+        // lock fails, the wait ends at its timeout.
+        let _ = checked(unsafe { shim::m2t_work_abort(self.work) });
+    }
+}
+
+impl Drop for Message {
+    fn drop(&mut self) {
+        // SAFETY: the work came from the shim, and this is its last use.
+        unsafe { shim::m2t_work_free(self.work) }
+    }
+}
+
 /// Detects, on its own thread, that the connection to a peer ended.
 pub(super) struct PeerWatch {
     never_sent: Arc<Message>,
@@ -187,7 +232,9 @@ impl PeerWatch {
     pub(super) fn over(peers: &Arc<Peers>, peer: usize) -> Result<Self, TorchError> {
         let byte = Tensor::zeros([1], (Kind::Uint8, Device::Cpu));
         let never_sent = peers.receive_tagged(&byte, peer, TAG_OF_WATCHES)?;
-        let (peers, message) = (Arc::clone(peers), Arc::clone(&never_sent));
+
+        let peers = Arc::clone(peers);
+        let message = Arc::clone(&never_sent);
         let body = move || {
             if message.wait(FOR_EVER).is_err() {
                 peers.peer_lost(peer);

@@ -22,10 +22,13 @@ unsafe impl Sync for RendezvousStore {}
 impl RendezvousStore {
     /// Serves a store on a free port. The other devices reach it at `host`.
     pub fn open(host: IpAddr, timeout: Duration) -> Result<Self, TorchError> {
-        let (mut store, mut port) = (ptr::null_mut(), 0);
-        let (name, timeout) = (c_string(host), milliseconds(timeout));
+        let mut store = ptr::null_mut();
+        let mut port = 0;
+        let name = c_string(host);
+        let timeout = milliseconds(timeout);
         // SAFETY: `name` lives during the call, and both out-pointers refer to live locals.
         checked(unsafe { m2t_store_serve(name.as_ptr(), timeout, &raw mut port, &raw mut store) })?;
+
         let address = SocketAddr::new(host, port);
         Ok(Self { store, address })
     }
@@ -33,7 +36,8 @@ impl RendezvousStore {
     /// Connects to the store that the first device serves.
     pub fn join(address: SocketAddr, timeout: Duration) -> Result<Self, TorchError> {
         let mut store = ptr::null_mut();
-        let (host, timeout) = (c_string(address.ip()), milliseconds(timeout));
+        let host = c_string(address.ip());
+        let timeout = milliseconds(timeout);
         // SAFETY: `host` lives during the call, and the out-pointer refers to a live local.
         checked(unsafe { m2t_store_join(host.as_ptr(), address.port(), timeout, &raw mut store) })?;
         Ok(Self { store, address })

@@ -11,8 +11,7 @@ use std::sync::Arc;
 use itertools::Itertools;
 use tch::Tensor;
 
-use super::message::Message;
-use super::peers::Peers;
+use super::peers::{Message, Peers};
 use crate::TorchError;
 use crate::collective::ReduceOp;
 
@@ -22,10 +21,12 @@ const MESSAGE: i64 = 1 << 18;
 const WINDOW: usize = 4;
 
 pub(super) fn all_reduce(peers: &Peers, tensor: &Tensor, op: ReduceOp) -> Result<(), TorchError> {
-    let (index, size) = (peers.index, peers.size);
+    let index = peers.index;
+    let size = peers.size;
     if size == 1 {
         return Ok(());
     }
+
     let flat = tensor.f_view([-1])?;
     let part = |i: usize| pieces(&flat, size, i % size);
     let send = |piece: &Tensor| peers.send(piece, next(peers));
@@ -33,11 +34,15 @@ pub(super) fn all_reduce(peers: &Peers, tensor: &Tensor, op: ReduceOp) -> Result
     let longest = part(0)?;
     let landings = longest.iter().take(WINDOW).map(|_| longest[0].f_empty_like());
     let landings: Vec<_> = landings.try_collect()?;
+
+    // After the first round, each device has one finished part.
     for step in 0..size - 1 {
         let sent: Vec<_> = part(index + size - step)?.iter().map(send).try_collect()?;
         combine_arriving(peers, part(index + 2 * size - step - 1)?, &landings, op)?;
         wait_for_all(peers, &sent)?;
     }
+
+    // After the second round, each device has all of them.
     for step in 0..size - 1 {
         let sent: Vec<_> = part(index + size + 1 - step)?.iter().map(send).try_collect()?;
         let arriving: Vec<_> = part(index + size - step)?.iter().map(receive).try_collect()?;
@@ -52,6 +57,7 @@ pub(super) fn broadcast(peers: &Peers, tensor: &Tensor, root: usize) -> Result<(
     if tensor.numel() == 0 {
         return Ok(());
     }
+
     // Numbered from the root, a device receives from the one whose number lacks its highest bit, and sends to
     // those whose number has one more, higher bit.
     let place = (peers.index + size - root) % size;
@@ -60,6 +66,7 @@ pub(super) fn broadcast(peers: &Peers, tensor: &Tensor, root: usize) -> Result<(
     if place > 0 {
         peers.wait(&peers.receive(tensor, device(place - bit / 2))?)?;
     }
+
     let mut sent = Vec::new();
     while place + bit < size {
         sent.push(peers.send(tensor, device(place + bit))?);
@@ -91,6 +98,7 @@ fn combine_arriving(
             let landing = landing.f_narrow(0, 0, own.numel() as i64)?;
             arriving.push_back((peers.receive(&landing, previous(peers))?, landing, own));
         }
+
         let Some((message, arrived, mut own)) = arriving.pop_front() else {
             return Ok(());
         };

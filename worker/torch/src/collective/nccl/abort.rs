@@ -26,6 +26,7 @@ pub(super) fn begin(groups: Vec<Arc<GroupState>>) {
 fn release(groups: &[Arc<GroupState>]) {
     let communicators = groups.iter().filter_map(|group| group.take_communicator());
     let ended = end(communicators.collect());
+
     for group in groups {
         let remains = group.take_remains();
         if ended.is_ok() && remains.is_some() {
@@ -45,6 +46,7 @@ fn end(communicators: Vec<Communicator>) -> Result<(), NcclError> {
     let Some(second) = communicators.get(1) else {
         return end_each(communicators);
     };
+
     let library = Arc::clone(&second.library);
     // SAFETY: the call has no preconditions. `ncclGroupEnd` follows on this thread.
     unsafe { library.group_start() }?;

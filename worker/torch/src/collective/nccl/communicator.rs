@@ -45,6 +45,7 @@ impl Communicator {
                 message: "no communicator".to_owned(),
             });
         }
+
         Ok(Self {
             library,
             context: backend.context.clone(),
@@ -65,15 +66,19 @@ impl Communicator {
 
     /// Queues an in-place operation on the stream.
     pub(super) fn queue(&self, operation: Operation, x: &Tensor, on: &CudaStream) -> Result<(), NcclError> {
-        let (data, n, kind) = (x.data_ptr(), x.numel(), datatype(x.kind())?);
-        let (library, raw, stream) = (&self.library, self.raw, on.raw());
+        let data = x.data_ptr();
+        let n = x.numel();
+        let kind = datatype(x.kind())?;
+        let Self { library, raw, .. } = self;
+        let stream = on.raw();
+
         // SAFETY: `check` accepted the tensor, so `data` has `n` elements of this type. The runner
         // keeps it until the stream is past the call. Communicator and stream are alive.
         unsafe {
             match operation {
-                Operation::AllReduce(op) => library.all_reduce(data, data, n, kind, code(op), raw, stream),
+                Operation::AllReduce(op) => library.all_reduce(data, data, n, kind, code(op), *raw, stream),
                 Operation::Broadcast { root } => {
-                    library.broadcast(data, data, n, kind, int(root), raw, stream)
+                    library.broadcast(data, data, n, kind, int(root), *raw, stream)
                 }
             }
         }

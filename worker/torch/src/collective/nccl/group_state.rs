@@ -8,16 +8,17 @@
 //! the runner:  running ─► left ─► its remains are being freed ─► ended: released or stuck
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use tch::Tensor;
 
 use super::communicator::Communicator;
-use super::remains::RunnerRemains;
 use super::{DeviceRelease, NcclError};
 use crate::TorchError;
+use crate::cuda::{CudaEvent, CudaStream};
 
 #[derive(Default)]
 pub(super) struct GroupState {
@@ -52,6 +53,21 @@ enum RunnerState {
     Left(RunnerRemains),
     BeingFreed,
     Ended(DeviceRelease),
+}
+
+/// What the GPU may still use when a runner has left its group. It must not be freed before the abort is over.
+#[derive(Default)]
+pub(super) struct RunnerRemains {
+    pub(super) _in_flight: VecDeque<InFlight>,
+    pub(super) _stream: Option<CudaStream>,
+}
+
+/// An operation that may still run on the GPU, which needs the tensor until then.
+pub(super) struct InFlight {
+    pub(super) number: u64,
+    pub(super) _tensor: Tensor,
+    pub(super) over: CudaEvent,
+    pub(super) launched: Instant,
 }
 
 type Guard<'a> = MutexGuard<'a, GroupStateInner>;
@@ -94,6 +110,7 @@ impl GroupState {
         let mut state = self.state.lock();
         // An abort either finds the operation registered or came earlier and is seen here.
         state.working()?;
+
         let (ended, end) = channel();
         let number = state.n_started;
         state.n_started += 1;
@@ -183,6 +200,7 @@ impl GroupState {
             GroupPhase::Aborted(since) => within.saturating_sub(since.elapsed()),
             _ => within,
         };
+
         let goes_on = |state: &GroupStateInner| !matches!(state.runner, RunnerState::Ended(_));
         match self.wait_while(left, goes_on).runner {
             RunnerState::Ended(release) => release,

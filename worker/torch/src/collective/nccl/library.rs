@@ -133,6 +133,7 @@ impl Library {
         let functions = unsafe { Functions::of(&library) }.map_err(NcclError::NoLibrary)?;
         // SAFETY: so is this one.
         let destroy = unsafe { library.function::<Destroy>("ncclCommDestroy") }.ok();
+
         let mut version = Version(0);
         let opened = Self {
             functions,
@@ -141,6 +142,7 @@ impl Library {
         };
         // SAFETY: the out-pointer refers to a live local, and the call touches no device.
         unsafe { opened.get_version(&raw mut version.0) }?;
+
         match version.refusal() {
             None => Ok(Self { version, ..opened }),
             Some(reason) => Err(NcclError::Refused {
@@ -168,6 +170,7 @@ impl Library {
         if matches!(code, SUCCESS | IN_PROGRESS) {
             return Ok(());
         }
+
         // SAFETY: the text is NUL-terminated and outlives this copy.
         let kind = unsafe { text((self.functions.error_string)(code)) };
         // SAFETY: so does this one. ncclGetLastError ignores its argument.
@@ -176,6 +179,7 @@ impl Library {
             detail if detail.is_empty() => kind,
             detail => format!("{kind}: {detail}"),
         };
+
         let fault = match code {
             UNHANDLED_CUDA_ERROR => CallFault::Cuda,
             REMOTE_ERROR => CallFault::Remote,
@@ -209,6 +213,7 @@ fn places(given: Option<OsString>, libtorch: Option<&Path>) -> Vec<PathBuf> {
     if let Some(path) = given.filter(|path| !path.is_empty()) {
         return vec![path.into()];
     }
+
     let beside = libtorch
         .into_iter()
         .flat_map(|folder| [folder.join("../../nvidia/nccl/lib").join(NAME), folder.join(NAME)]);

@@ -11,8 +11,7 @@ use std::time::{Duration, Instant};
 use tch::Tensor;
 
 use super::communicator::Communicator;
-use super::group_state::GroupState;
-use super::remains::{InFlight, RunnerRemains};
+use super::group_state::{GroupState, InFlight, RunnerRemains};
 use super::{NcclError, NcclTimeouts};
 use crate::TorchError;
 use crate::collective::Operation;
@@ -46,6 +45,7 @@ pub(super) fn run(
     // Creating the stream makes the context current, which NCCL needs.
     let stream = CudaStream::new(context).map_err(TorchError::from);
     let created = stream.and_then(|stream| state.create(begin).map(|()| stream));
+
     let mut remains = RunnerRemains::default();
     match created {
         Ok(stream) => {
@@ -62,6 +62,7 @@ pub(super) fn run(
         }
         Err(error) => state.broken_by(error),
     }
+
     state.leave(remains);
 }
 
@@ -77,6 +78,7 @@ impl Runner<'_> {
     fn serve(&mut self, commands: &Receiver<RunnerCommand>) {
         // Connecting has no timeout here, because the thread that waits for it has one, and aborts.
         self.attempt(|runner| runner.settle(Duration::MAX).map(|()| runner.state.formed()));
+
         loop {
             let is_idle = self.in_flight.is_empty() || self.state.working().is_err();
             let pause = if is_idle {
@@ -87,6 +89,7 @@ impl Runner<'_> {
             if pause.is_zero() {
                 thread::yield_now();
             }
+
             match commands.recv_timeout(pause) {
                 Ok(RunnerCommand::Run(started)) => self.attempt(|runner| runner.launch(started)),
                 Ok(RunnerCommand::Close) => return self.attempt(Self::close),
@@ -111,6 +114,7 @@ impl Runner<'_> {
         self.state
             .call(|nccl| nccl.queue(started.operation, &started.tensor, &self.stream))?;
         let settled = self.settle(self.timeouts.operation);
+
         // Even a failed call may have started work on the GPU, so the tensor must be kept.
         self.in_flight.push_back(InFlight {
             number: started.number,
@@ -127,12 +131,14 @@ impl Runner<'_> {
             if !first.over.is_over()? {
                 break;
             }
+
             // libtorch's later work on the tensor must wait on the GPU, too.
             first.over.before_libtorch()?;
             self.state.succeed(first.number);
             self.in_flight.pop_front();
             self.backoff = PollBackoff::default();
         }
+
         self.state.call(|nccl| nccl.is_settled())?;
         let deadline = self.timeouts.operation;
         match self.in_flight.front() {
@@ -146,12 +152,14 @@ impl Runner<'_> {
 
     /// Waits until NCCL is done with the last call, so that the next may begin. Fails after an abort.
     fn settle(&self, deadline: Duration) -> Result<(), TorchError> {
-        let (begun, mut backoff) = (Instant::now(), PollBackoff::default());
+        let begun = Instant::now();
+        let mut backoff = PollBackoff::default();
         loop {
             self.state.working()?;
             if self.state.call(|nccl| nccl.is_settled())? {
                 return Ok(());
             }
+
             if begun.elapsed() > deadline {
                 let waits_for = "NCCL to accept a call";
                 return Err(NcclError::Late { waits_for, deadline }.into());
@@ -166,6 +174,7 @@ impl Runner<'_> {
             self.poll()?;
             thread::sleep(self.backoff.next());
         }
+
         self.state.working()?;
         self.state.call(|nccl| nccl.finalize())?;
         self.settle(self.timeouts.parting)?;
@@ -187,6 +196,7 @@ impl PollBackoff {
     fn next(&mut self) -> Duration {
         const N_AT_ONCE: u32 = 32;
         const MAX_POLL_INTERVAL: Duration = Duration::from_micros(100);
+
         self.n_looks = self.n_looks.saturating_add(1);
         match self.n_looks.checked_sub(N_AT_ONCE) {
             None => Duration::ZERO,

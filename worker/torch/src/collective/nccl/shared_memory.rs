@@ -28,6 +28,7 @@ pub fn clear_stale(folder: &Path, processes: &Path) -> io::Result<Cleared> {
     if candidates.is_empty() {
         return Ok(cleared);
     }
+
     let mapped = mapped(processes)?;
     for (path, n_bytes) in candidates {
         // Another process may have removed the file.
@@ -47,6 +48,7 @@ fn stale(folder: &Path, user: u32) -> io::Result<Vec<(PathBuf, u64)>> {
         let Some(facts) = entry.metadata().ok().filter(|facts| is_nccl && facts.is_file()) else {
             continue;
         };
+
         let age = facts.modified()?.elapsed().unwrap_or_default();
         if facts.uid() == user && age >= MIN_STALE_AGE {
             found.push((entry.path(), facts.len()));
@@ -74,7 +76,8 @@ mod tests {
     #[test]
     fn only_old_files_of_nccl_that_nobody_maps_are_removed() {
         let place = std::env::temp_dir().join(format!("m2t-nccl-shm-{}", std::process::id()));
-        let (folder, processes) = (place.join("shm"), place.join("proc"));
+        let folder = place.join("shm");
+        let processes = place.join("proc");
         fs::create_dir_all(&folder).unwrap();
         fs::create_dir_all(processes.join("17")).unwrap();
         fs::create_dir_all(processes.join("self-without-maps")).unwrap();

@@ -39,6 +39,7 @@ impl FromStr for UniqueId {
                 n_characters: text.chars().count(),
             });
         }
+
         let byte = |i| u8::from_str_radix(&text[2 * i..][..2], 16).expect("two digits are a byte");
         Ok(Self(std::array::from_fn(byte)))
     }

@@ -68,7 +68,8 @@ pub fn commit(
 ) {
     match statistics {
         RunningStatistics::Shared(shared) => {
-            let (mut sums, world) = (sums.into_iter(), f64::from(world));
+            let mut sums = sums.into_iter();
+            let world = f64::from(world);
             let (_, kind) = changes.first().expect("a device hosts at least one rank");
             change_all_but(kind.n_fixed, shared, |shared| {
                 kind.teacher.commit_sums(&mut shared.teacher, &mut sums, world);
@@ -94,6 +95,7 @@ fn change_all_but(n_fixed: i64, statistics: &mut StatisticsSet, change: impl FnO
     if n_fixed == 0 {
         return change(statistics);
     }
+
     let student = statistics.student.map(Tensor::copy);
     let teacher = statistics.teacher.map(Tensor::copy);
     change(statistics);
@@ -122,6 +124,7 @@ impl StatisticsChange {
                 .map(|view| view_numbers(view, &before.mean))
                 .collect(),
         };
+
         let segmented = |values| Segmented {
             values,
             lengths: before.widths(),

@@ -57,6 +57,7 @@ impl Objective for Distillation {
             fixed: &model.statistics.student,
             rest: BatchNorm { running: &running },
         };
+
         let projection = self.network.project(&inputs[0], model.student, &mut norm); // [B, z], unit length
         let loss = backward.last(&distance(&projection, &inputs[1]));
         RankOutput {

@@ -10,14 +10,14 @@ use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::sampler::ViewCycle;
 use m2t_common::recipe::{EncoderKind, LinearHead, Recipe};
 use m2t_data::Index;
-use m2t_data::loader::CenterCrop;
+use m2t_data::loader::{CenterCrop, PrecomputedFeatures};
 use tch::{Device, Kind, Tensor};
 
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
 use super::{Backward, Candidates, Loading, Objective, RankOutput, StepModel};
 use crate::embedding::cache::{CacheSettings, FeatureCache};
 use crate::embedding::{Choice, Encoder, Opened, Origin};
-use crate::model::classifier::Classifier;
+use crate::model::head::Classifier;
 use crate::model::labels;
 use crate::model::norm::{BatchNorm, FrozenNorm, Statistics};
 use crate::state::{State, StatisticsSet, activations, checkpoint, kind};
@@ -51,6 +51,7 @@ impl LinearProbe {
             train.root().display(),
             linear.classes
         );
+
         let encoder = open_encoder(recipe, linear, train, device)?;
         Ok(Self::new(recipe, linear, encoder))
     }
@@ -64,16 +65,22 @@ impl LinearProbe {
 
 impl Objective for LinearProbe {
     fn loading(&self, config: &GenerationConfig, index: &Index) -> Loading {
-        let (recipe, (width, kind)) = (&config.recipe, self.encoder.shape());
+        let recipe = &config.recipe;
+        let (width, kind) = self.encoder.shape();
         let open = || {
             let settings = CacheSettings::of(config);
             Arc::new(FeatureCache::of(settings, &recipe.digest().0, index, width, kind))
         };
-        let repeats_views = config.recipe.view_cycle() != ViewCycle::default();
-        let precomputed = repeats_views.then(|| self.cache.get_or_init(open).precomputed());
+
+        let repeats_views = recipe.view_cycle() != ViewCycle::default();
+        let precomputed = if repeats_views {
+            self.cache.get_or_init(open).precomputed()
+        } else {
+            PrecomputedFeatures::default()
+        };
         Loading {
             n_views: 1,
-            precomputed: precomputed.unwrap_or_default(),
+            precomputed,
         }
     }
 
@@ -83,7 +90,9 @@ impl Objective for LinearProbe {
         if let (Some(cache), Some(known)) = (cache, &images.rank.precomputed) {
             return cache.tensors(known).into();
         }
-        let (features, classes) = (self.encoder.features(&images.view(0)), images.classes());
+
+        let features = self.encoder.features(&images.view(0));
+        let classes = images.classes();
         if let Some(cache) = cache {
             cache.insert(images.view_epoch(), &images.rank.samples, &features, &classes);
         }
@@ -109,6 +118,7 @@ impl Objective for LinearProbe {
         let running = model.statistics.student.map(Tensor::copy);
         let mut norm = BatchNorm { running: &running };
         let logits = self.classifier.forward(&inputs[0], model.student, &mut norm); // [B, classes]
+
         RankOutput {
             loss: backward.last(&cross_entropy(&logits, &inputs[1])),
             statistics: StatisticsChanges {
@@ -147,6 +157,7 @@ fn open_encoder(
     else {
         bail!("{} is no checkpoint", folder.display());
     };
+
     ensure!(
         manifest.state_digest == linear.digest,
         "{} has the state {}, but the evaluation was started with {}; use the same checkpoint",
@@ -154,12 +165,14 @@ fn open_encoder(
         manifest.state_digest,
         linear.digest
     );
-    let (theirs, ours) = (&manifest.recipe.model, &recipe.model);
+    let theirs = &manifest.recipe.model;
+    let ours = &recipe.model;
     ensure!(
         (theirs.arch, theirs.channels, theirs.stem) == (ours.arch, ours.channels, ours.stem),
         "the encoder of {} is {theirs:?}, but the recipe says {ours:?}; change the recipe",
         folder.display()
     );
+
     encoder.view = CenterCrop::of(recipe);
     if linear.side == EncoderKind::Random {
         encoder.calibrate(train)?;

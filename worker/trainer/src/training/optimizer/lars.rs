@@ -36,12 +36,14 @@ impl Lars {
     /// Returns a = lr·η·‖p‖/(‖g‖ + wd·‖p‖) for convolution and linear weights if ‖p‖·‖g‖ > 1e-8, otherwise
     /// lr; times the share of its part. Norms and rates have one float64 per parameter.
     fn rates(&self, update: &Update<'_>, norms: impl Fn(&Tensor) -> Tensor) -> Tensor {
-        let (p, g) = (norms(update.parameters), norms(update.gradient));
+        let p = norms(update.parameters);
+        let g = norms(update.gradient);
         let lr = update.learning_rate;
         let adapts: Vec<bool> = update.layout.parameters.iter().map(is_adapted).collect();
         let adapts = upload(&adapts, p.device()).logical_and(&(&p * &g).gt(1e-8));
         let adapted = &p * (lr * self.trust_coefficient) / (g + p * self.weight_decay);
         let rates = adapted.where_scalarother(&adapts, lr);
+
         for part in update.parts.iter().filter(|part| part.share != Some(1.0)) {
             let mut of_part = rates.narrow(0, part.parameters.start as i64, part.parameters.len() as i64);
             of_part *= part.share.unwrap_or(0.0);
@@ -61,6 +63,7 @@ impl Lars {
             let norms: Vec<_> = split(flat).iter().map(|x| flat::norm(x).expect(FLAT)).collect();
             Tensor::cat(&norms, 0)
         };
+
         let [mut p, mut buffer, g] = [&*update.parameters, &*update.buffers[0], update.gradient].map(split);
         for (i, rate) in to_vec(&self.rates(update, norms)).into_iter().enumerate() {
             let factors = self.factors(rate, self.weight_decay);
@@ -74,6 +77,7 @@ impl Lars {
         let n_rows = |parameter: &Parameter| (parameter.len() + ALIGNMENT - 1) / ALIGNMENT;
         let n_rows: Vec<i64> = update.layout.parameters.iter().map(n_rows).collect();
         let lengths = upload(&n_rows, update.gradient.device());
+
         let norms = |flat: &Tensor| {
             let squares = rows(flat)
                 .norm_scalaropt_dim(2.0, 1, false)
@@ -81,6 +85,7 @@ impl Lars {
                 .square_();
             Tensor::segment_reduce(&squares, "sum", Some(&lengths), None, None, 0, true, 0.0).sqrt_()
         };
+
         let owners = self
             .owners
             .get_or_init(|| Tensor::repeat_interleave(&lengths, n_rows.iter().sum::<i64>()));
@@ -88,6 +93,7 @@ impl Lars {
             .rates(&update, norms)
             .to_kind(update.gradient.kind())
             .index_select(0, owners);
+
         let scaled = rows(&(update.gradient + &*update.parameters * self.weight_decay)) * rates.unsqueeze(1);
         let factors = self.factors(1.0, 0.0);
         flat::sgd_update([update.parameters, update.buffers[0]], &scaled.view(-1), factors).expect(FLAT);

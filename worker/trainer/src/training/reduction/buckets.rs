@@ -38,7 +38,8 @@ pub fn build_buckets(layout: &ParameterLayout) -> Vec<GradientBucket> {
 
 fn cut_at(layout: &ParameterLayout, capacity: i64) -> Vec<GradientBucket> {
     let mut buckets = Vec::new();
-    let (mut end, mut last) = (layout.prefix().n_elements, layout.parameters.len());
+    let mut end = layout.prefix().n_elements;
+    let mut last = layout.parameters.len();
     for (i, parameter) in layout.parameters.iter().enumerate().rev() {
         let begins_here = i == 0 || end - layout.parameters[i - 1].offset > capacity;
         if begins_here {
@@ -46,7 +47,8 @@ fn cut_at(layout: &ParameterLayout, capacity: i64) -> Vec<GradientBucket> {
                 elements: parameter.offset..end,
                 parameters: i..last,
             });
-            (end, last) = (parameter.offset, i);
+            end = parameter.offset;
+            last = i;
         }
     }
     buckets
@@ -96,6 +98,7 @@ impl BucketReadiness {
         progress::made();
         let mut armed = self.armed.lock();
         let Some(countdown) = &mut *armed else { return };
+
         let is_later = |bucket: &GradientBucket| bucket.parameters.start > parameter;
         let index = self.buckets.partition_point(is_later);
         countdown.missing[index] = countdown.missing[index].wrapping_sub(1);
@@ -129,11 +132,14 @@ impl GradientReducer {
     /// Starts the reduction. `parts` are the gradients of this device's ranks;
     /// the last is still being filled.
     pub fn start(readiness: &BucketReadiness, parts: Vec<(Rank, Tensor)>, summation: Summation) -> Self {
-        let (buckets, filled) = (readiness.buckets.clone(), readiness.arm());
+        let buckets = readiness.buckets.clone();
+        let filled = readiness.arm();
+
         let body = move || {
             let device = parts[0].1.device();
             let _stream = SideStream::Reduction.enter(device)?;
             parts.iter().try_for_each(|(_, part)| record_stream(part))?;
+
             let result = catch_failure(|| reduce(&buckets, &filled, &parts, &summation));
             Ok(Submitted {
                 result: result.unwrap_or_else(|error| Err(TorchError::from(error).into())),
@@ -146,6 +152,7 @@ impl GradientReducer {
     pub fn wait(self) -> Result<ReducedGradient, StepError> {
         let Submitted { result, over } = self.0.join().map_err(|_| StepError::ReducerGone)??;
         over.wait()?;
+
         let reduced = result?;
         record_stream(&reduced.gradient)?;
         Ok(reduced)
@@ -161,15 +168,17 @@ fn reduce(
     let gradient = parts[0].1.empty_like();
     let mut busy = Duration::ZERO;
     let mut ready = vec![false; buckets.len()];
+
     for (i, bucket) in buckets.iter().enumerate() {
         while !ready[i] {
             let FilledBucket { index, written } = filled.recv().map_err(|_| StepError::ReducerGone)?;
             written?.wait()?;
             ready[index] = true;
         }
+
         let began = Instant::now();
-        let (start, length) = (bucket.elements.start, bucket.elements.end - bucket.elements.start);
-        let cut = |flat: &Tensor| flat.narrow(0, start, length);
+        let Range { start, end } = bucket.elements;
+        let cut = |flat: &Tensor| flat.narrow(0, start, end - start);
         let views: Vec<_> = parts.iter().map(|(rank, part)| (*rank, cut(part))).collect();
         summation.mean(&views, &mut cut(&gradient))?;
         busy += began.elapsed();

@@ -31,6 +31,7 @@ pub fn sum(parts: RankVectors<'_>, segments: &[i64], summation: &Summation) -> R
     });
     let scales =
         scales(maxima.collect(), summation)?.repeat_interleave_self_tensor(&lengths, 0, first.size()[0]);
+
     let integers = parts
         .iter()
         .map(|(_, part)| (part * &scales).round_().to_kind(Kind::Int64));
@@ -46,6 +47,7 @@ pub fn mean(parts: RankVectors<'_>, summation: &Summation, into: &mut Tensor) ->
         .map(|(_, part)| flat::largest(part).map(nan_as_infinity));
     let scale = scales(maxima.collect::<Result<_, _>>()?, summation)?;
     let inverse = (&scale * f64::from(summation.world)).reciprocal_();
+
     let length = into.size()[0];
     let is_alone = summation.group.size() == 1 && !into.device().is_cuda();
     let piece = if is_alone { PIECE } else { length.max(1) };
@@ -59,6 +61,7 @@ pub fn mean(parts: RankVectors<'_>, summation: &Summation, into: &mut Tensor) ->
         for (_, part) in &parts[1..] {
             flat::quantise(&cut(part), &scale, Accumulation::Add, &mut total)?;
         }
+
         summation.all_reduce(&total, ReduceOp::Sum)?;
         flat::dequantise(&total, &inverse, &mut cut(into))?;
     }
@@ -73,6 +76,7 @@ fn scales(maxima: Vec<Tensor>, summation: &Summation) -> Result<Tensor, TorchErr
         .reduce(|one, other| one.maximum(&other))
         .expect(HOSTS_A_RANK);
     summation.all_reduce(&largest, ReduceOp::Max)?;
+
     let n_bits = 62 - summation.world.next_power_of_two().ilog2().cast_signed();
     let largest = largest.clamp_min_(2f64.powi(n_bits - MAX_EXPONENT - 1));
     // largest = mantissa·2^e with ½ ≤ mantissa < 1, so the quotient is exactly 2^(n_bits − e).

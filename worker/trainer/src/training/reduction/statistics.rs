@@ -71,23 +71,26 @@ impl SummedValues {
         stop_request: StopRequest,
         summation: &Summation,
     ) -> Result<Self, StepError> {
-        let part = |(i, of_rank): (usize, &RankValues<'_>)| {
+        let mut parts = Vec::new();
+        for (i, of_rank) in ranks.iter().enumerate() {
             // Only the first rank of a device carries its request.
             let mut slots = vec![0.0; summation.world as usize];
             slots.extend(STOP_REQUESTS.map(|request| f64::from(i == 0 && request == stop_request)));
             let slots = upload(&slots, of_rank.loss.device());
             slots.get(of_rank.rank.0.into()).copy_(of_rank.loss);
+
             let mut vectors = vec![&slots];
             vectors.extend(of_rank.vectors.iter().map(|vector| &vector.values));
-            (of_rank.rank, Tensor::cat(&vectors, 0))
-        };
-        let parts: Vec<_> = ranks.iter().enumerate().map(part).collect();
+            parts.push((of_rank.rank, Tensor::cat(&vectors, 0)));
+        }
+
         let mut segments = vec![i64::from(summation.world), STOP_REQUESTS.len() as i64];
         let mut lengths = vec![segments.iter().sum()];
         for vector in &ranks[0].vectors {
             segments.extend(&vector.lengths);
             lengths.push(vector.values.size()[0]);
         }
+
         let sum = summation.sum(&parts, &segments)?;
         Ok(Self { parts, sum, lengths })
     }
@@ -95,11 +98,14 @@ impl SummedValues {
     /// Reads all numbers that the host needs of a step, in one copy. Fails unless `proof` holds.
     pub fn read(&self, gradient: &Tensor, proof: Proof) -> Result<ReducedValues, StepError> {
         let mut vectors = self.sum.split_with_sizes(&self.lengths, 0);
-        let (norm, largest) = (flat::norm(gradient)?, flat::largest(&self.sum)?);
+        let norm = flat::norm(gradient)?;
+        let largest = flat::largest(&self.sum)?;
         let numbers = proof.read(vec![norm, largest, vectors.remove(0)])?;
+
         let (loss_by_rank, n_requests) = numbers[2..].split_at(numbers.len() - 2 - STOP_REQUESTS.len());
         let requests = STOP_REQUESTS.into_iter().zip(n_requests);
         let requests = requests.filter_map(|(request, n)| (*n > 0.0).then_some(request));
+
         Ok(ReducedValues {
             loss_by_rank: loss_by_rank.to_vec(),
             stop_request: requests.max().unwrap_or_default(),
