@@ -18,8 +18,6 @@ mod output;
 pub mod preflight;
 mod probes;
 mod spool;
-mod survey;
-mod token_reminder;
 mod trainers;
 
 use std::collections::BTreeMap;
@@ -115,8 +113,10 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<DaemonEnding> {
         "there is no trainer program at {}; build it (cargo build --release -p m2t-trainer) or name it with --trainer",
         settings.trainer.display()
     );
+
     let (sender, mut inbox) = mpsc::unbounded_channel();
-    let (events, signals) = (Events(sender.clone()), Events(sender));
+    let events = Events(sender.clone());
+    let signals = Events(sender);
     let mut is_leaving = false;
     let request_stop = move |signal| {
         if !(settings.is_service && is_leaving && signal == Signal::TERM) {
@@ -125,19 +125,23 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<DaemonEnding> {
         is_leaving = true;
     };
     m2t_system::on_stop_request(request_stop).context("cannot listen for signals")?;
+
     let no_port = "cannot open a port for the probes of other machines";
     let probed = probes::listen().await.context(no_port)?;
     let probe_port = probed.local_addr().context(no_port)?.port();
     tokio::spawn(probes::answer(probed));
+
     let trainers = Trainers::new(settings.trainer, settings.gpus, events.clone())?;
     let transfers =
         Transfers::new(settings.coordinator.clone(), events.clone()).context("cannot start a thread")?;
     let chosen = settings.spool.as_deref().map(chosen_spool).transpose()?;
     let spool = Spool::new(chosen.as_ref(), &trainers.sockets, transfers.courier.clone());
+
     let seed = settings.identity.instance;
-    tokio::spawn(token_reminder::remind(settings.coordinator.clone()));
+    tokio::spawn(coordinator_stream::remind(settings.coordinator.clone()));
     let stream = coordinator_stream::maintain(settings.coordinator, seed, events.clone(), settings.tenure);
     let stream = tokio::spawn(stream);
+
     let mut shell = DaemonShell {
         clock: Clock::start(),
         events,
@@ -148,6 +152,7 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<DaemonEnding> {
         transfers,
         spool,
     };
+
     let mut supervisor = Supervisor::new(settings.identity);
     let mut is_signalled = false;
     let reason = 'run: loop {
@@ -207,6 +212,7 @@ impl DaemonShell {
             }
             DaemonEvent::Input(input) => input,
         };
+
         match &input {
             Input::Disconnected => self.outbox = None,
             Input::Trainer(key, TrainerEvent::Exited { .. }) => self.trainers.forget(*key),
@@ -251,7 +257,8 @@ impl DaemonShell {
                 });
             }
             Effect::Preflight(folders) => {
-                let (events, spool) = (self.events.clone(), self.spool.clone());
+                let events = self.events.clone();
+                let spool = self.spool.clone();
                 tokio::task::spawn_blocking(move || {
                     let result = spool
                         .for_run(&folders)

@@ -33,6 +33,7 @@ impl FromStr for Devices {
         if let Some(n_shares) = text.strip_prefix("cpu:") {
             return count(n_shares, text).map(Self::Cpu);
         }
+
         let gpus = match text.strip_prefix("gpu:") {
             Some(n_gpus) if n_gpus.parse::<u32>().is_ok() => {
                 (0..count(n_gpus, text)?).map(GpuName::Number).collect()
@@ -61,6 +62,7 @@ fn listed(list: &str, whole: &str) -> Result<Vec<GpuName>, DevicesError> {
             gpus.push(part.parse().map_err(|_| unreadable())?);
             continue;
         }
+
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let first: u32 = first.parse().map_err(|_| unreadable())?;
         let last: u32 = last.parse().map_err(|_| unreadable())?;
@@ -72,6 +74,7 @@ fn listed(list: &str, whole: &str) -> Result<Vec<GpuName>, DevicesError> {
         }
         gpus.extend((first..=last).map(GpuName::Number));
     }
+
     gpus.sort_unstable();
     gpus.dedup();
     let is_number = |gpu| matches!(gpu, &GpuName::Number(_));

@@ -9,7 +9,6 @@
 
 mod address;
 mod connection_security;
-mod page;
 mod tls;
 mod tokens;
 
@@ -20,10 +19,10 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use m2t_common::counted;
-use m2t_common::protocol::access::{RUN_HEADER, Role};
+use m2t_common::protocol::access::{PORT_HEADER, RUN_HEADER, Role};
 use m2t_proto::{TRANSFER_FRAME_BYTES, TRANSFER_WINDOW_BYTES};
 use m2t_system::{address_of_route, local_address_to, means_loopback_here};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::metadata::AsciiMetadataValue;
@@ -46,6 +45,10 @@ const CONNECT_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between keep-alive pings, and how long to wait for their answer.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3));
+
+const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
+const PAGE_REQUEST: &[u8] = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+const MAX_PAGE_BYTES: u64 = 4096;
 
 /// A channel that adds the credential to each call.
 pub type Channel = InterceptedService<tonic::transport::Channel, Authorize>;
@@ -189,10 +192,12 @@ impl CoordinatorEndpoint {
                 let addresses = match tokio::net::lookup_host(name.as_str()).await {
                     Ok(addresses) => addresses,
                     Err(error) => {
-                        (failure, are_silent) = (ConnectError::Resolve(error), false);
+                        failure = ConnectError::Resolve(error);
+                        are_silent = false;
                         continue;
                     }
                 };
+
                 for address in addresses {
                     failure = match self.connect_to(&name, address, roles, patience).await {
                         Ok(contacted) => return Ok(contacted),
@@ -200,7 +205,7 @@ impl CoordinatorEndpoint {
                     };
                     are_silent &= matches!(&failure, ConnectError::Tcp(error) if error.kind() == TimedOut);
                     if matches!(failure, ConnectError::NotTls | ConnectError::Http(_))
-                        && let Some(port) = page::coordinator_port(address).await
+                        && let Some(port) = ask_page_for_port(address).await
                     {
                         failure = ConnectError::Page { port };
                     }
@@ -210,6 +215,7 @@ impl CoordinatorEndpoint {
                 break;
             }
         }
+
         Err(match self.address {
             // The coordinator was killed, and another program has its port now.
             CoordinatorAddress::OfRun(_) if failure.is_of_stranger() && self.address.has_token() => {
@@ -221,13 +227,9 @@ impl CoordinatorEndpoint {
 
     /// Opens a worker's connection for one checkpoint. The caller notices if it stalls.
     pub(crate) async fn connect_for_transfer(&self) -> Result<CoordinatorConnection, ConnectError> {
-        let traffic = Traffic::Transfer;
-        Self {
-            traffic,
-            ..self.clone()
-        }
-        .connect(&[Role::Worker])
-        .await
+        let mut endpoint = self.clone();
+        endpoint.traffic = Traffic::Transfer;
+        endpoint.connect(&[Role::Worker]).await
     }
 
     async fn connect_to(
@@ -241,6 +243,7 @@ impl CoordinatorEndpoint {
         if means_loopback_here(name.host(), address.ip()) {
             local = address_of_route().unwrap_or(local);
         }
+
         let tcp = match timeout(patience, TcpStream::connect(address)).await {
             Ok(connected) => connected.map_err(ConnectError::Tcp)?,
             Err(_) => return Err(ConnectError::Tcp(TimedOut.into())),
@@ -267,6 +270,24 @@ impl CoordinatorEndpoint {
     }
 }
 
+/// Asks the coordinator's web page, whose port is easily taken for the coordinator's own, for the right one. Returns
+/// `None` if something else answers at `address`, or nothing.
+async fn ask_page_for_port(address: SocketAddr) -> Option<u16> {
+    let asked = async {
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(PAGE_REQUEST).await?;
+        let mut answer = Vec::new();
+        stream.take(MAX_PAGE_BYTES).read_to_end(&mut answer).await?;
+        std::io::Result::Ok(answer)
+    };
+    let answer = timeout(PAGE_TIMEOUT, asked).await.ok()?.ok()?;
+
+    let answer = String::from_utf8_lossy(&answer);
+    let mut headers = answer.lines().filter_map(|line| line.split_once(": "));
+    let (_, port) = headers.find(|(name, _)| *name == PORT_HEADER)?;
+    port.parse().ok()
+}
+
 /// Opens HTTP/2 on `stream`. All calls fail once `stream` breaks.
 async fn http<S>(
     name: &HostPort,
@@ -279,6 +300,7 @@ where
     let mut once = Some(TokioIo::new(stream));
     let broken = || std::io::Error::from(std::io::ErrorKind::NotConnected);
     let connector = service_fn(move |_: Uri| std::future::ready(once.take().ok_or_else(broken)));
+
     let endpoint = Endpoint::from_shared(format!("http://{}", name.as_str())).map_err(ConnectError::Http)?;
     let endpoint = match traffic {
         Traffic::Messages => endpoint
@@ -290,6 +312,7 @@ where
             .initial_connection_window_size(TRANSFER_WINDOW_BYTES)
             .max_frame_size(TRANSFER_FRAME_BYTES),
     };
+
     endpoint
         .connect_with_connector(connector)
         .await

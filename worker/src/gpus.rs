@@ -27,7 +27,8 @@ pub struct AvailableDevices {
 
 /// Returns the machine's devices. Fails if a GPU is missing, or if the program `trainer` cannot train on it.
 pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<AvailableDevices> {
-    let (mut kinds, mut gpus) = (BTreeMap::new(), BTreeMap::new());
+    let mut kinds = BTreeMap::new();
+    let mut gpus = BTreeMap::new();
     let mut capabilities = Vec::new();
     match devices {
         Devices::Cpu(n_shares) => kinds.extend((0..*n_shares).map(|i| (DeviceIndex(i), "cpu".to_owned()))),
@@ -42,6 +43,7 @@ pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<Availa
             }
         }
     }
+
     let facts = kinds.into_iter().map(|(index, kind)| {
         let uuid = gpus.get(&index).map(ToString::to_string);
         DeviceInfo { index, kind, uuid }

@@ -86,6 +86,7 @@ fn main() -> ExitCode {
     if let Some(code) = m2t_program::describe::answer(Cli::command) {
         return code;
     }
+
     let options = Cli::parse();
     m2t_program::log::start("m2t-worker", options.log, Audience::Person);
     let outcome = run(options).unwrap_or_else(|error| {
@@ -108,10 +109,12 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         Some(trainer) => trainer,
         None => m2t_worker::child::sibling_program("m2t-trainer")?,
     };
+
     let devices = options.devices.unwrap_or_else(|| default_devices(&trainer));
     let present = probe_devices(&devices, &trainer)?;
     let first_gpu = present.gpus.values().next();
     let network = first_gpu.and_then(|gpu| nccl::network(&trainer, gpu));
+
     let data = m2t_data::data_paths::join_any(&options.data)
         .map(|data| m2t_data::data_paths::absolute(&data))
         .transpose();
@@ -129,10 +132,12 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         network,
         data: data?,
     };
+
     let machine = &identity.machine;
     let devices = m2t_common::counted(identity.devices.len() as u64, "device");
     m2t_program::log::set_context("machine", machine.to_string());
     tracing::info!("machine {machine} with {devices}; coordinator at {coordinator}");
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -177,6 +182,7 @@ fn tell_outcome(reason: ExitReason, is_service: bool) -> anyhow::Result<RunOutco
         ExitReason::Run(outcome) => outcome,
         ExitReason::Refused { reason } => anyhow::bail!(reason),
     };
+
     match outcome {
         RunOutcome::Finished => tracing::info!("the run finished"),
         RunOutcome::Stopped => tracing::info!("stopped; the same command continues the run"),

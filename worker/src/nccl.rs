@@ -17,8 +17,10 @@ pub(crate) fn interface(address: IpAddr) -> Option<String> {
     if std::env::var_os(INTERFACE_VARIABLE).is_some() {
         return None;
     }
+
     let files = configuration_files();
     let texts: Vec<String> = files.iter().flat_map(fs::read_to_string).collect();
+
     let interfaces = if_addrs::get_if_addrs().ok()?;
     let running = interfaces
         .iter()
@@ -43,6 +45,7 @@ fn choose_interface(
     if is_configured || interfaces.iter().any(|(name, _)| name.starts_with("ib")) {
         return None;
     }
+
     let (name, _) = interfaces.iter().find(|(_, ip)| *ip == address.to_canonical())?;
     Some(format!("={name}"))
 }
@@ -71,15 +74,17 @@ pub fn network(trainer: &Path, gpu: &GpuName) -> Option<GpuNetwork> {
 /// Returns the devices with an active port. The kernel lists InfiniBand, RoCE and EFA in this one folder.
 fn rdma_devices(class: &Path) -> Vec<String> {
     let entries = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten();
-    let is_active = |port: fs::DirEntry| {
-        fs::read_to_string(port.path().join("state")).is_ok_and(|state| state.trim().ends_with("ACTIVE"))
-    };
-    let active = entries(class).filter(|device| entries(&device.path().join("ports")).any(is_active));
+    let has_active_port = |device: &Path| entries(&device.join("ports")).any(|port| is_active(&port));
+    let active = entries(class).filter(|device| has_active_port(&device.path()));
     let mut names: Vec<String> = active
         .map(|device| device.file_name().to_string_lossy().into_owned())
         .collect();
     names.sort();
     names
+}
+
+fn is_active(port: &fs::DirEntry) -> bool {
+    fs::read_to_string(port.path().join("state")).is_ok_and(|state| state.trim().ends_with("ACTIVE"))
 }
 
 #[cfg(test)]

@@ -25,7 +25,6 @@ mod device_slot;
 mod event_log;
 mod fetches;
 mod lifecycle;
-mod output;
 mod places;
 mod process_state;
 mod restarts;
@@ -50,7 +49,6 @@ pub use contract::{
 use deliveries::Deliveries;
 use device_slot::DeviceSlot;
 use fetches::Fetches;
-use output::Output;
 pub use places::N_WITNESSES;
 use places::Places;
 use spool::Storage;
@@ -109,6 +107,15 @@ enum Lifecycle {
     Running,
     Leaving { until: Timestamp },
     Ending(ExitReason),
+}
+
+/// The time of an input, and the effects that it leads to.
+#[derive(Debug, Default)]
+struct Output {
+    now: Timestamp,
+    /// When the coordinator was last sent a message.
+    last_sent: Timestamp,
+    effects: Vec<Effect>,
 }
 
 impl Supervisor {
@@ -172,6 +179,7 @@ impl Supervisor {
     fn connected(&mut self, address: SocketAddr) {
         self.address = address;
         self.link = CoordinatorLink::HelloSent;
+
         let lived_in = |(&device, slot): (&DeviceIndex, &DeviceSlot)| Some((device, slot.last_generation()?));
         self.out.send(FromMachine::Hello(Hello {
             machine: self.identity.machine.clone(),
@@ -202,9 +210,11 @@ impl Supervisor {
             ToMachine::Assign(assignment) => self.assigned(assignment),
             ToMachine::Probe(probe) => self.out.push(Effect::Probe(probe)),
             ToMachine::Recorded { upto } => {
-                let slots = self.slots.iter_mut();
-                let useless = slots.filter_map(|(device, slot)| slot.log.recorded(upto).then_some(*device));
-                self.out.effects.extend(useless.map(Effect::ForgetKept));
+                for (&device, slot) in &mut self.slots {
+                    if slot.log.recorded(upto) {
+                        self.out.push(Effect::ForgetKept(device));
+                    }
+                }
             }
             ToMachine::Refuse { reason } => self.end(ExitReason::Refused { reason }),
             ToMachine::Dismiss(RunOutcome::Interrupted) => self.coordinator_interrupted(),
@@ -221,6 +231,7 @@ impl Supervisor {
             probe: welcome.probe,
             bound: welcome.bound,
         };
+
         match &self.admission {
             None => {
                 let experiment = &folders.recipe.name;
@@ -238,6 +249,7 @@ impl Supervisor {
         if self.link == CoordinatorLink::Admitted {
             self.link = CoordinatorLink::HelloSent;
         }
+
         let known = self.admission.take().filter(|known| known.holds_for(&folders));
         if known.is_none() {
             self.out.push(Effect::Preflight(folders.clone()));
@@ -252,6 +264,7 @@ impl Supervisor {
         if !self.admission.as_ref().is_some_and(is_awaited) {
             return;
         }
+
         match &result {
             Ok(found) if let Some(difference) = &found.difference => {
                 let text = format!("the data set on this machine is not the run's: {difference}");
@@ -266,7 +279,10 @@ impl Supervisor {
                 .out
                 .log(Level::Reported, format!("this machine cannot train: {reason}")),
         }
-        if let (Storage::Unknown, Ok(found)) = (&self.storage, &result) {
+
+        if self.storage == Storage::Unknown
+            && let Ok(found) = &result
+        {
             self.storage = found.spool.clone().map_or(Storage::Shared, Storage::Spool);
         }
         self.problem = result.as_ref().err().cloned();
@@ -288,10 +304,13 @@ impl Supervisor {
     /// Reports the result of the preflight check once it is known, then repeats all events that the
     /// coordinator may have missed.
     fn answer_welcome(&mut self) {
-        let found = self.admission.as_ref().and_then(|known| known.found.clone());
-        let (CoordinatorLink::HelloSent, Some(found)) = (&self.link, found) else {
+        if self.link != CoordinatorLink::HelloSent {
+            return;
+        }
+        let Some(found) = self.admission.as_ref().and_then(|known| known.found.clone()) else {
             return;
         };
+
         self.announce_spool();
         let versions = self.versions();
         if !versions.is_empty() {
@@ -304,6 +323,7 @@ impl Supervisor {
             },
             Err(reason) => FromMachine::CannotTrain { reason },
         });
+
         self.link = CoordinatorLink::Admitted;
         self.repeat_events();
         self.deliver_next();
@@ -326,6 +346,7 @@ impl Supervisor {
             let text = "refused an assignment that arrived before a welcome";
             return self.out.log(Level::Warning, text);
         }
+
         let seen = self.generation;
         if generation < seen {
             let text = format!(
@@ -333,14 +354,17 @@ impl Supervisor {
             );
             return self.out.log(Level::Error, text);
         }
+
         let Some(assignment) = self.unless_fetching(assignment) else {
             return;
         };
         if let Some(text) = self.describe_change(generation, &assignment.work) {
             self.out.log(Level::Info, text);
         }
+
         self.places = Places::of(&self.identity.machine, &assignment);
-        (self.generation, self.work) = (generation, assignment.work);
+        self.generation = generation;
+        self.work = assignment.work;
         self.reconcile();
         self.repeat_standby();
     }
@@ -377,6 +401,25 @@ impl Admission {
         let is_ours = now.bound.as_ref().is_none_or(|bound| *bound == found.info);
         let bound = self.folders.bound.clone();
         found.difference.is_none() && is_ours && self.folders == RunFolders { bound, ..now.clone() }
+    }
+}
+
+impl Output {
+    fn is_due(&self, deadline: Option<Timestamp>) -> bool {
+        deadline.is_some_and(|deadline| deadline <= self.now)
+    }
+
+    fn push(&mut self, effect: Effect) {
+        self.effects.push(effect);
+    }
+
+    fn send(&mut self, message: FromMachine) {
+        self.last_sent = self.now;
+        self.push(Effect::Send(message));
+    }
+
+    fn log(&mut self, level: Level, text: impl Into<String>) {
+        self.push(Effect::Log(level, text.into()));
     }
 }
 

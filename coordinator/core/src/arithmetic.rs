@@ -28,16 +28,19 @@ impl Core {
         if self.may_mix() {
             return None;
         }
+
         let before = self.journal.instruction_set.as_deref();
         if before.is_some() && self.journal.start_step() > Step(0) {
             return before.map(str::to_owned);
         }
+
         let mut n_devices: BTreeMap<String, usize> = BTreeMap::new();
         for machine in self.members.with_data() {
             if let Some(set) = self.of_machine(machine) {
                 *n_devices.entry(set).or_default() += machine.n_devices();
             }
         }
+
         // Without a checkpoint and without such a machine, the run begins anew.
         let before = before.filter(|set| n_devices.contains_key(*set));
         let most = n_devices.iter().max_by_key(|(_, n)| **n);
@@ -64,6 +67,7 @@ impl Core {
         for machine in machines.filter(|machine| !machine.hello.libtorch.is_empty()) {
             *n_devices.entry(&machine.hello.libtorch).or_default() += machine.n_devices();
         }
+
         let before = self.journal.libtorch.as_deref();
         let chosen = n_devices
             .into_iter()
@@ -78,6 +82,7 @@ impl Core {
         {
             self.persist(JournalRecord::InstructionSet { name });
         }
+
         let devices = placement.devices.iter();
         let machines = devices.filter_map(|placed| self.members.get(&placed.device.machine));
         let kinds = machines.map(|machine| machine.hello.arithmetic(self.settings.recipe.training.dtype));
@@ -86,6 +91,7 @@ impl Core {
             let kinds = Vec::from_iter(kinds).join(", ");
             self.notify(Notice::MixedArithmetic { kinds });
         }
+
         self.record_libtorch(placement);
     }
 
@@ -95,12 +101,14 @@ impl Core {
         let Some(now) = self.libtorch_among(machines.clone()).map(str::to_owned) else {
             return;
         };
+
         let builds = machines.map(|machine| machine.hello.libtorch.as_str());
         let builds: BTreeSet<&str> = builds.filter(|build| !build.is_empty()).collect();
         if builds.len() > 1 {
             let kinds = format!("libtorch {}", Vec::from_iter(builds).join(", "));
             self.notify(Notice::MixedArithmetic { kinds });
         }
+
         let before = match self.journal.libtorch.clone() {
             Some(before) if before == now => return,
             None if !now.starts_with(&format!("{UNRECORDED_RELEASE}.")) => {
@@ -108,6 +116,7 @@ impl Core {
             }
             before => before,
         };
+
         self.persist(JournalRecord::Libtorch { build: now.clone() });
         if let Some(before) = before.filter(|_| self.journal.ledger.end() > Step(0)) {
             self.notify(Notice::OtherLibtorch { before, now });
@@ -131,7 +140,8 @@ impl Core {
     }
 
     fn other_instructions(&self, machine: &Machine) -> Option<JoinRefusal> {
-        let (theirs, ours) = (self.of_machine(machine)?, self.instruction_set()?);
+        let theirs = self.of_machine(machine)?;
+        let ours = self.instruction_set()?;
         (theirs != ours).then_some(JoinRefusal::MixedArithmetic { theirs, ours })
     }
 
@@ -141,10 +151,9 @@ impl Core {
         if theirs.is_empty() || is_usual || self.may_mix() || !self.repeats_bits(machine) {
             return None;
         }
-        let ours = self
-            .majority
-            .libtorch
-            .get(self.basis(), || self.find_libtorch())?;
+
+        let kept = &self.majority.libtorch;
+        let ours = kept.get(self.basis(), || self.find_libtorch())?;
         (theirs != ours).then(|| JoinRefusal::MixedArithmetic {
             theirs: format!("libtorch {theirs}"),
             ours: format!("libtorch {ours}"),

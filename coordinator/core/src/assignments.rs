@@ -49,10 +49,12 @@ impl Core {
         {
             let generation = self.journal.generation;
             let work = self.work_of(name, stream);
+
             // An idle machine ends its trainers.
             if work == Work::Idle {
                 self.members.update(name, |machine| machine.idle.clear());
             }
+
             let message = ToMachine::Assign(Assignment { generation, work });
             self.out.push(Effect::Send { stream, message });
         }
@@ -65,6 +67,7 @@ impl Core {
     }
 
     fn work_of(&mut self, name: &MachineName, stream: StreamId) -> Work {
+        // The first arm that fits counts: the members of a generation that has ended must not be told to train.
         match &self.phase {
             &Phase::Generation(_, GroupPhase::Regrouping(Survivors { within, .. })) => {
                 Work::Quiesce { within }

@@ -49,15 +49,18 @@ impl CheckpointHandler<'_> {
     pub(crate) fn reconcile(&mut self, found: Vec<FoundCheckpoint>, damaged: Vec<(CheckpointName, String)>) {
         // Imported weights that name no data set have 0.
         self.checkpoints.n_samples_on_disk = found.last().map(|found| found.n_samples).filter(|&n| n > 0);
+
         for (name, problem) in damaged {
             self.set_aside(name, problem);
         }
+
         let is_found = |name: &CheckpointName| found.iter().any(|found| found.report.name == *name);
         let missing = self.journal.checkpoints.keys().filter(|name| !is_found(name));
         for name in missing.cloned().collect::<Vec<_>>() {
             self.unregister(&name, DropReason::Missing);
             self.out.notify(Notice::Missing { name });
         }
+
         for FoundCheckpoint { report, .. } in found {
             if self.journal.checkpoints.contains_key(&report.name) {
                 continue;
@@ -68,6 +71,7 @@ impl CheckpointHandler<'_> {
                 self.journal.persist(JournalRecord::Checkpoint(report), self.out);
             }
         }
+
         // The previous coordinator may have been killed after it journalled a checkpoint and
         // before its steps.
         let start = self.journal.start_step();
@@ -97,7 +101,10 @@ impl CheckpointHandler<'_> {
         if !self.checkpoints.verifying.remove(&report.name) {
             return;
         }
-        let (name, cost, upto) = (report.name.clone(), report.cost, report.step);
+
+        let name = report.name.clone();
+        let cost = report.cost;
+        let upto = report.step;
         if !self.journal.checkpoints.contains_key(&name) {
             self.checkpoints.failed = None;
             self.checkpoints.damaged = self.checkpoints.damaged.filter(|step| *step > upto);
@@ -105,6 +112,7 @@ impl CheckpointHandler<'_> {
             self.journal.count_steps_up_to(upto, self.out);
             self.out.notify(Notice::Checkpoint { name, cost });
         }
+
         self.keep_newest(upto);
     }
 
@@ -112,6 +120,7 @@ impl CheckpointHandler<'_> {
         if !self.checkpoints.verifying.remove(&name) {
             return;
         }
+
         let did_count = self.journal.checkpoints.contains_key(&name);
         self.set_aside(name, problem);
         if did_count {
@@ -239,6 +248,7 @@ impl Core {
         if self.phase.name() == PhaseName::Regrouping && self.is_suspect(device, generation, report.step) {
             return self.late_checkpoint(device, generation, report);
         }
+
         if self.is_first(device) && Some(report.step) <= self.progress.last_step() {
             if let Some(mut steps) = self.step_handler() {
                 steps.commit(report.step);
@@ -281,11 +291,13 @@ impl Core {
         if is_draining {
             self.postpone_deadline();
         }
+
         let failed = Some((step, reason.clone()));
         if self.checkpoints.failed == failed {
             return;
         }
         self.checkpoints.failed = failed;
+
         if is_draining {
             self.checkpoint_handler().explain_delay();
         } else {

@@ -26,6 +26,7 @@ impl Core {
                 return self.out.push(Effect::Reply { request, reply });
             }
         };
+
         let reply = Effect::Reply { request, reply };
         match command.clone() {
             OperatorCommand::Pause if !self.journal.paused => self.reply_after(JournalRecord::Paused, reply),
@@ -46,6 +47,7 @@ impl Core {
             }
             _ => self.out.push(reply),
         }
+
         self.notify(Notice::CommandAccepted {
             command: command.clone(),
         });
@@ -71,7 +73,9 @@ impl Core {
         if self.phase.outcome().is_some() || is_ending {
             return Err(CommandRefused::Over);
         }
-        let (trains, at) = (self.phase.reporting_group().is_some(), self.journal.start_step());
+
+        let trains = self.phase.reporting_group().is_some();
+        let at = self.journal.start_step();
         let attached = self.members.names();
         let set_aside = Vec::from_iter(self.journal.set_aside.keys().cloned());
         let is_out = |machine: &_| {
@@ -79,6 +83,7 @@ impl Core {
                 || self.members.has_quarantined(machine)
                 || !self.faulty_of(machine).is_empty()
         };
+
         match command {
             OperatorCommand::Pause if trains => Ok(CommandAccepted::WillPause),
             OperatorCommand::Pause => Ok(CommandAccepted::Paused { at }),
@@ -148,6 +153,7 @@ impl Core {
             self.phase.pause();
             // The pause does not count as part of a regroup.
             self.regroup.timer = None;
+
             let step = self.journal.start_step();
             let ways = self.ways_to_resume();
             self.notify(Notice::Paused { step, ways });

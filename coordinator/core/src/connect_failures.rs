@@ -28,6 +28,7 @@ impl ConnectFailures {
             self.generation = generation;
             self.failed.clear();
         }
+
         if !self.failed.insert(device.clone()) {
             return 0;
         }
@@ -35,6 +36,7 @@ impl ConnectFailures {
             self.n_in_a_row.retain(|device, _| !self.failed.contains(device));
             return 0;
         }
+
         let n = self.n_in_a_row.entry(device.clone()).or_default();
         *n += 1;
         *n
@@ -56,12 +58,14 @@ impl Core {
         if generation != self.journal.generation || placement.index_of(device).is_none() {
             return;
         }
+
         let n_members = placement.devices.len();
         let n_in_a_row = self.regroup.connect_failures.count(device, generation, n_members);
         self.end_generation(EndCause::CollectiveFailed {
             device: device.clone(),
             reason: reason.to_owned(),
         });
+
         if n_in_a_row >= LIMIT {
             let reason = format!("device {device} failed to connect {n_in_a_row} times in a row: {reason}");
             self.set_aside(device, reason);

@@ -35,31 +35,39 @@ impl Core {
         self.evaluations.lines = disk.evaluations;
         self.evaluations.initial = disk.initial_measures;
         self.evaluations.measures = disk.newest_measures;
+
         let fresh = self.journal.recipe.is_none();
         let differs = |then: &Recipe| !self.settings.recipe.differences(then).is_empty();
         if self.journal.recipe.as_ref().is_none_or(differs) {
             let recipe = Box::new(self.settings.recipe.clone());
             self.persist(JournalRecord::Run { recipe });
         }
+
         if let Some((step, state_digest)) = self.journal.finished.clone() {
             return self.finish(step, state_digest);
         }
+
         self.record_weights(disk.initial_weights);
         self.checkpoint_handler().reconcile(disk.found, disk.damaged);
         self.restore_progress();
+
         // A start is a new trial. Whatever failed may be repaired.
         for machine in self.journal.set_aside.keys().cloned().collect::<Vec<_>>() {
             self.persist(JournalRecord::Readmitted { machine });
         }
+
         self.phase.gather(self.out.now);
         self.await_generation(disk.metrics);
         self.begin_roll_call();
+
         // Pretrained weights are a checkpoint of step 0.
         if fresh && self.progress.committed.0 == 0 {
             return self.notify(Notice::Begun);
         }
-        let (generation, step) = (self.journal.generation, self.progress.committed);
-        self.notify(Notice::Continued { generation, step });
+        self.notify(Notice::Continued {
+            generation: self.journal.generation,
+            step: self.progress.committed,
+        });
     }
 
     /// Returns to the newest generation if a machine comes back that still belongs to it. The coordinator had lost
@@ -81,10 +89,12 @@ impl Core {
         else {
             return;
         };
+
         self.progress.resume(group.start(), written);
         let until = self.out.now.after(self.settings.recovery());
         self.checkpoints.loading.begin(&group);
         self.phase.recover(group, until);
+
         let generation = self.journal.generation;
         self.notify(Notice::Recovering { generation });
     }
@@ -95,11 +105,14 @@ impl Core {
         let Some(group) = self.phase.reporting_group() else {
             return;
         };
+
         let generation = group.generation;
         let is_own = |device: &DeviceId| device.machine == *name;
         let mut devices = group.placement.devices.iter().map(|placed| placed.device.clone());
         let gone = devices.find(|device| is_own(device) && is_gone(trainers, device, generation));
-        if let (PhaseName::Recovering, Some(device)) = (self.phase.name(), gone) {
+        if self.phase.name() == PhaseName::Recovering
+            && let Some(device) = gone
+        {
             self.end_generation(if trainers.is_empty() {
                 let machine = device.machine;
                 EndCause::MachineRestarted { machine }
@@ -108,8 +121,10 @@ impl Core {
                 EndCause::TrainerFailed { device, reason }
             });
         }
+
         self.phase
             .drop_survivors(|device| is_own(device) && !trainers.contains_key(&device.index));
+
         let until = self.out.now.after(self.settings.heartbeat_timeout());
         let journal = &self.journal;
         self.phase.await_survivors(until, |device| {
@@ -124,6 +139,7 @@ impl Core {
             let until = self.out.now.after(self.settings.patience());
             return self.phase.form_on(until);
         }
+
         let after = self.settings.recovery();
         self.end_generation(EndCause::NotReconnected { devices, after });
     }

@@ -35,15 +35,18 @@ impl Core {
             }
             None => {}
         }
+
         let machine = self.members.get(name);
         let has_begun = self.journal.start_step() > Step(0) || self.phase.group().is_some();
         if has_begun && let Some(refusal) = machine.and_then(|machine| self.other_arithmetic(machine)) {
             return self.refuse(name, refusal);
         }
+
         let is_leaving = machine.is_some_and(|machine| machine.state == MachineState::Leaving);
         if !is_leaving && let Err(reason) = self.bind_versions(name, &info) {
             return self.machine_cannot_train(name, reason);
         }
+
         if !is_leaving && self.members.set_state(name, MachineState::Ready(info)) {
             let machine = name.clone();
             self.notify(Notice::Ready { machine });
@@ -79,6 +82,7 @@ impl Core {
             let difference = format!("its fingerprint is {}", theirs.fingerprint);
             return self.dataset_mismatch(name, theirs, difference);
         }
+
         self.members.set_state(name, MachineState::Checking);
         self.welcome(name, Some(ours));
     }
@@ -130,10 +134,9 @@ impl Core {
         if let Some(bound) = self.bound() {
             return Some(bound);
         }
-        let first = self
-            .majority
-            .data
-            .get(self.basis(), || self.first_with_common_data())?;
+
+        let kept = &self.majority.data;
+        let first = kept.get(self.basis(), || self.first_with_common_data())?;
         self.members.get(&first)?.data()
     }
 
@@ -142,11 +145,10 @@ impl Core {
         for machine in self.members.with_data() {
             *n_devices.entry(&machine.data()?.fingerprint).or_default() += machine.n_devices();
         }
+
         let n_alike = |machine: &Machine| n_devices.get(machine.data()?.fingerprint.as_str()).copied();
-        let first = self
-            .members
-            .with_data()
-            .min_by_key(|machine| std::cmp::Reverse(n_alike(machine)))?;
+        let machines = self.members.with_data();
+        let first = machines.min_by_key(|machine| std::cmp::Reverse(n_alike(machine)))?;
         Some(first.name().clone())
     }
 
@@ -180,13 +182,17 @@ impl Core {
 
     /// Binds the run to the data set of its first generation. Asks machines with another one to compare.
     pub(crate) fn bind_dataset(&mut self) {
-        let (None, Some(info)) = (self.bound(), self.data().cloned()) else {
+        if self.bound().is_some() {
+            return;
+        }
+        let Some(info) = self.data().cloned() else {
             return;
         };
         // Cannot fail: machines whose data set does not suit the recipe were refused.
         let Ok(plan) = self.settings.recipe.plan(info.n_samples) else {
             return;
         };
+
         if self.journal.data.as_ref() != Some(&info) {
             let notice = Notice::DataBound {
                 n_samples: info.n_samples,
@@ -197,6 +203,7 @@ impl Core {
             self.progress.plan = Some(plan);
             self.notify(notice);
         }
+
         self.compare_others(&info);
     }
 
@@ -206,6 +213,7 @@ impl Core {
         let Some(member) = group.and_then(|group| group.members.get_mut(device)) else {
             return;
         };
+
         let before = std::mem::replace(&mut member.slow_files, files.clone());
         for path in files.into_iter().filter(|path| !before.contains(path)) {
             let device = device.clone();
@@ -218,11 +226,13 @@ impl Core {
         if reason.is_none() && !self.members.outages.contains_key(device) {
             return;
         }
+
         let now = self.out.now;
         let machine = device.machine.clone();
         let outage = |members: &Members| members.outage_of(&device.machine).cloned();
         let before = outage(&self.members);
         self.members.set_outage(device, reason, now);
+
         match (before, outage(&self.members)) {
             (None, Some(DataOutage { reason, .. })) => self.notify(Notice::DataAway { machine, reason }),
             (Some(before), None) => self.notify(Notice::DataBack {
@@ -251,8 +261,10 @@ impl Core {
         if self.journal.paused || self.data_deadline().is_none_or(|deadline| deadline > now) {
             return;
         }
+
         if let Some((machine, outage)) = self.outage_of_group() {
-            let (machine, after) = (machine.clone(), now.since(outage.since));
+            let machine = machine.clone();
+            let after = now.since(outage.since);
             let cause = PauseCause::DataUnreadable;
             self.persist(JournalRecord::PausedBy { cause });
             self.notify(Notice::DataGivenUp { machine, after });

@@ -47,6 +47,7 @@ impl Core {
             },
             Phase::Paused | Phase::Finished { .. } | Phase::Stopped { .. } | Phase::Failed(_) => None,
         };
+
         let timeout = self.settings.heartbeat_timeout();
         let loss = self.members.next_loss(timeout);
         let pause = Some(self.regroup.not_before).filter(is_ahead);
@@ -54,6 +55,7 @@ impl Core {
         let probes = self.links.next_deadline().filter(|_| goes_on);
         let awaited = self.awaited().map(|(_, until)| until);
         let roll_call = self.roll_call.map(|call| call.until);
+
         let all = [loss, phase, pause, probes, awaited, roll_call];
         Some(self.out.wall_time(all.into_iter().flatten().min()?))
     }
@@ -61,6 +63,7 @@ impl Core {
     pub(crate) fn tick(&mut self) {
         let now = self.out.now;
         self.lose_overdue_machines();
+
         let Phase::Generation(group, phase) = &self.phase else {
             return;
         };
@@ -80,7 +83,8 @@ impl Core {
             // In a collective every device waits for all others, so the coordinator cannot tell which one hangs. It
             // asks all trainers to quiesce, and the daemon of the hung one kills it.
             GroupPhase::Training { progressed, .. } if progressed.after(self.step_deadline()) <= now => {
-                let (step, after) = (self.progress.committed.next(), self.step_deadline());
+                let step = self.progress.committed.next();
+                let after = self.step_deadline();
                 self.end_generation(EndCause::Stalled { step, after });
             }
             _ if self.probe_deadline().is_some_and(|at| at <= now) => self.probe_links(ProbeReason::Hang),
@@ -94,6 +98,7 @@ impl Core {
         if self.members.next_loss(timeout).is_none_or(|at| at > now) {
             return;
         }
+
         for name in self.members.names() {
             let loss = self.members.get(&name).map(|machine| loss(machine, timeout));
             if let Some((_, by)) = loss.filter(|(at, _)| *at <= now) {
@@ -125,11 +130,13 @@ impl Core {
 
     /// Counts the deadline of the phase from now, because a device of the group made progress.
     pub(crate) fn postpone_deadline(&mut self) {
-        let (now, patience) = (self.out.now, self.out.now.after(self.settings.patience()));
+        let now = self.out.now;
+        let patience = now.after(self.settings.patience());
         let reconnect = self.settings.heartbeat_timeout();
         let Phase::Generation(_, phase) = &mut self.phase else {
             return;
         };
+
         match phase {
             GroupPhase::Training { progressed, .. } => *progressed = now,
             GroupPhase::Forming { until } | GroupPhase::Draining { until, .. } => {

@@ -34,6 +34,7 @@ impl Core {
         let Some(group) = group.filter(|group| step > group.digests.compared) else {
             return;
         };
+
         let said = group.digests.reported.entry(step).or_default();
         said.entry(device.clone()).or_insert(digest);
         if said.len() >= group.members.len() {
@@ -49,6 +50,7 @@ impl Core {
         for digest in said.values() {
             *holders.entry(digest).or_default() += 1;
         }
+
         match holders.into_iter().max_by_key(|(_, n)| *n) {
             Some((_, n)) if n == said.len() => self.persist(JournalRecord::StatesAgreed { step }),
             Some((right, n)) if 2 * n > said.len() && !outvotes_alone(said, right) => {
@@ -71,6 +73,7 @@ impl Core {
             devices: named.clone(),
             agreed,
         });
+
         self.set_suspect_checkpoints_aside(|writer| writer.is_none_or(|writer| devices.contains(writer)));
         self.phase.drop_survivors(|device| devices.contains(device));
         self.end_generation(EndCause::ReplicaDiffers { devices: named, step });
@@ -85,6 +88,7 @@ impl Core {
             devices: devices.clone(),
             resume_from,
         });
+
         self.phase.drop_survivors(|_| true);
         self.end_generation(EndCause::NoMajority { devices, step });
     }
@@ -99,6 +103,7 @@ impl Core {
             let span = spans.iter().find(|span| span.from < step && step <= span.upto);
             span.map_or(of_now, |span| span.placement.first())
         };
+
         let suspect = |name: &&CheckpointName| name.step() > agreed && is_suspect(writer(name.step()));
         let registered = self.journal.checkpoints.keys();
         let names = registered.chain(&self.checkpoints.verifying).filter(suspect);

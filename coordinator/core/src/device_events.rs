@@ -19,6 +19,7 @@ impl Core {
         ) {
             self.checkpoints.loading.end(device, generation);
         }
+
         match event {
             DeviceEvent::Standby => self.device_without_state(device, generation),
             DeviceEvent::Quiesced { step, broken } => {
@@ -57,12 +58,14 @@ impl Core {
                 if let Some(check) = report.check.take() {
                     self.check_passed(report.step, check);
                 }
+
                 self.data_away(device, None);
                 self.samples.add(report.step, std::mem::take(&mut report.samples));
                 if let Some(mut steps) = self.step_handler() {
                     steps.report(device, report);
                 }
                 self.train_when_ready();
+
                 if let Some((step, digest)) = digest {
                     self.digest_reported(device, step, digest);
                 }
@@ -126,15 +129,17 @@ impl Core {
         let stops = self.settings.recipe.run.on_not_finite == OnNotFinite::Stop;
         // Daemons repeat events when they reconnect.
         let (is_new, is_told) = self.progress.drop_step(step, reason.is_some());
-        match () {
-            () if !is_new => {}
-            () if is_skipped => self.persist(JournalRecord::Skipped { step }),
-            () if stops => self.regroup.stopping = true,
-            () if self.journal.paused => {}
-            () => self.persist(JournalRecord::PausedBy {
-                cause: PauseCause::NotFinite,
-            }),
+        if is_new {
+            if is_skipped {
+                self.persist(JournalRecord::Skipped { step });
+            } else if stops {
+                self.regroup.stopping = true;
+            } else if !self.journal.paused {
+                let cause = PauseCause::NotFinite;
+                self.persist(JournalRecord::PausedBy { cause });
+            }
         }
+
         if let Some(reason) = reason.filter(|_| is_told) {
             let device = device.clone();
             let then = match (is_skipped, stops) {
@@ -175,12 +180,14 @@ impl Core {
             let generation = self.journal.generation;
             return self.device_failed(device, generation, reason);
         }
+
         if let Some(group) = self.phase.reporting_group_mut() {
             group.reach_stage(device, MemberStage::Running);
         }
         if self.journal.placement.devices.len() > 1 {
             self.regroup.connect_failures.connected(device);
         }
+
         self.train_when_ready();
     }
 
@@ -207,12 +214,15 @@ impl Core {
         if generation < self.journal.generation && is_placed {
             return;
         }
+
         self.members
             .set_idle(device, IdleTrainer::Standby { state: Some(step) });
         self.survivor_quiesced(device, step);
+
         if !self.is_current(device, generation) || self.phase.group().is_none() {
             return;
         }
+
         self.member_reached(device, MemberStage::Quiesced, step);
         let drains = self.phase.name() == PhaseName::Draining;
         if broken.is_some() || !drains {
@@ -262,6 +272,7 @@ impl Core {
         if took_part && has_trained {
             return self.device_failed(device, generation, reason);
         }
+
         self.machine_cannot_train(&device.machine, reason);
         if is_member {
             let device = device.clone();

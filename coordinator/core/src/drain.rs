@@ -1,9 +1,13 @@
 //! Drains, and the ways in which a run ends. In a drain all devices stop after the same step, with a
 //! checkpoint or with their state in memory.
+//!
+//! A group that trains on fewer devices than there are ranks also grows by a drain. When other devices are on
+//! standby, all members stop at the next step boundary with their state in memory. The next generation is
+//! placed on more devices.
 
 use m2t_common::protocol::machine::{RunOutcome, StopRequest, ToMachine};
 use m2t_common::records::journal::RosterChange;
-use m2t_common::{DeviceId, MachineName, Step};
+use m2t_common::{DeviceId, MachineName, Step, Timestamp};
 
 use crate::group::MemberStage;
 use crate::phase::{GroupPhase, Phase};
@@ -22,7 +26,8 @@ impl Core {
                 GroupPhase::Draining {
                     why, stop_request, ..
                 } if !matches!(why, DrainReason::LastStep | DrainReason::Stop) => {
-                    (*why, *stop_request) = (DrainReason::Stop, StopRequest::Stop);
+                    *why = DrainReason::Stop;
+                    *stop_request = StopRequest::Stop;
                     self.assign_all();
                 }
                 GroupPhase::Draining { .. } => self.checkpoint_handler().explain_delay(),
@@ -50,23 +55,29 @@ impl Core {
     /// Returns whether the group writes a checkpoint or keeps its state in memory. It needs a checkpoint if
     /// the run stops, or if too few devices remain to continue, or none that is trusted.
     fn stop_request_for(&self, why: DrainReason) -> StopRequest {
-        let stays = |device: &&DeviceId| {
-            self.members
-                .get(&device.machine)
-                .is_some_and(|machine| self.may_join(machine))
-        };
-        let staying = || self.phase.members().filter(stays);
-        let has_source =
-            || self.keeps_state_in_memory() && staying().any(|device| !self.journal.distrusts(device));
-        let goes_on = || has_source() && staying().count() >= self.n_needed();
         match why {
             DrainReason::LastStep => StopRequest::Continue,
             DrainReason::Stop | DrainReason::Pause | DrainReason::Rollback | DrainReason::TooDamaged => {
                 StopRequest::Stop
             }
-            _ if goes_on() => StopRequest::Quiesce,
+            _ if self.can_go_on_from_memory() => StopRequest::Quiesce,
             _ => StopRequest::Stop,
         }
+    }
+
+    /// Whether enough members stay for another generation, and one of them can hand its state over.
+    fn can_go_on_from_memory(&self) -> bool {
+        if !self.keeps_state_in_memory() {
+            return false;
+        }
+
+        let stays = |device: &&DeviceId| {
+            let machine = self.members.get(&device.machine);
+            machine.is_some_and(|machine| self.may_join(machine))
+        };
+        let staying: Vec<&DeviceId> = self.phase.members().filter(stays).collect();
+        let has_source = staying.iter().any(|device| !self.journal.distrusts(device));
+        has_source && staying.len() >= self.n_needed()
     }
 
     /// Starts a drain if the run is to stop or pause, or if a machine of the group leaves. Otherwise
@@ -77,6 +88,7 @@ impl Core {
         let is_needed =
             |name: &&MachineName| self.members.get(name).is_some() && self.phase.needs_machine(name);
         let last = self.progress.last_step();
+
         let why = if last.is_some_and(|last| self.progress.committed >= last) {
             DrainReason::LastStep
         } else if self.regroup.stopping {
@@ -99,6 +111,45 @@ impl Core {
         self.begin_drain(why);
     }
 
+    /// Starts a drain if the group can grow. First waits for machines that are still joining, so that several
+    /// newcomers cost only one drain.
+    fn settle_growth(&mut self) {
+        let can_grow = self.can_grow();
+        let now = self.out.now;
+        let deadline = self.growth_deadline();
+        let is_alone = can_grow && !self.is_anyone_joining();
+        let Phase::Generation(_, GroupPhase::Training { spare_since, .. }) = &mut self.phase else {
+            return;
+        };
+
+        match (can_grow, *spare_since) {
+            (false, _) => *spare_since = None,
+            (true, None) if !is_alone => *spare_since = Some(now),
+            (true, Some(_)) if !is_alone && deadline.is_none_or(|deadline| now < deadline) => {}
+            (true, _) => self.begin_drain(DrainReason::Grow),
+        }
+    }
+
+    /// Returns when the wait for joining machines ends.
+    pub(crate) fn growth_deadline(&self) -> Option<Timestamp> {
+        match &self.phase {
+            Phase::Generation(_, GroupPhase::Training { spare_since, .. }) => {
+                spare_since.map(|since| since.after(self.settings.grace()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether a rank shares its device although another device is on standby. `false` until a step is
+    /// committed: a group that cannot complete a step would only be formed again.
+    fn can_grow(&self) -> bool {
+        let Phase::Generation(group, GroupPhase::Training { .. }) = &self.phase else {
+            return false;
+        };
+        let has_room = group.members.len() < self.settings.n_wanted();
+        has_room && self.progress.committed > group.start() && self.available_devices().next().is_some()
+    }
+
     /// Ends a drain once every device has stopped and the checkpoint is verified.
     pub(crate) fn settle_drain(&mut self) {
         let Phase::Generation(group, GroupPhase::Draining { why, .. }) = &self.phase else {
@@ -111,11 +162,12 @@ impl Core {
         if all_stopped && !self.checkpoints.verifying.is_empty() {
             return;
         }
+
         // Without a whole checkpoint of the last step, the run has no result.
         let is_saved = self.checkpoints.damaged != Some(self.progress.committed);
         let finished = is_saved && group.have_all_reached(MemberStage::Finished);
-        let (why, step, digest) = (*why, self.progress.committed, group.final_digest.clone());
-        match (finished, digest, why) {
+        let step = self.progress.committed;
+        match (finished, group.final_digest.clone(), *why) {
             _ if self.journal.is_unsettled() => self.end_generation(EndCause::Drained { step }),
             (true, Some(digest), _) => self.finish(step, digest),
             (_, _, DrainReason::Stop) if all_stopped && !self.is_only_in_memory(step) => self.stopped(),
@@ -130,6 +182,7 @@ impl Core {
             step,
             state_digest: state_digest.clone(),
         });
+
         self.phase.finish(step);
         self.end(Notice::Finished { step, state_digest });
     }
@@ -153,6 +206,7 @@ impl Core {
     fn end(&mut self, notice: Notice) {
         let committed = self.progress.committed;
         self.samples.close(committed, &self.progress, &mut self.out);
+
         let outcome = self.outcome().unwrap_or(RunOutcome::Stopped);
         self.notify(notice);
         if outcome == RunOutcome::Interrupted {

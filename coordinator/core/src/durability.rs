@@ -59,6 +59,7 @@ impl Core {
         let had_generation = durability.has_generation();
         durability.n_durable = durability.n_durable.max(n_records);
         let is_begun = !had_generation && durability.has_generation();
+
         self.release_replies();
         if is_begun {
             self.begin_generation();

@@ -50,15 +50,16 @@ impl Evaluations {
 
     /// Whether all that a run evaluates at step 0 is known, so that a new generation need not repeat it.
     pub(crate) fn has_start(&self, recipe: &Recipe) -> bool {
-        let n_probed = |encoder| {
-            let is_it =
-                |line: &&EvaluationLine| line.step == Step(0) && line.is_same_series(encoder, Method::Probe);
-            self.lines.iter().filter(is_it).count()
-        };
-        n_probed(EncoderKind::Teacher) > 0
-            && n_probed(EncoderKind::Student) >= usize::from(recipe.run.evaluate_student)
-            && n_probed(EncoderKind::Untouched) >= recipe.baseline_sizes().len()
-            && n_probed(EncoderKind::Frozen) >= usize::from(recipe.training.distill.is_some())
+        self.n_probed_at_start(EncoderKind::Teacher) > 0
+            && self.n_probed_at_start(EncoderKind::Student) >= usize::from(recipe.run.evaluate_student)
+            && self.n_probed_at_start(EncoderKind::Untouched) >= recipe.baseline_sizes().len()
+            && self.n_probed_at_start(EncoderKind::Frozen) >= usize::from(recipe.training.distill.is_some())
+    }
+
+    fn n_probed_at_start(&self, encoder: EncoderKind) -> usize {
+        let at_start = self.lines.iter().filter(|line| line.step == Step(0));
+        let probed = at_start.filter(|line| line.is_same_series(encoder, Method::Probe));
+        probed.count()
     }
 
     /// Forgets the evaluations after step `after`, because the next generation repeats them.
@@ -108,6 +109,7 @@ impl Core {
         if step.0 > plan.schedule.total_steps {
             return;
         }
+
         let epoch = step.0 / plan.sampler.steps_per_epoch();
         let knn = self.settings.recipe.run.knn_settings();
         let line = EvaluationLine::new(&evaluation, (epoch, self.journal.generation), knn);
@@ -115,51 +117,46 @@ impl Core {
             let is_same_size = line.encoder != EncoderKind::Untouched || known.pixels == line.pixels;
             known.is_same_series(line.encoder, line.method) && is_same_size && known.step >= line.step
         };
-        if !self.evaluations.lines.iter().any(repeats) {
-            let was_below = self.below_start().is_some();
-            self.evaluations.lines.push(line.clone());
-            let result = self.settings.recipe.result_name();
-            self.notify(Notice::Evaluated {
-                epoch,
-                evaluation: Box::new(evaluation),
-                result,
-            });
-            // The frozen teacher is the last that step 0 evaluates.
-            if line.is_same_series(EncoderKind::Frozen, Method::Knn)
-                && let Some(outset) = Outset::of(&self.evaluations.lines, &self.settings.recipe)
-            {
-                self.notify(Notice::TeacherCompared { outset });
-            }
-            self.out.push(Effect::WriteEvaluation(Box::new(line)));
-            if !was_below && let Some(verdict) = self.below_start() {
-                self.notify(Notice::Judged { verdict });
-            }
+        if self.evaluations.lines.iter().any(repeats) {
+            return;
+        }
+
+        let was_below = self.below_start().is_some();
+        self.evaluations.lines.push(line.clone());
+        let result = self.settings.recipe.result_name();
+        self.notify(Notice::Evaluated {
+            epoch,
+            evaluation: Box::new(evaluation),
+            result,
+        });
+
+        // The frozen teacher is the last that step 0 evaluates.
+        if line.is_same_series(EncoderKind::Frozen, Method::Knn)
+            && let Some(outset) = Outset::of(&self.evaluations.lines, &self.settings.recipe)
+        {
+            self.notify(Notice::TeacherCompared { outset });
+        }
+
+        self.out.push(Effect::WriteEvaluation(Box::new(line)));
+        if !was_below && let Some(verdict) = self.below_start() {
+            self.notify(Notice::Judged { verdict });
         }
     }
 
     pub(crate) fn verdicts(&self) -> Vec<Verdict> {
-        self.evaluations
-            .collapse(&self.settings.recipe)
-            .into_iter()
-            .chain(self.below_start())
-            .collect()
+        let collapse = self.evaluations.collapse(&self.settings.recipe);
+        collapse.into_iter().chain(self.below_start()).collect()
     }
 
     pub(crate) fn comparison(&self) -> Option<Comparison> {
-        verdict::compare(
-            &self.evaluations.lines,
-            &self.settings.recipe,
-            self.circumstances(),
-        )
+        let recipe = &self.settings.recipe;
+        verdict::compare(&self.evaluations.lines, recipe, self.circumstances())
     }
 
     pub(crate) fn closeness(&self) -> Option<Closeness> {
-        let (
-            Evaluations {
-                measures, initial, ..
-            },
-            step,
-        ) = (&self.evaluations, self.progress.committed);
+        let measures = &self.evaluations.measures;
+        let initial = &self.evaluations.initial;
+        let step = self.progress.committed;
         let circumstances = Circumstances {
             stage: match self.progress.last_step() {
                 Some(last) if last == step => Stage::Ended,
@@ -172,11 +169,8 @@ impl Core {
     }
 
     fn below_start(&self) -> Option<Verdict> {
-        verdict::below_start(
-            &self.evaluations.lines,
-            &self.settings.recipe,
-            self.circumstances(),
-        )
+        let recipe = &self.settings.recipe;
+        verdict::below_start(&self.evaluations.lines, recipe, self.circumstances())
     }
 
     fn circumstances(&self) -> Circumstances {

@@ -20,16 +20,19 @@ impl Core {
         if let Some(failure) = self.refusal() {
             return self.fail(failure);
         }
+
         if self.is_all_on_disk() {
             self.bind_dataset();
             if let Some((step, digest)) = self.last_on_disk(self.progress.last_step()) {
                 return self.finish(step, digest);
             }
         }
+
         let is_all_known = self.journal.is_ended() && self.checkpoints.verifying.is_empty();
         if is_all_known && self.journal.state_on_disk().is_none() {
             return self.replace_lost_state();
         }
+
         let n_devices = self.n_available();
         let n_needed = self.n_needed();
         let now = self.out.now;
@@ -37,8 +40,10 @@ impl Core {
             return;
         };
         if *n_available != n_devices {
-            (*n_available, *since) = (n_devices, now);
+            *n_available = n_devices;
+            *since = now;
         }
+
         let since = *since;
         let grace_over = now >= since.after(self.settings.grace());
         let patience_over = now >= since.after(self.settings.patience());
@@ -46,6 +51,7 @@ impl Core {
         if nobody_comes && let Some(failure) = self.all_set_aside() {
             return self.fail(failure);
         }
+
         let enough = n_devices >= self.settings.n_wanted()
             || (n_devices >= n_needed && (nobody_comes || patience_over));
         // The generation may have to start from a checkpoint that is still being verified.
@@ -72,7 +78,8 @@ impl Core {
     /// Returns the newest state that an available device keeps of an earlier generation, if it is newer than every
     /// checkpoint. All members of later generations are lost then.
     pub(crate) fn newest_kept_state(&self) -> Option<(DeviceId, Step)> {
-        let (on_disk, written) = (self.journal.start_step(), self.progress.published);
+        let on_disk = self.journal.start_step();
+        let written = self.progress.published;
         let has_any = self.keeps_state_in_memory() && !self.journal.is_ended();
         self.members
             .machines()
@@ -113,13 +120,16 @@ impl Core {
 
     /// Describes what the next generation waits for.
     pub(crate) fn gather_progress(&self) -> String {
-        let (have, needed, wanted) = (self.n_available(), self.n_needed(), self.settings.n_wanted());
+        let have = self.n_available();
+        let needed = self.n_needed();
+        let wanted = self.settings.n_wanted();
         let next = match wanted.saturating_sub(have) {
             0 => "about to form a generation".to_owned(),
             missing if have >= needed => format!("enough to begin, waiting a moment for {missing} more"),
             _ if needed < wanted => format!("waiting for at least {} more", needed - have),
             missing => format!("waiting for {missing}"),
         };
+
         let machines = self.members.machines();
         let mut obstacles = machines.filter_map(|machine| self.obstacle(machine));
         let mut pending: Vec<String> = obstacles.by_ref().take(N_OBSTACLES).collect();
@@ -128,22 +138,28 @@ impl Core {
         }
         let verifying = self.checkpoints.verifying.iter();
         pending.extend(verifying.map(|name| format!("verifying checkpoint {name}")));
+
         let pause = self.regroup.not_before.since(self.out.now);
         if !pause.is_zero() {
-            let (n, seconds) = (self.regroup.n_fruitless, pause.as_secs() + 1);
+            let n = self.regroup.n_fruitless;
+            let seconds = pause.as_secs() + 1;
             pending.push(format!(
                 "{n} generations ended before a step was done, so the next begins in {seconds} s"
             ));
         }
+
         if let Some((name, until)) = self.awaited() {
-            let (step, seconds) = (self.progress.published, until.since(self.out.now).as_secs());
+            let step = self.progress.published;
+            let seconds = until.since(self.out.now).as_secs();
             pending.push(format!(
                 "{name} may still have step {step}, and has {seconds} s to return"
             ));
         }
+
         if pending.is_empty() && self.is_beginning() && have < needed && needed > 1 {
             pending.push("m2t begin starts the run with fewer, with equal results".to_owned());
         }
+
         if pending.is_empty() {
             return format!("{have} of {wanted} devices; {next}");
         }
@@ -152,7 +168,10 @@ impl Core {
 
     /// Describes why devices of a machine are not available.
     fn obstacle(&self, machine: &Machine) -> Option<String> {
-        let (name, starting) = (machine.name(), Vec::from_iter(self.starting(machine)));
+        let name = machine.name();
+        let starting = Vec::from_iter(self.starting(machine));
+
+        // The arms are in order of precedence: only the first obstacle is named.
         Some(match &machine.state {
             MachineState::Leaving => return None,
             _ if machine.stream().is_none() => format!("{name} lost its connection"),
@@ -174,6 +193,7 @@ impl Core {
 
     pub(crate) fn form_generation(&mut self, devices: &[DeviceId], start_from: StateSource) {
         self.bind_dataset();
+
         let world = self.settings.recipe.training.world;
         // Devices with a state come first, and take part even if others are used to their ranks.
         let n_placed = match start_from {
@@ -181,31 +201,37 @@ impl Core {
             StateSource::Initial | StateSource::Checkpoint(_) => devices.len(),
         };
         let placement = Placement::place(world, &devices[..n_placed], &self.journal.preferred_ranks);
-        let (Some(_), Some(mut placement)) = (&self.progress.plan, placement) else {
+        let Some(mut placement) = placement.filter(|_| self.progress.plan.is_some()) else {
             return;
         };
+
         self.choose_writer(&mut placement, devices, &start_from);
-        let (generation, start) = (self.journal.generation.next(), start_from.step());
+        let generation = self.journal.generation.next();
+        let start = start_from.step();
         let n_devices = placement.devices.len();
         self.advise_on_speed(&placement);
         self.record_arithmetic(&placement);
         self.refuse_other_arithmetic();
+
         self.persist(JournalRecord::Generation {
             generation,
             placement,
             start_from: start_from.clone(),
         });
+
         self.rewind(start);
         self.regroup.lost.clear();
-        let (now, until) = (self.out.now, self.out.now.after(self.settings.patience()));
         if let Some(timer) = &mut self.regroup.timer {
-            timer.placed = now;
+            timer.placed = self.out.now;
         }
+
         let group = LiveGroup::of(&self.journal, self.evaluations.has_start(&self.settings.recipe))
             .expect("a run with a plan has data, and now a generation");
         self.checkpoints.damaged = None;
         self.checkpoints.loading.begin(&group);
+        let until = self.out.now.after(self.settings.patience());
         self.phase.form(group, until);
+
         self.notify(Notice::Formed {
             generation,
             n_devices,
@@ -216,10 +242,8 @@ impl Core {
 
     /// Names faster options before the first generation of a run on GPUs.
     fn advise_on_speed(&mut self, placement: &Placement) {
-        let mut machines = placement
-            .devices
-            .iter()
-            .filter_map(|placed| self.members.get(&placed.device.machine));
+        let devices = placement.devices.iter();
+        let mut machines = devices.filter_map(|placed| self.members.get(&placed.device.machine));
         let has_gpus = machines.any(|machine| machine.hello.has_gpus());
         if self.journal.generation == Generation(0)
             && has_gpus

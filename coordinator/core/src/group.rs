@@ -98,6 +98,7 @@ impl LiveGroup {
                 .map(|report| report.state_digest.clone()),
             StateSource::Initial | StateSource::Peer { .. } => None,
         };
+
         let member = |position| Member {
             position,
             step: start_from.step(),
@@ -107,6 +108,7 @@ impl LiveGroup {
         let members: BTreeMap<_, _> = devices
             .map(|(i, placed)| (placed.device.clone(), member(i)))
             .collect();
+
         Some(Self {
             stages: members.values().map(Member::stage).collect(),
             steps: members.values().map(Member::step).collect(),

@@ -23,6 +23,7 @@ impl Core {
         let Some(machine) = self.members.hear(stream, self.out.now) else {
             return self.out.push(Effect::Close { stream });
         };
+
         let name = machine.name().clone();
         match message {
             FromMachine::Hello(_) => {}
@@ -57,8 +58,10 @@ impl Core {
         if let Err(refusal) = self.admit(stream, &hello) {
             return self.turn_away(name, Some(stream), refusal);
         }
+
         let trainers = hello.trainers.clone();
-        let (machine, n_devices) = (name.clone(), hello.devices.len());
+        let machine = name.clone();
+        let n_devices = hello.devices.len();
         let known = self.members.get(&name);
         if let Some(known) = known.filter(|known| known.hello.instance == hello.instance) {
             // The daemon reconnects on a new stream, or repeats its `Hello`.
@@ -82,6 +85,7 @@ impl Core {
                 self.notify(Notice::SlowNetwork { machine, warning });
             }
         }
+
         self.return_to_generation(&name, &trainers);
         let bound = self.bound().cloned();
         self.welcome(&name, bound);
@@ -98,6 +102,7 @@ impl Core {
                 ours: self.settings.version.clone(),
             });
         }
+
         if hello.devices.is_empty() {
             return Err(JoinRefusal::NoDevices { name: name.clone() });
         }
@@ -105,6 +110,7 @@ impl Core {
         if indices.len() < hello.devices.len() {
             return Err(JoinRefusal::DuplicateDevices { name: name.clone() });
         }
+
         let owner = self.members.of_stream(stream);
         if let Some(owner) = owner.filter(|owner| *owner != name) {
             return Err(JoinRefusal::StreamTaken { name: owner.clone() });
@@ -114,6 +120,7 @@ impl Core {
         if self.members.get(name).filter(living).is_some() {
             return Err(JoinRefusal::NameTaken { name: name.clone() });
         }
+
         Ok(())
     }
 

@@ -37,16 +37,22 @@ impl LiveGroup {
             per_rank.push(own_seconds(times) / placed.ranks.len() as f64);
             all.push((placed.device.clone(), times));
         }
+
         let n_ranks = self.placement.devices.iter().map(|placed| placed.ranks.len());
         let expected = (lower_median(per_rank)? * n_ranks.max()? as f64).max(f64::EPSILON);
-        let judge = |(device, times)| {
-            let own = own_seconds(times);
-            let lags = own > expected * LAG_FACTOR && own > expected + LAG_SECONDS;
-            let lag = lags.then_some(own / expected);
-            (device, PacedStep { times, lag })
-        };
-        Some(all.into_iter().map(judge).collect())
+        let paced = all
+            .into_iter()
+            .map(|(device, times)| (device, judge(times, expected)));
+        Some(paced.collect())
     }
+}
+
+/// Compares a device's own time with the `expected` one, in seconds.
+fn judge(times: StepTimes, expected: f64) -> PacedStep {
+    let own = own_seconds(times);
+    let lags = own > expected * LAG_FACTOR && own > expected + LAG_SECONDS;
+    let lag = lags.then_some(own / expected);
+    PacedStep { times, lag }
 }
 
 fn times_of(report: &StepReport) -> Option<StepTimes> {

@@ -67,7 +67,6 @@ mod evaluations;
 mod first_state;
 mod gather;
 mod group;
-mod growth;
 mod handshake;
 mod input;
 mod journal;
@@ -174,6 +173,7 @@ impl Core {
     ) -> Result<Self, ResumeError> {
         let journal = Journal::replay(records);
         resume::check(&journal, &settings.recipe)?;
+
         let mut core = Self {
             journal,
             phase: Phase::gathering(Timestamp(0)),
@@ -229,6 +229,7 @@ impl Core {
         if !self.journal.durability.has_generation() {
             self.postpone_deadline();
         }
+
         match input {
             Input::Started(disk) => self.reconcile_with_disk(disk),
             Input::Message { stream, message } => self.message(stream, message),
@@ -258,6 +259,7 @@ impl Core {
             Input::Backlog(backlog) => self.backlog_changed(backlog),
             Input::Tick => self.tick(),
         }
+
         self.settle();
         effects.append(&mut self.out.effects);
     }
@@ -290,21 +292,25 @@ impl Core {
                 self.out.push(Effect::Send { stream, message });
             }
         }
+
         if self.phase.name() == PhaseName::Training {
             self.settle_data();
             self.settle_training();
         }
+
         // This includes a drain that has just begun: after a coordinator restart every device may
         // have stopped already.
         self.settle_drain();
         self.settle_writer();
         self.settle_regroup();
+
         if self.settle_rollback() {
             return;
         }
         if self.regroup.stopping && self.phase.name() == PhaseName::Gathering && !self.save_kept_state() {
             return self.stopped();
         }
+
         self.settle_pause();
         if self.phase.name() == PhaseName::Gathering {
             self.settle_gathering();

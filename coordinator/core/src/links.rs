@@ -99,12 +99,14 @@ fn find_cut_off(
         for end in failed.iter().flat_map(|link| [&link.from, &link.to.machine]) {
             *n_failed.entry(end).or_default() += 1;
         }
+
         let worst = n_failed
             .into_iter()
             .max_by_key(|(end, n)| (*n, Reverse(n_devices(end)), *end));
         let Some(worst) = worst.map(|(end, _)| end.clone()) else {
             return found;
         };
+
         let own: Vec<_> = failed.extract_if(.., |link| link.is_of(&worst)).collect();
         found.extend(own.into_iter().next().map(|link| (worst, link)));
     }
@@ -116,6 +118,7 @@ impl Core {
         let machines = self.members.with_data();
         let ready = Vec::from_iter(machines.filter_map(|machine| Some((machine, machine.stream()?))));
         let n_probed = N_PROBED.min(ready.len().saturating_sub(1));
+
         self.links.n_rounds += 1;
         for (i, &(_, stream)) in ready.iter().enumerate() {
             let peers = ready.iter().cycle().skip(i + 1).take(n_probed);
@@ -125,6 +128,7 @@ impl Core {
             });
             self.out.push(Effect::Send { stream, message });
         }
+
         let now = self.out.now;
         if why == ProbeReason::Hang {
             self.links.probed_at = now;
@@ -159,6 +163,7 @@ impl Core {
         if self.phase.outcome().is_some() {
             return false;
         }
+
         match &self.links.round {
             Some(round) if round.until > now && round.awaited.iter().any(is_connected) => return false,
             Some(_) => self.judge_links(),
@@ -174,23 +179,21 @@ impl Core {
         let Some(ProbeRound { why, mut failed, .. }) = self.links.round.take() else {
             return;
         };
-        let now = self.out.now;
-        failed.retain(|link| {
-            let ends = [&link.from, &link.to.machine];
-            // Machines that train together reach each other, whatever a probe says.
-            let trains = |machine: &&MachineName| self.phase.has_machine(machine);
-            let is_refuted = why == ProbeReason::Return && ends.iter().all(trains);
-            ends.iter().all(|machine| self.members.get(machine).is_some()) && !is_refuted
-        });
+
+        failed.retain(|link| self.does_failure_count(link, why));
         let n_devices = |machine: &MachineName| self.members.get(machine).map_or(0, Machine::n_devices);
         let found = find_cut_off(failed, n_devices);
+
+        let now = self.out.now;
         let mut before = std::mem::take(&mut self.links.cut_off);
         for (machine, link) in found {
             let mut backoff = match before.remove(&machine) {
                 Some(cut) => cut.backoff,
                 None => {
-                    let (machine, link) = (machine.clone(), link.clone());
-                    self.notify(Notice::CutOff { machine, link });
+                    self.notify(Notice::CutOff {
+                        machine: machine.clone(),
+                        link: link.clone(),
+                    });
                     BACKOFF
                 }
             };
@@ -199,8 +202,18 @@ impl Core {
                 .cut_off
                 .insert(machine, CutOff { link, backoff, retry });
         }
+
         for machine in before.into_keys() {
             self.notify(Notice::BackInReach { machine });
         }
+    }
+
+    /// Whether both ends of a failed link are still attached, and nothing refutes the failure.
+    fn does_failure_count(&self, link: &FailedLink, why: ProbeReason) -> bool {
+        let ends = [&link.from, &link.to.machine];
+        // Machines that train together reach each other, whatever a probe says.
+        let trains = |machine: &&MachineName| self.phase.has_machine(machine);
+        let is_refuted = why == ProbeReason::Return && ends.iter().all(trains);
+        ends.iter().all(|machine| self.members.get(machine).is_some()) && !is_refuted
     }
 }

@@ -65,6 +65,7 @@ impl Core {
         let Some((_, load)) = loading.0.get_mut(device).filter(|(own, _)| *own == generation) else {
             return self.count_failure(device, reason);
         };
+
         match load {
             Load::Loads(name) if self.journal.checkpoints.contains_key(name) => {
                 let name = name.clone();
@@ -84,6 +85,7 @@ impl Core {
         let waits = |load: &Load| matches!(load, Load::Failed { name, .. } if name == verified);
         let loads = &mut self.checkpoints.loading.0;
         let failed: Vec<_> = loads.extract_if(.., |_, (_, load)| waits(load)).collect();
+
         for (device, (generation, load)) in failed {
             if let Load::Failed { reason, .. } = load {
                 self.count_failure(&device, &reason);

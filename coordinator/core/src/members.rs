@@ -131,6 +131,7 @@ impl Members {
             quarantined: BTreeMap::new(),
             fetched: None,
         };
+
         self.n_changes += 1;
         self.index.add(&machine);
         self.machines.insert(name, machine);
@@ -215,6 +216,7 @@ impl Index {
             }
             Connection::Down { until } => self.reconnect_by.add(until),
         }
+
         if let Some(fetched) = machine.fetched {
             self.fetched.add(fetched);
         }
@@ -234,6 +236,7 @@ impl Index {
             }
             Connection::Down { until } => self.reconnect_by.remove(until),
         }
+
         if let Some(fetched) = machine.fetched {
             self.fetched.remove(fetched);
         }

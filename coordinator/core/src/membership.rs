@@ -22,6 +22,7 @@ impl Core {
         if !self.members.set_state(name, state) {
             return;
         }
+
         // If no machine can train, the end of the run gives the reason.
         if self.refusal().is_none() {
             let machine = name.clone();
@@ -37,6 +38,7 @@ impl Core {
         if self.progress.has_trained {
             return None;
         }
+
         let mut n_devices = 0;
         let mut first = None;
         for machine in self.members.machines() {
@@ -46,6 +48,7 @@ impl Core {
             n_devices += machine.n_devices();
             first.get_or_insert(reason);
         }
+
         let reason = first?.clone();
         (n_devices >= self.settings.n_to_judge()).then_some(RunFailure::Refused { reason })
     }
@@ -54,9 +57,11 @@ impl Core {
         if !self.members.set_state(name, MachineState::Leaving) {
             return self.assign(name);
         }
+
         self.notify(Notice::Leaving {
             machine: name.clone(),
         });
+
         let is_member = self.phase.has_machine(name);
         match self.phase.name() {
             PhaseName::Training if is_member => self.begin_drain(DrainReason::Leaving),
@@ -85,6 +90,7 @@ impl Core {
         let Some(survivors) = self.phase.survivors() else {
             return self.phase.needs_machine(name);
         };
+
         let stays = |device: &DeviceId| {
             let machine = self.members.get(&device.machine);
             machine
@@ -103,6 +109,7 @@ impl Core {
             self.out
                 .send_final(stream, ToMachine::Dismiss(RunOutcome::Drained));
         }
+
         self.miss(&machine, Absence::Left);
         self.notify(Notice::Left {
             machine: name.clone(),
@@ -156,6 +163,7 @@ impl Core {
         if let Some(stream) = machine.stream() {
             self.out.push(Effect::Close { stream });
         }
+
         // A daemon that was restarted is attaching right now.
         if by != LossCause::Restart {
             self.miss(&machine, Absence::Failed(by.to_string()));
@@ -164,11 +172,13 @@ impl Core {
             machine: name.clone(),
             by,
         });
+
         if !self.phase.members().any(|device| device.machine == *name) {
             return;
         }
         let until = self.out.now.after(self.settings.timeouts().step());
         self.regroup.lost.insert(name.clone(), until);
+
         let machine = name.clone();
         if self.phase.needs_machine(name) {
             self.end_generation(EndCause::MachineLost { machine, by });

@@ -9,13 +9,12 @@ use m2t_common::protocol::pace::StepTimes;
 use m2t_common::protocol::report::{CheckpointCost, ReplacedFile};
 use m2t_common::quality::evaluation::{Evaluation, context_clause};
 use m2t_common::quality::verdict::{Outset, Verdict};
-use m2t_common::records::journal::Ruling;
+use m2t_common::records::journal::{Ruling, RulingKind};
 use m2t_common::{DeviceId, Generation, MachineName, Step, counted, some_of};
 
 use crate::reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LossCause, RunFailure, list, start_of};
 use crate::regroup_timing::RegroupTiming;
 
-mod mismatch;
 mod severity;
 
 pub use severity::Severity;
@@ -224,9 +223,9 @@ pub enum Notice {
         devices: Vec<DeviceId>,
         resume_from: Step,
     },
-    #[error("{}; {}", .0.report, mismatch::advice(.0))]
+    #[error("{}; {}", .0.report, advice(.0))]
     Ruled(Box<Ruling>),
-    #[error("the run goes back to step {to}, and the later steps are undone{}", mismatch::way_back(*.to, *.saved))]
+    #[error("the run goes back to step {to}, and the later steps are undone{}", way_back(*.to, *.saved))]
     WentBack { to: Step, saved: Step },
     #[error("all steps up to {upto} count, and the run continues from there")]
     Accepted { upto: Step },
@@ -292,4 +291,44 @@ fn describe_command(command: &OperatorCommand) -> String {
         OperatorCommand::Dismiss(machine) => format!("dismissed the lost machine {machine}"),
         OperatorCommand::Begin => "let the run begin with the devices that it has".to_owned(),
     }
+}
+
+/// Returns what an operator can do about a ruling.
+fn advice(ruling: &Ruling) -> String {
+    let (faulty, is_undecided) = match &ruling.kind {
+        RulingKind::Fault { faulty, is_undecided } => (faulty, *is_undecided),
+        RulingKind::Copies => return "training continues; copy the file again, and compare the rest of the data".to_owned(),
+        RulingKind::Views => return "training continues; install the same build on all machines, and test them if it happens again".to_owned(),
+        RulingKind::Mixed { .. } => return "the run's last bits depend on the placement".to_owned(),
+        RulingKind::Misread => return "the step is computed again; unless the file was just changed, test that machine's storage and memory".to_owned(),
+        RulingKind::LeftOut { .. } => return "to train with it all the same, start the coordinator with --set run.mixed_arithmetic=allow".to_owned(),
+    };
+
+    let mut clauses = Vec::new();
+    if let Some(first) = faulty.first() {
+        clauses.push(format!(
+            "m2t readmit {} takes the device back",
+            first.device.machine
+        ));
+    }
+    if is_undecided {
+        clauses
+            .push("the run pauses: test the devices or add another machine, then run m2t resume".to_owned());
+    }
+    if ruling.report.is_open {
+        let last = ruling.report.step.0.saturating_sub(1);
+        clauses.push(format!(
+            "m2t resume --from {last} accepts the steps instead of repeating them"
+        ));
+    }
+    clauses.push("m2t resume --from STEP goes back to an earlier checkpoint".to_owned());
+    clauses.join("; ")
+}
+
+/// Returns how an operator can take a rollback back. `saved` is the step of the newest checkpoint that the run had.
+fn way_back(to: Step, saved: Step) -> String {
+    if saved <= to {
+        return String::new();
+    }
+    format!("; until they are repeated, m2t resume --from {saved} restores them")
 }

@@ -48,6 +48,7 @@ impl Output {
             let kinds = self.events.iter().map(|event| event.kind.as_str());
             self.events.remove(least_missed(kinds));
         }
+
         let at = self.wall_time(self.now);
         self.events.push_back(RunEvent {
             at,

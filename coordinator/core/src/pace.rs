@@ -64,11 +64,13 @@ impl Pace {
             self.recent.pop_front();
         }
         self.recent.push_back(step);
+
         let n_lags = self.recent.iter().filter(|step| step.lag.is_some()).count();
         let is_slow = n_lags >= if self.is_slow { N_TO_STAY } else { N_TO_NAME };
         if is_slow == self.is_slow {
             return None;
         }
+
         self.is_slow = is_slow;
         let device = device.clone();
         Some(match self.slowdown().zip(self.times()) {

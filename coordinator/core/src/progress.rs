@@ -42,7 +42,9 @@ impl Progress {
 
     /// Begins at the newest checkpoint.
     pub(crate) fn restore(&mut self, start: Step, now: Timestamp) {
-        (self.committed, self.published, self.last_step_at) = (start, start, now);
+        self.committed = start;
+        self.published = start;
+        self.last_step_at = now;
     }
 
     /// Continues a generation that started at `start`. Steps up to `written`, the last one of the metrics file,
@@ -90,6 +92,7 @@ impl Progress {
         let (data_wait, bottleneck) = worst.unwrap_or_default();
         let slowest = reports.iter().map(|report| report.duration).max()?;
         let waited = reports.iter().map(|report| report.data_wait).max()?;
+
         let plan = self.plan.as_ref()?;
         let mut reports = reports.into_iter();
         let mut report = reports.next()?;
@@ -98,11 +101,13 @@ impl Progress {
             let mut losses = reports.map(|other| other.loss_by_rank);
             report.loss_by_rank = losses.find(|losses| !losses.is_empty()).unwrap_or_default();
         }
+
         self.speed.add(StepDuration {
             whole: slowest,
             busy: slowest.saturating_sub(waited),
         });
         self.published = report.step;
+
         let done = Step(report.step.0.saturating_sub(1));
         let total_steps = plan.schedule.total_steps;
         let left = total_steps.saturating_sub(report.step.0) as f64;
@@ -125,6 +130,7 @@ impl Progress {
             remaining_seconds: left * self.speed.seconds_per_step().unwrap_or(0.0),
             report,
         };
+
         self.latest = Some(committed.clone());
         Some(committed)
     }

@@ -6,7 +6,7 @@
 //! them. They are then repeated, with the same result bit for bit.
 //!
 //! The next generation does not wait for missing devices, because the placement does not affect the result.
-//! The group shrinks at once and grows again when replacements are on standby (see `growth`).
+//! The group shrinks at once and grows again when replacements are on standby (see `drain`).
 //! `--replace-wait` makes it wait. It also waits for a while if only lost machines can have the last committed step:
 //! on a bad network they are alive, and return with their state.
 //!
@@ -58,6 +58,7 @@ impl Core {
         let Some(group) = self.phase.group() else {
             return;
         };
+
         // The state is on disk before the first step, and after a drain with a checkpoint. Without a
         // majority, no state in memory can be trusted.
         let is_on_disk = match cause {
@@ -70,6 +71,8 @@ impl Core {
         };
         let is_unheard_of = !self.journal.durability.has_generation() && !group.starts_from_memory();
         let is_on_disk = is_on_disk || is_unheard_of || !self.keeps_state_in_memory();
+
+        // These look at the phase that ends, so they come before the transition.
         let is_fruitless = self.is_fruitless(group, &cause);
         let hangs = matches!(
             cause,
@@ -77,11 +80,13 @@ impl Core {
         );
         // The machines of a group that trains probe each other before its deadline.
         let is_probed = self.phase.name() == PhaseName::Training && self.probe_deadline().is_none();
+
         let generation = group.generation;
         let survivors = (!is_on_disk).then(|| self.survivors(group, &cause));
         if is_on_disk || !matches!(cause, EndCause::CollectiveFailed { .. }) {
             self.notify(Notice::Ended { generation, cause });
         }
+
         self.regroup.stopping |= self.phase.drains_for(DrainReason::Stop);
         self.regroup.timer.get_or_insert(RegroupTimer {
             last_step: self.progress.last_step_at,
@@ -94,9 +99,11 @@ impl Core {
             self.persist(JournalRecord::Ended);
             self.phase.gather(self.out.now);
         }
+
         if let Some(failure) = self.too_damaged() {
             return self.fail(failure);
         }
+
         if is_fruitless {
             // None after the first one, which may have been an accident.
             let pause = match self.regroup.n_fruitless {
@@ -109,6 +116,7 @@ impl Core {
         if hangs && !is_probed {
             self.probe_links(ProbeReason::Hang);
         }
+
         self.release_leaving();
         self.assign_all();
     }
@@ -127,11 +135,6 @@ impl Core {
     /// Returns the devices that may have a state. After a restart of the coordinator, these include machines that
     /// may still reconnect.
     fn survivors(&self, group: &LiveGroup, cause: &EndCause) -> Survivors {
-        let is_failed = |device: &DeviceId| match cause {
-            EndCause::TrainerFailed { device: failed, .. } => failed == device,
-            EndCause::MachineRestarted { machine } => *machine == device.machine,
-            _ => false,
-        };
         let is_awaited = matches!(
             &self.phase,
             Phase::Generation(_, GroupPhase::Recovering { until }) if *until > self.out.now
@@ -140,6 +143,7 @@ impl Core {
             let machine = self.members.get(&device.machine);
             machine.map_or(is_awaited, |machine| machine.stream().is_some())
         };
+
         // Devices outside the group may still have the state of an earlier generation.
         let kept = self.members.machines().flat_map(Machine::kept_states);
         let mut steps: BTreeMap<_, _> = kept.map(|(device, step)| (device, Some(step))).collect();
@@ -149,7 +153,10 @@ impl Core {
                 steps.insert(device.clone(), step);
             }
         }
-        steps.retain(|device, _| !is_failed(device) && !self.journal.distrusts(device) && may_answer(device));
+        steps.retain(|device, _| {
+            !has_failed(device, cause) && !self.journal.distrusts(device) && may_answer(device)
+        });
+
         let within = self.quiesce_timeout();
         Survivors {
             steps: SurvivorSteps::new(steps),
@@ -169,6 +176,7 @@ impl Core {
         let Some(reported) = survivors.unannounced.take() else {
             return false;
         };
+
         let generation = group.generation;
         let is_gone = |name: &&MachineName| !self.members.is_connected(name);
         let members = group.members.keys().map(|device| &device.machine);
@@ -176,6 +184,7 @@ impl Core {
         let better = cause.or((!machines.is_empty()).then_some(EndCause::Unreachable { machines }));
         let is_unexplained = better.is_none();
         let cause = better.unwrap_or(reported);
+
         self.notify(Notice::Ended { generation, cause });
         if is_unexplained {
             self.probe_links(ProbeReason::Hang);
@@ -222,6 +231,7 @@ impl Core {
         let is_back = |name| self.members.get(name).is_some_and(has_reported);
         let mut away = self.regroup.lost.iter().filter(|(name, _)| !is_back(name));
         let (name, until) = away.find(|(_, until)| **until > self.out.now)?;
+
         let in_memory = match self.phase.survivors() {
             Some(survivors) => survivors.newest(),
             None => self.newest_kept_state().map(|(_, step)| step),
@@ -253,6 +263,7 @@ impl Core {
         let Phase::Generation(group, GroupPhase::Regrouping(survivors)) = &mut self.phase else {
             return;
         };
+
         let made_no_step = self.progress.committed <= group.start();
         if survivors.until <= now {
             survivors.steps.retain(|_, step| step.is_some());
@@ -260,6 +271,7 @@ impl Core {
         if !survivors.steps.have_all_answered() {
             return;
         }
+
         let best = survivors.steps.newest();
         let since = survivors.since;
         self.announce_end(None);
@@ -267,6 +279,7 @@ impl Core {
         if verifying.any(|name| Some(name.step()) > best) || self.may_return_with_newer(best) {
             return;
         }
+
         let is_finished = self.last_on_disk(self.progress.last_step()).is_some();
         // The newest checkpoint is ahead of all survivors if the device that wrote it is gone.
         let is_useful = !is_finished && best >= Some(self.journal.start_step());
@@ -274,6 +287,7 @@ impl Core {
         let sorted = BTreeSet::from_iter(&devices);
         let survivors = self.phase.survivors().into_iter().flat_map(|steps| steps.iter());
         let donors = survivors.filter(|(_, step)| **step == best);
+
         // Available donors come first, unless only another one can write a checkpoint.
         let donor = donors.min_by_key(|(device, _)| {
             let machine = &device.machine;
@@ -288,11 +302,13 @@ impl Core {
         let Some((source, Some(step))) = donor.filter(|_| is_useful) else {
             return self.fall_back_to_checkpoint();
         };
+
         // The only devices with the newest state are leaving, set aside or cut off from the others. They cannot hand
         // it over, so one of them writes it to the disk, and the others continue from there.
         if !devices.contains(&source) {
             return self.save_state_of(&source, step);
         }
+
         // The state of a machine that is leaving may have been needed when it asked.
         self.release_leaving();
         // Devices that did no step together may be unable to connect. One alone needs no connection to save the state.
@@ -301,6 +317,7 @@ impl Core {
         if saves_alone && self.awaited().is_none() {
             return self.start_from_peer(source.clone(), step, &self.devices_to_save(&source));
         }
+
         // If there are more devices than ranks, those with a state come first, because the
         // source must take part.
         devices.sort_by_cached_key(|device| (*device != source, Reverse(self.survivor_step(device))));
@@ -365,6 +382,7 @@ impl Core {
             steps.commit(step);
         }
         self.journal.count_steps_up_to(step, &mut self.out);
+
         let distrusted = |device: &&DeviceId| self.journal.distrusts(device);
         let start_from = StateSource::Peer {
             device: source,
@@ -372,6 +390,7 @@ impl Core {
             desynced: devices.iter().filter(distrusted).cloned().collect(),
         };
         self.form_generation(devices, start_from);
+
         if self.regroup.stopping {
             self.begin_drain(DrainReason::Stop);
         } else if self.journal.paused {
@@ -391,5 +410,14 @@ impl Core {
         self.phase.gather(self.out.now);
         self.release_leaving();
         self.assign_all();
+    }
+}
+
+/// Whether the cause of a generation's end shows that `device` has lost its trainer.
+fn has_failed(device: &DeviceId, cause: &EndCause) -> bool {
+    match cause {
+        EndCause::TrainerFailed { device: failed, .. } => failed == device,
+        EndCause::MachineRestarted { machine } => *machine == device.machine,
+        _ => false,
     }
 }

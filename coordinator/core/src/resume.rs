@@ -23,15 +23,17 @@ pub enum ResumeError {
 }
 
 fn describe(differences: &[(String, String, String)]) -> String {
+    let described: Vec<String> = differences.iter().map(describe_one).collect();
+    described.join(", ")
+}
+
+fn describe_one((path, now, then): &(String, String, String)) -> String {
     // Experiment files have these keys at the top.
-    let tables = ["training.", "model.", "length."];
-    let one = |(path, now, then): &(String, String, String)| {
-        let key = tables
-            .iter()
-            .fold(&**path, |key, table| key.strip_prefix(table).unwrap_or(key));
-        format!("{key} (now {now}, was {then})")
-    };
-    differences.iter().map(one).collect::<Vec<_>>().join(", ")
+    let mut key = path.as_str();
+    for table in ["training.", "model.", "length."] {
+        key = key.strip_prefix(table).unwrap_or(key);
+    }
+    format!("{key} (now {now}, was {then})")
 }
 
 /// The world is often mistaken for the number of devices, which may change at any time.
@@ -88,10 +90,16 @@ pub fn check_extension(now: &Recipe, then: &Recipe) -> Result<(), ResumeError> {
 /// `None` if the run is not finished, because it then only continues.
 pub fn extend(records: &[JournalRecord], recipe: &Recipe) -> Result<Option<JournalRecord>, ResumeError> {
     let history = JournalState::of(records);
-    let (Some(then), Some((done, _)), Some(data)) = (&history.recipe, &history.finished, &history.data)
-    else {
+    let Some(then) = &history.recipe else {
         return Ok(None);
     };
+    let Some((done, _)) = &history.finished else {
+        return Ok(None);
+    };
+    let Some(data) = &history.data else {
+        return Ok(None);
+    };
+
     check_extension(recipe, then)?;
     let total = recipe
         .plan(data.n_samples)
@@ -99,6 +107,7 @@ pub fn extend(records: &[JournalRecord], recipe: &Recipe) -> Result<Option<Journ
     if total <= done.0 {
         return Err(ResumeError::NotLonger { done: *done, total });
     }
+
     Ok(Some(JournalRecord::Extended {
         from: *done,
         recipe: Box::new(recipe.clone()),

@@ -94,11 +94,8 @@ impl Core {
         let committed = self.reached();
         let saved = self.journal.start_step();
         // Machines that are out of reach may still be training.
-        let reached = self
-            .progress
-            .last_step()
-            .filter(|_| !self.journal.is_ended())
-            .unwrap_or(committed);
+        let last = self.progress.last_step();
+        let reached = last.filter(|_| !self.journal.is_ended()).unwrap_or(committed);
 
         for name in self.journal.checkpoints.keys().filter(|name| name.step() > to) {
             self.checkpoints.loading.excuse(name);
@@ -128,16 +125,12 @@ impl Core {
 
     /// Returns whether the shell was asked to restore the undone steps up to `step`.
     fn begin_restoring(&mut self, step: Step) -> bool {
-        let Some(undone) = self
-            .journal
-            .rollbacks
-            .undone
-            .as_ref()
-            .filter(|_| self.undone_steps().contains(&step))
-        else {
+        let undone = self.journal.rollbacks.undone.as_ref();
+        let Some(undone) = undone.filter(|_| self.undone_steps().contains(&step)) else {
             self.ask_operator(format!("the checkpoint of step {step} is missing or damaged"));
             return false;
         };
+
         let after = undone.after;
         let mut checkpoints = undone.checkpoints.clone();
         checkpoints.retain(|report| report.step <= step);
@@ -161,6 +154,7 @@ impl Core {
                 return self.ask_operator(format!("the undone steps cannot be restored: {problem}"));
             }
         }
+
         self.persist(JournalRecord::Restored { checkpoints });
 
         let upto = self.journal.start_step();
@@ -200,11 +194,8 @@ impl Core {
     fn resumable_steps(&self) -> Vec<Step> {
         let mut steps = self.journal.steps_on_disk();
         if self.journal.checks.doubted_after.is_none() {
-            steps.extend(
-                self.undone_steps()
-                    .into_iter()
-                    .filter(|step| *step > self.progress.committed),
-            );
+            let undone = self.undone_steps().into_iter();
+            steps.extend(undone.filter(|step| *step > self.progress.committed));
         } else if matches!(self.phase, Phase::Generation(..)) {
             // This state is being saved.
             steps.insert(self.progress.committed);
@@ -214,10 +205,8 @@ impl Core {
 
     fn undone_steps(&self) -> Vec<Step> {
         let undone = self.journal.rollbacks.undone.iter();
-        undone
-            .flat_map(|undone| &undone.checkpoints)
-            .map(|report| report.step)
-            .collect()
+        let checkpoints = undone.flat_map(|undone| &undone.checkpoints);
+        checkpoints.map(|report| report.step).collect()
     }
 
     /// Tells the operator of a paused run how it can continue.

@@ -41,6 +41,7 @@ impl PendingSamples {
         if !self.is_kept || step <= self.written {
             return;
         }
+
         let said = self.reported.entry(step).or_default();
         for RankSamples { rank, samples } in of_ranks {
             if rank.0 < self.world {

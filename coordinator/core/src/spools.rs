@@ -40,17 +40,16 @@ impl Core {
         let Some(machine) = self.members.get(name) else {
             return;
         };
+
         let before = machine.fetched.unwrap_or_default();
         self.members
             .update(name, |machine| machine.fetched = Some(before.max(fetched)));
+
         if before < fetched && fetched == self.journal.generation {
             self.postpone_deadline();
             // The others' work changes only with the last fetch.
-            if self
-                .phase
-                .group()
-                .is_some_and(|group| self.fetching(group).next().is_some())
-            {
+            let group = self.phase.group();
+            if group.is_some_and(|group| self.fetching(group).next().is_some()) {
                 return self.assign(name);
             }
             self.assign_all();

@@ -24,6 +24,7 @@ impl Core {
         self.phase.drop_survivor(device);
         let is_news = self.members.set_idle(device, IdleTrainer::Failed);
         self.judge_failure(device, generation, &reason);
+
         let device = device.clone();
         if self.phase.has_member(&device) {
             let cause = EndCause::TrainerFailed {
@@ -68,12 +69,14 @@ impl Core {
         {
             return;
         }
+
         if machine.hello.has_gpus() && machine.devices().count() > 1 {
             let quarantine = |machine: &mut Machine| machine.quarantined.insert(device.index, reason.clone());
             self.members.update(&device.machine, quarantine);
             let device = device.clone();
             return self.notify(Notice::Quarantined { device, reason });
         }
+
         let machine = device.machine.clone();
         self.persist(JournalRecord::SetAside {
             machine: machine.clone(),

@@ -25,6 +25,8 @@ impl Core {
         let training = &self.settings.recipe.training;
         let machines = self.members.machines();
         let folder = self.settings.output.file_name().unwrap_or_default();
+        let evaluation = self.phase.group().and(self.evaluations.running);
+
         Status {
             experiment: self.settings.recipe.name.clone(),
             name: folder.to_string_lossy().into_owned(),
@@ -32,12 +34,8 @@ impl Core {
             phase: self.phase.name(),
             reason: self.reason(),
             paused_by: self.journal.paused_by,
-            is_evaluating: self.phase.group().is_some() && self.evaluations.running.is_some(),
-            evaluated_share: self
-                .phase
-                .group()
-                .and(self.evaluations.running)
-                .map(EvaluationProgress::share),
+            is_evaluating: evaluation.is_some(),
+            evaluated_share: evaluation.map(EvaluationProgress::share),
             teacher_pass: self.phase.group().and(self.evaluations.teacher_pass),
             generation: self.journal.generation,
             world: training.world,
@@ -82,16 +80,18 @@ impl Core {
             let seconds = self.out.now.since(outage.since).as_secs();
             reason += &format!("; machine {machine} cannot read its data for {seconds} s now");
         }
-        if let (Some((step, why)), PhaseName::Training | PhaseName::Draining) =
-            (self.checkpoints.failed.as_ref(), self.phase.name())
+        if let Some((step, why)) = &self.checkpoints.failed
+            && matches!(self.phase.name(), PhaseName::Training | PhaseName::Draining)
         {
             reason += &format!("; the checkpoint of step {step} could not be written: {why}");
         }
         if let Some((since, backlog)) = &self.backlog {
-            let (n, since) = (backlog.n_waiting, self.out.now.since(*since).as_secs());
-            let (waiting, why) = (counted(n, "record"), &backlog.reason);
+            let since = self.out.now.since(*since).as_secs();
+            let waiting = counted(backlog.n_waiting, "record");
+            let why = &backlog.reason;
             reason += &format!("; {waiting} in memory, waits for the disk since {since} s: {why}");
         }
+
         reason
     }
 
@@ -118,6 +118,7 @@ impl Core {
                     }
                     _ => String::new(),
                 };
+
                 format!(
                     "paused at step {at}, with {n} devices ready{why}{disputed}; {}",
                     self.ways_to_resume()
@@ -132,8 +133,10 @@ impl Core {
     }
 
     fn generation_reason(&self, group: &LiveGroup, phase: &GroupPhase) -> String {
-        let (generation, n) = (group.generation, group.members.len());
+        let generation = group.generation;
+        let n = group.members.len();
         let start = start_of(generation, &group.start_from);
+
         match phase {
             _ if !self.journal.durability.has_generation() => {
                 format!("{start} begins once the journal has it")
@@ -145,7 +148,8 @@ impl Core {
             }
             GroupPhase::Forming { .. } => {
                 let behind = group.members_before(MemberStage::Running);
-                let (n_ready, behind) = (n - behind.len(), list(&behind));
+                let n_ready = n - behind.len();
+                let behind = list(&behind);
                 format!("{start}: {n_ready} of {n} devices ready; waiting for {behind}")
             }
             GroupPhase::Recovering { .. } => {
@@ -190,11 +194,13 @@ impl Core {
         let rates = plan.schedule.at(next);
         let latest = self.progress.latest.as_ref();
         let left = plan.schedule.total_steps.saturating_sub(next.0);
+
         // A run that waits has no speed, whatever it was before.
         let moving = latest.filter(|_| self.phase.group().is_some());
         // Unknown until the generation has committed a step.
         let speed = moving.and(self.progress.speed.seconds_per_step());
         let remaining = speed.and_then(|seconds| Duration::try_from_secs_f64(seconds * left as f64).ok());
+
         RunProgress {
             step: next,
             total_steps: plan.schedule.total_steps,
@@ -223,6 +229,7 @@ impl Core {
         for (index, reason) in &machine.quarantined {
             state += &format!("; {noun} {index} is in quarantine: {reason}");
         }
+
         MachineStatus {
             name: machine.name().clone(),
             address: machine.hello.address.to_string(),
@@ -236,9 +243,12 @@ impl Core {
 
     /// Returns what a machine is doing, for programs and for people.
     fn machine_state(&self, machine: &Machine) -> (MachineActivity, String) {
-        let (name, now) = (machine.name(), self.out.now);
+        let name = machine.name();
+        let now = self.out.now;
         let is_member = self.phase.has_machine(name);
         let outage = self.members.outage_of(name);
+
+        // The arms are in order of precedence: what keeps a machine out comes before the phase of the run.
         match (&machine.state, self.phase.name()) {
             _ if let Connection::Down { until } = machine.connection => {
                 let left = until.since(now).as_secs_f64();
@@ -285,6 +295,7 @@ impl Core {
         let kept = self.survivor_step(device);
         let placed = group.and_then(|group| group.placement.devices.get(member?.position));
         let ranks = placed.map(|placed| placed.ranks.clone()).unwrap_or_default();
+
         DeviceStatus {
             index: device.index,
             kind: kind.to_owned(),
@@ -302,10 +313,13 @@ impl Core {
 
     /// Returns the positions of each global batch that these ranks compute. They are contiguous.
     fn shard_of(&self, ranks: &[Rank]) -> Range<u64> {
-        let (Some(plan), Some(&first), Some(&last)) = (&self.progress.plan, ranks.first(), ranks.last())
-        else {
-            return 0..0;
-        };
-        plan.sampler.positions_in_batch(first).start..plan.sampler.positions_in_batch(last).end
+        if let Some(plan) = &self.progress.plan
+            && let Some(&first) = ranks.first()
+            && let Some(&last) = ranks.last()
+        {
+            plan.sampler.positions_in_batch(first).start..plan.sampler.positions_in_batch(last).end
+        } else {
+            0..0
+        }
     }
 }

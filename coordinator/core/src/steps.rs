@@ -52,6 +52,7 @@ impl StepHandler<'_> {
         let Some(member) = self.group.members.get_mut(device) else {
             return;
         };
+
         let step = report.step;
         if Some(step) > self.progress.last_step() || member.reports.contains_key(&step) {
             return;
@@ -59,6 +60,7 @@ impl StepHandler<'_> {
         if step <= self.progress.published {
             return self.group.reach_step(device, step);
         }
+
         member.data_wait = data_wait_share(&report);
         member.bottleneck = report.bottleneck;
         // A checkpoint may commit a step before any device has reported its metrics.
@@ -66,6 +68,7 @@ impl StepHandler<'_> {
             self.group.reach_step(device, step);
             return self.publish(vec![report]);
         }
+
         let files = report.replaced.clone();
         member.reports.insert(step, report);
         self.replace(device, files);
@@ -86,6 +89,7 @@ impl StepHandler<'_> {
         if upto <= self.progress.committed {
             return;
         }
+
         self.progress.committed = upto;
         self.progress.last_step_at = now;
         self.progress.has_trained = true;
@@ -95,6 +99,7 @@ impl StepHandler<'_> {
         self.regroup.n_fruitless = 0;
         self.evaluations.running = None;
         self.evaluations.teacher_pass = None;
+
         self.group.compare_paces(upto, self.out);
         for (step, reports) in self.group.take_reports(upto) {
             if step > self.progress.published {
@@ -117,8 +122,11 @@ impl StepHandler<'_> {
     /// Ends the current regroup if `step` is the first step of the generation.
     fn end_regroup(&mut self, step: Step) -> Option<RegroupTiming> {
         let is_over = matches!(self.phase, GroupPhase::Regrouping(_));
-        let is_first = !is_over && step > self.group.start();
-        let timing = self.regroup.timer.take_if(|_| is_first)?.end(self.out.now);
+        if is_over || step <= self.group.start() {
+            return None;
+        }
+
+        let timing = self.regroup.timer.take()?.end(self.out.now);
         let generation = self.group.generation;
         self.out.notify(Notice::Recovered { generation, timing });
         Some(timing)

@@ -17,7 +17,6 @@ use std::time::Duration;
 use m2t_common::Timestamp;
 use m2t_common::protocol::machine::RunOutcome;
 
-use crate::machine::MachineState;
 use crate::{Core, Effect, Notice};
 
 /// Longer than the shell's pauses between attempts to write, so that a folder that is back is noticed.
@@ -60,11 +59,8 @@ impl Core {
 
     /// Dismisses the machines that were to leave, because the next coordinator would not know that.
     pub(crate) fn release_drained(&mut self) {
-        for name in self.members.names() {
-            let state = self.members.get(&name).map(|machine| &machine.state);
-            if state == Some(&MachineState::Leaving) {
-                self.release_machine(&name);
-            }
+        for name in self.members.leaving().clone() {
+            self.release_machine(&name);
         }
     }
 
@@ -79,6 +75,7 @@ impl Core {
         let Some(RequestedStop { outcome, stage }) = self.requested_stop else {
             return;
         };
+
         let stage = match stage {
             StopStage::GaveUp => return,
             _ if !self.is_folder_gone() => StopStage::Asked,
@@ -108,6 +105,7 @@ impl Core {
                 outcome
             }
         };
+
         self.notify(Notice::FolderGivenUp {
             folder: self.settings.output.display().to_string(),
             step: self.progress.committed,

@@ -35,12 +35,8 @@ impl Core {
             InputCause::UnequalViews => RulingKind::Views,
             InputCause::Misread => RulingKind::Misread,
         };
-        self.rule(&Ruling::new(
-            generation,
-            kind,
-            difference.step,
-            difference.to_string(),
-        ));
+        let cause = difference.to_string();
+        self.rule(&Ruling::new(generation, kind, difference.step, cause));
     }
 
     /// Only that of the newest generation matters, because each generation compares its devices anew.
@@ -80,12 +76,9 @@ impl Core {
             }
             RulingKind::Mixed { unchecked }
         };
-        self.rule(&Ruling::new(
-            self.journal.generation,
-            kind,
-            difference.step,
-            cause,
-        ));
+
+        let ruling = Ruling::new(self.journal.generation, kind, difference.step, cause);
+        self.rule(&ruling);
     }
 
     /// Handles a mismatch of any generation: the only device that knows of it may have been out of reach.
@@ -104,14 +97,13 @@ impl Core {
         let reached = ruling.report.counts;
         // A check says nothing about the states that the devices made of its step.
         let newest_good = Step(reached.0.saturating_sub(mismatch.states_differ.into()));
-        let good = self
-            .journal
-            .checks
-            .last_good(newest_good, self.settings.recipe.run.verify_every);
+        let cycle = self.settings.recipe.run.verify_every;
+        let good = self.journal.checks.last_good(newest_good, cycle);
         let went_back_to = self.journal.earliest_start_after(generation).unwrap_or(reached);
         if good < reached.min(went_back_to) {
             ruling.doubt_steps_after(good);
         }
+
         self.rule(&ruling);
     }
 
@@ -188,10 +180,8 @@ impl Core {
 
     /// Returns the faulty devices that were caught on a machine, or are there now.
     pub(crate) fn faulty_of(&self, name: &MachineName) -> Vec<DeviceId> {
-        let attached = self
-            .members
-            .get(name)
-            .map_or(&[][..], |machine| &machine.hello.devices);
+        let machine = self.members.get(name);
+        let attached = machine.map_or(&[][..], |machine| &machine.hello.devices);
         let is_own = |faulty: &&FaultyDevice| {
             faulty.device.machine == *name || attached.iter().any(|device| faulty.is(name, device))
         };

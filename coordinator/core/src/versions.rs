@@ -16,14 +16,17 @@ impl Core {
     pub(crate) fn bind_versions(&mut self, name: &MachineName, info: &DatasetInfo) -> Result<(), String> {
         let machine = self.members.get(name);
         let listed = machine.map_or_else(Vec::new, |machine| machine.versions.clone());
+
         // A generation may have written a checkpoint of which the coordinator has not heard.
         let has_begun = self.journal.generation > Generation(0) && self.journal.data.as_ref() == Some(info);
+        // All sets are checked first, so that a machine that is refused binds none of them.
         for own in &listed {
             let known = self.journal.versions.get(&own.objects);
             if known.is_some_and(|known| known.contradicts(own) && (has_begun || self.is_listed(known))) {
                 return Err(own.refusal());
             }
         }
+
         for own in listed {
             let known = self.journal.versions.get(&own.objects);
             if known.is_none_or(|known| known.contradicts(&own)) {
@@ -40,11 +43,8 @@ impl Core {
             reason: versions.refusal(),
         };
         for name in self.members.names() {
-            if self
-                .members
-                .get(&name)
-                .is_some_and(|machine| machine.state == refused)
-            {
+            let machine = self.members.get(&name);
+            if machine.is_some_and(|machine| machine.state == refused) {
                 self.members.set_state(&name, MachineState::Checking);
                 self.welcome(&name, self.bound().cloned());
             }

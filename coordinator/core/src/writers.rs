@@ -68,6 +68,7 @@ impl Core {
         let best = placed
             .chain(devices)
             .min_by_key(|device| self.journal.writers.order(&device.machine));
+
         let source = match start {
             StateSource::Peer { device, .. } => Some(device),
             StateSource::Initial | StateSource::Checkpoint(_) => None,
@@ -82,10 +83,8 @@ impl Core {
         let writers = &self.journal.writers;
         let needs_help =
             writers.is_to_be_replaced && self.can_move_state() && self.may_share_state(&source.machine);
-        let best = self
-            .available()
-            .into_iter()
-            .min_by_key(|device| writers.order(&device.machine));
+        let available = self.available().into_iter();
+        let best = available.min_by_key(|device| writers.order(&device.machine));
         let helper =
             best.filter(|best| needs_help && writers.order(&best.machine) < writers.order(&source.machine));
         helper.into_iter().chain([source.clone()]).collect()
@@ -101,10 +100,8 @@ impl Core {
 
     /// Orders survivors by their fitness to write a checkpoint that is owed, best first. Otherwise all are equal.
     pub(crate) fn order_to_save(&self, machine: &MachineName) -> Option<usize> {
-        self.journal
-            .writers
-            .order(machine)
-            .filter(|_| self.owes_checkpoint())
+        let order = self.journal.writers.order(machine);
+        order.filter(|_| self.owes_checkpoint())
     }
 
     /// Returns the machine of the first device, if that is still to write a checkpoint and may be interrupted.
@@ -112,6 +109,7 @@ impl Core {
         let Phase::Generation(group, phase) = &self.phase else {
             return None;
         };
+
         let may_end = match phase {
             GroupPhase::Training { .. } => true,
             // After the last step, a group writes a checkpoint whatever it was asked to do.
@@ -124,6 +122,7 @@ impl Core {
             }
             GroupPhase::Recovering { .. } | GroupPhase::Forming { .. } | GroupPhase::Regrouping(_) => false,
         };
+
         let first = group.placement.first()?;
         let has_work = group.members.get(first)?.stage() < MemberStage::Quiesced;
         (may_end && has_work).then(|| first.machine.clone())
@@ -139,6 +138,7 @@ impl Core {
         {
             return false;
         }
+
         let takes_turns = self.can_move_state() && self.regroup.next_turn <= self.out.now;
         let is_next = |device: &DeviceId| {
             device.machine != first.machine
@@ -148,6 +148,7 @@ impl Core {
         let is_at_hand = |device: &&DeviceId| {
             self.members.is_connected(&device.machine) && self.may_share_state(&device.machine)
         };
+
         let mut members = self.phase.members().filter(is_at_hand);
         members.any(is_next) || self.available().iter().any(is_next)
     }

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use m2t_common::protocol::access::Role;
+use m2t_common::protocol::access::{REMINDER_INTERVAL, Role};
 use m2t_common::protocol::machine::{FromMachine, RunOutcome, ToMachine};
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::{Backoff, error_chain};
@@ -17,6 +17,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use wire::coordinator_client::CoordinatorClient;
+use wire::status_client::StatusClient;
 
 use super::{DaemonEvent, Events, Outgoing, Tenure};
 use crate::endpoint::{Channel, ConnectError, CoordinatorAddress, CoordinatorEndpoint};
@@ -87,6 +88,7 @@ pub async fn maintain(
     let mut said: Option<(String, Instant)> = None;
     let mut was_let_in = false;
     let mut run = WelcomedRun::default();
+
     loop {
         let mut heard = StreamProgress::Nothing;
         let Err(error) = attach(&coordinator, &events, &mut run, &mut heard).await;
@@ -94,6 +96,7 @@ pub async fn maintain(
         if events.0.is_closed() {
             return None;
         }
+
         match heard {
             StreamProgress::Farewell(channel) => return Some(*channel),
             StreamProgress::Something => {
@@ -103,6 +106,7 @@ pub async fn maintain(
             }
             StreamProgress::Nothing => {}
         }
+
         let outcome = match &error {
             LinkError::Contact(ConnectError::Finished) => Some(RunOutcome::Finished),
             // The dismissal may be lost.
@@ -113,6 +117,7 @@ pub async fn maintain(
             events.send(Input::Message(ToMachine::Dismiss(outcome)));
             return None;
         }
+
         let reason = error_chain(&error);
         let is_refusal = match &error {
             LinkError::Contact(error) => error.is_refusal(),
@@ -137,9 +142,31 @@ pub async fn maintain(
             tracing::warn!("waiting for the coordinator at {coordinator}: {reason}");
             said = Some((reason, Instant::now()));
         }
+
         let pause = backoff.next_pause().mul_f64(jitter.uniform(0.5, 1.0));
         tokio::time::sleep(pause).await;
     }
+}
+
+/// Shows the coordinator, at intervals, the token with which this daemon would reconnect.
+///
+/// A stream outlives the token that opened it. Only a new connection tells whether the token's file was renewed since,
+/// and the coordinator's metrics warn before one expires that was not.
+pub(super) async fn remind(coordinator: CoordinatorEndpoint) {
+    loop {
+        tokio::time::sleep(REMINDER_INTERVAL).await;
+        if let Ok(Err(error)) = tokio::time::timeout(REMINDER_INTERVAL, show_token(&coordinator)).await {
+            tracing::debug!("could not show the token to the coordinator: {error:#}");
+        }
+    }
+}
+
+async fn show_token(coordinator: &CoordinatorEndpoint) -> anyhow::Result<()> {
+    let connection = coordinator.connect(&[Role::Worker]).await?;
+    StatusClient::new(connection.channel)
+        .get(wire::GetRequest {})
+        .await?;
+    Ok(())
 }
 
 /// Reads kept reports only as fast as the coordinator takes them, so that they never fill the memory.
@@ -171,11 +198,16 @@ struct WelcomedRun {
 impl WelcomedRun {
     /// Returns how the run ended, if the output folder says so within [`READ_TIMEOUT`].
     async fn outcome(&mut self) -> Option<RunOutcome> {
-        let (output, probe) = (self.output.clone(), self.probe.clone());
+        let output = self.output.clone();
+        let probe = self.probe.clone();
         let read = move || {
-            let is_shared = super::spool::is_shared(&output, &probe);
-            is_shared.then(|| CoordinatorAddress::OfRun(output).outcome())?
+            if !super::spool::is_shared(&output, &probe) {
+                return None;
+            }
+            CoordinatorAddress::OfRun(output).outcome()
         };
+
+        // A read that outlasted the last call is awaited again, so that blocked threads do not pile up.
         let reading = self.reading.get_or_insert_with(|| spawn_blocking(read));
         let read = tokio::time::timeout(READ_TIMEOUT, reading).await.ok()?;
         self.reading = None;
@@ -194,11 +226,13 @@ async fn attach(
     let connection = coordinator.connect(&[Role::Worker]).await?;
     let mut client = CoordinatorClient::new(connection.channel.clone());
     let address = connection.local;
+
     let (outbox, messages) = mpsc::unbounded_channel();
     // Must precede the call: the coordinator may wait for the first message before it answers.
     let _ = events.0.send(DaemonEvent::Up { address, outbox });
     let messages = in_order(messages).map(wire::FromMachine::from);
     let mut said = client.attach(KeptPlacement::offer(messages)).await?.into_inner();
+
     let mut placement = KeptPlacement::default();
     while let Some(message) = said.message().await? {
         let mut message = ToMachine::try_from(message).map_err(LinkError::Malformed)?;
@@ -207,6 +241,7 @@ async fn attach(
             run.output.clone_from(&welcome.output);
             run.probe.clone_from(&welcome.probe);
         }
+
         match message {
             // A coordinator that still writes its last lines says so again, which must not shorten the pauses.
             ToMachine::Dismiss(RunOutcome::Interrupted) => {}

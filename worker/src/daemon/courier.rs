@@ -46,10 +46,12 @@ impl Transfers {
             runtime: runtime.handle().clone(),
             calls: Arc::new(Calls::new(coordinator)),
         };
+
         let work = move || runtime.block_on(std::future::pending::<()>());
         std::thread::Builder::new()
             .name("transfers".to_owned())
             .spawn(work)?;
+
         let running = BTreeMap::new();
         Ok(Self {
             courier,
@@ -60,7 +62,9 @@ impl Transfers {
 
     pub(super) fn start(&mut self, direction: Direction, transfer: Transfer) {
         self.cancel(direction);
-        let (calls, events) = (Arc::clone(&self.courier.calls), self.events.clone());
+
+        let calls = Arc::clone(&self.courier.calls);
+        let events = self.events.clone();
         let task = self.courier.runtime.spawn(async move {
             let report = |event| events.send(Input::Transfer(transfer.number, event));
             let progress = || report(TransferEvent::Progress);
@@ -90,12 +94,14 @@ impl Transfers {
 impl Courier {
     /// Fetches the encoder of a linear evaluation into `folder`, and returns its path. Blocks.
     pub(super) fn fetch_encoder(&self, folder: &Path) -> anyhow::Result<PathBuf> {
-        let (checkpoints, moved) = (CheckpointFolder::at(folder), Moved::default());
+        let checkpoints = CheckpointFolder::at(folder);
+        let moved = Moved::default();
         let calls = Arc::clone(&self.calls);
         let task = self.runtime.spawn(async move {
             let fetched = watched(calls.fetch(None, &checkpoints, &moved), &moved, || {}).await;
             fetched.map(|name| checkpoints.path(&name))
         });
+
         let fetched = self.runtime.block_on(task)?;
         fetched.map_err(|error| anyhow::anyhow!("cannot fetch the encoder to evaluate: {error}"))
     }
@@ -127,6 +133,7 @@ async fn replenish(calls: &Calls, spool: &SpoolFolders, progress: impl Fn()) -> 
             None => Ok(()),
         }
     };
+
     let fetched = watched(call, &moved, progress).await;
     fetched.map_err(|error| error.after("cannot fetch the frozen network"))
 }
@@ -141,8 +148,10 @@ async fn carry(
     let Some(name) = &transfer.name else {
         return Ok(true);
     };
+
     let checkpoints = CheckpointFolder::of(&transfer.spool.output);
-    let (moved, began) = (Moved::default(), Instant::now());
+    let moved = Moved::default();
+    let began = Instant::now();
     let call = async {
         match direction {
             Direction::Deliver => {
@@ -153,13 +162,15 @@ async fn carry(
             Direction::Fetch => calls.fetch(Some(name), &checkpoints, &moved).await.map(|_| true),
         }
     };
+
     let (verb, done) = match direction {
         Direction::Deliver => ("send", "sent"),
         Direction::Fetch => ("fetch", "fetched"),
     };
     let carried = watched(call, &moved, progress).await;
     if matches!(carried, Ok(true)) {
-        let (megabytes, seconds) = (moved.get() as f64 / 1e6, began.elapsed().as_secs_f64());
+        let megabytes = moved.get() as f64 / 1e6;
+        let seconds = began.elapsed().as_secs_f64();
         tracing::info!("{done} checkpoint {name}: {megabytes:.1} MB in {seconds:.3} s");
     }
     carried.map_err(|error| error.after(&format!("cannot {verb} checkpoint {name}")))
@@ -172,15 +183,18 @@ async fn watched<T>(
     progress: impl Fn(),
 ) -> Result<T, TransferError> {
     let watch = async {
-        let (mut before, mut since) = (0, Instant::now());
+        let mut before = 0;
+        let mut since = Instant::now();
         while since.elapsed() < STALL_TIMEOUT {
             tokio::time::sleep(PROGRESS_INTERVAL).await;
             if moved.get() > before {
-                (before, since) = (moved.get(), Instant::now());
+                before = moved.get();
+                since = Instant::now();
                 progress();
             }
         }
     };
+
     tokio::select! {
         result = call => result,
         () = watch => Err(TransferError::MayPass(format!("nothing has moved for {} s", STALL_TIMEOUT.as_secs()))),

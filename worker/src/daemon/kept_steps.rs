@@ -29,6 +29,7 @@ impl KeptSteps {
     pub(super) fn add(&mut self, device: DeviceIndex, report: &FromTrainer) {
         let mut line = serde_json::to_vec(report).expect("reports are plain data");
         line.push(b'\n');
+
         let opened = File::options().create(true).append(true).open(self.file(device));
         if let Err(error) = opened.and_then(|mut file| file.write_all(&line))
             && !std::mem::replace(&mut self.has_failed, true)

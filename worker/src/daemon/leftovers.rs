@@ -69,6 +69,7 @@ impl SocketFolder {
             .prefix(PREFIX)
             .permissions(fs::Permissions::from_mode(0o700))
             .tempdir_in(parent)?;
+
         let draft = folder.path().join(".owner");
         let lock = File::create(&draft)?;
         // Nobody else knows the file yet, so the lock is free.
@@ -120,16 +121,19 @@ fn remove_folder(folder: &Path, shared_memory: &Path) -> std::io::Result<Option<
     if !fs::symlink_metadata(folder)?.is_dir() {
         return Ok(None);
     }
+
     // Fails for the folder of another user.
     let owner = OpenOptions::new().write(true).open(folder.join(OWNER))?;
     if let LockOutcome::Taken | LockOutcome::Unsupported = m2t_system::lock(&owner) {
         return Ok(None); // The daemon may be running.
     }
+
     let trainers = fs::read_to_string(folder.join(TRAINERS)).unwrap_or_default();
     let pids: Vec<u32> = trainers.lines().filter_map(|line| line.parse().ok()).collect();
     if pids.iter().any(|&pid| lives(pid)) {
         return Ok(None); // Trainers are still exiting, or other processes have their ids.
     }
+
     let remove = |&pid: &u32| remove_segments_in(shared_memory, pid);
     let n_segments = pids.iter().map(remove).sum();
     fs::remove_dir_all(folder)?;
@@ -140,14 +144,18 @@ fn remove_segments_in(shared_memory: &Path, pid: u32) -> usize {
     if lives(pid) {
         return 0;
     }
+
     let prefixes = [format!("torch_{pid}_"), format!("m2t-{pid}-")];
     let is_of_pid = |name: &str| prefixes.iter().any(|prefix| name.starts_with(prefix));
-    let segments = entries(shared_memory, is_of_pid);
-    // Removing the segments of other users fails, because the folder has the sticky bit.
-    segments
-        .iter()
-        .filter(|path| fs::remove_file(path).is_ok())
-        .count()
+
+    let mut n_removed = 0;
+    for segment in entries(shared_memory, is_of_pid) {
+        // Removing the segments of other users fails, because the folder has the sticky bit.
+        if fs::remove_file(segment).is_ok() {
+            n_removed += 1;
+        }
+    }
+    n_removed
 }
 
 /// Whether a process has this id. A number that is not a valid id counts as one in use.
@@ -176,7 +184,8 @@ mod tests {
     fn a_dead_daemons_folder_and_segments_are_removed_and_nobody_elses() {
         let parent = tempfile::tempdir().unwrap();
         let memory = tempfile::tempdir().unwrap();
-        let (dead, living) = (dead(), std::process::id());
+        let dead = dead();
+        let living = std::process::id();
         let gone = [format!("torch_{dead}_1_0"), format!("m2t-{dead}-x")];
         let kept = [
             format!("torch_{living}_1_0"),

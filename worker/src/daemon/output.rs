@@ -22,6 +22,7 @@ pub(super) async fn forward_output(
             tracing::debug!("[device {device}] {text}");
             continue;
         }
+
         let (message, line_of_daemon) = as_own(text, device, m2t_program::log::format());
         // Writing to a closed standard error must not end the trainers.
         m2t_program::log::write_stderr(&line_of_daemon);

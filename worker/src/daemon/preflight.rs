@@ -5,15 +5,21 @@
 //! listed only once.
 
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::channel;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use m2t_common::error_chain;
 use m2t_common::protocol::machine::DatasetInfo;
-use m2t_common::recipe::EvaluationMode;
+use m2t_common::recipe::{EvaluationMode, ImageRules, RulesVersion};
+use m2t_data::decode::DecodeRules;
 use m2t_data::index::IndexOrigin;
-use m2t_data::{Cache, Index, Note, Opener, SharedListings, Versions, held_out, listing};
+use m2t_data::{Cache, Index, Note, Opener, SharedListings, Versions, held_out, listing, survey};
 
 use crate::supervisor::{PreflightResult, RunFolders, SpoolFolders};
+
+/// How long the start waits for the survey of the images. A slow disk only makes its messages come later.
+const SURVEY_PATIENCE: Duration = Duration::from_secs(1);
 
 /// What the last check has listed in buckets. Trainers use it, and do not list them again.
 static LISTINGS: Mutex<Option<SharedListings>> = Mutex::new(None);
@@ -29,6 +35,7 @@ pub(super) fn run_preflight(
     // Those of `m2t train` serve one check. Any later one, also after a restart, must see what the store has then.
     cache.discard_inherited_listings();
     let (index, held_out) = opened?;
+
     report_index(&index, &folders.data);
     if let Some(held_out) = &held_out {
         report_index(held_out, held_out.root());
@@ -36,6 +43,7 @@ pub(super) fn run_preflight(
     if held_out.is_none() && folders.recipe.run.evaluate != EvaluationMode::Off {
         tracing::warn!("the images have no classes, so the run does not evaluate its encoders");
     }
+
     let info = index.facts();
     let listing = listing_of(&folders.output, &info);
     if spool.is_none()
@@ -47,6 +55,7 @@ pub(super) fn run_preflight(
             listing.display()
         );
     }
+
     let bound = folders.bound.as_ref().filter(|&bound| *bound != info);
     let difference = bound.map(|bound| difference(&index, &folders.output, bound));
     let versions = Versions::of(&index, held_out.as_ref(), &folders.output);
@@ -56,8 +65,9 @@ pub(super) fn run_preflight(
             (None, None) => versions.record()?,
             (None, Some(_)) => versions.verify_and_extend()?,
         }
-        super::survey::report_images(index, folders.recipe.images);
+        report_images(index, folders.recipe.images);
     }
+
     Ok(PreflightResult {
         info,
         difference,
@@ -87,6 +97,7 @@ fn report_index(index: &Index, data: &Path) {
             Note::Warning(_) => tracing::warn!("data folder {data}: {note}"),
         }
     }
+
     if let IndexOrigin::Walked {
         not_kept: Some(reason),
     } = index.origin()
@@ -94,6 +105,38 @@ fn report_index(index: &Index, data: &Path) {
         tracing::warn!(
             "could not cache the index of {data}, so every trainer scans the folder itself: {reason}; set M2T_CACHE to a writable folder"
         );
+    }
+}
+
+/// Tells people at the start of a run how its images are decoded, and which of them are of little use.
+fn report_images(index: Index, images: ImageRules) {
+    if images.decoding == RulesVersion::V1 {
+        tracing::info!(
+            "the run decodes as release 0.1.0 did (images.decoding = 1): without orientation and transparency, and with 16-bit grey clipped"
+        );
+    }
+
+    let (done, is_done) = channel::<()>();
+    std::thread::spawn(move || {
+        log_survey(&index, &images);
+        drop(done);
+    });
+    let _ = is_done.recv_timeout(SURVEY_PATIENCE);
+}
+
+fn log_survey(index: &Index, images: &ImageRules) {
+    // Trainers measure the same, and report a file that cannot be read.
+    let Ok(measured) = survey::measure_ranges(index, images) else {
+        return;
+    };
+
+    let remarks = survey::remarks(index, DecodeRules::new(images, measured), survey::RANGE_KEYS);
+    let data = index.root().display();
+    for note in remarks.notes {
+        tracing::info!("data {data}: {note}");
+    }
+    for warning in remarks.warnings {
+        tracing::warn!("data {data}: {warning}");
     }
 }
 
@@ -106,11 +149,13 @@ fn listing_of(output: &Path, info: &DatasetInfo) -> PathBuf {
 pub fn difference(index: &Index, output: &Path, of_run: &DatasetInfo) -> String {
     let listing = listing_of(output, of_run);
     if !listing.exists() {
-        let (here, there) = (index.n_samples(), of_run.n_samples);
+        let here = index.n_samples();
+        let there = of_run.n_samples;
         return format!(
             "it has {here} images and the run's has {there}, and their names, sizes or classes differ; without a listing in a shared output folder, compare them with m2t data check"
         );
     }
+
     match listing::compare(index, &listing) {
         Ok(Some(difference)) => difference,
         Ok(None) => "their listings are equal, so one of the two changed while it was read".to_owned(),

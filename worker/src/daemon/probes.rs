@@ -90,7 +90,8 @@ mod tests {
             machine: name.parse().unwrap(),
             address: SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port),
         };
-        let (there, away) = (peer("a", port), peer("b", closed_port));
+        let there = peer("a", port);
+        let away = peer("b", closed_port);
         assert_eq!(unreachable(vec![there, away.clone()]).await, [away]);
     }
 }

@@ -50,6 +50,7 @@ impl Spool {
             }
             return Ok(known.spool.clone());
         }
+
         let spool = if !self.is_chosen && is_shared(&run.output, &run.probe) {
             None
         } else {
@@ -68,6 +69,7 @@ impl Spool {
         let _ = fs::remove_dir_all(&self.root);
         fs::create_dir_all(&self.root)
             .with_context(|| format!("cannot create {root}; name a writable folder with --spool"))?;
+
         let encoder = match run.recipe.training.linear {
             Some(_) => Some(self.courier.fetch_encoder(&self.root.join("encoder"))?),
             None => None,
@@ -75,12 +77,14 @@ impl Spool {
         if let Some(distill) = &run.recipe.training.distill {
             self.courier.fetch_teacher(distill, &self.root)?;
         }
+
         let why = if self.is_chosen {
             "as --spool asks".to_owned()
         } else {
             format!("this machine does not share {}", run.output.display())
         };
         tracing::info!("{why}: checkpoints travel to and from the coordinator, through {root}");
+
         let output = self.root.clone();
         let teacher = run.recipe.training.distill.clone();
         Ok(SpoolFolders {

@@ -5,26 +5,26 @@
 //! kernel to kill it when the daemon dies; dropping its handle here kills it as well.
 
 mod command;
-mod version;
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
 use m2t_common::protocol::torch_message::LESS_MEMORY;
-use m2t_common::protocol::trainer::ToTrainer;
+use m2t_common::protocol::trainer::{ToTrainer, VERSION, VersionMismatch, check_versions};
 use m2t_common::{DeviceIndex, GpuName, error_chain};
+use m2t_trainer_client::Trainer;
 use rustix::process::Signal;
 use tokio::io::BufReader;
 use tokio::net::{UnixListener, UnixStream, unix};
-use tokio::process::Child;
+use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -42,6 +42,9 @@ const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the daemon looks for the connection of a process that has exited.
 const LAST_CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// How long a trainer may take to name its version.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Trainers {
     program: PathBuf,
@@ -69,6 +72,7 @@ impl Trainers {
         let sockets = SocketFolder::create().context(
             "cannot create a folder for the trainers' sockets in TMPDIR or /tmp; make one of them writable",
         )?;
+
         let ignored: Vec<String> = arithmetic_variables().collect();
         if !ignored.is_empty() {
             tracing::warn!(
@@ -76,6 +80,7 @@ impl Trainers {
                 ignored.join(", ")
             );
         }
+
         Ok(Self {
             program,
             gpus,
@@ -90,7 +95,9 @@ impl Trainers {
         let Err(error) = self.start_process(key) else {
             return self.send(key, first);
         };
-        let (device, program) = (key.device, self.program.display());
+
+        let device = key.device;
+        let program = self.program.display();
         let how = format!("the trainer of device {device} ({program}) could not be started: {error}");
         let kind = ExitKind::NotStarted;
         self.events
@@ -103,10 +110,12 @@ impl Trainers {
         let socket = self.sockets.path().join(format!("device-{device}-{serial}.sock"));
         let listener = UnixListener::bind(&socket)?;
         fs::set_permissions(&socket, Permissions::from_mode(0o600))?;
+
         let child = command(&self.program, &socket, self.gpus.get(&device), self.address).spawn()?;
         if let Some(pid) = child.id() {
             self.sockets.register_trainer(pid);
         }
+
         let (lines, outgoing) = mpsc::unbounded_channel();
         let (signals, signalled) = mpsc::unbounded_channel();
         let trainer = TrainerTask {
@@ -118,6 +127,7 @@ impl Trainers {
             events: self.events.clone(),
         };
         tokio::spawn(trainer.run(child, listener));
+
         let lines = Some(lines);
         self.running.insert(key, TrainerHandle { lines, signals });
         Ok(())
@@ -161,11 +171,14 @@ struct TrainerTask {
 
 impl TrainerTask {
     async fn run(mut self, mut child: Child, listener: UnixListener) {
-        let (device, pid) = (self.key.device, child.id());
+        let device = self.key.device;
+        let pid = child.id();
         let last_words = Arc::new(Mutex::new(String::new()));
-        let (output, errors) = (child.stdout.take(), child.stderr.take());
+        let output = child.stdout.take();
         let output = output.map(|pipe| tokio::spawn(forward_output(pipe, device, None)));
+        let errors = child.stderr.take();
         let errors = errors.map(|pipe| tokio::spawn(forward_output(pipe, device, Some(last_words.clone()))));
+
         let mut talk = None;
         let status = loop {
             tokio::select! {
@@ -174,6 +187,7 @@ impl TrainerTask {
                 accepted = listener.accept(), if self.outgoing.is_some() => talk = self.talk(accepted),
             }
         };
+
         // A trainer that fails at once may have connected meanwhile.
         if let Ok(accepted @ Ok(_)) = timeout(LAST_CONNECT_TIMEOUT, listener.accept()).await {
             talk = talk.or_else(|| self.talk(accepted));
@@ -183,14 +197,16 @@ impl TrainerTask {
             let _ = timeout(LAST_OUTPUT_TIMEOUT, &mut rest).await;
             rest.abort();
         }
+
         let _ = fs::remove_file(&self.socket);
         if let Some(n @ 1..) = pid.map(remove_segments) {
             tracing::info!("removed {n} shared memory segments left by the trainer of device {device}");
         }
+
         let last_words = last_words.lock().map(|words| words.clone()).unwrap_or_default();
         let by_itself = status.as_ref().is_ok_and(|status| status.code().is_some());
         let (kind, how) = if by_itself && self.outgoing.is_some() {
-            let how = match version::check(&self.program).await {
+            let how = match check_release(&self.program).await {
                 Ok(()) => describe_start(device, &last_words),
                 Err(mismatch) => format!("{} cannot train here: {mismatch}", self.program.display()),
             };
@@ -226,6 +242,7 @@ async fn exchange_messages(
             }
         }
     });
+
     let say = |event| events.send(Input::Trainer(key, event));
     let mut reader = BufReader::new(reader);
     let last = loop {
@@ -239,8 +256,27 @@ async fn exchange_messages(
             }
         }
     };
+
     say(last);
     tell.abort();
+}
+
+/// Fails if `program` names another version than this daemon's. A program that names none has another fault.
+///
+/// A trainer of 0.1.0 only complains of an unknown option. The daemon asks after a failed start and not at every one,
+/// because the answer takes as long as loading libtorch.
+async fn check_release(program: &Path) -> Result<(), VersionMismatch> {
+    let mut query = Command::from(Trainer::at(program).version_query());
+    query.kill_on_drop(true);
+    let Ok(Ok(answer)) = timeout(VERSION_TIMEOUT, query.output()).await else {
+        return Ok(());
+    };
+
+    let said = String::from_utf8_lossy(&answer.stdout);
+    match Trainer::version_in(&said) {
+        Some(version) => check_versions(VERSION, version),
+        None => Ok(()),
+    }
 }
 
 /// Returns what an exit status reveals about who ended the process.

@@ -54,6 +54,7 @@ impl FromStr for HostPort {
         let bad = || BadCoordinator(text.to_owned());
         let (host, port) = text.rsplit_once(':').ok_or_else(bad)?;
         let port: u16 = port.parse().map_err(|_| bad())?;
+
         let is_bracketed = host.starts_with('[') && host.ends_with(']');
         let is_plain = !host.is_empty() && !host.contains([':', '/', ' ', '[', ']']);
         if port != 0 && (is_bracketed || is_plain) {
@@ -111,6 +112,7 @@ impl CoordinatorAddress {
             Self::At(address) => return Ok(vec![address.clone()]),
             Self::OfRun(folder) => folder,
         };
+
         let text = std::fs::read_to_string(folder.join(COORDINATOR_FILE)).unwrap_or_default();
         match serde_json::from_str(&text) {
             Ok(CoordinatorFile::Finished) => Err(ConnectError::Finished),

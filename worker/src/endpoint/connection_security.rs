@@ -58,6 +58,7 @@ impl AccessArgs {
         if self.insecure {
             return Ok(None);
         }
+
         let variable = |name: &str| std::env::var_os(name);
         let named = |name| variable(name).filter(|value| !value.is_empty());
         let tokens = match (&self.token_file, named(TOKEN_FILE), named(TOKEN)) {
@@ -69,6 +70,7 @@ impl AccessArgs {
             }
             _ => TokenSource::Folders(run.into_iter().chain(keyring_folder(variable)).collect()),
         };
+
         Ok(Some(TlsSettings {
             tokens,
             authority: self.tls_ca.as_deref().map(roots).transpose()?,

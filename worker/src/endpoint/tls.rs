@@ -59,15 +59,18 @@ impl TlsSettings {
         let connected = TlsConnector::from(Arc::new(config)).connect(name, tcp).await;
         let met = *met.lock().unwrap_or_else(PoisonError::into_inner);
         let stream = connected.map_err(|error| self.explain_failure(error, &tokens, met, roles))?;
+
         let (_, session) = stream.get_ref();
         let binding = session
             .export_keying_material([0; 32], ChannelBinding::LABEL, None)
             .map_err(failed)?;
+
         let is_its = |token: &&Token| self.authority.is_some() || Some(token.fingerprint) == met;
         let token = tokens.iter().find(is_its);
         if token.is_none() && self.shown.is_none() {
             return Err(self.no_token(&tokens, met, roles));
         }
+
         let proof = token.map(|token| Credential::of(token, &ChannelBinding(binding)).to_string());
         let mut credential = proof.and_then(|proof| proof.parse::<AsciiMetadataValue>().ok());
         if let Some(credential) = &mut credential {
@@ -87,6 +90,7 @@ impl TlsSettings {
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(failed)?;
+
         let (verifier, name): (Arc<dyn ServerCertVerifier>, String) = match &self.authority {
             Some(roots) => {
                 let verifier = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), provider);
@@ -100,6 +104,7 @@ impl TlsSettings {
             }
         };
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
+
         let mut config = match &self.shown {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
@@ -110,6 +115,7 @@ impl TlsSettings {
                 builder.with_client_auth_cert(chain, private).map_err(failed)?
             }
         };
+
         config.alpn_protocols = vec![b"h2".to_vec()];
         config.resumption = rustls::client::Resumption::disabled();
         Ok((config, ServerName::try_from(name).map_err(failed)?))
@@ -151,10 +157,13 @@ impl TlsSettings {
 
     fn no_token(&self, tokens: &[Token], met: Option<Fingerprint>, roles: &[Role]) -> ConnectError {
         let short = met.map_or("(none was shown)".to_owned(), |met| met.short());
-        let (TokenSource::InFile(_) | TokenSource::Given(_), [named, ..]) = (&self.tokens, tokens) else {
+        let is_named = matches!(self.tokens, TokenSource::InFile(_) | TokenSource::Given(_));
+        let Some(named) = tokens.first().filter(|_| is_named) else {
             let role = roles.first().copied().unwrap_or(Role::Viewer);
             return ConnectError::NoToken { met: short, role };
         };
+
+        // If the short forms are equal, only the whole fingerprints show the difference.
         let (met, wanted) = match met {
             Some(met) if short == named.fingerprint.short() => {
                 (met.to_string(), named.fingerprint.to_string())
@@ -188,15 +197,18 @@ impl ServerCertVerifier for PinnedVerifier {
         let key = Fingerprint::of(&parsed.subject_public_key_info());
         // An authority of others signs many certificates, but none for this name.
         let is_own = parsed.valid_dns_names().any(|name| name == CERTIFICATE_NAME);
+
         // Tokens of the first release name a certificate without a chain by the fingerprint of the whole.
         let pins = [key, Fingerprint::of(shown)];
         let pinned = pins.into_iter().find(|pin| self.known.contains(pin));
         let root = above.last().filter(|_| is_own && pinned.is_none());
         let fingerprint = root.map_or(pinned.unwrap_or(key), |root| Fingerprint::of(root));
+
         *self.met.lock().unwrap_or_else(PoisonError::into_inner) = Some(fingerprint);
         if !self.known.contains(&fingerprint) {
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }
+
         if let Some(root) = root {
             let mut roots = RootCertStore::empty();
             roots.add(root.clone().into_owned())?;
@@ -251,7 +263,8 @@ fn certificates(flag: &'static str, path: &Path) -> Result<Vec<CertificateDer<'s
 }
 
 fn unusable(flag: &'static str, path: &Path, why: impl std::fmt::Display) -> TokenError {
-    let (path, why) = (path.to_owned(), why.to_string());
+    let path = path.to_owned();
+    let why = why.to_string();
     TokenError::Certificate { flag, path, why }
 }
 

@@ -40,17 +40,18 @@ impl TokenSource {
             Self::InFile(path) => Ok(vec![read(path)?]),
             Self::Given(token) => Ok(vec![*token]),
             Self::Folders(folders) => {
-                let all = |folder: &PathBuf| -> Vec<Token> {
-                    let files = fs::read_dir(folder).into_iter().flatten().flatten();
-                    files.filter_map(|file| read(&file.path()).ok()).collect()
-                };
-                let tokens = folders.iter().map(all).find(|tokens| !tokens.is_empty());
-                let tokens = tokens.unwrap_or_default();
+                let mut found = folders.iter().map(|folder| read_all(folder));
+                let tokens = found.find(|tokens| !tokens.is_empty()).unwrap_or_default();
                 let of_role = |role| tokens.iter().filter(move |token| token.grant.role == role);
                 Ok(roles.iter().copied().flat_map(of_role).copied().collect())
             }
         }
     }
+}
+
+fn read_all(folder: &Path) -> Vec<Token> {
+    let files = fs::read_dir(folder).into_iter().flatten().flatten();
+    files.filter_map(|file| read(&file.path()).ok()).collect()
 }
 
 fn read(path: &Path) -> Result<Token, TokenError> {

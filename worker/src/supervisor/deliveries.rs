@@ -53,9 +53,11 @@ impl Supervisor {
         let is_stopping = matches!(&self.work, Work::Train(group) if group.stop_request == StopRequest::Stop);
         let travelling = self.deliveries.travelling.as_ref();
         let is_overtaken = travelling.is_some_and(|(_, older)| older.report.name != parcel.report.name);
+
         if let Some(older) = self.deliveries.waiting.replace(parcel) {
             self.discard(&older);
         }
+
         // Otherwise the older one travels on, or a slow link would never deliver any. A stop must be quick, because
         // the machine may be about to be taken away.
         if is_stopping && is_overtaken {
@@ -69,16 +71,14 @@ impl Supervisor {
         if self.out.is_due(deliveries.retry_at) {
             deliveries.retry_at = None;
         }
+
         let is_free = deliveries.travelling.is_none() && deliveries.retry_at.is_none();
         if is_free
             && self.link == CoordinatorLink::Admitted
             && let Some(parcel) = deliveries.waiting.take()
         {
-            let number = self.start_transfer(
-                Direction::Deliver,
-                Some(parcel.report.name.clone()),
-                parcel.generation,
-            );
+            let name = parcel.report.name.clone();
+            let number = self.start_transfer(Direction::Deliver, Some(name), parcel.generation);
             self.deliveries.travelling = number.map(|number| (number, parcel));
         }
     }
@@ -99,6 +99,7 @@ impl Supervisor {
         let Some((_, parcel)) = self.deliveries.travelling.clone() else {
             return;
         };
+
         let step = parcel.report.step;
         match event {
             // A group that ends waits for this, or for the checkpoint behind it.
@@ -131,10 +132,9 @@ impl Supervisor {
 
     fn end_delivery(&mut self, parcel: &Parcel, loss: Option<String>) {
         self.deliveries.travelling = None;
-        let process = self
-            .slots
-            .get(&parcel.device)
-            .and_then(|slot| slot.process.as_ref());
+
+        let slot = self.slots.get(&parcel.device);
+        let process = slot.and_then(|slot| slot.process.as_ref());
         if let Some(process) = process.filter(|process| process.generation == parcel.generation) {
             let delivered = ToTrainer::Delivered {
                 generation: parcel.generation,
@@ -143,6 +143,7 @@ impl Supervisor {
             };
             self.out.push(Effect::SendToTrainer(process.key, delivered));
         }
+
         self.discard(parcel);
         self.deliver_next();
     }

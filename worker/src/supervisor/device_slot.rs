@@ -122,6 +122,7 @@ impl DeviceSlot {
             self.prepare(prepare?, out);
             return None;
         };
+
         process.vacate(within, out);
         match process.stage {
             Stage::Quiesced { state: None } if process.generation < generation => {
@@ -174,6 +175,7 @@ impl DeviceSlot {
                 key
             }
         };
+
         let process = Process::new(key, generation, Stage::InGroup(Requests::default()));
         self.process.insert(process).catch_up(group, out);
         self.begin(generation, out);
@@ -192,6 +194,7 @@ impl DeviceSlot {
             self.start_at = Some(self.may_start);
             return;
         }
+
         if self.restarts.is_any() {
             let text = format!("restarting the trainer of device {}", self.device);
             out.log(Level::Warning, text);
@@ -217,6 +220,7 @@ impl DeviceSlot {
         if message.generation < generation {
             return (message.event != DeviceEvent::Standby).then_some(message);
         }
+
         process.stage = process.stage.after(&message.event, out.now)?;
         match message.event {
             // Says nothing that is worth repeating after a reconnection.
@@ -224,6 +228,7 @@ impl DeviceSlot {
             DeviceEvent::Stepped(_) => self.restarts.reset(),
             _ => {}
         }
+
         if let Some(event) = self.remember(generation, &message.event) {
             out.push(Effect::Keep(self.device, FromTrainer { generation, event }));
         }
@@ -260,9 +265,11 @@ impl DeviceSlot {
         if by_itself && process.stage.is_ending() {
             out.log(Level::Reported, format!("generation {assigned}: {reason}"));
         }
+
         let failure = match (process.stage, kind) {
             (Stage::Hung { within }, _) => {
-                let (device, within) = (self.device, within.as_secs_f64());
+                let device = self.device;
+                let within = within.as_secs_f64();
                 let reason =
                     format!("the trainer of device {device} did not answer within {within} s and was killed");
                 Some(self.count_failure(DeviceEvent::Failed { reason }, process.generation))
@@ -271,6 +278,7 @@ impl DeviceSlot {
             (_, ExitKind::NotStarted) => self.fail(DeviceEvent::Refused { reason }, assigned),
             _ => self.fail(DeviceEvent::Failed { reason }, assigned),
         };
+
         self.process = None;
         self.may_start = out.now.after(self.restarts.delay());
         failure

@@ -59,11 +59,13 @@ impl EventLog {
             }
             _ => {}
         }
+
         let needs_room = step_of(&event).is_some() && self.events.len() >= MAX_EVENTS;
         self.events.push_back(event);
         if !needs_room {
             return None;
         }
+
         let oldest = self.events.iter().position(|event| step_of(event).is_some())?;
         let oldest = self.events.remove(oldest)?;
         if step_of(&oldest) <= Some(self.recorded) {

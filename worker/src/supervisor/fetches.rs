@@ -61,11 +61,13 @@ impl Supervisor {
                 return None;
             }
         }
+
         self.cancel_fetch();
         if self.awaits_first_device(&assignment) {
             self.fetches.has_deferred = true;
             return None;
         }
+
         let name = match &assignment.work {
             Work::Train(group) if self.must_fetch(&group.start_from, generation) => match &group.start_from {
                 StateSource::Checkpoint(name) => Some(name.clone()),
@@ -77,6 +79,7 @@ impl Supervisor {
         if self.out.now < self.fetches.not_before {
             return None;
         }
+
         if let Some(name) = &name
             && let Some(older) = self.fetches.newest.replace(name.clone())
             && older != *name
@@ -94,10 +97,9 @@ impl Supervisor {
         if !std::mem::take(&mut self.fetches.has_deferred) {
             return;
         }
-        let idle = self
-            .slots
-            .iter()
-            .filter(|(_, slot)| slot.stage() == Some(Stage::Standby));
+
+        let slots = self.slots.iter();
+        let idle = slots.filter(|(_, slot)| slot.stage() == Some(Stage::Standby));
         for device in idle.map(|(device, _)| *device).collect::<Vec<_>>() {
             self.report(device, STANDBY);
         }
@@ -122,6 +124,7 @@ impl Supervisor {
             // The trainers start and fail, as they would on a shared disk.
             TransferEvent::Failed { reason } => Some(reason),
         };
+
         let Some((_, assignment)) = self.fetches.pending.take() else {
             return;
         };
@@ -130,6 +133,7 @@ impl Supervisor {
         if self.link == CoordinatorLink::Admitted {
             self.announce_spool();
         }
+
         self.assigned(assignment);
     }
 
@@ -144,10 +148,8 @@ impl Supervisor {
         let Work::Train(group) = &assignment.work else {
             return false;
         };
-        let is_elsewhere = group
-            .placement
-            .first()
-            .is_some_and(|first| first.machine != self.identity.machine);
+        let first = group.placement.first();
+        let is_elsewhere = first.is_some_and(|first| first.machine != self.identity.machine);
         is_elsewhere && group.rendezvous.is_none() && self.fetches.failure_in(assignment.generation).is_some()
     }
 

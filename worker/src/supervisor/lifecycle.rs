@@ -27,6 +27,7 @@ impl Supervisor {
         if !matches!(self.lifecycle, Lifecycle::Running) {
             return self.end(ExitReason::Run(RunOutcome::Stopped));
         }
+
         if self.link == CoordinatorLink::Admitted {
             let text = "a signal stopped the coordinator; the run continues when it is back";
             self.out.log(Level::Info, text);
@@ -66,6 +67,7 @@ impl Supervisor {
         } else {
             self.timeouts.machine_loss()
         };
+
         self.lifecycle = Lifecycle::Leaving {
             until: self.out.now.after(within),
         };
@@ -96,7 +98,9 @@ impl Supervisor {
     pub(super) fn forget_run(&mut self) {
         let text = "the coordinator has another run now; discarding the previous one";
         self.out.log(Level::Warning, text);
-        (self.generation, self.work) = (Generation(0), Work::Idle);
+
+        self.generation = Generation(0);
+        self.work = Work::Idle;
         self.pause_transfers();
         self.storage = Storage::Unknown;
         self.deliveries = Deliveries::default();
@@ -113,6 +117,7 @@ impl Supervisor {
             }
             self.reconcile();
         }
+
         if self.out.is_due(self.finished_unheard_at()) {
             let silence = self.out.now.since(self.last_heard).as_secs_f64();
             let text = format!(
@@ -121,14 +126,17 @@ impl Supervisor {
             self.out.log(Level::Warning, text);
             self.end(ExitReason::Run(RunOutcome::Finished));
         }
+
         if self.out.is_due(self.leave_at()) {
             self.out
                 .log(Level::Warning, "leaving now: the group did not stop in time");
             self.end(ExitReason::Run(RunOutcome::Stopped));
         }
+
         if self.out.is_due(self.recheck) {
             self.repeat_preflight();
         }
+
         self.deliver_next();
         if self.out.is_due(self.heartbeat_due()) {
             self.out.send(FromMachine::Heartbeat);

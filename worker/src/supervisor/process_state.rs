@@ -63,6 +63,7 @@ impl Stage {
 
     /// Returns the stage after an event of the process; `None` if the event does not fit this stage.
     pub(super) fn after(self, event: &DeviceEvent, now: Timestamp) -> Option<Self> {
+        // The arms depend on their order: only the first two accept an event of a process that is in no group.
         Some(match (self, event) {
             (Self::Preparing, DeviceEvent::Standby) => Self::Standby,
             // Checkpoints are written in the background and may complete after the process left its group.
@@ -99,6 +100,7 @@ impl Process {
         let Stage::InGroup(sent) = &mut self.stage else {
             return;
         };
+
         let mut send = |line| out.push(Effect::SendToTrainer(self.key, line));
         if !sent.has_joined
             && let Some(rendezvous) = group.rendezvous.clone()
@@ -121,7 +123,8 @@ impl Process {
     /// Frees the device for another generation. Asks a process in a group once to leave it; later calls can only
     /// shorten the deadline. Ends a process that is done.
     pub(super) fn vacate(&mut self, within: Duration, out: &mut Output) {
-        let (generation, until) = (self.generation, out.now.after(within));
+        let generation = self.generation;
+        let until = out.now.after(within);
         match self.stage {
             Stage::InGroup(_) => out.push(Effect::SendToTrainer(self.key, ToTrainer::Quiesce { generation })),
             Stage::Quiescing { until: before, .. } if until < before => {}
@@ -162,7 +165,9 @@ impl Process {
             _ if out.is_due(self.kill_at) => "it did not exit when asked".to_owned(),
             _ => return,
         };
-        let (device, generation) = (self.key.device, self.generation);
+
+        let device = self.key.device;
+        let generation = self.generation;
         let text = format!("killed the trainer of device {device} (generation {generation}): {why}");
         out.log(Level::Warning, text);
         out.push(Effect::Kill(self.key));

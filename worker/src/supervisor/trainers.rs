@@ -19,6 +19,7 @@ impl Supervisor {
                 self.report(device, message);
             }
         }
+
         if let Lifecycle::Ending(ending) = &self.lifecycle
             && self.slots.values().all(|slot| slot.process.is_none())
         {
@@ -33,6 +34,7 @@ impl Supervisor {
             slot.end(&mut self.out);
             return None;
         }
+
         let folders = &self.admission.as_ref()?.folders;
         if let Work::Train(group) = &self.work
             && self.places.has(index)
@@ -41,10 +43,12 @@ impl Supervisor {
             slot.follow(self.generation, group, self.timeouts.quiesce(), &mut self.out);
             return None;
         }
+
         let spool = self.spool().cloned();
         let versions = self.versions();
         let slot = self.slots.get_mut(&index)?;
-        let (mut recipe, data) = ((*folders.recipe).clone(), folders.data.clone());
+        let mut recipe = (*folders.recipe).clone();
+        let data = folders.data.clone();
         let (output, output_kind) = match spool {
             None => (folders.output.clone(), OutputKind::Shared),
             Some(spool) => {
@@ -57,6 +61,7 @@ impl Supervisor {
                 .run
                 .fit_to_gpus(self.identity.devices.len(), self.identity.n_cores);
         }
+
         let bound = folders.bound.clone();
         let machine = self.identity.machine.clone();
         let device = DeviceId { machine, index };
@@ -86,13 +91,15 @@ impl Supervisor {
             Work::Quiesce { within } => *within,
             _ => self.timeouts.quiesce(),
         };
+
         // A machine that is leaving starts no new processes.
         let prepare = matches!(self.lifecycle, Lifecycle::Running).then_some(Prepare { recipe, data, bound });
         slot.stand_by(self.generation, prepare, within, &mut self.out)
     }
 
     pub(super) fn trainer(&mut self, key: TrainerKey, event: TrainerEvent) {
-        let (device, assigned) = (key.device, self.generation);
+        let device = key.device;
+        let assigned = self.generation;
         let is_spooled = self.spool().is_some();
         let Some(slot) = self.slots.get_mut(&device) else {
             return;
@@ -100,6 +107,7 @@ impl Supervisor {
         let Some(process) = slot.process.as_mut().filter(|process| process.key == key) else {
             return;
         };
+
         let heard = match event {
             TrainerEvent::LinkClosed => return process.link_closed(self.out.now),
             TrainerEvent::ProtocolError { reason } => return self.reject_trainer(device, reason),
@@ -108,12 +116,8 @@ impl Supervisor {
                 DeviceEvent::Failed { .. } | DeviceEvent::Refused { .. }
                     if let Some(cause) = self.fetches.failure_in(said.generation) =>
                 {
-                    slot.fail(
-                        DeviceEvent::Failed {
-                            reason: cause.clone(),
-                        },
-                        assigned,
-                    )
+                    let reason = cause.clone();
+                    slot.fail(DeviceEvent::Failed { reason }, assigned)
                 }
                 DeviceEvent::Failed { .. } | DeviceEvent::Refused { .. } => slot.fail(said.event, assigned),
                 DeviceEvent::Checkpointed(report) if is_spooled && said.generation <= process.generation => {
@@ -139,6 +143,7 @@ impl Supervisor {
                 }
             },
         };
+
         if let Some(message) = heard {
             self.report(device, message);
         }
@@ -176,12 +181,14 @@ impl Supervisor {
             }
             _ => {}
         }
+
         if self.link == CoordinatorLink::Admitted {
             self.out
                 .send(forwarded(device, self.places.to_send(device, said)));
         } else if let DeviceEvent::Checkpointed(newest) = &said.event
             && self.storage == Storage::Shared
-            && let (Some(admission), Some(slot)) = (&self.admission, self.slots.get_mut(&device))
+            && let Some(admission) = &self.admission
+            && let Some(slot) = self.slots.get_mut(&device)
             && let Some(before) = slot.log.replace_unreported(&newest.name)
         {
             // Checkpoints that the coordinator does not know would fill the disk while it is away.
@@ -195,7 +202,8 @@ impl Supervisor {
 
     /// Repeats all events of the current generation, and reports which trainers are on standby.
     pub(super) fn repeat_events(&mut self) {
-        let (generation, effects) = (self.generation, &mut self.out.effects);
+        let generation = self.generation;
+        let effects = &mut self.out.effects;
         for (&device, slot) in &mut self.slots {
             let send = |event| Effect::Send(forwarded(device, FromTrainer { generation, event }));
             if slot.log.generation == generation {

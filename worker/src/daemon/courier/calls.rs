@@ -58,8 +58,10 @@ impl Calls {
         moved: &Moved,
     ) -> Result<bool, TransferError> {
         let mut client = self.connect().await?;
+
         let (to_network, pieces) = mpsc::channel(QUEUED_PIECES);
-        let (checkpoint, moved) = (checkpoint.to_owned(), moved.clone());
+        let checkpoint = checkpoint.to_owned();
+        let moved = moved.clone();
         let reading = spawn_blocking(move || {
             read(&checkpoint, generation, &to_network, &moved).map_err(|damage| {
                 let shown = checkpoint.display();
@@ -68,6 +70,7 @@ impl Calls {
                 ))
             })
         });
+
         let answer = client.deliver(ReceiverStream::new(pieces)).await;
         if answer
             .as_ref()
@@ -95,6 +98,7 @@ impl Calls {
         let mut pieces = client.fetch(FetchRequest { checkpoint }).await?.into_inner();
         let (manifest, _) = pieces.message().await?.unwrap_or_default().into_head()?;
         let name = CheckpointName::new(manifest.step);
+
         let turn = Arc::clone(&self.writing).lock_owned().await;
         let (to_disk, of_network) = mpsc::channel(QUEUED_PIECES);
         let spool = checkpoints.clone();
@@ -103,6 +107,7 @@ impl Calls {
             drop(turn);
             written
         });
+
         while let Some(piece) = pieces.message().await? {
             let content = piece.into_content()?;
             moved.add(content.len());
@@ -110,6 +115,8 @@ impl Calls {
                 break; // The spool has the checkpoint, or its disk has failed.
             }
         }
+
+        // The writer ends when its channel closes.
         drop(to_disk);
         let written = writing.await.expect(NO_PANIC);
         written.map_err(|error| unwritten(checkpoints, &error))?;
@@ -123,22 +130,26 @@ impl Calls {
         spool: &Path,
         moved: &Moved,
     ) -> Result<(), TransferError> {
-        let (folder, teacher) = (spool.to_owned(), distill.clone());
+        let folder = spool.to_owned();
+        let teacher = distill.clone();
         let is_whole = spawn_blocking(move || m2t_run_files::teacher::is_whole(&folder, &teacher));
         if is_whole.await.expect(NO_PANIC) {
             return Ok(());
         }
+
         let mut client = self.connect().await?;
         let mut pieces = client.fetch_teacher(FetchTeacherRequest {}).await?.into_inner();
         let unwritten = |error| unwritten(&CheckpointFolder::at(spool), &error);
         std::fs::create_dir_all(spool).map_err(unwritten)?;
         // These blocking writes are rare, and hold up only this machine's transfers.
         let mut file = File::create(spool.join(distill.file_name())).map_err(unwritten)?;
+
         while let Some(piece) = pieces.message().await? {
             let content = piece.into_content()?;
             moved.add(content.len());
             file.write_all(&content).map_err(unwritten)?;
         }
+
         if m2t_run_files::teacher::is_whole(spool, distill) {
             return Ok(());
         }
@@ -200,6 +211,7 @@ fn read(
 ) -> Result<(), CheckpointDamage> {
     let manifest = read_manifest(checkpoint)?;
     let mut pieces = Pieces::open(checkpoint, &manifest)?;
+
     let mut next = CheckpointPiece::head(&manifest, generation);
     while to_network.blocking_send(next).is_ok()
         && let Some(piece) = pieces.next()
@@ -221,6 +233,7 @@ fn write(
     if own.is_ok_and(|own| own.files == manifest.files && own.recipe_digest == manifest.recipe_digest) {
         return Ok(());
     }
+
     // If this fetch fails, no trainer may find another state under this name.
     spool.delete(&name)?;
     let draft = spool.draft("fetched")?;

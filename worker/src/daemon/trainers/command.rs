@@ -61,9 +61,11 @@ pub(super) fn command(
     {
         command.env("GOMP_SPINCOUNT", SPIN_COUNT);
     }
+
     // Trainers do not need the daemon's credential.
     command.env_remove("M2T_TOKEN");
     command.envs([m2t_data::SharedListings::variable()]);
+
     // The trainer reports a broken group in one sentence; c10d would also print a C++ backtrace for each
     // connection.
     if std::env::var_os("TORCH_CPP_LOG_LEVEL").is_none() {
@@ -71,6 +73,7 @@ pub(super) fn command(
     }
     // The trainer logs in the daemon's format, because the daemon forwards its lines.
     command.env(m2t_program::log::ENV_VAR, m2t_program::log::format().name());
+
     // Trainers abort and recreate NCCL communicators in one process, which NVLS does not survive. `m2t-torch`
     // requires this setting.
     command.env("NCCL_NVLS_ENABLE", "0");
@@ -80,6 +83,7 @@ pub(super) fn command(
             command.env(nccl::INTERFACE_VARIABLE, interface);
         }
     }
+
     command
         .arg("run")
         .arg("--link")
