@@ -293,6 +293,12 @@ fn outlook(situation: &Situation, recipe: &Recipe, plan: &TrainingPlan) -> Optio
             "expect a worse encoder than the weights, which are made for {weights_pixels} pixels; --set pixels={suited} \
              keeps their accuracy"
         ))
+    } else if recipe.training.loss != Loss::Distance && recipe.training.distill.is_none() {
+        Some(
+            "the contrastive loss can make pretrained weights much better, but also much worse, as on everyday photographs; \
+             check the result on some labelled images"
+                .to_owned(),
+        )
     } else if n_steps < GAINFUL_STEPS {
         Some(format!(
             "expect no measurable gain over the weights in {}; a gain takes at least {}",

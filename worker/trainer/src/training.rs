@@ -27,7 +27,7 @@ use m2t_common::protocol::machine::{StateSource, StopRequest};
 use m2t_common::protocol::report::{DATA_WAIT_THRESHOLD, DeviceEvent, RankSamples, ReplacedFile, StepReport};
 use m2t_common::protocol::trainer::OutputKind;
 use m2t_common::quality::measures::Measures;
-use m2t_common::recipe::{LedgerDetail, MAX_SKIPPED_STEPS, OnNotFinite, Recipe, TrainingPlan};
+use m2t_common::recipe::{Dtype, LedgerDetail, MAX_SKIPPED_STEPS, OnNotFinite, Recipe, TrainingPlan};
 use m2t_common::{Rank, Step};
 use m2t_data::{Batch, Index, LoadError};
 use m2t_torch::TorchError;
@@ -231,9 +231,15 @@ impl TrainingLoop<'_> {
         self.n_skipped += 1;
         let skips = self.context.config.recipe.run.on_not_finite == OnNotFinite::Skip;
         let is_skipped = skips && self.n_skipped <= MAX_SKIPPED_STEPS;
+        let mut reason = describe(&error, batch, &self.context.index);
+        if let Some(reason) = &mut reason
+            && self.context.config.recipe.training.dtype == Dtype::Float16
+        {
+            *reason += "; float16 ends at 65,504, so a run with --set dtype=float32 may not have this fault";
+        }
         self.context.send(DeviceEvent::NotFinite {
             step: self.step().next(),
-            reason: describe(&error, batch, &self.context.index),
+            reason,
             is_skipped,
         });
         if !is_skipped {
