@@ -57,7 +57,8 @@ pub struct CheckOptions {
                   a table with a header                      any order of columns, and further ones\n  \
                   a column for each class                    with 1 or 0 in its cells\n  \
                   LOC_val_solution.csv                       ImageNet's, as Kaggle provides it\n  \
-                  a class on each line                       in the order of the images' numbers\n\n\
+                  a class on each line                       in the order of the images' numbers\n  \
+                  JSON of Label Studio, or COCO              with one class for each image\n\n\
                   If a column marks rows as train, val or test, each part gets its own class folders.\n\n\
                   Never overwrites a file. If the command is interrupted, repeat it to finish.\n\n\
                   Exit codes: 0 all images are arranged; 1 an image has no label, a label has no\n\
@@ -82,6 +83,9 @@ pub struct ArrangeOptions {
     /// Arrange all images together, even if a column marks some as held out
     #[arg(long)]
     ignore_split: bool,
+    /// Exit with 0 even if some images have no label
+    #[arg(long)]
+    allow_unlabelled: bool,
     /// Folder for the class folders, which may be DIR itself [default: DIR-arranged]
     #[arg(short = 'o', long, visible_alias = "output", value_name = "DIR")]
     to: Option<PathBuf>,
@@ -161,7 +165,15 @@ pub fn arrange(options: ArrangeOptions, out: &mut impl Write) -> anyhow::Result<
         done => done?,
     };
     summary::write_arranged(&done, &what.to, out)?;
-    let is_complete = done.unlabelled.is_empty() && done.missing.is_empty();
+    let lacks_labels = !done.unlabelled.is_empty() && !options.allow_unlabelled;
+    if lacks_labels {
+        writeln!(
+            out,
+            "if only some images are meant to have labels, add --allow-unlabelled"
+        )?;
+    }
+
+    let is_complete = !lacks_labels && done.missing.is_empty();
     Ok(ExitCode::from(u8::from(!is_complete)))
 }
 

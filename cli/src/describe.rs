@@ -14,7 +14,9 @@ use m2t_trainer_client::Trainer;
 
 const PROGRAMS: [&str; 4] = ["m2t", "m2t-coordinator", "m2t-worker", "m2t-trainer"];
 /// The commands that `m2t` passes on to `m2t-trainer`, with all their arguments.
-const PASSED_ON: [&str; 6] = ["knn", "probe", "export", "features", "predict", "import"];
+const PASSED_ON: [&str; 7] = [
+    "knn", "probe", "export", "features", "choose", "predict", "import",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Shell {

@@ -16,7 +16,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         &["report", "metrics", "knn", "probe", "eval", "audit"],
     ),
     ("For weights", &["export", "features", "import", "checkpoint"]),
-    ("For images", &["data", "predict"]),
+    ("For images", &["data", "choose", "predict"]),
     ("For your shell", &["completions", "man"]),
 ];
 

@@ -86,7 +86,9 @@ enum Command {
     Export(TrainerArgs),
     /// Write the features of every image in a folder to a file for other tools
     Features(TrainerArgs),
-    /// Label a folder of images with a classifier that is fitted to a few labelled ones
+    /// Pick the images whose labels teach most, and write a table and a page to label them
+    Choose(TrainerArgs),
+    /// Label images with a classifier that is fitted to a few labelled ones
     Predict(TrainerArgs),
     /// Turn weights of the published implementation, torchvision or timm into a run's output folder
     Import(TrainerArgs),
@@ -199,6 +201,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Probe(arguments) => arguments.run("probe"),
         Command::Export(arguments) => arguments.run("export"),
         Command::Features(arguments) => arguments.run("features"),
+        Command::Choose(arguments) => arguments.run("choose"),
         Command::Predict(arguments) => arguments.run("predict"),
         Command::Import(arguments) => arguments.run("import"),
     }
@@ -218,8 +221,12 @@ fn make_data(options: SynthOptions) -> anyhow::Result<ExitCode> {
         SynthError::Setting { .. } | SynthError::NotEmpty { .. } => UsageError::of(error).into(),
         _ => anyhow::Error::new(error),
     })?;
-    let (dir, train, val) = (settings.dir.display(), summary.train, summary.val);
-    let pictures = format!("{train} pictures to {dir}/train and {val} to {dir}/val");
+
+    let dir = settings.dir.display();
+    let pictures = format!(
+        "{} pictures to {dir}/train and {} to {dir}/val",
+        summary.train, summary.val
+    );
     writeln!(Messages, "wrote {pictures}, of {} classes", summary.classes.len())?;
     Ok(ExitCode::SUCCESS)
 }

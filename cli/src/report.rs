@@ -13,7 +13,6 @@ mod pca;
 mod pictures;
 mod plots;
 mod run;
-mod thumbnail;
 mod views;
 
 use std::io::Write;

@@ -12,12 +12,12 @@ from importlib import metadata
 from ._errors import Error, InputError, Stopped
 from ._features import embed
 from ._images import image_options, is_image, load_image
-from ._predictions import Predictions, predict
+from ._predictions import Predictions, choose, predict
 from ._preprocessing import Preprocessing
 from ._run import Run, read_metrics
 from ._teacher import save_features
 from ._training import Training, train
-from ._weights import load_encoder
+from ._weights import load_classifier, load_encoder
 
 __all__ = [
     "Error",
@@ -28,9 +28,11 @@ __all__ = [
     "Stopped",
     "Training",
     "__version__",
+    "choose",
     "embed",
     "image_options",
     "is_image",
+    "load_classifier",
     "load_encoder",
     "load_image",
     "predict",

@@ -94,7 +94,7 @@ def embed(
             data, given, variables = os.fspath(images), None, {}
         else:
             data, variables = str(scratch / "images"), {"M2T_CACHE": str(scratch / "cache")}
-            given = _gather([images] if isinstance(images, str | os.PathLike | Image.Image) else images, Path(data))
+            given = gather(images, Path(data))
         table = scratch / "features.safetensors"
         options = _programs.options(data=data, to=table, best=best, side=side, threads="all")
         numbers = None if bands is None else ",".join(map(str, bands))
@@ -119,16 +119,16 @@ def embed(
 
 
 def _with_given_names(sentence: str, folder: str, given: dict[str, str]) -> str:
-    """Replaces the names that `_gather` made by those of the caller."""
+    """Replaces the names that `gather` made by those of the caller."""
     sentence = sentence.replace(f"{folder}/", "").replace(folder, "the images given")
     return re.sub(r"\b\d{9}\.\w+", lambda name: given.get(name[0], name[0]), sentence)
 
 
-def _gather(images: Iterable[AnyPath | Image.Image], folder: Path) -> dict[str, str]:
+def gather(images: Images, folder: Path) -> dict[str, str]:
     """Puts the images into a new folder. Returns their names there, each with the name for the caller."""
     folder.mkdir()
     given = {}
-    for number, image in enumerate(images):
+    for number, image in enumerate([images] if isinstance(images, str | os.PathLike | Image.Image) else images):
         if isinstance(image, Image.Image):
             name, shown = _save(image, folder / f"{number:09}").name, f"image {number}"
         elif isinstance(image, str | os.PathLike):

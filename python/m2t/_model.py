@@ -11,6 +11,7 @@ import torch
 from numpy.typing import NDArray
 from PIL import Image
 
+from . import _programs
 from ._errors import InputError
 
 Model = Callable[..., Any]
@@ -18,6 +19,8 @@ Features: TypeAlias = NDArray[numpy.float32]
 
 # Their `pooler_output` comes from a layer that the published weights lack, and that is then random.
 _WITHOUT_POOLER = ("vit", "deit")
+# Rounding in 16 bits moves features by less than this share of the distance between images.
+_LARGEST_CHANGE = 0.1
 
 
 @contextlib.contextmanager
@@ -41,6 +44,21 @@ def embedding(model: Model, preprocess: Model | None) -> Iterator[Callable[[list
             return _rows(output, len(images), has_pooler=has_pooler)
 
         yield embed
+
+
+def warn_of_chance(embed: Callable[[list[Image.Image]], Features], images: list[Image.Image], first: Features) -> None:
+    """Computes two of the `images` again, in a batch of the same size without the others."""
+    n_repeated = min(2, len(images))
+    again = embed([images[place % n_repeated].copy() for place in range(len(images))])
+
+    change = numpy.linalg.norm(again[:n_repeated] - first[:n_repeated], axis=1).mean()
+    distance = numpy.linalg.norm(first - first.mean(axis=0), axis=1).mean()
+    rounding = 1e-3 * numpy.linalg.norm(first, axis=1).mean()
+    if change > _LARGEST_CHANGE * distance + rounding:
+        _programs.warn(
+            "the teacher gives an image other features each time, which makes it a poor one; call eval() on its "
+            "modules, and give it a preprocessing without random crops or flips"
+        )
 
 
 @contextlib.contextmanager

@@ -1,5 +1,6 @@
 """torchvision's ResNet and MobileNetV3 in the shapes that m2t trains. Importing this file imports torch."""
 
+import json
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -99,27 +100,54 @@ def _projector(weights: Weights) -> nn.Module:
     return nn.Sequential(nn.Linear(n_features, hidden), nn.BatchNorm1d(hidden), nn.ReLU(), nn.Linear(hidden, n_outputs))
 
 
+class Classifier(nn.Module):
+    """An encoder with the linear layer of `m2t export --labels`."""
+
+    def __init__(self, file: Path) -> None:
+        super().__init__()
+        self.encoder = read(file)
+        self.classes: list[str] = json.loads(_metadata.read(file).get("classes", "[]"))
+        if not self.classes:
+            raise InputError(f"{file} has no classifier; write one with: m2t export RUN --labels DIR --to FILE.pth")
+        self.preprocessing = self.encoder.preprocessing
+
+        weights = _weights(file)
+        layer = next(layer for layer in ("fc", "classifier", "classifier.3") if f"{layer}.bias" in weights)
+        self.head = nn.Linear(weights[f"{layer}.weight"].shape[1], len(self.classes))
+        self.head.load_state_dict({part: weights[f"{layer}.{part}"] for part in ("weight", "bias")})
+
+    def forward(self, images: torch.Tensor) -> torch.Tensor:
+        return self.head(self.encoder(images))
+
+
+def _no_encoder(file: Path) -> InputError:
+    return InputError(f"{file} holds no encoder; write one with: m2t export RUN --to encoder.pth")
+
+
+def _weights(file: Path) -> Any:
+    try:
+        if _metadata.is_safetensors(file):
+            return safetensors.torch.load_file(file)
+        return torch.load(file, map_location="cpu", weights_only=True)
+    except OSError:
+        raise
+    except Exception as error:  # torch raises almost anything for a file of another format
+        raise _no_encoder(file) from error
+
+
 def read(file: Path) -> AnyEncoder:
     about = _metadata.read(file)
     if about.get("names") == "transformers":
         raise InputError(f"{file} has the names of transformers; load it with that library, or give the run")
-    refusal = f"{file} holds no encoder; write one with: m2t export RUN --to encoder.pth"
-    try:
-        if _metadata.is_safetensors(file):
-            weights = safetensors.torch.load_file(file)
-        else:
-            weights = torch.load(file, map_location="cpu", weights_only=True)
-    except OSError:
-        raise
-    except Exception as error:  # torch raises almost anything for a file of another format
-        raise InputError(refusal) from error
+
+    weights = _weights(file)
     encoder: AnyEncoder
     if isinstance(weights, Mapping) and "conv1.weight" in weights:
         encoder = Encoder(weights)
     elif isinstance(weights, Mapping) and about.get("arch", "").startswith("mobilenet") and about["what"] == "encoder":
         encoder = MobileNetEncoder(weights)
     else:
-        raise InputError(refusal)
+        raise _no_encoder(file)
     if "m2t_version" in about:
         encoder.preprocessing = Preprocessing.of_metadata(about)  # type: ignore[assignment, unused-ignore]
     encoder.eval()

@@ -23,7 +23,7 @@ class Preprocessing:
     pixels: int
     """Side of the square that is cut from the centre."""
     resize: int
-    """Shorter side to which the image is resized before, bilinearly."""
+    """Shorter side to which the image is resized before, with an antialiased bilinear filter."""
     mean: tuple[float, ...]
     """Subtracted from red, green and blue between 0 and 1."""
     std: tuple[float, ...]

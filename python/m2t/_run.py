@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from . import _programs
 from ._errors import Error, InputError
+from ._predictions import Labels, label_options
 from ._programs import AnyPath
 from ._weights import Side, load_encoder
 
@@ -80,15 +82,21 @@ class Run:
         best: bool = False,
         side: Side | None = None,
         projector: bool = False,
-        labels: AnyPath | None = None,
+        labels: Labels | None = None,
+        spread: bool = False,
+        pool: AnyPath | None = None,
+        preprocess: bool = False,
     ) -> Path:
         """Writes the encoder and its card as `m2t export` does, and returns `to`.
 
         The extension sets the format of a file. The formats `timm` and `transformers` are folders. With `labels`,
-        a folder with one folder per class, it writes the classifier of `m2t.predict`.
+        it writes the classifier of `m2t.predict`; `pool` is the folder of their images, over which they may `spread`.
+        `preprocess` puts resizing and normalisation into a graph of ONNX.
         """
-        options = _programs.options(to=to, format=format, best=best, side=side, projector=projector, labels=labels)
-        _programs.call(["export", *options, "--", str(self.path)])
+        options = _programs.options(to=to, format=format, best=best, side=side, projector=projector)
+        options += _programs.options(spread=spread, pool=pool, preprocess=preprocess)
+        with tempfile.TemporaryDirectory(prefix="m2t-") as scratch:
+            _programs.call(["export", *options, *label_options(labels, Path(scratch)), "--", str(self.path)])
         return Path(to)
 
     def follow(self) -> Iterator[dict[str, Any]]:

@@ -66,8 +66,13 @@ def write(
         open(Path(folder, "rows"), "w+b") as rows,
     ):
         for batch in _batches(iter(counted)):
+            images = list(batch.values())
+            computed = embed(images)
+            if not names:
+                _model.warn_of_chance(embed, images, computed)
             names += batch
-            rows.write(embed(list(batch.values())).tobytes())
+            rows.write(computed.tobytes())
+
         if not names:
             raise InputError("no image can be decoded; m2t data check says why")
         rows.flush()

@@ -11,7 +11,7 @@ from . import _metadata, _programs
 from ._errors import InputError
 
 if TYPE_CHECKING:
-    from ._network import AnyEncoder
+    from ._network import AnyEncoder, Classifier
 
 Side = Literal["teacher", "student"]
 
@@ -37,6 +37,21 @@ def load_encoder(path: _programs.AnyPath, *, best: bool = False, side: Side | No
         options = _programs.options(to=file, best=best, side=side, no_card=True)
         _programs.call(["export", *options, "--", os.fspath(path)])
         return _network.read(file)
+
+
+def load_classifier(path: _programs.AnyPath) -> Classifier:
+    """Returns the network of `m2t export --labels`, which maps images [N, 3, H, W] to logits [N, classes].
+
+    It is in evaluation mode, and has the attributes `classes` and `preprocessing`.
+
+    Raises InputError if `path` is no export with a classifier, as `.safetensors`, `.pth` or a folder for timm.
+    """
+    from . import _network
+
+    file = _metadata.weights_file(Path(path))
+    if file is None:
+        raise InputError(f"{os.fspath(path)} is no export; write one with: m2t export RUN --labels DIR --to FILE.pth")
+    return _network.Classifier(file).eval()
 
 
 def exported_file(path: _programs.AnyPath, *, best: bool, side: Side | None) -> Path | None:

@@ -13,6 +13,7 @@ mod data_sets;
 mod distill;
 mod gpu_counts;
 mod index;
+mod labels;
 mod noise;
 mod plot;
 mod programs;
@@ -93,6 +94,8 @@ enum Benchmark {
     Distill(distill::Options),
     /// k-NN accuracy over the time of training from random weights
     Accuracy(accuracy::Options),
+    /// Accuracy over the number of labels, with random and with chosen images
+    Labels(labels::Options),
     /// Momentum statistics against synchronised and per-rank BatchNorm
     Claim(claim::Options),
     /// Noise of the teacher's targets, by images per rank and by the weight of the batch
@@ -115,7 +118,8 @@ fn run(options: Options) -> Result<()> {
     // Cargo starts a benchmark in the folder of its package, but relative paths are the user's.
     std::env::set_current_dir(std::env::var_os("PWD").map_or(ROOT.into(), PathBuf::from))?;
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-    let (folder, runs) = (folder.path(), options.runs);
+    let folder = folder.path();
+    let runs = options.runs;
     match options.benchmark {
         Benchmark::Recovery { cases, against } => {
             let peers = recovery::of_peers(&against, &cases, options.baseline_runs)?;
@@ -140,6 +144,7 @@ fn run(options: Options) -> Result<()> {
         Benchmark::WarmStart(options) => warm_start::run(folder, &options),
         Benchmark::Distill(options) => distill::run(folder, runs, &options),
         Benchmark::Accuracy(options) => accuracy::run(folder, &options),
+        Benchmark::Labels(options) => labels::run(folder, runs, &options),
         Benchmark::Claim(options) => claim::run(&options),
         Benchmark::Noise(options) => noise::run(&options),
         Benchmark::Verification => verification::run(folder, runs),

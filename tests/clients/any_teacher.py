@@ -4,7 +4,9 @@ Works in the present folder, which has photographs in set/; see tests/commands/p
 """
 
 import json
+import shutil
 import subprocess
+import warnings
 from pathlib import Path
 
 import m2t
@@ -34,6 +36,10 @@ def numpys_forms_are_one_teacher():
     numpy.save("beside.npy", rows), numpy.savetxt("beside.files.txt", names, "%s")
     [usual] = set(map(digest, ["usual.npz", "packed.npz", "columns.npz", "beside.npy"]))
     assert len(usual) == 64, usual
+    Path("beside.files.txt").write_bytes("".join(f"{name} \r" for name in names).encode("utf-16"))
+    assert digest("beside.npy") == usual
+    Path("rows.csv").write_text("file,x\n")
+    assert "numpy.savez" in digest("rows.csv")
     numpy.savez("pickled.npz", features=rows, files=FILES)
     assert "files=[str(path)" in digest("pickled.npz")
     flipped = bytearray(Path("usual.npz").read_bytes())
@@ -47,7 +53,8 @@ def a_module_teaches_in_evaluation_mode_and_once():
     model, batches = torch.nn.Sequential(*layers), []
     model.register_forward_hook(lambda *_: batches.append(1))
     run = m2t.train("set", distill=model, preprocess=VIEW, output="run", **TRAIN)
-    assert model.training and len(batches) == 2
+    # The first batch is computed twice, to see whether chance decides the features.
+    assert model.training and len(batches) == 3
     assert any(line["encoder"] == "frozen" for line in run.evaluations())
     [table] = map(load_file, Path("run").glob("teacher-*"))
     names = [name.replace("held-out/", "../val/") for name in table["names"].tobytes().decode().split("\0")[:-1]]
@@ -56,7 +63,7 @@ def a_module_teaches_in_evaluation_mode_and_once():
     numpy.testing.assert_allclose(table["features"], expected, atol=0.02)
 
     m2t.train("set", distill=model, preprocess=VIEW, output="run", **TRAIN)
-    assert len(batches) == 3
+    assert len(batches) == 4
     with numpy.testing.assert_raises_regex(m2t.InputError, "began with --distill"):
         m2t.train("set", distill=torch.nn.Conv2d(3, 12, 8), preprocess=VIEW, output="run", **TRAIN)
     return run, table["features"][:48], [f"set/train/{name}" for name in names[:48]]
@@ -88,8 +95,33 @@ def a_function_gets_images_and_must_return_vectors():
     assert not Path("refused.npz").exists() and not list(Path().glob(".m2t-*"))
 
 
+def features_that_chance_decides_are_noticed():
+    net = torch.nn.Sequential(torch.nn.Conv2d(3, 8, 3), torch.nn.BatchNorm2d(8), torch.nn.ReLU(), torch.nn.Flatten())
+    cropping = torchvision.transforms.Compose([torchvision.transforms.RandomResizedCrop(8), VIEW])
+    for model, preprocess, n_warnings in [(net, VIEW, 0), (net, cropping, 1), (lambda images: net(images), VIEW, 1)]:
+        with warnings.catch_warnings(record=True) as said:
+            warnings.simplefilter("always")
+            m2t.save_features(model, "set", "chance.npz", preprocess=preprocess, progress=False)
+        assert sum("other features each time" in str(warning.message) for warning in said) == n_warnings
+
+
+def features_of_other_images_with_the_same_names_are_noticed():
+    shutil.copytree("set/train", "fewer")
+    files = sorted(Path("fewer").glob("*/*"))
+    files[0].unlink()
+
+    for rows in ["all.safetensors", "all.npy"]:
+        subprocess.run(["m2t", "features", "run", "--data", "set/train", "--to", rows], check=True)
+        for source, is_other in [(Path("set/train", *files[1].parts[1:]), False), (files[2], True)]:
+            shutil.copy(source, files[1])
+            said = subprocess.check_output(["m2t-trainer", "teacher", "--data", "fewer", rows], text=True)
+            assert ("computed from other files" in said) == is_other, said
+
+
 torch.manual_seed(0)
 torch.set_grad_enabled(False)
 numpys_forms_are_one_teacher()
 the_projector_maps_to_the_teachers_space(*a_module_teaches_in_evaluation_mode_and_once())
 a_function_gets_images_and_must_return_vectors()
+features_that_chance_decides_are_noticed()
+features_of_other_images_with_the_same_names_are_noticed()

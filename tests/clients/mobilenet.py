@@ -76,6 +76,15 @@ def both_libraries_are_read():
         found = m2t.embed(f"{size}.pth#input=imagenet", "images", pixels=PIXELS)
         assert_close(found, theirs(images), f"torchvision's {size}")
 
+    # The layer after the pooling is then one that passes the 576 features on.
+    pooled = theirs.avgpool(theirs.features(images)).flatten(1)
+    expected = torch.nn.functional.pad(torch.nn.functional.hardswish(pooled), (0, 1024 - 576))
+    theirs.classifier = torch.nn.Sequential(torch.nn.Linear(576, 256), torch.nn.ReLU(), torch.nn.Linear(256, 4))
+    for file, part in [("own_head.pth", theirs), ("convolutions.pth", theirs.features)]:
+        torch.save(part.state_dict(), file)
+        with numpy.testing.assert_warns(UserWarning):
+            assert_close(m2t.embed(f"{file}#input=imagenet", "images", pixels=PIXELS), expected, file)
+
     features = ["--data", "images", "--to", "rows.npy", "--pixels", "32"]
     save_folder(of_timm, "padded", "tf_mobilenetv3_small_100")
     assert '"tf_mobilenetv3_small_100"' in command("features", "padded", *features, code=2)
@@ -86,7 +95,7 @@ def both_libraries_are_read():
 
 
 def by_card(card, pattern, name):
-    [code] = re.findall(pattern, Path(card).read_text(), re.DOTALL)
+    code = "\n".join(re.findall(pattern, Path(card).read_text(), re.DOTALL))
     names = {}
     exec(textwrap.dedent(code), names)
     return names[name]
@@ -107,11 +116,13 @@ def every_export_equals_its_run():
     ]:
         card = "c/README.md" if name == "c" else Path(name).with_suffix(".md")
         command("export", "run", "--to", name, *options)
-        assert_close(by_card(card, r"```python\n(.*?)```", "encoder")(images), expected, f"{name} by its card")
+        embed = by_card(card, r"```python\n(.*?)```", "embed")
+        assert_close([embed(file) for file in sorted(Path("images").glob("*/*"))], expected, f"{name} by its card")
         assert_close(m2t.load_encoder(name)(images), expected, f"{name} in Python")
         assert_close(m2t.embed(name, "images"), expected, f"{name} in m2t")
         command("export", "run", "--to", name, *options, "--labels", "images")
         assert_close(by_card(card, r"\n\n(    classes = .*?)\n\n", "model")(images), logits, f"{name} as a classifier")
+        assert_close(m2t.load_classifier(name)(images), logits, f"{name} as a classifier in Python")
     command("export", "run", "--to", "projected.pth", "--projector")
     assert_close(m2t.load_encoder("projected.pth")(images), projected, "with the projector")
     command("export", "run", "--to", "encoder.onnx")

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import m2t
 import numpy
+import pandas
 import safetensors.torch
 import torch
 import torchvision
@@ -43,10 +44,10 @@ def arrange():
 
 
 def by_card(card):
-    [code] = re.findall(r"\n\n(    classes = .*?)\n\n", card.read_text(), re.DOTALL)
+    [code] = re.findall(r"\n\n(    classes = .*?)\n\n\S", card.read_text(), re.DOTALL)
     names = {}
     exec(textwrap.dedent(code), names)
-    assert names["classes"] == NAMES
+    assert names["classes"] == [names["classify"](f"new/@{number}.png") for number in range(2)] == NAMES
     return names
 
 
@@ -69,11 +70,44 @@ def every_format_is_the_classifier_of_predict():
     model = by_card(run.export("e", format="transformers", labels="few") / "README.md")["model"].model
     logits["transformers"] = model(images).logits
     assert list(model.config.id2label.values()) == NAMES
+    by_bytes = by_card(run.export("f.onnx", labels="few", preprocess=True).with_suffix(".md"))
+    pixels = numpy.concatenate([by_bytes["read"](f"new/{file}") for file in found.files[:2]])
+    logits["preprocess"] = torch.from_numpy(by_bytes["session"].run(["logits"], {"images": pixels})[0])
+    logits["python"] = m2t.load_classifier("b.pth")(images)
+    for export in ("a.safetensors", "b.pth", "d", "e"):
+        again = m2t.predict(export, "new")
+        assert again.classes == found.classes and again.accuracy is None
+        numpy.testing.assert_allclose(again.confidences[:2], found.confidences[:2], atol=2e-3, err_msg=export)
+    assert "epoch" not in Path("a.md").read_text() and "antialiased" in Path("a.md").read_text()
     for name, values in logits.items():
         confidences, classes = values.detach().softmax(1).max(1)
         assert classes.tolist() == [0, 1], name
         numpy.testing.assert_allclose(confidences, found.confidences[:2], atol=2e-3, err_msg=name)
     assert m2t.load_encoder("a.safetensors")(images).shape == (2, 512)
+
+
+def pretrained_weights_are_exported_with_the_classifier_of_predict():
+    Path("few.json").write_text(json.dumps({str(file): file.parent.name for file in Path("few").glob("*/*")}))
+    found = m2t.predict("source.safetensors", "new", labels="few.json", spread=True, pool="few", pixels=32)
+    options = ["--labels", "few.json", "--pool", "few", "--spread", "--pixels", "32"]
+    command("export", "source.safetensors", "--to", "g.onnx", *options)
+
+    names = by_card(Path("g.md"))
+    [[logits]] = names["session"].run(["logits"], {"images": names["read"]("new/@0.png")})
+    assert abs(torch.from_numpy(logits).softmax(0)[0] - found.confidences[0]) < 2e-3
+    assert "is the model itself" in command("export", "source.safetensors", "--to", "source.safetensors", code=2)
+
+
+def lists_pictures_and_dicts_give_a_table():
+    files = sorted(Path("few").glob("*/*"), reverse=True)
+    images = [*files[:6], *map(Image.open, files[6:]), files[0]]
+    labels = {files[0]: "blue", str(files[1]): "blue", 6: "red", 7: "red"}
+    table = pandas.DataFrame(m2t.predict("run", images, labels=labels, spread=True))
+    assert list(table["class"]) == ["blue"] * 6 + ["red"] * 6 + ["blue"], table
+    assert list(table["file"][5:7]) == [str(files[5]), "image 6"] and table["second_class"][0] == "red"
+
+    chosen = m2t.choose("run", "few", "chosen.csv", count=2)
+    assert sorted(Path(file).parent.name for file in chosen) == NAMES
 
 
 def the_table_has_no_formula_and_replaces_no_other_file():
@@ -97,4 +131,6 @@ def the_table_has_no_formula_and_replaces_no_other_file():
 
 arrange()
 every_format_is_the_classifier_of_predict()
+pretrained_weights_are_exported_with_the_classifier_of_predict()
+lists_pictures_and_dicts_give_a_table()
 the_table_has_no_formula_and_replaces_no_other_file()

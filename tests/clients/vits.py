@@ -5,7 +5,9 @@ such as facebook/dinov2-small or timm/vit_small_patch14_dinov2.lvd142m.
 """
 
 import json
+import re
 import shutil
+import subprocess
 import sys
 import warnings
 from pathlib import Path
@@ -50,6 +52,15 @@ def compare(source, expected, **options):
     numpy.testing.assert_allclose(found, expected.numpy(), atol=1e-4, rtol=0, err_msg=f"{source} {options}")
 
 
+def compare_export(source, expected, *options, tolerance=1e-4):
+    """The code of the card leads from each file to its features."""
+    subprocess.run(["m2t", "export", source, "--to", "vit.onnx", *options], check=True)
+    names = {}
+    exec("\n".join(re.findall(r"```python\n(.*?)```", Path("vit.md").read_text(), re.DOTALL)), names)
+    found = numpy.stack([names["embed"](file) for file in FILES])
+    numpy.testing.assert_allclose(found, expected.numpy(), atol=tolerance, rtol=0, err_msg=f"{source} {options}")
+
+
 def class_tokens(model, images):
     resizing = {"interpolate_pos_encoding": True} if model.config.model_type == "vit" else {}
     network = model if isinstance(model, t.DINOv3ViTModel) else model.base_model
@@ -85,6 +96,10 @@ def of_transformers():
     for folder in ["dino", "registers"]:
         smaller = processed(folder, size={"shortest_edge": 32}, crop_size=24)
         compare(folder, class_tokens(models[folder][0], smaller), pixels=24)
+        compare_export(folder, class_tokens(models[folder][0], smaller), "--pixels=24")
+    for folder in ["gated", "plus"]:
+        compare_export(folder, class_tokens(models[folder][0], processed(folder)))
+    compare_export("vit", class_tokens(models["vit"][0], processed("vit")), "--preprocess", tolerance=0.02)
     for folder in ["vit", "plus"]:
         larger = processed(folder, size={"height": 64, "width": 64})
         compare(folder, class_tokens(models[folder][0], larger), pixels=64)

@@ -13,6 +13,7 @@ mod first_hour;
 mod fixture;
 mod hostile;
 mod images;
+mod labels;
 mod launch;
 mod libtorch;
 mod metrics;

@@ -29,12 +29,17 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("coordinator/src/security", &[COORDINATOR]),
     ("coordinator/src/security/cli.rs", &["m2t-coordinator token new"]),
     ("worker/data", &[TRAIN, COORDINATOR]),
+    (
+        "worker/data/src/index/labelled",
+        &["m2t choose", "m2t export", "m2t predict"],
+    ),
     ("worker/data/src/names/labels", &["m2t data arrange"]),
     ("worker/data/src/storage/archive", &["m2t data pack"]),
     ("worker/data/src/tools/arrange", &["m2t data arrange"]),
     ("worker/data/src/tools/masks", &["m2t data pack"]),
     ("worker/data/src/tools/pack", &["m2t data pack"]),
     ("cli/src/client.rs", &["m2t status", "m2t stop", "m2t doctor"]),
+    ("cli/src/data.rs", &["m2t data arrange"]),
     ("cli/src/data/decode.rs", &["m2t data decode"]),
     // It prints options to add to a run.
     ("cli/src/data/summary.rs", &[TRAIN]),
@@ -64,7 +69,15 @@ const PRINTERS: &[(&str, &[&str])] = &[
         "worker/trainer/src/commands/measure_step.rs",
         &["m2t-trainer measure"],
     ),
+    ("worker/trainer/src/commands/choose", &["m2t choose"]),
+    ("worker/trainer/src/commands/encoder_options.rs", &["m2t choose"]),
+    (
+        "worker/trainer/src/commands/feature_source.rs",
+        &["m2t choose", "m2t predict"],
+    ),
+    ("worker/trainer/src/commands/labels", &["m2t predict"]),
     ("worker/trainer/src/commands/predict", &["m2t predict"]),
+    ("worker/trainer/src/commands/weights.rs", &["m2t export"]),
     ("worker/trainer/src/embedding/open.rs", &["m2t features"]),
     (
         "worker/trainer/src/evaluation/splits.rs",

@@ -217,6 +217,36 @@ impl Browser {
         self.call("Input.insertText", &json!({ "text": text.trim() }));
     }
 
+    /// Presses a key, such as `a`, `Enter` or `ArrowLeft`, wherever the focus is.
+    pub fn press(&mut self, key: &str) {
+        let text = match key {
+            "Enter" => "\r",
+            _ if key.chars().count() == 1 => key,
+            _ => "",
+        };
+        for event in [
+            json!({ "type": "keyDown", "key": key, "text": text }),
+            json!({ "type": "keyUp", "key": key }),
+        ] {
+            self.call("Input.dispatchKeyEvent", &event);
+        }
+    }
+
+    /// Clicks on an element that saves a file, and waits until the browser has written that as `to`.
+    pub fn download(&mut self, selector: &str, to: &std::path::Path) {
+        self.call(
+            "Page.setDownloadBehavior",
+            &json!({ "behavior": "allow", "downloadPath": to.parent() }),
+        );
+        self.click(selector);
+
+        let deadline = Instant::now() + PATIENCE;
+        while !to.metadata().is_ok_and(|file| file.len() > 0) {
+            assert!(Instant::now() < deadline, "{} was not saved", to.display());
+            std::thread::sleep(LOOK);
+        }
+    }
+
     /// Scrolls an element into view and returns its centre; null if it is invisible.
     fn middle(&mut self, selector: &str) -> Value {
         let middle = format!(

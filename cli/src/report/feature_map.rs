@@ -6,12 +6,13 @@ use std::path::Path;
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::{Step, UsageError, refuse};
 use m2t_data::Index;
+use m2t_data::thumbnail;
 use serde_json::{Value, json};
 
 use super::encoders::Compared;
 use super::features::FeatureTable;
 use super::images::RunImages;
-use super::{pca, thumbnail};
+use super::pca;
 
 /// Maximum number of dots. More would only hide each other.
 const MAX_DOTS: usize = 2000;
@@ -118,8 +119,6 @@ fn neighbour_rows(
 }
 
 fn photo(images: &RunImages, sample: Sample, label: &str) -> Value {
-    let address = images
-        .picture(sample)
-        .and_then(|picture| thumbnail::address(&picture));
+    let address = images.picture(sample).map(|picture| thumbnail::address(&picture));
     json!({ "label": label, "file": images.file(sample), "image": address.map_err(|error| format!("{error:#}")) })
 }

@@ -3,11 +3,11 @@
 use m2t_common::Recipe;
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::augment::Normalization;
+use m2t_data::thumbnail;
 use m2t_data::{Canvas, Image, ViewKey, ViewParameters};
 use serde_json::{Value, json};
 
 use super::images::RunImages;
-use super::thumbnail;
 
 const ROWS: u64 = 12;
 
@@ -43,9 +43,9 @@ fn addresses(images: &RunImages, sample: Sample) -> anyhow::Result<Vec<String>> 
     let recipe = &images.recipe;
     let n_views = if recipe.training.distill.is_some() { 1 } else { 2 };
 
-    let mut addresses = vec![thumbnail::address_of_whole(&picture)?];
+    let mut addresses = vec![thumbnail::address_of_whole(&picture, thumbnail::SIDE)];
     for view in 0..n_views {
-        addresses.push(thumbnail::address(&render(recipe, &picture, sample, view))?);
+        addresses.push(thumbnail::address(&render(recipe, &picture, sample, view)));
     }
     Ok(addresses)
 }

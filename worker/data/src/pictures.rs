@@ -4,3 +4,4 @@ pub mod augment;
 pub mod decode;
 pub mod findings;
 mod simd;
+pub mod thumbnail;

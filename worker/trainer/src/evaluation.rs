@@ -11,7 +11,6 @@
 //! sums are exact. An offline evaluation runs this code with a group of one device.
 
 pub mod accuracy;
-pub mod calibrated;
 mod classifiers;
 pub mod folders;
 pub mod folds;

@@ -8,6 +8,7 @@
 //! | [`commands`] | options and output of the commands that need libtorch |
 //! | [`process`] | the life of a trainer: its hardware, generations, groups and recovery |
 //! | [`training`] | the loop, the step, objectives, optimizers and the sums over all ranks |
+//! | [`labelling`] | from a few labels to a classifier: what to label, how to fit, what to expect |
 //! | [`evaluation`] | nearest neighbours, the probe and the measures, for any encoder |
 //! | [`embedding`] | encoders with fixed weights, their images, and the teacher of a distillation |
 //! | [`link`] | the connection to the daemon, and what it has asked for |
@@ -18,6 +19,7 @@
 pub mod commands;
 pub mod embedding;
 pub mod evaluation;
+pub mod labelling;
 pub mod link;
 pub mod model;
 pub mod process;

@@ -19,6 +19,7 @@ use m2t_common::recipe::KnnSettings;
 use m2t_program::log::{Audience, LogOptions, Messages, Results};
 use m2t_torch::cuda::{CudaError, catch_failure};
 use m2t_trainer::commands::check_gpu::{check_gpu, connect};
+use m2t_trainer::commands::choose;
 use m2t_trainer::commands::classify::{ClassifyOptions, KnnResult, classify};
 use m2t_trainer::commands::features;
 use m2t_trainer::commands::measure_step::{GroupOptions, StepBenchOptions, measure};
@@ -172,7 +173,10 @@ enum Command {
     /// Write the features of every image of a folder to a safetensors or .npy file
     #[command(after_long_help = features::HELP)]
     Features(features::FeaturesOptions),
-    /// Label a folder of images with a classifier that is fitted to a few labelled ones
+    /// Pick the images whose labels teach most, and write a table and a page to label them
+    #[command(after_long_help = choose::HELP)]
+    Choose(choose::ChooseOptions),
+    /// Label images with a classifier that is fitted to a few labelled ones
     #[command(after_long_help = predict::HELP)]
     Predict(predict::PredictOptions),
     /// Print the features of some images as a line of JSON, for `m2t report`
@@ -197,6 +201,7 @@ fn main() -> ExitCode {
             | Command::Import(_)
             | Command::Teacher { .. }
             | Command::Features(_)
+            | Command::Choose(_)
             | Command::Predict(_)
     );
     match catch_failure(|| run(arguments.command)).unwrap_or_else(|error| Err(error.into())) {
@@ -273,6 +278,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             print_json(&teacher.facts)
         }
         Command::Features(options) => Ok(writeln!(Messages, "{}", features::write(&options)?)?),
+        Command::Choose(options) => Ok(writeln!(Messages, "{}", choose::write(&options)?)?),
         Command::Predict(options) => match predict::write(&options)? {
             predicted if options.json => print_json(&predicted),
             predicted => Ok(writeln!(Messages, "{predicted}")?),
@@ -295,7 +301,6 @@ fn announce(line: impl std::fmt::Display) {
     let _ = writeln!(Messages, "{line}");
 }
 
-/// Prints a line of JSON.
 /// A terminal gets fewer digits and a sentence. It keeps the JSON, because programs may read that through one.
 fn print_accuracy(result: &KnnResult) -> anyhow::Result<()> {
     if !std::io::stdout().is_terminal() {

@@ -1,4 +1,4 @@
-//! Exports a checkpoint's encoder as a file or a model's folder, or the checkpoint's whole state.
+//! Exports the encoder of a checkpoint or a pretrained model as a file or a model's folder, or the checkpoint's whole state.
 //!
 //! An exported encoder has no predictor or momentum, and its projector only on request. Nothing is folded or approximated, so a network
 //! that loads the file computes the trainer's own features. With per-rank statistics, those of rank 0 are
@@ -9,7 +9,6 @@
 mod about;
 mod folder;
 mod format;
-mod head;
 mod help;
 mod model_card;
 mod naming;
@@ -17,25 +16,30 @@ mod onnx;
 mod places;
 mod timm;
 mod transformers;
+mod usage;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use m2t_common::network::Model;
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::recipe::{EncoderKind, Recipe};
+use m2t_run_files::imported::model_name;
 use m2t_run_files::quality;
 use safetensors::Dtype;
 
 use crate::checkpoint::{self, CheckpointError};
+pub use crate::head::Head;
+use crate::import::frozen::{Frozen, FrozenNetwork, ModelView};
 use crate::layout::StateSpec;
 use crate::output_path::{self, OutputPathError};
 use crate::snapshot::{NamedBytes, Snapshot};
 use crate::{tensor_table, values};
-use about::{metadata, misfit};
+use about::{About, misfit};
 use format::Contents;
 pub use format::ExportFormat;
-pub use head::Head;
 pub use help::EXPORT as LOADING;
+pub use onnx::VitConstants;
 use places::Places;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -65,7 +69,8 @@ pub enum ExportScope {
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Export {
-    /// Output folder of a run, for its newest checkpoint, or folder of a checkpoint
+    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a pretrained ResNet, MobileNetV3, ViT, DINOv2 or
+    /// DINOv3: a file, a folder, or owner/name on the Hugging Face hub
     pub run: PathBuf,
     /// File to write; its extension sets the format: .safetensors, .onnx, or .pth, .pt, .pth.tar. With --format timm or
     /// transformers, a folder
@@ -89,6 +94,12 @@ pub struct Export {
     /// Keep the projector after the encoder. That of a distillation maps to the frozen teacher's features, minus their mean
     #[arg(long)]
     pub projector: bool,
+    /// Side of the images in pixels [default: the recipe's, or the model's]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(8..=4096))]
+    pub pixels: Option<u32>,
+    /// Put resizing, cropping and normalisation into the ONNX graph, which then takes RGB bytes [N, H, W, 3] of any size
+    #[arg(long)]
+    pub preprocess: bool,
     /// Write no model card (FILE with the extension .md, or README.md in a folder)
     #[arg(long)]
     pub no_card: bool,
@@ -125,6 +136,14 @@ pub enum ExportError {
     NoProjector,
     #[error("--labels adds a classifier to one encoder; leave out --what all and --projector")]
     NoHead,
+    #[error("only ONNX can hold the preprocessing; end the name in .onnx, or leave out --preprocess")]
+    NoPreprocessing,
+    #[error("--what all exports a state as it is; leave out --pixels")]
+    AllHasItsSize,
+    #[error("{} holds one encoder; leave out --best, --side, --what and --projector, or give a run", .0.display())]
+    OneEncoder(PathBuf),
+    #[error("{} is a vision transformer, which m2t exports only to ONNX, and only below 2 GB; end the name in .onnx, or distil it first", .0.display())]
+    Vit(PathBuf),
     #[error("the format {0} has its own names; leave out --names")]
     OwnNames(ExportFormat),
     #[error(
@@ -144,6 +163,25 @@ pub enum ExportError {
 pub struct MissingTensor {
     name: String,
     shape: Vec<usize>,
+}
+
+/// What the trainer prepares for the export of a pretrained model.
+pub struct Pretrained {
+    pub model: Frozen<NamedBytes>,
+    /// A ViT needs them.
+    pub constants: Option<VitConstants>,
+    pub head: Option<Head>,
+}
+
+/// What metadata, network and card are made from, whatever the source is.
+#[derive(Clone, Copy)]
+struct Subject<'a> {
+    export: &'a Export,
+    format: ExportFormat,
+    view: &'a ModelView,
+    /// `None` for a ViT.
+    model: Option<&'a Model>,
+    head: Option<&'a Head>,
 }
 
 type NamedTensor = (String, NamedBytes);
@@ -214,6 +252,24 @@ pub fn export_classifier<E: From<ExportError>>(
     Ok(write(export, spec, places, Some(&head))?)
 }
 
+/// Like [`export`], for a pretrained model. `prepare` is called once the options are found to fit.
+pub fn export_model<E: From<ExportError>>(
+    export: &Export,
+    spec: impl Fn(&Recipe) -> StateSpec,
+    prepare: impl FnOnce(ExportFormat) -> Result<Pretrained, E>,
+) -> Result<Exported, E> {
+    if export.best
+        || export.projector
+        || export.what == ExportScope::All
+        || export.side() != ExportEncoder::Teacher
+    {
+        return Err(ExportError::OneEncoder(export.run.clone()).into());
+    }
+    let places = Places::of_model(export)?;
+    let pretrained = prepare(places.format)?;
+    Ok(write_model(export, spec, places, pretrained)?)
+}
+
 fn write(
     export: &Export,
     spec: impl Fn(&Recipe) -> StateSpec,
@@ -222,7 +278,7 @@ fn write(
 ) -> Result<Exported, ExportError> {
     let (manifest, snapshot) = checkpoint::read(&folder)?;
     let recipe = &manifest.recipe;
-    let mut tensors = match export.what {
+    let tensors = match export.what {
         ExportScope::All => snapshot.tensors.into_iter().collect(),
         _ if recipe.training.linear.is_some() => return Err(ExportError::LinearHead { checkpoint: folder }),
         ExportScope::Encoder => match encoder(recipe, &spec(recipe), snapshot, export) {
@@ -230,34 +286,132 @@ fn write(
             Err(source) => return Err(ExportError::Foreign { folder, source }),
         },
     };
-    let mut about = metadata(&manifest, export, format);
-    let names = export.names_in(format);
-    if export.what == ExportScope::Encoder && names == NamingScheme::Torchvision {
-        naming::for_torchvision(&recipe.model, &mut tensors);
-    }
-    let classifier = match format {
-        ExportFormat::Onnx => "fc",
-        _ => names.classifier(recipe.model.arch),
-    };
-    tensors.extend(head.into_iter().flat_map(|head| head.tensors(classifier)));
-    about.extend(head.map(Head::about));
-    let mut summary = summary(export, &manifest, &tensors, card.as_deref());
-    summary.extend(head.map(|head| format!("\nit ends with a classifier: {}", head.expectation)));
-    let contents = Contents {
-        recipe,
-        tensors,
-        about: &about,
+
+    let mut view = ModelView::of(recipe);
+    view.pixels = export.pixels.unwrap_or(view.pixels);
+    let subject = Subject {
+        export,
+        format,
+        view: &view,
+        model: Some(&recipe.model),
         head,
     };
-    format.write(contents, &export.to)?;
+    let size = subject.write_convnet(recipe, tensors, &about::of_run(subject, &manifest))?;
+
     if let Some(place) = &card {
-        let text = model_card::write(export, format, &manifest, &folder, head);
+        let text = model_card::of_run(subject, &manifest, &folder);
         output_path::write_atomically(place, |file| file.write_all(text.as_bytes()))?;
     }
-    Ok(Exported {
-        summary,
-        misfit: misfit_of(export, format, &manifest),
-    })
+    let what = format!(
+        "{} at step {}, {size}",
+        describe(export, &manifest),
+        manifest.step
+    );
+    Ok(subject.exported(&what, card.as_deref()))
+}
+
+fn write_model(
+    export: &Export,
+    spec: impl Fn(&Recipe) -> StateSpec,
+    Places { format, card, folder }: Places,
+    Pretrained {
+        model,
+        constants,
+        head,
+    }: Pretrained,
+) -> Result<Exported, ExportError> {
+    let convnet = match &model.network {
+        FrozenNetwork::Convnet(recipe, _) => Some(recipe.model.clone()),
+        FrozenNetwork::Vit(_) => None,
+    };
+    let subject = Subject {
+        export,
+        format,
+        view: &model.view,
+        model: convnet.as_ref(),
+        head: head.as_ref(),
+    };
+    let name = model_name(&export.run.to_string_lossy());
+    let about = about::of_model(subject, &name, &model.blake3);
+
+    let size = match model.network {
+        FrozenNetwork::Convnet(recipe, snapshot) => {
+            let tensors = encoder(&recipe, &spec(&recipe), snapshot, export);
+            let tensors = tensors.map_err(|source| ExportError::Foreign { folder, source })?;
+            subject.write_convnet(&recipe, tensors, &about)?
+        }
+        FrozenNetwork::Vit(vit) => {
+            let constants = constants.filter(|_| format == ExportFormat::Onnx);
+            let bytes = constants.and_then(|constants| onnx::of_vit(subject, *vit, constants, &about));
+            let bytes = bytes.ok_or(ExportError::Vit(folder))?;
+            output_path::write_atomically(&export.to, |file| file.write_all(&bytes))?;
+            megabytes(bytes.len())
+        }
+    };
+
+    if let Some(place) = &card {
+        let text = model_card::of_model(subject, &name, &model.blake3);
+        output_path::write_atomically(place, |file| file.write_all(text.as_bytes()))?;
+    }
+    Ok(subject.exported(&format!("the encoder of {name}, {size}"), card.as_deref()))
+}
+
+impl Subject<'_> {
+    /// Takes `tensors` with m2t's names, and returns words for their size.
+    fn write_convnet(
+        self,
+        recipe: &Recipe,
+        mut tensors: Vec<NamedTensor>,
+        about: &About,
+    ) -> Result<String, ExportError> {
+        let names = self.export.names_in(self.format);
+        if self.export.what == ExportScope::Encoder && names == NamingScheme::Torchvision {
+            naming::for_torchvision(&recipe.model, &mut tensors);
+        }
+        if let Some(head) = self.head {
+            tensors.extend(head.tensors(match self.format {
+                ExportFormat::Onnx => onnx::CLASSIFIER,
+                _ => names.classifier(recipe.model.arch),
+            }));
+        }
+        let n_bytes = tensors.iter().map(|(_, tensor)| tensor.bytes.len()).sum();
+        let size = format!("{} tensors, {}", tensors.len(), megabytes(n_bytes));
+
+        // The folders state the size of their images.
+        let mut recipe = recipe.clone();
+        recipe.training.pixels = self.view.pixels;
+        self.format.write(
+            Contents {
+                recipe: &recipe,
+                tensors,
+                about,
+            },
+            self,
+        )?;
+        Ok(size)
+    }
+
+    fn misfit(self) -> Option<String> {
+        match (self.export.what, self.format) {
+            (ExportScope::Encoder, ExportFormat::Safetensors | ExportFormat::Pth) => {
+                misfit(self.model?, self.export.names())
+            }
+            _ => None,
+        }
+    }
+
+    fn exported(self, what: &str, card: Option<&Path>) -> Exported {
+        let mut summary = format!("wrote {}: {what}", self.export.to.display());
+        summary.extend(card.map(|card| format!("; its card is {}", card.display())));
+        summary.extend(
+            self.head
+                .map(|head| format!("\nit ends with a classifier: {}", head.expectation)),
+        );
+        Exported {
+            summary,
+            misfit: self.misfit(),
+        }
+    }
 }
 
 /// Returns the encoder's tensors as float32, with m2t's names.
@@ -267,14 +421,12 @@ fn encoder(
     mut snapshot: Snapshot,
     export: &Export,
 ) -> Result<Vec<NamedTensor>, MissingTensor> {
-    let (side, extent) = (
-        export.side(),
-        if export.projector {
-            spec.teacher
-        } else {
-            spec.encoder
-        },
-    );
+    let side = export.side();
+    let extent = if export.projector {
+        spec.teacher
+    } else {
+        spec.encoder
+    };
     // torchvision's `num_batches_tracked`, a scalar that evaluation does not use.
     let n_batches = NamedBytes {
         dtype: Dtype::I64,
@@ -298,32 +450,16 @@ fn encoder(
     Ok(tensors)
 }
 
-fn misfit_of(export: &Export, format: ExportFormat, manifest: &Manifest) -> Option<String> {
-    match (export.what, format) {
-        (ExportScope::Encoder, ExportFormat::Safetensors | ExportFormat::Pth) => {
-            misfit(&manifest.recipe.model, export.names())
-        }
-        _ => None,
+fn describe(export: &Export, manifest: &Manifest) -> String {
+    let arch = manifest.recipe.model.arch;
+    let adjective = export.side().adjective(manifest);
+    match export.what {
+        ExportScope::All => format!("the whole state of a {arch}'s run"),
+        ExportScope::Encoder if export.projector => format!("the {adjective} {arch} with its projector"),
+        ExportScope::Encoder => format!("the {adjective} {arch}"),
     }
 }
 
-fn summary(export: &Export, manifest: &Manifest, tensors: &[NamedTensor], card: Option<&Path>) -> String {
-    let n_bytes: usize = tensors.iter().map(|(_, tensor)| tensor.bytes.len()).sum();
-    let arch = manifest.recipe.model.arch;
-    let what = match export.what {
-        ExportScope::All => format!("the whole state of a {arch}'s run"),
-        ExportScope::Encoder if export.projector => format!(
-            "the {} {arch} with its projector",
-            export.side().adjective(manifest)
-        ),
-        ExportScope::Encoder => format!("the {} {arch}", export.side().adjective(manifest)),
-    };
-    let card = card.map_or_else(String::new, |card| format!("; its card is {}", card.display()));
-    format!(
-        "wrote {}: {what} at step {}, {} tensors, {:.1} MB{card}",
-        export.to.display(),
-        manifest.step,
-        tensors.len(),
-        n_bytes as f64 / 1e6
-    )
+fn megabytes(n_bytes: usize) -> String {
+    format!("{:.1} MB", n_bytes as f64 / 1e6)
 }

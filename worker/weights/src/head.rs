@@ -1,10 +1,8 @@
 //! A linear classifier after the encoder, which an export holds as the last layer of its library's network.
 
-use m2t_common::network::Arch;
 use safetensors::Dtype;
 use serde_json::json;
 
-use super::{ExportFormat, NamedTensor, NamingScheme};
 use crate::snapshot::NamedBytes;
 
 #[derive(Clone, Debug)]
@@ -19,7 +17,10 @@ pub struct Head {
 }
 
 impl Head {
-    pub(super) fn tensors(&self, layer: &str) -> [NamedTensor; 2] {
+    /// Of the classes in the metadata.
+    pub(crate) const KEY: &str = "classes";
+
+    pub(crate) fn tensors(&self, layer: &str) -> [(String, NamedBytes); 2] {
         let tensor = |values: &[f32], shape| NamedBytes {
             dtype: Dtype::F32,
             shape,
@@ -36,50 +37,7 @@ impl Head {
     }
 
     /// Returns its entry in the metadata.
-    pub(super) fn about(&self) -> (&'static str, String) {
-        ("classes", json!(self.classes).to_string())
-    }
-
-    /// Returns the part of the card that describes and loads the classifier. The code is indented, because a class's name
-    /// could end a fence.
-    pub(super) fn loading(
-        &self,
-        format: ExportFormat,
-        file: &str,
-        arch: Arch,
-        names: NamingScheme,
-    ) -> String {
-        // A string of JSON is one of Python, whatever the name contains.
-        let (in_timm, file) = (json!(format!("local-dir:{file}")), json!(file));
-        let from_weights = |module: &str, weights: String| {
-            let (library, model) = names.new_classifier(arch);
-            format!("import {module}, {library}\nmodel = {model}.eval()\nmodel.load_state_dict({weights})")
-        };
-        let load = match format {
-            ExportFormat::Safetensors => from_weights(
-                "safetensors.torch",
-                format!("safetensors.torch.load_file({file})"),
-            ),
-            ExportFormat::Pth => from_weights("torch", format!("torch.load({file}, weights_only=True)")),
-            ExportFormat::Onnx => format!(
-                "import onnxruntime\nsession = onnxruntime.InferenceSession({file})\n\
-                 # logits, = session.run([\"logits\"], {{\"images\": images}})  # float32 [N, 3, H, W], normalised"
-            ),
-            ExportFormat::Timm => {
-                format!("import timm\nmodel = timm.create_model({in_timm}, pretrained=True).eval()")
-            }
-            ExportFormat::Transformers => {
-                format!(
-                    "import transformers\nmodel = transformers.pipeline(\"image-classification\", {file})"
-                )
-            }
-        };
-        format!(
-            "It ends with a linear classifier: {}. The softmax of its logits is a calibrated confidence.\n\n    \
-             classes = {}\n    {}\n",
-            self.expectation,
-            json!(self.classes),
-            load.replace('\n', "\n    ")
-        )
+    pub(crate) fn about(&self) -> (&'static str, String) {
+        (Self::KEY, json!(self.classes).to_string())
     }
 }

@@ -3,6 +3,7 @@
 pub mod checkpoint;
 pub mod export;
 pub mod features;
+mod head;
 pub mod hub;
 pub mod import;
 pub mod layout;

@@ -76,6 +76,9 @@ pub enum IndexError {
         "the content of {path} cannot be written into the pack's folder; it needs twice the space of the images"
     )]
     Convert { path: PathBuf, source: io::Error },
+    /// A sentence about a table of labels or a list of images that the user has named.
+    #[error("{0}")]
+    Table(String),
     #[error("the labels {path} cannot be used: {problem}; download them again, or move them away")]
     Labels { path: PathBuf, problem: String },
     #[error("the pack {0} is not finished; run m2t data pack with the same two folders again to complete it")]

@@ -192,7 +192,7 @@ pub(crate) fn is_among(extension: &OsStr, known: &[&str]) -> bool {
 }
 
 /// Returns a path as an argument of a command that people type.
-pub(crate) fn shell_word(path: &Path) -> String {
+pub fn shell_word(path: &Path) -> String {
     let is_like_option = path.as_os_str().as_encoded_bytes().starts_with(b"-");
     let path = Path::new(if is_like_option { "." } else { "" }).join(path);
     shlex::try_quote(&path.to_string_lossy())

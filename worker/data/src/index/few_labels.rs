@@ -26,7 +26,7 @@ pub fn has_classes(index: &Index) -> bool {
 }
 
 /// Returns the labelled images among those of `train`. A single folder beside `unlabelled` holds the classes.
-pub(super) fn within(train: &Index, cache: &Cache) -> Result<Index, IndexError> {
+pub fn within(train: &Index, cache: &Cache) -> Result<Index, IndexError> {
     let Some(unlabelled) = named_unlabelled(train) else {
         return Ok(train.labelled());
     };

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use m2t_common::counted;
@@ -12,6 +13,14 @@ use super::source::MergedSource;
 use super::{About, Index, IndexOrigin};
 use crate::base::note::Note;
 use crate::storage::place::Place;
+
+/// A sample of one of several indices, with its class and name in a new one.
+pub(super) struct Member<'a> {
+    pub(super) part: usize,
+    pub(super) sample: Sample,
+    pub(super) class: &'a str,
+    pub(super) below: PathBuf,
+}
 
 impl Index {
     /// Leaves out the images without a class, if others have classes. Whatever learns or measures classes uses this.
@@ -62,16 +71,7 @@ impl Index {
 
 /// Merges the parts as if their files were copied into one folder. A file that two parts contain counts once.
 pub(super) fn all(parts: &[Index]) -> Index {
-    let mut about = About::clone(&parts[0].about);
-    for part in &parts[1..] {
-        about.locations.extend_from_slice(&part.about.locations);
-        about.notes.extend_from_slice(&part.about.notes);
-        about.held_out = about.held_out.or(part.about.held_out.clone());
-        if about.origin == IndexOrigin::Packed {
-            about.origin = part.about.origin.clone();
-        }
-    }
-
+    let mut about = joined(parts);
     let mut rows = Rows::default();
     let mut seen = HashSet::new();
     for (number, part) in (0..).zip(parts) {
@@ -97,17 +97,53 @@ pub(super) fn all(parts: &[Index]) -> Index {
     assemble(rows, parts, about)
 }
 
+/// Returns an index of some samples of the `parts`, with other classes and names. It has the notes of all parts.
+pub(super) fn regroup(parts: &[Index], members: Vec<Member<'_>>) -> Index {
+    let mut rows = Rows::default();
+    for member in members {
+        let part = &parts[member.part];
+        let row = Row {
+            class: rows.class(member.class),
+            below: member.below.into(),
+            size: part.entry(member.sample).size,
+            place: place(part, member.part as u32, member.sample),
+        };
+        rows.rows.push(row);
+    }
+
+    let mut about = joined(parts);
+    about.root = ".".into();
+    assemble(rows, parts, about)
+}
+
+fn joined(parts: &[Index]) -> About {
+    let mut about = About::clone(&parts[0].about);
+    for part in &parts[1..] {
+        about.locations.extend_from_slice(&part.about.locations);
+        about.notes.extend_from_slice(&part.about.notes);
+        about.held_out = about.held_out.or(part.about.held_out.clone());
+        if about.origin == IndexOrigin::Packed {
+            about.origin = part.about.origin.clone();
+        }
+    }
+    about
+}
+
+fn place(part: &Index, number: u32, sample: Sample) -> Place {
+    Place {
+        holder: number,
+        offset: part.row(sample),
+        ..Place::default()
+    }
+}
+
 fn add(rows: &mut Rows, part: &Index, number: u32, sample: Sample) {
     let entry = part.entry(sample);
     let row = Row {
         class: rows.class(entry.class_name),
         below: entry.below.into(),
         size: entry.size,
-        place: Place {
-            holder: number,
-            offset: part.row(sample),
-            ..Place::default()
-        },
+        place: place(part, number, sample),
     };
     rows.rows.push(row);
 }

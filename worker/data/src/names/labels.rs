@@ -1,4 +1,4 @@
-//! Reads the labels of a flat folder of images from a table, as people, pandas and spreadsheets write it.
+//! Reads the labels of images from a table, as people, pandas and spreadsheets write it, or from JSON.
 //!
 //! ```text
 //! IMG_1.jpg,polar bear                        a name or path and a class, in any columns, with any separator
@@ -16,6 +16,7 @@ mod classes;
 mod columns;
 mod images;
 mod in_order;
+mod json;
 mod parts;
 mod table;
 mod tidy;
@@ -26,6 +27,21 @@ use classes::ClassNames;
 use columns::Columns;
 use images::{ImageNames, Match, folder_of, stem};
 use table::{Row, Table};
+
+/// A spreadsheet takes a cell that begins with one of these for a formula, unless an apostrophe stands before it. The
+/// apostrophe itself is among them, so that programs can always remove a leading one.
+pub const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '\t', '\r', '\n', '\''];
+
+/// Why an image has a label. That decides whether it can show the accuracy on other images.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Draw {
+    /// The user picked it.
+    Given,
+    /// m2t picked it because it teaches much, so it is easier or harder than most.
+    Chosen,
+    /// m2t drew it at random.
+    Random,
+}
 
 /// A table of labels, not yet read.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +69,10 @@ pub struct Labels {
     pub classes: BTreeMap<String, String>,
     /// The part of each image, as the name of a folder. Empty unless the table divides the images into several.
     pub parts: BTreeMap<String, String>,
+    /// How each labelled image was picked.
+    pub draws: BTreeMap<String, Draw>,
+    /// Images that have a row without a class.
+    pub passed_over: BTreeSet<String>,
     /// Names in the file that no image has.
     pub missing: BTreeSet<String>,
     /// Sentences about what was assumed, changed or skipped.
@@ -61,18 +81,61 @@ pub struct Labels {
     pub warnings: Vec<String>,
 }
 
-/// Finds the class of each of the `images`, which are the file names in a folder called `folder`. The error is a
-/// sentence that says what to change.
+impl Draw {
+    /// The header of the column in which `m2t choose` writes [`Self::cell`].
+    pub const COLUMN: &str = "chosen";
+
+    pub fn cell(self) -> &'static str {
+        match self {
+            Self::Given => "",
+            Self::Chosen => "to learn from",
+            Self::Random => "at random",
+        }
+    }
+
+    fn of_cell(cell: &str) -> Option<Self> {
+        let mut drawn = [Self::Chosen, Self::Random].into_iter();
+        drawn.find(|draw| cell.eq_ignore_ascii_case(draw.cell()))
+    }
+}
+
+/// Returns the lines of a list of names, in any encoding of a table. Leaves out empty lines, and spaces at their ends.
+pub fn lines(name: &str, bytes: &[u8]) -> Result<Vec<String>, String> {
+    let options = &TableOptions::default();
+    let text = table::decode(LabelFile { name, bytes, options }, &mut Vec::new())?;
+    let lines = text.lines().map(str::trim_end).filter(|line| !line.is_empty());
+    Ok(lines.map(str::to_owned).collect())
+}
+
+/// Returns the cells of a table that look like the paths of images.
+pub(crate) fn paths_in(file: LabelFile<'_>) -> Result<BTreeSet<String>, String> {
+    let text = table::decode(file, &mut Vec::new())?;
+    let mut cells: BTreeSet<String> = match json::entries(file.name, &text)? {
+        Some(entries) => entries.into_iter().flat_map(|entry| entry.cells).collect(),
+        None => table::all_cells(&text).collect(),
+    };
+    cells.retain(|cell| images::is_image(cell));
+    Ok(cells)
+}
+
+/// Finds the class of each of the `images`, which are paths below a folder called `folder`. The error is a sentence that
+/// says what to change.
 pub fn parse(file: LabelFile<'_>, folder: &str, images: &BTreeSet<&String>) -> Result<Labels, String> {
     let mut labels = Labels::default();
     let text = table::decode(file, &mut labels.notes)?;
-    let names = ImageNames::of(images);
-    let table = Table::split(file.name, &text, &names);
+    let names = ImageNames::of(folder, images);
+    let entries = json::entries(file.name, &text)?;
+    let table = match &entries {
+        Some(entries) => Table::of_json(file.name, entries),
+        None => Table::split(file.name, &text, &names),
+    };
+
     let name = file.name;
     let empty = || format!("the labels {name} are empty; pass a file with a line for each image");
     if table.rows.is_empty() {
         return Err(empty());
     }
+
     let mut class_names;
     if table.is_list {
         class_names = ClassNames::among(table.rows.iter().map(|row| row.field(0)));
@@ -84,7 +147,7 @@ pub fn parse(file: LabelFile<'_>, folder: &str, images: &BTreeSet<&String>) -> R
         }
         labels.notes.extend(columns.notes.iter().cloned());
         labels.warnings.extend(columns.warnings.iter().cloned());
-        let rows = rows_of_folder(&columns, folder, &mut labels.notes);
+        let rows = rows_of_folder(&columns, &names, folder, &mut labels.notes);
         class_names = ClassNames::among(rows.iter().filter_map(|row| columns.class_of(row).ok()));
         labels.add_rows(&rows, &columns, &names, &mut class_names)?;
     }
@@ -107,12 +170,17 @@ impl Labels {
             // A row that ends with the image's name may be a damaged one, and is refused below.
             if class_names.is_missing(class) && (!class.is_empty() || columns.has_header) {
                 without_class.push(row);
+                self.passed_over
+                    .extend(names.find(row.field(columns.image)).image().map(str::to_owned));
                 continue;
             }
+
             let class = class_names.folder(row, class)?;
             let Some(image) = self.add(row, row.field(columns.image), &class, names)? else {
                 continue;
             };
+            self.draws.insert(image.clone(), columns.draw_of(row));
+
             if let Some(part) = columns.split.as_ref().and_then(|split| split.part_of(row))
                 && *self.parts.entry(image).or_insert(part.clone()) != part
             {
@@ -126,7 +194,7 @@ impl Labels {
             if without_class.len() == rows.len() {
                 return Err(first.refuse(
                     "has no class, nor has any other",
-                    "name the column of the classes with --class-column",
+                    "fill in the classes, or name their column with --class-column",
                 ));
             }
             self.warnings.push(format!(
@@ -173,9 +241,14 @@ impl Labels {
 }
 
 /// Leaves out the rows whose paths lead to other folders, if some lead to `folder`: train/1.jpg is not test/1.jpg.
-fn rows_of_folder<'a>(columns: &Columns<'a>, folder: &str, notes: &mut Vec<String>) -> Vec<&'a Row<'a>> {
+fn rows_of_folder<'a>(
+    columns: &Columns<'a>,
+    names: &ImageNames<'_>,
+    folder: &str,
+    notes: &mut Vec<String>,
+) -> Vec<&'a Row<'a>> {
     let named = |row: &'a Row<'a>| folder_of(row.field(columns.image));
-    let is_elsewhere = |row: &&'a Row<'a>| named(row).is_some_and(|named| named != folder);
+    let is_elsewhere = |row: &&'a Row<'a>| named(row).is_some_and(|named| !names.has_folder(named));
     let (elsewhere, here): (Vec<_>, Vec<_>) = columns.rows.iter().copied().partition(is_elsewhere);
     let Some(first) = elsewhere.first() else {
         return here;

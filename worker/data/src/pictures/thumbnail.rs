@@ -1,4 +1,4 @@
-//! Thumbnails of images for the page.
+//! Thumbnails of images for the pages that m2t writes.
 
 use std::ops::Range;
 
@@ -6,10 +6,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use itertools::iproduct;
 use jpeg_encoder::{ColorType, Encoder};
-use m2t_data::Image;
+
+use super::decode::Image;
 
 /// Side of a thumbnail in pixels, twice its size on the page.
-pub(super) const SIDE: u16 = 144;
+pub const SIDE: u16 = 144;
 const QUALITY: u8 = 80;
 
 /// The columns or rows of an image that a thumbnail shows, and how many it has itself.
@@ -28,27 +29,33 @@ impl Axis {
 }
 
 /// Returns the middle square of `image` as a `data:` URL.
-pub(super) fn address(image: &Image) -> anyhow::Result<String> {
+pub fn address(image: &Image) -> String {
     encoded(&middle(image))
 }
 
-/// Like [`address`], for all of the image in its own proportions.
-pub(super) fn address_of_whole(image: &Image) -> anyhow::Result<String> {
+/// Like [`address`], for all of the image in its own proportions. Its longer side gets `side` pixels.
+pub fn address_of_whole(image: &Image, side: u16) -> String {
     let longer = image.width.max(image.height) as usize;
     let axis = |length: u32| Axis {
         from: 0,
         length: length as usize,
-        scaled: (length as usize * usize::from(SIDE) / longer).max(1),
+        scaled: (length as usize * usize::from(side) / longer).max(1),
     };
     encoded(&scaled(image, axis(image.width), axis(image.height)))
 }
 
-fn encoded(image: &Image) -> anyhow::Result<String> {
+/// No side of `thumbnail` has more than 16 bits.
+fn encoded(thumbnail: &Image) -> String {
     let mut bytes = Vec::new();
-    let width = image.width.try_into()?;
-    let height = image.height.try_into()?;
-    Encoder::new(&mut bytes, QUALITY).encode(&image.pixels, width, height, ColorType::Rgb)?;
-    Ok(format!("data:image/jpeg;base64,{}", STANDARD.encode(bytes)))
+    Encoder::new(&mut bytes, QUALITY)
+        .encode(
+            &thumbnail.pixels,
+            thumbnail.width as u16,
+            thumbnail.height as u16,
+            ColorType::Rgb,
+        )
+        .expect("a thumbnail has pixels, and memory takes them");
+    format!("data:image/jpeg;base64,{}", STANDARD.encode(bytes))
 }
 
 /// Scales the middle square to [`SIDE`] × `SIDE` pixels.
@@ -106,11 +113,7 @@ mod tests {
         let pixels = middle(&image).pixels;
         assert_eq!(pixels.len(), usize::from(SIDE).pow(2) * 3);
         assert!(pixels.chunks_exact(3).all(|pixel| pixel == [0, 200, 0]));
-        assert!(
-            address(&image)
-                .unwrap()
-                .starts_with("data:image/jpeg;base64,/9j/")
-        );
+        assert!(address(&image).starts_with("data:image/jpeg;base64,/9j/"));
     }
 
     #[test]

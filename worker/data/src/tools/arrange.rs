@@ -12,7 +12,7 @@ use m2t_common::recipe::RulesVersion;
 
 use crate::base::file_names::{READABLE, is_image};
 use crate::names::labels;
-use crate::names::labels::{LabelFile, Labels, TableOptions};
+use crate::names::labels::{Draw, LabelFile, Labels, TableOptions};
 use crate::names::part_name::PartName;
 
 /// How an image gets into its class folder.
@@ -83,13 +83,17 @@ pub fn arrange(what: &Arrange, progress: &dyn Fn(u64, u64)) -> Result<Arranged, 
     let all: BTreeSet<&String> = flat.iter().chain(placed.keys()).collect();
     let no_image = || ArrangeError::NoImage(what.from.clone());
     let first = all.first().ok_or_else(no_image)?;
-    let (file, from) = (what.labels.display(), what.from.display());
+
+    let file = what.labels.display();
+    let from = what.from.display();
     let Labels {
         mut classes,
         parts,
         missing,
-        notes,
+        draws,
+        mut notes,
         warnings,
+        ..
     } = read_labels(what, &all)?;
     if let Some(label) = missing.first().filter(|_| classes.is_empty()) {
         return Err(ArrangeError::Labels(format!(
@@ -97,15 +101,26 @@ pub fn arrange(what: &Arrange, progress: &dyn Fn(u64, u64)) -> Result<Arranged, 
              is {first}"
         )));
     }
+    if draws.values().any(|draw| *draw == Draw::Chosen) {
+        notes.push(
+            "m2t picked these images, which class folders cannot show; give m2t predict the table itself, or the accuracy \
+             that it expects will be wrong"
+                .to_owned(),
+        );
+    }
+
     let n_classes = BTreeSet::from_iter(classes.values()).len();
     for (name, class) in &mut classes {
         if let Some(part) = parts.get(name) {
             *class = format!("{part}/{class}");
         }
     }
-    let (mut n_new, mut n_there) = (0, 0);
+
+    let mut n_new = 0;
+    let mut n_there = 0;
     for (name, class) in &classes {
-        let (image, there) = (what.from.join(name), what.to.join(class).join(name));
+        let image = what.from.join(name);
+        let there = what.to.join(class).join(name);
         if fs::symlink_metadata(&there).is_ok() {
             if flat.contains(name) {
                 settle(&image, there, what.transfer)?;
@@ -196,8 +211,10 @@ fn refuse_other_label(image: &Path, earlier: PathBuf, class: &str) -> Result<(),
     if image.exists() && !same_content(image, &earlier).map_err(|source| access(&earlier, "read", source))? {
         return Ok(());
     }
-    let (image, class) = (earlier, class.to_owned());
-    Err(ArrangeError::Relabelled { image, class })
+    Err(ArrangeError::Relabelled {
+        image: earlier,
+        class: class.to_owned(),
+    })
 }
 
 /// Handles an image that is already in place: a move only has to remove the original.
@@ -254,7 +271,9 @@ fn copy(image: &Path, there: &Path) -> io::Result<()> {
 
 fn same_content(a: &Path, b: &Path) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt;
-    let (of_a, of_b) = (fs::metadata(a)?, fs::metadata(b)?);
+
+    let of_a = fs::metadata(a)?;
+    let of_b = fs::metadata(b)?;
     let is_same_file = (of_a.dev(), of_a.ino()) == (of_b.dev(), of_b.ino());
     Ok(is_same_file || (of_a.len() == of_b.len() && fs::read(a)? == fs::read(b)?))
 }

@@ -3,20 +3,21 @@
 use std::path::{Path, PathBuf};
 
 use m2t_common::counted;
-use m2t_data::{Cache, Index, IndexError, Note, Opener, classes, data_paths};
+use m2t_data::given::GivenImages;
+use m2t_data::{Cache, Index, IndexError, Note, Opener, classes, data_paths, few_labels};
 
 const ALL_IMAGES: &str = "--all-images, or all_images=True in Python, gives each image a row";
 
-/// Opens the training images that have a class, or all if none has.
+/// Opens the training images that have a class, or all if none has. A folder `unlabelled` is no class.
 pub(crate) fn open(data: &[PathBuf]) -> Result<Index, IndexError> {
-    let index = Index::open(&data_paths::join(data), &Cache::usual())?;
-    let labelled = index.labelled();
+    let cache = Cache::usual();
+    let labelled = few_labels::within(&Index::open(&data_paths::join(data), &cache)?, &cache)?;
     tell(&labelled);
-    tell_classes(&index);
+    tell_classes(&labelled);
     Ok(labelled)
 }
 
-/// Opens the images of [`open`] for a table of features, and warns of all that get no row in it.
+/// Opens the training images that have a class for a table of features, and warns of all that get no row in it.
 pub(crate) fn open_for_rows(data: &[PathBuf]) -> Result<Index, IndexError> {
     let data = data_paths::join(data);
     let index = Index::open(&data, &Cache::usual())?;
@@ -45,20 +46,31 @@ pub(crate) fn open_all(data: &[PathBuf]) -> Result<Index, IndexError> {
     Ok(index)
 }
 
+/// Opens folders, archives, single files and lists of files.
+pub(crate) fn open_given(paths: &[PathBuf]) -> Result<GivenImages, IndexError> {
+    let images = GivenImages::open(paths, &Cache::usual())?;
+    tell(&images.index);
+    Ok(images)
+}
+
 pub(crate) fn tell(index: &Index) {
-    let data = index.root().display();
     // `tell_classes` names those of the training images, with their origin.
     let of_classes = format!("{} classes: ", index.n_class_folders());
-    let is_other = |note: &&Note| !note.to_string().starts_with(&of_classes);
-    for note in index.notes().iter().filter(is_other) {
-        match note {
-            Note::Info(_) => tracing::info!("{data}: {note}"),
-            Note::Warning(_) => tracing::warn!("{data}: {note}"),
+    for note in index.notes() {
+        if !note.to_string().starts_with(&of_classes) {
+            tell_note(index.root(), note);
         }
     }
 }
 
-fn tell_classes(index: &Index) {
+pub(crate) fn tell_note(about: &Path, note: &Note) {
+    match note {
+        Note::Info(_) => tracing::info!("{}: {note}", about.display()),
+        Note::Warning(_) => tracing::warn!("{}: {note}", about.display()),
+    }
+}
+
+pub(crate) fn tell_classes(index: &Index) {
     if let Some(classes) = classes::describe(index) {
         tracing::info!("classes: {classes}");
     }

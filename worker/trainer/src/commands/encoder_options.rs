@@ -8,6 +8,7 @@ use std::path::Path;
 use m2t_common::protocol::gpu::GpuName;
 use m2t_common::recipe::{Bands, EncoderKind, RangeSetting, ValueRanges};
 use m2t_data::{Index, survey};
+use m2t_weights::export::ExportEncoder;
 
 use crate::embedding::{Choice, Encoder, Opened};
 use crate::process::hardware::{GpuSharing, Hardware};
@@ -69,6 +70,19 @@ impl EncoderOptions {
         })
     }
 
+    /// Returns the options that another command needs for the same encoder, each after a space.
+    pub(super) fn as_words(&self, side: ExportEncoder) -> String {
+        let mut words = String::new();
+        if self.best {
+            words += " --best";
+        }
+        if side != ExportEncoder::Teacher {
+            words += &format!(" --side {}", side.name());
+        }
+        words.extend(self.pixels.map(|pixels| format!(" --pixels {pixels}")));
+        words
+    }
+
     /// Completes the encoder's rules for images. Ranges that they lack are measured on the first of the `sets` that has
     /// such images. Logs what people should know about all of them.
     pub(super) fn settle(&self, opened: &mut Opened, sets: &[&Index]) -> anyhow::Result<()> {
@@ -104,6 +118,6 @@ fn threads(typed: &str) -> Result<u32, String> {
     }
 }
 
-fn n_cores() -> u32 {
+pub(super) fn n_cores() -> u32 {
     std::thread::available_parallelism().map_or(1, |n| u32::try_from(n.get()).unwrap_or(u32::MAX))
 }

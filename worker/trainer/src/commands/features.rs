@@ -11,6 +11,7 @@ mod table;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use m2t_common::recipe::sampler::Sample;
@@ -24,9 +25,11 @@ use tch::{Device, Kind, Tensor};
 
 use super::data_notes;
 use super::encoder_options::EncoderOptions;
-use crate::embedding::{ChunkImages, Encoder, ImageSet, Origin, Pass};
+use crate::embedding::{CHUNK, ChunkImages, Encoder, ImageSet, Origin, Pass};
 pub use help::FEATURES as HELP;
 use table::{FeaturesFormat, FeaturesTable};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct FeaturesOptions {
@@ -69,7 +72,9 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
         false => data_notes::open_for_rows(&options.data)?,
     };
     options.encoder.settle(&mut own.opened, &[&index])?;
-    let (encoder, (name, about)) = (&own.opened.encoder, describe(options, &own.opened.origin));
+
+    let encoder = &own.opened.encoder;
+    let (name, about) = describe(options, &own.opened.origin);
     let about = with_images(about, &own.opened.view, &index);
     let width = encoder.shape().0.unsigned_abs();
     let table = FeaturesTable { format, about, width };
@@ -85,7 +90,9 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
     let decoded = decoded?;
     written?;
     format.put_beside(&options.to, &decoded)?;
-    let (n_all, n_rows) = (index.n_samples(), decoded.n_samples());
+
+    let n_all = index.n_samples();
+    let n_rows = decoded.n_samples();
     let left_out = match n_all - n_rows {
         0 => String::new(),
         n => format!("; left out {n} of {n_all} images, which cannot be decoded"),
@@ -141,26 +148,44 @@ fn describe(options: &FeaturesOptions, origin: &Origin) -> (String, Value) {
 
 /// Writes the features of all images that decode, and returns these images.
 fn fill(file: &mut File, encoder: &Encoder, index: &Index) -> anyhow::Result<Vec<Sample>> {
-    for_each_rows(encoder, index, |rows, _| Ok(file.write_all(&bytes_of(&rows))?))
+    let mut decoded = Vec::new();
+    for_each_rows(encoder, index, |samples, rows, _| {
+        decoded.extend_from_slice(samples);
+        Ok(file.write_all(&bytes_of(&rows))?)
+    })?;
+
+    ensure!(
+        !decoded.is_empty(),
+        "no image in {} can be decoded",
+        index.root().display()
+    );
+    Ok(decoded)
 }
 
-/// Passes on the features of all images that decode, chunk by chunk as float32 [n, d], and returns these images.
+/// Passes on the images that decode and their features, chunk by chunk as float32 [n, d]. Logs its progress if that takes long.
 pub(super) fn for_each_rows(
     encoder: &Encoder,
     index: &Index,
-    mut take: impl FnMut(Tensor, &ChunkImages) -> anyhow::Result<()>,
-) -> anyhow::Result<Vec<Sample>> {
-    let mut decoded = Vec::new();
+    mut take: impl FnMut(&[Sample], Tensor, &ChunkImages) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut logged = Instant::now();
     Pass::alone().for_each_chunk(&[&ImageSet::all(index)], encoder.view, |_, chunk, loaded| {
+        if logged.elapsed() > PROGRESS_INTERVAL {
+            logged = Instant::now();
+            tracing::info!(
+                "computed the features of {} of {} images",
+                chunk.number * CHUNK,
+                index.n_samples()
+            );
+        }
+
         let (features, _) = loaded
             .labels
             .known(&encoder.features(&loaded.images).to_device(Device::Cpu));
-        decoded.extend(loaded.labels.decoded(chunk.number));
-        take(features.to_kind(Kind::Float), &loaded)
+        let samples = Vec::from_iter(loaded.labels.decoded(chunk.number));
+        take(&samples, features.to_kind(Kind::Float), &loaded)
     })?;
-    let root = index.root().display();
-    ensure!(!decoded.is_empty(), "no image in {root} can be decoded");
-    Ok(decoded)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,51 +1,61 @@
-//! Fits a classifier to a few labelled images, and labels a folder with it.
+//! Fits a classifier to a few labelled images, and labels other images with it.
 
-mod table;
-
+use std::collections::HashMap;
 use std::fmt;
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
 
+use anyhow::{Context, ensure};
+use itertools::Itertools;
 use m2t_common::counted;
-use m2t_common::quality::evaluation::{Outcomes, shown_error};
-use m2t_data::{Index, held_out};
-use m2t_weights::export::{ExportEncoder, Head};
+use m2t_common::recipe::sampler::Sample;
+use m2t_data::given::GivenImages;
+use m2t_weights::export::ExportEncoder;
+use m2t_weights::import::frozen;
+use m2t_weights::output_path;
 use serde::Serialize;
 use tch::Tensor;
 
 use super::data_notes;
 use super::encoder_options::EncoderOptions;
-use super::features::for_each_rows;
-use crate::embedding::Encoder;
-use crate::evaluation::calibrated::CalibratedProbe;
-use crate::evaluation::folders::Folders;
-use crate::evaluation::overlap;
-use crate::model::to_vec;
+use super::feature_source::{FeatureSource, Rows};
+use super::labels::{LabelOptions, Labels, Summary};
+use super::table::{Table, text};
+use crate::labelling::classifier::{Classifier, Guess};
 
-/// Each probe of the cross-validation then knows nearly as many images as the one that is kept.
-const N_FOLDS: usize = 10;
+const COLUMNS: [&str; 3] = ["file", "class", "confidence"];
+const DETAILS: [&str; 3] = ["second_class", "second_confidence", "label"];
+/// How each table of predictions begins. The quotes tell it from a table that a spreadsheet has saved.
+const BEGINNING: &[u8] = b"\"file\",\"class\",\"confidence\"";
 
 pub const HELP: &str = "Examples:
-  m2t predict outputs/demo photographs --labels few --to predictions.csv
+  m2t predict outputs/demo photographs --labels labels.csv --spread --to predictions.csv
   m2t predict facebook/dinov2-small photographs --labels few --to predictions.csv
+  m2t predict classifier.safetensors new.jpg --to predictions.csv
 
 The table has the columns file, class and confidence, and a row for every image. An image that cannot be decoded has no
-class. `m2t export --labels` writes the same classifier as a model.";
+class. `m2t choose` says which images to label, and `m2t export --labels` writes the same classifier as a model.";
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PredictOptions {
-    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a pretrained ResNet, MobileNetV3, ViT, DINOv2 or
-    /// DINOv3: a file, a folder, or owner/name on the Hugging Face hub
+    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; a pretrained ResNet, MobileNetV3, ViT, DINOv2 or
+    /// DINOv3: a file, a folder, or owner/name on the Hugging Face hub; or a file of features. An export that has a classifier
+    /// needs no --labels
     #[arg(value_name = "ENCODER")]
     source: PathBuf,
-    /// Images to label: folders, packs or archives
+    /// Images to label: folders, packs, archives, files, or a .txt with a path on each line
     #[arg(required = true)]
     images: Vec<PathBuf>,
-    /// Images to learn from, with one folder per class. May be given several times
-    #[arg(long, value_name = "DIR", required = true)]
-    labels: Vec<PathBuf>,
     /// CSV file to write
     #[arg(short = 'o', long, visible_alias = "output", value_name = "FILE")]
     to: PathBuf,
+    /// Learn from the images without a label too, by spreading the labels over their neighbours
+    #[arg(long, requires = "labels")]
+    spread: bool,
+    /// Add columns with the second guess, and with the label that an image was given
+    #[arg(long)]
+    details: bool,
     /// Network whose encoder to use
     #[arg(long, default_value = "teacher")]
     side: ExportEncoder,
@@ -54,24 +64,8 @@ pub struct PredictOptions {
     pub json: bool,
     #[command(flatten)]
     encoder: EncoderOptions,
-}
-
-/// Images with at least two classes.
-pub(super) struct Labelled(Index);
-
-pub(super) struct Classifier {
-    probe: CalibratedProbe,
-    expectation: Expectation,
-}
-
-/// What cross-validation says of a classifier.
-#[derive(Clone, Debug, Serialize)]
-struct Expectation {
-    classes: Vec<String>,
-    n_labelled: usize,
-    /// 0 to 1.
-    accuracy: f64,
-    standard_error: f64,
+    #[command(flatten)]
+    labels: LabelOptions,
 }
 
 /// The summary of a table of predictions.
@@ -83,129 +77,165 @@ pub struct Predicted {
     /// Images that cannot be decoded.
     n_without_class: u64,
     #[serde(flatten)]
-    expectation: Expectation,
+    summary: Summary,
 }
 
-impl Labelled {
-    pub(super) fn open(labels: &[PathBuf]) -> anyhow::Result<Self> {
-        let index = data_notes::open(labels)?;
-        held_out::require_labels(&index)?;
-        Ok(Self(index))
-    }
-
-    pub(super) fn index(&self) -> &Index {
-        &self.0
-    }
-
-    pub(super) fn fit(&self, encoder: &Encoder) -> anyhow::Result<Classifier> {
-        let mut chunks = Vec::new();
-        let mut thumbnails = Vec::new();
-        let decoded = for_each_rows(encoder, &self.0, |rows, loaded| {
-            chunks.push(rows);
-            thumbnails.push(loaded.labels.known(&overlap::thumbnails(&loaded.images)).0);
-            Ok(())
-        })?;
-        if let n_copies @ 1.. = overlap::count_repeated(Tensor::cat(&thumbnails, 0))? {
-            tracing::warn!(
-                "{}: accuracy and confidence may be too high, because copies or near copies make up {n_copies} of the {} labelled \
-                 images; remove the copies",
-                self.0.root().display(),
-                decoded.len()
-            );
-        }
-        let entries = Vec::from_iter(decoded.into_iter().map(|sample| self.0.entry(sample)));
-        let classes = Vec::from_iter(entries.iter().map(|entry| entry.class));
-        let names = Vec::from_iter(self.0.classes().map(str::to_owned));
-        if let Some((_, name)) = (0..).zip(&names).find(|(class, _)| !classes.contains(class)) {
-            let root = self.0.root().display();
-            anyhow::bail!(
-                "no image of the class {name} in {root} can be decoded; replace them, or remove the class"
-            );
-        }
-        let folders = Folders::of(&[&self.0]);
-        let folds = folders.stratified(&entries, N_FOLDS);
-        let probe = CalibratedProbe::fit(
-            &Tensor::cat(&chunks, 0),
-            &classes,
-            u32::try_from(names.len())?,
-            &folds,
-        )?;
-        let draws = entries.iter().map(|entry| folders.find(*entry));
-        let outcomes = Outcomes::new(
-            String::new(),
-            &Vec::from_iter(draws.zip(probe.hits.iter().copied())),
-        );
-        let n_labelled = entries.len();
-        let expectation = Expectation {
-            classes: names,
-            n_labelled,
-            accuracy: probe.hits.iter().filter(|hit| **hit).count() as f64 / n_labelled as f64,
-            standard_error: outcomes.standard_error(n_labelled as u64).unwrap_or(0.0),
-        };
-        Ok(Classifier { probe, expectation })
-    }
-}
-
-impl Classifier {
-    pub(super) fn head(self) -> Head {
-        Head {
-            weight: to_vec(&self.probe.weight.flatten(0, -1)),
-            bias: to_vec(&self.probe.bias),
-            expectation: self.expectation.to_string(),
-            classes: self.expectation.classes,
-        }
-    }
-}
+/// The two likeliest classes of each image, unless it cannot be decoded.
+type Guesses = Vec<Option<[Guess; 2]>>;
 
 /// Writes the table completely or not at all.
 pub fn write(options: &PredictOptions) -> anyhow::Result<Predicted> {
-    table::check_writable(&options.to)?;
-    let labelled = Labelled::open(&options.labels)?;
-    let images = data_notes::open_all(&options.images)?;
-    let mut own = options
-        .encoder
-        .open(&options.source, Some(options.side.into()), false)?;
-    options
-        .encoder
-        .settle(&mut own.opened, &[labelled.index(), &images])?;
-    let Classifier { probe, expectation } = labelled.fit(&own.opened.encoder)?;
-    let mut answers = Vec::new();
-    let decoded = for_each_rows(&own.opened.encoder, &images, |rows, _| {
-        let is_finite = rows.isfinite().all().int64_value(&[]) == 1;
-        anyhow::ensure!(
-            is_finite,
-            "the encoder's features of some images are not finite; check them with m2t data check"
-        );
-        answers.extend(probe.classify(&rows));
-        Ok(())
-    })?;
-    let mut by_image = vec![None; images.n_samples() as usize];
-    for (image, (class, confidence)) in decoded.iter().zip(answers) {
-        by_image[image.0 as usize] = Some((expectation.classes[class].as_str(), confidence));
+    check_writable(&options.to)?;
+    let images = data_notes::open_given(&options.images)?;
+    let labels = options.labels.open(Some(&images))?;
+
+    let (guesses, mut summary) = match &labels {
+        Some(labels) => by_labels(options, &images, labels)?,
+        None => by_export(options, &images)?,
+    };
+    let n_with_class = guesses.iter().flatten().count() as u64;
+    ensure!(
+        n_with_class > 0,
+        "no image in {} can be decoded",
+        options.images[0].display()
+    );
+
+    let given = labels
+        .filter(|_| options.details)
+        .map(|labels| given_labels(&images, &labels))
+        .unwrap_or_default();
+    let mut table =
+        Table::with_header(&[&COLUMNS[..], if options.details { &DETAILS } else { &[] }].concat());
+    for (sample, guesses) in (0..).map(Sample).zip(&guesses) {
+        let mut row = vec![text(images.name(sample).as_os_str().as_encoded_bytes())];
+        row.extend(cells(guesses.map(|[first, _]| first), &summary));
+        if options.details {
+            row.extend(cells(guesses.map(|[_, second]| second), &summary));
+            row.push(text(given.get(&sample).map_or("", String::as_str)));
+        }
+        table.push(&row);
     }
-    table::write(
-        &options.to,
-        images.entries().map(|entry| entry.path()).zip(by_image),
-    )?;
+    table.write(&options.to)?;
+
+    summary.count(guesses.iter().flatten().map(|[first, _]| first.class));
     Ok(Predicted {
         to: options.to.clone(),
-        n_images: images.n_samples(),
-        n_without_class: images.n_samples() - decoded.len() as u64,
-        expectation,
+        n_images: images.index.n_samples(),
+        n_without_class: images.index.n_samples() - n_with_class,
+        summary,
     })
 }
 
-impl fmt::Display for Expectation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let error = shown_error(self.standard_error).map(|error| format!(", at a standard error of {error}"));
-        write!(
-            f,
-            "expect about {:.0} % right on images like the {} labelled ones of {} classes (by cross-validation{})",
-            100.0 * self.accuracy,
-            self.n_labelled,
-            self.classes.len(),
-            error.unwrap_or_default()
+/// Refuses to replace a file that holds no predictions, such as the user's table of labels.
+fn check_writable(to: &Path) -> anyhow::Result<()> {
+    output_path::check_writable(to)?;
+
+    let mut head = Vec::new();
+    if let Some(file) = m2t_run_files::if_found(File::open(to))? {
+        file.take(BEGINNING.len() as u64).read_to_end(&mut head)?;
+    }
+    ensure!(
+        head.is_empty() || head == BEGINNING,
+        "{} exists and was not written by m2t predict; name another file with --to, or remove it",
+        to.display()
+    );
+    Ok(())
+}
+
+fn by_labels(
+    options: &PredictOptions,
+    images: &GivenImages,
+    labels: &Labels,
+) -> anyhow::Result<(Guesses, Summary)> {
+    labels.require_two_classes()?;
+    let mut sets = vec![&labels.images.index, &images.index];
+    sets.extend(labels.pool.as_ref().map(|pool| &pool.index));
+    let source = FeatureSource::open(&options.source, options.side, &options.encoder, &sets)?;
+
+    let unlabelled = match options.spread {
+        true => Some(labels.unlabelled(&source, labels.pool.as_ref().unwrap_or(images))?),
+        false => None,
+    };
+    let (classifier, summary) = labels.fit(&source, unlabelled.as_ref())?;
+
+    let computed = unlabelled.filter(|_| labels.pool.is_none());
+    Ok((classify(&classifier, &source, images, computed)?, summary))
+}
+
+/// Takes the classifier that `m2t export --labels` wrote behind the encoder.
+fn by_export(options: &PredictOptions, images: &GivenImages) -> anyhow::Result<(Guesses, Summary)> {
+    let source = FeatureSource::open(&options.source, options.side, &options.encoder, &[&images.index])?;
+    let head = match source {
+        FeatureSource::Encoder(_) if frozen::is_model(&options.source) => frozen::read_head(&options.source)?,
+        _ => None,
+    };
+    let head = head.with_context(|| {
+        format!(
+            "{} has no classifier of m2t export; name some labelled images with --labels",
+            options.source.display()
         )
+    })?;
+
+    let classifier = Classifier {
+        weight: Tensor::from_slice(&head.weight).view([head.classes.len() as i64, -1]),
+        bias: Tensor::from_slice(&head.bias),
+    };
+    ensure!(
+        classifier.weight.size()[1] == source.width(),
+        "the classifier of {} does not fit its encoder; export it again",
+        options.source.display()
+    );
+    Ok((
+        classify(&classifier, &source, images, None)?,
+        Summary::of_classes(head.classes),
+    ))
+}
+
+/// The features of some of the images may be `computed` already.
+fn classify(
+    classifier: &Classifier,
+    source: &FeatureSource,
+    images: &GivenImages,
+    computed: Option<Rows>,
+) -> anyhow::Result<Guesses> {
+    let mut guesses = vec![None; images.index.n_samples() as usize];
+    if let Some(rows) = computed {
+        enter(&mut guesses, classifier, &rows);
+    }
+
+    let others = guesses
+        .iter()
+        .positions(Option::is_none)
+        .map(|image| Sample(image as u64))
+        .collect_vec();
+    source.for_each(&images.index, &others, |rows| {
+        enter(&mut guesses, classifier, &rows)
+    })?;
+    Ok(guesses)
+}
+
+fn enter(guesses: &mut Guesses, classifier: &Classifier, rows: &Rows) {
+    for (sample, guess) in rows.samples.iter().zip(classifier.classify(&rows.features)) {
+        guesses[sample.0 as usize] = Some(guess);
+    }
+}
+
+/// Returns the labels of those among `images` that have one.
+fn given_labels(images: &GivenImages, labels: &Labels) -> HashMap<Sample, String> {
+    let samples = images.samples_at(&labels.images.places());
+    let pairs = samples.into_iter().zip(labels.images.index.entries());
+    pairs
+        .filter_map(|(sample, entry)| Some((sample?, entry.class_name.to_owned())))
+        .collect()
+}
+
+fn cells(guess: Option<Guess>, summary: &Summary) -> [Vec<u8>; 2] {
+    match guess {
+        Some(Guess { class, confidence }) => [
+            text(&summary.classes[class as usize]),
+            format!("{confidence:.4}").into_bytes(),
+        ],
+        None => [text(""), Vec::new()],
     }
 }
 
@@ -224,6 +254,6 @@ impl fmt::Display for Predicted {
                 self.n_without_class
             )?;
         }
-        write!(f, "\n{}", self.expectation)
+        write!(f, "\n{}", self.summary)
     }
 }

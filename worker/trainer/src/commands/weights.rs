@@ -1,37 +1,117 @@
 //! Import and export for the networks of this trainer.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use anyhow::{Context, ensure};
+use m2t_common::Recipe;
 use m2t_data::{Cache, Index};
-use m2t_weights::export::{Export, ExportError, Exported};
+use m2t_weights::export::{Export, ExportError, ExportFormat, Exported, Head, Pretrained};
+use m2t_weights::import::frozen::{self, FrozenNetwork, ModelView};
 use m2t_weights::import::teacher::Teacher;
 use m2t_weights::import::{Import, ImportError, Imported};
 
 use super::encoder_options::EncoderOptions;
-use super::predict::Labelled;
+use super::feature_source::FeatureSource;
+use super::labels::LabelOptions;
+use crate::model::{to_vec, vit};
 use crate::state;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct ExportOptions {
     #[command(flatten)]
     export: Export,
-    /// Add the classifier that m2t predict fits to these images, which have one folder per class
-    #[arg(long, value_name = "DIR")]
-    labels: Option<PathBuf>,
+    #[command(flatten)]
+    labels: LabelOptions,
+    /// Learn from the images of --pool too, by spreading the labels over their neighbours
+    #[arg(long, requires = "pool")]
+    spread: bool,
 }
 
 impl ExportOptions {
     pub fn write(&self) -> anyhow::Result<Exported> {
-        let Some(labels) = &self.labels else {
+        if frozen::is_model(&self.export.run) {
+            return m2t_weights::export::export_model(&self.export, state::spec, |format| {
+                self.prepare(format)
+            });
+        }
+        if self.labels.labels.is_empty() {
             return Ok(export(&self.export)?);
-        };
+        }
         m2t_weights::export::export_classifier(&self.export, state::spec, |checkpoint| {
-            let labelled = Labelled::open(std::slice::from_ref(labels))?;
-            let options = EncoderOptions::default();
-            let mut own = options.open(checkpoint, Some(self.export.side().into()), false)?;
-            options.settle(&mut own.opened, &[labelled.index()])?;
-            Ok(labelled.fit(&own.opened.encoder)?.head())
+            Ok(self.fit(checkpoint)?.0)
         })
+    }
+
+    fn prepare(&self, format: ExportFormat) -> anyhow::Result<Pretrained> {
+        let path = &self.export.run;
+        let initial = |recipe: &Recipe| Ok(state::initial_snapshot(recipe)?);
+        let mut model = frozen::read(path, state::spec, initial, |bytes| bytes)?;
+        model.view.pixels = self.export.pixels.unwrap_or(model.view.pixels);
+
+        let mut constants = None;
+        if let FrozenNetwork::Vit(vit) = &model.network {
+            let patch = vit.patches.weight.shape[2];
+            ensure!(format == ExportFormat::Onnx, ExportError::Vit(path.clone()));
+            ensure!(
+                model.view.pixels as usize >= patch,
+                "{} cuts images into patches of {patch} pixels; give at least --pixels {patch}",
+                path.display()
+            );
+            constants = Some(vit::constants(vit, model.view.pixels));
+        }
+
+        // A fit opens the model again, and then tells its warnings.
+        let head = if self.labels.labels.is_empty() {
+            model
+                .warnings
+                .iter()
+                .for_each(|warning| m2t_program::log::warn_user(warning));
+            frozen::read_head(path)?
+        } else {
+            let (head, view) = self.fit(path)?;
+            model.view = view;
+            Some(head)
+        };
+        Ok(Pretrained {
+            model,
+            constants,
+            head,
+        })
+    }
+
+    /// Returns the classifier of `m2t predict` for the encoder at `path`, and how that saw the images.
+    fn fit(&self, path: &Path) -> anyhow::Result<(Head, ModelView)> {
+        let labels = self
+            .labels
+            .open(None)?
+            .context("name the labelled images with --labels")?;
+        labels.require_two_classes()?;
+
+        let options = EncoderOptions {
+            pixels: self.export.pixels,
+            ..EncoderOptions::default()
+        };
+        let mut sets = vec![&labels.images.index];
+        sets.extend(labels.pool.as_ref().map(|pool| &pool.index));
+        let source = FeatureSource::open(path, self.export.side(), &options, &sets)?;
+
+        let pool = labels.pool.as_ref().filter(|_| self.spread);
+        let unlabelled = pool.map(|pool| labels.unlabelled(&source, pool)).transpose()?;
+        let (classifier, summary) = labels.fit(&source, unlabelled.as_ref())?;
+
+        let head = Head {
+            weight: to_vec(&classifier.weight.flatten(0, -1)),
+            bias: to_vec(&classifier.bias),
+            expectation: summary.sentence(),
+            classes: summary.classes,
+        };
+        Ok((
+            head,
+            source
+                .view()
+                .context("a file of features has no encoder to export")?
+                .clone(),
+        ))
     }
 }
 

@@ -232,8 +232,5 @@ fn convnet(recipe: &Recipe, snapshot: &Snapshot, choice: Choice, kind: Kind) -> 
 }
 
 fn tensor(floats: &NamedBytes, kind: Kind, device: Device) -> Tensor {
-    let size: Vec<i64> = floats.shape.iter().map(|side| *side as i64).collect();
-    Tensor::from_data_size(&floats.bytes, &size, Kind::Float)
-        .to_kind(kind)
-        .to_device(device)
+    vit::tensor(floats).to_kind(kind).to_device(device)
 }

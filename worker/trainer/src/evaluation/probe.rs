@@ -61,9 +61,9 @@ pub struct RidgeErrors([i64; RIDGES.len()]);
 #[derive(Debug)]
 pub struct RidgeProbe {
     /// [D, classes].
-    pub(super) weight: Tensor,
+    pub weight: Tensor,
     /// `[classes]`.
-    pub(super) bias: Tensor,
+    pub bias: Tensor,
 }
 
 impl RidgeSums {
@@ -79,7 +79,8 @@ impl RidgeSums {
 
     /// Adds images with features [n, D] of about unit length.
     pub fn add(&mut self, rows: &Tensor, classes: &[u32]) {
-        let (rows, labels) = (rounded(rows), labels(classes));
+        let rows = rounded(rows);
+        let labels = labels(classes);
         let ones = rows.new_ones([rows.size()[0]], (Kind::Double, Device::Cpu));
         self.products += rows.tr().matmul(&rows);
         let _ = self.sums.index_add_(0, &labels, &rows);
@@ -120,6 +121,35 @@ impl RidgeSums {
 }
 
 impl RidgePath {
+    /// Prepares the solutions for images [n, D] of about unit length, on one device.
+    pub fn of_rows(rows: &Tensor, classes: &[u32], n_classes: u32) -> anyhow::Result<Self> {
+        let (n_rows, width) = rows.size2()?;
+        if n_rows >= width {
+            let mut sums = RidgeSums::none(width, n_classes);
+            sums.add(rows, classes);
+            return sums.decompose();
+        }
+
+        // Few images span few axes, and no solution leaves these. They are found much sooner than all D.
+        let rows = rounded(rows);
+        let mean = rows.mean_dim(0, false, None);
+        let centred = rows - &mean;
+        let (_, lengths, axes) = centred.f_svd(true, true)?; // [n], [D, n]
+
+        let n = n_rows as f64;
+        let variances = lengths.square() / n;
+        let targets = labels(classes).one_hot(n_classes.into()).to_kind(Kind::Double);
+        Ok(Self {
+            n,
+            shares: targets.mean_dim(0, false, None),
+            mean,
+            mean_variance: variances.sum(None).double_value(&[]) / width as f64,
+            with_classes: centred.matmul(&axes).tr().matmul(&targets) / n,
+            axes,
+            variances,
+        })
+    }
+
     /// Returns W = (cov(x) + λ)⁻¹ cov(x, y), where y is 1 for an image's class and 0 for the others. λ is `ridge` times
     /// the mean variance of a feature.
     pub fn probe(&self, ridge: f64) -> RidgeProbe {
@@ -216,7 +246,8 @@ mod tests {
         tch::manual_seed(0);
         let (rows, classes) = noisy(20, 2.0);
         let whole = path_of(&rows, &classes);
-        let (place, ridge) = (5, RIDGES[5]);
+        let place = 5;
+        let ridge = RIDGES[place];
         let mut expected = 0.0;
         for left_out in 0..20 {
             let others: Vec<i64> = (0..20).filter(|&i| i != left_out).collect();
@@ -232,6 +263,21 @@ mod tests {
         }
         let found = whole.errors(&rows, &classes).0[place] as f64 / FINENESS;
         assert!((found - expected).abs() < 1e-3, "{found} {expected}");
+    }
+
+    #[test]
+    fn few_rows_give_the_probe_and_the_errors_of_the_whole_covariance() {
+        tch::manual_seed(0);
+        let (rows, classes) = noisy(20, 2.0);
+        let whole = path_of(&rows, &classes);
+        let spanned = RidgePath::of_rows(&rows, &classes, 4).unwrap();
+
+        assert_eq!(spanned.errors(&rows, &classes), whole.errors(&rows, &classes));
+        let (new, _) = noisy(50, 2.0);
+        for ridge in RIDGES {
+            let [one, other] = [&whole, &spanned].map(|path| path.probe(ridge).scores(&new));
+            assert!(one.allclose(&other, 0.0, 1e-9, false), "{ridge}");
+        }
     }
 
     #[test]

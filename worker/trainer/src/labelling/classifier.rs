@@ -1,90 +1,180 @@
 //! The linear probe as a classifier to keep: an ordinary layer whose softmax says how often it is right.
 //!
 //! All features are divided by their mean length, and not each by its own, which no linear layer could do. Cross-validation
-//! scores every image by a probe that has not seen it. These scores give the accuracy, and the temperature of the softmax.
+//! scores every image by a probe that has not seen its label. These scores give the temperature of the softmax.
 
 use anyhow::ensure;
 use itertools::Itertools;
 use tch::{Kind, Tensor};
 
-use super::probe::{RidgePath, RidgeSums};
+use super::spreading::Graph;
+use super::{Examples, rows_at};
+use crate::evaluation::probe::{RidgePath, RidgeProbe};
 use crate::model::{labels, to_vec};
 
+/// Each probe of the cross-validation then knows nearly as many images as the one that is kept.
+pub const N_FOLDS: usize = 10;
 /// The temperature is fitted as if so many further images had random classes, as in Platt's scaling. A few lucky labels
 /// then give no certainty.
 const N_GUESSES: f64 = 8.0;
 
 #[derive(Debug)]
-pub struct CalibratedProbe {
+pub struct Classifier {
     /// float32 [classes, D].
     pub weight: Tensor,
     /// float32 `[classes]`.
     pub bias: Tensor,
-    /// Whether cross-validation got each image right.
-    pub hits: Vec<bool>,
 }
 
-impl CalibratedProbe {
-    /// Takes features [n, D], and the class and fold of each image.
-    pub fn fit(features: &Tensor, classes: &[u32], n_classes: u32, folds: &[usize]) -> anyhow::Result<Self> {
+/// A class, and the probability that it is right.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Guess {
+    pub class: u32,
+    pub confidence: f32,
+}
+
+/// Fits classifiers to all of the examples, or to some.
+pub struct Learner<'a> {
+    examples: &'a Examples,
+    /// The mean length of their features.
+    length: f64,
+    /// Their features over `length`, in float64.
+    rows: Tensor,
+    method: Method,
+}
+
+enum Method {
+    /// From the labelled images alone, with this λ.
+    Ridge(f64),
+    Spreading(Graph),
+}
+
+impl Classifier {
+    /// Returns [n, classes] for float32 features [n, D].
+    pub fn logits(&self, features: &Tensor) -> Tensor {
+        features.linear(&self.weight, Some(&self.bias))
+    }
+
+    /// Returns the two likeliest classes of each row of `features`.
+    pub fn classify(&self, features: &Tensor) -> Vec<[Guess; 2]> {
+        // A stable order lets the first of equal classes win.
+        let probabilities = self.logits(features).softmax(1, Kind::Float);
+        let (confidences, classes) = probabilities.sort_stable(true, 1, true);
+        let confidences = to_vec::<f32>(&confidences.narrow(1, 0, 2).flatten(0, -1));
+        let classes = to_vec::<i64>(&classes.narrow(1, 0, 2).flatten(0, -1));
+
+        let guesses = classes
+            .into_iter()
+            .zip(confidences)
+            .map(|(class, confidence)| Guess {
+                class: class as u32,
+                confidence,
+            });
+        guesses.tuples().map(|(first, second)| [first, second]).collect()
+    }
+}
+
+impl<'a> Learner<'a> {
+    /// With the features [m, D] of `unlabelled` images, the labels are spread over these.
+    pub fn new(examples: &'a Examples, unlabelled: Option<&Tensor>) -> anyhow::Result<Self> {
+        let features = examples.features.to_kind(Kind::Double);
+        let lengths = features.norm_scalaropt_dim(2, [1], false);
+        let length = lengths.mean(None).double_value(&[]).max(f64::MIN_POSITIVE);
+        let rows = features / length;
+
+        let method = match unlabelled {
+            Some(unlabelled) => {
+                let all = Tensor::cat(&[&examples.features, unlabelled], 0);
+                Method::Spreading(Graph::new(all / length.max(f32::MIN_POSITIVE.into())))
+            }
+            None => {
+                let path = RidgePath::of_rows(&rows, &examples.classes, examples.n_classes)?;
+                Method::Ridge(path.errors(&rows, &examples.classes).best_ridge())
+            }
+        };
+        Ok(Self {
+            examples,
+            length,
+            rows,
+            method,
+        })
+    }
+
+    /// Returns the classifier of all labels, without a temperature.
+    pub fn fit(&self) -> anyhow::Result<Classifier> {
+        self.at_sharpness(1.0)
+    }
+
+    /// Takes the fold of each example. Also returns the probabilities [n, classes] that each gets without its fold's labels.
+    pub fn calibrate(&self, folds: &[usize]) -> anyhow::Result<(Classifier, Tensor)> {
         ensure!(
             !folds.iter().all_equal(),
             "one image of each class cannot show how good the classifier is; label at least two of each"
         );
-        let features = features.to_kind(Kind::Double);
-        let lengths = features.norm_scalaropt_dim(2, [1], false);
-        let length = lengths.mean(None).double_value(&[]).max(f64::MIN_POSITIVE);
-        let rows = features / length;
-        let path_of = |images: &[usize]| -> anyhow::Result<RidgePath> {
-            let mut sums = RidgeSums::none(rows.size()[1], n_classes);
-            let own = images.iter().map(|image| classes[*image]).collect_vec();
-            sums.add(&rows.index_select(0, &places(images)), &own);
-            sums.decompose()
-        };
-        let whole = path_of(&(0..classes.len()).collect_vec())?;
-        let ridge = whole.errors(&rows, classes).best_ridge();
-        let mut unseen = rows.new_zeros([rows.size()[0], n_classes.into()], (Kind::Double, rows.device()));
+
+        let size = [self.rows.size()[0], self.examples.n_classes.into()];
+        let unseen = self.rows.new_zeros(size, (Kind::Double, self.rows.device()));
         for fold in folds.iter().unique() {
             let (held, known): (Vec<_>, Vec<_>) = (0..folds.len()).partition(|image| folds[*image] == *fold);
-            let scores = path_of(&known)?
-                .probe(ridge)
-                .scores(&rows.index_select(0, &places(&held)));
-            let _ = unseen.index_copy_(0, &places(&held), &scores);
+            let scores = self.probe(&known)?.scores(&rows_at(&self.rows, &held));
+            for (image, scores) in held.into_iter().zip(scores.unbind(0)) {
+                unseen.get(image as i64).copy_(&scores);
+            }
         }
-        let (probe, sharpness) = (whole.probe(ridge), sharpness(&unseen, classes));
-        let answers = to_vec::<i64>(&unseen.argmax(1, false));
-        Ok(Self {
-            weight: (probe.weight.tr() * (sharpness / length))
+
+        let sharpness = sharpness(&unseen, &self.examples.classes);
+        Ok((
+            self.at_sharpness(sharpness)?,
+            (unseen * sharpness).softmax(1, Kind::Double),
+        ))
+    }
+
+    fn at_sharpness(&self, sharpness: f64) -> anyhow::Result<Classifier> {
+        let probe = self.probe(&(0..self.examples.classes.len()).collect_vec())?;
+        Ok(Classifier {
+            weight: (probe.weight.tr() * (sharpness / self.length))
                 .to_kind(Kind::Float)
                 .contiguous(),
             bias: (probe.bias * sharpness).to_kind(Kind::Float),
-            hits: answers
-                .iter()
-                .zip(classes)
-                .map(|(answer, class)| *answer == i64::from(*class))
-                .collect(),
         })
     }
 
-    /// Returns the class of each row of float32 features, and the probability that it is right.
-    pub fn classify(&self, features: &Tensor) -> Vec<(usize, f32)> {
-        let logits = features.linear(&self.weight, Some(&self.bias));
-        let (confidences, classes) = logits.softmax(1, Kind::Float).max_dim(1, false);
-        let classes = to_vec::<i64>(&classes).into_iter().map(|class| class as usize);
-        classes.zip(to_vec::<f32>(&confidences)).collect()
+    fn probe(&self, known: &[usize]) -> anyhow::Result<RidgeProbe> {
+        match &self.method {
+            Method::Spreading(graph) => graph.fit(self.examples, known),
+            Method::Ridge(ridge) => {
+                let classes = known
+                    .iter()
+                    .map(|image| self.examples.classes[*image])
+                    .collect_vec();
+                let path =
+                    RidgePath::of_rows(&rows_at(&self.rows, known), &classes, self.examples.n_classes)?;
+                Ok(path.probe(*ridge))
+            }
+        }
     }
 }
 
-fn places(images: &[usize]) -> Tensor {
-    Tensor::from_slice(&images.iter().map(|image| *image as i64).collect_vec())
+/// Returns a fold for each image. Neither a class nor the whole has two more in one fold than in another.
+pub fn even_folds(classes: &[u32]) -> Vec<usize> {
+    let mut folds = vec![0; classes.len()];
+    for (place, image) in (0..classes.len())
+        .sorted_by_key(|image| classes[*image])
+        .enumerate()
+    {
+        folds[image] = place % N_FOLDS;
+    }
+    folds
 }
 
 /// Returns the factor on `scores` [n, classes] with the least cross-entropy.
 fn sharpness(scores: &Tensor, classes: &[u32]) -> f64 {
-    let (n, n_classes) = (classes.len() as f64, scores.size()[1]);
+    let n = classes.len() as f64;
+    let n_classes = scores.size()[1];
     let targets = (labels(classes).one_hot(n_classes).to_kind(Kind::Double) * n
         + N_GUESSES / n_classes as f64)
         / (n + N_GUESSES);
+
     let loss = |factor: f64| {
         let terms = (scores * factor).log_softmax(1, Kind::Double) * &targets;
         -terms.sum(Kind::Double).double_value(&[])
@@ -94,44 +184,4 @@ fn sharpness(scores: &Tensor, classes: &[u32]) -> f64 {
     tried
         .min_by(|one, other| one.1.total_cmp(&other.1))
         .map_or(1.0, |best| best.0)
-}
-
-#[cfg(test)]
-mod tests {
-    use tch::Device;
-
-    use super::*;
-
-    /// Returns features [n, 32] of four classes, far from the origin and from unit length.
-    fn noisy(n: i64, signal: f64) -> (Tensor, Vec<u32>) {
-        let classes = (0..n as u32).map(|i| i % 4).collect_vec();
-        let noise = Tensor::randn([n, 32], (Kind::Float, Device::Cpu));
-        let rows: Tensor = (noise + labels(&classes).one_hot(32) * signal + 3.0) * 40.0;
-        (rows.to_kind(Kind::Float), classes)
-    }
-
-    #[test]
-    fn confidence_and_expected_accuracy_hold_on_new_images() {
-        tch::manual_seed(0);
-        for signal in [0.0, 1.5, 2.5, 20.0] {
-            let (rows, classes) = noisy(200, signal);
-            let folds = (0..200).map(|image| image / 4 % 10).collect_vec();
-            let probe = CalibratedProbe::fit(&rows, &classes, 4, &folds).unwrap();
-            let (new, truth) = noisy(4000, signal);
-            let answers = probe.classify(&new);
-            let right = answers
-                .iter()
-                .zip(&truth)
-                .filter(|((class, _), truth)| *class == **truth as usize);
-            let accuracy = right.count() as f32 / 4000.0;
-            let confidence = answers.iter().map(|(_, confidence)| confidence).sum::<f32>() / 4000.0;
-            let expected = probe.hits.iter().filter(|hit| **hit).count() as f32 / 200.0;
-            assert!(
-                (confidence - accuracy).abs() < 0.08
-                    && (expected - accuracy).abs() < 0.1
-                    && confidence < 0.999,
-                "{signal}: {accuracy} {confidence} {expected}"
-            );
-        }
-    }
 }

@@ -2,8 +2,10 @@
 
 use m2t_common::recipe::CpuKernels;
 use m2t_torch::convolution::{Method, convolve};
+use m2t_weights::export::VitConstants;
 use m2t_weights::import::vit::{Activation, Block, Branch, Layer, Positions, Resizing, Vit};
-use tch::Tensor;
+use m2t_weights::snapshot::NamedBytes;
+use tch::{Device, Kind, Tensor};
 
 /// Returns the number of features.
 pub fn width(vit: &Vit<Tensor>) -> i64 {
@@ -44,6 +46,50 @@ pub fn features(vit: &Vit<Tensor>, images: &Tensor, kernels: CpuKernels) -> Tens
     }
 
     normalise(vit, &vit.norm, &tokens.select(1, 0))
+}
+
+/// Returns what a graph of ONNX needs for images of this size, which are no smaller than a patch.
+pub fn constants(vit: &Vit<NamedBytes>, pixels: u32) -> VitConstants {
+    let grid = i64::from(pixels) / vit.patches.weight.shape[2] as i64;
+    let mut class_token = tensor(&vit.class_token);
+    let width = class_token.size()[2];
+
+    let mut patches = Tensor::zeros([1, grid * grid, width], (Kind::Float, Device::Cpu));
+    if let Positions::Learnt(all, resizing) = &vit.positions {
+        let all = tensor(all);
+        class_token += all.narrow(1, 0, 1);
+        patches = positions(&all, *resizing, grid).flatten(2, -1).transpose(1, 2);
+    }
+    let mut parts = vec![class_token];
+    parts.extend(vit.registers.iter().map(tensor));
+    parts.push(patches);
+    let embeddings = Tensor::cat(&parts, 1);
+    let n_tokens = embeddings.size()[1];
+
+    let mut rotation = None;
+    if let Positions::Rotary(base) = vit.positions {
+        let angles = angles(base, width / i64::from(vit.n_heads), n_tokens, grid);
+        rotation = Some([floats(&angles.cos()), floats(&angles.sin())]);
+    }
+    VitConstants {
+        n_leading: n_tokens - grid * grid,
+        embeddings: floats(&embeddings),
+        rotation,
+    }
+}
+
+/// `floats` are float32.
+pub fn tensor(floats: &NamedBytes) -> Tensor {
+    let size: Vec<i64> = floats.shape.iter().map(|side| *side as i64).collect();
+    Tensor::from_data_size(&floats.bytes, &size, Kind::Float)
+}
+
+fn floats(tensor: &Tensor) -> NamedBytes {
+    NamedBytes {
+        dtype: safetensors::Dtype::F32,
+        shape: tensor.size().into_iter().map(|side| side as usize).collect(),
+        bytes: m2t_torch::bytes_of(&tensor.to_kind(Kind::Float).contiguous()),
+    }
 }
 
 /// Returns the class token, the registers and the patches, [B, T, D].
@@ -99,20 +145,7 @@ impl Rotation {
         let Positions::Rotary(base) = vit.positions else {
             return None;
         };
-        let n_frequencies = width(vit) / i64::from(vit.n_heads) / 4;
-        let of_place = |place: i64| {
-            // From -1 to 1 over the image.
-            let centre = (2 * place + 1) as f64 / grid as f64 - 1.0;
-            (0..n_frequencies)
-                .map(move |i| std::f64::consts::TAU * centre / base.powf(i as f64 / n_frequencies as f64))
-        };
-
-        let n_tokens = tokens.size()[1];
-        let mut angles = vec![0.0; ((n_tokens - grid * grid) * 2 * n_frequencies) as usize];
-        angles
-            .extend((0..grid * grid).flat_map(|patch| of_place(patch / grid).chain(of_place(patch % grid))));
-
-        let angles = Tensor::from_slice(&angles).view([n_tokens, -1]).repeat([1, 2]);
+        let angles = angles(base, width(vit) / i64::from(vit.n_heads), tokens.size()[1], grid);
         let like_tokens = |values: Tensor| values.to_kind(tokens.kind()).to_device(tokens.device());
         Some(Self {
             cos: like_tokens(angles.cos()),
@@ -127,6 +160,22 @@ impl Rotation {
         let turned = Tensor::cat(&[&-&halves[1], &halves[0]], -1);
         x * self.cos.narrow(0, 0, n_tokens) + turned * self.sin.narrow(0, 0, n_tokens)
     }
+}
+
+/// Returns the angles of a [`Rotation`] in float64.
+fn angles(base: f64, head_width: i64, n_tokens: i64, grid: i64) -> Tensor {
+    let n_frequencies = head_width / 4;
+    let of_place = |place: i64| {
+        // From -1 to 1 over the image.
+        let centre = (2 * place + 1) as f64 / grid as f64 - 1.0;
+        (0..n_frequencies)
+            .map(move |i| std::f64::consts::TAU * centre / base.powf(i as f64 / n_frequencies as f64))
+    };
+
+    let mut angles = vec![0.0; ((n_tokens - grid * grid) * 2 * n_frequencies) as usize];
+    angles.extend((0..grid * grid).flat_map(|patch| of_place(patch / grid).chain(of_place(patch % grid))));
+
+    Tensor::from_slice(&angles).view([n_tokens, -1]).repeat([1, 2])
 }
 
 /// The first tokens, whose results are wanted.

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use m2t_common::network::{Arch, Model, PUBLISHED_CHANNELS, Stem};
 use m2t_common::protocol::manifest::Manifest;
-use m2t_common::recipe::Framing;
 
-use super::{Export, ExportFormat, ExportScope, NamingScheme};
+use super::{ExportFormat, ExportScope, Head, NamingScheme, Subject};
 
 /// The key by which an export is recognised.
 pub(super) const VERSION_KEY: &str = "m2t_version";
@@ -14,80 +13,120 @@ pub(super) const VERSION_KEY: &str = "m2t_version";
 /// Texts by key.
 pub(super) type About = BTreeMap<&'static str, String>;
 
-/// Returns the first lines of a card.
-pub(super) fn card_beginning(arch: Arch) -> String {
-    format!(
-        "---\ntags: [self-supervised, {}, momentum2-teacher]\n---\n",
-        arch.traits().tag
-    )
+/// Returns the first lines of the card of a run with this network, or else of a pretrained model.
+pub(super) fn card_beginning(arch: Option<Arch>) -> String {
+    match arch {
+        Some(arch) => format!(
+            "---\ntags: [self-supervised, {}, momentum2-teacher]\n---\n",
+            arch.traits().tag
+        ),
+        None => "---\ntags: [exported-by-m2t]\n---\n".to_owned(),
+    }
 }
 
 /// Returns `None` for a file that begins otherwise. It is no card, and is not replaced.
 pub(super) fn card_body(text: &str) -> Option<&str> {
-    Arch::ALL
-        .iter()
-        .find_map(|arch| text.strip_prefix(&card_beginning(*arch)))
+    let mut kinds = Arch::ALL.iter().copied().map(Some).chain([None]);
+    kinds.find_map(|arch| text.strip_prefix(&card_beginning(arch)))
 }
 
-/// Returns the metadata. Numbers and lists are JSON.
-pub(super) fn metadata(manifest: &Manifest, export: &Export, format: ExportFormat) -> About {
+pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest) -> About {
     let recipe = &manifest.recipe;
-    let json = serde_json::to_string(recipe).expect("a recipe is plain data");
-    let names = match format {
-        _ if format.is_folder() => format.to_string(),
-        ExportFormat::Onnx if recipe.model.arch.resnet().is_none() => NamingScheme::Timm.to_string(),
-        _ => export.names().to_string(),
-    };
-    let of = match export.what {
-        ExportScope::Encoder => vec![
-            ("what", "encoder".to_owned()),
-            ("side", export.side().name().to_owned()),
-            ("names", names),
-        ],
-        // Everything that `m2t import` needs to continue the run elsewhere.
-        ExportScope::All => vec![
-            ("what", "all".to_owned()),
-            ("n_samples", manifest.n_samples.to_string()),
-            ("recipe_json", json),
-        ],
-    };
-    let common = [
-        // `transformers` and other libraries check this key before they load a file.
-        ("format", "pt".to_owned()),
-        (VERSION_KEY, env!("CARGO_PKG_VERSION").to_owned()),
-        ("arch", recipe.model.arch.to_string()),
-        ("channels", recipe.model.channels.to_string()),
-        ("stem", recipe.model.stem.to_string()),
+    let mut about = metadata(subject);
+    about.extend([
         ("step", manifest.step.to_string()),
         ("recipe", recipe.name.clone()),
         ("recipe_digest", manifest.recipe_digest.to_string()),
         ("state_digest", manifest.state_digest.clone()),
-        ("pixels", recipe.training.pixels.to_string()),
+    ]);
+
+    if subject.export.projector {
+        about.insert("projector", recipe.model.low_dim.to_string());
+    }
+    if subject.export.what == ExportScope::All {
+        // Everything that `m2t import` needs to continue the run elsewhere.
+        about.insert("n_samples", manifest.n_samples.to_string());
+        about.insert(
+            "recipe_json",
+            serde_json::to_string(recipe).expect("a recipe is plain data"),
+        );
+    }
+    about
+}
+
+pub(super) fn of_model(subject: Subject<'_>, name: &str, blake3: &str) -> About {
+    let mut about = metadata(subject);
+    about.extend([("model", name.to_owned()), ("model_blake3", blake3.to_owned())]);
+    about
+}
+
+/// Returns the metadata of every export. Numbers and lists are JSON.
+fn metadata(subject: Subject<'_>) -> About {
+    let Subject {
+        export,
+        format,
+        view,
+        model,
+        head,
+    } = subject;
+    let [mean, std] = view.mean_and_std();
+    let mut about = About::from([
+        // `transformers` and other libraries check this key before they load a file.
+        ("format", "pt".to_owned()),
+        (VERSION_KEY, env!("CARGO_PKG_VERSION").to_owned()),
         (
-            "resize",
-            Framing::USUAL.resized_side(recipe.training.pixels).to_string(),
+            "arch",
+            model.map_or("vit".to_owned(), |model| model.arch.to_string()),
         ),
+        ("pixels", view.pixels.to_string()),
+        ("resize", view.framing.resized_side(view.pixels).to_string()),
         ("interpolation", "bilinear".to_owned()),
-        ("mean", format!("{:?}", recipe.augment.mean)),
-        ("std", format!("{:?}", recipe.augment.std)),
-        ("background", format!("{:?}", recipe.images.background)),
-    ];
-    let ranges = recipe
-        .value_ranges()
-        .by_key()
-        .map(|(key, range)| (key, range.to_string()));
-    let bands = Some(recipe.images.bands).filter(|bands| !bands.is_empty());
-    let bands = bands.map(|bands| ("bands", bands.to_string()));
-    let projector = export
-        .projector
-        .then(|| ("projector", recipe.model.low_dim.to_string()));
-    common
-        .into_iter()
-        .chain(ranges)
-        .chain(bands)
-        .chain(projector)
-        .chain(of)
-        .collect()
+        ("mean", format!("{mean:?}")),
+        ("std", format!("{std:?}")),
+        ("background", format!("{:?}", view.images.background)),
+    ]);
+    about.extend(
+        view.value_ranges()
+            .by_key()
+            .map(|(key, range)| (key, range.to_string())),
+    );
+    about.extend(head.map(Head::about));
+
+    if !view.images.bands.is_empty() {
+        about.insert("bands", view.images.bands.to_string());
+    }
+    for (key, is_set) in [
+        ("squeezed", view.framing.is_squeezed),
+        ("preprocess", export.preprocess),
+    ] {
+        if is_set {
+            about.insert(key, "true".to_owned());
+        }
+    }
+    if let Some(model) = model {
+        about.extend([
+            ("channels", model.channels.to_string()),
+            ("stem", model.stem.to_string()),
+        ]);
+    }
+    if export.what == ExportScope::All {
+        about.insert("what", "all".to_owned());
+        return about;
+    }
+
+    let names = match format {
+        _ if format.is_folder() => format.to_string(),
+        ExportFormat::Onnx if model.is_none_or(|model| model.arch.resnet().is_none()) => {
+            NamingScheme::Timm.to_string()
+        }
+        _ => export.names().to_string(),
+    };
+    about.extend([
+        ("what", "encoder".to_owned()),
+        ("side", export.side().name().to_owned()),
+        ("names", names),
+    ]);
+    about
 }
 
 /// Returns the reason, if no class of the library can load the file as it is.

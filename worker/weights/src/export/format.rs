@@ -7,7 +7,7 @@ use m2t_common::Recipe;
 use serde_json::json;
 
 use super::about::About;
-use super::{ExportError, Head, NamedTensor, onnx, timm, transformers};
+use super::{ExportError, NamedTensor, Subject, onnx, timm, transformers};
 use crate::output_path::write_atomically;
 use crate::pth;
 use crate::safetensors_file;
@@ -41,7 +41,6 @@ pub(super) struct Contents<'a> {
     /// Those of the head are among them.
     pub(super) tensors: Vec<NamedTensor>,
     pub(super) about: &'a About,
-    pub(super) head: Option<&'a Head>,
 }
 
 impl ExportFormat {
@@ -55,13 +54,15 @@ impl ExportFormat {
         matches!(self, Self::Timm | Self::Transformers)
     }
 
-    pub(super) fn write(self, contents: Contents<'_>, to: &Path) -> Result<(), ExportError> {
+    pub(super) fn write(self, contents: Contents<'_>, subject: Subject<'_>) -> Result<(), ExportError> {
         let Contents {
             recipe,
             tensors,
             about,
-            head,
         } = contents;
+        let to = &subject.export.to;
+        let head = subject.head;
+
         let written = match self {
             Self::Safetensors => write_atomically(to, |file| safetensors_file::write(&tensors, about, file)),
             Self::Pth => write_atomically(to, |file| {
@@ -69,7 +70,7 @@ impl ExportFormat {
                 pth::write(into, "archive", &tensors, &format!("{:#}", json!(about)))
             }),
             Self::Onnx => write_atomically(to, |file| {
-                file.write_all(&onnx::encode(&recipe.model, tensors, about, head))
+                file.write_all(&onnx::of_convnet(subject, &recipe.model, tensors, about))
             }),
             Self::Timm => timm::folder(recipe, tensors, head)?.write(about, to),
             Self::Transformers => transformers::folder(recipe, tensors, head)?.write(about, to),

@@ -4,6 +4,7 @@ pub const EXPORT: &str = r#"Examples:
   m2t export outputs/demo --to encoder.safetensors
   m2t export outputs/demo --to encoder.pth                      for torch.load
   m2t export outputs/demo --to encoder.onnx                     for onnxruntime
+  m2t export outputs/demo --to classifier.onnx --labels labels.csv --pool photographs --spread --preprocess
   m2t export outputs/mine --to encoder --format timm            a folder; or --format transformers
   m2t export outputs/demo/checkpoints/step-000000400 --to student.pth --side student
   m2t export outputs/demo --to state.safetensors --what all     for m2t import, elsewhere

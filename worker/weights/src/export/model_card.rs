@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use m2t_common::network::Arch;
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::quality::verdict::{self, Circumstances, Stage};
-use m2t_common::recipe::{Augment, EncoderKind, Framing, Length};
+use m2t_common::recipe::{EncoderKind, Length};
 use m2t_common::{Step, counted};
 use m2t_run_files::imported::{ImportRecord, model_name};
 use m2t_run_files::quality::Quality;
@@ -17,7 +16,7 @@ use m2t_run_files::{MeasureSeries, MetricsLine, Warnings, evaluations};
 use super::about::{card_beginning, card_body};
 use super::folder::CARD;
 use super::format::ENDINGS;
-use super::{Export, ExportFormat, ExportScope, Head};
+use super::{Export, ExportFormat, ExportScope, Subject, usage};
 use crate::output_path::{self, OutputPathError};
 
 /// Returns the path of a file's card: the file with the extension `.md`, or with `.md` after its own
@@ -55,18 +54,23 @@ fn card_owner(card: &Path) -> Result<Option<String>, OutputPathError> {
     Ok(title.map(str::to_owned))
 }
 
-/// Returns the card. The run's files may be missing, because a checkpoint may have been copied away from them.
-pub(super) fn write(
-    export: &Export,
-    format: ExportFormat,
-    manifest: &Manifest,
-    checkpoint: &Path,
-    head: Option<&Head>,
-) -> String {
+/// Returns the card of a pretrained model.
+pub(super) fn of_model(subject: Subject<'_>, name: &str, blake3: &str) -> String {
+    let file = file_name(subject.export);
+    format!(
+        "{}\n# {file}\n\nThis is the encoder of `{name}` (BLAKE3 `{blake3}`), as m2t {} read it. m2t has not trained it, and \
+         the licence of that model covers it.\n\n{}",
+        card_beginning(None),
+        env!("CARGO_PKG_VERSION"),
+        usage::section(subject, &file, "")
+    )
+}
+
+/// Returns the card of a checkpoint. The run's files may be missing, because it may have been copied away from them.
+pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Path) -> String {
+    let export = subject.export;
     let run = m2t_run_files::checkpoints::run_of(checkpoint);
-    // A folder may be named `.`.
-    let to = export.to.canonicalize().unwrap_or_else(|_| export.to.clone());
-    let file = to.file_name().unwrap_or_default().to_string_lossy();
+    let imported = run.and_then(ImportRecord::of);
     let arch = manifest.recipe.model.arch;
     let what = match export.what {
         ExportScope::Encoder => format!("the {} encoder, a {arch}", export.side().adjective(manifest)),
@@ -74,58 +78,49 @@ pub(super) fn write(
             format!("the whole state of a {arch}'s run: student, teacher, heads, statistics, momentum")
         }
     };
+
+    // Weights that were only imported have a recipe too, but it has not made them.
     let method = manifest.recipe.method();
     let trained = format!(
         "pretrained without labels by {method} with m2t {}",
         env!("CARGO_PKG_VERSION")
     );
-    let imported = run.and_then(ImportRecord::of);
+    let is_trained = imported.is_none() || manifest.step > Step(0);
     let made = match &imported {
         None => trained,
-        Some(from) if manifest.step == Step(0) => began(from),
-        Some(from) => format!("{trained}, {}", began(from)),
+        Some(from) if is_trained => format!("{trained}, {}", began(from)),
+        Some(from) => began(from),
     };
-    let (origin, loading) = (
-        origin(manifest, imported.as_ref()),
-        match head {
-            Some(head) => head.loading(format, &file, arch, export.names()),
-            None => loading(export, format, &file, arch),
-        },
-    );
+    let mut training = String::new();
+    let mut recipe = String::new();
+    if is_trained {
+        training = training_rows(manifest);
+        let json = serde_json::to_string_pretty(&manifest.recipe).expect("a recipe is plain data");
+        recipe = format!("\n## Recipe\n\n```json\n{json}\n```\n");
+    }
+
+    let file = file_name(export);
+    let origin = origin_rows(manifest, imported.as_ref());
     let results = run.and_then(|run| results(run, manifest, export.best));
     let results = results.unwrap_or_else(|| "The run's metrics were not beside the checkpoint.\n".to_owned());
-    let note = super::misfit_of(export, format, manifest)
-        .map_or_else(String::new, |why| format!("\nNote: {why}.\n"));
-    let note = note + head.map_or_else(|| space(export, manifest), |_| "");
-    let Augment { mean, std, .. } = manifest.recipe.augment;
-    let pixels = manifest.recipe.training.pixels;
-    let resize = Framing::USUAL.resized_side(pixels);
-    let options = image_options(&manifest.recipe);
-    let recipe = serde_json::to_string_pretty(&manifest.recipe).expect("a recipe is plain data");
-    let beginning = card_beginning(arch);
+    let usage = usage::section(
+        subject,
+        &file,
+        subject.head.map_or_else(|| space(export, manifest), |_| ""),
+    );
     format!(
-        "{beginning}\n# {file}\n\nThis is {what}, {made}.\n\n\
-         ## Origin\n\n{origin}\n\
+        "{}\n# {file}\n\nThis is {what}, {made}.\n\n\
+         ## Origin\n\n| | |\n| --- | --- |\n{training}{origin}\n\
          ## Results\n\n{results}\n\
-         ## How to load it\n\n{loading}{note}\n\
-         The network expects RGB images between 0 and 1, minus the mean {mean:?}, divided by the standard deviation \
-         {std:?}, at {pixels} × {pixels} pixels. m2t resizes the shorter side to {resize} pixels, bilinearly, and cuts \
-         out the centre. In Python, `m2t.load_image(path{options})` reads a file as m2t does.\n\n\
-         ## Recipe\n\n```json\n{recipe}\n```\n"
+         {usage}{recipe}",
+        card_beginning(Some(arch))
     )
 }
 
-/// Returns the arguments of `m2t.load_image` that differ from its defaults, each after a comma.
-fn image_options(recipe: &m2t_common::Recipe) -> String {
-    let ranges = recipe.value_ranges().by_key();
-    let mut options: String = ranges.map(|(key, range)| format!(", {key}={range}")).collect();
-    if recipe.images.background != [1.0; 3] {
-        options += &format!(", background={:?}", recipe.images.background);
-    }
-    if !recipe.images.bands.is_empty() {
-        options += &format!(", bands={}", recipe.images.bands);
-    }
-    options
+fn file_name(export: &Export) -> String {
+    // A folder may be named `.`.
+    let to = export.to.canonicalize().unwrap_or_else(|_| export.to.clone());
+    to.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 fn began(from: &ImportRecord) -> String {
@@ -162,9 +157,9 @@ fn space(export: &Export, manifest: &Manifest) -> &'static str {
     }
 }
 
-fn origin(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {
+fn training_rows(manifest: &Manifest) -> String {
     let Manifest { recipe, step, .. } = manifest;
-    let mut rows = "| | |\n| --- | --- |\n".to_owned();
+    let mut rows = String::new();
     let mut row = |name: &str, value: &str| rows += &format!("| {name} | {value} |\n");
     row("recipe", &recipe.name);
     match recipe.training.length {
@@ -202,6 +197,12 @@ fn origin(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {
         );
         row("licence of that teacher", &licence(&recipe.run.distill_licence));
     }
+    rows
+}
+
+fn origin_rows(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {
+    let mut rows = String::new();
+    let mut row = |name: &str, value: &str| rows += &format!("| {name} | {value} |\n");
     if let Some(from) = imported {
         row("initial weights", &format!("`{}`", from.name()));
         row("licence of those weights", &licence(&from.licence));
@@ -280,39 +281,4 @@ fn worth(evaluations: &[EvaluationLine], manifest: &Manifest, circumstances: Cir
     let figures: String = comparison.rows().into_iter().map(row).collect();
     let judged = manifest.recipe.result_name();
     format!("{figures}- verdict on the {judged}: {}\n\n", comparison.text)
-}
-
-fn loading(export: &Export, format: ExportFormat, file: &str, arch: Arch) -> String {
-    // A string of JSON is one of Python, whatever the name contains.
-    let quoted = |text: &str| serde_json::Value::from(text).to_string();
-    let (in_timm, file) = (quoted(&format!("local-dir:{file}")), quoted(file));
-    let load = match format {
-        ExportFormat::Safetensors => {
-            format!("import safetensors.torch\nweights = safetensors.torch.load_file({file})")
-        }
-        ExportFormat::Pth => format!("import torch\nweights = torch.load({file}, weights_only=True)"),
-        ExportFormat::Onnx => format!(
-            "import onnxruntime\nsession = onnxruntime.InferenceSession({file})\n\
-             # features, = session.run([\"features\"], {{\"images\": images}})  # float32 [N, 3, H, W], normalised"
-        ),
-        ExportFormat::Timm => format!(
-            "import timm\nencoder = timm.create_model({in_timm}, pretrained=True).eval()\n\
-             preprocess = timm.data.create_transform(**timm.data.resolve_model_data_config(encoder))"
-        ),
-        ExportFormat::Transformers => format!(
-            "from transformers import AutoImageProcessor, AutoModel\nencoder = AutoModel.from_pretrained({file})\n\
-             preprocess = AutoImageProcessor.from_pretrained({file})\n\
-             # features = encoder(**preprocess(images, return_tensors=\"pt\")).pooler_output.flatten(1)"
-        ),
-    };
-    let network = match (export.what, format) {
-        (_, ExportFormat::Safetensors | ExportFormat::Pth) if export.projector => {
-            format!("\n\nimport m2t\nencoder = m2t.load_encoder({file})  # the projector is its fc")
-        }
-        (ExportScope::Encoder, ExportFormat::Safetensors | ExportFormat::Pth) => {
-            format!("\n\n{}", export.names().encoder_from_weights(arch))
-        }
-        _ => String::new(),
-    };
-    format!("```python\n{load}{network}\n```\n")
 }

@@ -6,21 +6,44 @@ use m2t_common::protocol::manifest::MANIFEST_FILE;
 use m2t_run_files::quality;
 
 use super::{Export, ExportError, ExportFormat, ExportScope, NamingScheme, folder, model_card};
-use crate::{checkpoint, output_path};
+use crate::checkpoint;
+use crate::output_path::{self, OutputPathError};
 
 pub(super) struct Places {
     pub(super) format: ExportFormat,
     pub(super) card: Option<PathBuf>,
-    /// Of the checkpoint.
+    /// Of the checkpoint, or what names the model.
     pub(super) folder: PathBuf,
 }
 
 impl Places {
+    pub(super) fn of_model(export: &Export) -> Result<Self, ExportError> {
+        let format = settle_format(export)?;
+        let card = (!export.no_card)
+            .then(|| model_card::place(&export.to, format))
+            .transpose()?;
+
+        let [from, to] = [&export.run, &export.to].map(|path| path.canonicalize().ok());
+        if from.is_some() && from == to {
+            let problem = format!(
+                "{} is the model itself, so it is not replaced; give another name",
+                export.to.display()
+            );
+            return Err(OutputPathError::Unfit(problem).into());
+        }
+        Ok(Self {
+            format,
+            card,
+            folder: export.run.clone(),
+        })
+    }
+
     pub(super) fn of(export: &Export) -> Result<Self, ExportError> {
         let format = settle_format(export)?;
         let card = (!export.no_card)
             .then(|| model_card::place(&export.to, format))
             .transpose()?;
+
         let folder = if export.best {
             quality::best_folder(&export.run)?
         } else {
@@ -48,6 +71,13 @@ fn settle_format(export: &Export) -> Result<ExportFormat, ExportError> {
     if export.projector && (format.is_folder() || export.what == ExportScope::All) {
         return Err(ExportError::NoProjector);
     }
+    if export.preprocess && format != ExportFormat::Onnx {
+        return Err(ExportError::NoPreprocessing);
+    }
+    if export.pixels.is_some() && export.what == ExportScope::All {
+        return Err(ExportError::AllHasItsSize);
+    }
+
     match (format, export.names) {
         (ExportFormat::Safetensors | ExportFormat::Pth, _) => Ok(format),
         _ if export.what == ExportScope::All => Err(ExportError::OnlyEncoder(format)),

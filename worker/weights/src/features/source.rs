@@ -5,8 +5,9 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
+use m2t_common::recipe::sampler::Sample;
 use m2t_common::some_of;
-use m2t_data::Index;
+use m2t_data::{Index, labels};
 use safetensors::Dtype;
 
 use super::names::{Names, NamesBuilder};
@@ -19,6 +20,12 @@ use crate::values::converted;
 const HOW: &str = "save both with numpy.savez(FILE, features=ROWS, files=[str(path) for path in PATHS])";
 /// The recipe's limit for `low_dim`.
 const WIDEST: usize = 65_536;
+/// Endings of files in which people keep features, and no model.
+const TABLES: [&str; 9] = [
+    "csv", "tsv", "txt", "jsonl", "parquet", "feather", "arrow", "xls", "xlsx",
+];
+/// Rows that are passed on at a time.
+const BLOCK: usize = 1024;
 
 pub struct FeatureFile {
     path: PathBuf,
@@ -28,6 +35,8 @@ pub struct FeatureFile {
     names: Names,
     /// Of the images, if `m2t features` wrote the file.
     fingerprint: Option<String>,
+    /// The bytes of each row's image, if `m2t features` wrote the file since 0.12.
+    sizes: Option<Vec<u64>>,
 }
 
 /// What a file has, before it is checked.
@@ -35,6 +44,7 @@ struct Found {
     features: Array,
     names: NamesBuilder,
     fingerprint: Option<String>,
+    sizes: Option<Vec<u64>>,
 }
 
 impl FeatureFile {
@@ -43,6 +53,16 @@ impl FeatureFile {
         if !path.is_file() {
             return Ok(None);
         }
+        if path
+            .extension()
+            .is_some_and(|ending| TABLES.iter().any(|table| ending.eq_ignore_ascii_case(table)))
+        {
+            let problem = format!(
+                "is a table, and m2t reads features and the names of their images from an .npz file; {HOW}"
+            );
+            return Err(FeaturesError::content(path.display(), problem));
+        }
+
         let found = match SafetensorsFile::open(path).map_err(explain(path))? {
             Some(file) => of_safetensors(path, &file)?,
             None => Array::all_in(path)
@@ -55,7 +75,9 @@ impl FeatureFile {
 
     fn checked(path: &Path, found: Found) -> Result<Self, FeaturesError> {
         let refuse = |problem: String| Err(FeaturesError::content(path.display(), problem));
-        let (features, names) = (found.features, found.names.finish());
+        let features = found.features;
+        let names = found.names.finish();
+
         let &[n_rows @ 2..=usize::MAX, 1..=WIDEST] = &features.shape[..] else {
             return refuse(format!(
                 "has features of the shape {:?}; give one row of at most {WIDEST} numbers for each image",
@@ -83,6 +105,7 @@ impl FeatureFile {
         Ok(Self {
             path: path.to_owned(),
             fingerprint: found.fingerprint,
+            sizes: found.sizes.filter(|sizes| sizes.len() == n_rows),
             features,
             dtype,
             names,
@@ -95,20 +118,67 @@ impl FeatureFile {
 
     /// Fails unless each image has a row. Returns a sentence if the rows may be those of other images.
     pub fn check(&self, train: &Index) -> Result<Option<String>, FeaturesError> {
-        let (file, root) = (self.path.display().to_string(), train.root().display());
+        let file = self.path.display().to_string();
+        let root = train.root().display();
         let naming = Naming::of_training(&self.names, train, &file)?;
         if let Some(folder) = naming.other_folder(train) {
             return Ok(Some(format!(
                 "the rows of {file} below {folder} are taken for the images of {root}"
             )));
         }
-        let is_other = self
-            .fingerprint
-            .as_ref()
-            .is_some_and(|own| *own != train.facts().fingerprint);
-        Ok((is_other && self.names.len() as u64 == train.n_samples()).then(|| {
+
+        let is_other = match &self.sizes {
+            Some(sizes) => train.entries().any(|image| {
+                naming
+                    .row(&self.names, image)
+                    .is_some_and(|row| sizes[row] != image.size)
+            }),
+            // The fingerprint is that of all rows, so it says nothing about a part of them.
+            None => {
+                let differs = self
+                    .fingerprint
+                    .as_ref()
+                    .is_some_and(|own| *own != train.facts().fingerprint);
+                differs && self.names.len() as u64 == train.n_samples()
+            }
+        };
+        Ok(is_other.then(|| {
             format!("{file} has the names of the images of {root}, but was computed from other files; compute it again unless they show the same")
         }))
+    }
+
+    /// Passes on the features of the `images` in float32, some at a time and in the order of the file.
+    pub fn for_each_block<E: From<FeaturesError>>(
+        &self,
+        images: &Index,
+        mut take: impl FnMut(&[Sample], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let naming = Naming::of_training(&self.names, images, &self.path.display().to_string())?;
+        let mut by_row = vec![None; self.names.len()];
+        for (sample, image) in (0..).map(Sample).zip(images.entries()) {
+            if let Some(row) = naming.row(&self.names, image) {
+                by_row[row] = Some(sample);
+            }
+        }
+
+        let mut samples = Vec::new();
+        let mut bytes = Vec::new();
+        let mut taken = Ok(());
+        let read = self.for_each_row(|number, row| {
+            if let Some(sample) = by_row[number] {
+                samples.push(sample);
+                bytes.extend_from_slice(row);
+            }
+            if samples.len() == BLOCK || (number + 1 == by_row.len() && !samples.is_empty()) {
+                if taken.is_ok() {
+                    taken = take(&samples, &bytes);
+                }
+                samples.clear();
+                bytes.clear();
+            }
+        });
+        read.map_err(explain(&self.path))?;
+        taken
     }
 
     /// Writes the table that a run keeps. What is wrong with the numbers is a [`FeaturesError`] in the error.
@@ -217,6 +287,9 @@ fn of_safetensors(path: &Path, file: &SafetensorsFile) -> Result<Option<Found>, 
     Ok(Some(Found {
         features: Array::plain(Element::Float(info.dtype), info.shape.clone(), range),
         fingerprint: file.about("data_fingerprint").cloned(),
+        sizes: file
+            .about("sizes")
+            .and_then(|json| serde_json::from_str(json).ok()),
         names,
     }))
 }
@@ -231,6 +304,7 @@ fn of_numpy(path: &Path, arrays: &[Array]) -> Result<Found, FeaturesError> {
     let features = features.ok_or_else(|| refuse("does not show which of its arrays are the features"))?;
     let is_text = |array: &Array| matches!(array.element, Element::Characters(_) | Element::Bytes(_));
     let mut names = NamesBuilder::default();
+    let mut sizes = None;
     if features.name.is_empty() {
         let beside = path.with_extension("files.txt");
         let text = m2t_run_files::if_found(std::fs::read(&beside)).map_err(FeaturesError::read(&beside))?;
@@ -240,11 +314,17 @@ fn of_numpy(path: &Path, arrays: &[Array]) -> Result<Found, FeaturesError> {
                 beside.display()
             ))
         })?;
-        String::from_utf8_lossy(&text)
-            .trim_start_matches('\u{feff}')
-            .trim_end_matches(['\r', '\n'])
-            .lines()
-            .for_each(|name| names.push(name));
+        let lines = labels::lines(&beside.display().to_string(), &text);
+        let lines = lines.map_err(|_| {
+            refuse(&format!(
+                "has its names in {}, which is not text in UTF-8",
+                beside.display()
+            ))
+        })?;
+        lines.iter().for_each(|name| names.push(name));
+
+        let listed = std::fs::read_to_string(path.with_extension("sizes.txt")).unwrap_or_default();
+        sizes = listed.lines().map(|size| size.parse().ok()).collect();
     } else {
         let listed = one_of(&["files", NAMES, "paths"], is_text)
             .filter(|array| is_text(array) && array.shape.len() == 1);
@@ -257,6 +337,7 @@ fn of_numpy(path: &Path, arrays: &[Array]) -> Result<Found, FeaturesError> {
         features: features.clone(),
         names,
         fingerprint: None,
+        sizes,
     })
 }
 

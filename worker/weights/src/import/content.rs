@@ -96,6 +96,16 @@ impl Content {
         }
     }
 
+    pub(super) fn about(&self) -> About {
+        match self {
+            Self::Safetensors(_, about) => about.clone(),
+            Self::Pth(archive) => archive
+                .about()
+                .and_then(|json| serde_json::from_slice(json).ok())
+                .unwrap_or_default(),
+        }
+    }
+
     /// Returns the tensors of a file that holds one state dict.
     pub(super) fn into_tensors(self, import: &Import) -> Result<SourceTensors, ImportError> {
         match self {

@@ -69,3 +69,36 @@ pub(super) fn from_torchvision(tensors: &mut SourceTensors) -> bool {
     }
     true
 }
+
+/// Users replace the layer after a MobileNet's pooling along with its classifier, or save the convolutions alone. It then
+/// becomes one whose first outputs are its inputs, and what the source has in its place counts as a classifier. Returns
+/// whether that happened.
+pub(super) fn complete(tensors: &mut SourceTensors) -> bool {
+    let model = network(tensors, "", |name| &name.own);
+    let Some(last) = model.and_then(|model| model.convolutions().pop()) else {
+        return false;
+    };
+    let name = &last.name.own;
+    let shape = last.shape.sides().map(|side| side as usize);
+    if tensors
+        .get(&format!("{name}.weight"))
+        .is_some_and(|weight| weight.shape == shape)
+    {
+        return false;
+    }
+
+    let own = super::tensors::take_prefix(tensors, &format!("{name}."));
+    tensors.extend(
+        own.into_iter()
+            .map(|(part, tensor)| (format!("classifier.0.{part}"), tensor)),
+    );
+
+    let [n_outputs, n_inputs, ..] = shape;
+    let weight = SourceTensor::computed(shape.into(), move || {
+        let ones = (0..n_outputs * n_inputs).map(|at| f32::from(at / n_inputs == at % n_inputs));
+        Ok(ones.flat_map(f32::to_le_bytes).collect())
+    });
+    let bias = SourceTensor::computed(vec![n_outputs], move || Ok(vec![0; size_of::<f32>() * n_outputs]));
+    tensors.extend([(format!("{name}.weight"), weight), (format!("{name}.bias"), bias)]);
+    true
+}

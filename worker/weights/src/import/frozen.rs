@@ -10,19 +10,24 @@ use m2t_data::augment::Normalization;
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::CenterCrop;
 
+use super::content::{Content, unreadable};
 use super::location::{self, Holder, Location};
 use super::processor::Normalisation;
 use super::source::ImportSource;
 use super::tensor_mapping::TensorMapping;
-use super::tensors::SourceTensors;
+use super::tensors::{SourceTensor, SourceTensors};
 use super::vit::{Vit, VitConfig};
 use super::{BoxedError, Import, ImportError, recipe, warnings};
+use crate::head::Head;
 use crate::hub::HubSettings;
 use crate::layout::StateSpec;
 use crate::snapshot::{NamedBytes, Snapshot};
 
 /// Nothing is computed with the heads.
 pub(super) const NO_HEADS: [&str; 2] = ["hidden_dim=8", "low_dim=8"];
+
+/// The last layer of a classifier in torchvision, timm and transformers.
+const HEADS: [&str; 4] = ["fc", "classifier", "classifier.1", "classifier.3"];
 
 pub struct Frozen<T> {
     pub network: FrozenNetwork<T>,
@@ -55,6 +60,15 @@ pub struct ModelView {
 }
 
 impl ModelView {
+    /// Returns what is subtracted from red, green and blue between 0 and 1, and what then divides them.
+    pub(crate) fn mean_and_std(&self) -> [[f64; 3]; 2] {
+        [self.normalisation.mean, self.normalisation.std]
+    }
+
+    pub(crate) fn value_ranges(&self) -> ValueRanges {
+        self.images.fixed_ranges().or(self.measured)
+    }
+
     pub fn of(recipe: &Recipe) -> Self {
         Self {
             pixels: recipe.training.pixels,
@@ -104,6 +118,35 @@ pub fn read<T>(
     let import = &Import::frozen(path).with_choices()?;
     let location = Location::find(import, HubSettings::from_environment)?;
     read_at(import, &location, spec, initial, tensor)
+}
+
+/// Reads the classifier of `m2t export --labels`; `None` if the model has none.
+pub fn read_head(path: &Path) -> Result<Option<Head>, ImportError> {
+    let import = &Import::frozen(path).with_choices()?;
+    let location = Location::find(import, HubSettings::from_environment)?;
+    let (content, _) = Content::read(import, &location.file)?;
+
+    let classes = content.about().remove(Head::KEY);
+    let classes: Vec<String> = classes
+        .and_then(|json| serde_json::from_str(&json).ok())
+        .unwrap_or_default();
+    let tensors = content.into_tensors(import)?;
+
+    for layer in HEADS {
+        let [weight, bias] = ["weight", "bias"].map(|part| tensors.get(&format!("{layer}.{part}")));
+        if let Some((weight, bias)) = weight.zip(bias)
+            && matches!(weight.shape[..], [n @ (2..), (1..)] if n == classes.len() && bias.shape == [n])
+        {
+            let read = |tensor: &SourceTensor| tensor.values().map_err(unreadable(&location.file));
+            return Ok(Some(Head {
+                weight: read(weight)?,
+                bias: read(bias)?,
+                classes,
+                expectation: "the card of the earlier export says what accuracy to expect".to_owned(),
+            }));
+        }
+    }
+    Ok(None)
 }
 
 pub(super) fn read_at<T>(

@@ -50,6 +50,15 @@ pub(super) fn network(source: &ImportSource) -> Result<Vec<String>, String> {
 fn resnet(source: &ImportSource, prefix: &str) -> Result<Vec<String>, String> {
     let shape = |name: &str| Some(source.tensors.get(&format!("{prefix}{name}"))?.shape.as_slice());
     let Some(first) = shape("conv1.weight") else {
+        if ["conv_stem.weight", "features.0.0.weight"]
+            .into_iter()
+            .any(|stem| shape(stem).is_some())
+        {
+            return Err("it begins like a MobileNet, but its layers are not those of MobileNetV3, large or small, at a width_mult \
+                        that is a multiple of 1/8"
+                .to_owned());
+        }
+
         let some = source.tensors.iter().take(3);
         let some = some.map(|(name, tensor)| format!("{name} {:?}", tensor.shape));
         return Err(format!(

@@ -18,15 +18,18 @@ const LANDMARKS: [&str; 6] = [
     "blocks.0.0.conv_dw.weight",
     "features.1.block.0.0.weight",
 ];
+/// The last of these, in the state dict of `model.features` alone.
+const OF_FEATURES: &str = "1.block.0.0.weight";
 /// The first convolution after the translation.
 pub(super) const OWN_STEMS: [&str; 2] = ["conv1.weight", "conv_stem.weight"];
 /// The same in all schemes.
-const STEMS: [&str; 5] = [
+const STEMS: [&str; 6] = [
     OWN_STEMS[0],
     OWN_STEMS[1],
     "0.weight",
     TRANSFORMERS_STEM,
     "features.0.0.weight",
+    "0.0.weight",
 ];
 pub(super) const TRANSFORMERS_STEM: &str = "embedder.embedder.convolution.weight";
 /// Parts of a ResNet that have tensors, in their order. The last may be missing.
@@ -35,8 +38,10 @@ const PARTS: [&str; 7] = ["conv1", "bn1", "layer1", "layer2", "layer3", "layer4"
 /// Returns the prefixes under which there are blocks of an encoder.
 pub(super) fn encoder_prefixes(tensors: &SourceTensors) -> BTreeSet<&str> {
     let pairs = tensors.keys().cartesian_product(LANDMARKS);
-    pairs
-        .filter_map(|(name, landmark)| prefix_before(name, landmark))
+    let whole = pairs.filter_map(|(name, landmark)| prefix_before(name, landmark));
+    let of_features = tensors.keys().filter_map(|name| prefix_before(name, OF_FEATURES));
+    whole
+        .chain(of_features.filter(|prefix| !prefix.split('.').contains(&"features")))
         .collect()
 }
 
@@ -53,6 +58,12 @@ pub(super) fn translated(tensors: SourceTensors) -> SourceTensors {
         Some(name.split('.').filter(|part| !WRAPPERS.contains(part)).join("."))
     });
     let tensors = renamed(tensors, from_transformers);
+    if tensors.contains_key(OF_FEATURES) {
+        return renamed(tensors, |name| {
+            split_number(name).map(|_| format!("features.{name}"))
+        });
+    }
+
     let parts = numbered_parts(&tensors);
     renamed(tensors, |name| {
         let (number, rest) = split_number(name)?;

@@ -78,6 +78,14 @@ impl ImportSource {
         if !described::from_torchvision(&mut source.tensors) && is_unchecked && !is_own {
             source.doubt_padding(import)?;
         }
+        if source.kind == SourceKind::Encoder && described::complete(&mut source.tensors) {
+            source.warnings.push(format!(
+                "{} lacks the layer that MobileNetV3 has after its pooling, or has a head of its own there; m2t takes the \
+                 convolutions, and lets that layer pass their features on",
+                import.file.display()
+            ));
+        }
+
         source.expect(import.input.map(InputKind::inputs));
         if source.is_bgr {
             inputs::reverse_channels(&mut source.tensors);
@@ -140,13 +148,14 @@ impl ImportSource {
     fn add_file(&mut self, import: &Import, file: &Path) -> Result<Selection, ImportError> {
         let (content, blake3) = Content::read(import, file)?;
         self.blake3 = blake3;
-        match content {
-            Content::Safetensors(tensors, about) => {
-                self.add_metadata(&about);
-                self.add_flat(import, tensors)
-            }
-            Content::Pth(archive) => self.add_pth(import, &archive),
-        }
+
+        let about = content.about();
+        let selection = match content {
+            Content::Safetensors(tensors, _) => self.add_flat(import, tensors)?,
+            Content::Pth(archive) => self.add_pth(import, &archive)?,
+        };
+        self.add_metadata(&about);
+        Ok(selection)
     }
 
     /// Adds the tensors of a format that has no keys.
@@ -195,8 +204,6 @@ impl ImportSource {
             .iter()
             .find_map(|key| root.get("meta")?.get(key)?.long_text());
         self.expect(config.and_then(Inputs::of_openmmlab));
-        let about = archive.about().and_then(|json| serde_json::from_slice(json).ok());
-        self.add_metadata(&about.unwrap_or_default());
         Ok(selection.unwrap_or_default())
     }
 

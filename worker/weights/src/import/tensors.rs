@@ -45,6 +45,16 @@ impl SourceTensor {
         converted(&(self.read)()?, Dtype::F32).ok_or_else(quantised)
     }
 
+    pub(super) fn values(&self) -> io::Result<Vec<f32>> {
+        let bytes = self.floats()?.bytes;
+        Ok(bytes
+            .as_chunks()
+            .0
+            .iter()
+            .map(|value| f32::from_le_bytes(*value))
+            .collect())
+    }
+
     /// Returns 0 if there is no such side.
     pub(super) fn side(&self, dimension: usize) -> usize {
         self.shape.get(dimension).copied().unwrap_or(0)

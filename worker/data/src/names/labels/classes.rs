@@ -117,6 +117,6 @@ impl ClassNames {
         are_classes
             || has_class
             || class.contains(['|', ';'])
-            || (class.starts_with('[') && class.contains(','))
+            || (class.starts_with(['[', '{']) && class.contains(','))
     }
 }

@@ -6,10 +6,10 @@ use std::collections::HashSet;
 
 use itertools::Itertools;
 
-use super::TableOptions;
 use super::images::{ImageNames, Match, is_image};
 use super::parts::{Split, flag};
 use super::table::{Row, Table};
+use super::{Draw, TableOptions};
 
 /// Headers, in lower case and without anything but letters and digits.
 const OF_IMAGES: [&str; 14] = [
@@ -28,8 +28,8 @@ const OF_IMAGES: [&str; 14] = [
     "name",
     "id",
 ];
-/// One of the first group wins over those of the second.
-const OF_CLASSES: [&[&str]; 2] = [
+/// One of an earlier group wins over those of a later one.
+const OF_CLASSES: [&[&str]; 3] = [
     &["label", "labels", "class", "predictionstring"],
     &[
         "classname",
@@ -43,6 +43,7 @@ const OF_CLASSES: [&[&str]; 2] = [
         "wnid",
         "synset",
     ],
+    &["choice"],
 ];
 /// Columns beyond these are not looked at.
 const MAX_COLUMNS: usize = 1024;
@@ -54,6 +55,10 @@ pub(super) struct Columns<'a> {
     class: ClassColumns<'a>,
     pub(super) split: Option<Split>,
     pub(super) has_header: bool,
+    /// Says how m2t chose each image, in a table of `m2t choose`.
+    draws: Option<usize>,
+    /// Whether it is a table of `m2t predict`.
+    has_guesses: bool,
     /// The rows with labels.
     pub(super) rows: Vec<&'a Row<'a>>,
     pub(super) notes: Vec<String>,
@@ -65,6 +70,15 @@ enum ClassColumns<'a> {
     One(usize),
     /// Each has a class as its header, and says whether a row belongs to it.
     OneHot(Vec<(usize, &'a str)>),
+}
+
+/// How well a column names images. An earlier field counts more.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Merit {
+    /// Whole file names.
+    n_exact: usize,
+    is_titled: bool,
+    n_named: usize,
 }
 
 /// A table, divided at its header.
@@ -110,15 +124,38 @@ impl<'a> Columns<'a> {
                 warnings.extend(body.unread_split(image, class));
             }
         }
+
+        let mut draws = body.titled(&[Draw::COLUMN]).into_iter();
+        let draws = draws.find(|column| {
+            body.rows
+                .iter()
+                .any(|row| Draw::of_cell(row.field(*column)).is_some())
+        });
+        let has_guesses = body.titled(&["file", "class", "confidence"]).len() == 3;
+        if has_guesses {
+            notes.push("the table has confidences, so its classes may be guesses of m2t predict".to_owned());
+        }
+
         Ok(Self {
             image,
             class,
+            draws,
+            has_guesses,
             split: body.split.filter(|_| !options.ignores_split),
             has_header: body.header.is_some(),
             rows: body.rows,
             notes,
             warnings,
         })
+    }
+
+    /// A row that a person has added to a table of m2t is no random draw either.
+    pub(super) fn draw_of(&self, row: &Row<'_>) -> Draw {
+        match self.draws {
+            Some(column) => Draw::of_cell(row.field(column)).unwrap_or(Draw::Chosen),
+            None if self.has_guesses => Draw::Chosen,
+            None => Draw::Given,
+        }
     }
 
     /// Returns the class as the table writes it; empty if the row has none.
@@ -188,43 +225,62 @@ impl<'a> Body<'a> {
         column.ok_or_else(|| self.ambiguous(&format!("has no column {wanted}"), option))
     }
 
-    /// Whole file names count most, then a known header, then the number of images that a column names.
+    /// Returns the column with the best [`Merit`], unless another one may be meant.
     fn image_column(&self, names: &ImageNames<'_>) -> Result<usize, String> {
-        let titled = self.titled(&OF_IMAGES);
-        let merit = |column: usize| {
-            let cells: HashSet<&str> = self.rows.iter().map(|row| row.field(column)).collect();
-            let matches = cells.into_iter().map(|cell| names.find(cell)).collect_vec();
-            let n_exact = matches
-                .iter()
-                .filter(|found| matches!(found, Match::Exact(_)))
-                .count();
-            let n_any = matches.iter().filter(|found| **found != Match::None).count();
-            (n_exact, n_any > 0 && titled.contains(&column), n_any)
-        };
-        let merits: Vec<_> = (0..self.n_columns).map(merit).collect();
+        let merits = (0..self.n_columns)
+            .map(|column| self.merit(column, names))
+            .collect_vec();
         let best = merits.iter().max().copied().unwrap_or_default();
-        let columns = merits.iter().positions(|merit| *merit == best).collect_vec();
-        let (n_exact, is_titled, n_any) = best;
-        if n_any == 0 {
-            return Ok(titled.first().copied().unwrap_or(0));
+        if best.n_named == 0 {
+            return Ok(self.titled(&OF_IMAGES).first().copied().unwrap_or(0));
         }
+
         // Numbers may be those of images, rows or classes. Without a header, only the first of two columns is clear.
-        let column = columns[0];
-        let is_first_of_two = column == 0 && self.n_columns == 2 && self.titled(OF_CLASSES[0]) != [0];
-        let has_names = self.rows.iter().any(|row| {
-            let cell = row.field(column);
-            !is_number(cell) && names.find(cell) != Match::None
-        });
-        let agrees = |other: &usize| {
-            let image = |row: &Row<'_>, column| names.find(row.field(column));
-            self.rows
-                .iter()
-                .all(|row| image(row, column) == image(row, *other))
-        };
-        if is_first_of_two || (columns.iter().all(agrees) && (n_exact > 0 || is_titled || has_names)) {
+        let column = merits.iter().position(|merit| *merit == best).unwrap_or(0);
+        if column == 0 && self.n_columns == 2 && self.titled(OF_CLASSES[0]) != [0] {
             return Ok(column);
         }
-        Err(self.ambiguous("does not say which column has the images", "--image-column"))
+        let has_names = self
+            .cells(column)
+            .any(|cell| !is_number(cell) && names.find(cell) != Match::None);
+
+        let mut is_clear = best.n_exact > 0 || best.is_titled || has_names;
+        for (other, merit) in merits.iter().enumerate() {
+            let is_rival = if best.n_exact > 0 {
+                2 * merit.n_exact > best.n_exact && (merit.is_titled || !best.is_titled)
+            } else {
+                let has_files = 2 * self.cells(other).filter(|cell| is_image(cell)).count() > self.rows.len();
+                !has_names && (has_files || (merit.is_titled && 2 * merit.n_named > best.n_named))
+            };
+            if is_rival || *merit == best {
+                let mut pairs = self.cells(column).zip(self.cells(other));
+                is_clear &= pairs.all(|(one, other)| names.find(one).image() == names.find(other).image());
+            }
+        }
+
+        match is_clear {
+            true => Ok(column),
+            false => Err(self.ambiguous("does not say which column has the images", "--image-column")),
+        }
+    }
+
+    fn merit(&self, column: usize, names: &ImageNames<'_>) -> Merit {
+        let cells: HashSet<&str> = self.cells(column).collect();
+        let matches = cells.into_iter().map(|cell| names.find(cell)).collect_vec();
+        let n_named = matches.iter().filter(|found| **found != Match::None).count();
+
+        Merit {
+            n_exact: matches
+                .iter()
+                .filter(|found| matches!(found, Match::Exact(_)))
+                .count(),
+            is_titled: n_named > 0 && self.titled(&OF_IMAGES).contains(&column),
+            n_named,
+        }
+    }
+
+    fn cells(&self, column: usize) -> impl Iterator<Item = &str> {
+        self.rows.iter().map(move |row| row.field(column))
     }
 
     /// Drops titles, repeated headers, totals and comments: rows whose cell is not like the names of the images.
@@ -255,7 +311,9 @@ impl<'a> Body<'a> {
         }
         self.example = self.header.or(labels.first().copied()).unwrap_or(self.example);
         self.rows = labels;
-        let (n, first) = (skipped.len(), skipped.first()?.cite());
+
+        let n = skipped.len();
+        let first = skipped.first()?.cite();
         Some(format!(
             "lines that name no image are skipped: {n}, such as {first}"
         ))

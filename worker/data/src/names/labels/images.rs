@@ -1,16 +1,28 @@
 //! Finds the image that a cell of a table names.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
 
+use itertools::Itertools;
 use m2t_common::recipe::RulesVersion;
+use percent_encoding::percent_decode_str;
 
 use super::tidy::tidy;
 use crate::base::file_names;
 
+/// Label Studio puts so many hexadecimal digits and a hyphen before the name of an uploaded file.
+const UPLOAD_DIGITS: usize = 8;
+
+#[derive(Default)]
 pub(super) struct ImageNames<'a> {
-    /// By the whole name, by the stem, and by the stem without case and leading zeros.
+    /// By the file's name, by the stem, and by the stem without case and leading zeros.
     by_key: [HashMap<String, Vec<&'a str>>; 3],
+    /// By the name that an upload to Label Studio leaves of the file's, if that is another one.
+    as_uploaded: HashMap<String, Vec<&'a str>>,
+    /// The name of the folder below which the images are named.
+    root: String,
+    /// The names of the folders that directly hold images.
+    folders: HashSet<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,26 +34,81 @@ pub(super) enum Match<'a> {
     None,
 }
 
+impl<'a> Match<'a> {
+    pub(super) fn image(self) -> Option<&'a str> {
+        match self {
+            Self::Exact(image) | Self::Similar(image) => Some(image),
+            Self::Several(..) | Self::None => None,
+        }
+    }
+}
+
 impl<'a> ImageNames<'a> {
-    pub(super) fn of(images: &BTreeSet<&'a String>) -> Self {
-        let mut by_key: [HashMap<String, Vec<&str>>; 3] = Default::default();
+    /// `images` are paths below a folder that is called `root`.
+    pub(super) fn of(root: &str, images: &BTreeSet<&'a String>) -> Self {
+        let mut names = Self {
+            root: root.to_owned(),
+            ..Self::default()
+        };
+
         for image in images {
-            for (map, key) in by_key.iter_mut().zip(keys(&tidy(image))) {
+            let name = tidy(image.rsplit('/').next().unwrap_or(image));
+            for (map, key) in names.by_key.iter_mut().zip(keys(&name)) {
                 map.entry(key).or_default().push(image);
             }
+
+            let uploaded = as_uploaded(&name);
+            if uploaded != name {
+                names.as_uploaded.entry(uploaded).or_default().push(image);
+            }
+            names.folders.insert(names.folder(image));
         }
-        Self { by_key }
+        names
     }
 
-    /// Labels often have a path, lack the extension or have another one. Spreadsheets drop leading zeros.
+    pub(super) fn has_folder(&self, name: &str) -> bool {
+        self.folders.contains(name)
+    }
+
+    /// Labels often have a path, lack the extension or have another one. Spreadsheets drop leading zeros, and tools for
+    /// labelling write addresses.
     pub(super) fn find(&self, cell: &str) -> Match<'a> {
+        let found = self.find_path(cell);
+        if found != Match::None {
+            return found;
+        }
+
+        let Some(path) = path_in_address(cell) else {
+            return Match::None;
+        };
+        let Some(name) = without_upload_prefix(&path) else {
+            return self.find_path(&path);
+        };
+        let candidates = [&self.by_key[0], &self.as_uploaded].map(|map| map.get(name));
+        match candidates.into_iter().flatten().flatten().collect_vec()[..] {
+            [] => Match::None,
+            [image] => Match::Exact(image),
+            [a, b, ..] => Match::Several(a, b),
+        }
+    }
+
+    fn find_path(&self, cell: &str) -> Match<'a> {
         let (folders, name) = cell.rsplit_once(['/', '\\']).unwrap_or(("", cell));
         // Such a cell is a line that was split at the wrong separator.
         if folders.contains([';', '\t', '|']) {
             return Match::None;
         }
+
+        // first/1.jpg is not second/1.jpg, even if the former is missing.
+        let folder = folder_of(cell).filter(|folder| self.has_folder(folder));
         for (rank, (map, key)) in self.by_key.iter().zip(keys(name)).enumerate() {
-            match map.get(&key).map_or(&[][..], Vec::as_slice) {
+            let mut candidates = map.get(&key).cloned().unwrap_or_default();
+            candidates.retain(|image| folder.is_none_or(|folder| self.folder(image) == folder));
+
+            match candidates
+                .into_iter()
+                .max_set_by_key(|image| agreement(cell, image))[..]
+            {
                 [] => {}
                 [image] if rank == 0 => return Match::Exact(image),
                 [image] => return Match::Similar(image),
@@ -50,6 +117,48 @@ impl<'a> ImageNames<'a> {
         }
         Match::None
     }
+
+    fn folder(&self, image: &str) -> String {
+        tidy(image.rsplit('/').nth(1).unwrap_or(&self.root))
+    }
+}
+
+/// Returns how many of its last folders `image` shares with `cell`, and whether these are all that it has.
+fn agreement(cell: &str, image: &str) -> (usize, bool) {
+    let named = cell.rsplit(['/', '\\']).skip(1);
+    let own = image.rsplit('/').skip(1);
+    let n_shared = named
+        .zip(own.clone())
+        .take_while(|(named, own)| *named == tidy(own))
+        .count();
+    (n_shared, n_shared == own.count())
+}
+
+/// Returns the path of an image in a URL, or in Label Studio's address of a local file.
+fn path_in_address(cell: &str) -> Option<String> {
+    let path = match cell.split_once("?d=") {
+        Some((_, local)) => local,
+        None => cell.split('?').next()?,
+    };
+    is_image(path).then(|| tidy(&percent_decode_str(path).decode_utf8_lossy()))
+}
+
+fn without_upload_prefix(path: &str) -> Option<&str> {
+    let name = path.rsplit(['/', '\\']).next()?;
+    let (prefix, rest) = name.split_at_checked(UPLOAD_DIGITS)?;
+
+    // Eight decimal digits are more often a date.
+    let may_be_date = prefix.bytes().all(|byte| byte.is_ascii_digit()) && !path.contains("upload/");
+    if may_be_date || !prefix.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+    rest.strip_prefix('-')
+}
+
+/// Label Studio stores files through Django, which replaces spaces and drops punctuation.
+fn as_uploaded(name: &str) -> String {
+    let name = name.replace(' ', "_");
+    name.replace(|c: char| !c.is_alphanumeric() && !"-_.".contains(c), "")
 }
 
 fn keys(name: &str) -> [String; 3] {

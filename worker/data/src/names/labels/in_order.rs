@@ -13,7 +13,8 @@ pub(super) fn classes(
     images: &BTreeSet<&String>,
     class_names: &mut ClassNames,
 ) -> Result<BTreeMap<String, String>, String> {
-    let (file, n_images) = (table.file, images.len());
+    let file = table.file;
+    let n_images = images.len();
     let rows = match &table.rows[..] {
         [header, rows @ ..] if is_class_title(header.field(0)) && rows.len() == n_images => rows,
         rows => rows,

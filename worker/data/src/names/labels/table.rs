@@ -3,9 +3,10 @@
 use csv::ReaderBuilder;
 use encoding_rs::{Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
-use super::LabelFile;
 use super::images::{ImageNames, Match};
+use super::json::Entry;
 use super::tidy::tidy;
+use super::{FORMULA_SIGNS, LabelFile};
 
 /// In the order in which they win a tie. A space separates only the first two cells.
 const SEPARATORS: [u8; 5] = *b",\t;| ";
@@ -22,6 +23,8 @@ pub(super) struct Table<'a> {
 
 pub(super) struct Row<'a> {
     file: &'a str,
+    /// What `line` counts: lines, or the entries of JSON.
+    unit: &'static str,
     line: usize,
     pub(super) typed: &'a str,
     /// Tidy, and without the empty ones at the end.
@@ -66,10 +69,26 @@ pub(super) fn decode(file: LabelFile<'_>, notes: &mut Vec<String>) -> Result<Str
 }
 
 impl<'a> Table<'a> {
+    pub(super) fn of_json(file: &'a str, entries: &'a [Entry]) -> Self {
+        let row = |entry: &'a Entry| Row {
+            file,
+            unit: "entry",
+            line: entry.number,
+            typed: &entry.shown,
+            fields: entry.cells.iter().map(|cell| tidy(cell)).collect(),
+        };
+        Self {
+            file,
+            rows: entries.iter().map(row).collect(),
+            is_list: false,
+        }
+    }
+
     /// Splits at the separator with which most rows name an image, or else at the first that the first line has.
     pub(super) fn split(file: &'a str, text: &'a str, names: &ImageNames<'_>) -> Self {
         let is_label = |row: &&Row<'_>| row.n_cells() > 1 && row.names_an_image(names);
-        let (mut best, mut n_best) = (Vec::new(), 0);
+        let mut best = Vec::new();
+        let mut n_best = 0;
         for separator in SEPARATORS
             .into_iter()
             .filter(|byte| text.as_bytes().contains(byte))
@@ -96,6 +115,21 @@ impl<'a> Table<'a> {
     }
 }
 
+/// Removes the apostrophe that keeps a spreadsheet from taking a name for a formula.
+fn without_apostrophe(cell: &str) -> &str {
+    let rest = cell.strip_prefix('\'');
+    rest.filter(|rest| rest.starts_with(FORMULA_SIGNS))
+        .unwrap_or(cell)
+}
+
+/// Returns the cells of `text` at every separator.
+pub(super) fn all_cells(text: &str) -> impl Iterator<Item = String> {
+    let rows = SEPARATORS
+        .into_iter()
+        .flat_map(|separator| rows("", text, separator));
+    rows.flat_map(|row| row.fields)
+}
+
 fn rows<'a>(file: &'a str, text: &'a str, separator: u8) -> Vec<Row<'a>> {
     let mut rows = Vec::new();
     if separator == b' ' {
@@ -106,7 +140,10 @@ fn rows<'a>(file: &'a str, text: &'a str, separator: u8) -> Vec<Row<'a>> {
         let mut builder = ReaderBuilder::new();
         builder.delimiter(separator).has_headers(false).flexible(true);
         let mut reader = builder.from_reader(text.as_bytes());
-        let (mut record, mut start, mut line) = (csv::StringRecord::new(), 0, 1);
+
+        let mut record = csv::StringRecord::new();
+        let mut start = 0;
+        let mut line = 1;
         while reader
             .read_record(&mut record)
             .expect("text in memory is readable")
@@ -132,12 +169,16 @@ impl<'a> Row<'a> {
                 .trim()
                 .strip_prefix('"')
                 .and_then(|rest| rest.strip_suffix('"'));
-            tidy(inner.filter(|inner| !inner.contains('"')).unwrap_or(cell))
+            tidy(without_apostrophe(
+                inner.filter(|inner| !inner.contains('"')).unwrap_or(cell),
+            ))
         };
+
         let mut fields: Vec<String> = cells.map(unquoted).collect();
         while fields.pop_if(|last| last.is_empty()).is_some() {}
         Self {
             file,
+            unit: "line",
             line,
             typed,
             fields,
@@ -159,12 +200,15 @@ impl<'a> Row<'a> {
 
     /// Returns the place and the text of the row: `line 3 of a.csv, "a.jpg,fox"`.
     pub(super) fn cite(&self) -> String {
-        format!("line {} of {}, \"{}\"", self.line, self.file, self.quoted())
+        format!("{}, \"{}\"", self.place(), self.quoted())
     }
 
     pub(super) fn refuse(&self, problem: &str, advice: &str) -> String {
-        let (line, file, quoted) = (self.line, self.file, self.quoted());
-        format!("line {line} of {file} {problem}: \"{quoted}\"; {advice}")
+        format!("{} {problem}: \"{}\"; {advice}", self.place(), self.quoted())
+    }
+
+    fn place(&self) -> String {
+        format!("{} {} of {}", self.unit, self.line, self.file)
     }
 
     /// Returns the row as it was typed, without the control characters that a terminal would obey.

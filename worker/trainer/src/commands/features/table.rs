@@ -44,7 +44,7 @@ impl FeaturesFormat {
     pub(super) fn files(self, to: &Path) -> Vec<PathBuf> {
         match self {
             Self::Safetensors => vec![to.to_owned()],
-            Self::Npy => ["npy", "labels.npy", "classes.txt", "files.txt"]
+            Self::Npy => ["npy", "labels.npy", "classes.txt", "files.txt", "sizes.txt"]
                 .map(|ending| to.with_extension(ending))
                 .into(),
         }
@@ -60,6 +60,7 @@ impl FeaturesFormat {
         let header = npy::header("<i8", &[index.n_samples()]);
         put("labels.npy", &[header, labels(index)].concat())?;
         put("classes.txt", (index.classes().join("\n") + "\n").as_bytes())?;
+        put("sizes.txt", (sizes(index).join("\n") + "\n").as_bytes())?;
         put("files.txt", (files(index).join("\n") + "\n").as_bytes())
     }
 }
@@ -85,7 +86,10 @@ impl FeaturesTable {
         let mut metadata = self.about.clone();
         metadata["classes"] = Value::from_iter(index.classes()).to_string().into();
         metadata["files"] = Value::from_iter(files(index)).to_string().into();
-        let (features, labels) = (4 * n * self.width, 8 * n);
+        metadata["sizes"] = Value::from_iter(sizes(index)).to_string().into();
+
+        let features = 4 * n * self.width;
+        let labels = 8 * n;
         let mut json = serde_json::to_vec(&json!({
             "__metadata__": metadata,
             "features": { "dtype": "F32", "shape": [n, self.width], "data_offsets": [0, features] },
@@ -105,6 +109,11 @@ fn files(index: &Index) -> impl Iterator<Item = String> {
     index
         .entries()
         .map(|entry| entry.path().to_string_lossy().into_owned())
+}
+
+/// The bytes of each file tell it from another one of its name.
+fn sizes(index: &Index) -> impl Iterator<Item = u64> {
+    index.entries().map(|entry| entry.size)
 }
 
 fn labels(index: &Index) -> Vec<u8> {

@@ -2,11 +2,14 @@
 
 use prost::Message;
 
-/// `TensorProto.DataType` of float32.
+/// Values of `TensorProto.DataType`.
 pub(super) const FLOAT: i32 = 1;
+pub(super) const UINT8: i32 = 2;
+pub(super) const INT64: i32 = 7;
 /// Values of `AttributeProto.AttributeType`.
 const ONE_FLOAT: i32 = 1;
 const ONE_INTEGER: i32 = 2;
+const ONE_TEXT: i32 = 3;
 const INTEGERS: i32 = 7;
 
 /// `ModelProto`.
@@ -81,6 +84,8 @@ pub(super) struct Attribute {
     f: Option<f32>,
     #[prost(int64, optional, tag = "3")]
     i: Option<i64>,
+    #[prost(string, optional, tag = "4")]
+    s: Option<String>,
     #[prost(int64, repeated, packed = "false", tag = "8")]
     ints: Vec<i64>,
     #[prost(int32, tag = "20")]
@@ -156,6 +161,13 @@ impl Attribute {
         }
     }
 
+    pub(super) fn text(name: &str, value: &str) -> Self {
+        Self {
+            s: Some(value.to_owned()),
+            ..Self::of(name, ONE_TEXT)
+        }
+    }
+
     pub(super) fn integers(name: &str, ints: Vec<i64>) -> Self {
         Self {
             ints,
@@ -173,9 +185,9 @@ impl Attribute {
 }
 
 impl ValueInfo {
-    pub(super) fn floats(name: &str, dim: Vec<Side>) -> Self {
+    pub(super) fn new(name: &str, elem_type: i32, dim: Vec<Side>) -> Self {
         let tensor_type = Some(TensorType {
-            elem_type: FLOAT,
+            elem_type,
             shape: Some(Shape { dim }),
         });
         Self {

@@ -69,6 +69,8 @@ fn order(run: &Path, to: &Path, side: ExportEncoder) -> Export {
         no_card: true,
         best: false,
         projector: false,
+        pixels: None,
+        preprocess: false,
     }
 }
 

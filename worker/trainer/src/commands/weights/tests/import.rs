@@ -97,6 +97,8 @@ fn exported(run: &Path, to: &Path, scope: ExportScope) {
         no_card: true,
         best: false,
         projector: false,
+        pixels: None,
+        preprocess: false,
     };
     export(&order).unwrap();
 }
@@ -459,6 +461,8 @@ fn a_card_says_from_which_file_the_weights_were_imported() {
         no_card: false,
         best: false,
         projector: false,
+        pixels: None,
+        preprocess: false,
     };
     export(&card).unwrap();
     let text = fs::read_to_string(folder.path().join("out.md")).unwrap();

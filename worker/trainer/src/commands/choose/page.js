@@ -1,0 +1,160 @@
+// Lets a person give each image a class, and saves the table. The browser keeps every label as soon as it is given.
+
+const data = JSON.parse(document.getElementById("data").textContent);
+const byId = (id) => document.getElementById(id);
+
+const SHORTCUTS = "1234567890";
+const ORDER_KEY = `m2t-classes-${data.images[0].key}`;
+const labelKey = (image) => `m2t-label-${image.key}`;
+
+let isStored = true;
+let isSaved = true;
+const labels = data.images.map((image) => recall(labelKey(image)));
+// Classes keep their places, so that their keys do not change.
+const order = [...data.classes, ...recall(ORDER_KEY).split("\n")];
+let current = Math.max(labels.indexOf(""), 0);
+
+function recall(key) {
+  try {
+    return localStorage.getItem(key) ?? "";
+  } catch {
+    return "";
+  }
+}
+
+function store(key, value) {
+  try {
+    localStorage.setItem(key, value);
+  } catch {
+    isStored = false;
+  }
+}
+
+function classes() {
+  const inUse = new Set([...data.classes, ...labels]);
+  return [...new Set([...order, ...labels])].filter((name) => name !== "" && inUse.has(name));
+}
+
+function element(tag, properties, ...children) {
+  const made = Object.assign(document.createElement(tag), properties);
+  made.append(...children);
+  return made;
+}
+
+function say(sentence) {
+  const warning = "This browser cannot keep your labels, so save the table before you leave.";
+  byId("message").textContent = sentence || (isStored ? "" : warning);
+}
+
+// Gives the current image a class, or none, and goes on to the next image that has none.
+function label(name) {
+  labels[current] = name;
+  isSaved = false;
+  store(labelKey(data.images[current]), name);
+  if (!order.includes(name)) {
+    order.push(name);
+    store(ORDER_KEY, order.join("\n"));
+  }
+
+  const isDone = !labels.includes("");
+  say(isDone ? "All images have a class. Save the table." : "");
+  if (name === "") return show(current);
+
+  const next = labels.indexOf("", current);
+  show(next >= 0 ? next : isDone ? current : labels.indexOf(""));
+}
+
+function labelAsTyped() {
+  const typed = byId("name").value.replace(/[\s\p{Cc}]+/gu, " ").trim();
+  if (typed === "") return;
+  if (typed.startsWith(".")) return say("The name of a class cannot begin with a dot.");
+
+  byId("name").value = "";
+  byId("name").blur();
+  label(classes().find((name) => name.toLowerCase() === typed.toLowerCase()) ?? typed);
+}
+
+function show(place) {
+  current = Math.min(Math.max(place, 0), labels.length - 1);
+  const image = data.images[current];
+  byId("picture").src = image.picture ?? "data:,";
+  byId("file").textContent = `${current + 1}. ${image.file}`;
+  byId("count").textContent = `${labels.filter(Boolean).length} of ${labels.length} labelled`;
+
+  const buttons = classes().map((name, number) => {
+    const shortcut = number < SHORTCUTS.length ? [element("kbd", {}, SHORTCUTS[number])] : [];
+    const ariaPressed = String(name === labels[current]);
+    return element("button", { type: "button", ariaPressed, onclick: () => label(name) }, ...shortcut, name);
+  });
+  byId("classes").replaceChildren(...buttons);
+  byId("names").replaceChildren(...classes().map((value) => element("option", { value })));
+
+  for (const [number, tile] of [...byId("tiles").children].entries()) {
+    tile.ariaCurrent = String(number === current);
+    tile.lastChild.textContent = labels[number];
+  }
+}
+
+// The apostrophe keeps a spreadsheet from taking a name for a formula.
+function cell(text) {
+  const apostrophe = data.formulaSigns.includes(text[0]) ? "'" : "";
+  return `"${apostrophe}${text.replaceAll('"', '""')}"`;
+}
+
+function save() {
+  const rows = data.images.map((image, number) => [image.file, labels[number], image.chosen]);
+  const text = [data.header, ...rows].map((row) => row.map(cell).join(",") + "\n").join("");
+  const href = URL.createObjectURL(new Blob([text], { type: "text/csv" }));
+  element("a", { href, download: data.table }).click();
+
+  isSaved = true;
+  say(`Your browser saves ${data.table}, usually among its downloads. Give that file to m2t predict --labels.`);
+}
+
+function press(event) {
+  if ((event.ctrlKey || event.metaKey) && event.key === "s") {
+    event.preventDefault();
+    return save();
+  }
+  if (event.target === byId("name") && event.key === "Escape") return byId("name").blur();
+  if (event.target === byId("name") || event.ctrlKey || event.metaKey || event.altKey) return;
+
+  const name = event.key.length === 1 ? classes()[SHORTCUTS.indexOf(event.key)] : undefined;
+  if (name !== undefined) label(name);
+  else if (event.key === "ArrowLeft") show(current - 1);
+  else if (event.key === "ArrowRight") show(current + 1);
+  else if (event.key === "Delete" || event.key === "Backspace") label("");
+  // The browser then types the character into the field.
+  else if (event.key.length === 1 && event.key !== " ") byId("name").focus();
+}
+
+function tile(image, number) {
+  const onclick = () => {
+    show(number);
+    byId("picture").scrollIntoView({ block: "center" });
+  };
+  const picture = element("img", { src: image.picture ?? "data:,", alt: image.file, loading: "lazy" });
+  return element("button", { type: "button", onclick }, picture, element("span", {}));
+}
+
+byId("tiles").append(...data.images.map(tile));
+byId("save").onclick = save;
+byId("back").onclick = () => show(current - 1);
+byId("skip").onclick = () => show(current + 1);
+byId("clear").onclick = () => label("");
+byId("naming").onsubmit = (event) => {
+  event.preventDefault();
+  labelAsTyped();
+};
+addEventListener("keydown", press);
+addEventListener("beforeunload", (event) => {
+  if (!isStored && !isSaved) event.preventDefault();
+});
+// Another tab may show the same images.
+addEventListener("storage", (event) => {
+  const number = data.images.findIndex((image) => labelKey(image) === event.key);
+  if (number < 0) return;
+  labels[number] = event.newValue ?? "";
+  show(current);
+});
+show(current);

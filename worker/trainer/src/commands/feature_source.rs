@@ -1,0 +1,143 @@
+//! Where the commands that label get features from: an encoder, or a file that has them already.
+
+use std::path::Path;
+
+use anyhow::ensure;
+use m2t_common::recipe::sampler::Sample;
+use m2t_common::recipe::{ImageRules, ValueRanges};
+use m2t_data::decode::DecodeRules;
+use m2t_data::{Index, survey};
+use m2t_weights::export::ExportEncoder;
+use m2t_weights::features::FeatureFile;
+use m2t_weights::import::frozen::ModelView;
+use tch::{Device, Kind, Tensor};
+
+use super::encoder_options::{CommandEncoder, EncoderOptions};
+use super::features::for_each_rows;
+use crate::evaluation::overlap;
+
+pub(super) enum FeatureSource {
+    Encoder(Box<CommandEncoder>),
+    File(Box<FeatureFile>),
+}
+
+/// The features of some images, without those that have none.
+pub(super) struct Rows {
+    pub(super) samples: Vec<Sample>,
+    /// float32 [n, D], all finite.
+    pub(super) features: Tensor,
+    /// Tell copies, if the images were decoded.
+    pub(super) thumbnails: Option<Tensor>,
+}
+
+impl FeatureSource {
+    /// `sets` are all images whose features may be asked for.
+    pub(super) fn open(
+        source: &Path,
+        side: ExportEncoder,
+        options: &EncoderOptions,
+        sets: &[&Index],
+    ) -> anyhow::Result<Self> {
+        if let Some(file) = FeatureFile::open(source)? {
+            ensure!(
+                !options.best && options.pixels.is_none() && side == ExportEncoder::Teacher,
+                "{} holds features that are already computed; leave out --best, --side and --pixels",
+                source.display()
+            );
+            m2t_torch::set_threads(options.threads.unwrap_or_else(super::encoder_options::n_cores));
+            return Ok(Self::File(Box::new(file)));
+        }
+
+        let mut own = options.open(source, Some(side.into()), false)?;
+        options.settle(&mut own.opened, sets)?;
+        Ok(Self::Encoder(Box::new(own)))
+    }
+
+    /// Returns D, the number of features.
+    pub(super) fn width(&self) -> i64 {
+        match self {
+            Self::Encoder(own) => own.opened.encoder.shape().0,
+            Self::File(file) => file.width() as i64,
+        }
+    }
+
+    pub(super) fn view(&self) -> Option<&ModelView> {
+        match self {
+            Self::Encoder(own) => Some(&own.opened.view),
+            Self::File(_) => None,
+        }
+    }
+
+    /// Returns the rules by which people should see the `images`, too.
+    pub(super) fn decoding(&self, images: &Index) -> anyhow::Result<DecodeRules> {
+        if let Self::Encoder(own) = self {
+            return Ok(own.opened.encoder.view.decoding);
+        }
+        let rules = ImageRules::default();
+        let ranges: ValueRanges = survey::measure_ranges(images, &rules)?;
+        Ok(DecodeRules::new(&rules, ranges))
+    }
+
+    /// Passes on the features of the `samples` of `index`, some at a time and in no certain order.
+    pub(super) fn for_each(
+        &self,
+        index: &Index,
+        samples: &[Sample],
+        mut take: impl FnMut(Rows),
+    ) -> anyhow::Result<()> {
+        if samples.is_empty() {
+            return Ok(());
+        }
+        let picked = index.pick(samples.iter().copied());
+        let mut check = |places: &[Sample], features: Tensor, thumbnails| {
+            ensure!(
+                features.isfinite().all().int64_value(&[]) == 1,
+                "the encoder's features of some images are not finite; check them with m2t data check"
+            );
+            let samples = places.iter().map(|place| samples[place.0 as usize]).collect();
+            take(Rows {
+                samples,
+                features,
+                thumbnails,
+            });
+            Ok(())
+        };
+
+        match self {
+            Self::Encoder(own) => for_each_rows(&own.opened.encoder, &picked, |places, features, loaded| {
+                let (thumbnails, _) = loaded.labels.known(&overlap::thumbnails(&loaded.images));
+                check(places, features, Some(thumbnails))
+            }),
+            Self::File(file) => {
+                if let Some(warning) = file.check(&picked)? {
+                    tracing::warn!("{warning}");
+                }
+                file.for_each_block(&picked, |places, bytes| {
+                    let size = [places.len() as i64, file.width() as i64];
+                    check(places, Tensor::from_data_size(bytes, &size, Kind::Float), None)
+                })
+            }
+        }
+    }
+
+    /// Returns the features of the `samples` of `index`, in the order of the index.
+    pub(super) fn rows(&self, index: &Index, samples: &[Sample]) -> anyhow::Result<Rows> {
+        let mut found = Vec::new();
+        let mut features = vec![Tensor::zeros([0, self.width()], (Kind::Float, Device::Cpu))];
+        let mut thumbnails = Vec::new();
+        self.for_each(index, samples, |rows| {
+            found.extend(rows.samples);
+            features.push(rows.features);
+            thumbnails.extend(rows.thumbnails);
+        })?;
+
+        let mut order = Vec::from_iter(0..found.len());
+        order.sort_unstable_by_key(|row| found[*row]);
+        found.sort_unstable();
+        Ok(Rows {
+            samples: found,
+            features: crate::labelling::rows_at(&Tensor::cat(&features, 0), &order),
+            thumbnails: (!thumbnails.is_empty()).then(|| Tensor::cat(&thumbnails, 0)),
+        })
+    }
+}
