@@ -1,9 +1,10 @@
-//! Disks: their room, sizes as people write them, their errors in plain words, and early write-back.
+//! Disks: their room and their folders, sizes as people write them, their errors in plain words, and early write-back.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::num::NonZeroU64;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{Advice, fadvise};
 
@@ -34,6 +35,17 @@ impl WriteBack {
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let disk = rustix::fs::statvfs(path)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// Whether both paths exist on one disk, so that removing files from one makes room for the other.
+pub fn is_same_disk(one: &Path, other: &Path) -> bool {
+    matches!((one.metadata(), other.metadata()), (Ok(one), Ok(other)) if one.dev() == other.dev())
+}
+
+/// Lists a folder, and leaves out what cannot be read.
+pub fn paths_in(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
 }
 
 /// Parses a size such as "1GiB" into bytes. The error says how to write one.

@@ -11,7 +11,7 @@ mod replace_file;
 mod stop_signals;
 
 pub use clock::Clock;
-pub use disk::{WriteBack, disk_advice, free_bytes, is_disk_full, parse_size};
+pub use disk::{WriteBack, disk_advice, free_bytes, is_disk_full, is_same_disk, parse_size, paths_in};
 pub use file_lock::{LockOutcome, lock};
 pub use instruction_set::{has_bfloat16, instruction_set};
 pub use listen_address::{

@@ -169,18 +169,17 @@ fn is_as_listed(bucket: &Volume, columns: &IndexColumns) -> bool {
 }
 
 fn remove_unused(folder: &Path, but: &Path) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-        let name = entry.file_name();
-        let after = match name.to_str() {
+    for path in m2t_system::paths_in(folder) {
+        let after = match path.file_name().unwrap_or_default().to_str() {
             Some(name) if name.starts_with(PREFIX) && name.ends_with(SUFFIX) => UNUSED,
             Some(name) if name.starts_with(PREFIX_HALF_WRITTEN) => HALF_WRITTEN,
             _ => continue,
         };
 
-        let modified = entry.metadata().and_then(|found| found.modified());
+        let modified = path.symlink_metadata().and_then(|found| found.modified());
         let is_unused = modified.is_ok_and(|at| at.elapsed().is_ok_and(|since| since > after));
-        if is_unused && entry.path() != but {
-            let _ = fs::remove_file(entry.path());
+        if is_unused && path != but {
+            let _ = fs::remove_file(path);
         }
     }
 }

@@ -14,7 +14,7 @@
 use std::cell::RefCell;
 use std::fs::{self, File};
 use std::io::IoSlice;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use flate2::Crc;
@@ -50,9 +50,8 @@ thread_local! {
 
 /// Frees up to `n_bytes` of the cache of buckets, if that is on the same disk as `path`.
 pub fn give_up_room(cache: &Cache, path: &Path, n_bytes: u64) {
-    let disk = |path: &Path| fs::metadata(path).map(|about| about.dev()).ok();
     if let Some(folder) = cache.folder().map(|folder| folder.join(FOLDER))
-        && disk(&folder).is_some_and(|own| Some(own) == disk(path))
+        && m2t_system::is_same_disk(&folder, path)
         && let Ok(room) = Room::open(&folder, None)
     {
         room.give_up(n_bytes);

@@ -59,10 +59,10 @@ impl Claim {
     /// Returns the files of all claims, after removing those whose processes have ended.
     fn living(&self) -> Vec<PathBuf> {
         let mut living = Vec::new();
-        for entry in fs::read_dir(&self.folder).into_iter().flatten().flatten() {
-            match File::open(entry.path()).map(|file| file.try_lock_shared()) {
-                Ok(Ok(())) => drop(fs::remove_file(entry.path())),
-                _ => living.push(entry.path()),
+        for path in m2t_system::paths_in(&self.folder) {
+            match File::open(&path).map(|file| file.try_lock_shared()) {
+                Ok(Ok(())) => drop(fs::remove_file(path)),
+                _ => living.push(path),
             }
         }
         living

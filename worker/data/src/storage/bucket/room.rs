@@ -7,14 +7,14 @@
 //! reads every sample once in a random order, so no block is worth more than another, and exchanging them would only
 //! cost downloads.
 
-use std::fs::{self, DirBuilder, DirEntry, File, TryLockError};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, IoSlice, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use m2t_system::free_bytes;
+use m2t_system::{free_bytes, paths_in};
 
 use super::ObjectKey;
 use super::claim::Claim;
@@ -81,9 +81,8 @@ impl Room {
             return self.limit;
         };
 
-        let caches = entries(&self.folder.with_file_name(Cache::FEATURES));
-        let files = caches.flat_map(|cache| entries(&cache.path()));
-        let of_features = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+        let files = paths_in(&self.folder.with_file_name(Cache::FEATURES)).flat_map(|cache| paths_in(&cache));
+        let of_features = files.flat_map(fs::symlink_metadata).map(|file| file.len()).sum();
         self.limit.min(size.saturating_sub(of_features))
     }
 
@@ -131,14 +130,8 @@ impl Room {
     }
 
     /// Removes the oldest blocks, in use or not, until `n_bytes` are free or none is left.
-    pub(super) fn give_up(&self, mut n_bytes: u64) {
-        let mut files = self.files();
-        files.sort_by_key(|file| file.written);
-        for file in files {
-            if n_bytes > 0 && fs::remove_file(&file.path).is_ok() {
-                n_bytes = n_bytes.saturating_sub(file.size);
-            }
-        }
+    pub(super) fn give_up(&self, n_bytes: u64) {
+        evict(self.files(), n_bytes);
     }
 
     /// Has the files counted again before a block is turned away.
@@ -214,7 +207,7 @@ impl Room {
 
     /// Counts the files. If `size` more bytes do not fit, removes some. Returns the bytes that stay.
     fn sweep(&self, size: u64) -> u64 {
-        let mut files = self.files();
+        let files = self.files();
         let mut used: u64 = files.iter().map(|file| file.size).sum();
         let share = self.share();
         if used + size <= share {
@@ -223,24 +216,20 @@ impl Room {
 
         let claimed = self.claim.of_all_processes();
         let is_claimed = |file: &StoredFile| object_of(&file.path).is_some_and(|key| claimed.contains(&key));
-        files.sort_by_cached_key(|file| (is_claimed(file), file.written));
+        let (in_use, idle) = files.into_iter().partition(is_claimed);
+
         let with_room = share.saturating_sub(size.max(share / SWEPT_SHARE));
-        for file in files {
-            // Blocks in use go only if the cache was made smaller.
-            let target = if is_claimed(&file) { share } else { with_room };
-            if used > target && fs::remove_file(&file.path).is_ok() {
-                used -= file.size;
-            }
-        }
-        used
+        used -= evict(idle, used.saturating_sub(with_room));
+        // Blocks in use go only if the cache was made smaller.
+        used - evict(in_use, used.saturating_sub(share))
     }
 
     fn files(&self) -> Vec<StoredFile> {
-        let files = entries(&self.folder.join(BLOCKS)).flat_map(|folder| entries(&folder.path()));
-        let described = files.filter_map(|file| {
-            let found = file.metadata().ok()?;
+        let files = paths_in(&self.folder.join(BLOCKS)).flat_map(|folder| paths_in(&folder));
+        let described = files.filter_map(|path| {
+            let found = path.symlink_metadata().ok()?;
             Some(StoredFile {
-                path: file.path(),
+                path,
                 size: on_disk(found.len()),
                 written: found.modified().ok()?,
             })
@@ -272,9 +261,17 @@ pub(super) fn on_disk(size: u64) -> u64 {
     size.next_multiple_of(CLUSTER)
 }
 
-/// Leaves out what cannot be read.
-fn entries(folder: &Path) -> impl Iterator<Item = DirEntry> + use<> {
-    fs::read_dir(folder).into_iter().flatten().flatten()
+/// Removes the oldest of the `files` until `n_bytes` are free or none is left. Returns the bytes that it has freed.
+fn evict(mut files: Vec<StoredFile>, n_bytes: u64) -> u64 {
+    files.sort_by_key(|file| file.written);
+
+    let mut n_freed = 0;
+    for file in files {
+        if n_freed < n_bytes && fs::remove_file(&file.path).is_ok() {
+            n_freed += file.size;
+        }
+    }
+    n_freed
 }
 
 fn write_parts(path: &Path, mut parts: &mut [IoSlice<'_>]) -> io::Result<()> {

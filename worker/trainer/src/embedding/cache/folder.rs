@@ -6,13 +6,12 @@
 use std::cmp::Reverse;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_data::Cache;
-use m2t_system::free_bytes;
+use m2t_system::{free_bytes, is_same_disk, paths_in};
 
 pub(super) const FOLDER: &str = Cache::FEATURES;
 const ENDING: &str = "records";
@@ -184,30 +183,21 @@ impl CacheFolder {
 
 /// Removes all cached features on the disk of an output folder, and frees their room even if processes have them open.
 pub fn give_up_room(output: &Path, machine: &Cache) {
-    let disk = |folder: &Path| folder.metadata().map(|about| about.dev()).ok();
-    let roots = machine
-        .folder()
-        .filter(|folder| disk(folder) == disk(output))
-        .into_iter()
-        .chain([output]);
-    roots.flat_map(caches).for_each(|cache| remove(&cache));
+    let on_same_disk = machine.folder().filter(|folder| is_same_disk(folder, output));
+    for cache in on_same_disk.into_iter().chain([output]).flat_map(caches) {
+        remove(&cache);
+    }
 }
 
 fn caches(root: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    entries(&root.join(FOLDER)).filter(|path| {
+    paths_in(&root.join(FOLDER)).filter(|path| {
         let name = path.file_name().unwrap_or_default().as_encoded_bytes();
         name.len() == 2 * HALF && name.iter().all(u8::is_ascii_hexdigit)
     })
 }
 
 fn files(cache: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    entries(cache).filter(|path| path.extension().is_some_and(|ending| ending == ENDING))
-}
-
-/// Ignores what cannot be read.
-fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path())
+    paths_in(cache).filter(|path| path.extension().is_some_and(|ending| ending == ENDING))
 }
 
 /// Leaves whatever m2t did not write.
