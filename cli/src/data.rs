@@ -101,7 +101,7 @@ pub struct ArrangeOptions {
 }
 
 pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let n_cores = m2t_system::n_cores() as usize;
     let threads = options.threads.map_or(n_cores, usize::from);
     // Ignore the cached index: it may not notice files that were overwritten in place.
     let cache = Cache::usual();

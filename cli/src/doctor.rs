@@ -171,7 +171,7 @@ fn examine(options: &DoctorOptions, version: &'static str) -> anyhow::Result<Vec
         Subject::as_trained(options)?
     };
     if let Devices::Gpus(gpus) = &subject.devices {
-        let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let n_cores = m2t_system::n_cores() as usize;
         subject.recipe.run.fit_to_gpus(gpus.len(), n_cores);
     }
 

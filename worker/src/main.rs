@@ -123,7 +123,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         instance: draw_instance()?,
         instruction_set: m2t_system::instruction_set(),
-        n_cores: std::thread::available_parallelism().map_or(1, usize::from),
+        n_cores: m2t_system::n_cores() as usize,
         // If the trainer does not answer, its start says why.
         libtorch: Trainer::at(&trainer)
             .libtorch_build(Cache::usual().folder())

@@ -64,7 +64,7 @@ fn recipe(options: &PicturesOptions) -> Result<Recipe, UsageError> {
 
 fn send(index: &Index, folder: &str, recipe: &Recipe, out: &mut impl Write) -> anyhow::Result<()> {
     let samples = Vec::from_iter((0..index.n_samples()).map(Sample));
-    for some in samples.chunks(std::thread::available_parallelism().map_or(1, usize::from)) {
+    for some in samples.chunks(m2t_system::n_cores() as usize) {
         let pictures = whole_pictures(index, some, DecodeRules::of(recipe))?;
         for (sample, picture) in some.iter().zip(pictures) {
             let name = format!("{folder}{}", index.entry(*sample).path().to_string_lossy());

@@ -6,12 +6,13 @@ use std::path::Path;
 use m2t_common::recipe::facts::{DeviceFacts, Processor, Situation, Weights};
 use m2t_common::recipe::{Base, Facts, ResolvedRecipe, TrainingPlan, decide};
 use m2t_common::{UsageError, usage};
+use m2t_system::n_cores;
 use m2t_trainer_client::Trainer;
 use m2t_worker::devices::Devices;
 use m2t_worker::gpus;
 
 use super::data::Images;
-use super::invocation::{Invocation, n_cores};
+use super::invocation::Invocation;
 use super::position::MachinePosition;
 use super::stored::StoredRun;
 use crate::loader_speed::loader_speed;

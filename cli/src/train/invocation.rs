@@ -8,6 +8,7 @@ use m2t_common::recipe::{Base, Facts, Request, decide};
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_data::Index;
 use m2t_data::data_paths;
+use m2t_system::n_cores;
 use m2t_worker::devices::Devices;
 use m2t_worker::gpus;
 
@@ -148,11 +149,6 @@ pub(crate) fn tell_assumption(name: &str, n_devices: Option<u32>) {
     if let Some(assumption) = presets::assumption(name, n_devices) {
         m2t_program::log::write_stderr(&format!("m2t: {assumption}"));
     }
-}
-
-/// Counts the cores that this process may use.
-pub(super) fn n_cores() -> u32 {
-    std::thread::available_parallelism().map_or(1, |n| u32::try_from(n.get()).unwrap_or(u32::MAX))
 }
 
 /// Whether this machine finds machine 0 without knowing the recipe.

@@ -1,22 +1,22 @@
-//! What all programs need from Linux: the processor's instructions, stop signals, the death of their parent, file locks, synced folders, private
-//! files, and addresses to listen on.
+//! What all programs need from Linux: the processor's cores and instructions, stop signals, the death of their parent,
+//! file locks, synced folders, private files, and addresses to listen on.
 
 mod clock;
 mod disk;
 mod file_lock;
-mod instruction_set;
 mod listen_address;
 mod privacy;
+mod processor;
 mod replace_file;
 mod stop_signals;
 
 pub use clock::Clock;
 pub use disk::{WriteBack, disk_advice, free_bytes, is_disk_full, is_same_disk, parse_size, paths_in};
 pub use file_lock::{LockOutcome, lock};
-pub use instruction_set::{has_bfloat16, instruction_set};
 pub use listen_address::{
     address_of_route, host_name, listen_address, local_address_to, means_loopback_here,
 };
 pub use privacy::{Privacy, make_private_folder, privacy};
+pub use processor::{has_bfloat16, instruction_set, n_cores};
 pub use replace_file::{draft_in, folder_of, replace_file, replace_own_file, sync_folder};
 pub use stop_signals::{PARENT_ENV_VAR, follow_parent, on_stop_request, stop_signals};

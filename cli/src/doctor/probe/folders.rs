@@ -58,7 +58,7 @@ pub(crate) fn data(folder: &Path, recipe: &Recipe) -> Result<DatasetProbe> {
     let cache = Cache::usual();
     let index = open(folder, recipe)?;
     let held_out = held_out::of_run(recipe, &index, &cache).map_err(|error| error_chain(&error));
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = m2t_system::n_cores() as usize;
     let rules = DecodeRules::of(recipe);
 
     let mut notes = index.notes().to_vec();

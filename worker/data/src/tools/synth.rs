@@ -11,9 +11,8 @@ mod scene;
 #[cfg(test)]
 mod tests;
 
-use std::num::NonZero;
 use std::path::{Path, PathBuf};
-use std::{fs, io, thread};
+use std::{fs, io};
 
 use jpeg_encoder::{ColorType, Encoder, EncodingError, SamplingFactor};
 use m2t_common::recipe::random::RandomStream;
@@ -73,7 +72,7 @@ pub enum SynthError {
 }
 
 pub fn generate(settings: &Synth) -> Result<SynthSummary, SynthError> {
-    generate_on(settings, thread::available_parallelism().map_or(1, NonZero::get))
+    generate_on(settings, m2t_system::n_cores() as usize)
 }
 
 fn generate_on(settings: &Synth, n_threads: usize) -> Result<SynthSummary, SynthError> {

@@ -8,6 +8,7 @@ use std::path::Path;
 use m2t_common::protocol::gpu::GpuName;
 use m2t_common::recipe::{Bands, EncoderKind, RangeSetting, ValueRanges};
 use m2t_data::{Index, survey};
+use m2t_system::n_cores;
 use m2t_weights::export::ExportEncoder;
 
 use crate::embedding::{Choice, Encoder, Opened};
@@ -116,8 +117,4 @@ fn threads(typed: &str) -> Result<u32, String> {
         Ok(n_threads @ 1..=1024) => Ok(n_threads),
         _ => Err("write a number in 1..=1024, or all".to_owned()),
     }
-}
-
-pub(super) fn n_cores() -> u32 {
-    std::thread::available_parallelism().map_or(1, |n| u32::try_from(n.get()).unwrap_or(u32::MAX))
 }

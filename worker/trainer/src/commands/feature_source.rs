@@ -44,7 +44,7 @@ impl FeatureSource {
                 "{} holds features that are already computed; leave out --best, --side and --pixels",
                 source.display()
             );
-            m2t_torch::set_threads(options.threads.unwrap_or_else(super::encoder_options::n_cores));
+            m2t_torch::set_threads(options.threads.unwrap_or_else(m2t_system::n_cores));
             return Ok(Self::File(Box::new(file)));
         }
 

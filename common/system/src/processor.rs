@@ -1,4 +1,9 @@
-//! The vector instructions of the processor, as far as they can change the bits of a result.
+//! The processor: its cores, and its vector instructions as far as they can change the bits of a result.
+
+/// Counts the cores that this process may use; 1 if the system does not say.
+pub fn n_cores() -> u32 {
+    std::thread::available_parallelism().map_or(1, |n| u32::try_from(n.get()).unwrap_or(u32::MAX))
+}
 
 /// Names the vendor and the widest set that libtorch and oneDNN use, such as `AMD AVX2`. The vendor counts because MKL
 /// chooses other kernels on Intel's processors. What follows a plus only changes computations in bfloat16.
