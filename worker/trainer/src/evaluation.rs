@@ -91,7 +91,9 @@ impl Evaluator {
         if group.combine(&[own, -own], ReduceOp::Max)? == [own, -own] {
             return Ok(());
         }
-        let (n, root) = (self.held_out.n_images(), self.held_out.root().display());
+
+        let n = self.held_out.n_images();
+        let root = self.held_out.root().display();
         Err(PassError::Failed(anyhow!(
             "the held-out images of the machines differ (here: {n} in {root}); give every machine the same folder"
         )))
@@ -99,27 +101,34 @@ impl Evaluator {
 
     /// Returns the scores of each of the `encoders`, which have one view.
     pub fn evaluate(&self, encoders: &[&dyn Embedder], pass: Pass<'_>) -> Result<Vec<Vec<Score>>, PassError> {
-        let (embedded, group) = (self.embed(encoders, pass)?, pass.group);
+        let embedded = self.embed(encoders, pass)?;
+        let group = pass.group;
         if self.n_folds > 0 {
             return self.cross_validate(&embedded, group);
         }
+
         let copies = Copies {
             n_near: overlap::count_near_copies(&embedded.thumbnails, group)?,
             ..embedded.copies
         };
-        let judge = |features: &DeviceFeatures, by: &FeatureClassifier| {
-            let own = Counted {
-                accuracy: by.classify(features, self.n_classes, group)?,
-                images: features
+
+        let mut scores = Vec::new();
+        for features in &embedded.features {
+            let mut of_encoder = Vec::new();
+            for by in &self.classifiers {
+                let images = features
                     .held_out
                     .iter()
-                    .flat_map(|of| of.labels.decoded(of.chunk))
-                    .collect(),
-            };
-            Ok(self.score(by.method(), own, copies, group)?)
-        };
-        let of_encoder = |features| self.classifiers.iter().map(|by| judge(features, by)).collect();
-        embedded.features.iter().map(of_encoder).collect()
+                    .flat_map(|of| of.labels.decoded(of.chunk));
+                let own = Counted {
+                    accuracy: by.classify(features, self.n_classes, group)?,
+                    images: images.collect(),
+                };
+                of_encoder.push(self.score(by.method(), own, copies, group)?);
+            }
+            scores.push(of_encoder);
+        }
+        Ok(scores)
     }
 
     /// Evaluates a linear head; `judge` returns the logits of images in this `view`.
@@ -139,6 +148,7 @@ impl Evaluator {
             own.images.extend(loaded.labels.decoded(chunk.number));
             Ok(())
         })?;
+
         // A head's evaluation reads no training image.
         Ok(self.score(Method::Linear, own, Copies::default(), pass.group)?)
     }
@@ -146,28 +156,25 @@ impl Evaluator {
     fn embed(&self, encoders: &[&dyn Embedder], pass: Pass<'_>) -> Result<Embedded, PassError> {
         let mut features = Vec::from_iter(encoders.iter().map(|_| [Vec::new(), Vec::new()]));
         let mut thumbnails = [Vec::new(), Vec::new()];
-        let mut overlap = Overlap::new([&self.memory, &self.held_out]);
-        pass.for_each_chunk(
-            &[&self.memory, &self.held_out],
-            encoders[0].view(),
-            |set, chunk, loaded| {
-                overlap.add(set, chunk.number, &loaded);
-                let of_rows = |rows| ChunkFeatures {
-                    chunk: chunk.number,
-                    rows,
-                    labels: loaded.labels.clone(),
-                };
-                for (encoder, own) in encoders.iter().zip(&mut features) {
-                    own[set].push(of_rows(unit(&encoder.embed_chunk(chunk, &loaded)?)));
-                }
-                thumbnails[set].push(of_rows(overlap::thumbnails(&loaded.images)));
-                Ok(())
-            },
-        )?;
+        let sets = [&self.memory, &self.held_out];
+        let mut overlap = Overlap::new(sets);
+        pass.for_each_chunk(&sets, encoders[0].view(), |set, chunk, loaded| {
+            overlap.add(set, chunk.number, &loaded);
+            for (encoder, own) in encoders.iter().zip(&mut features) {
+                let rows = unit(&encoder.embed_chunk(chunk, &loaded)?);
+                own[set].push(ChunkFeatures::of(chunk, &loaded, rows));
+            }
+            let rows = overlap::thumbnails(&loaded.images);
+            thumbnails[set].push(ChunkFeatures::of(chunk, &loaded, rows));
+            Ok(())
+        })?;
+
         let mut copies = overlap.count(pass.group)?;
         copies.n_also_trained = copies.n_also_trained.max(self.n_trained());
+
         let mut rows = Vec::from_iter(thumbnails.iter_mut().flatten().map(|chunk| &mut chunk.rows));
         overlap::standardise(&mut rows, pass.group)?;
+
         let classes = Vec::from_iter(self.memory.index().entries().map(|entry| entry.class));
         let of_chunks =
             |chunks| DeviceFeatures::new(chunks, classes.clone(), self.held_out.n_images(), pass.group);
@@ -192,6 +199,7 @@ impl Evaluator {
             marks[image.0 as usize] = 1 + i64::from(*is_right);
         }
         let marks = group.combine(&marks, ReduceOp::Sum)?;
+
         let entries = self.held_out.index().entries();
         let mut counted: Vec<_> = entries.zip(marks).filter(|(_, mark)| *mark > 0).collect();
         counted.sort_by_key(|(entry, _)| (entry.class, entry.below));
@@ -200,6 +208,7 @@ impl Evaluator {
             .map(|(entry, mark)| (self.folders.find(entry), mark == 2))
             .collect();
         let outcomes = Outcomes::new(self.fingerprint(), &results);
+
         let accuracy = own.accuracy.over(group)?;
         Ok(Score {
             method,
@@ -212,12 +221,10 @@ impl Evaluator {
 
     /// Returns the number of images on which the classifiers are based, over all folds.
     pub fn n_known(&self) -> u64 {
-        self.memory.n_images()
-            + if self.n_folds > 0 {
-                self.held_out.n_images()
-            } else {
-                0
-            }
+        match self.n_folds {
+            0 => self.memory.n_images(),
+            _ => self.memory.n_images() + self.held_out.n_images(),
+        }
     }
 
     /// Returns the held-out images unless the run trains on some of them.
@@ -246,6 +253,7 @@ impl Evaluator {
                 overlap::count_copied(&self.held_out, &trained(), view, pass)?
             }
         };
+
         self.n_trained.get_or_init(|| n);
         Ok(())
     }

@@ -57,12 +57,14 @@ impl FeatureCache {
         index.note_contents();
         let timeout = settings.timeout;
         let folder = CacheFolder::of(settings, network, &index.facts().fingerprint);
+
         let (jobs, received) = channel::<Job>();
         std::thread::spawn(move || {
             folder.prepare();
             let mut records = Records::new(folder, n_bytes(width, kind));
             received.into_iter().for_each(|job| job(&mut records));
         });
+
         Self {
             index: index.clone(),
             width,
@@ -96,35 +98,22 @@ impl FeatureCache {
     pub fn rows(&self, epoch: u64, images: &[(Sample, Option<Content>)]) -> Vec<Option<(Content, Tensor)>> {
         let own = images.to_vec();
         let found = self.ask(move |records| {
-            let of = |(sample, content): (Sample, Option<Content>)| {
-                let content = content.or_else(|| records.content(epoch, sample))?;
-                Some((
-                    content,
-                    records.get(ViewKey {
-                        epoch,
-                        sample,
-                        content,
-                    })?,
-                ))
-            };
-            own.into_iter().map(of).collect()
+            let found = own
+                .into_iter()
+                .map(|(sample, content)| records.find(epoch, sample, content));
+            found.collect_vec()
         });
-        let row = |(content, record): (Content, Record)| {
-            (
-                content,
-                Tensor::from_data_size(&record.features, &[self.width], self.kind),
-            )
-        };
-        let found: Vec<_> = found.unwrap_or_else(|| vec![None; images.len()]);
-        found.into_iter().map(|record| record.map(row)).collect()
+
+        let found = found.unwrap_or_else(|| vec![None; images.len()]).into_iter();
+        let row = |record: Record| Tensor::from_data_size(&record.features, &[self.width], self.kind);
+        found
+            .map(|found| found.map(|(content, record)| (content, row(record))))
+            .collect()
     }
 
     /// Adds features [n, d] of views drawn in `epoch`, of images that have been read.
     pub fn insert(&self, epoch: u64, samples: &[Sample], features: &Tensor, classes: &[u32]) {
-        let contents = samples
-            .iter()
-            .map(|sample| (*sample, self.index.content(*sample)));
-        self.insert_as(epoch, &contents.collect_vec(), features, classes);
+        self.insert_as(epoch, &self.with_contents(samples), features, classes);
     }
 
     /// Like [`Self::insert`], for images that others have read. Leaves out those without a content.
@@ -136,19 +125,21 @@ impl FeatureCache {
         classes: &[u32],
     ) {
         assert_eq!(features.kind(), self.kind, "features are of one kind");
+
         let bytes = bytes_of(features);
+        let rows = bytes.chunks(n_bytes(self.width, self.kind));
         let mut new = Vec::new();
-        for (&(sample, content), &class, row) in
-            izip!(images, classes, bytes.chunks(n_bytes(self.width, self.kind)))
-        {
-            let features = row.to_vec();
-            let key = content.map(|content| ViewKey {
+        for (&(sample, content), &class, row) in izip!(images, classes, rows) {
+            let Some(content) = content else { continue };
+            let key = ViewKey {
                 epoch,
                 sample,
                 content,
-            });
-            new.extend(key.map(|key| (key, Record { features, class })));
+            };
+            let features = row.to_vec();
+            new.push((key, Record { features, class }));
         }
+
         self.ask(move |records| records.insert(&new));
     }
 
@@ -171,9 +162,8 @@ impl FeatureCache {
     /// Returns the number of records that the disk can still take.
     pub fn room(&self) -> u64 {
         let record = records::size(n_bytes(self.width, self.kind)) as u64;
-        self.ask(|records| records.folder.room().unwrap_or(0))
-            .unwrap_or(0)
-            / record
+        let n_bytes = self.ask(|records| records.folder.room().unwrap_or(0));
+        n_bytes.unwrap_or(0) / record
     }
 
     fn look_up(&self, epoch: u64, samples: &[Sample]) -> Lookup {
@@ -185,6 +175,7 @@ impl FeatureCache {
                 false => Lookup::IfUnchanged(unread),
             };
         }
+
         let records: Option<Vec<Record>> = self.records(epoch, samples).into_iter().collect();
         records.map_or(Lookup::Unknown, |records| {
             Lookup::Known(PrecomputedImages {
@@ -195,17 +186,16 @@ impl FeatureCache {
     }
 
     fn records(&self, epoch: u64, samples: &[Sample]) -> Vec<Option<Record>> {
-        let key = |&sample: &Sample| {
-            let content = self.index.content(sample)?;
-            Some(ViewKey {
-                epoch,
-                sample,
-                content,
-            })
-        };
-        let keys = samples.iter().map(key).collect_vec();
-        let found = self.ask(move |records| keys.into_iter().map(|key| records.get(key?)).collect());
+        let images = self.with_contents(samples).into_iter();
+        let found = self.ask(move |records| {
+            let found = images.map(|(sample, content)| records.get(epoch, sample, content?));
+            found.collect_vec()
+        });
         found.unwrap_or_else(|| vec![None; samples.len()])
+    }
+
+    fn with_contents(&self, samples: &[Sample]) -> Vec<(Sample, Option<Content>)> {
+        Vec::from_iter(samples.iter().map(|&sample| (sample, self.index.content(sample))))
     }
 
     /// Returns `None` if the disk does not answer in time.
@@ -213,6 +203,7 @@ impl FeatureCache {
         if self.is_late.load(Ordering::Relaxed) {
             return None;
         }
+
         let (sender, answer) = channel();
         // Sending fails only if the answer is no longer awaited.
         self.jobs
@@ -220,12 +211,14 @@ impl FeatureCache {
             .ok()?;
         let answer = answer.recv_timeout(self.timeout).ok();
         progress::made();
+
         if answer.is_none() {
             tracing::warn!(
                 "the cache of features is slower than run.read_timeout; computing them until it answers"
             );
             self.is_late.store(true, Ordering::Relaxed);
             let is_late = Arc::clone(&self.is_late);
+            // Jobs run in order, so this one runs when the late one has ended.
             self.jobs
                 .send(Box::new(move |_| is_late.store(false, Ordering::Relaxed)))
                 .ok()?;

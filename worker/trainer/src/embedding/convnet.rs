@@ -1,7 +1,7 @@
 //! A convolutional network with fixed weights and statistics.
 
 use m2t_common::recipe::{EncoderKind, Recipe};
-use m2t_weights::layout::{LayoutPrefix, Parameter, ParameterRole};
+use m2t_weights::layout::{LayoutPrefix, ParameterRole};
 use tch::{Device, Kind, Tensor};
 
 use crate::model::norm::{FrozenNorm, Statistics, TeacherNorm};
@@ -29,6 +29,7 @@ impl FrozenConvnet {
                 (&state.teacher, &history.teacher)
             }
         };
+
         Self {
             weights: parameters.views.iter().map(Tensor::detach).collect(),
             statistics: statistics.map(Tensor::shallow_clone),
@@ -42,16 +43,18 @@ impl FrozenConvnet {
     /// Copies the encoder to `device`, with convolutions in the type `activations`, and normalisation in `statistics`.
     pub fn cast(self, activations: Kind, statistics: Kind, device: Device) -> Self {
         let parameters = self.network.layout.parameters[..self.extent().n_parameters].iter();
-        let there = |(own, parameter): (&Tensor, &Parameter)| {
+        let weights = self.weights.iter().zip(parameters).map(|(own, parameter)| {
             let kind = match parameter.role {
                 ParameterRole::Convolution | ParameterRole::ConvolutionBias => activations,
                 ParameterRole::NormWeight | ParameterRole::NormBias => statistics,
                 _ => own.kind(),
             };
             own.to_kind(kind).to_device(device)
-        };
+        });
+        let weights = weights.collect();
+
         Self {
-            weights: self.weights.iter().zip(parameters).map(there).collect(),
+            weights,
             statistics: self.statistics.map(|x| x.to_kind(statistics).to_device(device)),
             network: self.network,
             projected: self.projected,
@@ -104,10 +107,12 @@ impl FrozenConvnet {
             means.push(batch.mean.to_kind(Kind::Double));
             variances.push(batch.var.to_kind(Kind::Double));
         }
+
         let average = |rows: &Tensor| rows.mean_dim(0, false, None);
         let means = Tensor::stack(&means, 0); // [batches, ΣC]
         let mean = average(&means);
         let variance = average(&(Tensor::stack(&variances, 0) + (means - &mean).square()));
+
         let kind = self.statistics.mean.kind();
         self.statistics
             .with_values(mean.to_kind(kind), variance.to_kind(kind))
@@ -118,13 +123,15 @@ impl FrozenConvnet {
         &mut self,
         batches: impl Iterator<Item = anyhow::Result<Tensor>>,
     ) -> anyhow::Result<()> {
-        let (mut total, mut n_batches) = (self.statistics.map(Tensor::zeros_like), 0);
+        let mut total = self.statistics.map(Tensor::zeros_like);
+        let mut n_batches = 0;
         for images in batches {
             let batch = self.of_batch(&images?, 1.0);
             total.mean += batch.mean;
             total.var += batch.var;
             n_batches += 1;
         }
+
         self.statistics = total.map(|sum| sum / f64::from(n_batches));
         Ok(())
     }

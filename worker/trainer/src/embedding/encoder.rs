@@ -59,7 +59,7 @@ impl Encoder {
         match &self.network {
             FixedNetwork::Convnet(convnet) => convnet.features(images),
             FixedNetwork::Vit(vit, kernels) => {
-                let (like, device) = (&vit.class_token, vit.class_token.device());
+                let device = vit.class_token.device();
                 // On a CPU, no bit may depend on the other images. A copy is aligned in memory wherever the image lay, and
                 // some kernels round by that.
                 let batch = if device.is_cuda() {
@@ -67,7 +67,11 @@ impl Encoder {
                 } else {
                     self.exact_batch()
                 };
-                let batches = images.to_device(device).to_kind(like.kind()).split(batch, 0);
+
+                let batches = images
+                    .to_device(device)
+                    .to_kind(vit.class_token.kind())
+                    .split(batch, 0);
                 let features = batches
                     .iter()
                     .map(|batch| vit::features(vit, &batch.copy(), *kernels));
@@ -104,6 +108,7 @@ impl Encoder {
         let FixedNetwork::Convnet(convnet) = &mut self.network else {
             return Ok(());
         };
+
         // Neighbouring files have the same class, so the images are sampled from the whole set.
         let some = ImageSet::sampled(train, CALIBRATION);
         // A partial chunk may be too small to have a variance.

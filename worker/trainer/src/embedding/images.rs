@@ -73,7 +73,9 @@ impl Chunk {
     /// Begins to load the images on a thread, for the next call of [`Self::load`].
     pub fn start(self) -> Self {
         // The thread may outlive `main`, so it does not touch libtorch.
-        let (index, range, view) = (self.set.index.clone(), self.set.range(self.number), self.view);
+        let index = self.set.index.clone();
+        let range = self.set.range(self.number);
+        let view = self.view;
         *self.started.lock() = Some(std::thread::spawn(move || center_views(&index, range, view)));
         self
     }
@@ -154,22 +156,23 @@ impl ImageSet {
     }
 
     fn images(&self, chunk: u64, loaded: &CenterViews, pixels: u32) -> ChunkImages {
-        let (n, side) = (self.range(chunk).count() as i64, i64::from(pixels));
         let mut labels: Vec<Option<u32>> = self.labels(chunk).into_iter().map(Some).collect();
         for (image, file) in &loaded.damaged {
             labels[(image.0 - self.range(chunk).start) as usize] = None;
-            if self
-                .named
-                .as_ref()
-                .is_some_and(|named| named.lock().insert(*image))
+            if let Some(named) = &self.named
+                && named.lock().insert(*image)
             {
-                let (path, reason) = (self.root().join(&file.path), &file.reason);
+                let path = self.root().join(&file.path);
+                let reason = &file.reason;
                 tracing::warn!(
                     "leaving out {}, which cannot be decoded: {reason}",
                     path.display()
                 );
             }
         }
+
+        let n = self.range(chunk).count() as i64;
+        let side = i64::from(pixels);
         let images = Tensor::from_slice(&loaded.views).view([n, 3, side, side]);
         let views = (0..).zip(&labels);
         let hashes = views.map(|(i, label)| label.map(|_| hash_of(&images.get(i))));
@@ -194,6 +197,7 @@ impl ImageSet {
             hasher.update(&[0]);
             hasher.update(&entry.size.to_le_bytes());
         }
+
         let mut first = [0; 8];
         hasher.finalize_xof().fill(&mut first);
         i64::from_le_bytes(first) >> 1

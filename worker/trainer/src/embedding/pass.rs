@@ -72,11 +72,9 @@ impl Pass<'_> {
         mut look: impl FnMut(usize, &Chunk, ChunkImages) -> anyhow::Result<()>,
     ) -> Result<(), PassError> {
         let Self { group, observer } = self;
-        let n_rounds = sets
-            .iter()
-            .map(|set| set.n_chunks())
-            .sum::<u64>()
-            .div_ceil(group.size() as u64);
+        let n_chunks: u64 = sets.iter().map(|set| set.n_chunks()).sum();
+        let n_rounds = n_chunks.div_ceil(group.size() as u64);
+
         let all = sets
             .iter()
             .enumerate()
@@ -85,18 +83,22 @@ impl Pass<'_> {
         let mut own = own
             .map(|(i, number)| (i, sets[i].chunk(number, view).start()))
             .peekable();
+
         for round in 0..n_rounds {
             let looked = own.next().map_or(Ok(()), |(set, chunk)| {
                 let loaded = observer.load(&chunk)?;
+                // Peeking starts to load the next chunk.
                 own.peek();
                 look(set, &chunk, loaded)
             });
+
             let failed = if looked.is_err() {
                 group.index() as i64 + 1
             } else {
                 0
             };
             let all = group.combine(&[failed, observer.stop_request() as i64], ReduceOp::Max)?;
+
             if let Err(error) = looked {
                 if group.index() > 0 {
                     tracing::warn!("this device could not do its part of a pass over images: {error:#}");
@@ -109,6 +111,7 @@ impl Pass<'_> {
                     anyhow::anyhow!("device {device} of the group could not do its part; see its log");
                 return Err(PassError::Failed(reason));
             }
+
             match StopRequest::of_number(all[1]) {
                 StopRequest::Continue => observer.progress(round + 1, n_rounds),
                 stop_request => return Err(PassError::Interrupted(stop_request)),

@@ -9,7 +9,6 @@ mod network;
 use std::cell::RefCell;
 
 use anyhow::{Context, ensure};
-use itertools::Itertools;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::Distillation;
 use m2t_common::recipe::sampler::Sample;
@@ -79,14 +78,17 @@ impl Teacher {
                 &recipe.run.distill_source,
                 progress::made,
             )?;
-            let (naming, width) = (table.naming(train)?, table.width() as i64);
+            let naming = table.naming(train)?;
+            let width = table.width() as i64;
             (Source::Table(Box::new(table), naming), width)
         };
+
         let low_dim = recipe.model.low_dim;
         ensure!(
             width == i64::from(low_dim),
             "the teacher has {width} features, but the recipe says low_dim = {low_dim}; set it to {width}"
         );
+
         Ok(Self {
             source,
             index: train.clone(),
@@ -106,12 +108,14 @@ impl Teacher {
 
     /// Returns the targets [n, z] of training images, on the CPU.
     pub fn targets(&self, samples: &[Sample], load: LoadChunk<'_>) -> anyhow::Result<Tensor> {
-        let decoded = |(row, sample): (Option<Tensor>, &Sample)| {
+        let mut rows = Vec::new();
+        for (row, sample) in self.features(samples, load)?.into_iter().zip(samples) {
             let path = || self.index.root().join(self.index.entry(*sample).path());
-            row.with_context(|| format!("{} changed while it was read; restore it", path().display()))
-        };
-        let rows = self.features(samples, load)?.into_iter().zip(samples);
-        let rows: Vec<Tensor> = rows.map(decoded).try_collect()?;
+            rows.push(
+                row.with_context(|| format!("{} changed while it was read; restore it", path().display()))?,
+            );
+        }
+
         Ok(unit(&(Tensor::stack(&rows, 0) - self.mean(load)?.features)))
     }
 
@@ -136,6 +140,7 @@ impl Teacher {
     ) -> Result<Option<Box<dyn Embedder + '_>>, TorchError> {
         let judged = self.judged(held_out, view);
         let any_lacks = group.combine(&[i64::from(judged.is_none())], ReduceOp::Max)?[0] > 0;
+
         Ok(judged.filter(|_| !any_lacks))
     }
 
@@ -146,21 +151,21 @@ impl Teacher {
                 Some(Box::new(&**network))
             }
             Source::Table(table, training) => {
-                let naming = held_out
-                    .is_held_out
-                    .then(|| table.held_out_naming(held_out.index(), training));
-                let held_out = match naming {
-                    Some(Err(error)) => {
-                        tracing::warn!("the teacher is not evaluated: {error}");
-                        return None;
+                let mut naming = None;
+                if held_out.is_held_out {
+                    match table.held_out_naming(held_out.index(), training) {
+                        Ok(found) => naming = Some(found?),
+                        Err(error) => {
+                            tracing::warn!("the teacher is not evaluated: {error}");
+                            return None;
+                        }
                     }
-                    Some(Ok(naming)) => Some(naming?),
-                    None => None,
-                };
+                }
+
                 Some(Box::new(JudgedTable {
                     table,
                     training,
-                    held_out,
+                    held_out: naming,
                     view,
                 }))
             }
@@ -172,10 +177,12 @@ impl Teacher {
         match &self.source {
             Source::Network(network) => network.features(samples, load),
             Source::Table(table, naming) => {
-                let of = |sample: &Sample| {
-                    Ok(row(table, naming, &self.index, *sample)?.map(|row| row.to_kind(self.kind)))
-                };
-                samples.iter().map(of).collect()
+                let mut rows = Vec::new();
+                for sample in samples {
+                    let found = row(table, naming, &self.index, *sample)?;
+                    rows.push(found.map(|row| row.to_kind(self.kind)));
+                }
+                Ok(rows)
             }
         }
     }
@@ -234,22 +241,25 @@ impl Embedder for JudgedTable<'_> {
     }
 
     fn embed_chunk(&self, chunk: &Chunk, loaded: &ChunkImages) -> anyhow::Result<Tensor> {
-        let naming = self
-            .held_out
-            .as_ref()
-            .filter(|_| chunk.set.is_held_out)
-            .unwrap_or(self.training);
+        let naming = match &self.held_out {
+            Some(naming) if chunk.set.is_held_out => naming,
+            _ => self.training,
+        };
         let index = chunk.set.index();
-        let of = |(sample, label): (Sample, &Option<u32>)| match label {
-            Some(_) => row(self.table, naming, index, sample)?.with_context(|| {
+
+        let mut rows = Vec::new();
+        for (sample, label) in chunk.samples().zip(&loaded.labels.0) {
+            let lacking = || {
                 format!(
                     "the teacher has no row for {}",
                     index.entry(sample).path().display()
                 )
-            }),
-            None => Ok(Tensor::zeros([self.table.width() as i64], tch::kind::FLOAT_CPU)),
-        };
-        let rows: Vec<Tensor> = chunk.samples().zip(&loaded.labels.0).map(of).try_collect()?;
+            };
+            rows.push(match label {
+                Some(_) => row(self.table, naming, index, sample)?.with_context(lacking)?,
+                None => Tensor::zeros([self.table.width() as i64], tch::kind::FLOAT_CPU),
+            });
+        }
         Ok(Tensor::stack(&rows, 0))
     }
 }

@@ -73,6 +73,7 @@ impl Accuracy {
         let numbers = |of: &Counts| [of.n_images, of.n_correct, of.n_correct5].map(u64::cast_signed);
         let own: Vec<i64> = self.classes.iter().flat_map(numbers).collect();
         let all = group.combine(&own, ReduceOp::Sum)?;
+
         let classes = all.chunks_exact(3).map(|sums| Counts {
             n_images: sums[0].cast_unsigned(),
             n_correct: sums[1].cast_unsigned(),
@@ -99,6 +100,7 @@ impl Accuracy {
         let present: Vec<&Counts> = self.classes.iter().filter(|class| class.n_images > 0).collect();
         let sum: f64 = present.iter().map(|class| class.top1()).sum();
         let largest = present.iter().map(|class| class.n_images).max();
+
         AccuracyContext {
             standard_error: outcomes.standard_error(total.n_images).unwrap_or(0.0).min(1.0),
             // The sum of no numbers is −0.

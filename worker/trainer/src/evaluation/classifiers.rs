@@ -37,6 +37,7 @@ impl FeatureClassifier {
             Self::Knn(settings) => settings,
             Self::Probe { ridge } => return probe(features, n_classes, ridge, group),
         };
+
         let mut accuracy = Accuracy::none(n_classes);
         let label_of = |near: &Neighbour| features.classes[near.image as usize];
         NeighbourSearch::new(features, settings.k, group)
@@ -58,6 +59,8 @@ fn probe(
         sums.add(&rows, &labels);
     }
     let path = sums.over(group)?.decompose().map_err(PassError::Useless)?;
+
+    // Chunks at an even stride, with at most about `N_CHOOSING` images together, choose the ridge.
     let stride = (features.classes.len() as u64)
         .div_ceil(CHUNK)
         .div_ceil(N_CHOOSING / CHUNK)
@@ -68,6 +71,7 @@ fn probe(
         errors.add(path.errors(&rows, &labels));
     }
     let probe = path.probe(ridge.unwrap_or(errors.over(group)?.best_ridge()));
+
     let mut accuracy = Accuracy::none(n_classes);
     for ChunkFeatures { rows, labels, .. } in &features.held_out {
         let (rows, labels) = labels.known(rows);

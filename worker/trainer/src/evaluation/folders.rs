@@ -35,6 +35,7 @@ impl Folders {
             let n_equal = pairs.take_while(|(known, own)| **known == *own).count();
             known.truncate(n_equal);
         }
+
         let n_shared = shared.into_iter().map(|(class, names)| (class, names.len()));
         Self {
             n_shared: n_shared.collect(),
@@ -69,6 +70,7 @@ impl Folders {
             }
             groups[group].push(image);
         }
+
         let mut folds = vec![0; entries.len()];
         let mut sizes: HashMap<u32, Vec<usize>> = HashMap::new();
         let permutation = Permutation::new(groups.len() as u64, 0, 1);
@@ -83,21 +85,21 @@ impl Folders {
                 folds[*image] = smallest;
             }
         }
+
         folds
     }
 }
 
 fn folders_of(entry: EntryRef<'_>) -> impl Iterator<Item = &OsStr> {
-    let is_archive = |name: &OsStr| {
-        let ending = Path::new(name).extension();
-        ending.is_some_and(|ending| {
-            ARCHIVES
-                .iter()
-                .any(|archive| ending.eq_ignore_ascii_case(archive))
-        })
-    };
     let names = entry.below.parent().into_iter().flatten();
-    names.filter(move |name| !is_archive(name))
+    names.filter(|name| !is_archive(name))
+}
+
+fn is_archive(name: &OsStr) -> bool {
+    let ending = Path::new(name).extension().unwrap_or_default();
+    ARCHIVES
+        .iter()
+        .any(|archive| ending.eq_ignore_ascii_case(archive))
 }
 
 #[cfg(test)]

@@ -21,13 +21,11 @@ pub fn measure(encoder: &Encoder, images: &ImageSet, pass: Pass<'_>) -> Result<M
 pub fn features(encoder: &dyn Embedder, images: &ImageSet, pass: Pass<'_>) -> Result<Tensor, PassError> {
     let mut chunks = Vec::new();
     pass.for_each_chunk(&[images], encoder.view(), |_, chunk, loaded| {
-        chunks.push(ChunkFeatures {
-            chunk: chunk.number,
-            rows: encoder.embed_chunk(chunk, &loaded)?,
-            labels: loaded.labels,
-        });
+        let rows = encoder.embed_chunk(chunk, &loaded)?;
+        chunks.push(ChunkFeatures::of(chunk, &loaded, rows));
         Ok(())
     })?;
+
     Ok(on_every_device(&chunks, images.n_images(), pass.group)?.0)
 }
 
@@ -39,6 +37,7 @@ impl Neighbourhoods {
     pub fn of(features: &Tensor) -> Self {
         let features = features.to_kind(Kind::Double);
         let centred = unit(&(&features - features.mean_dim(0, true, Kind::Double)));
+        // No cosine is below -1, so an image is the last of its own neighbours.
         let cosines = centred.matmul(&centred.tr()).fill_diagonal_(-2.0, false);
         let k = (features.size()[0] / 10).max(1).min(features.size()[0]);
         let nearest = cosines.argsort_stable(true, 1, true).narrow(1, 0, k);
@@ -53,6 +52,7 @@ impl Neighbourhoods {
                 "too few of the compared images can be decoded"
             )));
         }
+
         let count = |marks: &Tensor| marks.sum_dim_intlist(1, false, Kind::Double);
         let shares = count(&(&self.0 * &other.0)) / count(&self.0);
         // Most neighbours are mutual, so the shares are worth half as many independent ones.
@@ -72,6 +72,7 @@ pub fn of_features(features: &Tensor) -> Result<Measures, PassError> {
             "the encoder's features are not finite"
         )));
     }
+
     let rank = effective_rank(&features).map_err(|error| PassError::Failed(error.into()))?;
     Ok(Measures::from([
         (FEATURE_SPREAD.to_owned(), spread(&features)),
@@ -94,6 +95,7 @@ fn effective_rank(features: &Tensor) -> Result<f64, tch::TchError> {
         features.tr().matmul(features)
     };
     let singular = products.f_linalg_eigvalsh("L")?.clamp_min(0.0).sqrt();
+
     let total = singular.sum(Kind::Double).double_value(&[]);
     if total == 0.0 {
         return Ok(0.0);

@@ -12,7 +12,7 @@ use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Device, Kind, Tensor};
 
-use crate::embedding::{CHUNK, ChunkLabels, PassError};
+use crate::embedding::{CHUNK, Chunk, ChunkImages, ChunkLabels, PassError};
 use crate::model::to_vec;
 
 /// An encoder's unit-length features of this device's chunks.
@@ -36,6 +36,16 @@ pub struct ChunkFeatures {
     pub labels: ChunkLabels,
 }
 
+impl ChunkFeatures {
+    pub(super) fn of(chunk: &Chunk, loaded: &ChunkImages, rows: Tensor) -> Self {
+        Self {
+            chunk: chunk.number,
+            rows,
+            labels: loaded.labels.clone(),
+        }
+    }
+}
+
 impl DeviceFeatures {
     /// Fails if the features of known images are not finite. A device without a chunk gets the width from the others.
     pub fn new(
@@ -52,12 +62,14 @@ impl DeviceFeatures {
         let is_broken = memory
             .iter()
             .any(|of| of.labels.known(&of.rows).0.isfinite().all().int64_value(&[]) == 0);
+
         let all = group.combine(&[width, is_broken.into()], ReduceOp::Max)?;
         if all[1] > 0 {
             return Err(PassError::Useless(anyhow::anyhow!(
                 "the features of the encoder are not finite"
             )));
         }
+
         Ok(Self {
             width: all[0],
             memory,
@@ -77,20 +89,20 @@ pub fn on_every_device(
 ) -> Result<(Tensor, Vec<Sample>), TorchError> {
     let own_width = chunks.first().map_or(0, |of| of.rows.size()[1]);
     let width = group.combine(&[own_width], ReduceOp::Max)?[0];
+
     // The last column is 1 for an image that was decoded.
     let mut all = Tensor::zeros([n_images as i64, width + 1], tch::kind::FLOAT_CPU);
     for ChunkFeatures { chunk, rows, labels } in chunks {
         let places = labels.decoded(*chunk).map(|image| image.0 as i64).collect_vec();
         let known = labels.known(rows).0.to_device(Device::Cpu).to_kind(Kind::Float);
-        let _ = all.index_copy_(
-            0,
-            &Tensor::from_slice(&places),
-            &known.pad([0, 1], "constant", 1.0),
-        );
+        let marked = known.pad([0, 1], "constant", 1.0);
+        let _ = all.index_copy_(0, &Tensor::from_slice(&places), &marked);
     }
+
     if n_images > 0 {
         group.all_reduce_blocking(&mut all, ReduceOp::Sum)?;
     }
+
     let decoded = all.select(1, width).nonzero().squeeze_dim(1);
     let images = to_vec::<i64>(&decoded)
         .into_iter()
@@ -132,11 +144,13 @@ impl MemoryBlock {
             [only] => only.rows.shallow_clone(),
             _ => Tensor::cat(&chunks.iter().map(|chunk| &chunk.rows).collect::<Vec<_>>(), 0),
         };
+
         let labelled = chunks
             .iter()
             .flat_map(|chunk| (chunk.chunk * CHUNK..).zip(&chunk.labels.0));
         let (images, is_damaged): (_, Vec<bool>) =
             labelled.map(|(image, label)| (image, label.is_none())).unzip();
+
         Self {
             is_damaged: Tensor::from_slice(&is_damaged).to_device(rows.device()),
             rows: rows.to_kind(Kind::Float).contiguous(),
@@ -164,6 +178,7 @@ impl<'a> NeighbourSearch<'a> {
     pub fn for_each(&self, mut look: impl FnMut(&[Neighbour], u32)) -> Result<(), TorchError> {
         for chunk in 0..self.features.n_held_out.div_ceil(CHUNK) {
             let own = self.features.held_out.iter().find(|own| own.chunk == chunk);
+
             // Only the chunk's owner has its features. The other devices add zeros, which does not round.
             let size = [
                 (self.features.n_held_out - chunk * CHUNK).min(CHUNK) as i64,
@@ -174,6 +189,7 @@ impl<'a> NeighbourSearch<'a> {
                 rows.copy_(&own.rows.to_device(Device::Cpu));
             }
             self.group.all_reduce_blocking(&mut rows, ReduceOp::Sum)?;
+
             let nearest = self.gathered(&self.own_nearest(&rows))?;
             let labels = own.map_or(&[][..], |own| &own.labels.0);
             for (near, label) in nearest.iter().zip(labels) {
@@ -191,6 +207,7 @@ impl<'a> NeighbourSearch<'a> {
         for block in &self.blocks {
             let mut cosines = rows.to_device(block.rows.device()).matmul(&block.rows.tr()); // [n, m]
             let cosines = cosines.masked_fill_(&block.is_damaged, f64::NEG_INFINITY);
+
             // Only the nearest of a large block leave its device. The sort is stable, so ties go to the first images.
             let (cosines, columns): (Vec<f32>, Option<Vec<i64>>) =
                 if block.images.len() > self.k.max(CHUNK as usize) {
@@ -200,6 +217,7 @@ impl<'a> NeighbourSearch<'a> {
                 } else {
                     (to_vec(&cosines), None)
                 };
+
             let n_columns = cosines.len() / nearest.len();
             for (row, (nears, cosines)) in nearest.iter_mut().zip(cosines.chunks(n_columns)).enumerate() {
                 let column = |at: usize| {
@@ -215,7 +233,10 @@ impl<'a> NeighbourSearch<'a> {
 
     /// Gathers the neighbours as a sum that cannot round: each device fills its own part of a zero vector.
     fn gathered(&self, mine: &[Vec<Neighbour>]) -> Result<Vec<Vec<Neighbour>>, TorchError> {
-        let (n, size, k) = (mine.len(), self.group.size(), self.k);
+        let n = mine.len();
+        let size = self.group.size();
+        let k = self.k;
+
         let mut cosines = vec![0f64; n * size * k];
         let mut images = vec![0i64; n * size * k]; // index + 1, or 0 for none
         for (row, nears) in mine.iter().enumerate() {
@@ -225,14 +246,21 @@ impl<'a> NeighbourSearch<'a> {
                 images[at + i] = i64::try_from(near.image).unwrap_or(i64::MAX - 1) + 1;
             }
         }
+
         let cosines = self.group.combine(&cosines, ReduceOp::Sum)?;
         let images = self.group.combine(&images, ReduceOp::Sum)?;
-        let neighbour = |at: usize| {
-            let (cosine, image) = (cosines[at], images[at].unsigned_abs().checked_sub(1)?);
-            Some(Neighbour { cosine, image })
-        };
-        let of_row = |row| self.k_nearest((row * size * k..(row + 1) * size * k).filter_map(neighbour));
-        Ok((0..n).map(of_row).collect())
+
+        let mut nearest = Vec::with_capacity(n);
+        for row in 0..n {
+            let all = (row * size * k..(row + 1) * size * k).filter_map(|at| {
+                Some(Neighbour {
+                    cosine: cosines[at],
+                    image: images[at].unsigned_abs().checked_sub(1)?,
+                })
+            });
+            nearest.push(self.k_nearest(all));
+        }
+        Ok(nearest)
     }
 
     fn k_nearest(&self, all: impl Iterator<Item = Neighbour>) -> Vec<Neighbour> {
@@ -283,6 +311,7 @@ pub fn vote(nearest: &[Neighbour], label_of: impl Fn(&Neighbour) -> u32, setting
             None => weights.push((label, weight)),
         }
     }
+
     weights.sort_by(|one, other| other.1.total_cmp(&one.1)); // stable
     weights.into_iter().map(|(label, _)| label).collect()
 }

@@ -61,12 +61,14 @@ impl<'a> Overlap<'a> {
         let all = group.combine(&self.hashes.concat(), ReduceOp::Sum)?;
         let (known, held_out) = all.split_at(self.hashes[0].len());
         let known: HashSet<&i64> = known.iter().filter(|hash| **hash != 0).collect();
+
         let classes = self
             .sets
             .iter()
             .flat_map(|set| set.index().entries())
             .map(|entry| entry.class);
         let labelled = all.iter().zip(classes).filter(|(hash, _)| **hash != 0).unique();
+
         Ok(Copies {
             n_also_trained: held_out.iter().filter(|hash| known.contains(hash)).count() as u64,
             n_near: 0,
@@ -93,6 +95,7 @@ pub fn standardise(thumbnails: &mut [&mut Tensor], group: &dyn Collective) -> Re
         sums += counted.sum_dim_intlist([0].as_slice(), false, Kind::Int64);
     }
     group.all_reduce_blocking(&mut sums, ReduceOp::Sum)?;
+
     let n_thumbnails = sums.int64_value(&[THUMBNAIL_WIDTH]).max(1) as f64;
     let mean = sums.narrow(0, 0, THUMBNAIL_WIDTH).to_kind(Kind::Double) / (RESOLUTION * n_thumbnails);
     let mean = mean.to_kind(Kind::Float);
@@ -105,7 +108,9 @@ pub fn standardise(thumbnails: &mut [&mut Tensor], group: &dyn Collective) -> Re
 /// Counts the images that are near copies of an earlier one, by their [`thumbnails`].
 pub fn count_repeated(mut thumbnails: Tensor) -> Result<u64, TorchError> {
     standardise(&mut [&mut thumbnails], Pass::alone().group)?;
-    let (n, mut n_repeated) = (thumbnails.size()[0], 0);
+
+    let n = thumbnails.size()[0];
+    let mut n_repeated = 0;
     for first in (0..n).step_by(CHUNK as usize) {
         let some = thumbnails.narrow(0, first, (n - first).min(CHUNK as i64));
         let is_near = some
@@ -136,19 +141,17 @@ pub fn count_copied(
     pass: Pass<'_>,
 ) -> Result<u64, PassError> {
     view.pixels = 4 * THUMBNAIL as u32;
+
     let mut own = Vec::new();
     pass.for_each_chunk(&[labelled], view, |_, chunk, loaded| {
-        own.push(ChunkFeatures {
-            chunk: chunk.number,
-            rows: thumbnails(&loaded.images),
-            labels: loaded.labels,
-        });
+        own.push(ChunkFeatures::of(chunk, &loaded, thumbnails(&loaded.images)));
         Ok(())
     })?;
     let (wanted, decoded) = on_every_device(&own, labelled.n_images(), pass.group)?;
     if decoded.is_empty() {
         return Ok(0);
     }
+
     let mean = wanted.mean_dim(0, false, None);
     let wanted = unit(&(wanted - &mean));
     let mut is_copied = Tensor::zeros([decoded.len() as i64], tch::kind::INT64_CPU);
@@ -159,6 +162,7 @@ pub fn count_copied(
         crate::progress::made();
         Ok(())
     })?;
+
     let on_any = pass.group.combine(&to_vec::<i64>(&is_copied), ReduceOp::Max)?;
     Ok(on_any.iter().sum::<i64>().cast_unsigned())
 }

@@ -82,6 +82,7 @@ impl RidgeSums {
         let rows = rounded(rows);
         let labels = labels(classes);
         let ones = rows.new_ones([rows.size()[0]], (Kind::Double, Device::Cpu));
+
         self.products += rows.tr().matmul(&rows);
         let _ = self.sums.index_add_(0, &labels, &rows);
         let _ = self.counts.index_add_(0, &labels, &ones);
@@ -102,11 +103,13 @@ impl RidgeSums {
         let mean = self.sums.sum_dim_intlist([0].as_slice(), false, Kind::Double) / n; // [D]
         let covariance: Tensor = &self.products / n - mean.outer(&mean); // [D, D]
         let with_classes: Tensor = &self.sums / n - shares.outer(&mean); // [classes, D]
+
         let mean_variance = covariance.trace().double_value(&[]) / covariance.size()[0] as f64;
         ensure!(
             mean_variance.is_finite(),
             "the features of the encoder are not finite"
         );
+
         let (variances, axes) = covariance.f_linalg_eigh("L")?;
         Ok(RidgePath {
             with_classes: with_classes.matmul(&axes).tr(),
@@ -165,12 +168,14 @@ impl RidgePath {
     pub fn errors(&self, rows: &Tensor, classes: &[u32]) -> RidgeErrors {
         let along_axes = (rounded(rows) - &self.mean).matmul(&self.axes); // [n, D]
         let targets = labels(classes).one_hot(self.shares.size()[0]) - &self.shares; // [n, classes]
+
         RidgeErrors(RIDGES.map(|ridge| {
             let scaled = &along_axes * self.inverses(ridge); // [n, D]
             let leverage =
                 ((&scaled * &along_axes).sum_dim_intlist([1].as_slice(), true, None) + 1.0) / self.n;
             let kept: Tensor = 1.0 - leverage;
             let residuals = (&targets - scaled.matmul(&self.with_classes)) / kept.clamp_min(1e-9);
+
             let squares = residuals.square().sum_dim_intlist([1].as_slice(), false, None); // [n]
             let whole = (squares.clamp_max(LARGEST_ERROR) * FINENESS)
                 .round()

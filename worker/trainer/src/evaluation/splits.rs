@@ -47,6 +47,7 @@ impl EvaluationSettings {
             Some(n) if self.is_stratified => index.stratified(n),
             Some(n) => index.some(n),
         };
+
         // The folds follow from the order, and are to be those of `m2t knn`.
         if self.n_folds > 0 {
             samples.sort_unstable();
@@ -62,6 +63,7 @@ impl Evaluator {
         if recipe.training.linear.is_some() {
             settings.n_folds = 0;
         }
+
         if settings.n_folds > 0 && !few_labels::has_classes(train) {
             let mut evaluator = Self::folded(settings, labelled)?;
             evaluator.held_out.is_held_out = labelled.root() != train.root();
@@ -86,14 +88,18 @@ impl Evaluator {
         let mut parts = [train.labelled(), held_out.labelled()];
         require_known_classes(&parts[0], &parts[1])?;
         parts[1] = parts[1].with_classes_of(&parts[0]);
+
         let [memory, mut held_out] =
             [0, 1].map(|part| settings.sample(&parts[part], settings.limits.map(|limits| limits[part])));
         held_out.is_held_out = true;
-        let (n_folds, n) = (settings.n_folds, memory.n_images() + held_out.n_images());
+
+        let n_folds = settings.n_folds;
+        let n = memory.n_images() + held_out.n_images();
         ensure!(
             n_folds != 1,
             "one fold leaves no images to learn from; use --folds 5, or leave it out"
         );
+
         Ok(Self {
             n_classes: u32::try_from(parts[0].classes().count()).context("too many classes")?,
             folders: Folders::of(&[&parts[0], &parts[1]]),
@@ -118,16 +124,21 @@ impl Evaluator {
         if settings.n_folds > 0 {
             return Self::folded(settings, &train);
         }
-        let (n, folders) = (train.n_samples(), Folders::of(&[&train]));
+
+        let n = train.n_samples();
+        let folders = Folders::of(&[&train]);
         let entries = Vec::from_iter(train.entries());
         // Another order than that of the samples of a light evaluation.
         let permutation = Permutation::new(n, 0, 1);
         let samples = Vec::from_iter((0..n).map(|place| Sample(permutation.at(place))));
+
         let mut folds = folders.folds(&entries, N_PARTS);
         let are_unseen = folds.is_none() && !kept_out.is_empty();
         if settings.is_stratified {
             folds = folds.or_else(|| Some(folders.stratified(&entries, N_PARTS)));
         }
+
+        // The first arm precedes the folds, which a stratified evaluation has even if images were kept out of training.
         let (held_out, known): (Vec<Sample>, Vec<Sample>) = match folds {
             _ if are_unseen => samples.iter().partition(|sample| kept_out.contains(sample)),
             Some(folds) => samples.iter().partition(|sample| folds[sample.0 as usize] == 0),
@@ -136,6 +147,7 @@ impl Evaluator {
                 (first.to_vec(), others.to_vec())
             }
         };
+
         let [known, held_out] = [known, held_out].map(|samples| train.pick(samples.into_iter()));
         let mut evaluator = Self::new(settings, &known, &held_out)?;
         evaluator.held_out.is_held_out = false;

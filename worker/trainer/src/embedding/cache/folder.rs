@@ -80,7 +80,8 @@ impl CacheSettings {
 impl CacheFolder {
     pub(super) fn of(settings: CacheSettings, network: &str, fingerprint: &str) -> Self {
         let half = |text: &str| blake3::hash(text.as_bytes()).to_hex()[..HALF].to_owned();
-        let (version, n_mismatches) = (env!("CARGO_PKG_VERSION"), settings.n_mismatches);
+        let version = env!("CARGO_PKG_VERSION");
+        let n_mismatches = settings.n_mismatches;
         let name = half(&format!("{fingerprint}\n{version}\n{n_mismatches}")) + &half(network);
         let path = settings.root.join(FOLDER).join(name);
         Self { settings, path }
@@ -99,11 +100,8 @@ impl CacheFolder {
             let _ = File::open(&self.path).and_then(|folder| folder.set_modified(SystemTime::now()));
             return;
         }
-        let half = |path: &Path| {
-            path.file_name()
-                .map(|name| name.as_encoded_bytes()[..HALF].to_vec())
-        };
-        for cache in caches(&self.settings.root).filter(|cache| half(cache) != half(&self.path)) {
+
+        for cache in caches(&self.settings.root).filter(|cache| first_half(cache) != first_half(&self.path)) {
             remove(&cache);
         }
     }
@@ -123,35 +121,29 @@ impl CacheFolder {
 
     pub(super) fn require_room(&self, n_bytes: usize) -> io::Result<()> {
         let n_bytes = n_bytes as u64;
-        let of_buckets = if self.settings.is_limit_shared {
-            m2t_data::bytes_of_buckets(&self.settings.root)
-        } else {
-            0
-        };
-
-        if self.room()? < n_bytes
-            || self
-                .settings
-                .limit
-                .is_some_and(|limit| !self.make_room(limit.checked_sub(n_bytes + of_buckets)))
-        {
+        if self.room()? < n_bytes || !self.make_room(n_bytes) {
             let reason = "the rest of the disk is kept for checkpoints";
             return Err(io::Error::new(ErrorKind::StorageFull, reason));
         }
         Ok(())
     }
 
-    /// Removes other caches until all take at most `most` bytes. Returns whether they do.
-    fn make_room(&self, most: Option<u64>) -> bool {
-        let size = |cache: &Path| {
-            files(cache)
-                .filter_map(|file| file.metadata().ok())
-                .map(|about| about.len())
-                .sum::<u64>()
+    /// Removes other caches until `n_bytes` more fit within the limit. Returns whether they do.
+    fn make_room(&self, n_bytes: u64) -> bool {
+        let Some(limit) = self.settings.limit else {
+            return true;
         };
-        let Some(mut left) = most.and_then(|most| most.checked_sub(size(&self.path))) else {
+
+        let of_buckets = if self.settings.is_limit_shared {
+            m2t_data::bytes_of_buckets(&self.settings.root)
+        } else {
+            0
+        };
+        let Some(mut left) = limit.checked_sub(n_bytes + of_buckets + size(&self.path)) else {
             return false;
         };
+
+        // The caches that were used last get the room first. An older one stays if it fits into what they leave.
         let mut others = Vec::from_iter(caches(&self.settings.root).filter(|cache| *cache != self.path));
         others.sort_by_cached_key(|cache| Reverse(cache.metadata().and_then(|about| about.modified()).ok()));
         for cache in others {
@@ -168,6 +160,7 @@ impl CacheFolder {
         if let Some(probe) = &self.settings.probe {
             m2t_run_files::probe::require(&self.settings.root, probe)?;
         }
+
         fs::create_dir_all(&self.path)?;
         let mut options = File::options();
         options.read(true).append(true).create_new(true);
@@ -194,6 +187,14 @@ fn caches(root: &Path) -> impl Iterator<Item = PathBuf> + use<> {
         let name = path.file_name().unwrap_or_default().as_encoded_bytes();
         name.len() == 2 * HALF && name.iter().all(u8::is_ascii_hexdigit)
     })
+}
+
+fn first_half(cache: &Path) -> Option<&[u8]> {
+    Some(&cache.file_name()?.as_encoded_bytes()[..HALF])
+}
+
+fn size(cache: &Path) -> u64 {
+    files(cache).flat_map(fs::metadata).map(|about| about.len()).sum()
 }
 
 fn files(cache: &Path) -> impl Iterator<Item = PathBuf> + use<> {

@@ -85,6 +85,7 @@ impl Records {
 
     pub(super) fn insert(&mut self, new: &[(ViewKey, Record)]) {
         self.refresh_after(RELEASE_INTERVAL);
+
         let mut bytes = Vec::with_capacity(new.len() * self.size);
         for (key, record) in new.iter().filter(|(key, _)| !self.places.contains_key(key)) {
             let begin = bytes.len();
@@ -95,6 +96,7 @@ impl Records {
             bytes.extend(&record.features);
             bytes.extend(check(&bytes[begin..]));
         }
+
         if !bytes.is_empty()
             && let Err(error) = self.append(&bytes)
             && self.folder.is_of_run()
@@ -109,39 +111,50 @@ impl Records {
 
     /// Returns a content for which the view has a record.
     pub(super) fn content(&mut self, epoch: u64, sample: Sample) -> Option<Content> {
+        if self.known_content(epoch, sample).is_none() {
+            self.refresh_after(REFRESH_INTERVAL);
+        }
+        self.known_content(epoch, sample)
+    }
+
+    fn known_content(&self, epoch: u64, sample: Sample) -> Option<Content> {
         let with = |content| ViewKey {
             epoch,
             sample,
             content: Content(content),
         };
-        let find = |records: &Self| {
-            Some(
-                records
-                    .places
-                    .range(with(i64::MIN)..=with(i64::MAX))
-                    .next()?
-                    .0
-                    .content,
-            )
-        };
-        if find(self).is_none() {
-            self.refresh_after(REFRESH_INTERVAL);
-        }
-        find(self)
+        let (key, _) = self.places.range(with(i64::MIN)..=with(i64::MAX)).next()?;
+        Some(key.content)
     }
 
-    pub(super) fn get(&mut self, key: ViewKey) -> Option<Record> {
+    /// Like [`Self::get`], but without a `content` it takes the record of any.
+    pub(super) fn find(
+        &mut self,
+        epoch: u64,
+        sample: Sample,
+        content: Option<Content>,
+    ) -> Option<(Content, Record)> {
+        let content = content.or_else(|| self.content(epoch, sample))?;
+        Some((content, self.get(epoch, sample, content)?))
+    }
+
+    pub(super) fn get(&mut self, epoch: u64, sample: Sample, content: Content) -> Option<Record> {
+        let key = ViewKey {
+            epoch,
+            sample,
+            content,
+        };
         self.refresh_after(match self.places.contains_key(&key) {
             true => RELEASE_INTERVAL,
             false => REFRESH_INTERVAL,
         });
+
         let RecordLocation { file, number } = *self.places.get(&key)?;
         let mut record = vec![0; self.size];
         let offset = u64::from(number) * self.size as u64;
-        let is_sound = self.files[file as usize]
-            .file
-            .read_exact_at(&mut record, offset)
-            .is_ok();
+        let source = &self.files[file as usize];
+        let is_sound = source.file.read_exact_at(&mut record, offset).is_ok();
+
         let (body, found) = record.split_at(self.size - CHECK);
         let (of, class) = head(body);
         if !is_sound || check(body) != found || of != key {
@@ -149,6 +162,7 @@ impl Records {
             self.places.remove(&key);
             return None;
         }
+
         Some(Record {
             features: body[HEAD..].to_vec(),
             class: u32::try_from(class).ok()?,
@@ -173,6 +187,7 @@ impl Records {
             self.places.clear();
             self.own = None;
         }
+
         for path in self.folder.files() {
             if !self.files.iter().any(|known| known.path == path)
                 && let Ok(file) = File::open(&path)
@@ -180,6 +195,7 @@ impl Records {
                 self.add(path, file);
             }
         }
+
         (0..self.files.len()).for_each(|file| self.look_at(file));
         self.looked = Some(Instant::now());
     }
@@ -194,11 +210,12 @@ impl Records {
         self.folder.require_room(bytes.len())?;
         let own = match self.own.take() {
             Some(own) => own,
-            None => self
-                .folder
-                .create_file()
-                .map(|(path, file)| self.add(path, file))?,
+            None => {
+                let (path, file) = self.folder.create_file()?;
+                self.add(path, file)
+            }
         };
+
         // A single write, so that other processes rarely see a partial record. Its checksum would reveal it.
         let written = self.files[own].file.write_all(bytes);
         // A write that fails may end within a record. The next one then goes into a new file.
@@ -206,6 +223,7 @@ impl Records {
         if written.is_ok() || self.files[own].file.metadata().is_ok_and(is_aligned) {
             self.own = Some(own);
         }
+
         self.look_at(own);
         written
     }
@@ -220,17 +238,16 @@ impl Records {
     }
 
     fn look_at(&mut self, file: usize) {
-        let (source, size) = (&mut self.files[file], self.size as u64);
+        let source = &mut self.files[file];
+        let size = self.size as u64;
         let length = source.file.metadata().map_or(0, |about| about.len());
         let n_records = u32::try_from(length / size).unwrap_or(u32::MAX);
         let n_at_once = BLOCK.div_ceil(self.size) as u32;
+
         for first in (source.n_known..n_records).step_by(n_at_once as usize) {
             let mut block = vec![0; (n_records - first).min(n_at_once) as usize * self.size];
-            if source
-                .file
-                .read_exact_at(&mut block, u64::from(first) * size)
-                .is_ok()
-            {
+            let offset = u64::from(first) * size;
+            if source.file.read_exact_at(&mut block, offset).is_ok() {
                 for (number, record) in (first..).zip(block.chunks(self.size)) {
                     let file = file as u32;
                     // The first record counts, because a damaged one may have the key of another image.
@@ -241,6 +258,7 @@ impl Records {
             }
             progress::made();
         }
+
         source.n_known = source.n_known.max(n_records);
     }
 }

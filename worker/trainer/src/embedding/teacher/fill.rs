@@ -29,7 +29,9 @@ impl CachedNetwork {
             .filter(|(_, has)| *has == 0)
             .map(|(sample, _)| *sample)
             .collect_vec();
+
         let room = i64::try_from(self.caches[0].room()).unwrap_or(i64::MAX);
+        // The maximum of the negated numbers gives the least room of any device.
         let least_room = group.combine(&[-room], ReduceOp::Max)?[0].unsigned_abs() as usize;
         if missing.len() > least_room && group.index() == 0 {
             tracing::warn!(
@@ -38,6 +40,7 @@ impl CachedNetwork {
                 missing.len() - least_room
             );
         }
+
         missing.truncate(least_room);
         Ok(ImageSet::all(&self.index.pick(missing.into_iter())).quiet())
     }
@@ -59,9 +62,12 @@ impl CachedNetwork {
         if group.size() == 1 {
             return Ok(());
         }
+
         let is_keeper = is_keeper(config, group)?;
         self.synchronise(group)?;
         let has = self.has(wanted);
+
+        // Of the devices that have an image's features, the last one sends them. Its number is above 0.
         let own = group.index() as i64 + 1;
         let holders = group.combine(
             &has.iter().map(|has| i64::from(*has) * own).collect_vec(),
@@ -75,6 +81,7 @@ impl CachedNetwork {
         let sent = sent
             .map(|(sample, holder, _)| (*sample, holder == own))
             .collect_vec();
+
         let (width, kind) = self.encoder.shape();
         for some in sent.chunks(IMAGES_A_SUM) {
             let mut all = Tensor::zeros([some.len() as i64, width], (kind, Device::Cpu));
@@ -90,15 +97,18 @@ impl CachedNetwork {
                     contents[*place] = content.0;
                 }
             }
+
             group.all_reduce_blocking(&mut all, ReduceOp::Sum)?;
             let contents = group.combine(&contents, ReduceOp::Max)?;
             progress::made();
+
             if is_keeper {
                 let images = izip!(some, contents)
                     .map(|((sample, _), content)| (*sample, (content > 0).then_some(Content(content))));
                 self.caches[0].insert_as(TRAINING, &images.collect_vec(), &all, &vec![0; some.len()]);
             }
         }
+
         self.synchronise(group)
     }
 
@@ -127,6 +137,7 @@ fn is_keeper(config: &GenerationConfig, group: &dyn Collective) -> Result<bool, 
     let mut spools = vec![0; group.size()];
     spools[group.index()] = i64::from(has_spool);
     let spools = group.combine(&spools, ReduceOp::Max)?;
+
     let mut before = izip!(&config.placement.devices, spools).take(group.index());
     Ok(!before.any(|(other, spool)| {
         if has_spool {

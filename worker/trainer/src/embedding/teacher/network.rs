@@ -46,20 +46,24 @@ impl CachedNetwork {
     ) -> anyhow::Result<Self> {
         let recipe = &config.recipe;
         let encoder = Encoder::open_teacher(recipe, distill, &config.output, device)?;
-        let ((width, kind), threads) = (encoder.shape(), recipe.training.threads_per_device);
+        let (width, kind) = encoder.shape();
+        let threads = recipe.training.threads_per_device;
         let is_exact = !device.is_cuda() || recipe.run.deterministic;
         let uses_tf32 = device.is_cuda() && recipe.run.uses_tf32();
+
         // Another seed or length has the same features.
         let has_own_kernels = kernels_on(device, recipe.training.cpu_kernels) == CpuKernels::M2t;
         let kernels = if has_own_kernels { " m2t" } else { "" };
         let arithmetic = format!("{kind:?} {} {threads}{kernels}", device.is_cuda());
         let name = serde_json::to_string(&(distill, &recipe.images, recipe.measured, arithmetic))?;
         // Machines of all kinds may share a home folder.
-        let (libtorch, processor) = (m2t_torch::facts::libtorch(), m2t_system::instruction_set());
+        let libtorch = m2t_torch::facts::libtorch();
+        let processor = m2t_system::instruction_set();
         let on_machine = format!(
             "{name} {} {} {processor} {is_exact} {uses_tf32}",
             libtorch.release, libtorch.instruction_set
         );
+
         let mut caches = vec![FeatureCache::of(
             CacheSettings::of(config),
             &name,
@@ -103,11 +107,8 @@ impl CachedNetwork {
     /// Computes the largest batch, to see whether it fits into the device's memory.
     pub fn try_a_batch(&self) -> anyhow::Result<()> {
         let side = i64::from(self.encoder.view.pixels);
-        self.compute(&Tensor::zeros(
-            [self.batch, 3, side, side],
-            (Kind::Float, Device::Cpu),
-        ))
-        .map(drop)
+        let images = Tensor::zeros([self.batch, 3, side, side], (Kind::Float, Device::Cpu));
+        self.compute(&images).map(drop)
     }
 
     /// Returns the features `[z]` of each training image, on the CPU; `None` if it cannot be decoded.
@@ -121,6 +122,7 @@ impl CachedNetwork {
             .map(|sample| (*sample, self.index.content(*sample)))
             .collect_vec();
         let mut rows = self.cached(TRAINING, &images);
+
         let missing: Vec<usize> = rows.iter().positions(Option::is_none).collect();
         let set = ImageSet::all(&self.index.pick(missing.iter().map(|place| samples[*place]))).quiet();
         for (number, places) in (0..).zip(missing.chunks(CHUNK as usize)) {
@@ -154,6 +156,7 @@ impl CachedNetwork {
             .into_iter()
             .zip(chunk.samples().map(|sample| index.content(sample)))
             .collect_vec();
+
         let mut rows = self.cached(numbering, &images);
         let is_new = |place: &usize| rows[*place].is_none() && loaded.labels.0[*place].is_some();
         let new = (0..images.len()).filter(is_new).collect_vec();
@@ -163,10 +166,12 @@ impl CachedNetwork {
                 .map(|place| loaded.images.get(*place as i64))
                 .collect_vec();
             let features = self.compute(&Tensor::stack(&views, 0))?;
+
             let named = new.iter().map(|place| images[*place]).collect_vec();
             for cache in &self.caches {
                 cache.insert_as(numbering, &named, &features, &vec![0; named.len()]);
             }
+
             for (place, row) in new.into_iter().zip(features.unbind(0)) {
                 rows[place] = Some(row);
             }
@@ -194,38 +199,43 @@ impl CachedNetwork {
                 .collect_vec();
             if !open.is_empty() {
                 let found = cache.rows(numbering, &open.iter().map(|place| images[*place]).collect_vec());
-                open.into_iter()
-                    .zip(found)
-                    .for_each(|(place, record)| records[place] = record);
+                for (place, record) in open.into_iter().zip(found) {
+                    records[place] = record;
+                }
             }
         }
+
         records
     }
 
     /// Returns the features of images [n, 3, H, W], on the CPU.
     fn compute(&self, images: &Tensor) -> anyhow::Result<Tensor> {
-        let of_batch = |some: &Tensor| {
-            progress::made();
-            // cuDNN tunes itself anew for each size of a batch, so there are few. A copy is aligned in memory wherever the
-            // images lay, and some kernels round by that.
-            let n = some.size()[0];
-            let n_added = if self.device.is_cuda() {
-                n.unsigned_abs().next_power_of_two() as i64 - n
-            } else {
-                0
-            };
-            let padded = Tensor::cat(&[some, &some.narrow(0, 0, n_added)], 0);
-            self.encoder.features(&padded).narrow(0, 0, n)
-        };
         let of_all = || {
-            Tensor::cat(&images.split(self.batch, 0).iter().map(of_batch).collect_vec(), 0)
-                .to_device(Device::Cpu)
+            let batches = images.split(self.batch, 0);
+            let features = batches.iter().map(|some| self.of_batch(some)).collect_vec();
+            Tensor::cat(&features, 0).to_device(Device::Cpu)
         };
+
         Ok(if self.uses_tf32 {
             cuda::with_tf32_products(of_all)?
         } else {
             of_all()
         })
+    }
+
+    fn of_batch(&self, images: &Tensor) -> Tensor {
+        progress::made();
+
+        // cuDNN tunes itself anew for each size of a batch, so there are few. A copy is aligned in memory wherever the
+        // images lay, and some kernels round by that.
+        let n = images.size()[0];
+        let n_added = if self.device.is_cuda() {
+            n.unsigned_abs().next_power_of_two() as i64 - n
+        } else {
+            0
+        };
+        let padded = Tensor::cat(&[images, &images.narrow(0, 0, n_added)], 0);
+        self.encoder.features(&padded).narrow(0, 0, n)
     }
 }
 
