@@ -69,14 +69,10 @@ impl CachedNetwork {
 
         // Of the devices that have an image's features, the last one sends them. Its number is above 0.
         let own = group.index() as i64 + 1;
-        let holders = group.combine(
-            &has.iter().map(|has| i64::from(*has) * own).collect_vec(),
-            ReduceOp::Max,
-        )?;
-        let lacking = group.combine(
-            &has.iter().map(|has| i64::from(!has)).collect_vec(),
-            ReduceOp::Max,
-        )?;
+        let holders = has.iter().map(|has| i64::from(*has) * own).collect_vec();
+        let holders = group.combine(&holders, ReduceOp::Max)?;
+        let lacking = has.iter().map(|has| i64::from(!has)).collect_vec();
+        let lacking = group.combine(&lacking, ReduceOp::Max)?;
         let sent = izip!(wanted, holders, lacking).filter(|(_, holder, lacks)| *holder > 0 && *lacks > 0);
         let sent = sent
             .map(|(sample, holder, _)| (*sample, holder == own))

@@ -64,13 +64,8 @@ impl CachedNetwork {
             libtorch.release, libtorch.instruction_set
         );
 
-        let mut caches = vec![FeatureCache::of(
-            CacheSettings::of(config),
-            &name,
-            train,
-            width,
-            kind,
-        )];
+        let of_run = CacheSettings::of(config);
+        let mut caches = vec![FeatureCache::of(of_run, &name, train, width, kind)];
         if let Some(settings) = CacheSettings::of_machine(config).filter(|_| config.n_mismatches == 0) {
             caches.push(FeatureCache::of(settings, &on_machine, train, width, kind));
         }
