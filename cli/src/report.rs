@@ -3,6 +3,7 @@
 //! The command only reads output folders, so it works during and after a run. The page holds its data as JSON, and
 //! `report/report.js` draws them with the charts of the coordinator's page.
 
+mod charts;
 mod encoders;
 mod facts;
 mod feature_map;

@@ -2,9 +2,9 @@
 
 import { Chart, kindOf, ticks } from "./chart.js";
 import { byId, element, fillTable, shape } from "./elements.js";
-import { capital, percent, short, span, titleOf, whole } from "./words.js";
+import { capital, percent, short, span, whole } from "./words.js";
 
-const { runs, facts, recipes, features, views, version } = JSON.parse(byId("data").textContent);
+const { runs, charts, facts, recipes, features, views, version } = JSON.parse(byId("data").textContent);
 const several = runs.length > 1;
 
 const logarithm = (value) => (value > 0 ? Math.log10(value) : null);
@@ -18,18 +18,7 @@ function logarithmicTicks(low, high, n) {
   return all.filter((power) => low <= power && power <= high);
 }
 
-/** Options of each chart; `place` turns a value into its place on the axis. */
-const PLOTS = [
-  { id: "accuracy", title: "Top-1 accuracy", format: percent, lines: accuracies },
-  ...[...new Set(runs.flatMap(({ series }) => Object.keys(series.measures)))].map((id) => ({ id, title: titleOf(id), floor: 0, lines: measures })),
-  { id: "loss", title: "Loss" },
-  { id: "learning_rate", title: "Learning rate", floor: 0 },
-  { id: "gradient_norm", title: "Gradient norm (logarithmic)", place: logarithm, levels: logarithmicTicks, format: (power) => (power === null ? "–" : short(10 ** power)) },
-  { id: "parameter_momentum", title: "Momentum of teacher parameters" },
-  { id: "statistics_momentum", title: "Momentum of teacher statistics" },
-  { id: "images_per_second", title: "Images per second", floor: 0 },
-  { id: "data_wait", title: "Waiting for data", floor: 0, ceiling: 0.05, format: percent },
-];
+const LOGARITHMIC = { levels: logarithmicTicks, format: (power) => (power === null ? "–" : short(10 ** power)) };
 const MAX_REGROUPS = 40;
 const MAX_NAMED_CLASSES = 12;
 
@@ -42,41 +31,28 @@ function smoothed(values) {
   });
 }
 
-function curves({ id, place = (value) => value }) {
-  return runs.map(({ name, series, distils }, i) => {
-    // Readers would take these for something of the frozen teacher.
-    if (distils && id.endsWith("_momentum")) return { y: [] };
-    const line = { name: several ? name : "", kind: kindOf(i), x: series.last, y: series[id].map(place) };
-    if (!series[`lowest_${id}`]) return line;
-    const y = smoothed(line.y);
-    const edge = (extreme, column) => series[column].map((value, k) => (y[k] === null ? null : extreme(place(value) ?? y[k], y[k])));
-    return { ...line, y, low: edge(Math.min, `lowest_${id}`), high: edge(Math.max, `highest_${id}`) };
-  });
+/** Returns the values of a line as places on the axis. Means are smoothed, and get a band between their extremes. */
+function placed({ x, y: values, low, high }, place) {
+  if (low.length === 0) return { x, y: values.map(place) };
+  const y = smoothed(values.map(place));
+  const edge = (extreme, column) => column.map((value, k) => (y[k] === null ? null : extreme(place(value) ?? y[k], y[k])));
+  return { x, y, low: edge(Math.min, low), high: edge(Math.max, high) };
 }
 
-function accuracies() {
-  return runs.flatMap(({ name, evaluations }, i) =>
-    [...new Set(evaluations.map(({ kind }) => kind))].map((kind, k) => {
-      const own = evaluations.filter((line) => line.kind === kind);
-      const [x, y] = [own.map(({ step }) => step), own.map(({ top1 }) => top1)];
-      return { name: several ? `${name}: ${kind}` : kind, kind: kindOf(several ? i : k), x, y };
-    }));
-}
-
-function measures({ id }) {
-  return runs.map(({ name, series }, i) => {
-    const { steps = [], values = [] } = series.measures[id] ?? {};
-    return { name: several ? name : "", kind: kindOf(i), x: steps, y: values };
-  });
-}
-
-function plot(options) {
-  const all = (options.lines ?? curves)(options);
+function plot({ name: id, title: subject, unit, floor, ceiling, is_logarithmic: isLogarithmic, lines: ofRuns }) {
+  const all = ofRuns.flatMap((own, i) =>
+    own.map((line, k) => ({
+      name: [several && runs[i].name, line.kind].filter(Boolean).join(": "),
+      kind: kindOf(several ? i : k),
+      ...placed(line, isLogarithmic ? logarithm : (value) => value),
+    })));
   const lines = all.filter(({ y }) => y.some((value) => value !== null));
   if (lines.length === 0) return [];
-  const chart = new Chart(options);
+
+  const title = capital(subject) + (isLogarithmic ? " (logarithmic)" : "");
+  const chart = new Chart({ title, unit, floor, ceiling, ...(isLogarithmic && LOGARITHMIC) });
   chart.show(lines, runs.flatMap(({ name, regroups }) => regroups.map(({ step, generation }) => ({ step, name: `${name}: generation ${generation}` }))));
-  chart.figure.append(saveButtons(chart.plot, options.title, options.id));
+  chart.figure.append(saveButtons(chart.plot, title, id));
   return [chart.figure];
 }
 
@@ -193,7 +169,7 @@ function recipeSection({ names, differences }) {
 }
 
 const names = runs.map(({ name }) => name);
-const plots = PLOTS.flatMap(plot);
+const plots = charts.flatMap(plot);
 const warnings = runs.flatMap((run) => run.warnings.map((sentence) => note(`${run.name}: ${sentence}`)));
 const summary = (run, i) => element("p", {}, several ? element("b", { class: kindOf(i) }, `${run.name} `) : null, run.summary);
 const verdicts = runs.flatMap(({ name, verdicts: found, comparison, worth, copies }) => {

@@ -30,6 +30,12 @@ fn data(page: impl AsRef<Path>) -> serde_json::Value {
     data.split('<').next().unwrap().parse().unwrap()
 }
 
+/// Returns the lines of each run in a chart of the page.
+fn lines<'a>(data: &'a serde_json::Value, name: &str) -> &'a serde_json::Value {
+    let mut charts = data["charts"].as_array().unwrap().iter();
+    &charts.find(|chart| chart["name"] == name).unwrap()["lines"]
+}
+
 /// Creates the output folder of a run that lost a machine halfway.
 fn made_run(folder: &Path, n_steps: u64, set: &str) {
     fs::create_dir_all(folder.join("checkpoints/step-000000040")).unwrap();
@@ -90,7 +96,7 @@ fn one_run_makes_a_page_that_needs_nothing_else() {
     let page = fs::read_to_string(to).unwrap();
     let data = data(to);
     assert_eq!(data["runs"][0]["name"], "first");
-    assert_eq!(data["runs"][0]["series"]["loss"][3], 2.0);
+    assert_eq!(lines(&data, "loss")[0][0]["y"][3], 2.0);
     assert_eq!(data["runs"][0]["regroups"][0]["generation"], 3);
     for text in [
         "40 of 1000 steps",
@@ -127,7 +133,7 @@ fn several_runs_are_told_apart_and_their_recipes_compared() {
     call(&[&folders[0], &folders[1], "--to", to.to_str().unwrap()]).unwrap();
     let data = data(to);
     assert_eq!(data["runs"][1]["name"], "other");
-    assert_eq!(data["runs"][1]["evaluations"][0]["kind"], "kNN, teacher");
+    assert_eq!(lines(&data, "accuracy")[1][0]["kind"], "kNN, teacher");
     assert_eq!(data["recipes"]["names"].to_string(), r#"["one","other"]"#);
     assert!(data["recipes"].to_string().contains(r#""values":["0.3","0.1"]"#));
 }
@@ -189,6 +195,37 @@ fn plots_are_written_as_svg_files() {
 }
 
 #[test]
+fn page_and_file_list_the_accuracies_in_the_order_of_their_evaluations() {
+    let root = tempfile::tempdir().unwrap();
+    let text = |name: &str| root.path().join(name).display().to_string();
+    made_run(&root.path().join("run"), 40, "lr256=0.3");
+    let of_teacher = fs::read_to_string(text("run/evaluations.jsonl")).unwrap();
+    let of_student = of_teacher.lines().last().unwrap().replace("teacher", "student");
+    fs::write(
+        text("run/evaluations.jsonl"),
+        format!("{of_teacher}{of_student}\n"),
+    )
+    .unwrap();
+
+    call(&[
+        &text("run"),
+        "--to",
+        &text("page.html"),
+        "--plots",
+        &text("plots"),
+    ])
+    .unwrap();
+
+    let data = data(text("page.html"));
+    let file = fs::read_to_string(text("plots/accuracy.svg")).unwrap();
+    let kinds = ["kNN, teacher", "kNN, student"];
+    for (i, kind) in kinds.into_iter().enumerate() {
+        assert_eq!(lines(&data, "accuracy")[0][i]["kind"], kind);
+    }
+    assert!(kinds.map(|kind| file.find(kind).unwrap()).is_sorted(), "{file}");
+}
+
+#[test]
 fn damage_is_told_and_the_rest_is_shown() {
     let root = tempfile::tempdir().unwrap();
     let (folder, to) = (root.path().join("run"), root.path().join("page.html"));
@@ -222,7 +259,7 @@ fn a_run_that_has_only_begun_and_a_folder_that_is_no_run() {
     let (run_text, to) = (folder.to_str().unwrap(), to.to_str().unwrap());
     let said = call(&[run_text, "--to", to, "--plots", run_text]).unwrap();
     assert!(said.contains("wrote 0 plots"), "{said}");
-    assert_eq!(data(to)["runs"][0]["series"]["last"].to_string(), "[]");
+    assert_eq!(lines(&data(to), "loss")[0][0]["x"].to_string(), "[]");
     let refused = call(&[root.path().to_str().unwrap(), "--to", to]).unwrap_err();
     assert!(refused.is::<UsageError>(), "{refused}");
     let many = [run_text; 13];

@@ -1,7 +1,7 @@
 // A line chart over steps, as SVG, with a band between extremes and the values at the pointer.
 
 import { element, say, shape } from "./elements.js";
-import { short, whole } from "./words.js";
+import { percent, short, whole } from "./words.js";
 
 const heightOf = (width) => (width < 420 ? 130 : width < 520 ? 170 : 220);
 const EDGE = { left: 52, right: 12, top: 10, bottom: 22 };
@@ -33,8 +33,8 @@ function extent(lists) {
 export const kindOf = (i) => `colour-${i % 6}${i % 12 >= 6 ? " dashed" : ""}`;
 
 export class Chart {
-  /** `levels` chooses the ticks, and `format` applies to ticks and readings. The axis always includes `floor` and `ceiling`. Without a `height`, the width decides. */
-  constructor({ title, levels = ticks, format = short, floor, ceiling, height }) {
+  /** `levels` chooses the ticks, and `format` applies to ticks and readings; values with a `unit` are shares. The axis always includes `floor` and `ceiling`. Without a `height`, the width decides. */
+  constructor({ title, unit, levels = ticks, format = unit ? percent : short, floor, ceiling, height }) {
     this.options = { title, levels, format, floor, ceiling, height };
     this.reading = element("output", { "aria-hidden": "true" });
     this.plot = shape("svg", { role: "img", height: heightOf(0) });

@@ -22,6 +22,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("words.js", SCRIPT, charts::WORDS),
     ("elements.js", SCRIPT, charts::ELEMENTS),
     ("chart.js", SCRIPT, charts::CHART),
+    ("list.js", SCRIPT, charts::LIST_SCRIPT),
     ("charts.js", SCRIPT, include_str!("assets/charts.js")),
     ("questions.js", SCRIPT, include_str!("assets/questions.js")),
     ("fleet.js", SCRIPT, include_str!("assets/fleet.js")),

@@ -32,6 +32,8 @@ const LEGEND_LINE: i32 = 20;
 const LETTER: u32 = 8;
 
 pub(super) struct Plot {
+    /// Names the file.
+    pub(super) name: String,
     pub(super) title: String,
     pub(super) x_title: String,
     pub(super) curves: Vec<Curve>,
@@ -41,17 +43,11 @@ pub(super) struct Plot {
 
 pub(super) struct Curve {
     pub(super) name: String,
-    pub(super) style: Style,
+    pub(super) has_line: bool,
+    pub(super) has_dots: bool,
     pub(super) points: Vec<Point>,
     /// Outline of a light area behind the curve.
     pub(super) band: Vec<Point>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Style {
-    Line,
-    LineWithDots,
-    Dots,
 }
 
 pub(super) fn draw(plot: &Plot) -> anyhow::Result<String> {
@@ -109,10 +105,10 @@ fn draw_chart(area: &DrawingArea<SVGBackend<'_>, Shift>, plot: &Plot) -> anyhow:
         if !curve.band.is_empty() {
             chart.draw_series([Polygon::new(curve.band.clone(), colour.mix(0.2))])?;
         }
-        if curve.style != Style::Dots {
+        if curve.has_line {
             chart.draw_series(LineSeries::new(curve.points.clone(), colour.stroke_width(2)))?;
         }
-        if curve.style != Style::Line || curve.points.len() == 1 {
+        if curve.has_dots || curve.points.len() == 1 {
             let dots = curve
                 .points
                 .iter()

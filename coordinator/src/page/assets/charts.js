@@ -2,8 +2,9 @@
 
 import { Chart, kindOf } from "./chart.js";
 import { byId } from "./elements.js";
+import { CHARTS } from "./list.js";
 import { fetchJson } from "./source.js";
-import { percent, short, titleOf, whole } from "./words.js";
+import { short, titleOf, whole } from "./words.js";
 
 /** Least time between two requests for the history, in ms. */
 const EVERY = 1000;
@@ -12,11 +13,13 @@ const EVERY = 1000;
 const MAJOR = innerWidth > 640 ? 250 : 150;
 const MINOR = 110;
 
-const loss = new Chart({ title: "Loss", height: MAJOR });
-const rate = new Chart({ title: "Learning rate", floor: 0, height: MINOR });
-const speed = new Chart({ title: "Images per second", floor: 0, height: MAJOR, format: (value) => (value >= 100 ? whole(Math.round(value)) : short(value)) });
-const wait = new Chart({ title: "Waiting for data", floor: 0, ceiling: 0.05, format: percent, height: MINOR });
-const evaluation = new Chart({ title: "Top-1 accuracy", format: percent, height: MAJOR });
+const listed = (name, options) => new Chart({ ...CHARTS.find((chart) => chart.name === name), ...options });
+
+const loss = listed("loss", { height: MAJOR });
+const rate = listed("learning_rate", { height: MINOR });
+const speed = listed("images_per_second", { height: MAJOR, format: (value) => (value >= 100 ? whole(Math.round(value)) : short(value)) });
+const wait = listed("data_wait", { height: MINOR });
+const evaluation = listed("accuracy", { height: MAJOR });
 const measures = new Map();
 
 for (const chart of [loss, evaluation]) chart.figure.classList.add("major");
