@@ -15,8 +15,6 @@ use m2t_common::protocol::status::Status;
 use serde_json::Value;
 use testbed::{Binaries, Process};
 
-const PROGRAMS: [&str; 4] = ["m2t", "m2t-coordinator", "m2t-worker", "m2t-trainer"];
-
 fn said(program: &str, arguments: &[&str]) -> String {
     let mut process = Process::start(
         program,
@@ -45,11 +43,35 @@ fn assert_current(name: &str, page: &str) {
     );
 }
 
+/// Replaces the text of each command that the page of `m2t` has word for word by a link. The name alone does not tell,
+/// because both programs have a `doctor` of their own.
+fn with_links(of_trainer: &str, of_m2t: &str) -> String {
+    let mut sections = Vec::new();
+    for section in of_trainer.trim_end().split("\n\n## ") {
+        // The heading and the usage name the program.
+        if of_m2t.contains(&section.replacen("m2t-trainer", "m2t", 2)) {
+            let heading = section.lines().next().unwrap();
+            let name = heading.trim_matches('`').trim_start_matches("m2t-trainer ");
+            sections.push(format!(
+                "{heading}\n\nThe same as [`m2t {name}`](m2t.md#m2t-{name})."
+            ));
+        } else {
+            sections.push(section.to_owned());
+        }
+    }
+    sections.join("\n\n## ")
+}
+
 #[test]
 fn the_pages_of_the_programs_are_those_of_the_code() {
-    for program in PROGRAMS {
-        assert_current(program, &said(program, &["__describe", "page"]));
+    let page = |program: &str| said(program, &["__describe", "page"]);
+    let of_m2t = page("m2t");
+
+    assert_current("m2t", &of_m2t);
+    for program in ["m2t-coordinator", "m2t-worker"] {
+        assert_current(program, &page(program));
     }
+    assert_current("m2t-trainer", &with_links(&page("m2t-trainer"), &of_m2t));
 }
 
 #[test]
