@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::Step;
 use m2t_common::quality::measures::{Measures, is_shown};
+use m2t_common::quality::verdict::MeasureHistory;
+use m2t_common::{Recipe, Step};
 use serde::Serialize;
 
 use crate::MetricsLine;
@@ -65,10 +66,16 @@ impl MeasureSeries {
         all
     }
 
-    /// Returns the last value of each measure.
-    pub fn newest(&self) -> Measures {
-        let last = |(name, curve): (&String, &MeasureCurve)| Some((name.clone(), *curve.values.last()?));
-        self.0.iter().filter_map(last).collect()
+    /// Returns what a verdict needs of these curves.
+    pub fn history(&self, recipe: &Recipe) -> MeasureHistory {
+        let mut history = MeasureHistory::default();
+        for (step, measures) in self.by_step() {
+            match step {
+                0 => history.initial = measures,
+                _ => history.add(Step(step), measures, recipe),
+            }
+        }
+        history
     }
 }
 
@@ -121,7 +128,7 @@ mod tests {
         let MeasureCurve { steps, values, .. } = &series.0["any_name"];
         assert!((MAX_BUCKETS / 2..=MAX_BUCKETS).contains(&steps.len()));
         assert_eq!((steps[0], values[0]), (0, -1.0));
-        assert_eq!(series.newest()["any_name"], 100_000.0);
+        assert_eq!(values.last(), Some(&100_000.0));
         assert!(steps.windows(2).all(|pair| pair[1] - pair[0] < 400), "{steps:?}");
     }
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::quality::evaluation::{EvaluationLine, Method, context_clause};
-use m2t_common::quality::measures::{Measures, shown};
+use m2t_common::quality::measures::shown;
 use m2t_common::quality::verdict::{
-    self, Approach, Change, Circumstances, Closeness, Comparison, Course, Figure, Stage, Verdict,
+    self, Approach, Change, Circumstances, Closeness, Comparison, Course, Figure, Judgement, Stage, Verdict,
 };
 use m2t_common::recipe::{EvaluationMode, automatic};
 use m2t_common::{Recipe, Step};
@@ -81,39 +81,38 @@ impl Quality<'_> {
         Some(end.context?.warnings(end.n_images).join("; ")).filter(|text| !text.is_empty())
     }
 
-    pub fn comparison(&self, stage: Stage) -> Option<Comparison> {
-        verdict::compare(self.evaluations, self.recipe?, self.circumstances(stage))
-    }
-
-    /// Of the newest measured state. A run is judged only by the measures of its last state.
-    pub fn closeness(&self, stage: Stage) -> Option<Closeness> {
-        let mut by_step = self.measures.by_step();
-        let initial = by_step.remove(&0)?;
-        let (step, measures) = by_step.pop_last()?;
-        let stage = if step < self.last_step.0 {
-            Stage::Ongoing
-        } else {
-            stage
+    fn judgement(&self, stage: Stage) -> Judgement {
+        let Some(recipe) = self.recipe else {
+            return Judgement::default();
         };
-        Closeness::of(&measures, &initial, self.recipe?, self.circumstances(stage))
-    }
 
-    fn circumstances(&self, stage: Stage) -> Circumstances {
-        Circumstances {
-            is_collapsed: self
-                .recipe
-                .is_some_and(|recipe| self.measures.is_collapsed(recipe)),
+        let circumstances = Circumstances {
             last_step: self.last_step,
             ..stage.into()
-        }
+        };
+        verdict::judge(
+            self.evaluations,
+            &self.measures.history(recipe),
+            recipe,
+            circumstances,
+        )
+    }
+
+    pub fn comparison(&self, stage: Stage) -> Option<Comparison> {
+        self.judgement(stage).comparison
+    }
+
+    pub fn verdicts(&self, stage: Stage) -> Vec<Verdict> {
+        self.judgement(stage).verdicts
     }
 
     /// Returns one sentence on whether the run was worth it; `None` if that is not known yet, or is no question.
     pub fn worth(&self, stage: Stage) -> Option<String> {
-        if let Some(comparison) = self.comparison(stage) {
+        let judgement = self.judgement(stage);
+        if let Some(comparison) = judgement.comparison {
             return Some(comparison.text);
         }
-        if let Some(closeness) = self.closeness(stage) {
+        if let Some(closeness) = judgement.closeness {
             return Some(closeness.text);
         }
 
@@ -145,36 +144,6 @@ impl Quality<'_> {
         Some(format!(
             "the features were last measured at step {measured} of {last_step}, so a later collapse is not told"
         ))
-    }
-
-    /// Returns the verdicts on the newest state, and on a collapse that has passed.
-    pub fn verdicts(&self, stage: Stage) -> Vec<Verdict> {
-        let Some(recipe) = self.recipe else {
-            return Vec::new();
-        };
-
-        let mut by_step = self.measures.by_step();
-        let initial = by_step.remove(&0).unwrap_or_default();
-        let collapse = |measures: &Measures| verdict::collapse(measures, &initial, recipe);
-
-        let mut verdicts = Vec::from_iter(collapse(&self.measures.newest()));
-        if verdicts.is_empty()
-            && let Some((step, _)) = by_step.iter().find(|(_, measures)| collapse(measures).is_some())
-        {
-            verdicts.push(verdict::passed_collapse(Step(*step), recipe));
-        }
-
-        let circumstances = self.circumstances(stage);
-        verdicts.extend(verdict::below_start(self.evaluations, recipe, circumstances));
-        verdicts
-    }
-}
-
-impl MeasureSeries {
-    /// Whether the newest measures show a collapse.
-    pub fn is_collapsed(&self, recipe: &Recipe) -> bool {
-        let initial = self.by_step().remove(&0).unwrap_or_default();
-        verdict::collapse(&self.newest(), &initial, recipe).is_some()
     }
 }
 
@@ -243,8 +212,12 @@ impl Ending {
             ("features", quality.features()),
         ];
 
+        let Judgement {
+            comparison,
+            closeness,
+            verdicts,
+        } = quality.judgement(Stage::Ended);
         let mut details = Vec::new();
-        let comparison = quality.comparison(Stage::Ended);
         if let Some(comparison) = &comparison {
             for (name, text) in comparison.rows() {
                 rows.push((name, Some(text)));
@@ -256,7 +229,6 @@ impl Ending {
             }
         }
 
-        let closeness = quality.closeness(Stage::Ended);
         if let (Some(comparison), Some(closeness)) = (&comparison, &closeness) {
             rows.push(("closeness", Some(closeness.text.clone())));
             if comparison.change != Change::Unknown {
@@ -264,7 +236,6 @@ impl Ending {
             }
         }
 
-        let verdicts = quality.verdicts(Stage::Ended);
         let is_no_warning = |text: &String| verdicts.iter().all(|verdict| verdict.text != *text);
         rows.push(("verdict", quality.worth(Stage::Ended).filter(is_no_warning)));
         for verdict in &verdicts {
@@ -304,7 +275,8 @@ impl Ending {
 /// Returns the command that exports the encoder or, if no state of the run is worth it, what to use instead.
 fn what_to_use(quality: &Quality<'_>, folder: &Path, typed: &str) -> io::Result<(&'static str, String)> {
     let best = best_checkpoint(folder)?.map(|(_, line)| line);
-    let baseline_pixels = match quality.comparison(Stage::Ended) {
+    let judgement = quality.judgement(Stage::Ended);
+    let baseline_pixels = match judgement.comparison {
         Some(Comparison {
             change: Change::Worse,
             result,
@@ -322,8 +294,8 @@ fn what_to_use(quality: &Quality<'_>, folder: &Path, typed: &str) -> io::Result<
                 .map(|baseline| baseline.pixels)
         }
         Some(_) => None,
-        None => quality
-            .closeness(Stage::Ended)
+        None => judgement
+            .closeness
             .filter(|closeness| closeness.change == Approach::Further)
             .map(|closeness| closeness.baseline_pixels),
     };

@@ -1,5 +1,5 @@
 //! What measures and evaluations say about a run's encoder: whether it collapsed, how it compares with what the run
-//! began from, and which state is the best. Coordinator, report and export all judge by these rules.
+//! began from, and which state is the best. Status, ending, report and model card all take their words from [`judge`].
 
 mod closeness;
 mod comparison;
@@ -62,7 +62,7 @@ pub enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Circumstances {
     pub stage: Stage,
-    /// Whether the judged state has collapsed.
+    /// Whether the judged state has collapsed. [`judge`] finds that out itself.
     pub is_collapsed: bool,
     /// Number of states among which the judged one was picked for its accuracy.
     pub n_choices: usize,
@@ -81,8 +81,77 @@ impl From<Stage> for Circumstances {
     }
 }
 
-/// Judges `measures` against the `initial` ones of step 0, which runs of earlier releases lack.
-pub fn collapse(measures: &Measures, initial: &Measures, recipe: &Recipe) -> Option<Verdict> {
+/// What a verdict needs of the measures of a run.
+#[derive(Clone, Debug, Default)]
+pub struct MeasureHistory {
+    /// Those of step 0, which runs of earlier releases lack.
+    pub initial: Measures,
+    /// The newest value of each measure after step 0.
+    pub newest: Measures,
+    /// The last step that has any.
+    pub newest_step: Step,
+    /// The first step whose measures showed a collapse.
+    pub first_collapse: Option<Step>,
+}
+
+impl MeasureHistory {
+    /// Adds the measures of `step`, which must be later than all before.
+    pub fn add(&mut self, step: Step, measures: Measures, recipe: &Recipe) {
+        if measures.is_empty() {
+            return;
+        }
+
+        self.newest.extend(measures);
+        self.newest_step = step;
+        if self.collapse(recipe).is_some() {
+            self.first_collapse.get_or_insert(step);
+        }
+    }
+
+    /// Returns a verdict if the newest measures show a collapse.
+    pub fn collapse(&self, recipe: &Recipe) -> Option<Verdict> {
+        collapse(&self.newest, &self.initial, recipe)
+    }
+}
+
+/// All that evaluations and measures say about the newest state of a run.
+#[derive(Clone, Debug, Default)]
+pub struct Judgement {
+    pub comparison: Option<Comparison>,
+    pub closeness: Option<Closeness>,
+    pub verdicts: Vec<Verdict>,
+}
+
+/// Judges the newest state of a run.
+pub fn judge(
+    evaluations: &[EvaluationLine],
+    measures: &MeasureHistory,
+    recipe: &Recipe,
+    mut circumstances: Circumstances,
+) -> Judgement {
+    let mut verdicts = Vec::from_iter(measures.collapse(recipe));
+    circumstances.is_collapsed = !verdicts.is_empty();
+
+    // A collapse that has passed is told only in the end, so that the alerts of a run that recovers fall silent.
+    if !circumstances.is_collapsed && circumstances.stage == Stage::Ended {
+        verdicts.extend(measures.first_collapse.map(|step| passed_collapse(step, recipe)));
+    }
+    verdicts.extend(below_start(evaluations, recipe, circumstances));
+    let comparison = compare(evaluations, recipe, circumstances);
+
+    // Only the measures of a run's last state are the last word on it.
+    if measures.newest_step < circumstances.last_step {
+        circumstances.stage = Stage::Ongoing;
+    }
+    Judgement {
+        comparison,
+        closeness: Closeness::of(&measures.newest, &measures.initial, recipe, circumstances),
+        verdicts,
+    }
+}
+
+/// Judges `measures` against the `initial` ones of step 0.
+fn collapse(measures: &Measures, initial: &Measures, recipe: &Recipe) -> Option<Verdict> {
     let text = match same_features(initial).filter(|_| recipe.is_from_weights()) {
         // Training is not the cause, and what it has repaired since would count as a gain.
         Some(finding) => format!(
@@ -130,7 +199,7 @@ fn fewer_directions(measures: &Measures, initial: &Measures, recipe: &Recipe) ->
 }
 
 /// Returns the verdict on a run whose features have spread again since a collapse at `step`.
-pub fn passed_collapse(step: Step, recipe: &Recipe) -> Verdict {
+fn passed_collapse(step: Step, recipe: &Recipe) -> Verdict {
     Verdict {
         kind: VerdictKind::Collapsed,
         text: format!(
@@ -188,7 +257,7 @@ pub fn compare(
 
 /// Returns a verdict if the teacher is measurably worse by k-NN or by the probe. While the run goes on, it may still
 /// catch up with the weights at other sizes, so only its own start counts. In the end it has the text of [`compare`].
-pub fn below_start(
+fn below_start(
     evaluations: &[EvaluationLine],
     recipe: &Recipe,
     circumstances: impl Into<Circumstances>,

@@ -6,7 +6,9 @@
 use m2t_common::protocol::report::{StepReport, TeacherPass};
 use m2t_common::quality::evaluation::{Evaluation, EvaluationLine, Method};
 use m2t_common::quality::measures::{self, Measures};
-use m2t_common::quality::verdict::{self, Circumstances, Closeness, Comparison, Outset, Stage, Verdict};
+use m2t_common::quality::verdict::{
+    self, Circumstances, Judgement, MeasureHistory, Outset, Stage, Verdict, VerdictKind,
+};
 use m2t_common::recipe::EncoderKind;
 use m2t_common::{Recipe, Step};
 
@@ -19,10 +21,7 @@ pub(crate) struct Evaluations {
     pub(crate) lines: Vec<EvaluationLine>,
     pub(crate) running: Option<EvaluationProgress>,
     pub(crate) teacher_pass: Option<TeacherPass>,
-    /// The newest value of each measure.
-    pub(crate) measures: Measures,
-    /// Those of step 0.
-    pub(crate) initial: Measures,
+    pub(crate) measures: MeasureHistory,
     /// Whether this process has warned of the present collapse.
     is_collapse_told: bool,
 }
@@ -43,7 +42,7 @@ impl EvaluationProgress {
 
 impl Evaluations {
     pub(crate) fn shown_measures(&self) -> Measures {
-        let mut shown = self.measures.clone();
+        let mut shown = self.measures.newest.clone();
         shown.retain(|name, _| measures::is_shown(name));
         shown
     }
@@ -67,22 +66,19 @@ impl Evaluations {
         self.running = None;
         self.teacher_pass = None;
         self.lines.retain(|line| line.step <= after);
+        self.measures.first_collapse = self.measures.first_collapse.filter(|step| *step <= after);
     }
 
     /// Takes the measures of a committed step, and warns when they begin to show a collapse.
     pub(crate) fn measured(&mut self, report: &StepReport, recipe: &Recipe, out: &mut Output) {
-        self.initial.extend(report.initial_measures.clone());
-        self.measures.extend(report.measures.clone());
+        self.measures.initial.extend(report.initial_measures.clone());
+        self.measures.add(report.step, report.measures.clone(), recipe);
 
-        let collapse = self.collapse(recipe);
+        let collapse = self.measures.collapse(recipe);
         let was_told = std::mem::replace(&mut self.is_collapse_told, collapse.is_some());
         if !was_told && let Some(verdict) = collapse {
             out.notify(Notice::Judged { verdict });
         }
-    }
-
-    fn collapse(&self, recipe: &Recipe) -> Option<Verdict> {
-        verdict::collapse(&self.measures, &self.initial, recipe)
     }
 
     /// Returns the newest result of each encoder and method. Clients of earlier releases cannot read those of the untouched
@@ -143,50 +139,25 @@ impl Core {
         }
     }
 
-    pub(crate) fn verdicts(&self) -> Vec<Verdict> {
-        let collapse = self.evaluations.collapse(&self.settings.recipe);
-        collapse.into_iter().chain(self.below_start()).collect()
-    }
+    pub(crate) fn judgement(&self) -> Judgement {
+        let Evaluations { lines, measures, .. } = &self.evaluations;
 
-    pub(crate) fn comparison(&self) -> Option<Comparison> {
-        let recipe = &self.settings.recipe;
-        verdict::compare(&self.evaluations.lines, recipe, self.circumstances())
-    }
+        // A run that evaluates has ended once its last state is evaluated by both methods. The probe comes second.
+        let probed = lines
+            .iter()
+            .rfind(|line| line.is_same_series(EncoderKind::Teacher, Method::Probe));
+        let reached = probed.map_or(self.progress.committed, |line| line.step);
+        let mut circumstances = Circumstances::from(Stage::Ongoing);
+        if Some(reached) == self.progress.last_step() {
+            circumstances.stage = Stage::Ended;
+            circumstances.last_step = reached;
+        }
 
-    pub(crate) fn closeness(&self) -> Option<Closeness> {
-        let measures = &self.evaluations.measures;
-        let initial = &self.evaluations.initial;
-        let step = self.progress.committed;
-        let circumstances = Circumstances {
-            stage: match self.progress.last_step() {
-                Some(last) if last == step => Stage::Ended,
-                _ => Stage::Ongoing,
-            },
-            last_step: step,
-            ..self.circumstances()
-        };
-        Closeness::of(measures, initial, &self.settings.recipe, circumstances)
+        verdict::judge(lines, measures, &self.settings.recipe, circumstances)
     }
 
     fn below_start(&self) -> Option<Verdict> {
-        let recipe = &self.settings.recipe;
-        verdict::below_start(&self.evaluations.lines, recipe, self.circumstances())
-    }
-
-    fn circumstances(&self) -> Circumstances {
-        Circumstances {
-            is_collapsed: self.evaluations.collapse(&self.settings.recipe).is_some(),
-            ..self.stage().into()
-        }
-    }
-
-    /// Returns whether the run's last state is evaluated by both methods. The probe comes second.
-    fn stage(&self) -> Stage {
-        let mut lines = self.evaluations.lines.iter();
-        let probed = lines.rfind(|line| line.is_same_series(EncoderKind::Teacher, Method::Probe));
-        match probed {
-            Some(line) if Some(line.step) == self.progress.last_step() => Stage::Ended,
-            _ => Stage::Ongoing,
-        }
+        let mut verdicts = self.judgement().verdicts.into_iter();
+        verdicts.find(|verdict| verdict.kind == VerdictKind::BelowStart)
     }
 }

@@ -108,7 +108,7 @@ impl Core {
 
         self.rollback = RollbackStage::Idle;
         if to < committed {
-            self.evaluations.measures.clear();
+            self.evaluations.measures.newest.clear();
             self.notify(Notice::WentBack { to, saved });
         } else {
             self.notify(Notice::Accepted { upto: to });

@@ -26,6 +26,7 @@ impl Core {
         let machines = self.members.machines();
         let folder = self.settings.output.file_name().unwrap_or_default();
         let evaluation = self.phase.group().and(self.evaluations.running);
+        let judgement = self.judgement();
 
         Status {
             experiment: self.settings.recipe.name.clone(),
@@ -52,9 +53,9 @@ impl Core {
             mismatches: self.mismatches(N_SHOWN_MISMATCHES),
             evaluations: self.evaluations.newest(),
             measures: self.evaluations.shown_measures(),
-            verdicts: self.verdicts(),
-            comparison: self.comparison(),
-            closeness: self.closeness(),
+            verdicts: judgement.verdicts,
+            comparison: judgement.comparison,
+            closeness: judgement.closeness,
             events: self.out.events.clone().into(),
         }
     }

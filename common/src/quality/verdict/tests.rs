@@ -139,6 +139,20 @@ fn weights_that_begin_collapsed_point_to_the_normalisation_and_not_to_the_rate()
 }
 
 #[test]
+fn a_collapse_that_has_passed_is_told_only_in_the_end() {
+    let recipe = recipe(64, "");
+    let mut history = MeasureHistory::default();
+    for (step, spread) in [(1, 0.6), (2, 0.01), (3, 0.01), (4, 0.6)] {
+        let measures = Measures::from([(FEATURE_SPREAD.into(), spread), (EFFECTIVE_RANK.into(), 40.0)]);
+        history.add(Step(step), measures, &recipe);
+    }
+
+    let verdicts = |stage: Stage| judge(&[], &history, &recipe, stage.into()).verdicts;
+    assert!(verdicts(Stage::Ongoing).is_empty());
+    assert_eq!(verdicts(Stage::Ended), [passed_collapse(Step(2), &recipe)]);
+}
+
+#[test]
 fn a_difference_that_chance_explains_is_neither_better_nor_worse() {
     let start = paired(0, EncoderKind::Teacher, 224, 100..300);
     for (right, expected) in [

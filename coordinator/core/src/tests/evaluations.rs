@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use m2t_common::Step;
-use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::report::{DeviceEvent, StepReport};
 use m2t_common::protocol::status::PhaseName;
 use m2t_common::quality::evaluation::{Evaluation, EvaluationLine, Method};
+use m2t_common::quality::measures::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
 use m2t_common::recipe::EncoderKind;
 
-use super::{Story, found};
+use super::{Story, found, report};
 use crate::DiskState;
 
 fn evaluation(step: u64, method: Method, n_correct: u64) -> Evaluation {
@@ -166,6 +167,24 @@ fn a_fall_below_step_0_is_told_once_and_stands_in_the_status_while_it_lasts() {
     assert_eq!(evaluate(1, 2), ("evaluated below_start".to_owned(), 1));
     assert_eq!(evaluate(2, 1), ("evaluated".to_owned(), 1));
     assert_eq!(evaluate(3, 9), ("evaluated".to_owned(), 0));
+}
+
+#[test]
+fn a_collapse_that_has_passed_leaves_the_status_and_returns_at_the_end() {
+    let mut story = Story::training(4);
+    for step in 1..=12 {
+        let spread = if step == 2 { 0.01 } else { 0.6 };
+        let measures = Measures::from([(FEATURE_SPREAD.into(), spread), (EFFECTIVE_RANK.into(), 40.0)]);
+        story.news_of_all(&DeviceEvent::Stepped(StepReport {
+            measures,
+            ..report(step)
+        }));
+        let n_expected = usize::from(step == 2 || step == 12);
+        assert_eq!(story.core.status().verdicts.len(), n_expected, "step {step}");
+    }
+
+    let told = story.core.status().verdicts[0].text.clone();
+    assert!(told.starts_with("the encoder had collapsed at step 2,"), "{told}");
 }
 
 #[test]

@@ -6,11 +6,10 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
-use m2t_common::quality::verdict::{self, Circumstances, Stage};
+use m2t_common::quality::verdict::{self, Circumstances, Comparison, Stage};
 use m2t_common::recipe::{EncoderKind, Length};
 use m2t_common::{Step, counted};
 use m2t_run_files::imported::{ImportRecord, model_name};
-use m2t_run_files::quality::Quality;
 use m2t_run_files::{MeasureSeries, MetricsLine, Warnings, evaluations};
 
 use super::about::{card_beginning, card_body};
@@ -30,10 +29,12 @@ pub(super) fn place(file: &Path, format: ExportFormat) -> Result<PathBuf, Output
         }
         return Ok(card);
     }
+
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let stem = ENDINGS.iter().find_map(|(ending, _)| name.strip_suffix(ending));
     let card = |stem: &str| file.with_file_name(format!("{stem}.md"));
     let short = card(stem.unwrap_or(&name));
+
     match card_owner(&short)? {
         Some(owner) if owner != name => card_owner(&card(&name)).map(|_| card(&name)),
         _ => Ok(short),
@@ -47,9 +48,11 @@ fn card_owner(card: &Path) -> Result<Option<String>, OutputPathError> {
         return Ok(None);
     };
     let text = String::from_utf8_lossy(&text);
+
     let Some(body) = card_body(&text) else {
         return Err(OutputPathError::NoCard { card: card.into() });
     };
+
     let title = body.lines().find_map(|line| line.strip_prefix("# "));
     Ok(title.map(str::to_owned))
 }
@@ -91,6 +94,7 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
         Some(from) if is_trained => format!("{trained}, {}", began(from)),
         Some(from) => began(from),
     };
+
     let mut training = String::new();
     let mut recipe = String::new();
     if is_trained {
@@ -108,6 +112,7 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
         &file,
         subject.head.map_or_else(|| space(export, manifest), |_| ""),
     );
+
     format!(
         "{}\n# {file}\n\nThis is {what}, {made}.\n\n\
          ## Origin\n\n| | |\n| --- | --- |\n{training}{origin}\n\
@@ -161,6 +166,7 @@ fn training_rows(manifest: &Manifest) -> String {
     let Manifest { recipe, step, .. } = manifest;
     let mut rows = String::new();
     let mut row = |name: &str, value: &str| rows += &format!("| {name} | {value} |\n");
+
     row("recipe", &recipe.name);
     match recipe.training.length {
         Length::Epochs(epochs) => row(
@@ -169,15 +175,18 @@ fn training_rows(manifest: &Manifest) -> String {
         ),
         Length::Steps(steps) => row("step", &format!("{step} of {steps} steps")),
     }
+
     let batch = recipe.global_batch();
     let n_trained = manifest.n_samples.saturating_sub(recipe.training.kept_out);
     if let Some(per_epoch @ 1..) = n_trained.checked_div(batch) {
         let epochs = step.0 as f64 / per_epoch as f64;
         row("epochs", &format!("{epochs:.2}, of {per_epoch} steps each"));
     }
+
     let ranks = counted(recipe.training.world.into(), "rank");
     let per_rank = recipe.training.batch_per_rank;
     row("batch", &format!("{batch} images: {ranks} of {per_rank}"));
+
     match manifest.n_samples {
         0 => row("images in the data set", "not known"),
         n => row("images in the data set", &n.to_string()),
@@ -185,6 +194,7 @@ fn training_rows(manifest: &Manifest) -> String {
     if let n @ 1.. = recipe.training.kept_out {
         row("images kept out of training", &n.to_string());
     }
+
     if let Some(distill) = &recipe.training.distill {
         let name = model_name(&recipe.run.distill_source);
         let seen = match distill.framing() {
@@ -197,16 +207,19 @@ fn training_rows(manifest: &Manifest) -> String {
         );
         row("licence of that teacher", &licence(&recipe.run.distill_licence));
     }
+
     rows
 }
 
 fn origin_rows(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {
     let mut rows = String::new();
     let mut row = |name: &str, value: &str| rows += &format!("| {name} | {value} |\n");
+
     if let Some(from) = imported {
         row("initial weights", &format!("`{}`", from.name()));
         row("licence of those weights", &licence(&from.licence));
     }
+
     row("digest of the recipe", &format!("`{}`", manifest.recipe_digest));
     row("digest of the state", &format!("`{}`", manifest.state_digest));
     rows
@@ -216,7 +229,9 @@ fn origin_rows(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {
 /// if there are none. `is_picked` says that the checkpoint was chosen for its accuracy.
 fn results(run: &Path, manifest: &Manifest, is_picked: bool) -> Option<String> {
     let upto = manifest.step;
-    let (mut metrics, mut skipped) = (None, Warnings::default());
+    let recipe = &manifest.recipe;
+    let mut metrics = None;
+    let mut skipped = Warnings::default();
     let mut measures = MeasureSeries::default();
     let _ = MetricsLine::each(run, &mut skipped, |line| {
         if line.step <= upto.0 {
@@ -224,52 +239,52 @@ fn results(run: &Path, manifest: &Manifest, is_picked: bool) -> Option<String> {
             metrics = Some((line.step, line.loss, line.learning_rate));
         }
     });
+
     let mut rows = "| measured | at step | value |\n| --- | --- | --- |\n".to_owned();
     if let Some((step, loss, rate)) = metrics {
         rows.extend(loss.map(|loss| format!("| loss | {step} | {loss:.6} |\n")));
         rows.extend(rate.map(|rate| format!("| learning rate | {step} | {rate:.6} |\n")));
     }
+
     let mut lines = evaluations(run, &mut skipped).unwrap_or_default();
     let is_choice = |line: &&EvaluationLine| {
         is_picked && line.step > Step(0) && line.is_same_series(EncoderKind::Teacher, Method::Knn)
     };
     let circumstances = Circumstances {
-        is_collapsed: measures.is_collapsed(&manifest.recipe),
         n_choices: lines.iter().filter(is_choice).count(),
+        last_step: upto,
         ..Stage::Ended.into()
     };
-    let worth = worth(&lines, manifest, circumstances);
     lines.retain(|line| line.step <= upto);
-    let name = |line: &EvaluationLine| line.encoder_name(manifest.recipe.result_name());
-    let key = |line: &EvaluationLine| (line.encoder, name(line), line.method);
-    let newest: BTreeMap<_, _> = lines.iter().map(|line| (key(line), line)).collect();
-    if newest.is_empty() {
+
+    // The evaluations of other states say nothing about this one.
+    let mut compared = lines.clone();
+    compared.retain(|line| [Step(0), upto].contains(&line.step));
+    let judgement = verdict::judge(&compared, &measures.history(recipe), recipe, circumstances);
+
+    if lines.is_empty() {
         let lack = "The run has no evaluations, so it is not known whether it made the encoder better; `m2t knn` \
                     evaluates a checkpoint.";
-        let quality = Quality {
-            evaluations: &[],
-            measures: &measures,
-            recipe: Some(&manifest.recipe),
-            last_step: upto,
-        };
-        let closeness = quality.closeness(Stage::Ended);
-        let closeness = closeness.map(|closeness| format!("Without labels: {}.\n\n", closeness.text));
+        let closeness = judgement
+            .closeness
+            .map(|closeness| format!("Without labels: {}.\n\n", closeness.text));
         return metrics.map(|_| format!("{}{rows}\n{lack}\n", closeness.unwrap_or_default()));
     }
+
+    let key = |line: &EvaluationLine| (line.encoder, line.encoder_name(recipe.result_name()), line.method);
+    let newest: BTreeMap<_, _> = lines.iter().map(|line| (key(line), line)).collect();
     for ((_, encoder, method), line) in newest {
         for (name, share) in [("top-1", line.top1), ("top-5", line.top5)] {
             let value = format!("{:.2} % of {} images", 100.0 * share, line.n_images);
             rows += &format!("| {encoder}, {method}, {name} | {} | {value} |\n", line.step);
         }
     }
-    Some(worth + &rows)
+    Some(worth(judgement.comparison.as_ref(), manifest) + &rows)
 }
 
 /// Returns a list that compares the checkpoint's teacher with what the run began with.
-fn worth(evaluations: &[EvaluationLine], manifest: &Manifest, circumstances: Circumstances) -> String {
-    let compared = |line: &&EvaluationLine| [Step(0), manifest.step].contains(&line.step);
-    let lines: Vec<EvaluationLine> = evaluations.iter().filter(compared).cloned().collect();
-    let Some(comparison) = verdict::compare(&lines, &manifest.recipe, circumstances) else {
+fn worth(comparison: Option<&Comparison>, manifest: &Manifest) -> String {
+    let Some(comparison) = comparison else {
         return match manifest.step {
             Step(0) => "This is the state before the first step: training has not changed it.\n\n".to_owned(),
             step => {
@@ -277,6 +292,7 @@ fn worth(evaluations: &[EvaluationLine], manifest: &Manifest, circumstances: Cir
             }
         };
     };
+
     let row = |(name, text): (&str, String)| format!("- k-NN {name}: {text}\n");
     let figures: String = comparison.rows().into_iter().map(row).collect();
     let judged = manifest.recipe.result_name();
