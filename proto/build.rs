@@ -15,9 +15,11 @@ const FILES: [&str; 5] = [
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
+
     let descriptors = protox::compile(FILES, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("m2t.v1.bin"), descriptors.encode_to_vec())?;
+
     // Pieces of checkpoints are not copied when they are decoded.
     let builder = tonic_prost_build::configure().bytes(".m2t.v1.CheckpointPiece");
     builder.compile_fds(descriptors)?;

@@ -103,6 +103,7 @@ pub struct ArrangeOptions {
 pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let n_cores = m2t_system::n_cores() as usize;
     let threads = options.threads.map_or(n_cores, usize::from);
+
     // Ignore the cached index: it may not notice files that were overwritten in place.
     let cache = Cache::usual();
     let index = with_archive_bar(|progress| {
@@ -113,6 +114,7 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
     });
     let index = index.map_err(UsageError::of)?;
     tell(index.notes());
+
     let bar = bar("reading");
     bar.set_length(index.n_samples());
     let images = ImageRules::default()
@@ -121,6 +123,7 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
     let checked = check::check_by(&index, &images, threads, &|| bar.inc(1));
     bar.finish_and_clear();
     let report = checked.map_err(UsageError::of)?;
+
     let of_masks = masks::warning(&index, DecodeRules::new(&images, report.ranges));
     let doubts = Vec::from_iter(
         of_masks
@@ -129,11 +132,13 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
             .map(Note::Warning),
     );
     tell(&doubts);
+
     if options.json {
         writeln!(out, "{}", serde_json::to_string(&report)?)?;
     } else {
         summary::write(&report, &index, out)?;
     }
+
     let is_sound = report.damaged.is_empty() && report.broken_links.is_empty();
     Ok(ExitCode::from(u8::from(!is_sound)))
 }
@@ -142,6 +147,7 @@ pub fn arrange(options: ArrangeOptions, out: &mut impl Write) -> anyhow::Result<
     for folder in [&options.dir].into_iter().chain(&options.to) {
         IndexError::refuse_bucket(folder).map_err(UsageError::of)?;
     }
+
     let what = Arrange {
         to: options.to.unwrap_or_else(|| arranged(&options.dir)),
         from: options.dir,
@@ -158,12 +164,14 @@ pub fn arrange(options: ArrangeOptions, out: &mut impl Write) -> anyhow::Result<
             _ => Transfer::Link,
         },
     };
+
     let done = match with_progress_bar("arranging", |progress| arrange::arrange(&what, progress)) {
         Err(
             refused @ (ArrangeError::NoImage(_) | ArrangeError::ReadLabels { .. } | ArrangeError::Labels(_)),
         ) => return Err(UsageError::of(refused).into()),
         done => done?,
     };
+
     summary::write_arranged(&done, &what.to, out)?;
     let lacks_labels = !done.unlabelled.is_empty() && !options.allow_unlabelled;
     if lacks_labels {
@@ -208,6 +216,7 @@ pub(crate) fn with_archive_bar<T>(work: impl FnOnce(Progress<'_>) -> T) -> T {
         });
         bar.set_length(total);
         bar.set_position(done);
+
         if done >= total {
             // Dropping a bar clears it.
             *shown = None;
@@ -224,6 +233,7 @@ fn with_progress_bar<T>(doing: &'static str, work: impl FnOnce(&(dyn Fn(u64, u64
         bar.set_length(total);
         bar.set_position(done);
     });
+
     if let Some(bar) = shown.get() {
         bar.finish_and_clear();
     }

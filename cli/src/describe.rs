@@ -62,6 +62,7 @@ Exit codes: 0 success; 1 failure.";
 
 pub fn completions(options: &CompletionsOptions, out: &mut impl Write) -> Result<ExitCode> {
     options.to.as_deref().map_or(Ok(()), make)?;
+
     let shell = crate::value_name(&options.shell);
     ask_all("completions", shell.as_ref(), |program, script| {
         // The names under which the shells look for completions.
@@ -101,12 +102,14 @@ fn ask_all(topic: &str, detail: &OsStr, mut take: impl FnMut(&str, &[u8]) -> Res
             m2t_program::log::write_stderr(&format!("m2t: skipping {shown}: it is not installed"));
             continue;
         }
+
         let answer = Command::new(&path).args([ASK, topic]).arg(detail).output();
         let answer = answer.with_context(|| format!("cannot run {shown}"))?;
         if !answer.status.success() {
             let said = String::from_utf8_lossy(answer.stderr.trim_ascii());
             bail!("{shown} cannot describe its command line; install the version of this m2t: {said}");
         }
+
         take(program, &answer.stdout)?;
     }
     Ok(ExitCode::SUCCESS)

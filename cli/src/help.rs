@@ -25,12 +25,14 @@ const GROUPS: [(&str, &[&str]); 6] = [
 pub fn template(commands: &clap::Command) -> String {
     let mut text = "{about-with-newline}\n{usage-heading} {usage}\n\nCommands:".to_owned();
     let indent = " ".repeat(15);
+
     for (heading, names) in GROUPS {
         // Writing to a String cannot fail.
         let _ = writeln!(text, "\n {heading}");
         for name in names {
             let command = commands.find_subcommand(name).expect("the groups name commands");
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+
             let first = format!("  {name:13}");
             let layout = textwrap::Options::new(80)
                 .initial_indent(&first)
@@ -38,6 +40,7 @@ pub fn template(commands: &clap::Command) -> String {
             let _ = writeln!(text, "{}", textwrap::fill(&about, layout));
         }
     }
+
     text + "\nOptions:\n{options}{after-help}"
 }
 

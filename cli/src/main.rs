@@ -164,8 +164,10 @@ fn main() -> ExitCode {
     if let Some(code) = m2t_program::describe::answer(|| describe::with_trainers_options(Cli::command())) {
         return code;
     }
+
     let arguments = std::env::args_os().map(train::published_spelling);
     let cli: Cli = m2t_program::describe::parse(arguments, key_of_option);
+
     run(cli.command).unwrap_or_else(|error| {
         m2t_program::log::write_stderr(&format!("m2t: {error:#}"));
         ExitCode::from(if error.is::<UsageError>() { 2 } else { 1 })
@@ -217,6 +219,7 @@ fn make_data(options: SynthOptions) -> anyhow::Result<ExitCode> {
         pixels: options.pixels.unwrap_or(usual.pixels),
         dir: usual.dir,
     };
+
     let summary = generate(&settings).map_err(|error| match error {
         SynthError::Setting { .. } | SynthError::NotEmpty { .. } => UsageError::of(error).into(),
         _ => anyhow::Error::new(error),

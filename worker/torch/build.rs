@@ -17,10 +17,12 @@ fn main() {
     let lib = std::env::var("DEP_TCH_LIBTORCH_LIB").expect("torch-sys says where libtorch lies");
     println!("cargo:libtorch_lib={lib}");
     println!("cargo:rustc-link-arg=-Wl,-rpath,{lib}");
+
     // Cargo runs this script again for clippy, which links nothing.
     if std::env::var("RUSTC_WORKSPACE_WRAPPER").is_ok_and(|wrapper| wrapper.contains("clippy")) {
         return;
     }
+
     let include = Path::new(&lib).with_file_name("include");
     let is_x86 = std::env::var("CARGO_CFG_TARGET_ARCH").is_ok_and(|arch| arch == "x86_64");
     let mut cpp = cc::Build::new();
@@ -28,6 +30,7 @@ fn main() {
     if is_x86 {
         cpp.define("M2T_X86", None);
     }
+
     cpp.clone()
         .define("_GLIBCXX_USE_CXX11_ABI", "1")
         .define("USE_C10D_GLOO", None)
@@ -36,6 +39,7 @@ fn main() {
         .opt_level(2)
         .file("cpp/shim.cpp")
         .compile("m2t_torch_shim");
+
     let n_sets = if is_x86 { INSTRUCTION_SETS.len() } else { 1 };
     for (name, flags) in &INSTRUCTION_SETS[..n_sets] {
         cpp.clone()

@@ -3,6 +3,7 @@
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
+
     // Writes the paths below as DT_RPATH, which takes precedence over LD_LIBRARY_PATH. Environments of conda and
     // site modules name another libtorch there.
     println!("cargo:rustc-link-arg=-Wl,--disable-new-dtags");

@@ -11,7 +11,6 @@
 mod cache;
 mod columns;
 mod contents;
-mod cost;
 pub mod few_labels;
 pub mod given;
 pub mod held_out;

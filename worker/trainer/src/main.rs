@@ -190,9 +190,11 @@ fn main() -> ExitCode {
     if let Some(code) = m2t_program::describe::answer(Cli::command) {
         return code;
     }
+
     let arguments: Cli = m2t_program::describe::parse(std::env::args_os(), m2t_common::recipe::key_of_option);
     install_panic_hook();
     m2t_program::log::start(PROGRAM, arguments.log, Audience::Daemon);
+
     let is_typed = matches!(
         arguments.command,
         Command::Knn { .. }
@@ -204,6 +206,7 @@ fn main() -> ExitCode {
             | Command::Choose(_)
             | Command::Predict(_)
     );
+
     match catch_failure(|| run(arguments.command)).unwrap_or_else(|error| Err(error.into())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -320,12 +323,14 @@ fn under_a_daemon(socket: &std::path::Path, gpu: Option<&GpuName>) -> anyhow::Re
     // Batch systems signal all processes of a machine at once, but only the daemon acts: it drains, then
     // closes the connection. A trainer that ended here would lose its step.
     m2t_system::on_stop_request(|_| {}).context("cannot install signal handlers")?;
+
     let (link, tasks) = DaemonConnection::connect(socket, || {
         // The daemon ends a trainer by closing the connection. If the daemon dies, the kernel kills it.
         tracing::debug!("the daemon closed the connection; exiting");
         exit(1);
     })?;
     let events: Arc<dyn EventSink> = Arc::new(link);
+
     let mut generation = Generation(0);
     let ended = Hardware::named(gpu, GpuSharing::Exclusive).and_then(|hardware| {
         let norms = socket
@@ -336,6 +341,7 @@ fn under_a_daemon(socket: &std::path::Path, gpu: Option<&GpuName>) -> anyhow::Re
         generation = life.generation;
         ended
     });
+
     // The daemon logs the reason.
     if let Err(error) = &ended {
         events.send(generation, last_event(error));
@@ -352,6 +358,7 @@ fn by_hand(file: &std::path::Path, gpu: Option<&GpuName>) -> anyhow::Result<()> 
         config.placement.devices.len() == 1,
         "a trainer started by hand trains alone; place all ranks on one device"
     );
+
     let (task, tasks) = channel();
     let membership = Arc::new(Membership::new(config.generation));
     task.send(TrainerTask::Start(Box::new(config), membership))?;
@@ -382,6 +389,7 @@ fn install_panic_hook() {
             Some(error) => return m2t_program::log::log_exit_reason(PROGRAM, &error.to_string()),
             None => {}
         }
+
         if std::env::var_os("RUST_BACKTRACE").is_some() {
             standard(info);
         }

@@ -10,7 +10,6 @@ use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::recipe::RulesVersion;
 
 use super::cache::Key;
-use super::cost::describe_cost;
 use super::scan::{self, Request, Scanned};
 use super::source::{BucketSource, FolderSource, PackSource, PlacesSource, Source};
 use super::{About, Index, IndexColumns, IndexOrigin, merge, shards};
@@ -23,6 +22,9 @@ use crate::names::layout::{LayoutRules, Purpose, Selection};
 use crate::names::left_out::LeftOut;
 use crate::names::location::{Location, below};
 use crate::names::tree::{Progress, Spool};
+use crate::storage::bucket::{Block, RemoteFile};
+
+const MIB: u64 = 1 << 20;
 
 /// How an index is opened.
 #[derive(Clone, Copy)]
@@ -101,11 +103,13 @@ impl<'a> Opener<'a> {
             .into_iter()
             .exactly_one()
             .unwrap_or_else(|parts| merge::all(&parts.collect_vec()));
+
         if self.cache.is_wanted
             && let Some(cost) = describe_cost(&index)
         {
             Arc::make_mut(&mut index.about).notes.push(cost);
         }
+
         for Location { volume, folder, .. } in &index.about.locations {
             if let Some(remote) = volume.remote(folder) {
                 remote.forget_downloads();
@@ -126,6 +130,7 @@ impl<'a> Opener<'a> {
     ) -> Result<Index, IndexError> {
         let rules = LayoutRules::of(recipe.images.listing);
         let opened = self.with_rules(rules).open(data);
+
         let is_bound = |index: &Index| bound.is_none_or(|bound| *bound == index.facts());
         if rules == LayoutRules::Second
             && !opened.as_ref().is_ok_and(is_bound)
@@ -135,6 +140,7 @@ impl<'a> Opener<'a> {
         {
             return Ok(first);
         }
+
         match recipe.training.linear {
             Some(_) => Ok(opened?.labelled()),
             None => opened,
@@ -151,11 +157,13 @@ impl<'a> Opener<'a> {
         if !location.archives.is_empty() {
             self.request.rules = LayoutRules::Current;
         }
+
         let key = Key::of(&location, self.request).map_err(|_| IndexError::Missing(location.path()))?;
         let kept = self.cache.find(&key);
         if let Some(columns) = kept.filter(|columns| !self.is_anew || columns.has_only_archives()) {
             return Ok(self.of_columns(location, columns, IndexOrigin::Kept));
         }
+
         let listed = scan::scan(&location, self.request);
         let mut draft = match listed.map_err(|error| offer_pack(error, &location))? {
             Scanned::Pack(selection) => return self.of_pack(location, selection),
@@ -171,6 +179,7 @@ impl<'a> Opener<'a> {
         let columns = Arc::new(columns);
         let mut about = self.about(location, columns.part(), columns.held_out(), origin);
         about.notes.extend(columns.notes());
+
         let Location { volume, folder, .. } = &about.locations[0];
         let source: Arc<dyn Source> = match columns.has_places() {
             has_places if volume.remote(folder).is_some() => Arc::new(BucketSource {
@@ -198,6 +207,7 @@ impl<'a> Opener<'a> {
             IndexOrigin::Packed,
         );
         about.notes.extend(selection.notes);
+
         let (columns, shards) = shards::open(&about.locations[0].volume, &about.root)?;
         let columns = Arc::new(columns);
         let source = PackSource {
@@ -226,6 +236,7 @@ impl<'a> Opener<'a> {
                 root.display()
             )));
         }
+
         About {
             root,
             origin,
@@ -254,6 +265,7 @@ impl Index {
             spool: None,
             progress: &|_, _| {},
         };
+
         let mut all = LeftOut::default();
         for location in &self.about.locations {
             if let Scanned::Files(_, left_out) = scan::scan(location, request)? {
@@ -279,6 +291,46 @@ impl Index {
             picked: None,
         }
     }
+}
+
+/// Tells people whether their data fit into the cache, and what it costs if they do not. `None` for data on a disk.
+fn describe_cost(index: &Index) -> Option<Note> {
+    let files = index.objects();
+    let blocks = files.iter().flat_map(RemoteFile::blocks);
+    let needed: u64 = blocks.map(Block::size_on_disk).sum();
+
+    let all = amount(needed as f64);
+    Some(match files.first()?.cache_or_reason() {
+        Ok(cache) if needed <= cache.limit() => Note::Info(format!(
+            "the cache {} keeps all {all} from the bucket",
+            cache.folder.display()
+        )),
+        Ok(cache) => Note::Warning(format!(
+            "the cache {} holds {} of the {all} in the bucket, {}; to avoid that, set M2T_CACHE_SIZE to at least \
+             {}MiB, and M2T_CACHE to a folder with that much room",
+            cache.folder.display(),
+            amount(cache.limit() as f64),
+            describe_downloads(index, 1.0 - cache.limit() as f64 / needed as f64),
+            needed.div_ceil(MIB)
+        )),
+        Err(reason) => Note::Warning(format!(
+            "{reason}, {}; set M2T_CACHE to a folder with room for {all}",
+            describe_downloads(index, 1.0)
+        )),
+    })
+}
+
+/// `share` is the part of the data that the cache cannot hold.
+fn describe_downloads(index: &Index, share: f64) -> String {
+    let bytes = amount(share * index.columns.n_bytes(0..index.n_samples()) as f64);
+    let n_requests = (share * index.n_samples() as f64).ceil();
+    format!("so each epoch downloads about {bytes} again, in {n_requests} requests")
+}
+
+fn amount(bytes: f64) -> String {
+    let units = ["KiB", "MiB", "GiB", "TiB"];
+    let power = (bytes.max(1.0).log2() as usize / 10).clamp(1, units.len());
+    format!("{:.1} {}", bytes / 1024_f64.powi(power as i32), units[power - 1])
 }
 
 /// Adds the command that converts `location` to an error that asks for it.
@@ -316,6 +368,7 @@ fn name_of_pack(location: &Location, ending: &str) -> PathBuf {
             .to_string_lossy()
             .into_owned()
     });
+
     let pack = format!("{name}-{ending}");
     let is_inside = std::env::current_dir().is_ok_and(|current| current.starts_with(&folder));
     match is_inside && location.archives.is_empty() {

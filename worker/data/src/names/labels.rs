@@ -19,7 +19,6 @@ mod in_order;
 mod json;
 mod parts;
 mod table;
-mod tidy;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -147,10 +146,12 @@ pub fn parse(file: LabelFile<'_>, folder: &str, images: &BTreeSet<&String>) -> R
         }
         labels.notes.extend(columns.notes.iter().cloned());
         labels.warnings.extend(columns.warnings.iter().cloned());
+
         let rows = rows_of_folder(&columns, &names, folder, &mut labels.notes);
         class_names = ClassNames::among(rows.iter().filter_map(|row| columns.class_of(row).ok()));
         labels.add_rows(&rows, &columns, &names, &mut class_names)?;
     }
+
     labels.notes.extend(class_names.notes());
     labels.warnings.extend(class_names.warnings(labels.classes.len()));
     Ok(labels)
@@ -190,6 +191,7 @@ impl Labels {
                 ));
             }
         }
+
         if let Some(first) = without_class.first() {
             if without_class.len() == rows.len() {
                 return Err(first.refuse(
@@ -203,6 +205,7 @@ impl Labels {
                 first.cite()
             ));
         }
+
         match Vec::from_iter(BTreeSet::from_iter(self.parts.values().cloned()))[..] {
             [] | [_] => self.parts.clear(),
             ref parts => self.notes.push(format!(
@@ -232,6 +235,7 @@ impl Labels {
                 return Err(row.refuse("does not say which image it means", &advice));
             }
         };
+
         if self.classes.entry(image.to_owned()).or_insert(class.to_owned()) != class {
             let problem = format!("gives {image} another class than an earlier line");
             return Err(row.refuse(&problem, "an image has one class, so remove the wrong one"));
@@ -253,6 +257,7 @@ fn rows_of_folder<'a>(
     let Some(first) = elsewhere.first() else {
         return here;
     };
+
     let path = first.field(columns.image);
     if here.iter().any(|row| named(row).is_some()) {
         let n = elsewhere.len();
@@ -261,6 +266,7 @@ fn rows_of_folder<'a>(
         ));
         return here;
     }
+
     notes.push(format!(
         "paths such as {path} do not lead to {folder}, so only their file names count"
     ));
@@ -274,6 +280,7 @@ fn without_boxes(class: &str) -> &str {
     let mut numbers = boxes
         .split_whitespace()
         .filter(|word| is_number(word) || *word != name);
+
     let n = numbers.clone().count();
     let are_boxes = n > 0 && n.is_multiple_of(4) && numbers.all(is_number);
     if are_boxes { name } else { class }

@@ -101,6 +101,7 @@ pub fn arrange(what: &Arrange, progress: &dyn Fn(u64, u64)) -> Result<Arranged, 
              is {first}"
         )));
     }
+
     if draws.values().any(|draw| *draw == Draw::Chosen) {
         notes.push(
             "m2t picked these images, which class folders cannot show; give m2t predict the table itself, or the accuracy \
@@ -135,6 +136,7 @@ pub fn arrange(what: &Arrange, progress: &dyn Fn(u64, u64)) -> Result<Arranged, 
         }
         progress(n_new + n_there, classes.len() as u64);
     }
+
     Ok(Arranged {
         n_classes,
         n_new,
@@ -154,6 +156,7 @@ fn read_labels(what: &Arrange, images: &BTreeSet<&String>) -> Result<Labels, Arr
         bytes: &bytes,
         options: &what.table,
     };
+
     let from = std::path::absolute(&what.from).unwrap_or_default();
     let folder = from.file_name().unwrap_or_default().to_string_lossy();
     labels::parse(file, &folder, images).map_err(ArrangeError::Labels)
@@ -181,6 +184,7 @@ fn placed(to: &Path, from: &Path) -> Result<BTreeMap<String, String>, ArrangeErr
     if !to.exists() {
         return Ok(placed);
     }
+
     let from = from.canonicalize().ok();
     let folders = |parent: &Path| {
         names(parent, |_, path| {
@@ -189,16 +193,13 @@ fn placed(to: &Path, from: &Path) -> Result<BTreeMap<String, String>, ArrangeErr
     };
     let outer = folders(to)?;
     let mut classes = Vec::new();
-    for part in outer
-        .iter()
-        .filter(|name| PartName::parse(name).is_some_and(|name| name.is_plain()))
-    {
-        classes.extend(
-            folders(&to.join(part))?
-                .iter()
-                .map(|class| format!("{part}/{class}")),
-        );
+    for part in &outer {
+        if PartName::parse(part).is_some_and(|name| name.is_plain()) {
+            let inner = folders(&to.join(part))?;
+            classes.extend(inner.iter().map(|class| format!("{part}/{class}")));
+        }
     }
+
     for class in classes.into_iter().chain(outer) {
         let images = names(&to.join(&class), is_visible_image)?;
         placed.extend(images.into_iter().map(|name| (name, class.clone())));
@@ -224,6 +225,7 @@ fn settle(image: &Path, there: PathBuf, transfer: Transfer) -> Result<(), Arrang
     if folder(image) == folder(&there) {
         return Ok(());
     }
+
     // The file in place may be a symbolic link to the very image that a move would remove.
     let leads_back = transfer == Transfer::Move && there.is_symlink();
     let is_equal = same_content(image, &there).map_err(|source| access(&there, "read", source))?;
@@ -231,6 +233,7 @@ fn settle(image: &Path, there: PathBuf, transfer: Transfer) -> Result<(), Arrang
         let image = image.to_owned();
         return Err(ArrangeError::Occupied { there, image });
     }
+
     if transfer == Transfer::Move {
         fs::remove_file(image).map_err(|source| access(image, "removed", source))?;
     }
@@ -240,6 +243,7 @@ fn settle(image: &Path, there: PathBuf, transfer: Transfer) -> Result<(), Arrang
 fn bring(image: &Path, there: &Path, transfer: Transfer) -> Result<(), ArrangeError> {
     let folder = there.parent().expect("it lies in its class's folder");
     fs::create_dir_all(folder).map_err(|source| access(folder, "written", source))?;
+
     // Hard links fail for many reasons, and a copy serves as well; its error is returned if it fails too. A
     // symbolic link might point nowhere from another folder, so its target is linked.
     let link = || fs::hard_link(fs::canonicalize(image)?, there).or_else(|_| copy(image, there));
@@ -264,6 +268,7 @@ fn copy(image: &Path, there: &Path) -> io::Result<()> {
         .prefix(".arranging-")
         .permissions(source.metadata()?.permissions())
         .tempfile_in(folder)?;
+
     io::copy(&mut source, beside.as_file_mut())?;
     beside.persist_noclobber(there)?;
     Ok(())

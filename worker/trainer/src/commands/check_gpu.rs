@@ -45,6 +45,7 @@ pub fn check_gpu(name: &GpuName, options: &GroupOptions, say: impl Fn(Value)) ->
     let Hardware::Gpu(backend) = Hardware::named(Some(name), options.sharing())? else {
         unreachable!("a GPU was named");
     };
+
     let began = Instant::now();
     let meet = |id: String| {
         if options.devices > 1 {
@@ -55,10 +56,12 @@ pub fn check_gpu(name: &GpuName, options: &GroupOptions, say: impl Fn(Value)) ->
     let first = first.context("cannot create the first group")?;
     let made = began.elapsed();
     sums_right(&*first, &backend).context("the first group does not work")?;
+
     if options.devices > 1 {
         say(json!({ "reducing": true }));
         reduce_until_silence(&first, &Tensor::zeros([N], (Kind::Float, backend.tensors)));
     }
+
     let began = Instant::now();
     first.abort();
     ensure!(
@@ -70,11 +73,13 @@ pub fn check_gpu(name: &GpuName, options: &GroupOptions, say: impl Fn(Value)) ->
         first.barrier().is_err(),
         "the first group still works after its abort"
     );
+
     let began = Instant::now();
     let second = ALONE.meeting()?.by_nccl(&backend, drop);
     let second = second.context("cannot create a second group in this process")?;
     let made_anew = began.elapsed();
     sums_right(&*second, &backend).context("the second group does not work")?;
+
     Ok(GpuCheck {
         nccl: backend.library.version().to_string(),
         made_seconds: made.as_secs_f64(),
@@ -99,6 +104,7 @@ fn reduce_until_silence(group: &Nccl, vector: &Tensor) {
             while progress.recv_timeout(SILENCE).is_ok() {}
             group.abort();
         });
+
         let reduce = || group.all_reduce(vector, ReduceOp::Sum)?.wait();
         while reduce().is_ok() && done.send(()).is_ok() {}
     });
@@ -112,6 +118,7 @@ fn sums_right(group: &dyn Collective, backend: &NcclBackend) -> anyhow::Result<(
         group.all_reduce(&vector, ReduceOp::Sum)?.wait()?;
         ensure!(vector == expected, "a sum of {kind:?} is wrong");
     }
+
     let largest = group.combine(&[1.5f64, -2.0], ReduceOp::Max)?;
     ensure!(largest == [1.5, -2.0], "a maximum of vectors on the CPU is wrong");
     group.barrier()?.wait()?;

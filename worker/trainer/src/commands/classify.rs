@@ -108,6 +108,7 @@ impl KnnResult {
             .against
             .iter_mut()
             .flat_map(|other| [&mut other.top1, &mut other.standard_error]);
+
         for share in own.into_iter().chain(&mut short.folds).chain(against) {
             *share = (*share * 1e4).round() / 1e4;
         }
@@ -123,7 +124,8 @@ impl fmt::Display for KnnResult {
         } else {
             "probe"
         };
-        let (top1, n) = (100.0 * self.top1, self.n);
+        let top1 = 100.0 * self.top1;
+        let n = self.n;
         write!(f, "{method} accuracy {top1:.1} % on {n} images; {}", self.context)
     }
 }
@@ -143,12 +145,13 @@ impl Against {
     fn of(own: &Score, other: &Score, name: &Path) -> anyhow::Result<Self> {
         let name = name.display();
         let n_images = own.counts.n_images;
-        let difference = (n_images == other.counts.n_images)
-            .then(|| own.outcomes.difference_from(&other.outcomes, n_images));
-        let difference = difference.flatten().with_context(|| {
-            format!("{name} cannot read the same images; give both the same --bands and --range")
-        })?;
+        let unlike = || format!("{name} cannot read the same images; give both the same --bands and --range");
+        anyhow::ensure!(n_images == other.counts.n_images, unlike());
+        let difference = own.outcomes.difference_from(&other.outcomes, n_images);
+        let difference = difference.with_context(unlike)?;
+
         let (change, relation) = match difference.is_measurable(1) {
+            // The arms overlap: the first that fits counts.
             true if difference.gain < 0.0 => (Change::Worse, "is worse than"),
             true if own.context.warning(n_images).is_some() => {
                 (Change::Unknown, "scores higher, perhaps by copies, than")
@@ -156,6 +159,7 @@ impl Against {
             true => (Change::Better, "is better than"),
             false => (Change::NotMeasurable, "does not differ measurably from"),
         };
+
         let top1 = other.counts.top1();
         let text = format!(
             "the encoder {relation} {name} ({:.1} % against {:.1} %; {n_images} images reveal a difference of {:.0} points)",
@@ -181,6 +185,7 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
         FeatureSource::Random => Some(EncoderKind::Random),
     };
     let mut own = options.encoder.open(run.context("name a run")?, side, false)?;
+
     let cache = Cache::usual();
     let train = data_notes::open(&options.data)?.labelled();
     let val = match &options.val {
@@ -197,16 +202,15 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
     val.iter().for_each(data_notes::tell);
     let indexes: Vec<_> = std::iter::once(&train).chain(&val).collect();
     options.encoder.settle(&mut own.opened, &indexes)?;
+
     let settings = EvaluationSettings {
         classifiers: vec![by],
         limits: None,
         is_stratified: true,
         n_folds: options.folds,
     };
-    let (n_folds, n) = (
-        options.folds,
-        indexes.iter().map(|index| index.n_samples()).sum::<u64>(),
-    );
+    let n_folds = options.folds;
+    let n: u64 = indexes.iter().map(|index| index.n_samples()).sum();
     anyhow::ensure!(
         u64::from(n_folds) <= n,
         "{n_folds} folds of {n} images are too many; give fewer"
@@ -215,6 +219,7 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
         Some(val) => Evaluator::new(settings, &train, val)?,
         None => Evaluator::within(settings, &train, &HashSet::new())?,
     };
+
     let encoder = &mut own.opened.encoder;
     if side == Some(EncoderKind::Random) {
         encoder.calibrate(&train)?;
@@ -229,6 +234,7 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
         );
     }
     drop(own);
+
     let mut against = None;
     if let Some(name) = &options.against {
         let as_it_is = EncoderOptions {
@@ -241,9 +247,11 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
         let compared = against.insert(Against::of(&score, &judge(&other.opened.encoder)?, name)?);
         tracing::info!("{}", compared.text);
     }
+
     for warning in score.context.warnings(score.counts.n_images) {
         tracing::warn!("{warning}");
     }
+
     let knn = match by {
         FeatureClassifier::Knn(settings) => Some(settings),
         FeatureClassifier::Probe { .. } => None,

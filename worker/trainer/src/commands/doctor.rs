@@ -17,6 +17,7 @@ pub fn torch_info() -> TorchInfo {
     {
         *reason += "; GPUs also need libtorch's CUDA libraries (cargo xtask set-up --cuda)";
     }
+
     let libtorch = facts::libtorch();
     TorchInfo {
         libtorch: libtorch.release,
@@ -48,6 +49,7 @@ fn gpu_facts(driver: &Arc<Driver>, gpu: GpuInfo) -> GpuStatus {
     let memory = context.and_then(|context| Ok((context.memory()?.total, context.check_unused().err())));
     let (memory, trouble) = memory.unwrap_or_else(|error| (0, Some(error)));
     let trouble = trouble.or_else(|| cuda::check_kernels(&gpu).err());
+
     GpuStatus {
         number: gpu.number,
         uuid: gpu.uuid,

@@ -48,7 +48,10 @@ pub fn measure(options: &CheckpointBenchOptions) -> anyhow::Result<CheckpointBen
     m2t_torch::memory::keep_large_blocks()?;
     let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &options.sets, None)?;
     m2t_torch::set_threads(recipe.training.threads_per_device);
-    let (world, group, ranks) = (recipe.training.world, SingleDevice::default(), [Rank(0)]);
+
+    let world = recipe.training.world;
+    let group = SingleDevice::default();
+    let ranks = [Rank(0)];
     let mut state = State::initial(&recipe, &ranks, Device::Cpu);
     let buffers = BufferPool::default();
     buffers.preallocate(state.n_frozen_bytes(world));
@@ -56,6 +59,7 @@ pub fn measure(options: &CheckpointBenchOptions) -> anyhow::Result<CheckpointBen
         recipe: recipe.clone(),
         n_samples: 1_281_167,
     };
+
     let from = vec![1u8; state.n_frozen_bytes(world)];
     let mut to = vec![2u8; from.len()];
     let mut answer = CheckpointBenchResult::default();
@@ -64,6 +68,7 @@ pub fn measure(options: &CheckpointBenchOptions) -> anyhow::Result<CheckpointBen
         let _ = std::fs::remove_dir_all(&answer.checkpoint);
         state.step = Step(step);
         answer.copy.push(seconds(|| to.copy_from_slice(&from)).0);
+
         let began = Instant::now();
         let frozen = state.freeze(world, &group, &buffers)?;
         answer.stall.push(began.elapsed().as_secs_f64());
@@ -75,13 +80,11 @@ pub fn measure(options: &CheckpointBenchOptions) -> anyhow::Result<CheckpointBen
         answer.save.push(began.elapsed().as_secs_f64());
         answer.n_bytes = report.cost.n_bytes;
         answer.checkpoint = options.folder.join(report.name.as_str());
+
         let (took, loaded) = seconds(|| -> anyhow::Result<State> {
             let found = manifest(&answer.checkpoint)?;
-            Ok(load(
-                &answer.checkpoint,
-                &found,
-                State::blank(&recipe, &ranks, Device::Cpu),
-            )?)
+            let blank = State::blank(&recipe, &ranks, Device::Cpu);
+            Ok(load(&answer.checkpoint, &found, blank)?)
         });
         answer.load.push(took);
         state = loaded.context("cannot load the checkpoint just written")?;

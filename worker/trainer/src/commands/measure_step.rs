@@ -84,6 +84,7 @@ impl GroupOptions {
             let missing = "--meet is missing; set it to the address that the first device printed";
             membership.set_rendezvous(Rendezvous(self.meet.clone().context(missing)?.into_bytes()));
         }
+
         Ok(Meeting {
             index: self.index as usize,
             size: self.devices as usize,
@@ -147,23 +148,29 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
         Hardware::Cpu => None,
         Hardware::Gpu(backend) => Some(PeakMemory::begin(&backend.context)?),
     };
+
     let recipe = recipe(options)?;
     if let Some(core) = options.core {
         pin_to_core(core)?;
     }
     let mut norms = FusedNorms::default();
     hardware.configure(&recipe, &mut norms)?;
+
     let rank = Rank(options.group.index);
     let announce = |meet| say(json!({ "meet": meet }));
     let group = options.group.meeting()?.join(&hardware, announce)?;
+
     let mut state = State::initial(&recipe, &[rank], hardware.device());
     let objective = objective::pretraining(&recipe);
     let schedule = recipe.plan(N_IMAGES)?.schedule;
     let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
     let batch = [(rank, generated_views(&recipe, rank, hardware.device()))];
+
     let mut step = || trainer.step(&batch, &schedule, StopRequest::Continue);
     let mut gpu_peak = || water.as_mut().map(PeakMemory::update).transpose();
-    let (mut seconds, mut overlaps, mut losses) = (Vec::new(), Vec::new(), Vec::new());
+    let mut seconds = Vec::new();
+    let mut overlaps = Vec::new();
+    let mut losses = Vec::new();
     for i in 0..WARM_UP + options.steps {
         let began = Instant::now();
         let committed = step()?;
@@ -175,6 +182,7 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
             overlaps.push(committed.timing);
         }
     }
+
     if options.profile {
         let (stepped, table) = profiled(hardware.device(), step)?;
         stepped?;

@@ -1,10 +1,11 @@
 //! Computes the features of a few images with several encoders, for the pictures of `m2t report`.
 
 use anyhow::ensure;
+use m2t_common::Recipe;
 use m2t_common::protocol::sample_features::{SampleEncoder, SampleFeatures, SampleRequest};
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::loader::CenterCrop;
-use m2t_data::{Cache, Opener};
+use m2t_data::{Cache, Index, Opener};
 use tch::Kind;
 
 use crate::embedding::{Choice, Encoder, ImageSet, Pass};
@@ -13,12 +14,13 @@ use crate::model::to_vec;
 /// Each image is decoded once. An encoder that cannot be loaded does not keep the others from their features.
 pub fn compute(request: &SampleRequest) -> anyhow::Result<SampleFeatures> {
     let recipe = &request.recipe;
-    let threads = u32::try_from(std::thread::available_parallelism().map_or(1, usize::from))?;
+    let threads = m2t_system::n_cores();
     m2t_torch::set_threads(threads);
     let crop = CenterCrop {
         threads,
         ..CenterCrop::of(recipe)
     };
+
     let all = Opener::new(&Cache::usual()).open_for_run(&request.data, recipe, Some(&request.facts))?;
     ensure!(
         all.facts() == request.facts && request.samples.iter().all(|&sample| sample < all.n_samples()),
@@ -26,36 +28,37 @@ pub fn compute(request: &SampleRequest) -> anyhow::Result<SampleFeatures> {
         request.data.display()
     );
     let index = all.pick(request.samples.iter().copied().map(Sample));
-    let open = |which: &SampleEncoder| match which {
-        SampleEncoder::Checkpoint(folder) => Ok(Encoder::open_run(folder, Choice::default())?.encoder),
-        SampleEncoder::Random => {
-            let mut encoder = Encoder::random(recipe);
-            encoder.calibrate(&index).map(|()| encoder)
-        }
-    };
-    let with_rows = |which| {
-        open(which)
-            .map(|encoder| (encoder, Vec::new()))
-            .map_err(|error| format!("{error:#}"))
-    };
-    let mut encoders: Vec<Result<(Encoder, Vec<f32>), String>> =
-        request.encoders.iter().map(with_rows).collect();
+
+    let mut encoders: Vec<Result<(Encoder, Vec<f32>), String>> = Vec::new();
+    for which in &request.encoders {
+        let opened = open(which, recipe, &index).map_err(|error| format!("{error:#}"));
+        encoders.push(opened.map(|encoder| (encoder, Vec::new())));
+    }
+
     let mut samples = Vec::new();
     Pass::alone().for_each_chunk(&[&ImageSet::all(&index).quiet()], crop, |_, chunk, loaded| {
         for (encoder, rows) in encoders.iter_mut().flatten() {
             let (features, _) = loaded.labels.known(&encoder.features(&loaded.images));
             rows.extend(to_vec::<f32>(&features.to_kind(Kind::Float)));
         }
-        samples.extend(
-            loaded
-                .labels
-                .decoded(chunk.number)
-                .map(|image| request.samples[image.0 as usize]),
-        );
+
+        let decoded = loaded.labels.decoded(chunk.number);
+        samples.extend(decoded.map(|image| request.samples[image.0 as usize]));
         Ok(())
     })?;
+
     let features = encoders.into_iter().map(|encoder| finite(encoder?.1)).collect();
     Ok(SampleFeatures { samples, features })
+}
+
+fn open(which: &SampleEncoder, recipe: &Recipe, index: &Index) -> anyhow::Result<Encoder> {
+    match which {
+        SampleEncoder::Checkpoint(folder) => Ok(Encoder::open_run(folder, Choice::default())?.encoder),
+        SampleEncoder::Random => {
+            let mut encoder = Encoder::random(recipe);
+            encoder.calibrate(index).map(|()| encoder)
+        }
+    }
 }
 
 /// JSON has no other numbers.

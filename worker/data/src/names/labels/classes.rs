@@ -44,12 +44,14 @@ impl ClassNames {
         if is_run_on {
             return Err(row.refuse("has a quote that is not closed", "close it"));
         }
+
         let is_name = !class.starts_with('.') && !class.contains(char::is_control) && class.len() <= MAX_NAME;
         if self.is_missing(class) || !is_name || is_image(class) {
             let advice =
                 "a label consists of an image's name and its class, which must do as the name of a folder";
             return Err(row.refuse("is not a label", advice));
         }
+
         let folder = class.replace(['/', '\\'], "_");
         let earlier = self
             .of_folders
@@ -65,11 +67,13 @@ impl ClassNames {
 
     /// Names the classes whose folders are called differently, and those that may be one class typed in two ways.
     pub(super) fn notes(&self) -> Vec<String> {
-        let (mut notes, mut by_sound) = (Vec::new(), BTreeMap::new());
+        let mut notes = Vec::new();
+        let mut by_sound = BTreeMap::new();
         for (folder, class) in &self.of_folders {
             if folder != class {
                 notes.push(format!("the class {class} has the folder {folder}"));
             }
+
             let whole = class.strip_suffix(".0").unwrap_or(class);
             let sound = whole.to_lowercase().replace([' ', '_'], "");
             if let Some(other) = by_sound.insert(sound, class) {
@@ -84,21 +88,18 @@ impl ClassNames {
     /// Names the classes that may stand for no label, for several, or for a measurement.
     pub(super) fn warnings(&self, n_images: usize) -> Vec<String> {
         let mut warnings = Vec::new();
-        let may_be_missing = |class: &&String| {
-            MAYBE_NO_VALUE
-                .split(' ')
-                .any(|word| class.eq_ignore_ascii_case(word))
-        };
-        for class in self.of_folders.values().filter(may_be_missing) {
+        for class in self.of_folders.values().filter(|class| may_be_missing(class)) {
             warnings.push(format!(
                 "\"{class}\" is taken for a class; if it means that the label is missing, remove these lines"
             ));
         }
+
         if let Some(class) = self.of_folders.values().find(|class| self.is_list(class)) {
             warnings.push(format!(
                 "\"{class}\" looks like several labels, but each combination is taken for a class of its own; to avoid that, keep one label for each image"
             ));
         }
+
         let is_fraction = |class: &&String| class.parse::<f64>().is_ok_and(|number| number.fract() != 0.0);
         if self.of_folders.values().filter(is_fraction).count() > (n_images / 2).max(2) {
             warnings.push("the classes look like measurements, since most occur once; name another column with --class-column".to_owned());
@@ -114,9 +115,16 @@ impl ClassNames {
             && class
                 .split(',')
                 .any(|word| self.of_folders.contains_key(word.trim()));
+
         are_classes
             || has_class
             || class.contains(['|', ';'])
             || (class.starts_with(['[', '{']) && class.contains(','))
     }
+}
+
+fn may_be_missing(class: &str) -> bool {
+    MAYBE_NO_VALUE
+        .split(' ')
+        .any(|word| class.eq_ignore_ascii_case(word))
 }

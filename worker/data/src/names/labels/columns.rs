@@ -104,11 +104,13 @@ impl<'a> Columns<'a> {
             None => body.image_column(names)?,
         };
         let mut notes = Vec::from_iter(body.keep_labels(image, names));
+
         let named = options.class_column.as_ref();
         let named = named
             .map(|wanted| body.named(wanted, "--class-column"))
             .transpose()?;
         body.split = body.find_split(image, named);
+
         let class = match (named, body.one_hot(image)) {
             (None, Some(columns)) => {
                 notes
@@ -117,6 +119,7 @@ impl<'a> Columns<'a> {
             }
             _ => ClassColumns::One(body.single(image, named, &mut notes)?),
         };
+
         let mut warnings = Vec::new();
         if let ClassColumns::One(class) = class {
             warnings.extend(body.one_of_many(image, class));
@@ -164,6 +167,7 @@ impl<'a> Columns<'a> {
             ClassColumns::One(column) => return Ok(row.field(*column)),
             ClassColumns::OneHot(columns) => columns,
         };
+
         let marked = columns
             .iter()
             .filter(|(column, _)| flag(row.field(*column)) == Some(true));
@@ -187,6 +191,7 @@ impl<'a> Body<'a> {
             .filter(|title| !is_number(title))
             .map(|title| key(title))
             .collect();
+
         let is_title = |cell: &String| {
             let key = key(cell);
             let mut known = OF_IMAGES.iter().chain(OF_CLASSES.iter().copied().flatten());
@@ -194,6 +199,7 @@ impl<'a> Body<'a> {
         };
         let names_file =
             |cell: &String| is_image(cell) || (!is_number(cell) && names.find(cell) != Match::None);
+
         let above = table
             .rows
             .iter()
@@ -203,6 +209,7 @@ impl<'a> Body<'a> {
             row.n_cells() > 1 && !is_label && row.fields.iter().any(is_title)
         };
         let at = above.take(MAX_TITLE_ROWS).positions(is_header).last();
+
         let rows: Vec<_> = table.rows[at.map_or(0, |at| at + 1)..].iter().collect();
         let header = at.map(|at| &table.rows[at]);
         let n_columns = table.rows.iter().map(|row| row.fields.len()).max().unwrap_or(0);
@@ -296,6 +303,7 @@ impl<'a> Body<'a> {
             .collect_vec();
         let need_extension = !found.is_empty() && found.iter().all(|cell| is_image(cell));
         let need_digit = !found.is_empty() && found.iter().all(|cell| has_digit(cell));
+
         let is_label = |row: &&Row<'_>| {
             let cell = row.field(image);
             let is_alike = !need_extension && (!need_digit || has_digit(cell)) && !cell.is_empty();
@@ -305,6 +313,7 @@ impl<'a> Body<'a> {
         };
         let n_above = self.rows.iter().take_while(|row| !is_label(row)).count();
         let (labels, mut skipped): (Vec<_>, Vec<_>) = self.rows.iter().copied().partition(is_label);
+
         if self.header.is_none() && n_above > 0 && skipped[n_above - 1].n_cells() > 1 {
             // A header in other words than the known ones.
             self.header = Some(skipped.remove(n_above - 1));
@@ -324,6 +333,7 @@ impl<'a> Body<'a> {
         let candidates = groups
             .find(|columns| !columns.is_empty())
             .unwrap_or_else(|| self.others(image));
+
         let are_numbers = |column: &usize| self.rows.iter().all(|row| is_number(row.field(*column)));
         match candidates[..] {
             [] => Ok(image + 1),
@@ -345,6 +355,7 @@ impl<'a> Body<'a> {
             let title = self.header.map(|header| key(header.field(*column)));
             *column < image && title.is_some_and(|title| matches!(&*title, "" | "unnamed0" | "index"))
         };
+
         let split = self.split.as_ref().map(|split| split.column);
         let columns = (0..self.n_columns).filter(is_used);
         columns

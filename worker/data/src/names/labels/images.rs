@@ -6,12 +6,16 @@ use std::path::Path;
 use itertools::Itertools;
 use m2t_common::recipe::RulesVersion;
 use percent_encoding::percent_decode_str;
+use unicode_normalization::UnicodeNormalization;
 
-use super::tidy::tidy;
 use crate::base::file_names;
 
 /// Label Studio puts so many hexadecimal digits and a hyphen before the name of an uploaded file.
 const UPLOAD_DIGITS: usize = 8;
+/// Characters without a width.
+const INVISIBLE: [char; 6] = [
+    '\u{ad}', '\u{200b}', '\u{200e}', '\u{200f}', '\u{2060}', '\u{feff}',
+];
 
 #[derive(Default)]
 pub(super) struct ImageNames<'a> {
@@ -170,6 +174,13 @@ fn keys(name: &str) -> [String; 3] {
         Err(_) => stem.to_lowercase(),
     };
     [name.to_owned(), stem.to_owned(), loose]
+}
+
+/// Makes texts equal that look equal, such as a cell of a table and the name of an image. Removes what nobody sees:
+/// spaces of any kind beyond single ones, characters without a width, and the two ways to write an accent.
+pub(super) fn tidy(cell: &str) -> String {
+    let visible: String = cell.chars().filter(|c| !INVISIBLE.contains(c)).nfc().collect();
+    visible.split_whitespace().join(" ")
 }
 
 /// Returns the name of the last folder, if `cell` is a path.

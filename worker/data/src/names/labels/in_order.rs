@@ -19,6 +19,7 @@ pub(super) fn classes(
         [header, rows @ ..] if is_class_title(header.field(0)) && rows.len() == n_images => rows,
         rows => rows,
     };
+
     let n_lines = rows.len();
     if n_lines != n_images {
         return Err(format!(
@@ -26,6 +27,7 @@ pub(super) fn classes(
              {n_images} images; pass a list with a line for each image"
         ));
     }
+
     let mut classes = BTreeMap::new();
     for (row, image) in rows.iter().zip(by_number(file, images)?) {
         let class = row.fields.join(" ");
@@ -38,6 +40,7 @@ pub(super) fn classes(
                 "pass labels with class names such as n01751748 (LOC_val_solution.csv has them)",
             ));
         }
+
         classes.insert(image.clone(), class_names.folder(row, &class)?);
     }
     Ok(classes)
@@ -47,6 +50,7 @@ pub(super) fn classes(
 fn by_number<'a>(file: &str, images: &BTreeSet<&'a String>) -> Result<Vec<&'a String>, String> {
     let prefix = |image: &'a str| stem(image).trim_end_matches(|digit: char| digit.is_ascii_digit());
     let first = images.first().map_or("", |image| prefix(image));
+
     let mut ordered: BTreeMap<u64, &String> = BTreeMap::new();
     for image in images {
         let (name, number) = stem(image).split_at(prefix(image).len());

@@ -49,6 +49,7 @@ pub(super) fn entries(file: &str, text: &str) -> Result<Option<Vec<Entry>>, Stri
     };
 
     let records = match &values[..] {
+        // COCO is one object too, so its arm comes first.
         [Value::Object(coco)] if coco.get("images").is_some_and(Value::is_array) => of_coco(coco),
         [Value::Object(classes)] => of_classes(classes),
         [Value::Array(objects)] => objects.iter().map(of_object).collect(),
@@ -128,6 +129,7 @@ fn of_object(value: &Value) -> Result<Record, String> {
         if object.contains_key("annotation_id") && BOOKKEEPING.contains(&key.as_str()) {
             continue;
         }
+
         // Label Studio writes several choices as an object.
         let text = match value.get("choices") {
             Some(choices) => only_class(

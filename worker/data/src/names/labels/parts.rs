@@ -32,6 +32,7 @@ impl Split {
             true => ["val", "train"],
             false => ["train", "val"],
         });
+
         let split = Self { column, answers };
         rows.iter()
             .all(|row| split.part_of(row).is_some())
@@ -44,6 +45,7 @@ impl Split {
         if let Some([yes, no]) = self.answers {
             return Some(if flag(cell)? { yes } else { no }.to_owned());
         }
+
         PartName::parse(cell).filter(PartName::is_plain)?;
         Some(
             cell.to_lowercase()
@@ -58,6 +60,7 @@ pub(super) fn may_split(column: usize, title: &str, rows: &[&Row<'_>]) -> bool {
     let is_titled = title
         .split(|c: char| !c.is_alphabetic())
         .any(|word| TITLES.contains(&word));
+
     let cells = || rows.iter().map(|row| row.field(column));
     let is_part = |cell: &&str| PartName::parse(cell).is_some_and(|name| name.is_plain());
     let is_named =

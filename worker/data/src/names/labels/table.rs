@@ -3,9 +3,8 @@
 use csv::ReaderBuilder;
 use encoding_rs::{Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
-use super::images::{ImageNames, Match};
+use super::images::{ImageNames, Match, tidy};
 use super::json::Entry;
-use super::tidy::tidy;
 use super::{FORMULA_SIGNS, LabelFile};
 
 /// In the order in which they win a tie. A space separates only the first two cells.
@@ -39,6 +38,7 @@ pub(super) fn decode(file: LabelFile<'_>, notes: &mut Vec<String>) -> Result<Str
             "{name} is a workbook or an archive, not text; save the table as CSV"
         ));
     }
+
     let encoding = match (&options.encoding, bytes) {
         (Some(label), _) => Encoding::for_label(label.as_bytes()).ok_or_else(|| {
             format!("--encoding {label} is not known; write a name such as utf-8, windows-1251 or shift_jis")
@@ -53,6 +53,7 @@ pub(super) fn decode(file: LabelFile<'_>, notes: &mut Vec<String>) -> Result<Str
             WINDOWS_1252
         }
     };
+
     // A byte order mark wins.
     let (text, encoding, is_malformed) = encoding.decode(bytes);
     if is_malformed || text.contains('\0') {
@@ -61,6 +62,7 @@ pub(super) fn decode(file: LabelFile<'_>, notes: &mut Vec<String>) -> Result<Str
             "{name} is not text in {encoding}; save it as CSV in UTF-8, or name its encoding with --encoding"
         ));
     }
+
     // Old programs end a file with Ctrl-Z.
     Ok(text
         .trim_end_matches('\x1a')
@@ -96,9 +98,11 @@ impl<'a> Table<'a> {
             let rows = rows(file, text, separator);
             let n_labels = rows.iter().filter(is_label).count();
             if n_labels > n_best {
-                (best, n_best) = (rows, n_labels);
+                best = rows;
+                n_best = n_labels;
             }
         }
+
         if n_best == 0 {
             let first = text.trim_start().lines().next().unwrap_or_default().trim_end();
             let separator = SEPARATORS
@@ -106,6 +110,7 @@ impl<'a> Table<'a> {
                 .find(|byte| first.as_bytes().contains(byte));
             best = rows(file, text, separator.unwrap_or(b' '));
         }
+
         let is_list = n_best == 0 && best.first().is_some_and(|first| first.fields.len() == 1);
         Self {
             file,
@@ -113,6 +118,16 @@ impl<'a> Table<'a> {
             is_list,
         }
     }
+}
+
+/// Returns the tidy text of a cell. Quotes that follow a space are still there, because the reader of CSV keeps them.
+fn unquoted(cell: &str) -> String {
+    let inner = cell
+        .trim()
+        .strip_prefix('"')
+        .and_then(|rest| rest.strip_suffix('"'));
+    let text = inner.filter(|inner| !inner.contains('"')).unwrap_or(cell);
+    tidy(without_apostrophe(text))
 }
 
 /// Removes the apostrophe that keeps a spreadsheet from taking a name for a formula.
@@ -157,23 +172,13 @@ fn rows<'a>(file: &'a str, text: &'a str, separator: u8) -> Vec<Row<'a>> {
             start = end;
         }
     }
+
     rows.retain(|row| !row.fields.is_empty());
     rows
 }
 
 impl<'a> Row<'a> {
     fn new<'b>(file: &'a str, line: usize, typed: &'a str, cells: impl Iterator<Item = &'b str>) -> Self {
-        // Quotes that follow a space are still there.
-        let unquoted = |cell: &str| {
-            let inner = cell
-                .trim()
-                .strip_prefix('"')
-                .and_then(|rest| rest.strip_suffix('"'));
-            tidy(without_apostrophe(
-                inner.filter(|inner| !inner.contains('"')).unwrap_or(cell),
-            ))
-        };
-
         let mut fields: Vec<String> = cells.map(unquoted).collect();
         while fields.pop_if(|last| last.is_empty()).is_some() {}
         Self {

@@ -20,6 +20,7 @@ impl<'a> Body<'a> {
                 "--class-column",
             ));
         }
+
         if let Some(header) = self.header
             && let Some(long) = self
                 .rows
@@ -32,6 +33,7 @@ impl<'a> Body<'a> {
                 "put a class that contains the separator in quotes, or choose a column with --class-column";
             return Err(long.refuse("has more cells than the header", advice));
         }
+
         if self.others(image).len() > 1 {
             let [image, class] = [image, class].map(|column| self.title(column));
             notes.push(format!(
@@ -57,6 +59,7 @@ impl<'a> Body<'a> {
             .into_iter()
             .map(|column| (column, header.field(column)))
             .collect_vec();
+
         let is_class = |(column, title): &(usize, &str)| {
             let are_flags = self.rows.iter().all(|row| flag(row.field(*column)).is_some());
             are_flags && !title.is_empty() && !is_class_title(title)
