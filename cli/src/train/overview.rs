@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use itertools::Itertools;
-use m2t_common::quality::verdict::{GAINFUL_STEPS, LABELS_NEEDED};
+use m2t_common::quality::verdict::{GAINFUL_STEPS, LABELS_NEEDED, is_too_small};
 use m2t_common::recipe::facts::{HeldOut, Situation};
 use m2t_common::recipe::presets::DEFAULT_FILE;
 use m2t_common::recipe::{
@@ -286,9 +286,7 @@ fn outlook(situation: &Situation, recipe: &Recipe, plan: &TrainingPlan) -> Optio
     let pixels = recipe.training.pixels;
     let n_steps = plan.schedule.total_steps;
 
-    // A distillation of the usual length gains even at 64 pixels.
-    let is_distilled = recipe.training.distill.is_some() && n_steps >= GAINFUL_STEPS;
-    if pixels * if is_distilled { 4 } else { 2 } <= suited {
+    if is_too_small(recipe, suited, n_steps) {
         Some(format!(
             "expect a worse encoder than the weights, which are made for {weights_pixels} pixels; --set pixels={suited} \
              keeps their accuracy"

@@ -16,7 +16,7 @@ use crate::recipe::{EncoderKind, EncoderStatistics};
 use crate::{Recipe, Step};
 pub use closeness::{Approach, Closeness};
 pub use comparison::{Change, Comparison, Figure};
-pub use sentence::{GAINFUL_STEPS, LABELS_NEEDED, without_evaluations};
+pub use sentence::{GAINFUL_STEPS, LABELS_NEEDED, is_too_small, without_evaluations};
 pub use weighing::Outset;
 use weighing::Weighing;
 

@@ -35,13 +35,20 @@ pub fn without_evaluations(recipe: &Recipe, last_step: Step) -> String {
     }
 }
 
+/// Whether `n_steps` at the size of `recipe` are expected to end worse than weights that are best at `suited` pixels.
+pub fn is_too_small(recipe: &Recipe, suited: u32, n_steps: u64) -> bool {
+    // A distillation of the usual length gains even at 64 pixels.
+    let is_distilled = recipe.training.distill.is_some() && n_steps >= GAINFUL_STEPS;
+    recipe.training.pixels * if is_distilled { 4 } else { 2 } <= suited
+}
+
 /// Repeats why a run from pretrained weights that ended at `last_step` was not expected to beat them.
 pub(super) fn prospect(recipe: &Recipe, last_step: Step) -> Option<String> {
     let pixels = recipe.training.pixels;
     let weights_pixels = recipe.run.weights_pixels;
     let is_short = weights_pixels > 0 && (1..GAINFUL_STEPS).contains(&last_step.0);
     let is_small = match recipe.training.distill {
-        Some(_) => 2 * pixels <= weights_pixels,
+        Some(_) => is_too_small(recipe, weights_pixels, last_step.0),
         None => pixels < weights_pixels,
     };
 

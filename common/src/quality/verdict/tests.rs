@@ -219,6 +219,29 @@ fn advice_names_only_what_this_run_can_change() {
 }
 
 #[test]
+fn the_ending_warns_of_a_distillation_only_at_a_size_that_the_plan_warns_of() {
+    let keys = format!(
+        "distill.digest = '{}'\ndistill.pixels = 224\n{WEIGHTS}",
+        "a".repeat(64)
+    );
+    for (pixels, n_steps, expected) in [
+        (64, 300, false),
+        (48, 300, true),
+        (64, 40, true),
+        (128, 40, false),
+    ] {
+        let recipe = recipe(pixels, &keys);
+        assert_eq!(
+            is_too_small(&recipe, 224, n_steps),
+            expected,
+            "{pixels} {n_steps}"
+        );
+        let text = without_evaluations(&recipe, Step(n_steps));
+        assert_eq!(text.contains("it may be worse"), expected, "{text}");
+    }
+}
+
+#[test]
 fn no_gain_is_claimed_over_a_start_that_was_not_evaluated_alike() {
     let start = paired(0, EncoderKind::Teacher, 64, 0..200);
     let end = paired(9, EncoderKind::Teacher, 64, 0..300);
