@@ -73,14 +73,8 @@ impl Digests {
 
     /// Follows the chain over the line of `step`. A run that an earlier version began has no heads at first.
     pub(super) fn follow(&mut self, step: Step, line: &str) -> Result<()> {
-        let previous = self.head.take();
-        if let Some((hashed, head)) = chain::split(line) {
-            let computed = chain::next(previous.as_deref().unwrap_or(chain::START), hashed);
-            ensure!(computed == head, "the line does not match its hash");
-            self.head = Some(computed);
-            self.chained_steps += 1;
-        }
-        ensure!(self.head.is_some() || previous.is_none(), "the line has no hash");
+        chain::follow(&mut self.head, line)?;
+        self.chained_steps += u64::from(self.head.is_some());
 
         for RecordedHead { head, place } in self.expected.remove(&step).unwrap_or_default() {
             if self.head != Some(head) {

@@ -12,6 +12,15 @@ pub const START: &str = "00000000000000000000000000000000";
 const BEFORE_HEAD: &str = ",\"chain\":\"";
 const AFTER_HEAD: &str = "\"}";
 
+/// Why a line does not follow from those before it.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LinkError {
+    #[error("the line does not match its hash")]
+    WrongHead,
+    #[error("the line has no hash")]
+    NoHead,
+}
+
 /// Splits a line, without its line feed, into the hashed part and the head. Lines of earlier versions have no head.
 pub fn split(line: &str) -> Option<(&str, &str)> {
     let line = line.strip_suffix(AFTER_HEAD)?;
@@ -20,10 +29,22 @@ pub fn split(line: &str) -> Option<(&str, &str)> {
 }
 
 /// Returns the head that follows `head` for the hashed part of a line.
-pub fn next(head: &str, hashed: &str) -> String {
+fn next(head: &str, hashed: &str) -> String {
     let mut hasher = blake3::Hasher::new();
     hasher.update(head.as_bytes()).update(hashed.as_bytes());
     hasher.finalize().to_hex()[..START.len()].to_owned()
+}
+
+/// Checks that `line` follows `head`, which is `None` before the first line that has one. The line's own head takes its
+/// place even if it is wrong, so that a reader can go on behind a damaged line.
+pub fn follow(head: &mut Option<String>, line: &str) -> Result<(), LinkError> {
+    let Some((hashed, own)) = split(line) else {
+        return head.is_none().then_some(()).ok_or(LinkError::NoHead);
+    };
+
+    let previous = head.replace(own.to_owned());
+    let expected = next(previous.as_deref().unwrap_or(START), hashed);
+    (expected == own).then_some(()).ok_or(LinkError::WrongHead)
 }
 
 /// Returns `lines` with the heads that they have after the line `previous`.
@@ -54,16 +75,12 @@ pub struct Break {
 pub fn first_break(mut lines: impl BufRead) -> io::Result<Option<Break>> {
     let mut offset = 0;
     let mut previous = String::new();
+    let mut head = None;
     let mut bytes = Vec::new();
 
     while lines.read_until(b'\n', &mut bytes)? > 0 && bytes.pop() == Some(b'\n') {
         let line = String::from_utf8_lossy(&bytes).into_owned();
-        let before = split(&previous).map(|(_, head)| head);
-        let follows = match split(&line) {
-            Some((hashed, head)) => next(before.unwrap_or(START), hashed) == head,
-            None => before.is_none(),
-        };
-        if !follows {
+        if follow(&mut head, &line).is_err() {
             return Ok(Some(Break { offset, previous }));
         }
 
@@ -95,6 +112,26 @@ mod tests {
         assert_eq!(
             link(line(1, &first).trim_end(), &line(2, START)),
             line(2, &second)
+        );
+    }
+
+    #[test]
+    fn a_chain_may_begin_late_and_goes_on_behind_a_damaged_line() {
+        let line = |step: u32| format!("{{\"step\":{step},\"chain\":\"{START}\"}}\n");
+        let linked = link("", &[1, 2, 3].map(line).concat());
+        let text = format!("{{}}\n{}{{}}\n", linked.replace("step\":2", "step\":9"));
+
+        let mut head = None;
+        let faults = Vec::from_iter(text.lines().map(|line| follow(&mut head, line).err()));
+        assert_eq!(
+            faults,
+            [
+                None,
+                None,
+                Some(LinkError::WrongHead),
+                None,
+                Some(LinkError::NoHead)
+            ]
         );
     }
 }

@@ -88,21 +88,18 @@ pub(super) fn steps_in(path: &Path) -> impl Iterator<Item = ChainedStep> + use<>
 }
 
 pub(super) fn chained_steps(metrics: impl BufRead) -> impl Iterator<Item = ChainedStep> {
-    let mut previous = chain::START.to_owned();
+    let mut head = None;
     metrics
         .split(b'\n')
         .map_while(Result::ok)
-        .filter_map(move |line| chained_step(line, &mut previous))
+        .filter_map(move |line| chained_step(line, &mut head))
 }
 
-/// Returns `None` unless `line` follows the head `previous`. A line that has a head makes it the previous one.
-fn chained_step(line: Vec<u8>, previous: &mut String) -> Option<ChainedStep> {
+/// Returns `None` unless `line` has a head that follows `head`.
+fn chained_step(line: Vec<u8>, head: &mut Option<String>) -> Option<ChainedStep> {
     let line = String::from_utf8(line).ok()?;
-    let (hashed, head) = chain::split(&line)?;
-    let matches = chain::next(previous, hashed) == head;
-    head.clone_into(previous);
+    chain::follow(head, &line).ok()?;
 
-    let step = step_of(&line).filter(|_| matches)?;
-    let head = head.to_owned();
-    Some(ChainedStep { step, head })
+    let step = step_of(&line)?;
+    head.clone().map(|head| ChainedStep { step, head })
 }
