@@ -5,10 +5,10 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use m2t_common::recipe::facts::{DataFacts, HeldOut};
-use m2t_common::recipe::{EvaluationMode, TrainingPlan, USUAL_FOLDS};
+use m2t_common::recipe::{EvaluationMode, TrainingPlan};
 use m2t_common::{Recipe, UsageError, error_chain, refuse, usage};
 use m2t_data::decode::DecodeRules;
-use m2t_data::held_out::{self, HeldOutError};
+use m2t_data::held_out::{self, HeldOutError, Judges};
 use m2t_data::{Cache, Index, IndexError, Note, Opener, Versions, classes, few_labels, survey};
 use m2t_program::log::write_stderr;
 use m2t_worker::daemon::preflight;
@@ -67,12 +67,13 @@ impl Images {
 
     /// Returns the facts that a named recipe needs.
     pub(super) fn count(&mut self, recipe: &Recipe) -> Result<DataFacts, UsageError> {
+        let evaluates = recipe.run.evaluate != EvaluationMode::Off;
         let mut held_out = HeldOut::None;
-        if recipe.training.linear.is_none() && !few_labels::has_classes(&self.index) {
+        if evaluates && recipe.training.linear.is_none() && !few_labels::has_classes(&self.index) {
             held_out = self.find_few_labels(recipe)?;
         }
         // A named recipe then takes the folders as they are, as a run of an earlier release did.
-        if held_out == HeldOut::None {
+        if evaluates && held_out == HeldOut::None {
             held_out = self.find_held_out(recipe).map_err(UsageError::of)?;
         }
 
@@ -85,16 +86,15 @@ impl Images {
 
     /// Returns the facts that an automatic recipe needs. If the images beside the data do not fit, the training images
     /// serve for evaluations.
-    pub(super) fn survey(&mut self, mut recipe: Recipe) -> Result<DataFacts, UsageError> {
-        let side = self.typical_side(&recipe)?;
+    pub(super) fn survey(&mut self, recipe: &Recipe) -> Result<DataFacts, UsageError> {
+        let side = self.typical_side(recipe)?;
 
-        recipe.run.evaluate = EvaluationMode::Light;
         let mut held_out = match few_labels::has_classes(&self.index) {
-            true => match self.find_held_out(&recipe) {
+            true => match self.find_held_out(recipe) {
                 Ok(held_out) => held_out,
                 Err(error) => self.leave_unused(error).map(|()| HeldOut::WithinData)?,
             },
-            false => self.find_few_labels(&recipe)?,
+            false => self.find_few_labels(recipe)?,
         };
         let n_labelled = self.index.labelled().n_samples();
         if held_out == HeldOut::WithinData && 10 * n_labelled < 9 * self.index.n_samples() {
@@ -174,10 +174,9 @@ impl Images {
     }
 
     fn judged(&self, recipe: &Recipe) -> Option<&Index> {
-        let few = self
-            .held_out
-            .as_ref()
-            .filter(|_| recipe.run.folds > 0 && !few_labels::has_classes(&self.index));
+        let judges = Judges::of(recipe, &self.index);
+        let are_few = matches!(judges, Judges::FewApart | Judges::FewWithin);
+        let few = self.held_out.as_ref().filter(|_| are_few);
         (recipe.run.evaluate != EvaluationMode::Off).then_some(few.unwrap_or(&self.index))
     }
 
@@ -188,37 +187,38 @@ impl Images {
 
     /// Looks for labels beside training images that have none, and then in a folder among them.
     fn find_few_labels(&mut self, recipe: &Recipe) -> Result<HeldOut, UsageError> {
-        let mut folded = recipe.clone();
-        folded.run.folds = USUAL_FOLDS;
-        let of = |folded: &Recipe| held_out::of_run(folded, &self.index, &Cache::usual());
-        let mut found = of(&folded);
-        let is_absent = matches!(
-            found,
-            Err(HeldOutError::Missing(_) | HeldOutError::NoLabels(_) | HeldOutError::TrainedOn(_))
-        );
-        if is_absent && held_out::is_default(recipe) {
-            folded.run.evaluate_on = ".".into();
-            found = of(&folded);
-        }
+        let named = match recipe.run.evaluates_within_data() {
+            true => Judges::FewWithin,
+            false => Judges::FewApart,
+        };
 
-        let is_within = folded.run.evaluates_within_data();
-        self.held_out = found.or_else(|error| self.leave_unused(error).map(|()| None))?;
-        Ok(match &self.held_out {
-            None => HeldOut::None,
-            Some(labelled) if is_within => HeldOut::PartOfData(labelled.n_samples()),
-            Some(labelled) => HeldOut::OnlyApart(labelled.n_samples()),
-        })
+        let found = match self.find(named, recipe) {
+            Err(HeldOutError::Missing(_) | HeldOutError::NoLabels(_) | HeldOutError::TrainedOn(_))
+                if held_out::is_default(recipe) =>
+            {
+                self.find(Judges::FewWithin, recipe)
+            }
+            found => found,
+        };
+        found.or_else(|error| self.leave_unused(error).map(|()| HeldOut::None))
     }
 
     fn find_held_out(&mut self, recipe: &Recipe) -> Result<HeldOut, HeldOutError> {
-        self.held_out = match held_out::of_run(recipe, &self.index, &Cache::usual()) {
-            Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) => return Ok(HeldOut::WithinData),
-            found => found?,
-        };
-        Ok(match &self.held_out {
-            None => HeldOut::None,
-            Some(_) if recipe.run.evaluates_within_data() => HeldOut::WithinData,
-            Some(held_out) => HeldOut::Apart(held_out.n_samples()),
+        match self.find(Judges::of(recipe, &self.index), recipe) {
+            Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) => Ok(HeldOut::WithinData),
+            found => found,
+        }
+    }
+
+    /// Opens and keeps the images of `judges`, and returns what the rules of a recipe may know of them.
+    fn find(&mut self, judges: Judges, recipe: &Recipe) -> Result<HeldOut, HeldOutError> {
+        self.held_out = judges.open(recipe, &self.index, &Cache::usual())?;
+        Ok(match (judges, self.held_out.as_ref().map(Index::n_samples)) {
+            (_, None) => HeldOut::None,
+            (Judges::Apart, Some(n)) => HeldOut::Apart(n),
+            (Judges::Within, Some(_)) => HeldOut::WithinData,
+            (Judges::FewApart, Some(n)) => HeldOut::OnlyApart(n),
+            (Judges::FewWithin, Some(n)) => HeldOut::PartOfData(n),
         })
     }
 

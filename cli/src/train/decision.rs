@@ -41,7 +41,7 @@ impl Decision {
             &invocation.output,
         )?;
         facts.data = Some(match request.base {
-            Base::Automatic => images.survey(provisional)?,
+            Base::Automatic => images.survey(&provisional)?,
             _ => images.count(&provisional)?,
         });
 

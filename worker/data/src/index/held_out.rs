@@ -50,43 +50,66 @@ pub enum HeldOutError {
     Index(#[from] IndexError),
 }
 
+/// Which labelled images judge a run that evaluates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Judges {
+    /// Those of `run.evaluate_on`, which have the classes of the training images.
+    Apart,
+    /// The training images themselves.
+    Within,
+    /// The training images have no classes, so those of `run.evaluate_on` classify each other.
+    FewApart,
+    /// The training images have no classes as a whole, so the few that have one classify each other.
+    FewWithin,
+}
+
+impl Judges {
+    /// Returns those that `recipe` asks for. They may not exist.
+    pub fn of(recipe: &Recipe, train: &Index) -> Self {
+        let is_folded = recipe.training.linear.is_none() && recipe.run.folds > 0;
+        let are_few = is_folded && !few_labels::has_classes(train);
+        match (are_few, recipe.run.evaluates_within_data()) {
+            (false, false) => Self::Apart,
+            (false, true) => Self::Within,
+            (true, false) => Self::FewApart,
+            (true, true) => Self::FewWithin,
+        }
+    }
+
+    /// Returns `None` if the training images lack the labels that are needed, which pretraining can do without.
+    pub fn open(self, recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<Index>, HeldOutError> {
+        let evaluate_on = &recipe.run.evaluate_on;
+        let is_pretraining = recipe.training.linear.is_none();
+
+        // The order of the arms matters: only the first two need no classes in `train`.
+        match self {
+            Self::FewWithin => Ok(Some(few_labels::within(train, cache)?).filter(Index::has_labels)),
+            Self::FewApart => {
+                let labelled = open(&labelled_folder(train, evaluate_on)?, cache)?;
+                require_labels(&labelled)?;
+                Ok(Some(labelled))
+            }
+            _ if !train.has_labels() && is_pretraining => Ok(None),
+            _ if !train.has_labels() => Err(HeldOutError::NoLabels(train.root().to_owned())),
+            Self::Within if is_pretraining => Ok(Some(train.labelled())),
+            Self::Within => Err(HeldOutError::TrainedOn(train.root().to_owned())),
+            Self::Apart => {
+                let opener = Opener::new(cache).held_out().with_rules(train.about.rules);
+                let held_out = opener.open(&folder(train, evaluate_on)?)?.labelled();
+                require_known_classes(train, &held_out)?;
+                Ok(Some(held_out))
+            }
+        }
+    }
+}
+
 /// Opens the held-out images with which a run on `train` evaluates its encoders. Returns `None` if the recipe
 /// turns evaluations off. Pretraining on images without labels has none either, unless it cross-validates on others.
 pub fn of_run(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<Index>, HeldOutError> {
-    let run = &recipe.run;
-    let is_pretraining = recipe.training.linear.is_none();
-    if run.evaluate == EvaluationMode::Off {
-        return Ok(None);
+    match recipe.run.evaluate {
+        EvaluationMode::Off => Ok(None),
+        _ => Judges::of(recipe, train).open(recipe, train, cache),
     }
-
-    if is_pretraining && run.folds > 0 && !few_labels::has_classes(train) {
-        if run.evaluates_within_data() {
-            return Ok(Some(few_labels::within(train, cache)?).filter(Index::has_labels));
-        }
-        let labelled = open(&labelled_folder(train, &run.evaluate_on)?, cache)?;
-        require_labels(&labelled)?;
-        return Ok(Some(labelled));
-    }
-    if is_pretraining && !train.has_labels() {
-        return Ok(None);
-    }
-
-    require_labels(train)?;
-    if run.evaluates_within_data() {
-        return match recipe.training.linear {
-            None => Ok(Some(train.labelled())),
-            Some(_) => Err(HeldOutError::TrainedOn(train.root().to_owned())),
-        };
-    }
-
-    let folder = folder(train, &run.evaluate_on)?;
-    let held_out = Opener::new(cache)
-        .held_out()
-        .with_rules(train.about.rules)
-        .open(&folder)?
-        .labelled();
-    require_known_classes(train, &held_out)?;
-    Ok(Some(held_out))
 }
 
 /// Whether the recipe leaves it to m2t to find the held-out images.
@@ -313,6 +336,29 @@ mod tests {
         let linear = resolve(RecipeSource::Preset("linear_byol"), &sets, None).unwrap();
         let refused = of_run(&linear, &train, &Cache::none()).unwrap_err();
         assert!(matches!(refused, HeldOutError::NoLabels(_)), "{refused}");
+    }
+
+    #[test]
+    fn few_labels_judge_only_a_pretraining_that_cross_validates_without_classes() {
+        let place = tempfile::tempdir().unwrap();
+        let classes = data_set(&place.path().join("classes"), &["a", "b"]);
+        let mixed = data_set(&place.path().join("mixed"), &["a", "b", "unlabelled"]);
+        for (train, evaluate_on, folds, expected) in [
+            (&classes, DEFAULT, 5, Judges::Apart),
+            (&classes, ".", 5, Judges::Within),
+            (&mixed, DEFAULT, 0, Judges::Apart),
+            (&mixed, DEFAULT, 5, Judges::FewApart),
+            (&mixed, ".", 5, Judges::FewWithin),
+        ] {
+            let mut recipe = recipe(evaluate_on);
+            recipe.run.folds = folds;
+            assert_eq!(Judges::of(&recipe, train), expected);
+        }
+
+        let sets = ["linear.classes=2", "linear.digest=\"x\""].map(str::to_owned);
+        let mut linear = resolve(RecipeSource::Preset("linear_byol"), &sets, None).unwrap();
+        linear.run.folds = 5;
+        assert_eq!(Judges::of(&linear, &mixed), Judges::Apart);
     }
 
     #[test]
