@@ -35,10 +35,12 @@ pub(super) fn check_writable(to: &Path) -> Result<(), OutputPathError> {
         }
         return output_path::check_writable(to);
     }
+
     let files = [WEIGHTS, CONFIG, PREPROCESSOR].map(|name| to.join(name));
     for file in &files {
         output_path::check_writable(file)?;
     }
+
     if files.iter().any(|file| file.exists()) && !is_export(&to.join(WEIGHTS)) {
         let problem = format!(
             "{shown} holds a model that m2t did not export, so it is not replaced; give another folder"
@@ -55,6 +57,7 @@ impl ModelFolder {
             to: to.into(),
             source,
         })?;
+
         write_atomically(&to.join(WEIGHTS), |file| {
             safetensors_file::write(&self.tensors, about, file)
         })?;
@@ -73,6 +76,7 @@ fn clear(folder: &Path) -> io::Result<()> {
     for name in [CONFIG, PREPROCESSOR] {
         m2t_run_files::if_found(fs::remove_file(folder.join(name)))?;
     }
+
     let card = folder.join(CARD);
     if fs::read(&card).is_ok_and(|text| card_body(&String::from_utf8_lossy(&text)).is_some()) {
         fs::remove_file(card)?;
@@ -82,12 +86,14 @@ fn clear(folder: &Path) -> io::Result<()> {
 
 /// Libraries drop the metadata when they save a model, so weights that were fine-tuned are no export.
 fn is_export(weights: &Path) -> bool {
-    let header = || {
-        let mut file = File::open(weights).ok()?;
-        let mut length = [0; 8];
-        file.read_exact(&mut length).ok()?;
-        let header = file.take(u64::from_le_bytes(length).min(MAX_HEADER_BYTES));
-        serde_json::from_reader::<_, Value>(io::BufReader::new(header)).ok()
-    };
-    header().is_some_and(|header| header["__metadata__"][VERSION_KEY].is_string())
+    header(weights).is_some_and(|header| header["__metadata__"][VERSION_KEY].is_string())
+}
+
+fn header(weights: &Path) -> Option<Value> {
+    let mut file = File::open(weights).ok()?;
+    let mut length = [0; 8];
+    file.read_exact(&mut length).ok()?;
+
+    let header = file.take(u64::from_le_bytes(length).min(MAX_HEADER_BYTES));
+    serde_json::from_reader(io::BufReader::new(header)).ok()
 }

@@ -23,6 +23,8 @@ impl NamingScheme {
             arch.timm_name()
         );
         let in_torchvision = format!("import torch, torchvision\nencoder = torchvision.models.{arch}()\n");
+
+        // The first arm overrules the scheme: a ResNet has the same names in both libraries.
         match self {
             _ if arch.resnet().is_some() => format!(
                 "{in_torchvision}encoder.load_state_dict(weights, strict=False)  # misses fc.weight and fc.bias only\n\
@@ -64,10 +66,12 @@ pub(super) fn for_torchvision(model: &Model, tensors: &mut [NamedTensor]) {
             .iter()
             .find(|(own, _)| own.strip_prefix(&prefix) == Some("running_var"));
         let variance = variance.map(|(_, variance)| variance.clone());
+
         for (own, tensor) in tensors.iter_mut() {
             let Some(part) = own.strip_prefix(&prefix) else {
                 continue;
             };
+
             if part == "weight" && name.is_linear_there {
                 tensor.shape.truncate(2);
             }
@@ -76,6 +80,7 @@ pub(super) fn for_torchvision(model: &Model, tensors: &mut [NamedTensor]) {
                     .and_then(|exact| converted(&exact, Dtype::F32));
                 *tensor = scaled.expect("a norm has a float for each channel");
             }
+
             *own = format!("{}.{part}", name.torchvision);
         }
     }

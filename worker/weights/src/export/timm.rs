@@ -26,6 +26,7 @@ pub(super) fn folder(
     if model.channels != PUBLISHED_CHANNELS {
         return Err(lacks(format!("channels = {}", model.channels)));
     }
+
     let pixels = recipe.training.pixels;
     let pooled = pixels.div_ceil(32);
     let n_classes = head.map_or(0, |head| head.classes.len());
@@ -50,13 +51,16 @@ pub(super) fn folder(
     if let Some(head) = head {
         config["label_names"] = json!(head.classes);
     }
+
     let configs = vec![(CONFIG, config)];
     Ok(ModelFolder { tensors, configs })
 }
 
 /// timm resizes to `floor(pixels / share)`, so a quotient that is rounded the wrong way would cost a pixel.
 fn crop_share(pixels: u32) -> f64 {
-    let (pixels, side) = (f64::from(pixels), Framing::USUAL.resized_side(pixels) as f64);
+    let side = Framing::USUAL.resized_side(pixels) as f64;
+    let pixels = f64::from(pixels);
+
     let share = pixels / side;
     if pixels / share < side {
         share.next_down()

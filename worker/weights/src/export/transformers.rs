@@ -14,7 +14,7 @@ const BILINEAR: u8 = 2;
 /// Fails if transformers cannot build the network.
 pub(super) fn folder(
     recipe: &Recipe,
-    tensors: Vec<NamedTensor>,
+    mut tensors: Vec<NamedTensor>,
     head: Option<&Head>,
 ) -> Result<ModelFolder, ExportError> {
     let model = &recipe.model;
@@ -30,6 +30,7 @@ pub(super) fn folder(
         network: "network",
         setting: format!("arch = \"{}\"", model.arch),
     })?;
+
     let mut config = json!({
         "architectures": ["ResNetModel"],
         "model_type": "resnet",
@@ -52,18 +53,17 @@ pub(super) fn folder(
             config["label2id"][class] = json!(number);
         }
     }
+
     let backbone = if head.is_some() { "resnet." } else { "" };
-    let rename = |(name, tensor): NamedTensor| {
-        let name = match name.strip_prefix("fc.") {
+    for (name, _) in &mut tensors {
+        *name = match name.strip_prefix("fc.") {
             Some(part) => format!("classifier.1.{part}"),
-            None => backbone.to_owned() + &translated(&name).expect("an encoder has torchvision's names"),
+            None => backbone.to_owned() + &translated(name).expect("an encoder has torchvision's names"),
         };
-        (name, tensor)
-    };
-    Ok(ModelFolder {
-        tensors: tensors.into_iter().map(rename).collect(),
-        configs: vec![(CONFIG, config), (PREPROCESSOR, preprocessor(recipe))],
-    })
+    }
+
+    let configs = vec![(CONFIG, config), (PREPROCESSOR, preprocessor(recipe))];
+    Ok(ModelFolder { tensors, configs })
 }
 
 /// The processor of ConvNeXt, which ResNets have by default, distorts images from 384 pixels on. That of BiT does not.
@@ -92,6 +92,7 @@ fn translated(name: &str) -> Option<String> {
         let stage = before(stage.strip_prefix("layer")?)?;
         Some(format!("encoder.stages.{stage}.layers.{block}"))
     };
+
     let parts: Vec<&str> = name.split('.').collect();
     Some(match parts[..] {
         ["conv1", tensor] => format!("embedder.embedder.convolution.{tensor}"),
