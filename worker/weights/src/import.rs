@@ -8,25 +8,24 @@
 //! error unless an option allows it. Tensors that never matter, such as a classifier, are listed. Only files
 //! that cannot execute code are read ([`crate::pth`]).
 //!
-//! `location` finds the file, `selection` the part of it that has the networks, `names` translates that part's
-//! names, and `tensor_mapping` compares it with the network of the recipe.
+//! Every command turns its options into a `request`. `location` finds the file, `selection` the part of it that has the
+//! networks, `names` translates that part's names, `recognition` says which network it is, and `tensor_mapping` compares
+//! it with the network of the recipe.
 //!
 //! An imported run starts at step 0. Published checkpoints have neither their schedule nor the mapping from
 //! the optimizer's buffers to parameters. Only the whole state of an m2t run keeps its step.
 
-mod choices;
 mod content;
-mod described;
 pub mod frozen;
 mod help;
 mod inputs;
-mod layers;
 mod location;
-mod misfit;
 mod model_config;
 mod names;
 mod processor;
 mod recipe;
+mod recognition;
+mod request;
 mod selection;
 mod source;
 mod state_dicts;
@@ -56,6 +55,7 @@ use crate::snapshot::Snapshot;
 pub use help::IMPORT as HELP;
 pub use inputs::InputKind;
 use location::Location;
+use request::{Purpose, Request};
 use selection::SourceKind;
 use source::ImportSource;
 use tensor_mapping::TensorMapping;
@@ -119,12 +119,6 @@ pub struct Import {
     /// Give advice that --init accepts
     #[arg(long, hide = true)]
     pub for_init: bool,
-    /// Whether the source is the argument of a command that only computes features.
-    #[arg(skip)]
-    pub is_frozen: bool,
-    /// The attention heads of a ViT whose files do not state them.
-    #[arg(skip)]
-    pub heads: Option<u32>,
 }
 
 /// The output of `--describe`.
@@ -188,21 +182,23 @@ pub enum ImportError {
 }
 
 impl Import {
-    /// Refuses the file's content. `problem` follows its name.
-    fn refuse(&self, problem: &str) -> ImportError {
-        ImportError::Content(format!("{} {problem}", self.file.display()))
-    }
-
-    /// Refuses a model that m2t does not compute, and names the way around that. `what` follows its name.
-    fn refuse_model(&self, what: &str) -> ImportError {
-        self.refuse(&format!(
-            "{what}; m2t computes plain ResNets, MobileNetV3, ViTs, DINOv2 and DINOv3, and distils any other model from its features: \
-             give m2t train --distill a file of them, or call m2t.train(DATA, distill=model, preprocess=…) in Python"
-        ))
-    }
-
-    fn wants_encoder_only(&self) -> bool {
-        self.encoder_only || self.describe
+    fn request(&self) -> Result<Request, ImportError> {
+        let request = Request {
+            file: self.file.clone(),
+            purpose: if self.for_init {
+                Purpose::Init
+            } else {
+                Purpose::Import
+            },
+            encoder_only: self.encoder_only || self.describe,
+            key: self.key.clone(),
+            prefix: self.prefix.clone(),
+            input: self.input,
+            heads: None,
+            allow_missing: self.allow_missing,
+            allow_extra: self.allow_extra,
+        };
+        request.with_choices()
     }
 }
 
@@ -214,12 +210,14 @@ pub fn import(
     spec: impl Fn(&Recipe) -> StateSpec,
     initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
 ) -> Result<Imported, ImportError> {
-    let import = &import.with_choices()?;
+    let request = &import.request()?;
     let to = import.to.as_deref().ok_or(ImportError::NoFolder)?;
     require_new(to)?;
-    let location = Location::find(import, HubSettings::from_environment)?;
-    let source = ImportSource::read(import, &location)?;
-    let (mut recipe, step) = recipe::choose(import, &source)?;
+
+    let location = Location::find(request, HubSettings::from_environment)?;
+    let source = ImportSource::read(request, &location)?;
+
+    let (mut recipe, step) = recipe::choose(import, request, &source)?;
     if recipe.value_ranges().is_empty() {
         recipe.measured = source.ranges;
     }
@@ -229,30 +227,32 @@ pub fn import(
     if recipe.training.linear.is_some() {
         return Err(ImportError::LinearHead { recipe: recipe.name });
     }
+
     let n_samples = match m2t_data::data_paths::join_any(&import.data) {
         Some(data) => Opener::new(&Cache::usual())
             .open_for_run(&data, &recipe, None)?
             .n_samples(),
         None => source.exported_run.as_ref().map_or(0, |own| own.n_samples),
     };
-    let misfit = |mismatch| import.misfit(&mismatch, &source, &recipe);
-    let mapping = TensorMapping::new(&source, &recipe, &spec(&recipe), import).map_err(misfit)?;
+
+    let misfit = |mismatch| tensor_mapping::misfit(&mismatch, request, &source, &recipe);
+    let mapping = TensorMapping::new(&source, &recipe, &spec(&recipe), request).map_err(misfit)?;
     // The file's tensors overwrite it.
     let mut snapshot = initial(&recipe).map_err(ImportError::State)?;
     mapping.copy(&source, &mut snapshot).map_err(misfit)?;
     snapshot.step = step;
+
     let metadata = CheckpointMetadata { recipe, n_samples };
     let folder = to.join(CHECKPOINTS);
     let checkpoint = folder.join(CheckpointName::new(snapshot.step).as_str());
     let mut summary = summary(&source, &mapping, &metadata, &checkpoint, step);
     summary.extend_from_slice(&source.notes);
-    let mut warnings = source.warnings.clone();
-    warnings.extend(warnings::about_inputs(import, &source, &metadata.recipe));
     let imported = Imported {
         checkpoint,
         summary,
-        warnings,
+        warnings: warnings::all(request, &source, &metadata.recipe),
     };
+
     // Written first, so that no checkpoint is without it.
     record(to, &location, &source, &imported)?;
     // Reports and audits read it, as in every run.
@@ -263,14 +263,16 @@ pub fn import(
 
 /// Fetches the source and checks its encoder as an import would. Writes only to the hub's cache.
 pub fn describe(import: &Import, spec: impl Fn(&Recipe) -> StateSpec) -> Result<Description, ImportError> {
-    let import = &import.with_choices()?;
-    let location = Location::find(import, HubSettings::from_environment)?;
-    let source = ImportSource::read(import, &location)?;
-    let sets = recipe::stated_sets(import, &source)?;
-    let recipe = recipe::of_sets(import, &sets)?;
-    let misfit = |mismatch| import.misfit(&mismatch, &source, &recipe);
-    let mapping = TensorMapping::new(&source, &recipe, &spec(&recipe), import).map_err(misfit)?;
+    let request = &import.request()?;
+    let location = Location::find(request, HubSettings::from_environment)?;
+    let source = ImportSource::read(request, &location)?;
+    let sets = recipe::stated_sets(request, &source)?;
+    let recipe = recipe::of_sets(request, &sets)?;
+
+    let misfit = |mismatch| tensor_mapping::misfit(&mismatch, request, &source, &recipe);
+    let mapping = TensorMapping::new(&source, &recipe, &spec(&recipe), request).map_err(misfit)?;
     mapping.check(&source).map_err(misfit)?;
+
     Ok(Description {
         file: location.file,
         blake3: source.blake3,
@@ -298,6 +300,7 @@ fn record(
         warnings: imported.warnings.clone(),
         licence: location.licence().unwrap_or_default(),
     };
+
     fs::create_dir_all(to).map_err(|source| ImportError::Folder {
         to: to.to_owned(),
         source,
@@ -333,6 +336,7 @@ fn summary(
         recipe.model.arch,
         source.kind
     )];
+
     lines.push(match source.kind {
         SourceKind::Encoder => format!(
             "student and teacher both have this encoder; their heads are initialised from seed {seed}, and the momentum is zero"
@@ -347,6 +351,7 @@ fn summary(
             format!("the whole state is as it was saved; with {whose} the exported run, a run continues from step {step}")
         }
     });
+
     for (what, names) in [
         ("initialised, because the file lacks them", &mapping.missing),
         ("left out, because the network does not know them", &mapping.extra),
@@ -356,6 +361,7 @@ fn summary(
             lines.push(format!("{what}: {}", names.join(", ")));
         }
     }
+
     if source.kind == SourceKind::Encoder
         && recipe.training.warm_start.encoder_statistics == EncoderStatistics::Batch
     {

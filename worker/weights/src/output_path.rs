@@ -18,7 +18,9 @@ pub enum OutputPathError {
 }
 
 pub fn check_writable(to: &Path) -> Result<(), OutputPathError> {
-    let (name, folder) = (to.display(), folder_of(to));
+    let name = to.display();
+    let folder = folder_of(to);
+
     let problem = if to.file_name().is_none() {
         format!("\"{name}\" is not a file name; give one, such as encoder.safetensors")
     } else if !folder.is_dir() {

@@ -58,7 +58,8 @@ pub fn rows<V>(
     buffers: impl Iterator<Item = (&'static str, V)>,
     statistics: StatisticsVectors<V>,
 ) -> Vec<TensorRow<V>> {
-    let (all, teachers) = (spec.layout.prefix(), spec.teacher);
+    let all = spec.layout.prefix();
+    let teachers = spec.teacher;
     let mut rows = Vec::new();
     let mut add = |prefix: &str, holds, vector| {
         rows.push(TensorRow {
@@ -67,11 +68,13 @@ pub fn rows<V>(
             vector,
         });
     };
+
     add("student", Holds::Parameters(all.n_parameters), student);
     add("teacher", Holds::Parameters(teachers.n_parameters), teacher);
     for (name, vector) in buffers {
         add(name, Holds::Parameters(all.n_parameters), vector);
     }
+
     let sides = [("student", all.n_norms), ("teacher", teachers.n_norms)];
     for (rank, vectors) in statistics {
         for (((side, n_norms), what), vector) in iproduct!(sides, STATISTICS).zip(vectors) {
@@ -155,6 +158,7 @@ pub fn entries<V>(layout: &ParameterLayout, rows: &[TensorRow<V>]) -> Vec<Tensor
             }),
         }
     }
+
     entries.sort_by(|one, other| one.name.cmp(&other.name));
     entries
 }
@@ -217,6 +221,7 @@ impl MemoryOrder {
         let Self::ChannelsLast { channels, places } = self else {
             return bytes;
         };
+
         turned.resize(bytes.len(), 0);
         let sides = [channels, places];
         match width {

@@ -8,7 +8,7 @@ use std::{fs, io};
 use safetensors::SafeTensors;
 
 use super::tensors::{self, SourceTensors};
-use super::{Import, ImportError, state_dicts};
+use super::{ImportError, Request, state_dicts};
 use crate::pth::{Archive, PthProblem};
 use crate::safetensors_file::SafetensorsFile;
 
@@ -25,31 +25,33 @@ pub(super) enum Content {
 
 impl Content {
     /// Returns the digest, too. `file` may be the index of shards.
-    pub(super) fn read(import: &Import, file: &Path) -> Result<(Self, String), ImportError> {
+    pub(super) fn read(request: &Request, file: &Path) -> Result<(Self, String), ImportError> {
         if !file.to_string_lossy().ends_with(INDEX) {
-            return Self::of_one_file(import, file);
+            return Self::of_one_file(request, file);
         }
-        let (mut tensors, mut digests) = (SourceTensors::new(), blake3::Hasher::new());
-        for name in shards(import, file)? {
+
+        let mut tensors = SourceTensors::new();
+        let mut digests = blake3::Hasher::new();
+        for name in shards(request, file)? {
             let file = file.with_file_name(&name);
             if !file.exists() {
-                return Err(import.refuse(&format!("lacks its shard {name}; download that, too")));
+                return Err(request.refuse(&format!("lacks its shard {name}; download that, too")));
             }
-            let shard = &Import {
+
+            let shard = &Request {
                 file,
-                ..import.clone()
+                ..request.clone()
             };
             let (content, digest) = Self::of_one_file(shard, &shard.file)?;
             tensors.extend(content.into_tensors(shard)?);
             digests.update(digest.as_bytes());
         }
-        Ok((
-            Self::Safetensors(tensors, About::new()),
-            digests.finalize().to_string(),
-        ))
+
+        let digest = digests.finalize().to_string();
+        Ok((Self::Safetensors(tensors, About::new()), digest))
     }
 
-    fn of_one_file(import: &Import, file: &Path) -> Result<(Self, String), ImportError> {
+    fn of_one_file(request: &Request, file: &Path) -> Result<(Self, String), ImportError> {
         // Safetensors come first, because the length of their header may look like the beginning of a pickle.
         if let Some(opened) = SafetensorsFile::open(file).map_err(unreadable(file))? {
             let mut hasher = blake3::Hasher::new();
@@ -59,15 +61,14 @@ impl Content {
             let about = header.metadata().clone().unwrap_or_default();
             return Ok((Self::Safetensors(tensors, about), hasher.finalize().to_string()));
         }
+
         let bytes = fs::read(file).map_err(unreadable(file))?;
         let blake3 = blake3::hash(&bytes).to_string();
         let not_safetensors = match SafeTensors::read_metadata(&bytes) {
             // They came through a pipe.
             Ok((_, header)) => {
-                let (about, data) = (
-                    header.metadata().clone().unwrap_or_default(),
-                    bytes.len() - header.data_len(),
-                );
+                let about = header.metadata().clone().unwrap_or_default();
+                let data = bytes.len() - header.data_len();
                 let tensors = tensors::of_safetensors(&header, move |tensor| {
                     Ok(bytes[data..][tensor.data_offsets.0..tensor.data_offsets.1].to_vec())
                 });
@@ -75,22 +76,22 @@ impl Content {
             }
             Err(error) => error,
         };
-        if file
-            .extension()
-            .is_some_and(|ending| ending.eq_ignore_ascii_case("onnx"))
-        {
-            return Err(import.refuse(
+
+        let ending = file.extension().unwrap_or_default();
+        if ending.eq_ignore_ascii_case("onnx") {
+            return Err(request.refuse(
                 "is for onnxruntime, and m2t does not read ONNX; give the run, or its export to .safetensors or .pth",
             ));
         }
+
         let content = content_of(&bytes);
         match Archive::parse(bytes) {
             Ok(archive) => Ok((Self::Pth(Rc::new(archive)), blake3)),
-            Err(PthProblem::NotPyTorch) => Err(import.refuse(&format!(
+            Err(PthProblem::NotPyTorch) => Err(request.refuse(&format!(
                 "is neither a file of torch.save nor safetensors: {not_safetensors}; {content}"
             ))),
             Err(source) => Err(ImportError::Pth {
-                file: import.file.clone(),
+                file: request.file.clone(),
                 source,
             }),
         }
@@ -107,41 +108,37 @@ impl Content {
     }
 
     /// Returns the tensors of a file that holds one state dict.
-    pub(super) fn into_tensors(self, import: &Import) -> Result<SourceTensors, ImportError> {
+    pub(super) fn into_tensors(self, request: &Request) -> Result<SourceTensors, ImportError> {
         match self {
             Self::Safetensors(tensors, _) => Ok(tensors),
             Self::Pth(archive) => {
-                let dicts = state_dicts::all(archive.root()).map_err(|problem| import.refuse(&problem))?;
-                Ok(dicts
-                    .first()
-                    .map(|dict| dict.tensors(&archive))
-                    .unwrap_or_default())
+                let dicts = state_dicts::all(archive.root()).map_err(|problem| request.refuse(&problem))?;
+                let first = dicts.first().map(|dict| dict.tensors(&archive));
+                Ok(first.unwrap_or_default())
             }
         }
     }
 }
 
 /// Returns the names of the files that an index lists. They lie beside it.
-pub(super) fn shards(import: &Import, index: &Path) -> Result<BTreeSet<String>, ImportError> {
+pub(super) fn shards(request: &Request, index: &Path) -> Result<BTreeSet<String>, ImportError> {
     #[derive(serde::Deserialize)]
     struct Index {
         weight_map: BTreeMap<String, String>,
     }
-    let damaged = || import.refuse("has a damaged index of its shards; download it again");
+
+    let damaged = || request.refuse("has a damaged index of its shards; download it again");
     let listed: Index =
         serde_json::from_slice(&fs::read(index).map_err(unreadable(index))?).map_err(|_| damaged())?;
     let names: BTreeSet<String> = listed.weight_map.into_values().collect();
-    let is_plain = |name: &String| {
-        name.starts_with(char::is_alphanumeric)
-            && name
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
-    };
-    if names.iter().all(is_plain) {
-        Ok(names)
-    } else {
-        Err(damaged())
+
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    for name in &names {
+        if !name.starts_with(char::is_alphanumeric) || !name.chars().all(is_plain) {
+            return Err(damaged());
+        }
     }
+    Ok(names)
 }
 
 pub(super) fn unreadable(file: &Path) -> impl Fn(io::Error) -> ImportError {

@@ -14,10 +14,10 @@ use super::content::{Content, unreadable};
 use super::location::{self, Holder, Location};
 use super::processor::Normalisation;
 use super::source::ImportSource;
-use super::tensor_mapping::TensorMapping;
+use super::tensor_mapping::{self, TensorMapping};
 use super::tensors::{SourceTensor, SourceTensors};
 use super::vit::{Vit, VitConfig};
-use super::{BoxedError, Import, ImportError, recipe, warnings};
+use super::{BoxedError, ImportError, Request, recipe, warnings};
 use crate::head::Head;
 use crate::hub::HubSettings;
 use crate::layout::StateSpec;
@@ -97,7 +97,7 @@ impl ModelView {
 
 /// Whether `path` names a model rather than a run of m2t: a file, a folder with weights, or a model on the hub.
 pub fn is_model(path: &Path) -> bool {
-    let file = Import::frozen(path).with_choices().map(|import| import.file);
+    let file = Request::frozen(path).with_choices().map(|request| request.file);
     // A wrong option behind a model is reported when the model is read.
     let Ok(file) = file else { return true };
     match fs::metadata(&file) {
@@ -115,22 +115,22 @@ pub fn read<T>(
     initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
     tensor: impl Fn(NamedBytes) -> T,
 ) -> Result<Frozen<T>, ImportError> {
-    let import = &Import::frozen(path).with_choices()?;
-    let location = Location::find(import, HubSettings::from_environment)?;
-    read_at(import, &location, spec, initial, tensor)
+    let request = &Request::frozen(path).with_choices()?;
+    let location = Location::find(request, HubSettings::from_environment)?;
+    read_at(request, &location, spec, initial, tensor)
 }
 
 /// Reads the classifier of `m2t export --labels`; `None` if the model has none.
 pub fn read_head(path: &Path) -> Result<Option<Head>, ImportError> {
-    let import = &Import::frozen(path).with_choices()?;
-    let location = Location::find(import, HubSettings::from_environment)?;
-    let (content, _) = Content::read(import, &location.file)?;
+    let request = &Request::frozen(path).with_choices()?;
+    let location = Location::find(request, HubSettings::from_environment)?;
+    let (content, _) = Content::read(request, &location.file)?;
 
     let classes = content.about().remove(Head::KEY);
     let classes: Vec<String> = classes
         .and_then(|json| serde_json::from_str(&json).ok())
         .unwrap_or_default();
-    let tensors = content.into_tensors(import)?;
+    let tensors = content.into_tensors(request)?;
 
     for layer in HEADS {
         let [weight, bias] = ["weight", "bias"].map(|part| tensors.get(&format!("{layer}.{part}")));
@@ -150,7 +150,7 @@ pub fn read_head(path: &Path) -> Result<Option<Head>, ImportError> {
 }
 
 pub(super) fn read_at<T>(
-    import: &Import,
+    request: &Request,
     location: &Location,
     spec: impl Fn(&Recipe) -> StateSpec,
     initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
@@ -159,54 +159,61 @@ pub(super) fn read_at<T>(
     let model = match &location.holder {
         Holder::Model(model) => Some(&**model),
         Holder::Nothing => None,
-        Holder::Checkpoint(_) => return read_convnet(import, location, spec, initial),
+        Holder::Checkpoint(_) => return read_convnet(request, location, spec, initial),
     };
-    if let Some((model, vit)) = model.and_then(|model| Some((model, model.vit.as_ref()?))) {
-        return vit_source::described(import, location, vit, &model.view, tensor);
+    if let Some(model) = model
+        && let Some(vit) = &model.vit
+    {
+        return vit_source::described(request, location, vit, &model.view, tensor);
     }
-    match (read_convnet(import, location, spec, initial), model) {
-        (Err(error @ ImportError::Content(_)), Some(model)) if model.is_checked => {
-            Err(match &model.other_type {
-                Some(other) if has_no_convnet(import, location) => {
-                    import.refuse_model(&format!("is a model of the type {other:?}"))
-                }
-                _ => error,
-            })
+
+    let refusal = match read_convnet(request, location, spec, initial) {
+        Err(refusal @ ImportError::Content(_)) => refusal,
+        read => return read,
+    };
+
+    // Without a configuration, only the tensors can show that the model is a ViT.
+    let Some(model) = model.filter(|model| model.is_checked) else {
+        return vit_source::undescribed(request, location, tensor)?.ok_or(refusal);
+    };
+    Err(match &model.other_type {
+        Some(other) if has_no_convnet(request, location) => {
+            request.refuse_model(&format!("is a model of the type {other:?}"))
         }
-        (Err(error @ ImportError::Content(_)), _) => {
-            vit_source::undescribed(import, location, tensor)?.ok_or(error)
-        }
-        (read, _) => read,
-    }
+        _ => refusal,
+    })
 }
 
-fn has_no_convnet(import: &Import, location: &Location) -> bool {
-    ImportSource::read(import, location).is_ok_and(|source| source.sets().is_err())
+fn has_no_convnet(request: &Request, location: &Location) -> bool {
+    ImportSource::read(request, location).is_ok_and(|source| source.sets().is_err())
 }
 
 fn read_convnet<T>(
-    import: &Import,
+    request: &Request,
     location: &Location,
     spec: impl Fn(&Recipe) -> StateSpec,
     initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
 ) -> Result<Frozen<T>, ImportError> {
-    let source = ImportSource::read(import, location)?;
-    let mut sets = recipe::stated_sets(import, &source)?;
+    let source = ImportSource::read(request, location)?;
+    let mut sets = recipe::stated_sets(request, &source)?;
     sets.extend(NO_HEADS.map(str::to_owned));
     sets.extend_from_slice(&source.image_sets);
-    let mut recipe = recipe::of_sets(import, &sets)?;
+    let mut recipe = recipe::of_sets(request, &sets)?;
     recipe.training.pixels = source.pixels.unwrap_or(weights_pixels(None, recipe.model.stem));
     recipe.measured = source.ranges;
-    let misfit = |mismatch| import.misfit(&mismatch, &source, &recipe);
-    let mapping = TensorMapping::new(&source, &recipe, &spec(&recipe), import).map_err(misfit)?;
+
+    let misfit = |mismatch| tensor_mapping::misfit(&mismatch, request, &source, &recipe);
+    let mapping = TensorMapping::new(&source, &recipe, &spec(&recipe), request).map_err(misfit)?;
     let mut snapshot = initial(&recipe).map_err(ImportError::State)?;
     mapping.copy(&source, &mut snapshot).map_err(misfit)?;
-    let mut warnings = source.warnings.clone();
-    warnings.extend(warnings::about_inputs(import, &source, &recipe));
+
+    let mut warnings = warnings::all(request, &source, &recipe);
     if !mapping.missing.is_empty() {
-        let (file, names) = (import.file.display(), mapping.missing.join(", "));
+        let file = request.file.display();
+        let names = mapping.missing.join(", ");
         warnings.push(format!("{file} lacks {names}, so these have initial values"));
     }
+
     Ok(Frozen {
         view: ModelView::of(&recipe),
         network: FrozenNetwork::Convnet(Box::new(recipe), snapshot),
@@ -215,16 +222,4 @@ fn read_convnet<T>(
         vit_source: None,
         warnings,
     })
-}
-
-impl Import {
-    pub(super) fn frozen(path: &Path) -> Self {
-        Self {
-            file: path.to_owned(),
-            encoder_only: true,
-            for_init: true,
-            is_frozen: true,
-            ..Self::default()
-        }
-    }
 }

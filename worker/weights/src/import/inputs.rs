@@ -4,10 +4,7 @@ use clap::ValueEnum;
 use itertools::Itertools;
 use m2t_common::recipe::Augment;
 
-use super::names::OWN_STEMS;
 use super::processor::Normalisation;
-use super::selection::{OWN, PUBLISHED};
-use super::tensors::{SourceTensor, SourceTensors};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, derive_more::Display)]
 pub enum InputKind {
@@ -69,51 +66,17 @@ impl Inputs {
             (false, true) => true,
             _ => return None,
         };
-        let in_rgb = |key| {
-            let mut values = only_triple(&config, key)?.map(|value| value / 255.0);
-            if is_bgr {
-                values.reverse();
-            }
-            Some(values)
-        };
-        let normalisation = Normalisation {
-            mean: in_rgb("mean")?,
-            std: in_rgb("std")?,
-        };
+
+        let [mut mean, mut std] = [only_triple(&config, "mean")?, only_triple(&config, "std")?]
+            .map(|bytes| bytes.map(|value| value / 255.0));
+        if is_bgr {
+            mean.reverse();
+            std.reverse();
+        }
         Some(Self {
-            normalisation,
+            normalisation: Normalisation { mean, std },
             is_bgr,
         })
-    }
-}
-
-/// Reverses the input channels of the first convolution. A network for BGR then computes the same from RGB.
-pub(super) fn reverse_channels(tensors: &mut SourceTensors) {
-    for (prefix, stem) in [""]
-        .into_iter()
-        .chain(PUBLISHED)
-        .chain(OWN)
-        .cartesian_product(OWN_STEMS)
-    {
-        let name = format!("{prefix}{stem}");
-        let Some(SourceTensor { shape, read }) = tensors.remove(&name) else {
-            continue;
-        };
-        let read = move || {
-            let mut stem = read()?;
-            // Any other shape is refused later.
-            if let [n_filters, 3, _, _] = stem.shape[..]
-                && !stem.bytes.is_empty()
-            {
-                let plane = stem.bytes.len() / n_filters / 3;
-                for filter in stem.bytes.chunks_exact_mut(3 * plane) {
-                    let (first, rest) = filter.split_at_mut(plane);
-                    first.swap_with_slice(&mut rest[plane..]);
-                }
-            }
-            Ok(stem)
-        };
-        tensors.insert(name, SourceTensor::new(shape, read));
     }
 }
 

@@ -9,9 +9,9 @@ use itertools::Itertools;
 use m2t_common::protocol::manifest::{MANIFEST_FILE, STATE_FILE};
 use m2t_common::some_of;
 
-use super::content::{self, INDEX};
+use super::content::{self, INDEX, unreadable};
 use super::model_config::{ADAPTER, CONFIG, ModelConfig};
-use super::{Import, ImportError};
+use super::{ImportError, Purpose, Request};
 use crate::checkpoint;
 use crate::hub::{HubError, HubSettings, ModelName, Repository};
 
@@ -66,21 +66,17 @@ pub(super) enum Holder {
 impl Location {
     /// Calls `settings` only for a model on the hub.
     pub(super) fn find(
-        import: &Import,
+        request: &Request,
         settings: impl FnOnce() -> Result<HubSettings, HubError>,
     ) -> Result<Self, ImportError> {
-        let path = &import.file;
-        let unreadable = |source| ImportError::Read {
-            file: path.clone(),
-            source,
-        };
+        let path = &request.file;
         match fs::symlink_metadata(path) {
-            Ok(_) => Self::on_disk(import, &path::absolute(path).map_err(unreadable)?),
+            Ok(_) => Self::on_disk(request, &path::absolute(path).map_err(unreadable(path))?),
             Err(error) if error.kind() == ErrorKind::NotFound => match model_name(path)? {
-                Some(model) => Self::on_hub(import, Repository::new(model, settings()?)?),
+                Some(model) => Self::on_hub(request, Repository::new(model, settings()?)?),
                 None => Err(ImportError::NoSuchFile { file: path.clone() }),
             },
-            Err(error) => Err(unreadable(error)),
+            Err(error) => Err(unreadable(path)(error)),
         }
     }
 
@@ -89,11 +85,13 @@ impl Location {
         let Holder::Model(_) = self.holder else {
             return None;
         };
+
         let card = fs::read_to_string(self.file.with_file_name(CARD)).ok()?;
         let (front, _) = card
             .trim_start_matches('\u{feff}')
             .strip_prefix("---")?
             .split_once("\n---")?;
+
         let value = |key: &str| front.lines().find_map(|line| line.strip_prefix(key));
         // A licence that the hub does not list is `other`, and has its name in a second key.
         let name = value("license_name:").or_else(|| value("license:"))?;
@@ -102,12 +100,12 @@ impl Location {
         Some(plain.trim().to_owned())
     }
 
-    fn on_disk(import: &Import, path: &Path) -> Result<Self, ImportError> {
+    fn on_disk(request: &Request, path: &Path) -> Result<Self, ImportError> {
         let (file, holder) = if path.is_dir() {
-            in_folder(import, path)?
+            in_folder(request, path)?
         } else {
             let file = index_of_shard(path).unwrap_or_else(|| path.to_owned());
-            let holder = holder_of(import, &file)?;
+            let holder = holder_of(request, &file)?;
             (file, holder)
         };
         Ok(Self {
@@ -119,35 +117,39 @@ impl Location {
         })
     }
 
-    fn on_hub(import: &Import, mut repository: Repository) -> Result<Self, ImportError> {
+    fn on_hub(request: &Request, mut repository: Repository) -> Result<Self, ImportError> {
         // Refuses another network before its weights are downloaded.
-        let config = ModelConfig::read(import, |name| Ok(repository.file(name)?))?;
+        let config = ModelConfig::read(request, |name| Ok(repository.file(name)?))?;
+
         for name in usual_weights() {
-            if let Some(file) = repository.file(&name)? {
-                if name.ends_with(INDEX) {
-                    for shard in content::shards(import, &file)? {
-                        repository.file(&shard)?;
-                    }
+            let Some(file) = repository.file(&name)? else {
+                continue;
+            };
+            if name.ends_with(INDEX) {
+                for shard in content::shards(request, &file)? {
+                    repository.file(&shard)?;
                 }
-                if import.for_init {
-                    // Without the card, the licence is told to be unknown.
-                    let _ = repository.file(CARD);
-                }
-                return Ok(Self {
-                    file: path::absolute(&file).unwrap_or(file),
-                    holder: Holder::Model(Box::new(config)),
-                    source: import.file.to_string_lossy().into_owned(),
-                    warning: repository.warning(),
-                    note: Some(repository.finish()),
-                });
             }
+            if request.purpose != Purpose::Import {
+                // Without the card, the licence is told to be unknown.
+                let _ = repository.file(CARD);
+            }
+
+            return Ok(Self {
+                file: path::absolute(&file).unwrap_or(file),
+                holder: Holder::Model(Box::new(config)),
+                source: request.file.to_string_lossy().into_owned(),
+                warning: repository.warning(),
+                note: Some(repository.finish()),
+            });
         }
+
         if let Ok(Some(_)) = repository.file(ADAPTER) {
-            return Err(import.refuse_adapter());
+            return Err(request.refuse_adapter());
         }
         Err(match repository.why_missing() {
             Some(error) => error.into(),
-            None => import.refuse(&format!(
+            None => request.refuse(&format!(
                 "has neither {}; download its file of weights, and name that",
                 WEIGHTS.join(" nor ")
             )),
@@ -164,6 +166,7 @@ pub(super) fn model_name(path: &Path) -> Result<Option<ModelName>, HubError> {
     let Some(model) = ModelName::bare(&text) else {
         return Ok(None);
     };
+
     let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
     let is_path = EXTENSIONS.iter().any(|known| extension == *known)
         || FOLDERS.contains(&model.owner.as_str())
@@ -179,22 +182,24 @@ pub(super) fn has_model(folder: &Path) -> bool {
     checkpoint::find(folder) == folder && !is_checkpoint(folder) && (has_own || has_inner)
 }
 
-fn in_folder(import: &Import, folder: &Path) -> Result<(PathBuf, Holder), ImportError> {
+fn in_folder(request: &Request, folder: &Path) -> Result<(PathBuf, Holder), ImportError> {
     let checkpoint = checkpoint::find(folder);
     if checkpoint != folder || is_checkpoint(folder) {
         return Ok((checkpoint.join(STATE_FILE), Holder::Checkpoint(checkpoint)));
     }
+
     let folder = &snapshot_in(folder).unwrap_or_else(|| folder.to_owned());
     if let Some(file) = weights_in(folder) {
-        return Ok((file, model_in(import, folder)?));
+        return Ok((file, model_in(request, folder)?));
     }
+
     Err(match last_of_trainer(folder) {
-        _ if folder.join(ADAPTER).exists() => import.refuse_adapter(),
-        Some(last) => import.refuse(&format!(
+        _ if folder.join(ADAPTER).exists() => request.refuse_adapter(),
+        Some(last) => request.refuse(&format!(
             "holds the checkpoints of a training; name one of them, such as {}",
-            import.file.join(last).display()
+            request.file.join(last).display()
         )),
-        None => import.refuse(&format!(
+        None => request.refuse(&format!(
             "is a folder without {} or a checkpoint of m2t; name the file of weights itself (the folder has: {})",
             WEIGHTS.join(", "),
             some_of(names_in(folder).iter())
@@ -261,12 +266,12 @@ fn names_in(folder: &Path) -> BTreeSet<String> {
 }
 
 /// A file that is named directly is still described by the files beside it.
-fn holder_of(import: &Import, file: &Path) -> Result<Holder, ImportError> {
+fn holder_of(request: &Request, file: &Path) -> Result<Holder, ImportError> {
     let folder = file.parent().unwrap_or(file);
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     if usual_weights().any(|usual| usual == name) || is_variant(&name) || name.starts_with("adapter_model.") {
-        model_in(import, folder)
-    } else if file.ends_with(STATE_FILE) && import.wants_encoder_only() && is_checkpoint(folder) {
+        model_in(request, folder)
+    } else if file.ends_with(STATE_FILE) && request.encoder_only && is_checkpoint(folder) {
         Ok(Holder::Checkpoint(folder.to_owned()))
     } else {
         Ok(Holder::Nothing)
@@ -277,10 +282,9 @@ fn is_checkpoint(folder: &Path) -> bool {
     folder.join(MANIFEST_FILE).exists() && folder.join(STATE_FILE).exists()
 }
 
-fn model_in(import: &Import, folder: &Path) -> Result<Holder, ImportError> {
+fn model_in(request: &Request, folder: &Path) -> Result<Holder, ImportError> {
     // A broken link counts, so that it is reported.
     let existing = |name: &str| Some(folder.join(name)).filter(|file| fs::symlink_metadata(file).is_ok());
-    Ok(Holder::Model(Box::new(ModelConfig::read(import, |name| {
-        Ok(existing(name))
-    })?)))
+    let config = ModelConfig::read(request, |name| Ok(existing(name)))?;
+    Ok(Holder::Model(Box::new(config)))
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::content::unreadable;
 use super::processor::{StatedView, setting};
 use super::vit::{TimmVit, VitConfig, VitDescription};
-use super::{Import, ImportError};
+use super::{ImportError, Request};
 
 pub(super) const CONFIG: &str = "config.json";
 /// Describes LoRA or another adapter of PEFT, which transformers applies to the weights beside it.
@@ -48,53 +48,50 @@ pub(super) struct ModelConfig {
 impl ModelConfig {
     /// Reads the files that exist, and refuses a network that m2t does not compute. `find` returns the path of a file.
     pub(super) fn read(
-        import: &Import,
+        request: &Request,
         mut find: impl FnMut(&str) -> Result<Option<PathBuf>, ImportError>,
     ) -> Result<Self, ImportError> {
         let mut read = |name| find(name)?.as_deref().map(read_json).transpose();
         let config = read(CONFIG)?;
         let is_checked = config.is_some();
         let config = &config.unwrap_or_default();
+
         let mut processor = read(PREPROCESSOR)?;
         let model_type = config["model_type"].as_str();
         if model_type.is_some() {
             if read(ADAPTER)?.is_some() {
-                return Err(import.refuse_adapter());
+                return Err(request.refuse_adapter());
             }
             let nested = read(PROCESSOR)?.map(|all| all["image_processor"].clone());
             processor = nested.filter(Value::is_object).or(processor);
         }
-        let unknown = |key: &str, setting| {
-            match import.is_frozen {
-            true => import.refuse_model(&format!("is another network than m2t computes: its {key} has {setting}")),
-            false => import.refuse(&format!(
-                "is another network than m2t computes: its {key} has {setting}; choose one of the plain networks {}",
-                Arch::ALL.iter().map(|arch| arch.timm_name()).format(", ")
-            )),
-        }
-        };
-        let of_config = |setting| unknown(CONFIG, setting);
+
+        let of_config = |setting: String| other_network(request, CONFIG, &setting);
         let vit = match timm_architecture(config) {
             Some(architecture) => TimmVit::of(architecture, config).map(|vit| vit.map(VitDescription::Timm)),
             None => VitConfig::of(config).map(|vit| vit.map(VitDescription::Transformers)),
         };
-        if vit.is_some() && !import.is_frozen {
-            return Err(import.refuse(
+        if vit.is_some() && !request.is_frozen() {
+            return Err(request.refuse(
                 "is a ViT, and m2t trains only ResNets and MobileNetV3; give the weights of one, or use the ViT with --distill, m2t knn, probe or features",
             ));
         }
         let vit = vit.transpose().map_err(of_config)?;
+
         let view = match (&vit, &processor, timm_inputs(config)) {
             (Some(VitDescription::Timm(_)), _, Some(inputs)) => {
                 StatedView::of_timm_vit(inputs).map_err(of_config)?
             }
             (Some(VitDescription::Transformers(vit)), Some(processor), _) => {
                 let view = StatedView::of_vit_processor(processor, vit.usually_crops());
-                view.map_err(|setting| unknown("image processor", setting))?
+                view.map_err(|setting| other_network(request, "image processor", &setting))?
             }
             (Some(_), ..) => StatedView::default(),
             (None, processor, inputs) => {
-                difference(config).map(of_config).map_or(Ok(()), Err)?;
+                if let Some(setting) = difference(config) {
+                    return Err(of_config(setting));
+                }
+
                 let own = processor
                     .as_ref()
                     .map(StatedView::of_processor)
@@ -107,6 +104,7 @@ impl ModelConfig {
                 }
             }
         };
+
         let other_type = model_type
             .filter(|name| vit.is_none() && *name != "resnet")
             .map(str::to_owned);
@@ -119,13 +117,22 @@ impl ModelConfig {
     }
 }
 
-impl Import {
+impl Request {
     pub(super) fn refuse_adapter(&self) -> ImportError {
         self.refuse(
             "has an adapter of PEFT, such as LoRA, which m2t does not apply; merge it with merge_and_unload(), and \
              save the result into another folder",
         )
     }
+}
+
+/// Refuses a network because of a `setting` in the `file` that describes it.
+fn other_network(request: &Request, file: &str, setting: &str) -> ImportError {
+    let plain = Arch::ALL.iter().map(|arch| arch.timm_name()).format(", ");
+    request.refuse_network(
+        &format!("is another network than m2t computes: its {file} has {setting}"),
+        &format!("choose one of the plain networks {plain}"),
+    )
 }
 
 /// Returns the part of a configuration of timm that describes the images.
@@ -151,6 +158,7 @@ fn difference(config: &Value) -> Option<String> {
         if !is_plain(architecture) {
             return stated("architecture");
         }
+
         // Its last layer has learnt from the pooling.
         let poolings = [&config["global_pool"], &config["model_args"]["global_pool"]];
         let other = poolings
@@ -159,10 +167,12 @@ fn difference(config: &Value) -> Option<String> {
         if let Some(pooling) = other.filter(|_| !architecture.starts_with("resnet")) {
             return Some(format!("global_pool = {pooling}"));
         }
+
         let mut arguments = config["model_args"].as_object()?.iter();
         let (key, value) = arguments.find(|(key, _)| !HARMLESS_ARGUMENTS.contains(&key.as_str()))?;
         return Some(format!("model_args.{key} = {value}"));
     }
+
     let model_type = config["model_type"].as_str()?;
     // A detector names its backbone in one of two ways.
     if config["dilation"] == true {
@@ -179,6 +189,7 @@ fn difference(config: &Value) -> Option<String> {
             stated("backbone")
         };
     }
+
     if model_type != "resnet" {
         // Unless it is a transformer, such a model may contain a plain ResNet. Its tensors decide.
         let has_patches = [config, &config["vision_config"]]
@@ -186,6 +197,7 @@ fn difference(config: &Value) -> Option<String> {
             .any(|part| !part["patch_size"].is_null());
         return stated("model_type").filter(|_| has_patches);
     }
+
     if config["downsample_in_first_stage"] == true {
         stated("downsample_in_first_stage")
     } else if config["downsample_in_bottleneck"] == true && config["layer_type"] != "basic" {

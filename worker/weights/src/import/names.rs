@@ -97,6 +97,7 @@ fn prefix_before<'a>(name: &'a str, landmark: &str) -> Option<&'a str> {
                 break part;
             }
         };
+
         let fits = match expected {
             "#" => part.parse::<u32>().is_ok(),
             _ => part == expected,
@@ -116,6 +117,7 @@ fn from_transformers(name: &str) -> Option<String> {
         "normalization" => Some(of_norm),
         _ => None,
     };
+
     let parts: Vec<&str> = name.splitn(10, '.').collect();
     match parts[..] {
         ["embedder", "embedder", kind, tensor] => Some(format!("{}1.{tensor}", either(kind, "conv", "bn")?)),

@@ -56,6 +56,7 @@ impl StatedView {
             Some("squash") => true,
             Some(_) => return Err(setting(inputs, "crop_mode")),
         };
+
         let share = inputs["crop_pct"].as_f64().unwrap_or(Framing::USUAL.crop);
         if !(0.1..=1.0).contains(&share) {
             return Err(setting(inputs, "crop_pct"));
@@ -79,30 +80,26 @@ impl StatedView {
     /// `usually_crops` describes the processor of the model's family, which a file need not name. The error is the setting
     /// that m2t cannot follow.
     pub(super) fn of_vit_processor(config: &Value, usually_crops: bool) -> Result<Self, String> {
-        let (size, view) = (&config["size"], Self::of_processor(config));
+        let size = &config["size"];
+        let view = Self::of_processor(config);
         let class = ["image_processor_type", "feature_extractor_type"]
             .iter()
             .find_map(|key| config[key].as_str());
         let is_of = |names: &[&str]| class.map(|class| names.iter().any(|name| class.starts_with(name)));
         let is_cropping = is_of(&["Bit", "CLIP"]).unwrap_or(usually_crops);
         let ignores_crop = is_of(&["ViT", "DINOv3"]).unwrap_or(!usually_crops);
+
         require_square(config, "size")?;
-        if config["crop_pct"].is_number() || config["do_pad"] == true {
-            return Err(setting(
-                config,
-                if config["do_pad"] == true {
-                    "do_pad"
-                } else {
-                    "crop_pct"
-                },
-            ));
+        if config["do_pad"] == true {
+            return Err(setting(config, "do_pad"));
         }
-        if ["longest_edge", "max_height"]
-            .iter()
-            .any(|key| size[key].is_number())
-        {
+        if config["crop_pct"].is_number() {
+            return Err(setting(config, "crop_pct"));
+        }
+        if size["longest_edge"].is_number() || size["max_height"].is_number() {
             return Err(setting(config, "size"));
         }
+
         let Some(resized) = side(size) else {
             return Ok(view);
         };
@@ -117,7 +114,9 @@ impl StatedView {
             (true, None) if is_cropping => return Ok(view),
             _ => None,
         };
-        let (pixels, resizes) = (crop.unwrap_or(resized), config["do_resize"] != false);
+
+        let pixels = crop.unwrap_or(resized);
+        let resizes = config["do_resize"] != false;
         let crop_share = if resizes {
             f64::from(pixels) / f64::from(resized)
         } else {
@@ -126,6 +125,7 @@ impl StatedView {
         if !(0.1..=1.0).contains(&crop_share) {
             return Err(setting(config, "crop_size"));
         }
+
         let doubt = match crop {
             _ if !resizes => {
                 Some("has a processor that does not resize, but m2t resizes images of other sizes")
@@ -169,6 +169,7 @@ impl Normalisation {
             Some(false) => ([0.0; 3], [1.0; 3]),
             _ => (channels(&config["image_mean"])?, channels(&config["image_std"])?),
         };
+
         let white = match config["do_rescale"].as_bool() {
             Some(false) => 255.0,
             _ => config["rescale_factor"]
@@ -177,6 +178,7 @@ impl Normalisation {
         };
         // 1/255 is written with few digits at times.
         let white = if (white - 1.0).abs() < 1e-4 { 1.0 } else { white };
+
         Some(Self {
             mean: mean.map(|value| value / white),
             std: std.map(|value| value / white),

@@ -8,73 +8,70 @@ use m2t_common::Step;
 use m2t_common::network::Arch;
 use m2t_common::recipe::{Recipe, load, resolve};
 
+use super::content::unreadable;
 use super::source::ImportSource;
-use super::{Import, ImportError};
+use super::{Import, ImportError, Request};
 
 /// Default preset of the recipe.
 const USUAL: &str = "8x_v100_100e";
 
 /// Returns the recipe, and the step to continue from. Both are the file's unless an option changes them.
-pub(super) fn choose(import: &Import, source: &ImportSource) -> Result<(Recipe, Step), ImportError> {
-    if let Some(file) = &import.recipe {
+pub(super) fn choose(
+    options: &Import,
+    request: &Request,
+    source: &ImportSource,
+) -> Result<(Recipe, Step), ImportError> {
+    if let Some(file) = &options.recipe {
         return Ok((read_resolved(file)?, Step(0)));
     }
-    if let Some(experiment) = &import.experiment {
+
+    if let Some(experiment) = &options.experiment {
         let read = |path: &Path| fs::read_to_string(path);
-        let of_input = import.input.map(|kind| kind.inputs().normalisation.sets());
-        let sets: Vec<String> = of_input
-            .into_iter()
-            .flatten()
-            .chain(import.sets.clone())
-            .collect();
-        let loaded = load(experiment, &sets, import.world, read)?;
+        let of_input = request.input.map(|kind| kind.inputs().normalisation.sets());
+        let sets = Vec::from_iter(of_input.into_iter().flatten().chain(options.sets.clone()));
+        let loaded = load(experiment, &sets, options.world, read)?;
         return Ok((loaded.recipe, Step(0)));
     }
+
     if let Some(own) = &source.exported_run
-        && import.sets.is_empty()
-        && import.world.is_none()
-        && import.input.is_none()
+        && options.sets.is_empty()
+        && options.world.is_none()
+        && request.input.is_none()
     {
         own.recipe.check_bounds().map_err(|problem| {
-            import.refuse(&format!("has an invalid recipe: {problem}; name another with -f"))
+            request.refuse(&format!("has an invalid recipe: {problem}; name another with -f"))
         })?;
         return Ok((own.recipe.clone(), own.step));
     }
-    let sets = [stated_sets(import, source)?, import.sets.clone()].concat();
-    let recipe = resolve(resolve::RecipeSource::Preset(USUAL), &sets, import.world)?;
+
+    let sets = [stated_sets(request, source)?, options.sets.clone()].concat();
+    let recipe = resolve(resolve::RecipeSource::Preset(USUAL), &sets, options.world)?;
     Ok((recipe, Step(0)))
 }
 
 /// Returns the source's network and normalisation as settings for `--set`.
-pub(super) fn stated_sets(import: &Import, source: &ImportSource) -> Result<Vec<String>, ImportError> {
+pub(super) fn stated_sets(request: &Request, source: &ImportSource) -> Result<Vec<String>, ImportError> {
     source.sets().map_err(|problem| {
         let lack = format!(
             "has none of the networks {} with the names of torchvision, timm or transformers: {problem}",
             Arch::ALL.iter().format(", ")
         );
-        match import.is_frozen {
-            true => import.refuse_model(&lack),
-            false => import.refuse(&format!("{lack}; give the weights of one of them")),
-        }
+        request.refuse_network(&lack, "give the weights of one of them")
     })
 }
 
 /// Returns the default recipe with the settings that the source states.
-pub(super) fn of_sets(import: &Import, sets: &[String]) -> Result<Recipe, ImportError> {
-    resolve(resolve::RecipeSource::Preset(USUAL), sets, None)
-.map_err(|problem| {
-        import.refuse(&format!(
+pub(super) fn of_sets(request: &Request, sets: &[String]) -> Result<Recipe, ImportError> {
+    resolve(resolve::RecipeSource::Preset(USUAL), sets, None).map_err(|problem| {
+        request.refuse(&format!(
             "states what no recipe can have: {problem}; correct that, or override its normalisation, as with {}",
-            import.advice(&["input=imagenet".to_owned()])
+            request.advice(&["input=imagenet".to_owned()])
         ))
     })
 }
 
 fn read_resolved(file: &Path) -> Result<Recipe, ImportError> {
-    let bytes = fs::read(file).map_err(|source| ImportError::Read {
-        file: file.to_owned(),
-        source,
-    })?;
+    let bytes = fs::read(file).map_err(unreadable(file))?;
     let invalid = |problem: String| ImportError::InvalidRecipe {
         file: file.to_owned(),
         problem,

@@ -8,7 +8,7 @@ use m2t_common::some_of;
 use super::state_dicts::USUAL_KEYS;
 use super::tensors::SourceTensors;
 use super::vit::TimmVit;
-use super::{Import, names};
+use super::{ImportError, Purpose, Request, names};
 
 /// Prefixes of both networks in the published `M2Teacher`.
 pub(super) const PUBLISHED: [&str; 2] = ["student_encoder.", "teacher_encoder."];
@@ -55,8 +55,9 @@ pub(super) struct Selection {
     pub(super) others: Vec<Candidate>,
 }
 
-/// Returns the parts of a state dict whose prefix begins with `within`.
-pub(super) fn candidates(tensors: &SourceTensors, key: Option<&str>, within: &str) -> Vec<Candidate> {
+/// Returns the parts of a state dict whose prefix begins with the requested one.
+pub(super) fn candidates(tensors: &SourceTensors, key: Option<&str>, request: &Request) -> Vec<Candidate> {
+    let within = request.prefix.as_deref().unwrap_or_default();
     let mut prefixes = names::encoder_prefixes(tensors);
     prefixes.retain(|prefix| prefix.starts_with(within));
     let candidate = |prefix: &str, kind| Candidate {
@@ -65,6 +66,7 @@ pub(super) fn candidates(tensors: &SourceTensors, key: Option<&str>, within: &st
         kind,
         has_stem: kind != SourceKind::Encoder || names::has_stem(tensors, prefix),
     };
+
     let mut found = Vec::new();
     let mut grouped = BTreeSet::new();
     for (kind, parts) in [
@@ -81,13 +83,19 @@ pub(super) fn candidates(tensors: &SourceTensors, key: Option<&str>, within: &st
             }
         }
     }
+
     let single = prefixes.iter().filter(|prefix| !grouped.contains(**prefix));
     found.extend(single.map(|prefix| candidate(prefix, SourceKind::Encoder)));
     found
 }
 
-/// Returns the ViTs of a state dict whose prefix begins with `within`.
-pub(super) fn vit_candidates(tensors: &SourceTensors, key: Option<&str>, within: &str) -> Vec<Candidate> {
+/// Returns the ViTs of a state dict whose prefix begins with the requested one.
+pub(super) fn vit_candidates(
+    tensors: &SourceTensors,
+    key: Option<&str>,
+    request: &Request,
+) -> Vec<Candidate> {
+    let within = request.prefix.as_deref().unwrap_or_default();
     let prefixes = TimmVit::prefixes(tensors).filter(|prefix| prefix.starts_with(within));
     let candidate = |prefix: &str| Candidate {
         key: key.map(str::to_owned),
@@ -97,35 +105,37 @@ pub(super) fn vit_candidates(tensors: &SourceTensors, key: Option<&str>, within:
     prefixes.map(candidate).collect()
 }
 
-/// Returns the one candidate that is meant, or `None` if there is none. The error follows the file's name.
-pub(super) fn select(all: &[Candidate], import: &Import) -> Result<Option<Selection>, String> {
+/// Returns the one candidate that is meant, or `None` if there is none.
+pub(super) fn select(all: &[Candidate], request: &Request) -> Result<Option<Selection>, ImportError> {
     let mut fitting: Vec<&Candidate> = all.iter().collect();
-    prefer(&mut fitting, |one| one.key.is_some() && one.key == import.key);
-    prefer(&mut fitting, |one| Some(&one.prefix) == import.prefix.as_ref());
+    prefer(&mut fitting, |one| one.key.is_some() && one.key == request.key);
+    prefer(&mut fitting, |one| Some(&one.prefix) == request.prefix.as_ref());
     prefer(&mut fitting, |one| one.has_stem);
+
     let mut best = fitting.clone();
     // The documented default of `--key`. The summary names the others, such as an average of the weights.
     prefer(&mut best, |one| {
         one.key.as_deref().is_some_and(|key| USUAL_KEYS.contains(&key))
     });
     prefer(&mut best, |one| one.key.is_none());
-    if import.wants_encoder_only() {
+    if request.encoder_only {
         for words in DELIVERED {
             prefer(&mut best, |one| one.is_called(words));
         }
         prefer(&mut best, |one| !one.is_called(&AUXILIARY));
     }
+
     match best[..] {
         [] => Ok(None),
         [taken] => Ok(Some(Selection {
             taken: taken.clone(),
             others: fitting.into_iter().filter(|one| *one != taken).cloned().collect(),
         })),
-        _ => Err(format!(
+        _ => Err(request.refuse(&format!(
             "holds {} encoders; choose with one of these options: {}",
             fitting.len(),
-            options_of(fitting.iter().copied(), import)
-        )),
+            options_of(fitting.iter().copied(), request)
+        ))),
     }
 }
 
@@ -133,6 +143,27 @@ pub(super) fn select(all: &[Candidate], import: &Import) -> Result<Option<Select
 fn prefer(candidates: &mut Vec<&Candidate>, is_preferred: impl Fn(&Candidate) -> bool) {
     if candidates.iter().any(|one| is_preferred(one)) {
         candidates.retain(|one| is_preferred(one));
+    }
+}
+
+impl Selection {
+    /// Says which encoder is taken and how to select another, if there are others.
+    pub(super) fn warning(&self, request: &Request) -> Option<String> {
+        if self.others.is_empty() {
+            return None;
+        }
+
+        let verb = match request.purpose {
+            Purpose::Frozen => "give",
+            Purpose::Import | Purpose::Init => "begin a new run with",
+        };
+        Some(format!(
+            "{} holds {} encoders, and m2t takes the one {}; for another, {verb} {}",
+            request.file.display(),
+            self.others.len() + 1,
+            self.taken.place(),
+            options_of(self.others.iter(), request)
+        ))
     }
 }
 
@@ -148,10 +179,10 @@ impl Candidate {
     }
 
     /// Returns the options that select it, as a shell takes them.
-    fn options(&self, import: &Import) -> String {
+    fn options(&self, request: &Request) -> String {
         let key = self.key.iter().map(|key| format!("key={key}"));
         let options: Vec<String> = key.chain([format!("prefix={}", self.prefix)]).collect();
-        import.advice(&options)
+        request.advice(&options)
     }
 
     fn is_called(&self, any: &[&str]) -> bool {
@@ -162,9 +193,9 @@ impl Candidate {
 }
 
 /// Lists the options that select each candidate.
-pub(super) fn options_of<'a>(candidates: impl Iterator<Item = &'a Candidate>, import: &Import) -> String {
-    let mut options = candidates.map(|one| one.options(import));
-    if import.for_init {
+pub(super) fn options_of<'a>(candidates: impl Iterator<Item = &'a Candidate>, request: &Request) -> String {
+    let mut options = candidates.map(|one| one.options(request));
+    if request.purpose != Purpose::Import {
         // A comma would be copied with the word before it.
         return options.by_ref().take(MAX_LISTED).join(" or ");
     }

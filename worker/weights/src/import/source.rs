@@ -3,19 +3,20 @@
 use std::path::Path;
 use std::rc::Rc;
 
+use itertools::iproduct;
 use m2t_common::Step;
 use m2t_common::protocol::manifest::STATE_FILE;
 use m2t_common::recipe::{Recipe, ValueRanges};
 
 use super::content::{About, Content};
-use super::inputs::{self, Inputs};
+use super::inputs::Inputs;
 use super::location::{Holder, Location};
 use super::model_config::CONFIG;
 use super::processor::{Normalisation, side};
 use super::selection::{self, OWN, PUBLISHED, Selection, SourceKind};
 use super::state_dicts::{self, StateDict, USUAL_KEYS};
-use super::tensors::{self, SourceTensors, take_prefix};
-use super::{Import, ImportError, InputKind, described, names};
+use super::tensors::{self, SourceTensor, SourceTensors, take_prefix};
+use super::{ImportError, InputKind, Request, names, recognition};
 use crate::checkpoint;
 use crate::pth::Archive;
 
@@ -59,15 +60,16 @@ pub(super) struct ImportSource {
 }
 
 impl ImportSource {
-    pub(super) fn read(import: &Import, location: &Location) -> Result<Self, ImportError> {
+    pub(super) fn read(request: &Request, location: &Location) -> Result<Self, ImportError> {
         let mut source = Self::default();
         source.notes.extend(location.note.clone());
         source.warnings.extend(location.warning.clone());
         let selection = match &location.holder {
-            Holder::Checkpoint(folder) => source.add_checkpoint(import, folder)?,
-            Holder::Nothing | Holder::Model(_) => source.add_file(import, &location.file)?,
+            Holder::Checkpoint(folder) => source.add_checkpoint(request, folder)?,
+            Holder::Nothing | Holder::Model(_) => source.add_file(request, &location.file)?,
         };
-        source.take(import, &selection)?;
+        source.take(request, &selection)?;
+
         let is_own = source.pixels.is_some();
         source.add_config(&location.holder);
         source.tensors = names::translated(source.tensors);
@@ -75,25 +77,26 @@ impl ImportSource {
             Holder::Model(config) => !config.is_checked,
             _ => true,
         };
-        if !described::from_torchvision(&mut source.tensors) && is_unchecked && !is_own {
-            source.doubt_padding(import)?;
+        if !recognition::from_torchvision(&mut source.tensors) && is_unchecked && !is_own {
+            source.doubt_padding(request)?;
         }
-        if source.kind == SourceKind::Encoder && described::complete(&mut source.tensors) {
+        if source.kind == SourceKind::Encoder && recognition::complete(&mut source.tensors) {
             source.warnings.push(format!(
                 "{} lacks the layer that MobileNetV3 has after its pooling, or has a head of its own there; m2t takes the \
                  convolutions, and lets that layer pass their features on",
-                import.file.display()
+                request.file.display()
             ));
         }
 
-        source.expect(import.input.map(InputKind::inputs));
+        source.expect(request.input.map(InputKind::inputs));
         if source.is_bgr {
-            inputs::reverse_channels(&mut source.tensors);
+            reverse_channels(&mut source.tensors);
             let note =
                 "the weights are for BGR, so the channels of the first convolution are reversed for RGB";
             source.notes.push(note.to_owned());
         }
-        if import.wants_encoder_only() || matches!(location.holder, Holder::Checkpoint(_)) {
+
+        if request.encoder_only || matches!(location.holder, Holder::Checkpoint(_)) {
             source.keep_teachers_encoder();
         }
         if source.kind != SourceKind::Whole {
@@ -102,14 +105,23 @@ impl ImportSource {
         Ok(source)
     }
 
+    /// Returns network and normalisation as settings for `--set`, or a clause that says why the network is unknown.
+    pub(super) fn sets(&self) -> Result<Vec<String>, String> {
+        let mut sets = recognition::network(&self.tensors, self.kind)?;
+        sets.extend(self.normalisation.into_iter().flat_map(Normalisation::sets));
+        Ok(sets)
+    }
+
     /// timm's MobileNets from TensorFlow have the tensors of the others, but pad on one side only.
-    fn doubt_padding(&mut self, import: &Import) -> Result<(), ImportError> {
-        let Some(model) = described::network(&self.tensors, "", |name| &name.own) else {
+    fn doubt_padding(&mut self, request: &Request) -> Result<(), ImportError> {
+        let Some(model) = recognition::described(&self.tensors, "", |name| &name.own) else {
             return Ok(());
         };
-        let (name, file) = (model.arch.timm_name(), import.file.display());
+
+        let name = model.arch.timm_name();
+        let file = request.file.display();
         if file.to_string().contains("tf_mobilenet") {
-            return Err(import.refuse(&format!(
+            return Err(request.refuse(&format!(
                 "has the name of a model with TensorFlow's padding, which m2t does not compute; give the weights of timm's {name}"
             )));
         }
@@ -127,57 +139,56 @@ impl ImportSource {
         }
     }
 
-    fn add_checkpoint(&mut self, import: &Import, folder: &Path) -> Result<Selection, ImportError> {
+    fn add_checkpoint(&mut self, request: &Request, folder: &Path) -> Result<Selection, ImportError> {
         let (manifest, snapshot) = checkpoint::read(folder)?;
         if manifest.recipe.training.linear.is_some() {
             return Err(
-                import.refuse("has a linear head and no encoder; give the run whose encoder it evaluates")
+                request.refuse("has a linear head and no encoder; give the run whose encoder it evaluates")
             );
         }
+
         let state = manifest.files.iter().find(|file| file.name == STATE_FILE);
         self.blake3 = state.map(|file| file.blake3.clone()).unwrap_or_default();
         self.ranges = manifest.recipe.value_ranges();
         self.normalisation = Some(Normalisation::of_recipe(&manifest.recipe.augment));
         self.pixels = Some(manifest.recipe.training.pixels);
         self.image_sets = image_sets(&manifest.recipe).into();
+
         self.notes
             .push(format!("took the checkpoint of step {}", manifest.step));
-        self.add_flat(import, tensors::in_memory(snapshot.tensors))
+        self.add_flat(request, tensors::in_memory(snapshot.tensors))
     }
 
-    fn add_file(&mut self, import: &Import, file: &Path) -> Result<Selection, ImportError> {
-        let (content, blake3) = Content::read(import, file)?;
+    fn add_file(&mut self, request: &Request, file: &Path) -> Result<Selection, ImportError> {
+        let (content, blake3) = Content::read(request, file)?;
         self.blake3 = blake3;
 
         let about = content.about();
         let selection = match content {
-            Content::Safetensors(tensors, _) => self.add_flat(import, tensors)?,
-            Content::Pth(archive) => self.add_pth(import, &archive)?,
+            Content::Safetensors(tensors, _) => self.add_flat(request, tensors)?,
+            Content::Pth(archive) => self.add_pth(request, &archive)?,
         };
         self.add_metadata(&about);
         Ok(selection)
     }
 
     /// Adds the tensors of a format that has no keys.
-    fn add_flat(&mut self, import: &Import, tensors: SourceTensors) -> Result<Selection, ImportError> {
-        let within = import.prefix.as_deref().unwrap_or_default();
-        let candidates = selection::candidates(&tensors, None, within);
+    fn add_flat(&mut self, request: &Request, tensors: SourceTensors) -> Result<Selection, ImportError> {
+        let candidates = selection::candidates(&tensors, None, request);
         self.tensors = tensors;
-        let selection = selection::select(&candidates, import).map_err(|problem| import.refuse(&problem))?;
-        Ok(selection.unwrap_or_default())
+        Ok(selection::select(&candidates, request)?.unwrap_or_default())
     }
 
     /// Adds the tensors of the archive's state dict that has the encoder.
-    fn add_pth(&mut self, import: &Import, archive: &Rc<Archive>) -> Result<Selection, ImportError> {
-        let refuse = |problem: String| import.refuse(&problem);
+    fn add_pth(&mut self, request: &Request, archive: &Rc<Archive>) -> Result<Selection, ImportError> {
         let root = archive.root();
-        let all = state_dicts::all(root).map_err(refuse)?;
-        let dicts = under_key(&all, import.key.as_deref());
-        let within = import.prefix.as_deref().unwrap_or_default();
+        let all = state_dicts::all(root).map_err(|problem| request.refuse(&problem))?;
+        let dicts = state_dicts::under_key(&all, request.key.as_deref());
         let candidates = dicts
             .iter()
-            .flat_map(|dict| selection::candidates(&dict.tensors(archive), dict.key().as_deref(), within));
-        let selection = selection::select(&candidates.collect::<Vec<_>>(), import).map_err(refuse)?;
+            .flat_map(|dict| selection::candidates(&dict.tensors(archive), dict.key().as_deref(), request));
+        let selection = selection::select(&candidates.collect::<Vec<_>>(), request)?;
+
         let dict = match &selection {
             Some(selection) => dicts
                 .iter()
@@ -187,16 +198,17 @@ impl ImportSource {
         };
         let Some(dict) = dict else {
             let found = state_dicts::overview(root, &all);
-            return Err(refuse(match &import.key {
+            return Err(request.refuse(&match &request.key {
                 Some(key) => format!(
                     "holds no state dict under {key}: it has {found}; leave out {}",
-                    import.spelled(&format!("key={key}"))
+                    request.spelled(&format!("key={key}"))
                 ),
                 None => format!(
                     "holds no ResNet or MobileNetV3: it has {found}; give a file with the state dict of one"
                 ),
             }));
         };
+
         self.tensors = dict.tensors(archive);
         self.beside = dict.beside(root);
         self.epoch = state_dicts::epoch(root);
@@ -213,6 +225,7 @@ impl ImportSource {
             integer: json(about, "integer_range"),
             float: json(about, "float_range"),
         };
+
         if about.contains_key("projector") {
             let warning = "the export has a projector, which m2t leaves out; for its outputs, give m2t features the run and --projector";
             self.warnings.push(warning.to_owned());
@@ -245,9 +258,9 @@ impl ImportSource {
     }
 
     /// Keeps the tensors of the selection without their prefix, and says what was chosen.
-    fn take(&mut self, import: &Import, selection: &Selection) -> Result<(), ImportError> {
+    fn take(&mut self, request: &Request, selection: &Selection) -> Result<(), ImportError> {
         let taken = &selection.taken;
-        let given = import.prefix.as_deref().unwrap_or_default();
+        let given = request.prefix.as_deref().unwrap_or_default();
         // Without a candidate, the error about the tensors follows later.
         let prefix = if taken.prefix.is_empty() {
             given
@@ -257,43 +270,30 @@ impl ImportSource {
         let mut outside = std::mem::take(&mut self.tensors);
         self.tensors = take_prefix(&mut outside, prefix);
         self.kind = taken.kind;
+
         if self.tensors.is_empty() && !prefix.is_empty() {
             return Err(ImportError::Content(format!(
                 "no tensor of {} has a name that begins with {prefix}; the first is {}; correct or leave out {}",
-                import.file.display(),
+                request.file.display(),
                 outside.into_keys().next().unwrap_or_default(),
-                import.spelled(&format!("prefix={prefix}"))
+                request.spelled(&format!("prefix={prefix}"))
             )));
         }
+
         if prefix != given {
-            let named = outside
-                .iter()
-                .map(|(name, tensor)| format!("{name} {:?}", tensor.shape));
-            self.beside.extend(named);
+            self.beside.extend(tensors::listed(&outside));
         } else if !outside.is_empty() {
             self.beside
                 .push(format!("{} tensors without {prefix}", outside.len()));
         }
-        if prefix != given || taken.key.is_some() && taken.key != import.key {
+        if prefix != given || taken.key.is_some() && taken.key != request.key {
             self.notes.push(format!("took the tensors {}", taken.place()));
         }
-        if selection.others.is_empty() {
-            return Ok(());
-        }
-        let others = selection::options_of(selection.others.iter(), import);
-        if import.wants_encoder_only() {
-            self.warnings.push(format!(
-                "{} holds {} encoders, and m2t takes the one {}; for another, {} {others}",
-                import.file.display(),
-                selection.others.len() + 1,
-                taken.place(),
-                if import.is_frozen {
-                    "give"
-                } else {
-                    "begin a new run with"
-                }
-            ));
-        } else {
+
+        if request.encoder_only {
+            self.warnings.extend(selection.warning(request));
+        } else if !selection.others.is_empty() {
+            let others = selection::options_of(selection.others.iter(), request);
             self.notes
                 .push(format!("other encoders of the file are selected by: {others}"));
         }
@@ -306,10 +306,12 @@ impl ImportSource {
             SourceKind::Published => &[PUBLISHED[1]],
             SourceKind::Whole => &[OWN[1], FIRST_RANKS_TEACHER],
         };
+
         let mut others = std::mem::take(&mut self.tensors);
         for prefix in prefixes {
             self.tensors.extend(take_prefix(&mut others, prefix));
         }
+
         let n_others = others.len() + take_prefix(&mut self.tensors, "fc.").len();
         self.beside
             .push(format!("{n_others} tensors outside the teacher's encoder"));
@@ -341,17 +343,31 @@ fn json<T: serde::de::DeserializeOwned>(about: &About, key: &str) -> Option<T> {
     serde_json::from_str(about.get(key)?).ok()
 }
 
-/// Returns the dict that `--key` names, and those below it.
-pub(super) fn under_key<'a, 'b>(all: &'a [StateDict<'b>], key: Option<&str>) -> Vec<&'a StateDict<'b>> {
-    let Some(key) = key else {
-        return all.iter().collect();
-    };
-    let below = format!("{key}.");
-    let is_under = |dict: &&StateDict<'_>| {
-        dict.key()
-            .is_some_and(|own| own == key || own.starts_with(&below))
-    };
-    all.iter().filter(is_under).collect()
+/// Reverses the input channels of the first convolution. A network for BGR then computes the same from RGB.
+fn reverse_channels(tensors: &mut SourceTensors) {
+    let prefixes = [""].into_iter().chain(PUBLISHED).chain(OWN);
+    for (prefix, stem) in iproduct!(prefixes, names::OWN_STEMS) {
+        let name = format!("{prefix}{stem}");
+        let Some(SourceTensor { shape, read }) = tensors.remove(&name) else {
+            continue;
+        };
+
+        let read = move || {
+            let mut stem = read()?;
+            // Any other shape is refused later.
+            if let [n_filters, 3, _, _] = stem.shape[..]
+                && !stem.bytes.is_empty()
+            {
+                let plane = stem.bytes.len() / n_filters / 3;
+                for filter in stem.bytes.chunks_exact_mut(3 * plane) {
+                    let (first, rest) = filter.split_at_mut(plane);
+                    first.swap_with_slice(&mut rest[plane..]);
+                }
+            }
+            Ok(stem)
+        };
+        tensors.insert(name, SourceTensor::new(shape, read));
+    }
 }
 
 /// Returns the dict about which a refusal should speak, if none has an encoder.

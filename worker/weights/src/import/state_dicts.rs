@@ -33,6 +33,7 @@ pub(super) fn all(root: Node<'_>) -> Result<Vec<StateDict<'_>>, String> {
             root.kind()
         ));
     }
+
     let mut found = Vec::new();
     let mut budget = MAX_LISTED_BYTES;
     match search(root, &[], &mut budget, &mut found) {
@@ -41,6 +42,19 @@ pub(super) fn all(root: Node<'_>) -> Result<Vec<StateDict<'_>>, String> {
             Err("has more entries than any state dict; save the state dict alone with torch.save".to_owned())
         }
     }
+}
+
+/// Returns the dict that `--key` names, and those below it.
+pub(super) fn under_key<'a, 'b>(all: &'a [StateDict<'b>], key: Option<&str>) -> Vec<&'a StateDict<'b>> {
+    let Some(key) = key else {
+        return all.iter().collect();
+    };
+
+    let below = format!("{key}.");
+    let is_under = |own: String| own == key || own.starts_with(&below);
+    all.iter()
+        .filter(|dict| dict.key().is_some_and(is_under))
+        .collect()
 }
 
 /// Lists the state dicts by their keys, and then the other entries of the file.
@@ -66,7 +80,8 @@ impl StateDict<'_> {
         let mut tensors = SourceTensors::new();
         for (name, value) in entries(self.node) {
             if let Some(shape) = value.shape() {
-                let (archive, id) = (Rc::clone(archive), value.id);
+                let archive = Rc::clone(archive);
+                let id = value.id;
                 let read = move || Ok(archive.node(id).tensor().expect("it has a shape"));
                 tensors.insert(key_name(name), SourceTensor::new(shape, read));
             }
@@ -78,6 +93,7 @@ impl StateDict<'_> {
     pub(super) fn beside(&self, root: Node<'_>) -> Vec<String> {
         let own = entries(self.node).filter(|(_, value)| value.shape().is_none());
         let mut beside: Vec<String> = own.map(|(key, value)| describe(key, value)).collect();
+
         let mut outer = root;
         for &step in &self.path {
             let others = entries(outer).filter(|(key, _)| key.text() != Some(step));
@@ -100,6 +116,7 @@ fn search<'a>(
         let path = path.to_vec();
         found.push(StateDict { path, node });
     }
+
     for (key, value) in entries(node) {
         *budget = budget.checked_sub(describe(key, value).len())?;
         if let Some(key) = key.text()

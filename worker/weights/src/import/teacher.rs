@@ -21,7 +21,7 @@ use super::location::Location;
 use super::source::image_sets;
 use super::tensors::{self, SourceTensors};
 use super::vit::{Vit, VitConfig};
-use super::{BoxedError, Import, ImportError, recipe};
+use super::{BoxedError, ImportError, Request, recipe, recognition};
 use crate::features::{FeatureFile, FeaturesError, LOST};
 use crate::hub::HubSettings;
 use crate::layout::StateSpec;
@@ -58,56 +58,52 @@ impl Teacher {
         spec: impl Fn(&Recipe) -> StateSpec,
         initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
     ) -> Result<Self, ImportError> {
-        let import = &Import::frozen(Path::new(source)).with_choices()?;
-        let location = Location::find(import, HubSettings::from_environment)?;
+        let request = &Request::frozen(Path::new(source)).with_choices()?;
+        let location = Location::find(request, HubSettings::from_environment)?;
         let mut teacher = match FeatureFile::open(&location.file)? {
             Some(features) => Self::of_features(features),
-            None => Self::of_model(
-                import,
-                frozen::read_at(import, &location, spec, initial, |tensor| tensor.shape)?,
-            ),
+            None => {
+                let model = frozen::read_at(request, &location, spec, initial, |tensor| tensor.shape)?;
+                Self::of_model(request, model)
+            }
         };
+
         source.clone_into(&mut teacher.facts.source);
         teacher.facts.licence = location.licence().unwrap_or_default();
-        teacher.facts.digest =
-            teacher
-                .write_to(io::sink())
-                .map_err(|error| match error.downcast::<FeaturesError>() {
-                    Ok(of_features) => of_features.into(),
-                    Err(error) => unreadable(&location.file)(error),
-                })?;
+        let digest = teacher.write_to(io::sink());
+        teacher.facts.digest = digest.map_err(|error| match error.downcast::<FeaturesError>() {
+            Ok(of_features) => of_features.into(),
+            Err(error) => unreadable(&location.file)(error),
+        })?;
         Ok(teacher)
     }
 
     fn of_features(features: FeatureFile) -> Self {
+        let width = features.width() as u32;
         let facts = TeacherFacts {
             view: TeacherView::None,
-            ..facts(
-                features.width() as u32,
-                USUAL_PIXELS,
-                Framing::USUAL,
-                TeacherCost::default(),
-            )
+            ..facts(width, USUAL_PIXELS, Framing::USUAL, TeacherCost::default())
         };
         let content = TeacherContent::Features(Box::new(features));
         Self { facts, content }
     }
 
     /// `model` has the shapes of a ViT's tensors.
-    fn of_model(import: &Import, model: Frozen<Vec<usize>>) -> Self {
+    fn of_model(request: &Request, model: Frozen<Vec<usize>>) -> Self {
         let mut sets = Vec::from(model.view.normalisation.sets());
-        let warnings = warnings(import, &model);
+        let warnings = warnings(request, &model);
+
         let (vit, mut tensors) = model.vit_source.unzip();
         let (width, cost) = match model.network {
             FrozenNetwork::Vit(vit) => (vit.class_token[2] as u32, cost_of_vit(&vit)),
             FrozenNetwork::Convnet(recipe, snapshot) => {
                 tensors = Some(encoder_of(snapshot));
-                sets.push(format!("arch={}", recipe.model.arch));
-                sets.push(format!("channels={}", recipe.model.channels));
-                sets.push(format!("stem={}", recipe.model.stem));
-                (recipe.model.feature_width() as u32, cost_of_convnet(&recipe))
+                let own = &recipe.model;
+                sets.extend(recognition::encoder_sets(own.arch, own.channels, own.stem));
+                (own.feature_width() as u32, cost_of_convnet(&recipe))
             }
         };
+
         Self {
             facts: TeacherFacts {
                 warnings,
@@ -137,6 +133,7 @@ impl Teacher {
         if self.facts.digest != digest {
             return Err(ImportError::Content(changed));
         }
+
         let path = folder.join(Distillation::file_of_digest(digest));
         Ok(output_path::write_atomically(&path, |file| {
             match self.write_to(file)? == digest {
@@ -148,11 +145,13 @@ impl Teacher {
 
     /// Returns the digest of what was written.
     fn write_to(&self, into: impl Write) -> io::Result<String> {
-        let (mut into, mut hasher) = (BufWriter::with_capacity(1 << 20, into), blake3::Hasher::new());
+        let mut into = BufWriter::with_capacity(1 << 20, into);
+        let mut hasher = blake3::Hasher::new();
         let mut write = |bytes: &[u8]| {
             hasher.update(bytes);
             into.write_all(bytes)
         };
+
         match &self.content {
             TeacherContent::Features(features) => features.write_table(&mut write)?,
             TeacherContent::Network(network, tensors) => {
@@ -161,11 +160,12 @@ impl Teacher {
                     .iter()
                     .map(|(name, tensor)| (&**name, Dtype::F32, &*tensor.shape));
                 write(&safetensors_file::header(shapes, &about)?)?;
-                tensors
-                    .values()
-                    .try_for_each(|tensor| write(&tensor.floats()?.bytes))?;
+                for tensor in tensors.values() {
+                    write(&tensor.floats()?.bytes)?;
+                }
             }
         }
+
         into.flush()?;
         Ok(hasher.finalize().to_string())
     }
@@ -197,63 +197,67 @@ pub fn read<T>(
     initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
     tensor: impl Fn(NamedBytes) -> T,
 ) -> Result<(FrozenNetwork<T>, ModelView), ImportError> {
-    let import = &Import::frozen(&folder.join(distill.file_name()));
-    let damaged = || import.refuse(LOST);
-    let (tensors, about) = match Content::read(import, &import.file) {
+    let request = &Request::frozen(&folder.join(distill.file_name()));
+    let damaged = || request.refuse(LOST);
+    let (tensors, about) = match Content::read(request, &request.file) {
         Ok((Content::Safetensors(tensors, about), digest)) if digest == distill.digest => (tensors, about),
         Err(ImportError::Read { file, source }) if source.kind() != io::ErrorKind::NotFound => {
             return Err(ImportError::Read { file, source });
         }
         _ => return Err(damaged()),
     };
+
     let network = about.get(KEY).and_then(|json| serde_json::from_str(json).ok());
     let Network { mut sets, vit } = network.ok_or_else(damaged)?;
     sets.extend(NO_HEADS.map(str::to_owned));
-    let recipe = recipe::of_sets(import, &sets)?;
+    let recipe = recipe::of_sets(request, &sets)?;
     let view = ModelView::of(&recipe);
+
     if let Some(config) = vit {
         let vit = config.read(tensors, tensor).map_err(|_| damaged())?;
         return Ok((FrozenNetwork::Vit(Box::new(vit)), view));
     }
+
     let mut snapshot = initial(&recipe).map_err(ImportError::State)?;
     for (name, tensor) in tensors {
         *snapshot.tensors.get_mut(&name).ok_or_else(damaged)? =
-            (tensor.read)().map_err(unreadable(&import.file))?;
+            (tensor.read)().map_err(unreadable(&request.file))?;
     }
     Ok((FrozenNetwork::Convnet(Box::new(recipe), snapshot), view))
 }
 
 fn encoder_of(snapshot: Snapshot) -> SourceTensors {
     let is_of_encoder = |name: &str| name.starts_with("teacher.") && !name.starts_with("teacher.fc.");
-    tensors::in_memory(
-        snapshot
-            .tensors
-            .into_iter()
-            .filter(|(name, _)| is_of_encoder(name)),
-    )
+    let all = snapshot.tensors.into_iter();
+    tensors::in_memory(all.filter(|(name, _)| is_of_encoder(name)))
 }
 
-fn warnings(import: &Import, model: &Frozen<Vec<usize>>) -> Vec<String> {
+fn warnings(request: &Request, model: &Frozen<Vec<usize>>) -> Vec<String> {
     let mut warnings = model.warnings.clone();
-    let (file, pixels) = (import.file.display(), model.view.pixels);
+    let file = request.file.display();
+    let pixels = model.view.pixels;
     if !model.states_pixels {
         warnings.push(format!(
             "{file} does not state its image size, so it sees {pixels} pixels unless --set distill.pixels=N says otherwise"
         ));
     }
+
     let recipe = match &model.network {
         FrozenNetwork::Convnet(recipe, _) => recipe,
         FrozenNetwork::Vit(vit) => {
-            let [own, usual] = [pixels, USUAL_PIXELS].map(|pixels| cost_of_vit(vit).at(pixels));
-            warnings.extend((pixels >= COSTLY_PIXELS).then(|| format!(
-                "{file} states {pixels} pixels, which cost {:.0} times as much as --set distill.pixels={USUAL_PIXELS}",
-                own / usual
-            )));
+            if pixels >= COSTLY_PIXELS {
+                let [own, usual] = [pixels, USUAL_PIXELS].map(|pixels| cost_of_vit(vit).at(pixels));
+                warnings.push(format!(
+                    "{file} states {pixels} pixels, which cost {:.0} times as much as --set distill.pixels={USUAL_PIXELS}",
+                    own / usual
+                ));
+            }
             return warnings;
         }
     };
+
     let mut own = Vec::from(image_sets(recipe));
-    if let Ok(usual) = recipe::of_sets(import, &[]) {
+    if let Ok(usual) = recipe::of_sets(request, &[]) {
         own.retain(|set| !image_sets(&usual).contains(set));
     }
     let ranges = recipe.value_ranges().by_key();
@@ -285,6 +289,7 @@ fn cost_of_vit(vit: &Vit<Vec<usize>>) -> TeacherCost {
         layers.extend(&block.projections);
         layers.extend([&block.attention.output, &block.hidden, &block.mlp.output]);
     }
+
     let n_weights = layers.iter().map(|layer| layer.weight.iter().product::<usize>());
     TeacherCost {
         patch: vit.patches.weight[2] as u32,

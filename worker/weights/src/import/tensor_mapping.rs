@@ -1,4 +1,4 @@
-//! Maps a file's tensors to those of a state, and lists what is missing or left over.
+//! Maps a file's tensors to those of a state, lists what is missing or left over, and explains why a file does not fit.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +6,10 @@ use m2t_common::recipe::Recipe;
 use m2t_common::some_of;
 use safetensors::Dtype;
 
-use super::Import;
 use super::selection::{OWN, PUBLISHED, SourceKind};
 use super::source::ImportSource;
+use super::tensors::listed;
+use super::{ImportError, Request, recognition};
 use crate::layout::{ParameterRole, StateSpec};
 use crate::snapshot::{NamedBytes, Snapshot};
 use crate::tensor_table::{LOSS_SCALE, TensorEntry, of_network, of_spec, state_names};
@@ -67,9 +68,10 @@ impl TensorMapping {
         source: &ImportSource,
         recipe: &Recipe,
         spec: &StateSpec,
-        import: &Import,
+        request: &Request,
     ) -> Result<Self, TensorMismatch> {
         require_encoder(source, spec)?;
+
         let mut mapping = Self::default();
         mapping.aside.clone_from(&source.beside);
         let mut left: BTreeMap<_, _> = source.tensors.iter().collect();
@@ -84,6 +86,7 @@ impl TensorMapping {
                 Some(found) => shapes.push(format!("{from} {:?} instead of {shape:?}", found.shape)),
             }
         }
+
         let mut n_counts = 0;
         for (name, tensor) in left {
             let named = format!("{name} {:?}", tensor.shape);
@@ -100,11 +103,12 @@ impl TensorMapping {
         if n_counts > 0 {
             mapping.aside.push(format!("{n_counts} num_batches_tracked"));
         }
+
         if !shapes.is_empty() {
             Err(TensorMismatch::Shapes(shapes))
-        } else if !mapping.missing.is_empty() && !import.allow_missing {
+        } else if !mapping.missing.is_empty() && !request.allow_missing {
             Err(TensorMismatch::Missing(mapping.missing))
-        } else if !mapping.extra.is_empty() && !import.allow_extra {
+        } else if !mapping.extra.is_empty() && !request.allow_extra {
             Err(TensorMismatch::Extra(mapping.extra))
         } else {
             Ok(mapping)
@@ -132,6 +136,45 @@ impl TensorMapping {
     }
 }
 
+/// Refuses the source, with the cure that works for this request.
+pub(super) fn misfit(
+    mismatch: &TensorMismatch,
+    request: &Request,
+    source: &ImportSource,
+    recipe: &Recipe,
+) -> ImportError {
+    let model = &recipe.model;
+    let mut own = recognition::encoder_sets(model.arch, model.channels, model.stem);
+    own.push(format!("hidden_dim={}", model.hidden_dim));
+    own.push(format!("low_dim={}", model.low_dim));
+    let found = recognition::network(&source.tensors, source.kind);
+    let others = found.iter().flatten().filter(|set| !own.contains(set));
+    let others: Vec<String> = others.map(|set| format!("--set {set}")).collect();
+
+    // The order matters: another network explains only the mismatches that follow its arm.
+    let cure = match mismatch {
+        TensorMismatch::NoFloats(..) => "give the weights as they were before quantisation".to_owned(),
+        TensorMismatch::Unreadable(_) => "check the disk, and try again".to_owned(),
+        TensorMismatch::NotFinite(_) => "give an earlier checkpoint of that training".to_owned(),
+        _ if !others.is_empty() => format!("the recipe names another network, so add {}", others.join(" ")),
+        TensorMismatch::NoEncoder { .. } => "give the weights of the recipe's network".to_owned(),
+        TensorMismatch::Shapes(_) => {
+            let resnet = model.arch.resnet();
+            let wide = resnet.map_or("", |_| ", which a wide ResNet or a ResNeXt is not");
+            format!("give the weights of a plain {} for RGB images{wide}", model.arch)
+        }
+        TensorMismatch::Missing(_) => format!(
+            "{} keeps their initial values",
+            request.advice(&["allow-missing".to_owned()])
+        ),
+        TensorMismatch::Extra(_) => format!(
+            "{} leaves them out, which is right for a head and wrong for a part of the encoder",
+            request.advice(&["allow-extra".to_owned()])
+        ),
+    };
+    request.refuse(&format!("does not fit the network: {mismatch}; {cure}"))
+}
+
 fn read(source: &ImportSource, name: &str) -> Result<NamedBytes, TensorMismatch> {
     (source.tensors[name].read)().map_err(|error| TensorMismatch::Unreadable(format!("{name} ({error})")))
 }
@@ -156,6 +199,7 @@ fn require_encoder(source: &ImportSource, spec: &StateSpec) -> Result<(), Tensor
     let encoder = spec.layout.parameters[..spec.encoder.n_parameters].iter();
     let convolutions = encoder.filter(|parameter| parameter.role == ParameterRole::Convolution);
     let n_needed = convolutions.clone().count();
+
     for prefix in prefixes {
         let names = convolutions
             .clone()
@@ -165,12 +209,7 @@ fn require_encoder(source: &ImportSource, spec: &StateSpec) -> Result<(), Tensor
             return Err(TensorMismatch::NoEncoder {
                 n_found,
                 n_needed,
-                names: some_of(
-                    source
-                        .tensors
-                        .iter()
-                        .map(|(name, tensor)| format!("{name} {:?}", tensor.shape)),
-                ),
+                names: some_of(listed(&source.tensors)),
             });
         }
     }
@@ -179,14 +218,8 @@ fn require_encoder(source: &ImportSource, spec: &StateSpec) -> Result<(), Tensor
 
 /// Returns the targets of the tensors in a file of this kind.
 fn targets(kind: SourceKind, recipe: &Recipe, spec: &StateSpec) -> Vec<TensorTarget> {
-    // Names begin with `prefix` in the file, and with a side in the state. Every rank gets the same statistics.
-    let network = |part, prefix: &str, sides: &[&str]| -> Vec<_> {
-        let target = |(name, shape): (String, _)| {
-            let to = sides.iter().flat_map(|side| state_names(recipe, side, &name));
-            let (from, to) = (format!("{prefix}{name}"), to.collect());
-            TensorTarget { from, to, shape }
-        };
-        of_network(&spec.layout, part).into_iter().map(target).collect()
+    let network = |part, prefix: &str, sides: &[&str]| {
+        network_targets(recipe, of_network(&spec.layout, part), prefix, sides)
     };
     let itself = |entry: TensorEntry| TensorTarget {
         shape: entry.sides(),
@@ -201,4 +234,21 @@ fn targets(kind: SourceKind, recipe: &Recipe, spec: &StateSpec) -> Vec<TensorTar
             [student, network(spec.teacher, PUBLISHED[1], &["teacher"])].concat()
         }
     }
+}
+
+/// The names of a network's tensors begin with `prefix` in the file, and with one of the `sides` in the state. Every rank
+/// gets the same statistics.
+fn network_targets(
+    recipe: &Recipe,
+    shapes: Vec<(String, Vec<usize>)>,
+    prefix: &str,
+    sides: &[&str],
+) -> Vec<TensorTarget> {
+    let mut targets = Vec::new();
+    for (name, shape) in shapes {
+        let from = format!("{prefix}{name}");
+        let to = Vec::from_iter(sides.iter().flat_map(|side| state_names(recipe, side, &name)));
+        targets.push(TensorTarget { from, to, shape });
+    }
+    targets
 }

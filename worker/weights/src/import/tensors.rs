@@ -47,12 +47,8 @@ impl SourceTensor {
 
     pub(super) fn values(&self) -> io::Result<Vec<f32>> {
         let bytes = self.floats()?.bytes;
-        Ok(bytes
-            .as_chunks()
-            .0
-            .iter()
-            .map(|value| f32::from_le_bytes(*value))
-            .collect())
+        let (values, _) = bytes.as_chunks();
+        Ok(values.iter().map(|value| f32::from_le_bytes(*value)).collect())
     }
 
     /// Returns 0 if there is no such side.
@@ -62,7 +58,8 @@ impl SourceTensor {
 
     /// Returns a `range` of the side `dimension`, which the tensor must have. All sides before it must be 1.
     pub(super) fn part(&self, dimension: usize, range: Range<usize>) -> Self {
-        let (whole, mut shape) = (self.clone(), self.shape.clone());
+        let whole = self.clone();
+        let mut shape = self.shape.clone();
         shape[dimension] = range.len();
         let step = size_of::<f32>() * shape[dimension + 1..].iter().product::<usize>();
         Self::computed(shape, move || {
@@ -77,8 +74,10 @@ impl SourceTensor {
         if shape != other.shape {
             return None;
         }
+
         shape[dimension] += self.shape[dimension];
-        let (first, second) = (self.clone(), other.clone());
+        let first = self.clone();
+        let second = other.clone();
         Some(Self::computed(shape, move || {
             Ok([first.floats()?.bytes, second.floats()?.bytes].concat())
         }))
@@ -93,7 +92,9 @@ pub(super) fn of_safetensors(
     let bytes = Rc::new(bytes);
     let mut tensors = SourceTensors::new();
     for (name, info) in header.tensors() {
-        let (bytes, info, shape) = (Rc::clone(&bytes), info.clone(), info.shape.clone());
+        let bytes = Rc::clone(&bytes);
+        let info = info.clone();
+        let shape = info.shape.clone();
         let read = move || {
             Ok(NamedBytes {
                 dtype: info.dtype,
@@ -107,13 +108,19 @@ pub(super) fn of_safetensors(
 }
 
 pub(super) fn in_memory(tensors: impl IntoIterator<Item = (String, NamedBytes)>) -> SourceTensors {
-    let named = |(name, tensor): (String, NamedBytes)| {
-        (
-            name,
-            SourceTensor::new(tensor.shape.clone(), move || Ok(tensor.clone())),
-        )
-    };
-    tensors.into_iter().map(named).collect()
+    let mut all = SourceTensors::new();
+    for (name, tensor) in tensors {
+        let shape = tensor.shape.clone();
+        all.insert(name, SourceTensor::new(shape, move || Ok(tensor.clone())));
+    }
+    all
+}
+
+/// Returns each name with its shape, for messages.
+pub(super) fn listed(tensors: &SourceTensors) -> impl Iterator<Item = String> {
+    tensors
+        .iter()
+        .map(|(name, tensor)| format!("{name} {:?}", tensor.shape))
 }
 
 /// Removes the tensors whose names begin with `prefix`, and returns them without it.

@@ -115,11 +115,9 @@ fn narrow(sets: &[&str]) -> Recipe {
 fn spec(recipe: &Recipe) -> StateSpec {
     let mut layout = ParameterLayout::default();
     for convolution in recipe.model.convolutions() {
-        let (name, shape, norm) = (
-            convolution.name.own,
-            convolution.shape,
-            convolution.norm.unwrap().own,
-        );
+        let name = convolution.name.own;
+        let shape = convolution.shape;
+        let norm = convolution.norm.unwrap().own;
         layout.parameter(
             format!("{name}.weight"),
             &shape.sides(),

@@ -154,18 +154,18 @@ impl<T, F: FnMut(NamedBytes) -> T> Reader<'_, F> {
                 m2t_common::counted(n_channels as u64, "channel")
             ));
         }
+
         let grid = self.side(POSITIONS, 1).saturating_sub(1).isqrt().max(1);
-        let has_registers = self.has(REGISTERS, config.model_type == Family::Dinov2WithRegisters);
+        let has_registers = config.model_type == Family::Dinov2WithRegisters;
         let n_registers = self.side(REGISTERS, 1);
+
         Ok(Vit {
             n_heads: config.n_heads(),
             epsilon: config.epsilon(),
             activation: config.activation(),
             patches: self.layer(PATCHES, &[width, 3, patch, patch], true)?,
             class_token: self.tensor(CLASS_TOKEN, &[1, 1, width])?,
-            registers: has_registers
-                .then(|| self.tensor(REGISTERS, &[1, n_registers, width]))
-                .transpose()?,
+            registers: self.optional(REGISTERS, &[1, n_registers, width], has_registers)?,
             positions: match config.rotary_base() {
                 Some(base) => Positions::Rotary(base),
                 None => Positions::Learnt(
@@ -181,7 +181,8 @@ impl<T, F: FnMut(NamedBytes) -> T> Reader<'_, F> {
     }
 
     fn block(&mut self, block: &str) -> Result<Block<T>, String> {
-        let (width, is_gated) = (self.config.width(), self.config.is_gated());
+        let width = self.config.width();
+        let is_gated = self.config.is_gated();
         let names = match self.config.model_type {
             Family::Vit => [
                 "layernorm_before",
@@ -192,17 +193,16 @@ impl<T, F: FnMut(NamedBytes) -> T> Reader<'_, F> {
             _ if is_gated => ["norm1", "norm2", "mlp.weights_in", "mlp.weights_out"],
             _ => ["norm1", "norm2", "mlp.fc1", "mlp.fc2"],
         };
+
         let [first_norm, second_norm, hidden, output] = names.map(|name| format!("{block}.{name}"));
         let n_hidden = self.side(&format!("{output}.weight"), 1).max(1);
         let has_bias = self.config.qkv_bias != Some(false);
         let mut projection = |name| {
-            self.layer(
-                &format!("{block}.attention.attention.{name}"),
-                &[width, width],
-                has_bias,
-            )
+            let name = format!("{block}.attention.attention.{name}");
+            self.layer(&name, &[width, width], has_bias)
         };
         let projections = [projection("query")?, projection("key")?, projection("value")?];
+
         Ok(Block {
             projections,
             attention: Branch {
@@ -221,32 +221,34 @@ impl<T, F: FnMut(NamedBytes) -> T> Reader<'_, F> {
     }
 
     fn scale(&mut self, name: &str) -> Result<Option<T>, String> {
-        let has_scales = self.has(name, self.config.model_type != Family::Vit);
+        let has_scales = self.config.model_type != Family::Vit;
         let width = self.config.width();
-        has_scales.then(|| self.tensor(name, &[width])).transpose()
+        self.optional(name, &[width], has_scales)
     }
 
     fn layer(&mut self, name: &str, shape: &[usize], has_bias: bool) -> Result<Layer<T>, String> {
-        let has_bias = self.has(&format!("{name}.bias"), has_bias);
         Ok(Layer {
             weight: self.tensor(&format!("{name}.weight"), shape)?,
-            bias: has_bias
-                .then(|| self.tensor(&format!("{name}.bias"), &shape[..1]))
-                .transpose()?,
+            bias: self.optional(&format!("{name}.bias"), &shape[..1], has_bias)?,
         })
     }
 
-    /// Whether the network has a tensor, which is as `expected` unless its family leaves that to the file.
-    fn has(&self, name: &str, expected: bool) -> bool {
+    /// Takes a tensor if the network has it, which is as `expected` unless its family leaves that to the file.
+    fn optional(&mut self, name: &str, shape: &[usize], expected: bool) -> Result<Option<T>, String> {
         let is_open = match self.config.model_type {
             Family::Timm => true,
             Family::Dinov3Vit => !name.ends_with("lambda1"),
             _ => false,
         };
-        match is_open && !name.contains("norm") {
+        let exists = match is_open && !name.contains("norm") {
             true => self.kinds.contains(kind_of(name)),
             false => expected,
+        };
+
+        if !exists {
+            return Ok(None);
         }
+        self.tensor(name, shape).map(Some)
     }
 
     /// Returns 0 if there is no such side. [`Self::tensor`] then refuses the tensor.
@@ -262,6 +264,7 @@ impl<T, F: FnMut(NamedBytes) -> T> Reader<'_, F> {
         if found.shape != shape {
             return Err(format!("{name} has the shape {:?}, not {shape:?}", found.shape));
         }
+
         let tensor = found
             .floats()
             .map_err(|error| format!("{name} cannot be read, because {error}"))?;

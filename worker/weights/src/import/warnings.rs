@@ -7,7 +7,7 @@ use m2t_common::recipe::Recipe;
 use super::names::OWN_STEMS;
 use super::processor::Normalisation;
 use super::source::{ImportSource, image_sets};
-use super::{Import, InputKind, recipe};
+use super::{InputKind, Request, recipe};
 use crate::values::floats;
 
 /// Largest difference of two normalisations that is only rounding.
@@ -20,19 +20,21 @@ const OF_CHANNELS: f64 = 0.9;
 /// Factor by which the estimate may be off for weights that get the right values.
 const TOLERANCE: f64 = 3.0;
 
-/// Call it when the tensors are known to fit the recipe.
-pub(super) fn about_inputs(import: &Import, source: &ImportSource, recipe: &Recipe) -> Vec<String> {
-    let mut warnings = about_normalisation(import, source, recipe);
-    warnings.extend(about_channels(import, source, recipe));
+/// Returns these warnings after the source's own. Call it when the tensors are known to fit the recipe.
+pub(super) fn all(request: &Request, source: &ImportSource, recipe: &Recipe) -> Vec<String> {
+    let mut warnings = source.warnings.clone();
+    warnings.extend(about_normalisation(request, source, recipe));
+    warnings.extend(about_channels(request, source, recipe));
     warnings
 }
 
 /// The new images may have other channels than the old ones, so the keys of the weights are not taken over.
-fn about_channels(import: &Import, source: &ImportSource, recipe: &Recipe) -> Option<String> {
+fn about_channels(request: &Request, source: &ImportSource, recipe: &Recipe) -> Option<String> {
     if source.image_sets.is_empty() {
         return None;
     }
-    let learnt = image_sets(&recipe::of_sets(import, &source.image_sets).ok()?);
+
+    let learnt = image_sets(&recipe::of_sets(request, &source.image_sets).ok()?);
     let used = image_sets(recipe);
     let others = learnt.iter().filter(|set| !used.contains(set));
     let cure = others
@@ -46,16 +48,20 @@ fn about_channels(import: &Import, source: &ImportSource, recipe: &Recipe) -> Op
     })
 }
 
-fn about_normalisation(import: &Import, source: &ImportSource, recipe: &Recipe) -> Vec<String> {
+fn about_normalisation(request: &Request, source: &ImportSource, recipe: &Recipe) -> Vec<String> {
     let used = Normalisation::of_recipe(&recipe.augment);
     let Some(stated) = source.normalisation else {
-        let warnings = [assumed(import, source, recipe), other_scale(import, source, used)];
+        let warnings = [
+            assumed(request, source, recipe),
+            other_scale(request, source, used),
+        ];
         return warnings.into_iter().flatten().collect();
     };
     if is_same(stated, used) {
         // The user's word is checked, and the source's own is not.
-        return Vec::from_iter(import.input.and_then(|_| other_scale(import, source, used)));
+        return Vec::from_iter(request.input.and_then(|_| other_scale(request, source, used)));
     }
+
     let cure = stated.sets().map(|set| format!("--set {}", set.replace(' ', "")));
     vec![format!(
         "the weights expect {}, but the recipe has {}; to keep the encoder's features, begin another run with {}",
@@ -66,23 +72,20 @@ fn about_normalisation(import: &Import, source: &ImportSource, recipe: &Recipe) 
 }
 
 fn is_same(one: Normalisation, other: Normalisation) -> bool {
-    let mut pairs = one
-        .mean
-        .iter()
-        .chain(&one.std)
-        .zip(other.mean.iter().chain(&other.std));
-    pairs.all(|(one, other)| (one - other).abs() <= ROUNDING)
+    let [one, other] = [one, other].map(|both| both.mean.into_iter().chain(both.std));
+    one.zip(other).all(|(one, other)| (one - other).abs() <= ROUNDING)
 }
 
 /// Says what is assumed of a source that states nothing, unless the recipe has the user's own values.
-fn assumed(import: &Import, source: &ImportSource, recipe: &Recipe) -> Option<String> {
+fn assumed(request: &Request, source: &ImportSource, recipe: &Recipe) -> Option<String> {
     let used = Normalisation::of_recipe(&recipe.augment);
     if !is_same(used, InputKind::Imagenet.inputs().normalisation) {
         return None;
     }
-    if import.is_frozen {
-        return Some(assumed_of_model(import, InputKind::Imagenet));
+    if request.is_frozen() {
+        return Some(assumed_of_model(request, InputKind::Imagenet));
     }
+
     let size = match source.pixels {
         Some(_) => String::new(),
         None => format!(
@@ -90,44 +93,47 @@ fn assumed(import: &Import, source: &ImportSource, recipe: &Recipe) -> Option<St
             m2t_common::recipe::weights_pixels(None, recipe.model.stem)
         ),
     };
-    let advice = |kind: InputKind| import.advice(&[format!("input={kind}")]);
+    let advice = |kind: InputKind| request.advice(&[format!("input={kind}")]);
     Some(format!(
         "{} does not state its normalisation, so m2t assumes RGB with ImageNet's mean and deviation{size}; if that is wrong, \
          begin another run with {} for BGR from 0 to 255, with {} for RGB from 0 to 1, or with --set for augment.mean and \
          augment.std; {} confirms it",
-        import.file.display(),
+        request.file.display(),
         advice(InputKind::Caffe),
         advice(InputKind::Unit),
-        import.spelled("input=imagenet"),
+        request.spelled("input=imagenet"),
     ))
 }
 
 /// Says what is assumed of a frozen model that states no normalisation.
-pub(super) fn assumed_of_model(import: &Import, kind: InputKind) -> String {
+pub(super) fn assumed_of_model(request: &Request, kind: InputKind) -> String {
     format!(
         "{} does not state its normalisation, so m2t assumes {}; give that to confirm it, or another of {}",
-        import.file.display(),
-        import.advice(&[format!("input={kind}")]),
+        request.file.display(),
+        request.advice(&[format!("input={kind}")]),
         InputKind::names()
     )
 }
 
-fn other_scale(import: &Import, source: &ImportSource, used: Normalisation) -> Option<String> {
+fn other_scale(request: &Request, source: &ImportSource, used: Normalisation) -> Option<String> {
     let learnt = learnt_deviation(source)?;
     let given = DEVIATION * 3.0 / used.std.iter().sum::<f64>();
     if (1.0 / TOLERANCE..=TOLERANCE).contains(&(learnt / given)) {
         return None;
     }
+
     let kinds: &[InputKind] = match learnt {
         8.0.. => &[InputKind::Caffe, InputKind::Bytes],
         0.45.. => &[InputKind::Imagenet, InputKind::Signed],
         _ => &[InputKind::Unit],
     };
-    let mut cures = kinds.iter().map(|kind| import.advice(&[format!("input={kind}")]));
+    let mut cures = kinds
+        .iter()
+        .map(|kind| request.advice(&[format!("input={kind}")]));
     Some(format!(
         "{} seems to expect another normalisation: by its first BatchNorm, it was trained on values with a deviation of about \
          {learnt:.2}, and photographs get about {given:.2} here; try {}",
-        import.file.display(),
+        request.file.display(),
         cures.join(" or ")
     ))
 }
@@ -141,6 +147,7 @@ fn learnt_deviation(source: &ImportSource) -> Option<f64> {
     if variances.iter().all_equal() {
         return None;
     }
+
     let stem = OWN_STEMS
         .into_iter()
         .find(|name| source.tensors.contains_key(*name))?;
@@ -153,6 +160,7 @@ fn learnt_deviation(source: &ImportSource) -> Option<f64> {
         OF_NEIGHBOURS.powf(distance) * if one.0 == other.0 { 1.0 } else { OF_CHANNELS }
     };
     let correlations = iproduct!(&places, &places).map(correlation).collect_vec();
+
     let variance = |filter: &[f64]| -> f64 {
         let products = iproduct!(filter, filter).zip(&correlations);
         products

@@ -33,7 +33,8 @@ fn teacher(state: &Snapshot) -> Tensors {
 
 #[test]
 fn takes_weights_and_normalisation_from_a_models_folder() {
-    let (mean, std) = ([0.5, 0.25, 0.125], [0.5; 3]);
+    let mean = [0.5, 0.25, 0.125];
+    let std = [0.5; 3];
     for (name, config) in [
         (
             "config.json",
@@ -249,8 +250,8 @@ fn a_mistyped_path_is_not_asked_of_the_hub() {
         "a/b/c",
         "typo",
     ] {
-        let order = options(Path::new(path), &["--describe"]);
-        let error = Location::find(&order, || panic!("{path}")).err().unwrap();
+        let request = options(Path::new(path), &["--describe"]).request().unwrap();
+        let error = Location::find(&request, || panic!("{path}")).err().unwrap();
         assert!(error.to_string().contains("no such file"), "{error}");
     }
     assert_refused(
@@ -270,8 +271,8 @@ fn fetches_a_model_by_each_form_of_its_name() {
     ]);
     let folder = Folder::new();
     let find = |name: &str| {
-        let order = options(Path::new(name), &["--describe"]);
-        Location::find(&order, || Ok(hub.settings(&folder.path("cache"))))
+        let request = options(Path::new(name), &["--describe"]).request().unwrap();
+        Location::find(&request, || Ok(hub.settings(&folder.path("cache"))))
     };
     for name in ["acme/net", "hf://acme/net", "hf-hub:acme/net@main"] {
         let location = find(name).unwrap();

@@ -59,6 +59,7 @@ impl VitConfig {
         if config["auto_map"]["AutoModel"].is_string() {
             return Err(setting(config, "auto_map"));
         }
+
         let mut config = config.clone();
         // Each family ignores the other's key for a gate.
         let other_gate = if family == Family::Dinov3Vit {
@@ -68,6 +69,7 @@ impl VitConfig {
         };
         config.as_object_mut().map(|keys| keys.remove(other_gate));
         let mut own = Self::deserialize(&config).map_err(|error| format!("an invalid value ({error})"))?;
+
         if family == Family::Dinov3Vit {
             let biases = [
                 ("query_bias", true, "query.bias"),
@@ -88,12 +90,14 @@ impl VitConfig {
     }
 
     pub(super) fn checked(self) -> Result<Self, String> {
-        let (width, n_heads) = (self.width(), self.n_heads() as usize);
+        let width = self.width();
+        let n_heads = self.n_heads() as usize;
         let is_dinov3 = self.model_type == Family::Dinov3Vit;
         let is_known = |activation| match activation {
             "silu" | "swish" if is_dinov3 => true,
             _ => activation == "gelu" || (self.is_gated() && !is_dinov3),
         };
+
         Err(match self.hidden_act.as_deref() {
             Some(other) if !is_known(other) => format!("hidden_act = {other:?}"),
             // A rotation takes two pairs of channels, for the row and the column.

@@ -65,6 +65,7 @@ impl TimmVit {
         {
             return None;
         }
+
         let of_dinov2 = variant.ends_with("dinov2").then_some(GIANT_DINOV2);
         let (_, width, heads) = of_dinov2.into_iter().chain(SIZES).find(|known| known.0 == size)?;
         let arguments = &config["model_args"];
@@ -102,14 +103,13 @@ impl TimmVit {
         let has_offset =
             self.size.is_none() && Self::is_dinov2(&tensors) && !tensors.contains_key("register_tokens");
         tensors.retain(|name, _| !UNUSED.iter().any(|unused| name.starts_with(unused)));
-        if tensors
-            .keys()
-            .any(|name| name.starts_with("rope_embed.") || name == "storage_tokens")
-        {
+        let is_of_dinov3 = |name: &String| name.starts_with("rope_embed.") || name == "storage_tokens";
+        if tensors.keys().any(is_of_dinov3) {
             return Err(
                 "it has the names of DINOv3's own code, and m2t reads those of transformers".to_owned(),
             );
         }
+
         let width = tensors.get("cls_token").ok_or("it has no cls_token")?.side(2);
         let n_heads = match (heads, self.size) {
             (Some(heads), _) => heads,
@@ -121,15 +121,13 @@ impl TimmVit {
                 ));
             }
         };
-        let learnt_pixels = self.align_positions(&mut tensors)?
-            * tensors
-                .get("patch_embed.proj.weight")
-                .map_or(0, |own| own.side(2));
+
+        let grid = self.align_positions(&mut tensors)?;
+        let patches = tensors.get("patch_embed.proj.weight");
+        let learnt_pixels = grid * patches.map_or(0, |own| own.side(2));
         let side = |end: &str, dimension| {
-            tensors
-                .iter()
-                .find(|(name, _)| name.ends_with(end))
-                .map(|(_, own)| own.side(dimension))
+            let found = tensors.iter().find(|(name, _)| name.ends_with(end));
+            found.map(|(_, own)| own.side(dimension))
         };
         let is_gated =
             side("mlp.w12.weight", 0).is_some() || side("mlp.fc1.weight", 0) != side("mlp.fc2.weight", 1);
@@ -137,6 +135,7 @@ impl TimmVit {
             .keys()
             .filter(|name| name.ends_with("attn.qkv.weight"))
             .count();
+
         let config = VitConfig {
             model_type: Family::Timm,
             hidden_size: u32::try_from(width).ok(),
@@ -152,6 +151,7 @@ impl TimmVit {
             ..VitConfig::default()
         };
         let config = config.checked().map_err(|setting| format!("it has {setting}"))?;
+
         let named = tensors
             .into_iter()
             .flat_map(|(name, tensor)| renamed(&name, tensor, is_gated));
@@ -165,6 +165,7 @@ impl TimmVit {
         let &[1, n_all, width] = &all.shape[..] else {
             return Err(format!("pos_embed has the shape {:?}", all.shape));
         };
+
         let is_square = |n: usize| n.isqrt().pow(2) == n;
         // DINOv2's own registers have another name, and no positions.
         let embeds_class =
@@ -172,6 +173,7 @@ impl TimmVit {
         let n_first = if embeds_class { 1 + n_registers } else { 0 };
         let n_patches = n_all.checked_sub(n_first).filter(|n| is_square(*n));
         let n_patches = n_patches.ok_or_else(|| format!("its {n_all} positions are no square grid"))?;
+
         let of_class = match embeds_class {
             true => all.part(1, 0..1),
             false => SourceTensor::computed(vec![1, 1, width], move || Ok(vec![0; size_of::<f32>() * width])),
@@ -180,11 +182,9 @@ impl TimmVit {
             *registers = sum(registers.clone(), all.part(1, 1..n_first))
                 .ok_or("reg_token has another width than pos_embed")?;
         }
-        tensors.extend(
-            of_class
-                .joined(&all.part(1, n_first..n_all), 1)
-                .map(|joined| ("pos_embed".to_owned(), joined)),
-        );
+        if let Some(joined) = of_class.joined(&all.part(1, n_first..n_all), 1) {
+            tensors.insert("pos_embed".to_owned(), joined);
+        }
         Ok(n_patches.isqrt())
     }
 }
@@ -194,13 +194,12 @@ fn check_arguments(config: &Value) -> Result<(), String> {
     require_square(arguments, "img_size")?;
     require_square(arguments, "patch_size")?;
     for place in [config, arguments] {
-        if place["global_pool"]
-            .as_str()
-            .is_some_and(|pool| !["", "token"].contains(&pool))
-        {
+        let pool = place["global_pool"].as_str().unwrap_or_default();
+        if !["", "token"].contains(&pool) {
             return Err(setting(place, "global_pool"));
         }
     }
+
     let is_known = |key: &str| KNOWN_ARGUMENTS.contains(&key) || key == "global_pool" || key.contains("drop");
     match arguments
         .as_object()
@@ -219,14 +218,14 @@ fn renamed(name: &str, tensor: SourceTensor, is_gated: bool) -> Vec<(String, Sou
         .strip_prefix("blocks.")
         .map(|rest| rest.split('.').collect_vec())
         .unwrap_or_default();
-    let (numbers, part) = words.split_at(
-        words
-            .iter()
-            .take_while(|word| word.parse::<u32>().is_ok())
-            .count(),
-    );
+    let n_numbers = words
+        .iter()
+        .take_while(|word| word.parse::<u32>().is_ok())
+        .count();
+    let (numbers, part) = words.split_at(n_numbers);
     let in_block = |layer: &str| format!("encoder.layer.{}.{layer}", numbers.last().unwrap_or(&""));
     let with_kind = |layer: &str| in_block(&format!("{layer}.{kind}"));
+
     let new = match (layer, part) {
         ("cls_token", _) => CLASS_TOKEN.to_owned(),
         ("pos_embed", _) => POSITIONS.to_owned(),
@@ -235,17 +234,10 @@ fn renamed(name: &str, tensor: SourceTensor, is_gated: bool) -> Vec<(String, Sou
         ("norm", _) => format!("layernorm.{kind}"),
         (_, ["attn", "qkv"]) if tensor.side(0) > 0 && tensor.side(0).is_multiple_of(3) => {
             let n = tensor.side(0) / 3;
-            let third = |(i, role)| {
-                (
-                    with_kind(&format!("attention.attention.{role}")),
-                    tensor.part(0, i * n..(i + 1) * n),
-                )
-            };
-            return ["query", "key", "value"]
-                .into_iter()
-                .enumerate()
-                .map(third)
-                .collect();
+            let names =
+                ["query", "key", "value"].map(|role| with_kind(&format!("attention.attention.{role}")));
+            let thirds = (0..3).map(|i| tensor.part(0, i * n..(i + 1) * n));
+            return names.into_iter().zip(thirds).collect();
         }
         (_, ["attn", "proj"]) => with_kind("attention.output.dense"),
         (_, ["ls1"]) => in_block("layer_scale1.lambda1"),
@@ -262,10 +254,7 @@ fn renamed(name: &str, tensor: SourceTensor, is_gated: bool) -> Vec<(String, Sou
 fn sum(one: SourceTensor, other: SourceTensor) -> Option<SourceTensor> {
     let shape = Some(one.shape.clone()).filter(|shape| *shape == other.shape)?;
     Some(SourceTensor::computed(shape, move || {
-        let (one, other) = (one.floats()?.bytes, other.floats()?.bytes);
-        let pairs = one.as_chunks().0.iter().zip(other.as_chunks().0);
-        Ok(pairs
-            .flat_map(|(a, b)| (f32::from_le_bytes(*a) + f32::from_le_bytes(*b)).to_le_bytes())
-            .collect())
+        let pairs = one.values()?.into_iter().zip(other.values()?);
+        Ok(pairs.flat_map(|(a, b)| (a + b).to_le_bytes()).collect())
     }))
 }

@@ -23,6 +23,7 @@ pub(super) fn translate(config: &VitConfig, mut tensors: SourceTensors) -> Resul
         tensors.extend(inner);
     }
     tensors.retain(|name, _| !UNUSED.iter().any(|unused| name.starts_with(unused)));
+
     let mut translated = SourceTensors::new();
     for (name, tensor) in &tensors {
         let tensor = match name.split_once("mlp.") {
@@ -43,6 +44,7 @@ pub(super) fn translate(config: &VitConfig, mut tensors: SourceTensors) -> Resul
             return Err(format!("it has {name} under two names"));
         }
     }
+
     translated.retain(|name, tensor| {
         let is_no_register =
             name == REGISTERS && tensor.side(1) == 0 && config.model_type == Family::Dinov3Vit;
@@ -63,6 +65,7 @@ fn renamed(config: &VitConfig, name: &str) -> String {
             _ => name.to_owned(),
         };
     };
+
     let is_vit = config.model_type == Family::Vit;
     let layer = match layer {
         "attention.q_proj" => "attention.attention.query",

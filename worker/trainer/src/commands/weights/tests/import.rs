@@ -64,7 +64,6 @@ fn run(recipe: &Recipe) -> (TempDir, Snapshot) {
 
 fn order(file: &Path, to: &Path) -> Import {
     Import {
-        heads: None,
         file: file.to_owned(),
         to: Some(to.to_owned()),
         recipe: None,
@@ -78,7 +77,6 @@ fn order(file: &Path, to: &Path) -> Import {
         prefix: None,
         input: None,
         for_init: false,
-        is_frozen: false,
         allow_missing: false,
         allow_extra: false,
         encoder_only: false,

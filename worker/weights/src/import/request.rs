@@ -1,49 +1,114 @@
-//! Options of the import that are written behind the source: `dino.pth#key=student#input=caffe`.
+//! What a command asks of a source of weights, and the wording of refusals and advice for that command.
 //!
-//! `--init` is one text on its way through `m2t train`, `m2t launch`, Python, the coordinator and the journal. In this
-//! form the options travel with it, and a run that imports its weights again repeats them.
+//! Options can be written behind the source: `dino.pth#key=student#input=caffe`. `--init` is one text on its way through
+//! `m2t train`, `m2t launch`, Python, the coordinator and the journal. In this form the options travel with it, and a run
+//! that imports its weights again repeats them.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
 
-use super::{Import, ImportError, InputKind};
+use super::ImportError;
+use super::inputs::InputKind;
 
 const KNOWN: &str = "#key=KEY, #prefix=PREFIX, #input=KIND, #allow-missing and #allow-extra";
 
-impl Import {
+/// A source with its options, which mean what those of `m2t import` do.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Request {
+    pub(super) file: PathBuf,
+    pub(super) purpose: Purpose,
+    pub(super) encoder_only: bool,
+    pub(super) key: Option<String>,
+    pub(super) prefix: Option<String>,
+    pub(super) input: Option<InputKind>,
+    /// The attention heads of a ViT whose files do not state them.
+    pub(super) heads: Option<u32>,
+    pub(super) allow_missing: bool,
+    pub(super) allow_extra: bool,
+}
+
+/// Where the user has named the source.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// In `m2t import`, which has a flag for each option.
+    #[default]
+    Import,
+    /// After `--init`.
+    Init,
+    /// As a model whose features are only computed. It may be a ViT.
+    Frozen,
+}
+
+impl Request {
+    pub(super) fn frozen(path: &Path) -> Self {
+        Self {
+            file: path.to_owned(),
+            purpose: Purpose::Frozen,
+            encoder_only: true,
+            ..Self::default()
+        }
+    }
+
     /// Moves the options behind the source into their fields. A path that exists is taken as it is.
     pub(super) fn with_choices(&self) -> Result<Self, ImportError> {
-        let mut import = self.clone();
+        let mut request = self.clone();
         let exists = |path: &str| fs::symlink_metadata(path).is_ok();
         let Some(typed) = self.file.to_str().filter(|typed| !exists(typed)) else {
-            return Ok(import);
+            return Ok(request);
         };
+
         let mut marks = typed.match_indices('#').map(|(at, _)| at);
         let after_path = marks.clone().rfind(|&at| exists(&typed[..at]));
         // Otherwise it is a model of the hub, or a path that is reported as missing.
         let first_known = || marks.find(|&at| self.clone().choose(word(&typed[at + 1..])).is_some());
         let Some(at) = after_path.or_else(first_known) else {
-            return Ok(import);
+            return Ok(request);
         };
-        import.file = Path::new(&typed[..at]).to_owned();
+
+        request.file = Path::new(&typed[..at]).to_owned();
         for choice in typed[at + 1..].split('#') {
-            import.choose(choice).ok_or_else(|| {
+            request.choose(choice).ok_or_else(|| {
                 ImportError::Content(format!(
                     "#{choice} in {typed} is no option of the import; there are {}{KNOWN}, and KIND is {}",
-                    if self.is_frozen { "#heads=N, " } else { "" },
+                    if self.is_frozen() { "#heads=N, " } else { "" },
                     InputKind::names()
                 ))
             })?;
         }
-        Ok(import)
+        Ok(request)
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        self.purpose == Purpose::Frozen
+    }
+
+    /// Refuses the file's content. `problem` follows its name.
+    pub(super) fn refuse(&self, problem: &str) -> ImportError {
+        ImportError::Content(format!("{} {problem}", self.file.display()))
+    }
+
+    /// Refuses a model that m2t does not compute, and names the way around that. `what` follows its name.
+    pub(super) fn refuse_model(&self, what: &str) -> ImportError {
+        self.refuse(&format!(
+            "{what}; m2t computes plain ResNets, MobileNetV3, ViTs, DINOv2 and DINOv3, and distils any other model from its features: \
+             give m2t train --distill a file of them, or call m2t.train(DATA, distill=model, preprocess=…) in Python"
+        ))
+    }
+
+    /// Like [`Self::refuse_model`], but with another `cure` if the weights are to be trained.
+    pub(super) fn refuse_network(&self, what: &str, cure: &str) -> ImportError {
+        match self.purpose {
+            Purpose::Frozen => self.refuse_model(what),
+            Purpose::Import | Purpose::Init => self.refuse(&format!("{what}; {cure}")),
+        }
     }
 
     /// Returns an option as the user of this import has to write it.
     pub(super) fn spelled(&self, option: &str) -> String {
         match option.split_once('=') {
-            _ if self.for_init => format!("#{option}"),
+            _ if self.purpose != Purpose::Import => format!("#{option}"),
             Some((name, value)) => format!("--{name} {}", quoted(value)),
             None => format!("--{option}"),
         }
@@ -51,10 +116,11 @@ impl Import {
 
     /// Returns what to type for the same import with more `options`, such as `key=model`.
     pub(super) fn advice(&self, options: &[String]) -> String {
-        if !self.for_init {
+        if self.purpose == Purpose::Import {
             let spelled: Vec<String> = options.iter().map(|option| self.spelled(option)).collect();
             return spelled.join(" ");
         }
+
         let mut changed = self.clone();
         for option in options {
             changed.choose(option);
@@ -68,7 +134,8 @@ impl Import {
             changed.allow_extra.then(|| "#allow-extra".to_owned()),
         ];
         let choices: String = choices.into_iter().flatten().collect();
-        let option = if self.is_frozen { "" } else { "--init " };
+
+        let option = if self.is_frozen() { "" } else { "--init " };
         format!("{option}{}", quoted(&format!("{}{choices}", self.file.display())))
     }
 
@@ -78,7 +145,7 @@ impl Import {
             Some(("key", key)) => self.key = Some(key.to_owned()),
             Some(("prefix", prefix)) => self.prefix = Some(prefix.to_owned()),
             Some(("input", kind)) => self.input = Some(InputKind::from_str(kind, true).ok()?),
-            Some(("heads", heads)) if self.is_frozen => self.heads = Some(heads.parse().ok()?),
+            Some(("heads", heads)) if self.is_frozen() => self.heads = Some(heads.parse().ok()?),
             None if choice == "allow-missing" => self.allow_missing = true,
             None if choice == "allow-extra" => self.allow_extra = true,
             _ => return None,

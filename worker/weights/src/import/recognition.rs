@@ -1,0 +1,196 @@
+//! Recognises a source's network by the names and shapes of its tensors, and states it as keys of a recipe.
+//!
+//! A ResNet is recognised by its blocks, so that a refusal can say how it differs. The other networks are compared with
+//! their descriptions, which also say how to translate their tensors from torchvision's form.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use m2t_common::network::{Arch, BlockKind, EPSILON, LayerName, Model, ResnetShape, Stem};
+use m2t_common::{counted, some_of};
+
+use super::selection::{OWN, PUBLISHED, SourceKind};
+use super::tensors::{SourceTensor, SourceTensors, listed, take_prefix};
+use crate::torchvision::{NamedLayer, for_other_epsilon, renamed_layers};
+
+/// Four times the published width.
+const MOST_CHANNELS: u32 = 256;
+
+/// Returns the network as settings for `--set`, or a clause that says why it is unknown.
+pub(super) fn network(tensors: &SourceTensors, kind: SourceKind) -> Result<Vec<String>, String> {
+    let prefix = match kind {
+        SourceKind::Encoder => "",
+        SourceKind::Published => PUBLISHED[0],
+        SourceKind::Whole => OWN[0],
+    };
+    let mut sets = match described(tensors, prefix, |name| &name.own) {
+        Some(model) => encoder_sets(model.arch, model.channels, model.stem),
+        None => resnet(tensors, prefix)?,
+    };
+
+    if kind != SourceKind::Encoder {
+        for (key, name) in [("hidden_dim", "fc.0.weight"), ("low_dim", "fc.3.weight")] {
+            if let Some([width, ..]) = shape_of(tensors, prefix, name) {
+                sets.push(format!("{key}={width}"));
+            }
+        }
+    }
+    Ok(sets)
+}
+
+/// Returns an encoder as settings for `--set`. A teacher's file has them, so they are a part of its digest.
+pub(super) fn encoder_sets(arch: Arch, channels: impl Display, stem: Stem) -> Vec<String> {
+    vec![
+        format!("arch={arch}"),
+        format!("channels={channels}"),
+        format!("stem={stem}"),
+    ]
+}
+
+fn resnet(tensors: &SourceTensors, prefix: &str) -> Result<Vec<String>, String> {
+    let shape = |name: &str| shape_of(tensors, prefix, name);
+    let Some(first) = shape("conv1.weight") else {
+        if shape("conv_stem.weight").is_some() || shape("features.0.0.weight").is_some() {
+            return Err("it begins like a MobileNet, but its layers are not those of MobileNetV3, large or small, at a width_mult \
+                        that is a multiple of 1/8"
+                .to_owned());
+        }
+        return Err(format!(
+            "there is no {prefix}conv1.weight, and the first tensors are {}",
+            some_of(listed(tensors).take(3))
+        ));
+    };
+
+    let has = format!("{prefix}conv1.weight has the shape {first:?}");
+    let (channels, stem) = match *first {
+        [channels, 3, 7, 7] => (channels, Stem::Imagenet),
+        [channels, 3, 3, 3] => (channels, Stem::Small),
+        [_, n, 7, 7] | [_, n, 3, 3] => {
+            let channels = counted(n as u64, "channel");
+            return Err(format!(
+                "{has}, for images with {channels} instead of red, green and blue"
+            ));
+        }
+        _ => return Err(format!("{has} instead of [C, 3, 7, 7] or [C, 3, 3, 3]")),
+    };
+
+    let depths = [1, 2, 3, 4].map(|stage| n_blocks(tensors, &format!("{prefix}layer{stage}.")));
+    let block = match shape("layer1.0.conv3.weight") {
+        Some(_) => BlockKind::Bottleneck,
+        None => BlockKind::Basic,
+    };
+    let found = ResnetShape { depths, block };
+    let Some(arch) = Arch::ALL.iter().find(|arch| arch.resnet() == Some(found)) else {
+        return Err(format!("its four stages have {depths:?} blocks"));
+    };
+    Ok(encoder_sets(*arch, channels, stem))
+}
+
+fn n_blocks(tensors: &SourceTensors, stage: &str) -> usize {
+    let block = |name: &String| name.strip_prefix(stage)?.split('.').next()?.parse::<usize>().ok();
+    let blocks: BTreeSet<usize> = tensors.keys().filter_map(block).collect();
+    blocks.len()
+}
+
+/// Returns the network, other than a ResNet, of which the source has the most convolutions, by name and shape, and more than
+/// half. `name` picks a library's names, which the source has after `prefix`.
+pub(super) fn described(
+    tensors: &SourceTensors,
+    prefix: &str,
+    name: fn(&LayerName) -> &str,
+) -> Option<Model> {
+    let mut shares = Vec::new();
+    for &arch in Arch::ALL.iter().filter(|arch| arch.resnet().is_none()) {
+        let step = arch.traits().channel_step;
+        for n in 1..=MOST_CHANNELS / step {
+            let model = Model {
+                arch,
+                channels: n * step,
+                stem: Stem::Imagenet,
+                hidden_dim: 0,
+                low_dim: 0,
+            };
+            let all = model.convolutions();
+            let found = all.iter().filter(|convolution| {
+                let sides = convolution.shape.sides().map(|side| side as usize);
+                let tensor = tensors.get(&format!("{prefix}{}.weight", name(&convolution.name)));
+                tensor.is_some_and(|tensor| tensor.shape == sides || tensor.shape == sides[..2])
+            });
+            shares.push((found.count() as f64 / all.len() as f64, model));
+        }
+    }
+
+    let (share, best) = shares
+        .into_iter()
+        .max_by(|one, other| one.0.total_cmp(&other.0))?;
+    (share > 0.5).then_some(best)
+}
+
+/// Gives the tensors of such a network from torchvision their names, shapes and ε in m2t. Returns whether they are of one.
+pub(super) fn from_torchvision(tensors: &mut SourceTensors) -> bool {
+    let Some(model) = described(tensors, "", |name| &name.torchvision) else {
+        return false;
+    };
+
+    let epsilons = [model.arch.traits().torchvision_epsilon, EPSILON];
+    for NamedLayer { name, is_norm } in renamed_layers(&model) {
+        let mut layer = take_prefix(tensors, &format!("{}.", name.torchvision));
+        let variance = layer.get("running_var").filter(|_| is_norm).cloned();
+        if let Some(weight) = layer.get_mut("weight") {
+            let read = weight.read.clone();
+            let mut shape = weight.shape.clone();
+            if name.is_linear_there {
+                shape.extend([1, 1]);
+            }
+            *weight = SourceTensor::new(shape.clone(), move || {
+                let mut own = read()?;
+                if let Some(variance) = &variance {
+                    // The import refuses whatever is left as it was.
+                    own = for_other_epsilon(&own, &(variance.read)()?, epsilons).unwrap_or(own);
+                }
+                own.shape.clone_from(&shape);
+                Ok(own)
+            });
+        }
+        put_under(tensors, &name.own, layer);
+    }
+    true
+}
+
+/// Users replace the layer after a MobileNet's pooling along with its classifier, or save the convolutions alone. It then
+/// becomes one whose first outputs are its inputs, and what the source has in its place counts as a classifier. Returns
+/// whether that happened.
+pub(super) fn complete(tensors: &mut SourceTensors) -> bool {
+    let model = described(tensors, "", |name| &name.own);
+    let Some(last) = model.and_then(|model| model.convolutions().pop()) else {
+        return false;
+    };
+
+    let name = &last.name.own;
+    let shape = last.shape.sides().map(|side| side as usize);
+    if shape_of(tensors, name, ".weight") == Some(&shape[..]) {
+        return false;
+    }
+
+    let own = take_prefix(tensors, &format!("{name}."));
+    put_under(tensors, "classifier.0", own);
+
+    let [n_outputs, n_inputs, ..] = shape;
+    let weight = SourceTensor::computed(shape.into(), move || {
+        let ones = (0..n_outputs * n_inputs).map(|at| f32::from(at / n_inputs == at % n_inputs));
+        Ok(ones.flat_map(f32::to_le_bytes).collect())
+    });
+    let bias = SourceTensor::computed(vec![n_outputs], move || Ok(vec![0; size_of::<f32>() * n_outputs]));
+    tensors.extend([(format!("{name}.weight"), weight), (format!("{name}.bias"), bias)]);
+    true
+}
+
+fn shape_of<'a>(tensors: &'a SourceTensors, prefix: &str, name: &str) -> Option<&'a [usize]> {
+    Some(tensors.get(&format!("{prefix}{name}"))?.shape.as_slice())
+}
+
+fn put_under(tensors: &mut SourceTensors, layer: &str, parts: SourceTensors) {
+    for (part, tensor) in parts {
+        tensors.insert(format!("{layer}.{part}"), tensor);
+    }
+}
