@@ -1,12 +1,13 @@
-//! A teacher that is a file of features: a row for each image, with the images' names.
+//! Files of features: a row for each image, with the images' names.
 //!
-//! [`FeatureFile`] reads the formats of users, and writes the table that a run keeps: safetensors with `features` in
-//! float32 [N, d], and `names`, which are bytes with a zero after each name. [`FeatureTable`] reads that. Neither holds
-//! the features in memory.
+//! [`FeaturesOutput`] writes those of `m2t features`. [`FeatureFile`] reads them and the formats of users, and writes the
+//! table that a run keeps as its teacher: safetensors with `features` in float32 [N, d], and `names`, which are bytes with
+//! a zero after each name. [`FeatureTable`] reads that. None of them holds the features in memory.
 
 mod matching;
 mod names;
 mod numpy;
+mod output;
 mod source;
 
 use std::fmt::Display;
@@ -20,6 +21,7 @@ use m2t_data::{EntryRef, Index, LoadError};
 use crate::safetensors_file::SafetensorsFile;
 pub use matching::Naming;
 use names::Names;
+pub use output::{FeaturesFormat, FeaturesOutput};
 pub use source::FeatureFile;
 
 /// The key of the metadata, with the version of the format.
@@ -89,21 +91,19 @@ impl FeatureTable {
         else {
             return Ok(None);
         };
-        let (mut bytes, mut hasher) = (
-            BufReader::with_capacity(1 << 20, &file.file),
-            blake3::Hasher::new(),
-        );
+
+        let mut bytes = BufReader::with_capacity(1 << 20, &file.file);
+        let mut hasher = blake3::Hasher::new();
         bytes.rewind()?;
         hasher.update_reader(bytes.by_ref().take(file.start))?;
-        let mut checksums = Vec::with_capacity(n_rows);
+
+        let n_bytes = size_of::<f32>() * width;
         // BLAKE3 is several times faster on large blocks.
+        let n_at_once = (1usize << 20).div_ceil(n_bytes);
         let mut block = Vec::new();
+        let mut checksums = Vec::with_capacity(n_rows);
         while checksums.len() < n_rows {
-            let n_bytes = size_of::<f32>() * width;
-            block.resize(
-                n_bytes * (n_rows - checksums.len()).min((1usize << 20).div_ceil(n_bytes)),
-                0,
-            );
+            block.resize(n_bytes * n_at_once.min(n_rows - checksums.len()), 0);
             match bytes.read_exact(&mut block) {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
                 read => read?,
@@ -112,20 +112,22 @@ impl FeatureTable {
             checksums.extend(block.chunks(n_bytes).map(checksum));
             worked();
         }
+
         let mut names = Vec::new();
         bytes.read_to_end(&mut names)?;
         let is_whole = hasher.update(&names).finalize().to_hex().as_str() == digest;
-        Ok(String::from_utf8(names)
-            .ok()
-            .filter(|_| is_whole)
-            .map(|names| Self {
-                path: path.to_owned(),
-                source: source.to_owned(),
-                names: Names::of_text(names),
-                file,
-                width,
-                checksums,
-            }))
+        let Some(names) = String::from_utf8(names).ok().filter(|_| is_whole) else {
+            return Ok(None);
+        };
+
+        Ok(Some(Self {
+            path: path.to_owned(),
+            source: source.to_owned(),
+            names: Names::of_text(names),
+            file,
+            width,
+            checksums,
+        }))
     }
 
     pub fn width(&self) -> usize {
@@ -151,6 +153,7 @@ impl FeatureTable {
         let Some(number) = naming.row(&self.names, image) else {
             return Ok(None);
         };
+
         let mut row = vec![0; size_of::<f32>() * self.width];
         let start = self.file.start + (number * row.len()) as u64;
         let problem = match self.file.file.read_exact_at(&mut row, start) {

@@ -5,11 +5,10 @@
 //! be decoded are left out.
 
 mod help;
-mod npy;
-mod table;
 
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -18,18 +17,20 @@ use m2t_common::recipe::sampler::Sample;
 use m2t_data::Index;
 use m2t_torch::bytes_of;
 use m2t_weights::export::ExportEncoder;
+use m2t_weights::features::{FeaturesFormat, FeaturesOutput};
 use m2t_weights::import::frozen::ModelView;
 use m2t_weights::output_path;
-use serde_json::{Value, json};
 use tch::{Device, Kind, Tensor};
 
 use super::data_notes;
 use super::encoder_options::EncoderOptions;
 use crate::embedding::{CHUNK, ChunkImages, Encoder, ImageSet, Origin, Pass};
 pub use help::FEATURES as HELP;
-use table::{FeaturesFormat, FeaturesTable};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The metadata of the file.
+type About = BTreeMap<&'static str, String>;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct FeaturesOptions {
@@ -64,6 +65,7 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
     for file in format.files(&options.to) {
         output_path::check_writable(&file)?;
     }
+
     let mut own = options
         .encoder
         .open(&options.run, Some(options.side.into()), options.projector)?;
@@ -75,21 +77,10 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
 
     let encoder = &own.opened.encoder;
     let (name, about) = describe(options, &own.opened.origin);
-    let about = with_images(about, &own.opened.view, &index);
-    let width = encoder.shape().0.unsigned_abs();
-    let table = FeaturesTable { format, about, width };
-    let mut decoded = Ok(index.clone());
-    let written = output_path::write_atomically(&options.to, |file| {
-        let header = table.header(&index, 0)?;
-        file.write_all(&header)?;
-        decoded = fill(file, encoder, &index).map(|some| index.pick(some.into_iter()));
-        // Any error removes the file. That of `fill` is reported below, with its causes.
-        let decoded = decoded.as_ref().map_err(|_| io::ErrorKind::Other)?;
-        table.finish(file, header.len(), decoded)
-    });
-    let decoded = decoded?;
-    written?;
-    format.put_beside(&options.to, &decoded)?;
+    let about = with_view(about, &own.opened.view);
+    let width = encoder.shape().0.unsigned_abs() as usize;
+    let output = FeaturesOutput { format, about, width };
+    let decoded = output.write(&options.to, &index, |file| fill(file, encoder, &index))?;
 
     let n_all = index.n_samples();
     let n_rows = decoded.n_samples();
@@ -103,44 +94,43 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
 }
 
 /// Completes the metadata of the file.
-fn with_images(mut about: Value, view: &ModelView, index: &Index) -> Value {
-    about["format"] = "pt".into();
-    about["m2t_version"] = env!("CARGO_PKG_VERSION").into();
-    about["pixels"] = view.pixels.to_string().into();
-    about["data_fingerprint"] = json!(index.facts().fingerprint);
+fn with_view(mut about: About, view: &ModelView) -> About {
+    about.insert("format", "pt".to_owned());
+    about.insert("m2t_version", env!("CARGO_PKG_VERSION").to_owned());
+    about.insert("pixels", view.pixels.to_string());
     for (key, range) in view.images.fixed_ranges().or(view.measured).by_key() {
-        about[key] = range.to_string().into();
+        about.insert(key, range.to_string());
     }
     if !view.images.bands.is_empty() {
-        about["bands"] = view.images.bands.to_string().into();
+        about.insert("bands", view.images.bands.to_string());
     }
     about
 }
 
 /// Returns the encoder's name for the summary, and what the metadata say of it.
-fn describe(options: &FeaturesOptions, origin: &Origin) -> (String, Value) {
+fn describe(options: &FeaturesOptions, origin: &Origin) -> (String, About) {
+    let mut about = About::new();
     let manifest = match origin {
         Origin::Checkpoint(manifest) => manifest,
         Origin::Model { arch, blake3 } => {
             let name = options.run.display().to_string();
-            let about = json!({ "arch": arch, "model": name, "model_blake3": blake3 });
+            about.insert("arch", arch.clone());
+            about.insert("model", name.clone());
+            about.insert("model_blake3", blake3.clone());
             return (name, about);
         }
     };
-    let mut about = json!({
-        "arch": manifest.recipe.model.arch.to_string(),
-        "side": options.side.name(),
-        "step": manifest.step.to_string(),
-        "state_digest": manifest.state_digest,
-        "recipe": manifest.recipe.name,
-    });
-    let mut name = format!(
-        "the {} encoder at step {}",
-        options.side.adjective(manifest),
-        manifest.step
-    );
+
+    about.insert("arch", manifest.recipe.model.arch.to_string());
+    about.insert("side", options.side.name().to_owned());
+    about.insert("step", manifest.step.to_string());
+    about.insert("state_digest", manifest.state_digest.clone());
+    about.insert("recipe", manifest.recipe.name.clone());
+
+    let adjective = options.side.adjective(manifest);
+    let mut name = format!("the {adjective} encoder at step {}", manifest.step);
     if options.projector {
-        about["projector"] = manifest.recipe.model.low_dim.to_string().into();
+        about.insert("projector", manifest.recipe.model.low_dim.to_string());
         name += ", with its projector";
     }
     (name, about)

@@ -16,11 +16,10 @@ use m2t_system::WriteBack;
 use safetensors::SafeTensorError;
 use safetensors::tensor::{Metadata, TensorInfo};
 
+use crate::safetensors_file::{arrange, framed};
 use crate::snapshot::{TensorRef, TensorRefs};
 
 const AT_ONCE: usize = 1 << 20;
-/// Alignment of the data in a safetensors file, in bytes.
-const ALIGNMENT: usize = 8;
 const NO_PANIC: &str = "hashing bytes in memory does not panic";
 
 pub struct WrittenFile {
@@ -51,35 +50,12 @@ pub fn write(path: &Path, pieces: &TensorRefs<'_>, worked: fn()) -> io::Result<W
     })
 }
 
-/// Sorts tensors like the safetensors library, and returns their positions.
-pub(crate) fn arrange(tensors: &mut [TensorRef<'_>]) -> Vec<(String, TensorInfo)> {
-    tensors.sort_by(|one, other| other.dtype.cmp(&one.dtype).then(one.name.cmp(other.name)));
-
-    let mut infos = Vec::with_capacity(tensors.len());
-    let mut end = 0;
-    for tensor in tensors {
-        let begin = end;
-        end += tensor.bytes.len();
-        let info = TensorInfo {
-            dtype: tensor.dtype,
-            shape: tensor.shape.to_vec(),
-            data_offsets: (begin, end),
-        };
-        infos.push((tensor.name.to_owned(), info));
-    }
-    infos
-}
-
 /// Returns the file's header: its length, then JSON with the step and each tensor's type, shape and position.
+///
+/// The library serialises it. Its order of keys differs from that in other files of m2t, and is a part of the file's digest.
 pub fn header(step: Step, infos: Vec<(String, TensorInfo)>) -> Result<Vec<u8>, SafeTensorError> {
     let about = HashMap::from([("step".to_owned(), step.to_string())]);
     Ok(framed(serde_json::to_vec(&Metadata::new(Some(about), infos)?)?))
-}
-
-/// Pads the JSON of a header, and puts its length first.
-pub(crate) fn framed(mut json: Vec<u8>) -> Vec<u8> {
-    json.resize(json.len().next_multiple_of(ALIGNMENT), b' ');
-    [&(json.len() as u64).to_le_bytes()[..], &json].concat()
 }
 
 fn digest(header: &[u8], tensors: &[TensorRef<'_>]) -> String {

@@ -58,29 +58,29 @@ impl Naming {
             let is_held_out = held_out.is_some() && Path::new(one.prefix).file_name() == held_out;
             one.prefix != TeacherFacts::HELD_OUT && (one.n_shared > 0 || !is_held_out)
         };
+
         let root = train.root().display();
         let Some(best) = best(names, train, &[], is_allowed, file)? else {
-            let (own, theirs) = (train.entry(Sample(0)).path(), names.get(0));
             let problem = format!(
-                "has no row for the images of {root}, such as {}; its first name is {theirs:?}, so compute the features of \
+                "has no row for the images of {root}, such as {}; its first name is {:?}, so compute the features of \
                  these images, and name each by its path",
-                own.display()
+                train.entry(Sample(0)).path().display(),
+                names.get(0)
             );
             return Err(FeaturesError::content(file, problem));
         };
+
         let (naming, missing) = Self::of(names, train, best, file)?;
-        match decodable(train, &missing)? {
-            None => Ok(naming),
-            Some(named) => Err(FeaturesError::content(
-                file,
-                format!(
-                    "has no row for {} of the {} images of {root}, such as {named}; add their features, as m2t features does with \
-                 --all-images",
-                    missing.len(),
-                    train.n_samples()
-                ),
-            )),
-        }
+        let Some(named) = decodable(train, &missing)? else {
+            return Ok(naming);
+        };
+        let problem = format!(
+            "has no row for {} of the {} images of {root}, such as {named}; add their features, as m2t features does with \
+             --all-images",
+            missing.len(),
+            train.n_samples()
+        );
+        Err(FeaturesError::content(file, problem))
     }
 
     pub(super) fn of_held_out(
@@ -95,12 +95,10 @@ impl Naming {
         let Some(best) = best(names, held_out, &training.is_taken, is_allowed, file)? else {
             return Ok(None);
         };
+
         let (naming, missing) = Self::of(names, held_out, best, file)?;
-        let shares_rows = naming
-            .is_taken
-            .iter()
-            .zip(&training.is_taken)
-            .any(|(own, other)| *own && *other);
+        let mut rows = naming.is_taken.iter().zip(&training.is_taken);
+        let shares_rows = rows.any(|(own, other)| *own && *other);
         Ok((!shares_rows && decodable(held_out, &missing)?.is_none()).then_some(naming))
     }
 
@@ -116,20 +114,22 @@ impl Naming {
             ending: best.ending,
             is_taken: vec![false; names.len()],
         };
+
         let mut missing = Vec::new();
         for (sample, image) in (0..).map(Sample).zip(images.entries()) {
-            match naming.row(names, image) {
-                None => missing.push(sample),
-                Some(row) if std::mem::replace(&mut naming.is_taken[row], true) => {
-                    let (name, image) = (names.get(row), image.path());
-                    let problem = format!(
-                        "has one row {name:?} for several images, such as {}; name each by its path",
-                        image.display()
-                    );
-                    return Err(FeaturesError::content(file, problem));
-                }
-                Some(_) => {}
+            let Some(row) = naming.row(names, image) else {
+                missing.push(sample);
+                continue;
+            };
+            if naming.is_taken[row] {
+                let problem = format!(
+                    "has one row {:?} for several images, such as {}; name each by its path",
+                    names.get(row),
+                    image.path().display()
+                );
+                return Err(FeaturesError::content(file, problem));
             }
+            naming.is_taken[row] = true;
         }
         Ok((naming, missing))
     }
@@ -163,7 +163,8 @@ fn best<'a>(
     is_allowed: impl Fn(&Candidate<'_>) -> bool,
     file: &str,
 ) -> Result<Option<Candidate<'a>>, FeaturesError> {
-    let (some, root) = (images.some(N_DECIDING), root_of(images));
+    let some = images.some(N_DECIDING);
+    let root = root_of(images);
     let rank = |one: &Candidate<'_>| {
         (
             one.n_shared > 0,
@@ -172,6 +173,7 @@ fn best<'a>(
             one.prefix.is_empty(),
         )
     };
+
     let mut best: Vec<Candidate<'a>> = Vec::new();
     for ending in [Ending::WithClass, Ending::BelowClass, Ending::FileName] {
         let wanted: HashSet<String> = some
@@ -179,15 +181,14 @@ fn best<'a>(
             .map(|sample| ending.of(images.entry(*sample)))
             .collect();
         let mut counts = BTreeMap::new();
-        for name in (0..names.len())
-            .filter(|row| is_taken.get(*row) != Some(&true))
-            .map(|row| names.get(row))
-        {
+        for row in (0..names.len()).filter(|row| is_taken.get(*row) != Some(&true)) {
+            let name = names.get(row);
             let cuts = std::iter::once(0).chain(name.match_indices('/').map(|(at, _)| at + 1));
             for cut in cuts.filter(|cut| wanted.contains(&name[*cut..])) {
                 *counts.entry(&name[..cut]).or_insert(0) += 1;
             }
         }
+
         let all = counts.into_iter().map(|(prefix, n_images)| Candidate {
             prefix,
             ending,
@@ -204,6 +205,7 @@ fn best<'a>(
         let own = all
             .filter(|one| is_allowed(one) && !is_class(one))
             .max_set_by_key(rank);
+
         if own.first().map(|one| one.n_images) > best.first().map(|one| one.n_images) {
             best = own;
         }
@@ -211,6 +213,7 @@ fn best<'a>(
             break;
         }
     }
+
     if best.len() > 1 {
         let folders = some_of(best.iter().map(|one| one.prefix));
         let problem = format!(

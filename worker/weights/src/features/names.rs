@@ -45,6 +45,7 @@ impl Names {
             order: Vec::new(),
             text,
         };
+
         let mut order = Vec::from_iter(0..names.len() as u32);
         order.sort_unstable_by_key(|row| names.get(*row as usize));
         names.order = order;

@@ -1,4 +1,5 @@
-//! Reads NumPy's `.npy`, and `.npz`, which is a zip of such files, as streams. Nothing is unpickled.
+//! Reads NumPy's `.npy`, and `.npz`, which is a zip of such files, as streams, and writes the header of an `.npy`. Nothing is
+//! unpickled.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
@@ -11,6 +12,8 @@ use safetensors::Dtype;
 use zip::{CompressionMethod, ZipArchive};
 
 const MAGIC: &[u8] = b"\x93NUMPY";
+/// Of the elements, in bytes.
+const ALIGNMENT: usize = 64;
 /// NumPy's own limit is a tenth of this.
 const LONGEST_HEADER: u64 = 100_000;
 
@@ -53,11 +56,7 @@ impl Array {
             element,
             shape,
             is_fortran: false,
-            place: Place {
-                range,
-                is_deflated: false,
-                crc: None,
-            },
+            place: Place::plain(range),
             n_header: 0,
         }
     }
@@ -70,18 +69,16 @@ impl Array {
             .take(MAGIC.len() as u64)
             .read_to_end(&mut first)?;
         if first == MAGIC {
-            let place = Place {
-                range: 0..file.metadata()?.len(),
-                is_deflated: false,
-                crc: None,
-            };
+            let place = Place::plain(0..file.metadata()?.len());
             return Ok(Some(vec![Self::at(path, String::new(), place)?]));
         }
+
         let mut archive = match ZipArchive::new(file) {
             Ok(archive) => archive,
             Err(error) if path.extension().is_some_and(|end| end == "npz") => return Err(invalid(error)),
             Err(_) => return Ok(None),
         };
+
         let mut arrays = Vec::new();
         for number in 0..archive.len() {
             let name = archive
@@ -91,6 +88,7 @@ impl Array {
             let Some(name) = name.strip_suffix(".npy").map(str::to_owned) else {
                 return Ok(None);
             };
+
             let member = archive.by_index_raw(number).map_err(invalid)?;
             let start = member.data_start().unwrap_or_default();
             let place = Place {
@@ -105,12 +103,14 @@ impl Array {
 
     fn at(path: &Path, name: String, place: Place) -> io::Result<Self> {
         let mut bytes = place.open(path)?;
-        let (mut first, mut length) = ([0; 8], [0; 4]);
+        let mut first = [0; 8];
         bytes.read_exact(&mut first)?;
         let n_length = if first[MAGIC.len()] == 1 { 2 } else { 4 };
+        let mut length = [0; 4];
         bytes.read_exact(&mut length[..n_length])?;
         let length = u64::from(u32::from_le_bytes(length));
         let header = io::read_to_string(bytes.take(length.min(LONGEST_HEADER)))?;
+
         let value = |key: &str, [open, close]: [char; 2]| {
             Some(header.split_once(key)?.1.split_once(open)?.1.split_once(close)?.0)
         };
@@ -121,6 +121,7 @@ impl Array {
             .zip(value("'descr':", ['\''; 2]))
             .filter(|_| first.starts_with(MAGIC));
         let (shape, element) = read.ok_or_else(|| invalid("its header is not NumPy's"))?;
+
         Ok(Self {
             name,
             element: Element::named(element),
@@ -140,15 +141,13 @@ impl Array {
         let mut bytes = BufReader::with_capacity(1 << 20, CrcReader::new(self.place.open(path)?));
         io::copy(&mut bytes.by_ref().take(self.n_header), &mut io::sink())?;
         let result = read(&mut bytes)?;
+
         let n_left = io::copy(&mut bytes, &mut io::sink())?;
         if n_left > 0 {
             return Err(invalid("it has more bytes than its header states"));
         }
-        if self
-            .place
-            .crc
-            .is_some_and(|crc| crc != bytes.get_ref().crc().sum())
-        {
+        let found = bytes.get_ref().crc().sum();
+        if self.place.crc.is_some_and(|crc| crc != found) {
             return Err(invalid("its checksum is wrong"));
         }
         Ok(result)
@@ -175,6 +174,14 @@ impl Element {
 }
 
 impl Place {
+    fn plain(range: Range<u64>) -> Self {
+        Self {
+            range,
+            is_deflated: false,
+            crc: None,
+        }
+    }
+
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read>> {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::Start(self.range.start))?;
@@ -185,6 +192,24 @@ impl Place {
             Box::new(own)
         })
     }
+}
+
+/// Returns a header in version 1.0 of the format. `kind` is NumPy's name of the element type, such as `<f4`. The elements must
+/// follow in row-major order.
+pub(super) fn header(kind: &str, shape: &[usize]) -> Vec<u8> {
+    let sides: String = shape.iter().map(|side| format!("{side}, ")).collect();
+    let said = format!("{{'descr': '{kind}', 'fortran_order': False, 'shape': ({sides}), }}");
+
+    let mut header = [MAGIC, &[1, 0]].concat();
+    let before = header.len() + size_of::<u16>();
+    let whole = (before + said.len() + 1).next_multiple_of(ALIGNMENT);
+    let length = u16::try_from(whole - before).expect("a type and a few sides are short");
+
+    header.extend(length.to_le_bytes());
+    header.extend(said.as_bytes());
+    header.resize(whole - 1, b' ');
+    header.push(b'\n');
+    header
 }
 
 fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {

@@ -12,6 +12,7 @@ use safetensors::Dtype;
 
 use super::names::{Names, NamesBuilder};
 use super::numpy::{Array, Element};
+use super::output::{FILES, FILES_BESIDE, FINGERPRINT, SIZES, SIZES_BESIDE};
 use super::{FEATURES, FeaturesError, KEY, NAMES, Naming};
 use crate::safetensors_file::{self, SafetensorsFile};
 use crate::snapshot::NamedBytes;
@@ -53,10 +54,9 @@ impl FeatureFile {
         if !path.is_file() {
             return Ok(None);
         }
-        if path
-            .extension()
-            .is_some_and(|ending| TABLES.iter().any(|table| ending.eq_ignore_ascii_case(table)))
-        {
+
+        let ending = path.extension().unwrap_or_default();
+        if TABLES.iter().any(|table| ending.eq_ignore_ascii_case(table)) {
             let problem = format!(
                 "is a table, and m2t reads features and the names of their images from an .npz file; {HOW}"
             );
@@ -102,6 +102,7 @@ impl FeatureFile {
                 some_of(names.doubled())
             ));
         }
+
         Ok(Self {
             path: path.to_owned(),
             fingerprint: found.fingerprint,
@@ -188,26 +189,26 @@ impl FeatureFile {
             (FEATURES, Dtype::F32, &*self.features.shape),
             (NAMES, Dtype::U8, &[names.len()]),
         ];
-        write(&safetensors_file::header(
-            tensors,
-            &BTreeMap::from([(KEY, String::new())]),
-        )?)?;
-        let (mut not_finite, mut first, mut are_equal) = (Vec::new(), None, true);
-        let mut unwritten = None;
+        let about = BTreeMap::from([(KEY, String::new())]);
+        write(&safetensors_file::header(tensors, &about)?)?;
+
+        let mut not_finite = Vec::new();
+        let mut first = None;
+        let mut are_equal = true;
+        let mut written = Ok(());
         let read = self.for_each_row(|number, row| {
-            if !row
-                .as_chunks()
-                .0
-                .iter()
-                .all(|value| f32::from_le_bytes(*value).is_finite())
-            {
+            let (values, _) = row.as_chunks();
+            if !values.iter().all(|value| f32::from_le_bytes(*value).is_finite()) {
                 not_finite.push(number);
             }
             are_equal &= first.get_or_insert_with(|| row.to_vec()) == row;
-            unwritten = unwritten.take().or_else(|| write(row).err());
+            if written.is_ok() {
+                written = write(row);
+            }
         });
         read.map_err(|error| io::Error::other(explain(&self.path)(error)))?;
-        unwritten.map_or(Ok(()), Err)?;
+        written?;
+
         let problem = if !not_finite.is_empty() {
             let names = some_of(not_finite.iter().map(|row| self.names.get(*row)));
             format!("has features that are not finite for {names}; compute them again, in float32")
@@ -217,26 +218,24 @@ impl FeatureFile {
         } else {
             return write(names);
         };
-        Err(io::Error::other(FeaturesError::content(
-            self.path.display(),
-            problem,
-        )))
+        let refusal = FeaturesError::content(self.path.display(), problem);
+        Err(io::Error::other(refusal))
     }
 
     /// Calls `look` with each row in float32.
     fn for_each_row(&self, mut look: impl FnMut(usize, &[u8])) -> io::Result<()> {
-        let (n_rows, width, size) = (self.names.len(), self.width(), self.dtype.bitsize() / 8);
+        let n_rows = self.names.len();
+        let width = self.width();
+        let size = self.dtype.bitsize() / 8;
+        let n_bytes = n_rows * width * size;
+
         self.features.read(&self.path, |bytes| {
             // The columns are stored one after the other.
             let mut whole = Vec::new();
-            if self.features.is_fortran
-                && bytes
-                    .take((n_rows * width * size) as u64)
-                    .read_to_end(&mut whole)?
-                    < n_rows * width * size
-            {
+            if self.features.is_fortran && bytes.take(n_bytes as u64).read_to_end(&mut whole)? < n_bytes {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
+
             let mut row = NamedBytes {
                 dtype: self.dtype,
                 shape: vec![width],
@@ -250,10 +249,8 @@ impl FeatureFile {
                 } else {
                     bytes.read_exact(&mut row.bytes)?;
                 }
-                look(
-                    number,
-                    &converted(&row, Dtype::F32).expect("they are floats").bytes,
-                );
+                let floats = converted(&row, Dtype::F32).expect("they are floats");
+                look(number, &floats.bytes);
             }
             Ok(())
         })
@@ -265,31 +262,29 @@ fn of_safetensors(path: &Path, file: &SafetensorsFile) -> Result<Option<Found>, 
     let Some(info) = file.header.info(FEATURES) else {
         return Ok(None);
     };
+
     let mut names = NamesBuilder::default();
     if let Some(own) = file.header.info(NAMES).filter(|_| file.about(KEY).is_some()) {
         let text = file.bytes(own).map_err(explain(path))?;
-        String::from_utf8_lossy(&text)
-            .split_terminator('\0')
-            .for_each(|name| names.push(name));
+        for name in String::from_utf8_lossy(&text).split_terminator('\0') {
+            names.push(name);
+        }
     } else {
         let listed = file
-            .about("files")
+            .about(FILES)
             .and_then(|json| serde_json::from_str::<Vec<String>>(json).ok());
-        let listed = listed.ok_or_else(|| {
-            FeaturesError::content(
-                path.display(),
-                format!("has features without the names of their images; {HOW}"),
-            )
-        })?;
+        let Some(listed) = listed else {
+            let problem = format!("has features without the names of their images; {HOW}");
+            return Err(FeaturesError::content(path.display(), problem));
+        };
         listed.iter().for_each(|name| names.push(name));
     }
+
     let range = file.start + info.data_offsets.0 as u64..file.start + info.data_offsets.1 as u64;
     Ok(Some(Found {
         features: Array::plain(Element::Float(info.dtype), info.shape.clone(), range),
-        fingerprint: file.about("data_fingerprint").cloned(),
-        sizes: file
-            .about("sizes")
-            .and_then(|json| serde_json::from_str(json).ok()),
+        fingerprint: file.about(FINGERPRINT).cloned(),
+        sizes: file.about(SIZES).and_then(|json| serde_json::from_str(json).ok()),
         names,
     }))
 }
@@ -303,27 +298,22 @@ fn of_numpy(path: &Path, arrays: &[Array]) -> Result<Found, FeaturesError> {
     let features = one_of(&[FEATURES, ""], |array| array.shape.len() > 1);
     let features = features.ok_or_else(|| refuse("does not show which of its arrays are the features"))?;
     let is_text = |array: &Array| matches!(array.element, Element::Characters(_) | Element::Bytes(_));
+
     let mut names = NamesBuilder::default();
     let mut sizes = None;
     if features.name.is_empty() {
-        let beside = path.with_extension("files.txt");
+        let beside = path.with_extension(FILES_BESIDE);
+        let shown = beside.display().to_string();
         let text = m2t_run_files::if_found(std::fs::read(&beside)).map_err(FeaturesError::read(&beside))?;
-        let text = text.ok_or_else(|| {
-            refuse(&format!(
-                "has no names of images, which belong into {}, one a line",
-                beside.display()
-            ))
-        })?;
-        let lines = labels::lines(&beside.display().to_string(), &text);
-        let lines = lines.map_err(|_| {
-            refuse(&format!(
-                "has its names in {}, which is not text in UTF-8",
-                beside.display()
-            ))
-        })?;
+        let Some(text) = text else {
+            let problem = format!("has no names of images, which belong into {shown}, one a line");
+            return Err(refuse(&problem));
+        };
+        let lines = labels::lines(&shown, &text)
+            .map_err(|_| refuse(&format!("has its names in {shown}, which is not text in UTF-8")))?;
         lines.iter().for_each(|name| names.push(name));
 
-        let listed = std::fs::read_to_string(path.with_extension("sizes.txt")).unwrap_or_default();
+        let listed = std::fs::read_to_string(path.with_extension(SIZES_BESIDE)).unwrap_or_default();
         sizes = listed.lines().map(|size| size.parse().ok()).collect();
     } else {
         let listed = one_of(&["files", NAMES, "paths"], is_text)
@@ -333,6 +323,7 @@ fn of_numpy(path: &Path, arrays: &[Array]) -> Result<Found, FeaturesError> {
             .read(path, |bytes| read_texts(listed, bytes, &mut names))
             .map_err(explain(path))?;
     }
+
     Ok(Found {
         features: features.clone(),
         names,
@@ -347,20 +338,17 @@ fn read_texts(array: &Array, bytes: &mut dyn Read, names: &mut NamesBuilder) -> 
         Element::Bytes(n) => vec![0; n],
         _ => return Err(io::ErrorKind::InvalidData.into()),
     };
+
     for _ in 0..array.shape[0] {
         bytes.read_exact(&mut one)?;
         if let Element::Bytes(_) = array.element {
             names.push(&String::from_utf8_lossy(&one));
         } else {
-            let codes = one
-                .as_chunks()
-                .0
-                .iter()
-                .map(|code| u32::from_le_bytes(*code))
-                .take_while(|code| *code > 0);
-            names.push(&String::from_iter(
-                codes.map(|code| char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)),
-            ));
+            let (codes, _) = one.as_chunks();
+            let codes = codes.iter().map(|code| u32::from_le_bytes(*code));
+            let codes = codes.take_while(|code| *code > 0);
+            let letters = codes.map(|code| char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER));
+            names.push(&String::from_iter(letters));
         }
     }
     Ok(())

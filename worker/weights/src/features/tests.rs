@@ -104,7 +104,8 @@ fn a_table_that_changes_gives_no_wrong_row() {
         shape: vec![6, 1],
         bytes: (0..6u8).flat_map(|row| f32::from(row).to_le_bytes()).collect(),
     };
-    let (source, mut table) = (folder.path().join("f.safetensors"), Vec::new());
+    let source = folder.path().join("f.safetensors");
+    let mut table = Vec::new();
     let about = [("files", serde_json::to_string(&files).unwrap())].into();
     crate::safetensors_file::write(
         &[(FEATURES.to_owned(), features)],

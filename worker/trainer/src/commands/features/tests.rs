@@ -114,7 +114,8 @@ fn each_row_is_an_image_of_the_index_with_its_label_and_name_in_every_format() {
         assert_eq!(table.tensor("labels").unwrap().data(), labels);
         let rows = floats(features.data());
         for i in [0, 22, 23, 63, 64, 68] {
-            let (row, own) = (&rows[64 * i..64 * (i + 1)], own(&folder, &state, side, i as u64));
+            let row = &rows[64 * i..64 * (i + 1)];
+            let own = own(&folder, &state, side, i as u64);
             let scale = own.iter().fold(0.0f32, |most, value| most.max(value.abs()));
             assert!(scale > 1e-3, "the features are almost zero");
             assert!(
