@@ -15,6 +15,7 @@ mod gpu_counts;
 mod index;
 mod labels;
 mod noise;
+mod pictures;
 mod plot;
 mod programs;
 mod recovery;
@@ -98,6 +99,8 @@ enum Benchmark {
     Labels(labels::Options),
     /// Momentum statistics against synchronised and per-rank BatchNorm
     Claim(claim::Options),
+    /// Screenshots for the README and the manual
+    Pictures(pictures::Options),
     /// Noise of the teacher's targets, by images per rank and by the weight of the batch
     Noise(noise::Options),
 }
@@ -146,6 +149,7 @@ fn run(options: Options) -> Result<()> {
         Benchmark::Accuracy(options) => accuracy::run(folder, &options),
         Benchmark::Labels(options) => labels::run(folder, runs, &options),
         Benchmark::Claim(options) => claim::run(&options),
+        Benchmark::Pictures(options) => pictures::run(folder, &options),
         Benchmark::Noise(options) => noise::run(&options),
         Benchmark::Verification => verification::run(folder, runs),
         Benchmark::Busy => busy::run(folder, runs),

@@ -215,7 +215,7 @@ fn a_person_labels_on_the_page_by_keys_and_by_touch_and_predict_reads_what_it_sa
     browser.screenshot("labels-laptop");
 
     browser.resize(PHONE);
-    browser.open("about:blank");
+    browser.evaluate("document.getElementById('count').textContent = 'before the reload'");
     browser.open(&page);
     browser.wait_for("#count", |text| text == "5 of 8 labelled");
     assert_eq!(browser.text("#tiles span"), ODD);

@@ -9,6 +9,7 @@ mod features;
 mod modules;
 mod profiles;
 mod sources;
+mod statements;
 
 use std::path::{Path, PathBuf};
 

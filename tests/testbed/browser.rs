@@ -126,17 +126,19 @@ impl Browser {
 
     /// Saves what the window shows as `NAME.png`, if `M2T_SCREENSHOTS` names a folder.
     pub fn screenshot(&mut self, name: &str) {
-        let Some(folder) = std::env::var_os("M2T_SCREENSHOTS") else {
-            return;
-        };
+        if let Some(folder) = std::env::var_os("M2T_SCREENSHOTS") {
+            let file = PathBuf::from(folder).join(format!("{name}.png"));
+            std::fs::write(file, self.capture("png")).expect("the folder can be written");
+        }
+    }
 
-        let answer = self.call("Page.captureScreenshot", &json!({}));
+    /// Returns what the window shows as a file of this `format`: png, jpeg or webp.
+    pub fn capture(&mut self, format: &str) -> Vec<u8> {
+        let answer = self.call("Page.captureScreenshot", &json!({ "format": format }));
         let encoded = answer["data"].as_str().expect("a screenshot has data");
-        let png = BASE64_STANDARD
+        BASE64_STANDARD
             .decode(encoded)
-            .expect("the protocol sends Base64");
-        std::fs::write(PathBuf::from(folder).join(format!("{name}.png")), png)
-            .expect("the folder can be written");
+            .expect("the protocol sends Base64")
     }
 
     pub fn take_any_certificate(&mut self) {

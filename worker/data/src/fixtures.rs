@@ -73,7 +73,8 @@ pub(crate) fn png(size: (u32, u32), color: png::ColorType, depth: png::BitDepth,
 pub(crate) fn data_set(n: u32) -> (tempfile::TempDir, Index) {
     let dir = tempfile::tempdir().unwrap();
     for number in 0..n {
-        let (width, height) = (20 + number % 13, 17 + number % 7);
+        let width = 20 + number % 13;
+        let height = 17 + number % 7;
         let data = gradient(width, height, number);
         let bytes = png((width, height), png::ColorType::Rgb, png::BitDepth::Eight, &data);
         let folder = dir.path().join(if number < n / 2 { "a" } else { "b" });

@@ -77,14 +77,18 @@ impl Encoder {
         let best = choice.best.then(|| best_folder(run)).transpose()?;
         let folder = checkpoint::find(best.as_deref().unwrap_or(run));
         let (manifest, snapshot) = checkpoint::read(&folder)?;
-        let (recipe, shown) = (&manifest.recipe, folder.display());
+
+        let recipe = &manifest.recipe;
+        let shown = folder.display();
         ensure!(
             recipe.training.linear.is_none() || choice.side.is_none(),
             "{shown} has a linear head and no encoder; give the run whose encoder it evaluates"
         );
         let network =
             convnet(recipe, &snapshot, choice, state::kind(recipe)).with_context(|| shown.to_string())?;
-        let (view, threads) = (ModelView::of(recipe), recipe.training.threads_per_device);
+
+        let view = ModelView::of(recipe);
+        let threads = recipe.training.threads_per_device;
         Ok(Opened::new(
             network,
             view,
@@ -104,6 +108,7 @@ impl Encoder {
             !choice.has_projector,
             "{shown} is read without a projector; leave out --projector, or give a run"
         );
+
         let initial = |recipe: &Recipe| Ok(state::initial_snapshot(recipe)?);
         let model = frozen::read(path, state::spec, initial, |bytes| {
             tensor(&bytes, Kind::Float, choice.device)
@@ -120,6 +125,7 @@ impl Encoder {
             }
         };
         let network = of_model(model.network, choice, Kind::Float, CpuKernels::Libtorch)?;
+
         model.warnings.iter().for_each(|warning| warn_user(warning));
         if choice.pixels.is_none() && !model.states_pixels {
             let pixels = model.view.pixels;
@@ -127,12 +133,18 @@ impl Encoder {
                 "{shown} does not state its image size, so m2t assumes {pixels} pixels; --pixels gives another"
             ));
         }
-        let n_cores = u32::try_from(std::thread::available_parallelism().map_or(1, usize::from))?;
+
         let origin = Origin::Model {
             arch,
             blake3: model.blake3,
         };
-        Ok(Opened::new(network, model.view, origin, choice, n_cores))
+        Ok(Opened::new(
+            network,
+            model.view,
+            origin,
+            choice,
+            m2t_system::n_cores(),
+        ))
     }
 
     /// Opens the run's copy of a teacher that is a network, to compute on `device` in the type of the run's state.
@@ -142,10 +154,8 @@ impl Encoder {
         folder: &Path,
         device: Device,
     ) -> anyhow::Result<Self> {
-        let (initial, kind) = (
-            |recipe: &Recipe| Ok(state::initial_snapshot(recipe)?),
-            state::kind(run),
-        );
+        let initial = |recipe: &Recipe| Ok(state::initial_snapshot(recipe)?);
+        let kind = state::kind(run);
         let (network, own) = teacher::read(folder, distill, initial, |bytes| tensor(&bytes, kind, device))?;
         Ok(Self {
             network: of_model(

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use m2t_common::recipe::sampler::{Permutation, Sample};
 use m2t_common::recipe::{EvaluationMode, Recipe, RunConfig};
+use m2t_data::Index;
+use m2t_data::held_out::Judges;
 use m2t_data::held_out::require_known_classes;
-use m2t_data::{Index, few_labels};
 
 use super::folders::Folders;
 use super::{Evaluator, FeatureClassifier};
@@ -64,22 +65,24 @@ impl Evaluator {
             settings.n_folds = 0;
         }
 
-        if settings.n_folds > 0 && !few_labels::has_classes(train) {
-            let mut evaluator = Self::folded(settings, labelled)?;
-            evaluator.held_out.is_held_out = labelled.root() != train.root();
-            if !recipe.run.evaluates_within_data() {
-                evaluator.n_trained = Arc::default();
-                evaluator.may_be_copied = true;
+        match Judges::of(recipe, train) {
+            Judges::Apart => Self::new(settings, train, labelled),
+            Judges::Within => {
+                // The images without a class come first.
+                let n_without = train.n_samples() - labelled.n_samples();
+                let kept_out = recipe.plan(train.n_samples())?.sampler.kept_out();
+                let kept_out = kept_out.filter_map(|sample| sample.0.checked_sub(n_without).map(Sample));
+                Self::within(settings, labelled, &kept_out.collect())
             }
-            Ok(evaluator)
-        } else if !recipe.run.evaluates_within_data() {
-            Self::new(settings, train, labelled)
-        } else {
-            // The images without a class come first.
-            let n_without = train.n_samples() - labelled.n_samples();
-            let kept_out = recipe.plan(train.n_samples())?.sampler.kept_out();
-            let kept_out = kept_out.filter_map(|sample| sample.0.checked_sub(n_without).map(Sample));
-            Self::within(settings, labelled, &kept_out.collect())
+            few @ (Judges::FewApart | Judges::FewWithin) => {
+                let mut evaluator = Self::folded(settings, labelled)?;
+                evaluator.held_out.is_held_out = labelled.root() != train.root();
+                if matches!(few, Judges::FewApart) {
+                    evaluator.n_trained = Arc::default();
+                    evaluator.may_be_copied = true;
+                }
+                Ok(evaluator)
+            }
         }
     }
 

@@ -129,7 +129,9 @@ fn file_name(export: &Export) -> String {
 }
 
 fn began(from: &ImportRecord) -> String {
-    let (held, file, blake3) = (&from.held, &from.file, &from.blake3);
+    let ImportRecord {
+        held, file, blake3, ..
+    } = from;
     let name = from.name();
     let of = if name == *file {
         String::new()

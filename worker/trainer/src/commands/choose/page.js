@@ -8,7 +8,6 @@ const ORDER_KEY = `m2t-classes-${data.images[0].key}`;
 const labelKey = (image) => `m2t-label-${image.key}`;
 
 let isStored = true;
-let isSaved = true;
 const labels = data.images.map((image) => recall(labelKey(image)));
 // Classes keep their places, so that their keys do not change.
 const order = [...data.classes, ...recall(ORDER_KEY).split("\n")];
@@ -27,6 +26,7 @@ function store(key, value) {
     localStorage.setItem(key, value);
   } catch {
     isStored = false;
+    window.onbeforeunload = (event) => event.preventDefault();
   }
 }
 
@@ -49,7 +49,6 @@ function say(sentence) {
 // Gives the current image a class, or none, and goes on to the next image that has none.
 function label(name) {
   labels[current] = name;
-  isSaved = false;
   store(labelKey(data.images[current]), name);
   if (!order.includes(name)) {
     order.push(name);
@@ -107,7 +106,7 @@ function save() {
   const href = URL.createObjectURL(new Blob([text], { type: "text/csv" }));
   element("a", { href, download: data.table }).click();
 
-  isSaved = true;
+  window.onbeforeunload = null;
   say(`Your browser saves ${data.table}, usually among its downloads. Give that file to m2t predict --labels.`);
 }
 
@@ -147,9 +146,6 @@ byId("naming").onsubmit = (event) => {
   labelAsTyped();
 };
 addEventListener("keydown", press);
-addEventListener("beforeunload", (event) => {
-  if (!isStored && !isSaved) event.preventDefault();
-});
 // Another tab may show the same images.
 addEventListener("storage", (event) => {
   const number = data.images.findIndex((image) => labelKey(image) === event.key);
