@@ -72,7 +72,7 @@ def by_onnx(run: m2t.Run, files: list[Path]) -> numpy.ndarray:
 
 def by_card(folder: Path) -> dict[str, object]:
     """Loads a folder with the code of its card."""
-    [code] = re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(), re.DOTALL)
+    code = "\n".join(re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(), re.DOTALL))
     names: dict[str, object] = {}
     exec(code, names)
     return names

@@ -219,7 +219,10 @@ fn a_person_labels_on_the_page_by_keys_and_by_touch_and_predict_reads_what_it_sa
     browser.open(&page);
     browser.wait_for("#count", |text| text == "5 of 8 labelled");
     assert_eq!(browser.text("#tiles span"), ODD);
-    assert_eq!(browser.evaluate("document.documentElement.scrollWidth"), PHONE.0);
+    assert_eq!(
+        browser.evaluate("document.documentElement.scrollWidth <= innerWidth"),
+        true
+    );
     for image in 5..8 {
         let place = known.iter().position(|class| *class == name(image)).unwrap();
         browser.click(&format!("#classes button:nth-child({})", place + 1));

@@ -209,7 +209,7 @@ fn classify(
         .map(|image| Sample(image as u64))
         .collect_vec();
     source.for_each(&images.index, &others, |rows| {
-        enter(&mut guesses, classifier, &rows)
+        enter(&mut guesses, classifier, &rows);
     })?;
     Ok(guesses)
 }

@@ -3,6 +3,8 @@
 //! All features are divided by their mean length, and not each by its own, which no linear layer could do. Cross-validation
 //! scores every image by a probe that has not seen its label. These scores give the temperature of the softmax.
 
+use std::collections::HashMap;
+
 use anyhow::ensure;
 use itertools::Itertools;
 use tch::{Kind, Tensor};
@@ -155,14 +157,14 @@ impl<'a> Learner<'a> {
     }
 }
 
-/// Returns a fold for each image. Neither a class nor the whole has two more in one fold than in another.
+/// Returns a fold for each image. Each class fills the folds from the first on, so that a fold takes from all classes alike.
 pub fn even_folds(classes: &[u32]) -> Vec<usize> {
-    let mut folds = vec![0; classes.len()];
-    for (place, image) in (0..classes.len())
-        .sorted_by_key(|image| classes[*image])
-        .enumerate()
-    {
-        folds[image] = place % N_FOLDS;
+    let mut n_seen = HashMap::new();
+    let mut folds = Vec::new();
+    for class in classes {
+        let n_before = n_seen.entry(class).or_insert(0);
+        folds.push(*n_before % N_FOLDS);
+        *n_before += 1;
     }
     folds
 }

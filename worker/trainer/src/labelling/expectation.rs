@@ -12,8 +12,12 @@ use crate::model::to_vec;
 
 /// Beside chosen images, fewer others say nothing about the accuracy.
 const LEAST_CHECKED: usize = 10;
+/// The answers of a cross-validation share most of their labels, so their mean varies more than that of independent ones.
+const DEPENDENCE: f64 = 1.2;
+/// Cross-validation learns from one label less in each class. That costs about this much accuracy, over the labels per class.
+const COST_OF_A_LABEL: f64 = 0.25;
 /// A label is disputed if another class is so many times as likely.
-const DISPUTING_ODDS: f64 = 1.5;
+const DISPUTING_ODDS: f64 = 3.0;
 /// With fewer labels, a class is missed for lack of examples, and not because one is wrong.
 const LEAST_TO_DISPUTE: usize = 3;
 
@@ -114,9 +118,13 @@ impl Accuracy {
         // Agresti and Coull add two hits and two misses. Without them, ten lucky images would have no error.
         let n = n_checked as f64 + 4.0;
         let share = (n_right as f64 + 2.0) / n;
+        let of_sampling = DEPENDENCE * (share * (1.0 - share) / n).sqrt();
+        let n_labelled: usize = by_class.iter().map(|figures| figures.n_labelled).sum();
+        let of_fewer_labels = COST_OF_A_LABEL * by_class.len() as f64 / n_labelled as f64;
+
         Some(Self {
             share: n_right as f64 / n_checked as f64,
-            standard_error: (share * (1.0 - share) / n).sqrt(),
+            standard_error: of_sampling.hypot(of_fewer_labels),
             n_checked,
         })
     }
