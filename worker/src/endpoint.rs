@@ -12,7 +12,6 @@ mod connection_security;
 mod tls;
 mod tokens;
 
-use std::fmt;
 use std::io::ErrorKind::TimedOut;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -53,7 +52,8 @@ const MAX_PAGE_BYTES: u64 = 4096;
 /// A channel that adds the credential to each call.
 pub type Channel = InterceptedService<tonic::transport::Channel, Authorize>;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Display)]
+#[display("{address}")]
 pub struct CoordinatorEndpoint {
     address: CoordinatorAddress,
     /// `None` with `--insecure`.
@@ -67,12 +67,6 @@ enum Traffic {
     Messages,
     /// Checkpoints. On a slow link, a ping would wait behind them for longer than its timeout.
     Transfer,
-}
-
-impl fmt::Display for CoordinatorEndpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.address.fmt(f)
-    }
 }
 
 #[derive(Debug)]

@@ -1,6 +1,5 @@
 //! The coordinator's address.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -14,11 +13,13 @@ use super::ConnectError;
 pub const SECURITY: &str = "state/security";
 
 /// Where to find a coordinator.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum CoordinatorAddress {
+    #[display("{}", _0.as_str())]
     At(HostPort),
     /// Output folder of a run, which names its coordinator. It is read again for each connection, because a
     /// restarted coordinator may have another address.
+    #[display("{}", _0.display())]
     OfRun(PathBuf),
 }
 
@@ -61,15 +62,6 @@ impl FromStr for HostPort {
             Ok(Self(text.to_owned()))
         } else {
             Err(bad())
-        }
-    }
-}
-
-impl fmt::Display for CoordinatorAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::At(address) => f.write_str(&address.0),
-            Self::OfRun(folder) => folder.display().fmt(f),
         }
     }
 }

@@ -42,9 +42,7 @@ pub struct GpuCheck {
 /// Creates a group, uses it and aborts it, then creates another in the same process. `say` gets the lines that
 /// whoever starts and kills the peers waits for.
 pub fn check_gpu(name: &GpuName, options: &GroupOptions, say: impl Fn(Value)) -> anyhow::Result<GpuCheck> {
-    let Hardware::Gpu(backend) = Hardware::named(Some(name), options.sharing())? else {
-        unreachable!("a GPU was named");
-    };
+    let backend = Hardware::gpu(name, options.sharing())?;
 
     let began = Instant::now();
     let meet = |id: String| {
@@ -90,9 +88,7 @@ pub fn check_gpu(name: &GpuName, options: &GroupOptions, say: impl Fn(Value)) ->
 
 /// Forms a group of one GPU, whatever else runs on it.
 pub fn connect(name: &GpuName) -> anyhow::Result<()> {
-    let Hardware::Gpu(backend) = Hardware::named(Some(name), GpuSharing::Shared)? else {
-        unreachable!("a GPU was named");
-    };
+    let backend = Hardware::gpu(name, GpuSharing::Shared)?;
     connect_alone(&backend, RunTimeouts::default())
 }
 

@@ -1,7 +1,6 @@
 //! What a trainer computes on: a share of the CPU, or a GPU. It decides how devices communicate.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, OnceLock};
@@ -21,11 +20,13 @@ use crate::process::fused_norms::FusedNorms;
 /// How long the driver may take to free the memory of a process that has ended.
 const CLEAN_UP: Duration = Duration::from_secs(20);
 
-#[derive(Clone)]
+#[derive(Clone, derive_more::Display)]
 pub enum Hardware {
     /// Devices communicate by Gloo.
+    #[display("the CPU")]
     Cpu,
     /// Devices communicate by NCCL.
+    #[display("{} ({})", _0.context.gpu.name, _0.context.gpu.uuid)]
     Gpu(NcclBackend),
 }
 
@@ -42,7 +43,7 @@ impl Hardware {
     /// Opens the named GPU, or without a name a share of the CPU. Must run before the first use of libtorch.
     pub fn named(name: Option<&GpuName>, sharing: GpuSharing) -> anyhow::Result<Self> {
         match name {
-            Some(name) => Self::gpu(name, sharing),
+            Some(name) => Self::gpu(name, sharing).map(Self::Gpu),
             None => {
                 m2t_torch::memory::keep_large_blocks()?;
                 Ok(Self::Cpu)
@@ -50,7 +51,8 @@ impl Hardware {
         }
     }
 
-    fn gpu(name: &GpuName, sharing: GpuSharing) -> anyhow::Result<Self> {
+    /// Opens the named GPU, as [`Hardware::named`] does.
+    pub(crate) fn gpu(name: &GpuName, sharing: GpuSharing) -> anyhow::Result<NcclBackend> {
         let driver = match (cuda::load(), name) {
             (Err(CudaError::NoGpu), GpuName::Uuid(uuid)) => {
                 anyhow::bail!("the NVIDIA driver does not see {uuid}; look at nvidia-smi and dmesg")
@@ -74,11 +76,11 @@ impl Hardware {
             GpuSharing::Exclusive => wait_until_unused(&driver, gpu)?,
             GpuSharing::Shared => Context::retain(&driver, gpu.number)?,
         };
-        Ok(Self::Gpu(NcclBackend {
+        Ok(NcclBackend {
             library: Arc::new(Library::load()?),
             context,
             tensors: Device::Cuda(gpu.number as usize),
-        }))
+        })
     }
 
     /// Returns what tests compute on: the GPU that `M2T_TEST_GPU` names, or the CPU.
@@ -112,15 +114,6 @@ impl Hardware {
     pub fn finish(&self) {
         if let Device::Cuda(ordinal) = self.device() {
             tch::Cuda::synchronize(ordinal as i64);
-        }
-    }
-}
-
-impl fmt::Display for Hardware {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Cpu => f.write_str("the CPU"),
-            Self::Gpu(backend) => write!(f, "{} ({})", backend.context.gpu.name, backend.context.gpu.uuid),
         }
     }
 }
