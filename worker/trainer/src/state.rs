@@ -18,6 +18,7 @@ use m2t_common::{Rank, Step};
 use m2t_torch::collective::{Collective, SingleDevice};
 use m2t_torch::stream::download;
 use m2t_torch::{TorchError, bytes_of};
+use m2t_weights::import::States;
 use m2t_weights::layout::{ParameterLayout, StateSpec};
 use m2t_weights::snapshot::{NamedBytes, Snapshot, SnapshotError, StateDigest, TensorType};
 use m2t_weights::tensor_table::{self, StatisticsVectors, TensorEntry, TensorRow, entries};
@@ -29,6 +30,12 @@ use crate::model::{Network, initial};
 pub use frozen::{BufferPool, FrozenState};
 pub use parameters::Parameters;
 pub use running_statistics::{RunningStatistics, StatisticsSet};
+
+/// For imports and pretrained models.
+pub(crate) const STATES: States = States {
+    spec,
+    initial: |recipe| Ok(initial_snapshot(recipe)?),
+};
 
 #[derive(Debug)]
 pub struct State {
@@ -107,17 +114,21 @@ impl State {
         if device == self.device() {
             return self;
         }
+        self.map(|vector| vector.to_device(device))
+    }
 
+    /// Returns the state that has `change` of each vector.
+    fn map(&self, change: impl Fn(&Tensor) -> Tensor) -> Self {
         let layout = &self.spec.layout;
-        let there = |flat: &Tensor| flat.to_device(device);
-        let buffers = self.buffers.iter().map(|(name, buffer)| (*name, there(buffer)));
+        let buffers = self.buffers.iter().map(|(name, buffer)| (*name, change(buffer)));
         Self {
-            student: Parameters::new(layout, layout.prefix(), there(&self.student.flat)),
-            teacher: Parameters::new(layout, self.spec.teacher, there(&self.teacher.flat)),
+            step: self.step,
+            student: Parameters::new(layout, layout.prefix(), change(&self.student.flat)),
+            teacher: Parameters::new(layout, self.spec.teacher, change(&self.teacher.flat)),
             buffers: buffers.collect(),
-            statistics: self.statistics.on(device),
-            loss_scale: self.loss_scale.as_ref().map(there),
-            ..self
+            statistics: self.statistics.map(&change),
+            loss_scale: self.loss_scale.as_ref().map(change),
+            spec: Arc::clone(&self.spec),
         }
     }
 
@@ -152,14 +163,12 @@ impl State {
 
     /// Returns the table of the state's tensors with these statistics. It shares the memory.
     pub(crate) fn rows(&self, statistics: StatisticsVectors<Tensor>) -> Vec<TensorRow<Tensor>> {
-        let [student, teacher] = [&self.student, &self.teacher].map(|side| side.flat.shallow_clone());
+        let parameters = [&self.student, &self.teacher].map(|side| side.flat.shallow_clone());
         let buffers = self.buffers.iter();
         let buffers = buffers.map(|(name, buffer)| (*name, buffer.shallow_clone()));
         let loss_scale = self.loss_scale.as_ref().map(Tensor::shallow_clone);
 
-        let mut rows = tensor_table::rows(&self.spec, student, teacher, buffers, statistics);
-        rows.extend(loss_scale.map(TensorRow::loss_scale));
-        rows
+        tensor_table::rows(&self.spec, parameters, buffers, statistics, loss_scale)
     }
 
     /// Returns the digest of a snapshot, with one tensor's bytes in memory at a time; `None` with local statistics.

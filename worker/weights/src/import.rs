@@ -144,6 +144,15 @@ pub struct Imported {
 
 type BoxedError = Box<dyn std::error::Error + Send + Sync>;
 
+/// What an import needs to know of a recipe's state. Only the trainer can tell, because it has the networks.
+#[derive(Clone, Copy)]
+pub struct States {
+    /// Returns what the state consists of.
+    pub spec: fn(&Recipe) -> StateSpec,
+    /// Returns the state before the first step.
+    pub initial: fn(&Recipe) -> Result<Snapshot, BoxedError>,
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     #[error("no folder is named for the run; name one with --to")]
@@ -203,13 +212,7 @@ impl Import {
 }
 
 /// Reads the file, and writes the checkpoint completely or not at all.
-///
-/// `spec` returns what the state of a recipe consists of, and `initial` the state before the first step.
-pub fn import(
-    import: &Import,
-    spec: impl Fn(&Recipe) -> StateSpec,
-    initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
-) -> Result<Imported, ImportError> {
+pub fn import(import: &Import, states: States) -> Result<Imported, ImportError> {
     let request = &import.request()?;
     let to = import.to.as_deref().ok_or(ImportError::NoFolder)?;
     require_new(to)?;
@@ -236,9 +239,9 @@ pub fn import(
     };
 
     let misfit = |mismatch| tensor_mapping::misfit(&mismatch, request, &source, &recipe);
-    let mapping = TensorMapping::new(&source, &recipe, &spec(&recipe), request).map_err(misfit)?;
+    let mapping = TensorMapping::new(&source, &recipe, &(states.spec)(&recipe), request).map_err(misfit)?;
     // The file's tensors overwrite it.
-    let mut snapshot = initial(&recipe).map_err(ImportError::State)?;
+    let mut snapshot = (states.initial)(&recipe).map_err(ImportError::State)?;
     mapping.copy(&source, &mut snapshot).map_err(misfit)?;
     snapshot.step = step;
 

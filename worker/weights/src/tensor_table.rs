@@ -39,24 +39,13 @@ enum Holds {
     Number,
 }
 
-impl<V> TensorRow<V> {
-    /// Returns the row that follows those of [`rows`] in a run in float16.
-    pub fn loss_scale(vector: V) -> Self {
-        Self {
-            prefix: LOSS_SCALE.to_owned(),
-            holds: Holds::Number,
-            vector,
-        }
-    }
-}
-
 /// Returns the table. The order of its rows is that of peer recovery; it affects no digest and no file.
 pub fn rows<V>(
     spec: &StateSpec,
-    student: V,
-    teacher: V,
+    [student, teacher]: [V; 2],
     buffers: impl Iterator<Item = (&'static str, V)>,
     statistics: StatisticsVectors<V>,
+    loss_scale: Option<V>,
 ) -> Vec<TensorRow<V>> {
     let all = spec.layout.prefix();
     let teachers = spec.teacher;
@@ -81,6 +70,10 @@ pub fn rows<V>(
             add(&format!("{rank}{side}"), Holds::Channels(n_norms, what), vector);
         }
     }
+
+    if let Some(vector) = loss_scale {
+        add(LOSS_SCALE, Holds::Number, vector);
+    }
     rows
 }
 
@@ -88,8 +81,8 @@ pub fn rows<V>(
 pub(crate) fn of_spec(spec: &StateSpec, recipe: &Recipe) -> Vec<TensorEntry> {
     let buffers = spec.buffers.iter().map(|name| (*name, ()));
     let statistics = rank_prefixes(recipe).map(|prefix| (prefix, [(); 4]));
-    let mut rows = rows(spec, (), (), buffers, statistics.collect());
-    rows.extend(spec.has_loss_scale.then(|| TensorRow::loss_scale(())));
+    let loss_scale = spec.has_loss_scale.then_some(());
+    let rows = rows(spec, [(); 2], buffers, statistics.collect(), loss_scale);
     entries(&spec.layout, &rows)
 }
 

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use m2t_common::Recipe;
 use m2t_data::{Cache, Index};
 use m2t_weights::export::{Export, ExportError, ExportFormat, Exported, Head, Pretrained};
 use m2t_weights::import::frozen::{self, FrozenNetwork, ModelView};
@@ -44,8 +43,7 @@ impl ExportOptions {
 
     fn prepare(&self, format: ExportFormat) -> anyhow::Result<Pretrained> {
         let path = &self.export.run;
-        let initial = |recipe: &Recipe| Ok(state::initial_snapshot(recipe)?);
-        let mut model = frozen::read(path, state::spec, initial, |bytes| bytes)?;
+        let mut model = frozen::read(path, state::STATES, |bytes| bytes)?;
         model.view.pixels = self.export.pixels.unwrap_or(model.view.pixels);
 
         let mut constants = None;
@@ -120,12 +118,12 @@ pub fn export(export: &Export) -> Result<Exported, ExportError> {
 }
 
 pub fn import(import: &Import) -> Result<Imported, ImportError> {
-    m2t_weights::import::import(import, state::spec, |recipe| Ok(state::initial_snapshot(recipe)?))
+    m2t_weights::import::import(import, state::STATES)
 }
 
 /// A file of features is compared with the images of `data`.
 pub fn teacher(source: &str, data: Option<&Path>) -> Result<Teacher, ImportError> {
-    let mut teacher = Teacher::of_source(source, state::spec, |recipe| Ok(state::initial_snapshot(recipe)?))?;
+    let mut teacher = Teacher::of_source(source, state::STATES)?;
     if let Some(data) = data {
         teacher.check_images(|| Ok(Index::open(data, &Cache::usual())?))?;
     }

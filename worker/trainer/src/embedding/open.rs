@@ -109,8 +109,7 @@ impl Encoder {
             "{shown} is read without a projector; leave out --projector, or give a run"
         );
 
-        let initial = |recipe: &Recipe| Ok(state::initial_snapshot(recipe)?);
-        let model = frozen::read(path, state::spec, initial, |bytes| {
+        let model = frozen::read(path, state::STATES, |bytes| {
             tensor(&bytes, Kind::Float, choice.device)
         })?;
         let arch = match &model.network {
@@ -154,9 +153,10 @@ impl Encoder {
         folder: &Path,
         device: Device,
     ) -> anyhow::Result<Self> {
-        let initial = |recipe: &Recipe| Ok(state::initial_snapshot(recipe)?);
         let kind = state::kind(run);
-        let (network, own) = teacher::read(folder, distill, initial, |bytes| tensor(&bytes, kind, device))?;
+        let (network, own) = teacher::read(folder, distill, state::STATES, |bytes| {
+            tensor(&bytes, kind, device)
+        })?;
         Ok(Self {
             network: of_model(
                 network,

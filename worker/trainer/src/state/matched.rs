@@ -14,8 +14,8 @@ impl State {
     /// by which the copy keeps its function.
     pub fn matched(&self, from: &StatisticsSet, to: &Statistics) -> Self {
         let spec = &self.spec;
-        let mut statistics = self.statistics.copy();
-        let sets: Vec<&mut StatisticsSet> = match &mut statistics {
+        let mut copy = self.map(Tensor::copy);
+        let sets: Vec<&mut StatisticsSet> = match &mut copy.statistics {
             RunningStatistics::Shared(set) => vec![set],
             RunningStatistics::PerRank(sets) => sets.values_mut().collect(),
         };
@@ -24,24 +24,9 @@ impl State {
             set.teacher.copy_first(spec.encoder.n_channels, to);
         }
 
-        let student = Parameters::new(&spec.layout, spec.layout.prefix(), self.student.flat.copy());
-        let teacher = Parameters::new(&spec.layout, spec.teacher, self.teacher.flat.copy());
-        rescale(spec, &student, &from.student, to);
-        rescale(spec, &teacher, &from.teacher, to);
-
-        Self {
-            step: self.step,
-            student,
-            teacher,
-            buffers: self
-                .buffers
-                .iter()
-                .map(|(name, buffer)| (*name, buffer.copy()))
-                .collect(),
-            statistics,
-            loss_scale: self.loss_scale.as_ref().map(Tensor::copy),
-            spec: spec.clone(),
-        }
+        rescale(spec, &copy.student, &from.student, to);
+        rescale(spec, &copy.teacher, &from.teacher, to);
+        copy
     }
 }
 

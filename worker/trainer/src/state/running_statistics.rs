@@ -40,15 +40,7 @@ impl RunningStatistics {
         }
     }
 
-    pub fn on(&self, device: Device) -> Self {
-        self.map(|vector| vector.to_device(device))
-    }
-
-    pub fn copy(&self) -> Self {
-        self.map(Tensor::copy)
-    }
-
-    fn map(&self, change: impl Fn(&Tensor) -> Tensor) -> Self {
+    pub(super) fn map(&self, change: impl Fn(&Tensor) -> Tensor) -> Self {
         let changed = |set: &StatisticsSet| set.with_values(set.views().each_ref().map(&change));
         match self {
             Self::Shared(set) => Self::Shared(changed(set)),

@@ -17,10 +17,9 @@ use super::source::ImportSource;
 use super::tensor_mapping::{self, TensorMapping};
 use super::tensors::{SourceTensor, SourceTensors};
 use super::vit::{Vit, VitConfig};
-use super::{BoxedError, ImportError, Request, recipe, warnings};
+use super::{ImportError, Request, States, recipe, warnings};
 use crate::head::Head;
 use crate::hub::HubSettings;
-use crate::layout::StateSpec;
 use crate::snapshot::{NamedBytes, Snapshot};
 
 /// Nothing is computed with the heads.
@@ -107,17 +106,15 @@ pub fn is_model(path: &Path) -> bool {
     }
 }
 
-/// Reads the model that `path` names. `spec` and `initial` are as for [`super::import`], and `tensor` converts each
-/// tensor of a ViT, which it gets in float32.
+/// Reads the model that `path` names. `tensor` converts each tensor of a ViT, which it gets in float32.
 pub fn read<T>(
     path: &Path,
-    spec: impl Fn(&Recipe) -> StateSpec,
-    initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
+    states: States,
     tensor: impl Fn(NamedBytes) -> T,
 ) -> Result<Frozen<T>, ImportError> {
     let request = &Request::frozen(path).with_choices()?;
     let location = Location::find(request, HubSettings::from_environment)?;
-    read_at(request, &location, spec, initial, tensor)
+    read_at(request, &location, states, tensor)
 }
 
 /// Reads the classifier of `m2t export --labels`; `None` if the model has none.
@@ -152,14 +149,13 @@ pub fn read_head(path: &Path) -> Result<Option<Head>, ImportError> {
 pub(super) fn read_at<T>(
     request: &Request,
     location: &Location,
-    spec: impl Fn(&Recipe) -> StateSpec,
-    initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
+    states: States,
     tensor: impl FnMut(NamedBytes) -> T,
 ) -> Result<Frozen<T>, ImportError> {
     let model = match &location.holder {
         Holder::Model(model) => Some(&**model),
         Holder::Nothing => None,
-        Holder::Checkpoint(_) => return read_convnet(request, location, spec, initial),
+        Holder::Checkpoint(_) => return read_convnet(request, location, states),
     };
     if let Some(model) = model
         && let Some(vit) = &model.vit
@@ -167,7 +163,7 @@ pub(super) fn read_at<T>(
         return vit_source::described(request, location, vit, &model.view, tensor);
     }
 
-    let refusal = match read_convnet(request, location, spec, initial) {
+    let refusal = match read_convnet(request, location, states) {
         Err(refusal @ ImportError::Content(_)) => refusal,
         read => return read,
     };
@@ -188,12 +184,7 @@ fn has_no_convnet(request: &Request, location: &Location) -> bool {
     ImportSource::read(request, location).is_ok_and(|source| source.sets().is_err())
 }
 
-fn read_convnet<T>(
-    request: &Request,
-    location: &Location,
-    spec: impl Fn(&Recipe) -> StateSpec,
-    initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
-) -> Result<Frozen<T>, ImportError> {
+fn read_convnet<T>(request: &Request, location: &Location, states: States) -> Result<Frozen<T>, ImportError> {
     let source = ImportSource::read(request, location)?;
     let mut sets = recipe::stated_sets(request, &source)?;
     sets.extend(NO_HEADS.map(str::to_owned));
@@ -203,8 +194,8 @@ fn read_convnet<T>(
     recipe.measured = source.ranges;
 
     let misfit = |mismatch| tensor_mapping::misfit(&mismatch, request, &source, &recipe);
-    let mapping = TensorMapping::new(&source, &recipe, &spec(&recipe), request).map_err(misfit)?;
-    let mut snapshot = initial(&recipe).map_err(ImportError::State)?;
+    let mapping = TensorMapping::new(&source, &recipe, &(states.spec)(&recipe), request).map_err(misfit)?;
+    let mut snapshot = (states.initial)(&recipe).map_err(ImportError::State)?;
     mapping.copy(&source, &mut snapshot).map_err(misfit)?;
 
     let mut warnings = warnings::all(request, &source, &recipe);

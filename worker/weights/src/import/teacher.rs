@@ -21,10 +21,9 @@ use super::location::Location;
 use super::source::image_sets;
 use super::tensors::{self, SourceTensors};
 use super::vit::{Vit, VitConfig};
-use super::{BoxedError, ImportError, Request, recipe, recognition};
+use super::{ImportError, Request, States, recipe, recognition};
 use crate::features::{FeatureFile, FeaturesError, LOST};
 use crate::hub::HubSettings;
-use crate::layout::StateSpec;
 use crate::snapshot::{NamedBytes, Snapshot};
 use crate::{output_path, safetensors_file};
 
@@ -52,18 +51,14 @@ enum TeacherContent {
 }
 
 impl Teacher {
-    /// Reads the model or the features that `source` names. `spec` and `initial` are as for [`super::import`].
-    pub fn of_source(
-        source: &str,
-        spec: impl Fn(&Recipe) -> StateSpec,
-        initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
-    ) -> Result<Self, ImportError> {
+    /// Reads the model or the features that `source` names.
+    pub fn of_source(source: &str, states: States) -> Result<Self, ImportError> {
         let request = &Request::frozen(Path::new(source)).with_choices()?;
         let location = Location::find(request, HubSettings::from_environment)?;
         let mut teacher = match FeatureFile::open(&location.file)? {
             Some(features) => Self::of_features(features),
             None => {
-                let model = frozen::read_at(request, &location, spec, initial, |tensor| tensor.shape)?;
+                let model = frozen::read_at(request, &location, states, |tensor| tensor.shape)?;
                 Self::of_model(request, model)
             }
         };
@@ -194,7 +189,7 @@ fn facts(width: u32, pixels: u32, framing: Framing, cost: TeacherCost) -> Teache
 pub fn read<T>(
     folder: &Path,
     distill: &Distillation,
-    initial: impl Fn(&Recipe) -> Result<Snapshot, BoxedError>,
+    states: States,
     tensor: impl Fn(NamedBytes) -> T,
 ) -> Result<(FrozenNetwork<T>, ModelView), ImportError> {
     let request = &Request::frozen(&folder.join(distill.file_name()));
@@ -218,7 +213,7 @@ pub fn read<T>(
         return Ok((FrozenNetwork::Vit(Box::new(vit)), view));
     }
 
-    let mut snapshot = initial(&recipe).map_err(ImportError::State)?;
+    let mut snapshot = (states.initial)(&recipe).map_err(ImportError::State)?;
     for (name, tensor) in tensors {
         *snapshot.tensors.get_mut(&name).ok_or_else(damaged)? =
             (tensor.read)().map_err(unreadable(&request.file))?;

@@ -80,7 +80,11 @@ fn try_import(source: &Path, more: &[&str]) -> Result<Run, String> {
     let folder = Folder::new();
     let to = folder.path("run");
     let order = options(source, &[&["--to", to.to_str().unwrap()], more].concat());
-    let imported = import(&order, spec, |recipe| Ok(state(recipe, 0))).map_err(|error| {
+    let states = States {
+        spec,
+        initial: |recipe| Ok(state(recipe, 0)),
+    };
+    let imported = import(&order, states).map_err(|error| {
         assert!(!to.exists());
         error_chain(&error)
     })?;
