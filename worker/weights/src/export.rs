@@ -36,13 +36,13 @@ use crate::output_path::{self, OutputPathError};
 use crate::snapshot::{NamedBytes, Snapshot};
 use crate::{tensor_table, values};
 use about::{About, misfit};
-use format::Contents;
 pub use format::ExportFormat;
 pub use help::EXPORT as LOADING;
 pub use onnx::VitConstants;
 use places::Places;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum ExportEncoder {
     /// The student's, with its running statistics
     Student,
@@ -187,13 +187,6 @@ struct Subject<'a> {
 type NamedTensor = (String, NamedBytes);
 
 impl ExportEncoder {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Student => "student",
-            Self::Teacher => "teacher",
-        }
-    }
-
     /// In a distillation, readers would take "teacher" for the frozen model.
     pub fn adjective(self, manifest: &Manifest) -> &'static str {
         match self {
@@ -380,14 +373,7 @@ impl Subject<'_> {
         // The folders state the size of their images.
         let mut recipe = recipe.clone();
         recipe.training.pixels = self.view.pixels;
-        self.format.write(
-            Contents {
-                recipe: &recipe,
-                tensors,
-                about,
-            },
-            self,
-        )?;
+        self.format.write(self, &recipe, tensors, about)?;
         Ok(size)
     }
 
@@ -421,7 +407,7 @@ fn encoder(
     mut snapshot: Snapshot,
     export: &Export,
 ) -> Result<Vec<NamedTensor>, MissingTensor> {
-    let side = export.side();
+    let side = export.side().to_string();
     let extent = if export.projector {
         spec.teacher
     } else {
@@ -435,7 +421,7 @@ fn encoder(
     };
     let mut tensors = Vec::new();
     for (exported, shape) in tensor_table::of_network(&spec.layout, extent) {
-        let mut names = tensor_table::state_names(recipe, side.name(), &exported);
+        let mut names = tensor_table::state_names(recipe, &side, &exported);
         let name = names.next().unwrap_or_default();
         let found = snapshot
             .tensors

@@ -78,7 +78,7 @@ impl EncoderOptions {
             words += " --best";
         }
         if side != ExportEncoder::Teacher {
-            words += &format!(" --side {}", side.name());
+            words += &format!(" --side {side}");
         }
         words.extend(self.pixels.map(|pixels| format!(" --pixels {pixels}")));
         words

@@ -18,7 +18,6 @@ use m2t_data::Index;
 use m2t_torch::bytes_of;
 use m2t_weights::export::ExportEncoder;
 use m2t_weights::features::{FeaturesFormat, FeaturesOutput};
-use m2t_weights::import::frozen::ModelView;
 use m2t_weights::output_path;
 use tch::{Device, Kind, Tensor};
 
@@ -76,8 +75,8 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
     options.encoder.settle(&mut own.opened, &[&index])?;
 
     let encoder = &own.opened.encoder;
-    let (name, about) = describe(options, &own.opened.origin);
-    let about = with_view(about, &own.opened.view);
+    let (name, mut about) = describe(options, &own.opened.origin);
+    about.extend(own.opened.view.about());
     let width = encoder.shape().0.unsigned_abs() as usize;
     let output = FeaturesOutput { format, about, width };
     let decoded = output.write(&options.to, &index, |file| fill(file, encoder, &index))?;
@@ -91,20 +90,6 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
     Ok(format!(
         "wrote {to}: features [{n_rows}, {width}] of {name}{left_out}"
     ))
-}
-
-/// Completes the metadata of the file.
-fn with_view(mut about: About, view: &ModelView) -> About {
-    about.insert("format", "pt".to_owned());
-    about.insert("m2t_version", env!("CARGO_PKG_VERSION").to_owned());
-    about.insert("pixels", view.pixels.to_string());
-    for (key, range) in view.images.fixed_ranges().or(view.measured).by_key() {
-        about.insert(key, range.to_string());
-    }
-    if !view.images.bands.is_empty() {
-        about.insert("bands", view.images.bands.to_string());
-    }
-    about
 }
 
 /// Returns the encoder's name for the summary, and what the metadata say of it.
@@ -122,7 +107,7 @@ fn describe(options: &FeaturesOptions, origin: &Origin) -> (String, About) {
     };
 
     about.insert("arch", manifest.recipe.model.arch.to_string());
-    about.insert("side", options.side.name().to_owned());
+    about.insert("side", options.side.to_string());
     about.insert("step", manifest.step.to_string());
     about.insert("state_digest", manifest.state_digest.clone());
     about.insert("recipe", manifest.recipe.name.clone());

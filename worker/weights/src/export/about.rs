@@ -6,12 +6,33 @@ use m2t_common::network::{Arch, Model, PUBLISHED_CHANNELS, Stem};
 use m2t_common::protocol::manifest::Manifest;
 
 use super::{ExportFormat, ExportScope, Head, NamingScheme, Subject};
+use crate::import::frozen::ModelView;
 
 /// The key by which an export is recognised.
 pub(super) const VERSION_KEY: &str = "m2t_version";
 
 /// Texts by key.
 pub(super) type About = BTreeMap<&'static str, String>;
+
+impl ModelView {
+    /// Returns the metadata that exports share with files of features.
+    pub fn about(&self) -> About {
+        let mut about = About::from([
+            // `transformers` and other libraries check this key before they load a file.
+            ("format", "pt".to_owned()),
+            (VERSION_KEY, env!("CARGO_PKG_VERSION").to_owned()),
+            ("pixels", self.pixels.to_string()),
+        ]);
+
+        for (key, range) in self.value_ranges().by_key() {
+            about.insert(key, range.to_string());
+        }
+        if !self.images.bands.is_empty() {
+            about.insert("bands", self.images.bands.to_string());
+        }
+        about
+    }
+}
 
 /// Returns the first lines of the card of a run with this network, or else of a pretrained model.
 pub(super) fn card_beginning(arch: Option<Arch>) -> String {
@@ -70,31 +91,20 @@ fn metadata(subject: Subject<'_>) -> About {
         head,
     } = subject;
     let [mean, std] = view.mean_and_std();
-    let mut about = About::from([
-        // `transformers` and other libraries check this key before they load a file.
-        ("format", "pt".to_owned()),
-        (VERSION_KEY, env!("CARGO_PKG_VERSION").to_owned()),
+    let mut about = view.about();
+    about.extend([
         (
             "arch",
             model.map_or("vit".to_owned(), |model| model.arch.to_string()),
         ),
-        ("pixels", view.pixels.to_string()),
         ("resize", view.framing.resized_side(view.pixels).to_string()),
         ("interpolation", "bilinear".to_owned()),
         ("mean", format!("{mean:?}")),
         ("std", format!("{std:?}")),
         ("background", format!("{:?}", view.images.background)),
     ]);
-    about.extend(
-        view.value_ranges()
-            .by_key()
-            .map(|(key, range)| (key, range.to_string())),
-    );
     about.extend(head.map(Head::about));
 
-    if !view.images.bands.is_empty() {
-        about.insert("bands", view.images.bands.to_string());
-    }
     for (key, is_set) in [
         ("squeezed", view.framing.is_squeezed),
         ("preprocess", export.preprocess),
@@ -123,7 +133,7 @@ fn metadata(subject: Subject<'_>) -> About {
     };
     about.extend([
         ("what", "encoder".to_owned()),
-        ("side", export.side().name().to_owned()),
+        ("side", export.side().to_string()),
         ("names", names),
     ]);
     about

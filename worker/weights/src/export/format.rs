@@ -35,14 +35,6 @@ pub(super) const ENDINGS: [(&str, ExportFormat); 5] = [
     (".onnx", ExportFormat::Onnx),
 ];
 
-/// What an export holds.
-pub(super) struct Contents<'a> {
-    pub(super) recipe: &'a Recipe,
-    /// Those of the head are among them.
-    pub(super) tensors: Vec<NamedTensor>,
-    pub(super) about: &'a About,
-}
-
 impl ExportFormat {
     pub fn by_ending(file: &Path) -> Option<Self> {
         let name = file.file_name()?.to_str()?;
@@ -54,12 +46,14 @@ impl ExportFormat {
         matches!(self, Self::Timm | Self::Transformers)
     }
 
-    pub(super) fn write(self, contents: Contents<'_>, subject: Subject<'_>) -> Result<(), ExportError> {
-        let Contents {
-            recipe,
-            tensors,
-            about,
-        } = contents;
+    /// `tensors` include those of the head.
+    pub(super) fn write(
+        self,
+        subject: Subject<'_>,
+        recipe: &Recipe,
+        tensors: Vec<NamedTensor>,
+        about: &About,
+    ) -> Result<(), ExportError> {
         let to = &subject.export.to;
         let head = subject.head;
 

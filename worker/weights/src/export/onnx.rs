@@ -50,21 +50,19 @@ pub(super) fn of_convnet(
 
     let images = nodes.input(subject);
     let x = nodes.layers(&images, &model.layers());
-    if !subject.export.projector {
+    let width = if subject.export.projector {
+        let x = nodes.add("Flatten", "flatten", &[&x], Vec::new());
+        let x = nodes.linear(&x, "fc.0", "fc.0");
+        let x = nodes.norm(&x, "fc.1");
+        let x = nodes.activate(&x, Activation::Relu);
+        nodes.linear(&x, "fc.3", OUTPUT);
+        i64::from(model.low_dim)
+    } else {
         nodes.add("Flatten", OUTPUT, &[&x], Vec::new());
-        return nodes
-            .into_file(subject, model.feature_width(), about)
-            .encode_to_vec();
-    }
+        model.feature_width()
+    };
 
-    let x = nodes.add("Flatten", "flatten", &[&x], Vec::new());
-    let x = nodes.linear(&x, "fc.0", "fc.0");
-    let x = nodes.norm(&x, "fc.1");
-    let x = nodes.activate(&x, Activation::Relu);
-    nodes.linear(&x, "fc.3", OUTPUT);
-    nodes
-        .into_file(subject, model.low_dim.into(), about)
-        .encode_to_vec()
+    nodes.into_file(subject, width, about).encode_to_vec()
 }
 
 /// Returns the bytes of the file; `None` if they are more than a message of protobuf can have.

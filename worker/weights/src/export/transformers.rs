@@ -18,18 +18,17 @@ pub(super) fn folder(
     head: Option<&Head>,
 ) -> Result<ModelFolder, ExportError> {
     let model = &recipe.model;
-    if model.stem != Stem::Imagenet {
-        return Err(ExportError::NoSuchNetwork {
-            library: ExportFormat::Transformers,
-            network: "ResNet",
-            setting: format!("stem = \"{}\"", model.stem),
-        });
-    }
-    let shape = model.arch.resnet().ok_or_else(|| ExportError::NoSuchNetwork {
+    let lacks = |network, setting| ExportError::NoSuchNetwork {
         library: ExportFormat::Transformers,
-        network: "network",
-        setting: format!("arch = \"{}\"", model.arch),
-    })?;
+        network,
+        setting,
+    };
+    if model.stem != Stem::Imagenet {
+        return Err(lacks("ResNet", format!("stem = \"{}\"", model.stem)));
+    }
+    let Some(shape) = model.arch.resnet() else {
+        return Err(lacks("network", format!("arch = \"{}\"", model.arch)));
+    };
 
     let mut config = json!({
         "architectures": ["ResNetModel"],

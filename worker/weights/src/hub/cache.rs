@@ -52,8 +52,7 @@ impl ModelCache {
         let folder = self
             .commit(revision)
             .map(|commit| self.of_commit("snapshots", &commit, ""));
-        let entries = folder.and_then(|folder| fs::read_dir(folder).ok());
-        let mut files = entries.into_iter().flatten().flatten().map(|entry| entry.path());
+        let mut files = folder.iter().flat_map(|folder| m2t_system::paths_in(folder));
         files.any(|file| {
             file.is_file()
                 && file

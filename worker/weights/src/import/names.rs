@@ -119,44 +119,21 @@ fn from_transformers(name: &str) -> Option<String> {
     };
 
     let parts: Vec<&str> = name.splitn(10, '.').collect();
-    match parts[..] {
-        ["embedder", "embedder", kind, tensor] => Some(format!("{}1.{tensor}", either(kind, "conv", "bn")?)),
-        [
-            "encoder",
-            "stages",
-            stage,
-            "layers",
-            block,
-            "shortcut",
-            kind,
-            tensor,
-        ] => {
-            let position = either(kind, "0", "1")?;
-            Some(format!(
-                "layer{}.{block}.downsample.{position}.{tensor}",
-                next(stage)?
-            ))
-        }
-        [
-            "encoder",
-            "stages",
-            stage,
-            "layers",
-            block,
-            "layer",
-            layer,
-            kind,
-            tensor,
-        ] => {
-            let kind = either(kind, "conv", "bn")?;
-            Some(format!(
-                "layer{}.{block}.{kind}{}.{tensor}",
-                next(stage)?,
-                next(layer)?
-            ))
-        }
-        _ => None,
+    if let ["embedder", "embedder", kind, tensor] = parts[..] {
+        return Some(format!("{}1.{tensor}", either(kind, "conv", "bn")?));
     }
+    let ["encoder", "stages", stage, "layers", block, ref in_block @ ..] = parts[..] else {
+        return None;
+    };
+
+    let below = match *in_block {
+        ["shortcut", kind, tensor] => format!("downsample.{}.{tensor}", either(kind, "0", "1")?),
+        ["layer", number, kind, tensor] => {
+            format!("{}{}.{tensor}", either(kind, "conv", "bn")?, next(number)?)
+        }
+        _ => return None,
+    };
+    Some(format!("layer{}.{block}.{below}", next(stage)?))
 }
 
 /// Returns the names of the parts of an encoder that was saved as `torch.nn.Sequential(*resnet.children())`, where

@@ -136,9 +136,7 @@ impl<'a> Node<'a> {
     /// Returns a text that is short enough for a name. A pickle may use one long text a million times.
     pub fn text(self) -> Option<&'a str> {
         match self.object() {
-            Object::Text(range) if range.len() <= LONGEST_NAME => {
-                std::str::from_utf8(&self.file[range.clone()]).ok()
-            }
+            Object::Text(range) if range.len() <= LONGEST_NAME => self.long_text(),
             _ => None,
         }
     }

@@ -136,7 +136,7 @@ fn each_row_is_an_image_of_the_index_with_its_label_and_name_in_every_format() {
         assert_eq!(classes, index.classes().collect::<Vec<_>>());
         assert_eq!(
             (about["side"].as_str(), about["step"].as_str()),
-            (side.name(), "5")
+            (side.to_string().as_str(), "5")
         );
         assert_eq!(about["data_fingerprint"], index.facts().fingerprint);
 
