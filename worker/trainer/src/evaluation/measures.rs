@@ -9,13 +9,8 @@ use m2t_common::quality::measures::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
 use tch::{Kind, Tensor};
 
 use super::neighbours::{ChunkFeatures, on_every_device};
-use crate::embedding::{Embedder, Encoder, ImageSet, Pass, PassError};
+use crate::embedding::{Embedder, ImageSet, Pass, PassError};
 use crate::model::unit;
-
-/// Measures `encoder` on `images`. Every device of the group must call this, and gets the same result.
-pub fn measure(encoder: &Encoder, images: &ImageSet, pass: Pass<'_>) -> Result<Measures, PassError> {
-    of_features(&features(encoder, images, pass)?)
-}
 
 /// Returns the features [n, d] of the `images` that can be decoded. Every device of the group must call this.
 pub fn features(encoder: &dyn Embedder, images: &ImageSet, pass: Pass<'_>) -> Result<Tensor, PassError> {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::Rank;
 use m2t_common::protocol::verification::Fingerprint;
 use m2t_torch::collective::{Collective, ReduceOp};
 use m2t_torch::stream::download;
@@ -10,7 +9,7 @@ use m2t_torch::{TorchError, bytes_of};
 use m2t_weights::layout::ParameterLayout;
 use tch::Tensor;
 
-use crate::state::{RunningStatistics, State};
+use crate::state::{RunningStatistics, State, StatisticsSet};
 use crate::training::step::Contribution;
 
 /// Takes the fingerprints of one network.
@@ -72,14 +71,14 @@ impl Fingerprints {
         self.parts.iter().map(|part| part.name.clone()).collect()
     }
 
-    /// Returns the hash of each tensor.
-    pub fn of(&self, contribution: &Contribution) -> Vec<i64> {
+    /// Returns the fingerprint of a rank, from the hashes of its `files` and `views` and from its results.
+    pub fn of(&self, files: Vec<i64>, views: i64, contribution: &Contribution) -> Fingerprint {
         let teacher = Vec::from_iter(contribution.teacher_statistics.iter().map(download));
         let student = Vec::from_iter(contribution.student_statistics.iter().map(download));
         let loss = [download(&contribution.loss.view([1]))];
         let gradient = [download(&contribution.gradient)];
 
-        let mut hashes = Vec::new();
+        let mut tensors = Vec::new();
         for part in &self.parts {
             let vectors: &[Tensor] = match part.source {
                 Source::Teacher => &teacher,
@@ -90,9 +89,13 @@ impl Fingerprints {
             let pieces = vectors
                 .iter()
                 .map(|vector| vector.narrow(0, part.offset, part.length));
-            hashes.push(hash(&Vec::from_iter(pieces)));
+            tensors.push(hash(&Vec::from_iter(pieces)));
         }
-        hashes
+        Fingerprint {
+            files,
+            views,
+            tensors,
+        }
     }
 
     /// Gives every device a table of `n_rows` fingerprints with `n_files` files. Each row comes from one device at most.
@@ -127,13 +130,8 @@ pub fn hash_of_state(state: &State) -> i64 {
     vectors.extend(state.buffers.iter().map(|(_, buffer)| buffer));
     vectors.extend(&state.loss_scale);
 
-    if !matches!(state.statistics, RunningStatistics::PerRank(_)) {
-        let shared = state.statistics.for_rank(Rank(0));
-        vectors.extend(
-            [&shared.student, &shared.teacher]
-                .into_iter()
-                .flat_map(|side| [&side.mean, &side.var]),
-        );
+    if let RunningStatistics::Shared(StatisticsSet { student, teacher }) = &state.statistics {
+        vectors.extend([&student.mean, &student.var, &teacher.mean, &teacher.var]);
     }
     hash(vectors)
 }
@@ -148,6 +146,7 @@ pub fn hash<'a>(tensors: impl IntoIterator<Item = &'a Tensor>) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use m2t_common::Rank;
     use m2t_weights::layout::ParameterRole;
 
     use super::*;
@@ -160,13 +159,14 @@ mod tests {
         let fingerprints = Fingerprints::new(&layout, 0);
 
         let [before, after] = [1e-9, 1e-9f32.next_up()].map(|last| {
-            fingerprints.of(&Contribution {
+            let contribution = Contribution {
                 rank: Rank(0),
                 teacher_statistics: Vec::new(),
                 student_statistics: Vec::new(),
                 loss: Tensor::from(1f64),
                 gradient: Tensor::from_slice(&[&[1.0; 4111][..], &[last]].concat()),
-            })
+            };
+            fingerprints.of(Vec::new(), 0, &contribution).tensors
         });
 
         let names = fingerprints.names();

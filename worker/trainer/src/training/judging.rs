@@ -172,7 +172,7 @@ impl TrainingLoop<'_> {
 
         let observer = &Impatient(self.context);
         let pass = Pass { group, observer };
-        let mut all = measures::measure(&teacher, &images, pass)?;
+        let mut all = measures::of_features(&measures::features(&teacher, &images, pass)?)?;
         all.extend(self.compare_with_frozen_teacher(teacher, pass)?);
         Ok(all)
     }

@@ -5,7 +5,6 @@
 
 use m2t_common::Rank;
 use m2t_common::recipe::{EncoderKind, EncoderStatistics};
-use m2t_data::loader::PrecomputedFeatures;
 use tch::Tensor;
 
 use super::TrainingLoop;
@@ -52,10 +51,7 @@ impl TrainingLoop<'_> {
         let n_ranks = n_batches.min(self.world());
         let steps = 0..u64::from(n_batches.div_ceil(n_ranks));
 
-        let loading = Loading {
-            n_views: 1,
-            precomputed: PrecomputedFeatures::default(),
-        };
+        let loading = Loading::of_views(1);
         let ranks = (0..n_ranks).map(Rank).collect();
         let mut feed = Feed::of(
             context,

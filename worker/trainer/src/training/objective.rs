@@ -32,10 +32,7 @@ use student_contrast::StudentContrast;
 pub trait Objective: Debug + Send {
     /// Returns what the loader prepares for a generation: two views of every image by default.
     fn loading(&self, _config: &GenerationConfig, _index: &Index) -> Loading {
-        Loading {
-            n_views: 2,
-            precomputed: PrecomputedFeatures::default(),
-        }
+        Loading::of_views(2)
     }
 
     /// Returns what [`Objective::forward_backward`] reads of a rank's images: by default both views,
@@ -89,6 +86,16 @@ pub struct Loading {
     pub n_views: usize,
     /// Images that need not be read again.
     pub precomputed: PrecomputedFeatures,
+}
+
+impl Loading {
+    /// Reads every image.
+    pub fn of_views(n_views: usize) -> Self {
+        Self {
+            n_views,
+            precomputed: PrecomputedFeatures::default(),
+        }
+    }
 }
 
 /// The state before the step, as a rank sees it.

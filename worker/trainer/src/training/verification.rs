@@ -44,8 +44,8 @@ struct Check {
     targets: Option<Tensor>,
 }
 
-/// Fingerprints by the number of their rank.
-type ByRank = BTreeMap<usize, Fingerprint>;
+/// Fingerprints by their row in an exchange: the number of their rank, or in an inquiry that of their device.
+type ByRow = BTreeMap<usize, Fingerprint>;
 
 /// A pair with its two results.
 struct Compared<'a> {
@@ -210,7 +210,7 @@ impl TrainingLoop<'_> {
     }
 
     /// Takes the results of the step itself if another device can repeat them, and otherwise computes the ranks again.
-    fn own_fingerprints(&mut self, own: &OwnStep<'_>, check: &Check) -> Result<ByRank, GroupExit> {
+    fn own_fingerprints(&mut self, own: &OwnStep<'_>, check: &Check) -> Result<ByRow, GroupExit> {
         let DeviceBatch { batch, uploaded } = own.loaded;
         if batch.ranks.iter().any(|rank| rank.precomputed.is_some()) {
             return self.load_and_compute(self.context.ranks.clone(), check);
@@ -220,25 +220,18 @@ impl TrainingLoop<'_> {
         }
 
         let files = self.of_each_rank(batch, uploaded, files_of);
-        let mut fingerprints = ByRank::new();
+        let mut fingerprints = ByRow::new();
         for (files, (rank, inputs), contribution) in izip!(files, own.inputs, &own.contributions) {
             let views = hash(&inputs[..inputs.len() - usize::from(check.targets.is_some())]);
-            let tensors = check.fingerprints.of(contribution);
-            fingerprints.insert(
-                rank.0 as usize,
-                Fingerprint {
-                    files,
-                    views,
-                    tensors,
-                },
-            );
+            let fingerprint = check.fingerprints.of(files, views, contribution);
+            fingerprints.insert(rank.0 as usize, fingerprint);
         }
         Ok(fingerprints)
     }
 
-    fn load_and_compute(&mut self, ranks: Vec<Rank>, check: &Check) -> Result<ByRank, GroupExit> {
+    fn load_and_compute(&mut self, ranks: Vec<Rank>, check: &Check) -> Result<ByRow, GroupExit> {
         if ranks.is_empty() {
-            return Ok(ByRank::new());
+            return Ok(ByRow::new());
         }
 
         let context = self.context;
@@ -253,14 +246,14 @@ impl TrainingLoop<'_> {
         self.compute_repeatably(&feed.batch(|event| context.send(event))?, check)
     }
 
-    fn compute_repeatably(&mut self, loaded: &DeviceBatch, check: &Check) -> Result<ByRank, GroupExit> {
+    fn compute_repeatably(&mut self, loaded: &DeviceBatch, check: &Check) -> Result<ByRow, GroupExit> {
         let context = self.context;
         let objective = self.trainer.objective;
 
         self.device.repeatably(&context.config.recipe.run, || {
             let read =
                 |images: &RankImages<'_>| (images.rank.rank, files_of(images), objective.inputs(images));
-            let mut fingerprints = ByRank::new();
+            let mut fingerprints = ByRow::new();
 
             for (rank, files, mut inputs) in self.of_each_rank(&loaded.batch, &loaded.uploaded, read) {
                 let views = hash(&inputs);
@@ -269,26 +262,14 @@ impl TrainingLoop<'_> {
                 let contribution =
                     self.trainer
                         .recompute(rank, &inputs, &check.statistics, &context.plan.schedule)?;
-                let tensors = check.fingerprints.of(&contribution);
-                fingerprints.insert(
-                    rank.0 as usize,
-                    Fingerprint {
-                        files,
-                        views,
-                        tensors,
-                    },
-                );
+                let fingerprint = check.fingerprints.of(files, views, &contribution);
+                fingerprints.insert(rank.0 as usize, fingerprint);
             }
             Ok(fingerprints)
         })?
     }
 
-    fn exchange(
-        &self,
-        own: &BTreeMap<usize, Fingerprint>,
-        n_rows: usize,
-        check: &Check,
-    ) -> Result<Vec<Fingerprint>, GroupExit> {
+    fn exchange(&self, own: &ByRow, n_rows: usize, check: &Check) -> Result<Vec<Fingerprint>, GroupExit> {
         let n_files = self.context.config.recipe.training.batch_per_rank as usize;
         Ok(check
             .fingerprints

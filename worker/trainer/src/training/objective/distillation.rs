@@ -5,7 +5,6 @@
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::Recipe;
 use m2t_data::Index;
-use m2t_data::loader::PrecomputedFeatures;
 use m2t_weights::layout::LayoutPrefix;
 use tch::Tensor;
 
@@ -34,10 +33,7 @@ impl Distillation {
 
 impl Objective for Distillation {
     fn loading(&self, _config: &GenerationConfig, _index: &Index) -> Loading {
-        Loading {
-            n_views: 1,
-            precomputed: PrecomputedFeatures::default(),
-        }
+        Loading::of_views(1)
     }
 
     /// Returns the view [B, 3, H, W]. The training loop adds the targets [B, z].

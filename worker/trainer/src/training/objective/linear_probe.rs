@@ -10,7 +10,7 @@ use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::sampler::ViewCycle;
 use m2t_common::recipe::{EncoderKind, LinearHead, Recipe};
 use m2t_data::Index;
-use m2t_data::loader::{CenterCrop, PrecomputedFeatures};
+use m2t_data::loader::CenterCrop;
 use tch::{Device, Kind, Tensor};
 
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
@@ -73,14 +73,12 @@ impl Objective for LinearProbe {
         };
 
         let repeats_views = recipe.view_cycle() != ViewCycle::default();
-        let precomputed = if repeats_views {
-            self.cache.get_or_init(open).precomputed()
-        } else {
-            PrecomputedFeatures::default()
-        };
+        if !repeats_views {
+            return Loading::of_views(1);
+        }
         Loading {
             n_views: 1,
-            precomputed,
+            precomputed: self.cache.get_or_init(open).precomputed(),
         }
     }
 
