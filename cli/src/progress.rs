@@ -31,12 +31,14 @@ struct Shown {
     at: Instant,
 }
 
-impl RunProgressBar {
-    pub fn new() -> Self {
+impl Default for RunProgressBar {
+    fn default() -> Self {
         let at = Instant::now();
         Self(Arc::new(Mutex::new(Shown { bar: None, at })))
     }
+}
 
+impl RunProgressBar {
     pub fn show(&self, status: &Status) {
         // Hidden unless standard error is a terminal with a cursor.
         let target = ProgressDrawTarget::stderr();
@@ -97,12 +99,6 @@ impl RunProgressBar {
 
     fn shown(&self) -> MutexGuard<'_, Shown> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Default for RunProgressBar {
-    fn default() -> Self {
-        Self::new()
     }
 }
 

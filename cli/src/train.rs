@@ -169,7 +169,8 @@ fn restore(mirror: &str, output: &Path) -> anyhow::Result<()> {
 
 /// Writes the choices for a new automatic run to the file from which the coordinator and all later starts read them.
 fn record(invocation: &Invocation<'_>, decision: &Decision) -> Result<(), UsageError> {
-    if decision.situation().is_none() {
+    // A named or a recorded recipe has no situation.
+    if decision.facts.situation().is_none() {
         return Ok(());
     }
 

@@ -95,19 +95,14 @@ impl DiskWriter {
         }
     }
 
-    /// Starts the thread. It reports to `driver` which records are durable, what waits, and when it is done.
-    pub(crate) fn start(
-        journal: Box<dyn Journal>,
-        output: OutputFolder,
-        mirror: Option<Arc<Feed>>,
-        driver: DriverHandle,
-    ) -> std::io::Result<Sender<DiskTask>> {
+    /// Starts the thread. It reports to the driver which records are durable, what waits, and when it is done.
+    pub(crate) fn start(self) -> std::io::Result<Sender<DiskTask>> {
         let (tasks, received) = channel();
-        let writer = Self::new(journal, output, mirror, driver.clone());
+        let driver = self.driver.clone();
 
         let work = move || {
             // This closes journal and folder, so that the next coordinator can open them.
-            if let Some(outcome) = writer.run(&received) {
+            if let Some(outcome) = self.run(&received) {
                 driver.report(DriverCommand::Written(outcome));
             }
         };

@@ -80,7 +80,7 @@ impl Driver {
             core: opened.core,
             settings: opened.settings,
             clock: Clock::start(),
-            disk: DiskWriter::start(opened.journal, opened.output, mirror, handle.clone())?,
+            disk: DiskWriter::new(opened.journal, opened.output, mirror, handle.clone()).start()?,
             history: opened.history,
             outboxes: BTreeMap::new(),
             answers: BTreeMap::new(),

@@ -168,10 +168,9 @@ fn machines(text: &mut MetricsText, machines: &[MachineStatus]) {
         text.sample(&[("state", label)], n_devices as f64);
     }
 
-    let devices = machines.iter().flat_map(|machine| &machine.devices);
-    let hosting = devices.filter(|device| !device.ranks.is_empty()).count();
+    let hosting = health::hosting(machines);
     let help = "Devices that host ranks.";
-    text.gauge("m2t_devices_with_ranks", help, hosting as f64);
+    text.gauge("m2t_devices_with_ranks", help, hosting.len() as f64);
 
     let help = "Time since the last message from a machine.";
     text.gauges("m2t_machine_silent_seconds", help);
@@ -182,12 +181,10 @@ fn machines(text: &mut MetricsText, machines: &[MachineStatus]) {
 
     let help = "Share of its last steps that a device spent waiting for data.";
     text.gauges("m2t_device_data_wait_ratio", help);
-    for machine in machines {
-        for device in machine.devices.iter().filter(|device| !device.ranks.is_empty()) {
-            let index = device.index.to_string();
-            let labels = [("machine", machine.name.as_str()), ("device", &index)];
-            text.sample(&labels, device.data_wait);
-        }
+    for (machine, device) in hosting {
+        let index = device.index.to_string();
+        let labels = [("machine", machine), ("device", &index)];
+        text.sample(&labels, device.data_wait);
     }
 }
 

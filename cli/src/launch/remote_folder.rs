@@ -73,10 +73,7 @@ impl RemoteFolder {
     /// Removes the files of an earlier program, which must have exited.
     pub(super) fn clear(&self) -> io::Result<()> {
         for name in [KEEPER, ENDED, "log"] {
-            match fs::remove_file(self.path.join(name)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            m2t_run_files::if_found(fs::remove_file(self.path.join(name)))?;
         }
         Ok(())
     }

@@ -84,7 +84,7 @@ pub(super) fn summary(run: &RunReport) -> String {
 
 /// Returns a row of the comparison with what the run began with.
 fn compared(run: &RunReport, row: &str) -> Option<String> {
-    let rows = run.quality().comparison(run.stage())?.rows();
+    let rows = run.quality().judgement(run.stage()).comparison?.rows();
     rows.into_iter()
         .find_map(|(name, text)| (name == row).then_some(text))
 }

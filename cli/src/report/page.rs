@@ -40,11 +40,12 @@ pub(super) fn page(runs: &[RunReport], pictures: &Pictures) -> String {
 
 fn run(run: &RunReport) -> Value {
     let quality = run.quality();
+    let judgement = quality.judgement(run.stage());
     json!({
         "name": run.name,
         "summary": facts::summary(run),
-        "verdicts": quality.verdicts(run.stage()),
-        "comparison": quality.comparison(run.stage()),
+        "verdicts": judgement.verdicts,
+        "comparison": judgement.comparison,
         "worth": quality.worth(run.stage()),
         "copies": quality.copies(),
         "regroups": run.regroups,

@@ -117,7 +117,7 @@ impl RunReport {
 
     /// Returns the best k-NN accuracy of the pretrained weights, with its name, unless the run's curve begins with it.
     pub(super) fn baseline(&self) -> Option<(String, f64)> {
-        let comparison = self.quality().comparison(self.stage())?;
+        let comparison = self.quality().judgement(self.stage()).comparison?;
         let best = comparison.baselines.first()?;
         let name = format!("kNN, weights at {}", best.pixels);
         (best.pixels != comparison.result.pixels).then_some((name, best.top1))

@@ -45,7 +45,7 @@ pub(super) fn lead(leader: &Leader, live: &LiveOptions, output: &Path) -> anyhow
         .map(|logs| LiveExport::prepare(output, logs.as_deref()))
         .transpose()?;
 
-    let bar = RunProgressBar::new();
+    let bar = RunProgressBar::default();
     let screen = (*detail == Detail::Brief).then(|| Arc::new(Mutex::new(Screen::new(bar.clone(), output))));
     let view = View { bar, screen };
 

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use m2t_common::recipe::facts::{DeviceFacts, Processor, Situation, Weights};
+use m2t_common::recipe::facts::{DeviceFacts, Processor, Weights};
 use m2t_common::recipe::{Base, Facts, ResolvedRecipe, TrainingPlan, decide};
 use m2t_common::{UsageError, usage};
 use m2t_system::n_cores;
@@ -22,7 +22,7 @@ pub(crate) struct Decision {
     pub(crate) resolved: ResolvedRecipe,
     pub(super) facts: Facts,
     pub(super) devices: Devices,
-    images: Images,
+    pub(super) images: Images,
 }
 
 impl Decision {
@@ -90,10 +90,6 @@ impl Decision {
         Some(loader_speed(index, &recipe, n_devices).ok()? / f64::from(n_devices))
     }
 
-    pub(super) fn place_of_labels(&self) -> &Path {
-        self.images.place_of_labels()
-    }
-
     pub(super) fn doubt_about_classes(&self) -> Option<String> {
         self.images.doubt_about_classes(&self.resolved.recipe)
     }
@@ -105,11 +101,6 @@ impl Decision {
             recipe.measured = stored.measured;
         }
         self.images.rows(&recipe)
-    }
-
-    /// Returns the facts from which m2t has just chosen the recipe; `None` for a named or a recorded one.
-    pub(super) fn situation(&self) -> Option<Situation> {
-        self.facts.situation()
     }
 }
 

@@ -13,7 +13,8 @@ use m2t_common::recipe::{
 };
 use m2t_common::{Recipe, counted};
 use m2t_worker::devices::Devices;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use super::decision::Decision;
 use super::invocation::Invocation;
@@ -33,7 +34,7 @@ pub(crate) struct Overview {
 impl Overview {
     /// Returns `None` unless m2t has just chosen the recipe. Times two steps on the first device, and the loader.
     pub(crate) fn of(invocation: &Invocation<'_>, decision: &Decision, plan: &TrainingPlan) -> Option<Self> {
-        let situation = &decision.situation()?;
+        let situation = &decision.facts.situation()?;
         let recipe = &decision.resolved.recipe;
         let duration = duration(decision, situation, plan);
 
@@ -47,6 +48,7 @@ impl Overview {
             recipe.model.arch, recipe.training.pixels
         );
 
+        let labels = decision.images.place_of_labels();
         let mut rows = vec![("data", data), ("encoder", encoder)];
         rows.push(match teacher(recipe) {
             Some(text) => ("teacher", text),
@@ -57,7 +59,7 @@ impl Overview {
             ("length", length(plan, duration)),
             ("views", views(recipe)),
             ("rates", rates(recipe, plan)),
-            ("judged by", judges(situation, recipe, decision.place_of_labels())),
+            ("judged by", judges(situation, recipe, labels)),
         ]);
         rows.extend(outlook(situation, recipe, plan).map(|text| ("outlook", text)));
         Some(Self { rows, duration })
@@ -121,7 +123,7 @@ fn method(recipe: &Recipe) -> String {
 }
 
 fn optimizer(recipe: &Recipe) -> String {
-    let name = word(json!(recipe.training.optimizer)).to_uppercase();
+    let name = word(recipe.training.optimizer).to_uppercase();
     format!("{name}, peak learning rate {}", peak_rate(recipe))
 }
 
@@ -157,7 +159,7 @@ fn batch(devices: &Devices, situation: &Situation, recipe: &Recipe) -> String {
         "{} images in {}; {} on {} ({kind})",
         recipe.global_batch(),
         counted(training.world.into(), "rank"),
-        word(json!(training.dtype)),
+        word(training.dtype),
         counted(situation.devices.n_devices.into(), "device")
     )
 }
@@ -207,7 +209,7 @@ fn colour_cure(recipe: &Recipe) -> String {
 
 fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {
     let warm_start = recipe.training.warm_start;
-    let optimizer = word(json!(recipe.training.optimizer));
+    let optimizer = word(recipe.training.optimizer);
     let mut text = format!("{optimizer} at {}", peak_rate(recipe));
     match plan.schedule.warmup_steps {
         0 => text += ", no warm-up",
@@ -332,10 +334,6 @@ fn duration(decision: &Decision, situation: &Situation, plan: &TrainingPlan) -> 
 }
 
 /// Returns a value as recipes write it.
-#[expect(
-    clippy::needless_pass_by_value,
-    reason = "`json!` makes the value for the call"
-)]
-fn word(value: Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
+fn word(value: impl Serialize) -> String {
+    json!(value).as_str().unwrap_or_default().to_owned()
 }

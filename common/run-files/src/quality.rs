@@ -81,7 +81,7 @@ impl Quality<'_> {
         Some(end.context?.warnings(end.n_images).join("; ")).filter(|text| !text.is_empty())
     }
 
-    fn judgement(&self, stage: Stage) -> Judgement {
+    pub fn judgement(&self, stage: Stage) -> Judgement {
         let Some(recipe) = self.recipe else {
             return Judgement::default();
         };
@@ -96,14 +96,6 @@ impl Quality<'_> {
             recipe,
             circumstances,
         )
-    }
-
-    pub fn comparison(&self, stage: Stage) -> Option<Comparison> {
-        self.judgement(stage).comparison
-    }
-
-    pub fn verdicts(&self, stage: Stage) -> Vec<Verdict> {
-        self.judgement(stage).verdicts
     }
 
     /// Returns one sentence on whether the run was worth it; `None` if that is not known yet, or is no question.
@@ -168,11 +160,6 @@ pub fn best_checkpoint(folder: &Path) -> io::Result<Option<(CheckpointName, Eval
     };
     let best = verdict::best(&evaluations, is_there);
     Ok(best.map(|line| (CheckpointName::new(line.step), line.clone())))
-}
-
-/// Returns the lines with which the finished run in `folder` ends. `typed` is the folder as a word of a command.
-pub fn ending(folder: &Path, typed: &str) -> io::Result<String> {
-    Ok(Ending::read(folder, typed)?.to_string())
 }
 
 impl std::fmt::Display for Ending {

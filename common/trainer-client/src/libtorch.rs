@@ -23,10 +23,7 @@ struct Answer {
 impl Trainer {
     /// Returns the name of the build of its libtorch. A `cache` folder that cannot be used only costs time.
     pub fn libtorch_build(&self, cache: Option<&Path>) -> Result<String, TrainerError> {
-        let Some(cache) = cache else {
-            return self.ask_for_build();
-        };
-        let Some(libraries) = self.libraries() else {
+        let Some((cache, libraries)) = cache.and_then(|cache| Some((cache, self.libraries()?))) else {
             return self.ask_for_build();
         };
 

@@ -2,7 +2,7 @@
 
 use m2t_common::Timestamp;
 use m2t_common::protocol::access::Role;
-use m2t_common::protocol::status::{DeviceStatus, PauseCause, Status};
+use m2t_common::protocol::status::{DeviceStatus, MachineStatus, PauseCause, Status};
 
 use super::text::MetricsText;
 use crate::run_history::RunHistory;
@@ -32,7 +32,7 @@ pub(super) fn write(text: &mut MetricsText, status: &Status, history: &RunHistor
     let is_busy = status.is_evaluating || status.teacher_pass.is_some();
     text.gauge("m2t_evaluating", help, f64::from(is_busy));
 
-    let devices = hosting(status);
+    let devices = hosting(&status.machines);
     history.saw_devices(devices.len());
     let counters = history.counters();
     let help = "Most devices that hosted ranks at once, since this coordinator started.";
@@ -100,9 +100,9 @@ impl ServerFacts {
 }
 
 /// Returns the devices that host ranks, each with the name of its machine.
-fn hosting(status: &Status) -> Vec<(&str, &DeviceStatus)> {
+pub(super) fn hosting(machines: &[MachineStatus]) -> Vec<(&str, &DeviceStatus)> {
     let mut devices = Vec::new();
-    for machine in &status.machines {
+    for machine in machines {
         let with_ranks = machine.devices.iter().filter(|device| !device.ranks.is_empty());
         devices.extend(with_ranks.map(|device| (machine.name.as_str(), device)));
     }

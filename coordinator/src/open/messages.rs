@@ -20,10 +20,9 @@ impl Ending {
     /// Reads them from the files of the finished run.
     pub fn text(&self) -> Option<String> {
         let folder = self.0.as_ref()?;
-        let ending = m2t_run_files::quality::ending(folder, &quoted(&folder.display().to_string()));
-        ending
-            .inspect_err(|error| tracing::warn!("could not read the run's results: {error}"))
-            .ok()
+        let ending = m2t_run_files::quality::Ending::read(folder, &quoted(&folder.display().to_string()));
+        let ending = ending.inspect_err(|error| tracing::warn!("could not read the run's results: {error}"));
+        Some(ending.ok()?.to_string())
     }
 }
 

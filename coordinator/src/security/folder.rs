@@ -9,7 +9,7 @@ use anyhow::Context;
 use m2t_common::protocol::access::{Role, Token};
 use m2t_common::{UsageError, usage};
 use m2t_run_files::if_found;
-use m2t_system::{Privacy, make_private_folder, privacy};
+use m2t_system::{Privacy, make_private_folder, paths_in, privacy};
 
 /// Every file here is shorter; this limits the cost of reading a wrong one.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -85,8 +85,7 @@ pub(super) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
 /// Names all that others can access in one refusal. A copied folder often has the wrong mode on every file.
 fn refuse_all_open(folder: &Path) -> Result<(), UsageError> {
     let is_open = |path: &PathBuf| matches!(privacy(path), Ok(Privacy::Open { .. }));
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let all = entries.map(|entry| entry.path()).chain([folder.to_owned()]);
+    let all = paths_in(folder).chain([folder.to_owned()]);
     let n_open = all.filter(is_open).count();
     if n_open < 2 {
         return Ok(());

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::access::{BadToken, Role, Token};
-use m2t_system::{Privacy, privacy};
+use m2t_system::{Privacy, paths_in, privacy};
 
 #[derive(Clone, Debug)]
 pub(super) enum TokenSource {
@@ -50,8 +50,7 @@ impl TokenSource {
 }
 
 fn read_all(folder: &Path) -> Vec<Token> {
-    let files = fs::read_dir(folder).into_iter().flatten().flatten();
-    files.filter_map(|file| read(&file.path()).ok()).collect()
+    paths_in(folder).filter_map(|file| read(&file).ok()).collect()
 }
 
 fn read(path: &Path) -> Result<Token, TokenError> {
