@@ -11,8 +11,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from PIL import Image
-
 from . import _programs
 from ._errors import InputError
 from ._features import Images, gather

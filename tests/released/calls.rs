@@ -15,7 +15,7 @@ use crate::{interface, names, root};
 
 const FILE: &str = "calls.txt";
 /// They run one after the other in the folder of a release. `m2t train` and `m2t eval` also get [`HERE_ONLY`].
-const CALLS: [&str; 29] = [
+const CALLS: [&str; 30] = [
     "m2t data synth drawn --classes 2 --train-per-class 1 --val-per-class 1 --pixels 16",
     "m2t data pack plain packed",
     "m2t data unpack packed again",
@@ -37,6 +37,7 @@ const CALLS: [&str; 29] = [
     "m2t import encoder.pth --to outputs/again -f tiny.toml",
     "m2t features outputs/finished --data plain --to f.safetensors",
     "m2t features outputs/finished --data plain --to g.npy",
+    "m2t choose outputs/finished plain -n 2 --to chosen.csv --page chosen.html",
     "m2t predict outputs/finished unpacked --labels plain --to predicted.csv",
     "m2t metrics outputs/finished --csv h.csv",
     "m2t metrics outputs/finished --tensorboard board",

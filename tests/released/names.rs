@@ -78,7 +78,22 @@ fn functions_of_the_python_module_remain() {
     client.expect_exit(0);
     let said = client.output();
     let present = said.lines().filter(|line| line.starts_with("python "));
-    assert_kept("python.txt", &present.map(str::to_owned).collect(), |_| false);
+    let present: Names = present.map(str::to_owned).collect();
+
+    // A function may come to require fewer arguments, but no other one.
+    assert_kept("python.txt", &present, |name| {
+        let Some((function, before)) = required(name) else {
+            return false;
+        };
+        let mut now = present.iter().filter_map(|name| required(name));
+        now.any(|(own, arguments)| own == function && arguments.is_subset(&before))
+    });
+}
+
+/// Reads `python m2t.f requires (a, b)`.
+fn required(name: &str) -> Option<(&str, BTreeSet<&str>)> {
+    let (function, arguments) = name.strip_suffix(')')?.split_once(" requires (")?;
+    Some((function, arguments.split_terminator(", ").collect()))
 }
 
 /// Fails if a release has a name in `file` that is neither present nor, as `is_accepted` finds by trying it, hidden.
