@@ -145,6 +145,11 @@ impl Tables {
 
         let mut notes = labels.notes.into_iter().map(Note::Info).collect_vec();
         notes.extend(labels.warnings.into_iter().map(Note::Warning));
+        if labels.has_foreign_paths {
+            let warning =
+                "its paths lead to none of the images, so check that its file names mean these and no others";
+            notes.push(Note::Warning(warning.to_owned()));
+        }
         if !labels.missing.is_empty() {
             let n_missing = counted(labels.missing.len() as u64, "label");
             let names = some_of(labels.missing.iter().map(|name| name.escape_debug()));

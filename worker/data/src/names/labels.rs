@@ -72,6 +72,8 @@ pub struct Labels {
     pub draws: BTreeMap<String, Draw>,
     /// Images that have a row without a class.
     pub passed_over: BTreeSet<String>,
+    /// Whether the rows have paths, of which none leads to the images, so that only their file names counted.
+    pub has_foreign_paths: bool,
     /// Names in the file that no image has.
     pub missing: BTreeSet<String>,
     /// Sentences about what was assumed, changed or skipped.
@@ -147,7 +149,7 @@ pub fn parse(file: LabelFile<'_>, folder: &str, images: &BTreeSet<&String>) -> R
         labels.notes.extend(columns.notes.iter().cloned());
         labels.warnings.extend(columns.warnings.iter().cloned());
 
-        let rows = rows_of_folder(&columns, &names, folder, &mut labels.notes);
+        let rows = rows_of_folder(&columns, &names, folder, &mut labels);
         class_names = ClassNames::among(rows.iter().filter_map(|row| columns.class_of(row).ok()));
         labels.add_rows(&rows, &columns, &names, &mut class_names)?;
     }
@@ -249,7 +251,7 @@ fn rows_of_folder<'a>(
     columns: &Columns<'a>,
     names: &ImageNames<'_>,
     folder: &str,
-    notes: &mut Vec<String>,
+    labels: &mut Labels,
 ) -> Vec<&'a Row<'a>> {
     let named = |row: &'a Row<'a>| folder_of(row.field(columns.image));
     let is_elsewhere = |row: &&'a Row<'a>| named(row).is_some_and(|named| !names.has_folder(named));
@@ -261,15 +263,16 @@ fn rows_of_folder<'a>(
     let path = first.field(columns.image);
     if here.iter().any(|row| named(row).is_some()) {
         let n = elsewhere.len();
-        notes.push(format!(
+        labels.notes.push(format!(
             "labels of other folders than {folder} are skipped: {n}, such as {path}"
         ));
         return here;
     }
 
-    notes.push(format!(
+    labels.notes.push(format!(
         "paths such as {path} do not lead to {folder}, so only their file names count"
     ));
+    labels.has_foreign_paths = true;
     columns.rows.clone()
 }
 

@@ -194,3 +194,21 @@ fn folders_and_tables_join_unless_they_disagree_and_unlabelled_is_no_class() {
     let refusal = open(&root, &["few", "labels"], &["few"]).unwrap_err();
     assert!(refusal.contains("the classes \"cat\" and \"dog\""), "{refusal}");
 }
+
+#[test]
+fn a_table_whose_paths_lead_to_other_folders_gets_a_warning() {
+    let root = files(&["test/1.jpg", "test/2.jpg"]);
+    for (folder, is_warned) in [("test", false), ("train", true)] {
+        fs::write(
+            root.path().join("labels"),
+            format!("{folder}/1.jpg,cat\n{folder}/2.jpg,dog\n"),
+        )
+        .unwrap();
+        let notes = open(&root, &["labels"], &["test"]).unwrap().notes;
+        assert_eq!(
+            notes.iter().any(|(_, note)| matches!(note, Note::Warning(_))),
+            is_warned,
+            "{notes:?}"
+        );
+    }
+}
