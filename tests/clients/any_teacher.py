@@ -111,7 +111,7 @@ def features_of_other_images_with_the_same_names_are_noticed():
     files[0].unlink()
 
     for rows in ["all.safetensors", "all.npy"]:
-        subprocess.run(["m2t", "features", "run", "--data", "set/train", "--to", rows], check=True)
+        subprocess.run(["m2t", "features", "run", "--data", "set/train", "--to", rows, "--sizes"], check=True)
         for source, is_other in [(Path("set/train", *files[1].parts[1:]), False), (files[2], True)]:
             shutil.copy(source, files[1])
             said = subprocess.check_output(["m2t-trainer", "teacher", "--data", "fewer", rows], text=True)

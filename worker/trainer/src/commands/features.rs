@@ -52,6 +52,10 @@ pub struct FeaturesOptions {
     /// directly in DIR
     #[arg(long)]
     pub all_images: bool,
+    /// Beside an .npy, also write the sizes of the images' files, by which m2t notices rows of other images. A .safetensors
+    /// file always has them
+    #[arg(long)]
+    pub sizes: bool,
     #[command(flatten)]
     pub encoder: EncoderOptions,
 }
@@ -60,7 +64,10 @@ pub struct FeaturesOptions {
 pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
     let to = options.to.display();
     let unclear = || format!("the format is not clear from the name {to}; end it in .safetensors or .npy");
-    let format = FeaturesFormat::by_ending(&options.to).with_context(unclear)?;
+    let format = match FeaturesFormat::by_ending(&options.to).with_context(unclear)? {
+        FeaturesFormat::Npy if options.sizes => FeaturesFormat::NpyWithSizes,
+        format => format,
+    };
     for file in format.files(&options.to) {
         output_path::check_writable(&file)?;
     }

@@ -29,6 +29,8 @@ pub enum FeaturesFormat {
     Safetensors,
     /// The features alone; labels, classes and file names are in files beside it.
     Npy,
+    /// The same, and beside it also the sizes of the images' files.
+    NpyWithSizes,
 }
 
 /// What surrounds the features in their file.
@@ -50,12 +52,14 @@ impl FeaturesFormat {
 
     /// Returns all files that belong to an export to `to`.
     pub fn files(self, to: &Path) -> Vec<PathBuf> {
+        let endings = ["npy", "labels.npy", "classes.txt", FILES_BESIDE];
+        let mut files = Vec::from(endings.map(|ending| to.with_extension(ending)));
         match self {
-            Self::Safetensors => vec![to.to_owned()],
-            Self::Npy => ["npy", "labels.npy", "classes.txt", FILES_BESIDE, SIZES_BESIDE]
-                .map(|ending| to.with_extension(ending))
-                .into(),
+            Self::Safetensors => return vec![to.to_owned()],
+            Self::Npy => {}
+            Self::NpyWithSizes => files.push(to.with_extension(SIZES_BESIDE)),
         }
+        files
     }
 }
 
@@ -89,8 +93,8 @@ impl FeaturesOutput {
         let filled = filled?;
         written?;
 
-        if self.format == FeaturesFormat::Npy {
-            put_beside(to, &filled)?;
+        if self.format != FeaturesFormat::Safetensors {
+            put_beside(self.format, to, &filled)?;
         }
         Ok(filled)
     }
@@ -99,7 +103,7 @@ impl FeaturesOutput {
     /// labels behind them are aligned.
     fn header(&self, index: &Index, at_least: usize) -> io::Result<Vec<u8>> {
         let shape = [index.n_samples() as usize, self.width];
-        if self.format == FeaturesFormat::Npy {
+        if self.format != FeaturesFormat::Safetensors {
             return Ok(numpy::header("<f4", &shape));
         }
 
@@ -115,7 +119,7 @@ impl FeaturesOutput {
     }
 }
 
-fn put_beside(to: &Path, index: &Index) -> Result<(), OutputPathError> {
+fn put_beside(format: FeaturesFormat, to: &Path, index: &Index) -> Result<(), OutputPathError> {
     let put = |ending: &str, content: &[u8]| {
         write_atomically(&to.with_extension(ending), |file| file.write_all(content))
     };
@@ -123,7 +127,9 @@ fn put_beside(to: &Path, index: &Index) -> Result<(), OutputPathError> {
     let header = numpy::header("<i8", &[index.n_samples() as usize]);
     put("labels.npy", &[header, labels(index)].concat())?;
     put("classes.txt", (index.classes().join("\n") + "\n").as_bytes())?;
-    put(SIZES_BESIDE, (sizes(index).join("\n") + "\n").as_bytes())?;
+    if format == FeaturesFormat::NpyWithSizes {
+        put(SIZES_BESIDE, (sizes(index).join("\n") + "\n").as_bytes())?;
+    }
     put(FILES_BESIDE, (files(index).join("\n") + "\n").as_bytes())
 }
 

@@ -61,6 +61,7 @@ fn question(folder: &TempDir, to: &str, side: ExportEncoder) -> FeaturesOptions 
     FeaturesOptions {
         projector: false,
         all_images: false,
+        sizes: false,
         encoder: EncoderOptions::default(),
         run: folder.path().join("run"),
         data: vec![folder.path().join("photographs/train")],
