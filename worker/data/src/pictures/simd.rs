@@ -22,23 +22,27 @@ impl SimdLevel {
     }
 
     /// Returns all levels that this processor supports, the best last.
+    #[cfg(target_arch = "x86_64")]
     pub(crate) fn available() -> Vec<Self> {
         let mut levels = vec![Self::Portable];
-        #[cfg(target_arch = "x86_64")]
+        if is_x86_feature_detected!("avx2") {
+            levels.push(Self::Avx2);
+        }
+        if is_x86_feature_detected!("avx512f")
+            && is_x86_feature_detected!("avx512bw")
+            && is_x86_feature_detected!("avx512dq")
+            && is_x86_feature_detected!("avx512vl")
+            && is_x86_feature_detected!("avx512vbmi")
         {
-            if is_x86_feature_detected!("avx2") {
-                levels.push(Self::Avx2);
-            }
-            if is_x86_feature_detected!("avx512f")
-                && is_x86_feature_detected!("avx512bw")
-                && is_x86_feature_detected!("avx512dq")
-                && is_x86_feature_detected!("avx512vl")
-                && is_x86_feature_detected!("avx512vbmi")
-            {
-                levels.push(Self::Avx512);
-            }
+            levels.push(Self::Avx512);
         }
         levels
+    }
+
+    /// On ARM, portable code already uses NEON.
+    #[cfg(not(target_arch = "x86_64"))]
+    pub(crate) fn available() -> Vec<Self> {
+        vec![Self::Portable]
     }
 }
 

@@ -262,7 +262,7 @@ fn pictures_of_any_size_give_a_view() {
     }
 }
 
-/// Odd sizes leave a remainder in the vectorised loops.
+/// Odd sizes leave a remainder in the vectorised loops. The digests are those of x86-64.
 #[test]
 fn every_level_of_instructions_makes_the_same_bits() {
     let image = Image {
@@ -270,24 +270,21 @@ fn every_level_of_instructions_makes_the_same_bits() {
         height: 101,
         pixels: gradient(150, 101, 5),
     };
-    for pixels in [57, 224] {
-        let mut expected: Vec<Vec<f32>> = Vec::new();
+    for (pixels, expected) in [(57, 4_146_463_191), (224, 1_469_172_479)] {
         for level in SimdLevel::available() {
             let mut canvas = Canvas::new(pixels, Normalization::default());
             canvas.level = level;
-            let views = (0..60).map(|sample| {
+
+            let digest = (0..60).fold(0, |digest, sample| {
                 let view = (sample % 2) as usize;
                 let parameters = ViewParameters::draw(&Augment::published(), (150, 101), key(sample, view));
                 let mut out = vec![f32::NAN; 3 * (pixels as usize).pow(2)];
                 parameters.apply(&image, &mut canvas, &mut out);
-                out
+
+                let bytes = Vec::from_iter(out.into_iter().flat_map(f32::to_le_bytes));
+                crc32c::crc32c_append(digest, &bytes)
             });
-            let views: Vec<Vec<f32>> = views.collect();
-            if expected.is_empty() {
-                expected = views;
-            } else {
-                assert!(views == expected, "{level:?}, {pixels} pixels");
-            }
+            assert_eq!(digest, expected, "{level:?}, {pixels} pixels");
         }
     }
 }

@@ -8,9 +8,11 @@
 //! its data end early. Arithmetic coding, which browsers lack too, and 12-bit samples are not supported.
 
 mod markers;
+mod ycbcr;
 
 use std::ops::RangeInclusive;
 
+use jpeg_decoder::ColorTransform;
 use m2t_common::recipe::RulesVersion;
 use zune_jpeg::JpegDecoder;
 use zune_jpeg::zune_core::bytestream::ZCursor;
@@ -115,7 +117,7 @@ fn decode_frame(
 
     if frame.is_rare(markers.n_scans) {
         markers.image_alone(bytes, adobe_transform(colors), alone);
-        return decode_rare(alone, colors, size, pixels);
+        return decode_rare(alone, frame, colors, pixels);
     }
 
     // zune-jpeg does not recognise plain RGB by the Adobe marker. Without a marker, it passes three components
@@ -177,15 +179,23 @@ fn adobe_transform(colors: Colors) -> Option<u8> {
     }
 }
 
-fn decode_rare(image: &[u8], colors: Colors, size: usize, rgb: &mut Vec<u8>) -> Result<(), DecodeError> {
+fn decode_rare(image: &[u8], frame: &Frame, colors: Colors, rgb: &mut Vec<u8>) -> Result<(), DecodeError> {
+    let size = 3 * frame.width as usize * frame.height as usize;
     let mut decoder = jpeg_decoder::Decoder::new(image);
     // The decoder's buffer has up to four components per pixel; `size` counts three.
     decoder.set_max_decoding_buffer_size(size / 3 * 4);
+
+    // The decoder's own conversion depends on the processor, and believes the components' names more than the markers.
+    // So it passes three components through, unless it would refuse them.
+    if matches!(colors, Colors::YCbCr | Colors::Rgb) && !frame.is_named_big_gamut() {
+        decoder.set_color_transform(ColorTransform::RGB);
+    }
     let pixels = decoder.decode().map_err(DecodeError::RareJpeg)?;
 
     match colors {
         Colors::Grey => rgb.extend(pixels.iter().flat_map(|&value| [value; 3])),
-        Colors::YCbCr | Colors::Rgb => rgb.extend(&pixels),
+        Colors::YCbCr => ycbcr::to_rgb(pixels.as_chunks().0, frame.width as usize, rgb),
+        Colors::Rgb => rgb.extend(&pixels),
         Colors::Cmyk | Colors::Ycck => {
             rgb.extend(pixels.as_chunks().0.iter().flat_map(|&ink| rgb_of_inks(ink)));
         }

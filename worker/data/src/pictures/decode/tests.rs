@@ -3,6 +3,7 @@
 #![expect(clippy::print_stdout, reason = "a test prints what it measured")]
 
 mod formats;
+mod processors;
 mod references;
 mod wild;
 

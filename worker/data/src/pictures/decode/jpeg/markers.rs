@@ -42,7 +42,16 @@ pub(super) struct Component {
 
 impl Frame {
     pub(super) fn is_named_rgb(&self) -> bool {
-        self.components.iter().map(|component| component.name).eq(*b"RGB")
+        self.is_named(*b"RGB")
+    }
+
+    /// Whether the components have the names of libjpeg 9's colour spaces with a big gamut.
+    pub(super) fn is_named_big_gamut(&self) -> bool {
+        self.is_named([1, 34, 35]) || self.is_named(*b"rgb")
+    }
+
+    fn is_named(&self, names: [u8; 3]) -> bool {
+        self.components.iter().map(|component| component.name).eq(names)
     }
 
     /// Whether zune-jpeg refuses the picture or decodes it wrongly: a sequential image in several scans, a
