@@ -1,5 +1,7 @@
 //! The processor: its cores, and its vector instructions as far as they can change the bits of a result.
 
+mod arm;
+
 /// Counts the cores that this process may use; 1 if the system does not say.
 pub fn n_cores() -> u32 {
     std::thread::available_parallelism().map_or(1, |n| u32::try_from(n.get()).unwrap_or(u32::MAX))
@@ -7,11 +9,14 @@ pub fn n_cores() -> u32 {
 
 /// Names the vendor and the widest set that libtorch and oneDNN use, such as `AMD AVX2`. The vendor counts because MKL
 /// chooses other kernels on Intel's processors. What follows a plus only changes computations in bfloat16.
+///
+/// An ARM processor is also named by its cores, as in `Arm Neoverse-V2 SVE2`.
 pub fn instruction_set() -> String {
-    of(&cpuinfo())
+    let cpuinfo = cpuinfo();
+    arm::name(&cpuinfo).unwrap_or_else(|| of(&cpuinfo))
 }
 
-/// Whether the processor has instructions with which oneDNN computes in bfloat16.
+/// Whether m2t computes in bfloat16 with instructions for that. On ARM it does not.
 pub fn has_bfloat16() -> bool {
     matches!(widest(&cpuinfo()), Vectors::Amx | Vectors::Avx512Bfloat16)
 }

@@ -26,6 +26,12 @@ pub(crate) use stream::{CudaEvent, CudaStream, timed};
 
 use crate::library::{LibraryError, OpenLibrary, Scope, folder_of_libtorch};
 
+const OTHER_KERNELS: &str = if cfg!(target_arch = "aarch64") {
+    "on ARM, PyPI's torch serves the A100 and newer cards, but no Jetson Orin; for another GPU, build torch yourself"
+} else {
+    "for a V100 or an older card install torch's build for CUDA 12.6 (torch==2.11.0+cu126), and for a newer one its build for CUDA 13"
+};
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CudaError {
     #[error(
@@ -56,9 +62,7 @@ pub enum CudaError {
     InUse { ordinal: u32, used_mib: u64 },
     #[error("{MAX_USED_VARIABLE} is {0:?}; set it to a number of MiB, such as 4096")]
     MaxUsed(String),
-    #[error(
-        "this libtorch has no kernels for GPU {ordinal} ({name}); for a V100 or an older card install torch's build for CUDA 12.6 (torch==2.11.0+cu126), and for a newer one its build for CUDA 13"
-    )]
+    #[error("this libtorch has no kernels for GPU {ordinal} ({name}); {OTHER_KERNELS}")]
     NoKernels { ordinal: u32, name: String },
     /// ATen says this after any error of cuDNN. Too little memory for a workspace is only one of them.
     #[error("cuDNN found no algorithm that runs a convolution")]

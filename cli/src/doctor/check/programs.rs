@@ -8,7 +8,9 @@ use crate::doctor::probe::programs::{BESIDE, Programs};
 const BUILD: &str =
     "install all of them from one package, or build them from one commit: cargo build --release";
 
-/// Instruction sets of libtorch, slowest first.
+/// The flag that every ARM processor has.
+const NEON: &str = "asimd";
+/// Instruction sets of libtorch on x86-64, slowest first.
 const SETS: [&str; 3] = ["DEFAULT", "AVX2", "AVX512"];
 /// The processor flag that each of them needs.
 const FLAGS: [Option<&str>; 3] = [None, Some("avx2"), Some("avx512f")];
@@ -22,7 +24,11 @@ pub(crate) fn all(programs: &Programs) -> [Finding; 3] {
         Ok(tensor) => [
             beside(programs),
             Finding::ok("libtorch", format!("release {}", tensor.libtorch)),
-            instruction_set(&tensor.instruction_set, &programs.cpu_flags),
+            if programs.cpu_flags.iter().any(|flag| flag == NEON) {
+                instruction_set_of_arm(&tensor.instruction_set, &programs.processor)
+            } else {
+                instruction_set(&tensor.instruction_set, &programs.cpu_flags)
+            },
         ],
         Err(error) => [
             beside(programs),
@@ -94,4 +100,13 @@ fn instruction_set(used: &str, flags: &[String]) -> Finding {
         _ => None,
     };
     Finding::ok("instruction-set", found).or_warn(mend)
+}
+
+/// libtorch's default is NEON. It takes SVE only for some widths of vectors, which the flags do not show.
+fn instruction_set_of_arm(used: &str, processor: &str) -> Finding {
+    let used = if used == "DEFAULT" { "NEON" } else { used };
+    let found = format!(
+        "libtorch uses {used} (the processor is {processor}; bfloat16 is no faster); a run only takes machines with equal processors"
+    );
+    Finding::ok("instruction-set", found)
 }

@@ -89,6 +89,7 @@ fn programs() -> Programs {
         beside: ["m2t-worker", "m2t-trainer", "m2t-coordinator"].map(said),
         tensor: Ok(tensor()),
         cpu_flags: vec!["avx2".to_owned()],
+        processor: "AMD AVX2".to_owned(),
     }
 }
 
@@ -121,6 +122,21 @@ fn programs_are_of_one_build() {
 }
 
 #[test]
+fn an_arm_processor_is_named_and_not_sent_for_avx() {
+    for (set, shown) in [("DEFAULT", "NEON"), ("SVE256", "SVE256")] {
+        let mut programs = programs();
+        programs.cpu_flags = vec!["asimd".to_owned(), "sve".to_owned()];
+        programs.processor = "Arm Neoverse-V1 SVE".to_owned();
+        programs.tensor.as_mut().unwrap().instruction_set = set.to_owned();
+
+        let found = programs::all(&programs);
+        assert_eq!(state(&found, "instruction-set"), "ok");
+        let expected = format!("uses {shown} (the processor is Arm Neoverse-V1 SVE");
+        assert!(text(&found, "instruction-set").contains(&expected));
+    }
+}
+
+#[test]
 fn the_instruction_set_is_the_processors_best() {
     for (set, flags, expected) in [
         ("AVX2", &["avx2"][..], "ok"),
@@ -128,7 +144,6 @@ fn the_instruction_set_is_the_processors_best() {
         ("AVX512", &["avx2", "avx512f"], "ok"),
         ("DEFAULT", &[], "warn"),
         ("DEFAULT", &["avx2"], "warn"),
-        ("SVE256", &[], "ok"),
     ] {
         let mut programs = programs();
         programs.cpu_flags = flags.iter().map(|&flag| flag.to_owned()).collect();

@@ -19,6 +19,8 @@ pub(crate) struct Programs {
     /// Answer of `m2t-trainer doctor`.
     pub(crate) tensor: Result<TorchInfo>,
     pub(crate) cpu_flags: Vec<String>,
+    /// The name by which a run tells processors apart.
+    pub(crate) processor: String,
 }
 
 pub(crate) fn programs(own: &'static str) -> Programs {
@@ -28,6 +30,7 @@ pub(crate) fn programs(own: &'static str) -> Programs {
         beside: BESIDE.map(version_of),
         tensor: tensor.map_err(Into::into),
         cpu_flags: flags(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default()),
+        processor: m2t_system::instruction_set(),
     }
 }
 
@@ -57,6 +60,11 @@ fn version_of(program: &str) -> Result<String> {
 }
 
 pub(super) fn flags(cpuinfo: &str) -> Vec<String> {
-    let flags = super::field(cpuinfo, "flags").unwrap_or_default();
-    flags.split_whitespace().map(str::to_owned).collect()
+    // ARM has another name for them.
+    let flags = super::field(cpuinfo, "flags").or_else(|| super::field(cpuinfo, "Features"));
+    flags
+        .unwrap_or_default()
+        .split_whitespace()
+        .map(str::to_owned)
+        .collect()
 }

@@ -67,6 +67,7 @@ fn the_kernels_texts_are_read() {
     assert_eq!(machine::name_and_parent("nothing"), None);
     let info = "processor\t: 0\nflags\t\t: fpu avx2 amx_bf16\nflags\t\t: other\n";
     assert_eq!(programs::flags(info), ["fpu", "avx2", "amx_bf16"]);
+    assert_eq!(programs::flags("Features\t: fp asimd\n"), ["fp", "asimd"]);
     assert!(programs::flags("").is_empty());
 }
 

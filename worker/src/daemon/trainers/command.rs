@@ -12,7 +12,7 @@ use crate::nccl;
 
 /// Beginnings of variables that change how libtorch and its libraries compute, and so the bits of the result. Trainers
 /// do not get them. Settings of NCCL remain, because networks need them.
-const OF_ARITHMETIC: [&str; 13] = [
+const OF_ARITHMETIC: [&str; 14] = [
     "ATEN_",
     "CUBLAS_",
     "CUDNN_",
@@ -26,6 +26,7 @@ const OF_ARITHMETIC: [&str; 13] = [
     "OPENBLAS_",
     "TORCH_ALLOW_TF32_",
     "TORCH_CUDNN_",
+    "TORCH_MKLDNN_",
 ];
 /// These only switch on logs, or say whether idle threads spin.
 const HARMLESS: [&str; 4] = ["CUBLAS_LOG", "CUDNN_LOG", "GOMP_SPINCOUNT", "OMP_WAIT_POLICY"];
@@ -118,6 +119,8 @@ mod tests {
             "CUDNN_LOGDEST_DBG",
             "CUBLAS_LOGINFO_DBG",
             "NCCL_DEBUG",
+            // Some virtual ARM machines hang without it.
+            "NVPL_BLAS_DEBUG_CPU_TYPE",
             "OMP_WAIT_POLICY",
         ] {
             assert!(!changes_arithmetic(name), "{name}");
