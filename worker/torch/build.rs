@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-/// kernels.cpp and convolutions.cpp are compiled for each of these. The shim uses the set that libtorch uses.
+/// kernels.cpp and convolutions.cpp are compiled for each of these, and the shim uses the set that libtorch uses.
+/// ARM has only the first, which is NEON there.
 const INSTRUCTION_SETS: [(&str, &str); 3] = [
     ("plain", ""),
     ("avx2", "-mavx2 -mfma"),
@@ -27,6 +28,8 @@ fn main() {
     let is_x86 = std::env::var("CARGO_CFG_TARGET_ARCH").is_ok_and(|arch| arch == "x86_64");
     let mut cpp = cc::Build::new();
     cpp.cpp(true).std("c++17").warnings(false).include("cpp");
+    // Each compiler would fuse other products, and so round differently. On ARM, that goes for the shim as well.
+    cpp.flag("-ffp-contract=off");
     if is_x86 {
         cpp.define("M2T_X86", None);
     }
@@ -40,13 +43,16 @@ fn main() {
         .file("cpp/shim.cpp")
         .compile("m2t_torch_shim");
 
+    // On ARM, GCC would move loads ahead until the sums of a product no longer fit in the registers.
+    if !is_x86 {
+        cpp.flag_if_supported("-fno-schedule-insns");
+    }
+
     let n_sets = if is_x86 { INSTRUCTION_SETS.len() } else { 1 };
     for (name, flags) in &INSTRUCTION_SETS[..n_sets] {
         cpp.clone()
             .flags(flags.split_whitespace())
             .flags(["-O3", "-fno-math-errno", "-fno-trapping-math"])
-            // Each compiler would fuse other products, and so round differently.
-            .flag("-ffp-contract=off")
             .define("M2T_KERNELS", format!("kernels_{name}").as_str())
             .define("M2T_CONVOLUTIONS", format!("convolutions_{name}").as_str())
             .files(["cpp/kernels.cpp", "cpp/convolutions.cpp"])

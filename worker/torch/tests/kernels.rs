@@ -73,12 +73,10 @@ fn main() {
             Ok(())
         })
     }));
-    if cfg!(target_arch = "x86_64") {
-        trials.push(Trial::test("cpu_kernels_keep_their_released_bits", || {
-            cpu_bits();
-            Ok(())
-        }));
-    }
+    trials.push(Trial::test("cpu_kernels_keep_their_released_bits", || {
+        cpu_bits();
+        Ok(())
+    }));
     libtest_mimic::run(&Arguments::from_args(), trials).exit();
 }
 
@@ -88,12 +86,23 @@ fn cpu_bits() {
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kernels-cpu_bits");
 
     let mut command = compiler();
-    command.args(["-std=c++17", "-O1", "-DM2T_X86", "-L", env!("OUT_DIR")]);
-    command.arg(source).arg("-o").arg(&program);
-    command.args(["plain", "avx2", "avx512"].map(|set| format!("-lm2t_kernels_{set}")));
+    command.args(["-std=c++17", "-O1", "-L", env!("OUT_DIR")]);
+    command
+        .arg(source)
+        .arg("-o")
+        .arg(&program)
+        .arg("-lm2t_kernels_plain");
+    if cfg!(target_arch = "x86_64") {
+        command.args(["-DM2T_X86", "-lm2t_kernels_avx2", "-lm2t_kernels_avx512"]);
+    }
     succeed(&mut command);
 
-    succeed(&mut Command::new(program));
+    // `cargo xtask arm` names an emulator.
+    succeed(
+        Command::new("env")
+            .args(std::env::var_os("M2T_EMULATOR"))
+            .arg(program),
+    );
 }
 
 fn on_stand_in(build: Build) -> Command {

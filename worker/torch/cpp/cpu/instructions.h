@@ -18,6 +18,12 @@ constexpr int kVectorBytes = 32;
 constexpr int kVectorBytes = 16;
 #endif
 
+#if defined(__AVX512F__) || defined(__aarch64__)
+constexpr int kRegisters = 32;
+#else
+constexpr int kRegisters = 16;
+#endif
+
 #if (defined(__AVX2__) && defined(__FMA__)) || defined(__aarch64__)
 constexpr bool kCanFuse = true;
 #else

@@ -7,7 +7,7 @@ namespace {
 
 // A block of the result fills 24 of 32 registers, or 12 of 16.
 constexpr int kBlockRows = 6;
-constexpr int kPanelVectors = kVectorBytes == 64 ? 4 : 2;
+constexpr int kPanelVectors = kRegisters == 32 ? 4 : 2;
 template <typename T>
 constexpr int64_t kPanel = kPanelVectors * kLanes<T>;
 

@@ -85,7 +85,14 @@ impl Case {
 #[test]
 fn each_method_has_the_results_of_float64() {
     crate::set_threads(1);
-    for (method, n_cases) in METHODS.into_iter().zip([1000, 200, 120]) {
+    let is_emulated = std::env::var_os("M2T_EMULATOR").is_some();
+    let n_cases = if is_emulated {
+        [40, 20, 20]
+    } else {
+        [1000, 200, 120]
+    };
+
+    for (method, n_cases) in METHODS.into_iter().zip(n_cases) {
         let mut worst: f64 = 0.0;
         for case in (0..n_cases).map(|seed| Case::of(seed, method)) {
             let expected = case.libtorchs();

@@ -2,8 +2,6 @@
 
 mod refusals;
 
-use std::process::Command;
-
 use tch::{Device, IndexOp, Kind, Tensor};
 
 use super::*;
@@ -268,30 +266,30 @@ fn a_nan_stays_one_through_the_cut() {
 }
 
 /// Only those of this processor: libtorch does not check the set it is given.
+#[cfg(target_arch = "x86_64")]
 fn instruction_sets() -> Vec<&'static str> {
     let mut sets = vec!["default"];
-    #[cfg(target_arch = "x86_64")]
-    {
-        if is_x86_feature_detected!("avx2") && is_x86_feature_detected!("fma") {
-            sets.push("avx2");
-        }
-        let wide = ["avx512f", "avx512bw", "avx512vl", "avx512dq"];
-        let here = [
-            is_x86_feature_detected!("avx512f"),
-            is_x86_feature_detected!("avx512bw"),
-            is_x86_feature_detected!("avx512vl"),
-            is_x86_feature_detected!("avx512dq"),
-        ];
-        if here.iter().all(|here| *here) {
-            sets.push("avx512");
-        } else {
-            println!("skipped: the processor lacks one of {wide:?}, so the kernels for AVX-512 did not run");
-        }
+    if is_x86_feature_detected!("avx2") && is_x86_feature_detected!("fma") {
+        sets.push("avx2");
+    }
+
+    let wide = ["avx512f", "avx512bw", "avx512vl", "avx512dq"];
+    let here = [
+        is_x86_feature_detected!("avx512f"),
+        is_x86_feature_detected!("avx512bw"),
+        is_x86_feature_detected!("avx512vl"),
+        is_x86_feature_detected!("avx512dq"),
+    ];
+    if here.iter().all(|here| *here) {
+        sets.push("avx512");
+    } else {
+        println!("skipped: the processor lacks one of {wide:?}, so the kernels for AVX-512 did not run");
     }
     sets
 }
 
-/// libtorch and the shim choose the instruction set once per process.
+/// libtorch and the shim choose the instruction set once per process. On ARM, the shim has only one.
+#[cfg(target_arch = "x86_64")]
 #[test]
 fn every_instruction_set_passes() {
     const INNER: &str = "M2T_INSTRUCTION_SET_TEST";
@@ -300,7 +298,7 @@ fn every_instruction_set_passes() {
     }
     for set in instruction_sets() {
         let program = std::env::current_exe().unwrap();
-        let output = Command::new(program)
+        let output = std::process::Command::new(program)
             .args([
                 "norm::tests",
                 "flat::tests",
