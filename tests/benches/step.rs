@@ -202,10 +202,15 @@ fn speeds(lines: &[Value]) -> Vec<f64> {
 
 fn step_line(case: &str, ours: &[Value], theirs: &[Value]) -> Measurement {
     let [sum, exposed] = ["sum_seconds", "sum_exposed_seconds"].map(|field| median(&numbers(ours, field)));
-    let flags = processor("flags");
+    let flags = processor(if cfg!(target_arch = "aarch64") {
+        "Features"
+    } else {
+        "flags"
+    });
+    let kinds = ["avx", "amx", "fma", "asimd", "sve"];
     let flags = flags
         .split(' ')
-        .filter(|flag| ["avx", "amx", "fma"].iter().any(|kind| flag.starts_with(kind)));
+        .filter(|flag| kinds.iter().any(|kind| flag.starts_with(kind)));
     Measurement::new("step", case, "images/s", &speeds(ours))
         .with("cpu_flags", flags.collect::<Vec<_>>().join(" "))
         .with("peak_mib", largest(ours, "peak_mib"))

@@ -28,7 +28,7 @@ impl BadDisk {
     /// Compiles the library in `scratch`.
     pub fn new(scratch: &Path, below: &Path) -> Self {
         Self {
-            library: compile_library("bad_disk", scratch),
+            library: compile_library("bad_disk.c", scratch),
             fault: scratch.join("disk-fault"),
             below: below.to_owned(),
         }
@@ -62,10 +62,18 @@ impl BadDisk {
 
 /// Compiles `tests/testbed/NAME.c` to a library in `scratch`.
 pub(crate) fn compile_library(name: &str, scratch: &Path) -> PathBuf {
-    let source = format!("{}/testbed/{name}.c", env!("CARGO_MANIFEST_DIR"));
+    let source = format!("{}/testbed/{name}", env!("CARGO_MANIFEST_DIR"));
     let library = scratch.join(format!("{name}.so"));
     let compiled = Command::new("cc")
-        .args(["-shared", "-fPIC", "-O1", &source, "-ldl", "-o"])
+        .args([
+            "-shared",
+            "-fPIC",
+            "-O1",
+            "-fno-exceptions",
+            &source,
+            "-ldl",
+            "-o",
+        ])
         .arg(&library)
         .status();
     let compiled = compiled.expect("the project needs a C compiler");

@@ -1,4 +1,4 @@
-//! A real trainer that computes wrongly. `tests/testbed/faulty_processor.c` carries that out.
+//! A real trainer that computes wrongly. `tests/testbed/faulty_processor.cpp` carries that out.
 
 use std::fs::{self, Permissions};
 use std::ops::Range;
@@ -38,6 +38,10 @@ impl FaultyProcessor {
 
     /// Has no fault, but its convolutions add in another order. No label of the machine shows that.
     pub fn rounding_differently(scratch: &Path) -> Self {
+        // oneDNN has no set below NEON. A bit that is stuck from the start looks the same from outside.
+        if cfg!(target_arch = "aarch64") {
+            return Self::lasting(scratch, Path::new("/"));
+        }
         Self::new(scratch, "ONEDNN_MAX_CPU_ISA=SSE41")
     }
 
@@ -46,7 +50,7 @@ impl FaultyProcessor {
             trainer: scratch.join("faulty-trainer"),
             log: scratch.join("faults.log"),
         };
-        let library = compile_library("faulty_processor", scratch);
+        let library = compile_library("faulty_processor.cpp", scratch);
         processor.write_script(&format!("{variables} LD_PRELOAD='{}'", library.display()));
         processor
     }

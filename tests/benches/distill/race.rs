@@ -3,7 +3,7 @@
 use anyhow::Result;
 use itertools::Itertools;
 use testbed::Binaries;
-use testbed::measurement::{Measurement, n_cores};
+use testbed::measurement::{Measurement, n_cores, processor};
 
 use crate::rival::Rival;
 use crate::{json_lines, largest, numbers, script};
@@ -25,7 +25,7 @@ pub(super) fn run(runs: u32) -> Result<()> {
 }
 
 fn race([arch, in_timm]: [&str; 2], runs: u32) -> Result<()> {
-    let dtype = if std::arch::is_x86_feature_detected!("avx512bf16") {
+    let dtype = if processor("flags").contains("avx512_bf16") {
         "bfloat16"
     } else {
         "float32"

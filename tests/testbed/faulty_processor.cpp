@@ -4,7 +4,6 @@
    FAULTY_SEEDS="FIRST END"   one passing fault for each of these seeds, a few steps apart
    FAULTY_FROM=PATH           a low bit of one lane is stuck in every convolution, from when PATH first exists
    FAULTY_ERRATIC=1           with that, other low bits differ from process to process */
-#define _GNU_SOURCE
 #include <dlfcn.h>
 #include <pthread.h>
 #include <stdint.h>
@@ -26,11 +25,16 @@ enum { PAUSE = 1500 };
 enum kind { BIT, LANE, BLOCK, IMAGE, N_KINDS };
 static const char *const NAMES[] = {"bit", "lane", "block", "image"};
 
-/* Both functions take only integers and pointers. This stands for those that are not in registers. */
-struct rest {
-    long words[24];
+/* Both functions take only integers and pointers, and fewer than these. Passing all on suits any calling convention. */
+#define EIGHT(type, x) type x##0, type x##1, type x##2, type x##3, type x##4, type x##5, type x##6, type x##7
+#define WORDS(type) EIGHT(type, a), EIGHT(type, b), EIGHT(type, c)
+
+/* As with at::Tensor, the destructor makes a function build its result in the caller's memory. */
+template <int N>
+struct Tensors {
+    void *at[N];
+    ~Tensors() {}
 };
-typedef void *convolution(void **result, long, long, long, long, long, struct rest);
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static int has_begun, is_stuck;
@@ -75,8 +79,8 @@ static void change(enum kind kind, uint32_t *values, uint64_t n) {
 
 /* `tensor` is a dense at::Tensor of float32. */
 static void spoil(void *tensor) {
-    int (*data_of)(void *, uint32_t **) = dlsym(RTLD_DEFAULT, "aoti_torch_get_data_ptr");
-    int (*size_of)(void *, uint64_t *) = dlsym(RTLD_DEFAULT, "aoti_torch_get_numel");
+    auto data_of = (int (*)(void *, uint32_t **))dlsym(RTLD_DEFAULT, "aoti_torch_get_data_ptr");
+    auto size_of = (int (*)(void *, uint64_t *))dlsym(RTLD_DEFAULT, "aoti_torch_get_numel");
     const char *from = getenv("FAULTY_FROM");
     uint32_t *values;
     uint64_t n;
@@ -90,28 +94,30 @@ static void spoil(void *tensor) {
     for (uint64_t i = 0; is_stuck && i < n; i += LANES) values[i] |= 1 << 12;
     if (is_stuck && getenv("FAULTY_ERRATIC")) values[0] ^= getpid() & 0xfffff;
     if (is_due(0)) {
-        change(seed % N_KINDS, values, n);
+        change(kind(seed % N_KINDS), values, n);
         pass();
     }
     pthread_mutex_unlock(&lock);
 }
 
-convolution forward __asm__(FORWARD), backward __asm__(BACKWARD);
+Tensors<1> forward(WORDS(long)) __asm__(FORWARD);
+Tensors<3> backward(WORDS(long)) __asm__(BACKWARD);
 
-void *forward(void **result, long a, long b, long c, long d, long e, struct rest rest) {
-    ((convolution *)dlsym(RTLD_NEXT, FORWARD))(result, a, b, c, d, e, rest);
-    spoil(result);
+Tensors<1> forward(WORDS(long)) {
+    Tensors<1> result = ((decltype(&forward))dlsym(RTLD_NEXT, FORWARD))(WORDS());
+    spoil(&result.at[0]);
     return result;
 }
 
-/* The result has three tensors, and the gradient of the weights is the one in the middle. */
-void *backward(void **result, long a, long b, long c, long d, long e, struct rest rest) {
-    ((convolution *)dlsym(RTLD_NEXT, BACKWARD))(result, a, b, c, d, e, rest);
-    spoil(result + 1);
+/* The gradient of the weights is the tensor in the middle. */
+Tensors<3> backward(WORDS(long)) {
+    Tensors<3> result = ((decltype(&backward))dlsym(RTLD_NEXT, BACKWARD))(WORDS());
+    spoil(&result.at[1]);
     return result;
 }
 
-static ssize_t misread(unsigned char *bytes, ssize_t n) {
+static ssize_t misread(void *buffer, ssize_t n) {
+    auto bytes = (unsigned char *)buffer;
     int is_jpeg = n > 100 && bytes[0] == 0xff && bytes[1] == 0xd8;
     if (!is_jpeg) return n;
     pthread_mutex_lock(&lock);
@@ -124,9 +130,9 @@ static ssize_t misread(unsigned char *bytes, ssize_t n) {
 }
 
 ssize_t read(int fd, void *bytes, size_t size) {
-    return misread(bytes, ((__typeof__(&read))dlsym(RTLD_NEXT, "read"))(fd, bytes, size));
+    return misread(bytes, ((decltype(&read))dlsym(RTLD_NEXT, "read"))(fd, bytes, size));
 }
 
 ssize_t pread64(int fd, void *bytes, size_t size, off64_t at) {
-    return misread(bytes, ((__typeof__(&pread64))dlsym(RTLD_NEXT, "pread64"))(fd, bytes, size, at));
+    return misread(bytes, ((decltype(&pread64))dlsym(RTLD_NEXT, "pread64"))(fd, bytes, size, at));
 }
