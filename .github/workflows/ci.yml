@@ -25,3 +25,19 @@ jobs:
       # Tests of networks, disks and services need root.
       - name: Run the gate
         run: sudo -E env "PATH=$PATH" "HOME=$HOME" .ci/run
+
+  arm:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Install the toolchain of rust-toolchain.toml
+        run: rustup toolchain install
+      - name: Run the README's two commands
+        run: |
+          cargo xtask demo
+          cargo xtask test
+      - name: Check the bits of the kernels
+        run: cargo xtask test torch cpu_kernels

@@ -10,7 +10,10 @@ permissions:
 jobs:
   # The build runs the code of dependencies, so it gets no permission to write.
   packages:
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
@@ -25,12 +28,15 @@ jobs:
           fi
       - name: Install the toolchain of rust-toolchain.toml
         run: rustup toolchain install
-      # The runner's conda fetches the compilers for glibc 2.28.
+      # It fetches the compilers for glibc 2.28. The runners for ARM have no conda.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - name: Build the packages
-        run: PATH="$PATH:$CONDA/bin" cargo xtask release
+        run: cargo xtask release
       - uses: actions/upload-artifact@v6
         with:
-          name: packages
+          name: ${{ matrix.runner }}
           path: target/release-files/
           if-no-files-found: error
 
@@ -41,15 +47,18 @@ jobs:
       contents: write
     steps:
       - uses: actions/download-artifact@v7
-        with:
-          name: packages
       - name: Attach the packages to the tag
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
         run: |
-          sha256sum --check SHA256SUMS
+          mkdir files
+          for folder in ubuntu-*; do
+              (cd "$folder" && sha256sum --check SHA256SUMS)
+              cat "$folder/SHA256SUMS" >>files/SHA256SUMS
+              mv "$folder"/m2t* files
+          done
           if ! gh release view "$GITHUB_REF_NAME" >/dev/null 2>&1; then
               gh release create "$GITHUB_REF_NAME" --verify-tag --notes "CHANGELOG.md lists the changes."
           fi
-          gh release upload "$GITHUB_REF_NAME" ./*
+          gh release upload "$GITHUB_REF_NAME" files/*

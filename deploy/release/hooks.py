@@ -9,6 +9,7 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from importlib import util
 from pathlib import Path
@@ -44,7 +45,7 @@ class Programs(BuildHookInterface):
             root = Path(self.root)
             run([root / "deploy/release/lay-out.sh", build(root), files], os.environ.copy(), root)
         build_data["pure_python"] = False
-        build_data["tag"] = "py3-none-linux_x86_64"
+        build_data["tag"] = "py3-none-" + sysconfig.get_platform().replace("-", "_")
         build_data["shared_scripts"] = {str(files / "bin" / name): name for name in PROGRAMS}
         build_data["shared_data"] = {str(files / "libexec"): "libexec"}
         build_data["sbom_files"] = [str(file) for file in sorted(files.glob("components/*.cdx.json"))]
@@ -56,8 +57,8 @@ def torch_version(root: Path) -> str:
 
 
 def check_machine() -> None:
-    if (sys.platform, platform.machine()) != ("linux", "x86_64"):
-        sys.exit(f"m2t runs on x86-64 Linux only, and this is {sys.platform} on {platform.machine()}")
+    if sys.platform != "linux" or platform.machine() not in ("x86_64", "aarch64"):
+        sys.exit(f"m2t runs only on Linux for x86-64 or 64-bit ARM, and this is {sys.platform} on {platform.machine()}")
     if not shutil.which("cargo"):
         sys.exit("building m2t needs Rust, and there is no cargo in PATH; install it with rustup, or use a wheel")
     compiler = (os.environ.get("CXX") or "c++").split()[0]

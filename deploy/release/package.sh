@@ -12,6 +12,16 @@ programs=$(realpath "$1") tools=$(realpath "$2") out=$(realpath -m "$3")
 SOURCE_DATE_EPOCH=$(git -C "$clone" log -1 --format=%ct)
 export SOURCE_DATE_EPOCH LC_ALL=C PATH="$tools/bin:$PATH" PYTHONPATH="$tools"
 umask 022
+
+# The programs' own architecture, by the number in their header.
+case $(od --address-radix=n --format=u2 --skip-bytes=18 --read-bytes=2 "$programs/m2t" | tr -d ' ') in
+    62) architecture=x86_64 in_debian=amd64 ;;
+    183) architecture=aarch64 in_debian=arm64 ;;
+    *) echo "$programs/m2t is no program for x86-64 or ARM Linux; name the folder that cargo has built" >&2 && exit 2 ;;
+esac
+export _PYTHON_HOST_PLATFORM=linux-$architecture
+target=$architecture-unknown-linux-gnu
+
 rm -rf "$out"
 source=$out/parts/source
 mkdir -p "$source"
@@ -28,12 +38,12 @@ mkdir -p "$files/components"
     cd "$source"
     cp LICENSE "$files"
     crates=$(cargo tree --package m2t --package m2t-coordinator --package m2t-trainer --package m2t-worker --edges normal --prefix none \
-        --target x86_64-unknown-linux-gnu --format '{p} {l}' | grep -vE '^$|\(/' | sed 's/ (\*)$//' | sort -u)
+        --target "$target" --format '{p} {l}' | grep -vE '^$|\(/' | sed 's/ (\*)$//' | sort -u)
     while read -r name release licence; do
         printf '\n=== %s %s: %s ===\n' "$name" "$release" "$licence"
         cat "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"$name-${release#v}"/{LICEN[CS]E,COPYING,NOTICE}* 2>/dev/null || true
     done <<<"$crates" >"$files/THIRD-PARTY-LICENSES"
-    cargo cyclonedx --quiet --format json --spec-version 1.5 --describe binaries --no-build-deps
+    cargo cyclonedx --quiet --format json --spec-version 1.5 --target "$target" --describe binaries --no-build-deps
     for program in m2t m2t-coordinator m2t-trainer m2t-worker; do
         find . -name "${program}_bin.cdx.json" -exec sed "s|file://$source|file:///m2t|" {} + \
             >"$files/components/$program.cdx.json"
@@ -42,7 +52,7 @@ mkdir -p "$files/components"
 
 # --- archive ---
 tar --directory "$out/parts" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
-    --use-compress-program='gzip -9n' --create --file "$out/m2t-$version-x86_64-linux.tar.gz" "m2t-$version"
+    --use-compress-program='gzip -9n' --create --file "$out/m2t-$version-$architecture-linux.tar.gz" "m2t-$version"
 
 # --- wheel: auditwheel finds the oldest C library that it works with, and names it in the file's name ---
 cp "$files/THIRD-PARTY-LICENSES" "$source"
@@ -60,10 +70,10 @@ install -D -m 644 -t "$deb/usr/lib/systemd/system" "$source"/deploy/systemd/*.se
 install -D -m 644 "$source/deploy/systemd/m2t.sysusers" "$deb/usr/lib/sysusers.d/m2t.conf"
 install -D -m 644 "$source/deploy/systemd/m2t.tmpfiles" "$deb/usr/lib/tmpfiles.d/m2t.conf"
 install -D -m 640 -t "$deb/etc/m2t" "$source"/deploy/systemd/*.env
-"$here/with-torch-release.sh" "$here/control" | sed "s/VERSION/$version/; s/GLIBC/$glibc/" >"$deb/DEBIAN/control"
+"$here/with-torch-release.sh" "$here/control" | sed "s/VERSION/$version/; s/GLIBC/$glibc/; s/ARCHITECTURE/$in_debian/" >"$deb/DEBIAN/control"
 printf '/etc/m2t/%s\n' coordinator.env worker.env >"$deb/DEBIAN/conffiles"
 install -t "$deb/DEBIAN" "$here/postinst" "$here/prerm"
-dpkg-deb --root-owner-group --build "$deb" "$out/m2t_${version}_amd64.deb"
+dpkg-deb --root-owner-group --build "$deb" "$out/m2t_${version}_$in_debian.deb"
 
 rm -r "$out/parts"
 (cd "$out" && sha256sum -- * >SHA256SUMS)

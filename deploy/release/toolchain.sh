@@ -9,15 +9,16 @@
 set -euo pipefail
 
 installer=$1 folder=$(realpath -m "$2")
-triple=x86_64-conda-linux-gnu old=8.5.0
+triple=$(uname -m)-conda-linux-gnu old=8.5.0
+platform=linux-$(uname -m | sed s/x86_64/64/)
 [ ! "$folder/cc" -nt "${BASH_SOURCE[0]}" ] || exit 0
 
 create() {
     "$installer" create --quiet --yes --override-channels --channel conda-forge --prefix "$@" >&2
 }
 rm -rf "$folder"
-create "$folder/compiler" gxx_impl_linux-64=11.4.0 sysroot_linux-64=2.28
-create "$folder/library" --no-deps "libstdcxx-devel_linux-64=$old" "libstdcxx-ng=$old"
+create "$folder/compiler" "gxx_impl_$platform=11.4.0" "sysroot_$platform=2.28"
+create "$folder/library" --no-deps "libstdcxx-devel_$platform=$old" "libstdcxx-ng=$old"
 
 wrap() {
     local name=$1

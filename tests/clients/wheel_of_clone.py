@@ -5,6 +5,7 @@ wheel_of_clone.py CLONE VERSION; works in the present folder.
 
 import email
 import os
+import platform
 import shutil
 import subprocess
 import sys
@@ -46,7 +47,7 @@ def main(clone: Path, version: str) -> None:
     done = build(clone, [stand_in, *tools, *os.get_exec_path()])
     assert done.returncode == 0, done.stderr
 
-    wheel = zipfile.ZipFile(f"m2t-{version}-py3-none-linux_x86_64.whl")
+    wheel = zipfile.ZipFile(f"m2t-{version}-py3-none-linux_{platform.machine()}.whl")
     about = email.message_from_bytes(wheel.read(f"m2t-{version}.dist-info/METADATA"))
     [pinned] = [line for line in (clone / "deploy/requirements/torch.txt").read_text().split() if "==" in line]
     release = pinned.removeprefix("torch==").rpartition(".")[0]
