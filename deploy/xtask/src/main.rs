@@ -4,6 +4,7 @@
 
 #![expect(clippy::print_stdout, reason = "the gate's summary goes to standard output")]
 
+mod arm;
 mod gate;
 mod lint;
 mod set_up;
@@ -16,13 +17,11 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result};
 use clap::{Args, Parser};
 
-use set_up::{Libtorch, Python};
+use set_up::{INSTALLERS, Libtorch, Python};
 use workspace::Workspace;
 
 const DIST: &str = "dist";
 const RELEASE: &str = "release";
-/// Programs that install the compilers of `deploy/release/toolchain.sh`.
-const INSTALLERS: [&str; 3] = ["micromamba", "mamba", "conda"];
 const BUILD_OF_PACKAGES: &str = "build --locked --profile dist --workspace --bin m2t --bin m2t-coordinator --bin m2t-trainer --bin m2t-worker";
 const BENCH_USAGE: &str = "\
 Usage: cargo xtask bench NAME [OPTIONS]
@@ -62,6 +61,8 @@ enum Task {
     },
     /// Train under random faults, and compare the result with that of a run without faults
     Chaos(PassedOn),
+    /// On x86-64: build the programs for ARM Linux, and test them under emulation
+    Arm(arm::Options),
     /// Generate the reference pages in docs/ from the code
     Reference,
     /// Write the packages of a release to target/release-files/
@@ -151,6 +152,7 @@ fn run(task: Task) -> Result<ExitCode> {
             let mut test = test_program(&workspace, "chaos")?;
             exec(test.args(["--", "--nocapture", name]).env("M2T_CHAOS", options))
         }
+        Task::Arm(options) => arm::run(&workspace, &options),
         Task::Reference => {
             let mut test = test_program(&workspace, "commands")?;
             exec(test.arg("reference::").env("M2T_WRITE_REFERENCE", "1"))
@@ -186,8 +188,7 @@ fn build_for_packages(workspace: &Workspace) -> Result<PathBuf> {
     set_up::libtorch(workspace, Libtorch::Cpu)?;
     let mut cargo = workspace.cargo(BUILD_OF_PACKAGES);
 
-    let runs = |program: &&str| Command::new(program).arg("--version").output().is_ok();
-    let Some(installer) = INSTALLERS.into_iter().find(runs) else {
+    let Some(installer) = set_up::installer() else {
         eprintln!(
             "warning: the packages will need the C library of this machine; for glibc 2.28, install one of {}",
             INSTALLERS.join(", ")
@@ -205,13 +206,21 @@ fn build_for_packages(workspace: &Workspace) -> Result<PathBuf> {
     cargo
         .env("CARGO_TARGET_DIR", &target)
         .env(
-            "CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_LINKER",
+            target_variable(std::env::consts::ARCH, "LINKER"),
             toolchain.join("cc"),
         )
         .env("CC", toolchain.join("cc"))
         .env("CXX", toolchain.join("c++"));
     workspace::run(&mut cargo)?;
     Ok(target.join(DIST))
+}
+
+/// Returns the name of the variable for one of cargo's settings of an architecture.
+fn target_variable(architecture: &str, setting: &str) -> String {
+    format!(
+        "CARGO_TARGET_{}_UNKNOWN_LINUX_GNU_{setting}",
+        architecture.to_uppercase()
+    )
 }
 
 /// Replaces this process, so that signals and the exit code are the command's.

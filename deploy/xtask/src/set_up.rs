@@ -3,14 +3,16 @@
 //! pip fetches even libtorch and the gate's tools: most machines have it, it verifies what it fetches, and it honours
 //! their mirrors and proxies. A folder is renamed into place, so an interrupted set-up leaves none that looks complete.
 
-use std::fs::{self, File, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use std::env::consts::ARCH;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
 use crate::workspace::{self, Workspace, quoted};
+
+pub(crate) const INSTALLERS: [&str; 3] = ["micromamba", "mamba", "conda"];
 
 /// Lists the packages that a folder holds.
 const STAMP: &str = "versions.txt";
@@ -66,9 +68,21 @@ pub(crate) fn libtorch(workspace: &Workspace, wanted: Libtorch) -> Result<()> {
 
     let packages = libtorch_packages(workspace, wanted)?;
     provide(&workspace.root.join(".libtorch"), &packages, |folder| {
-        pip_native(&packages, folder)
+        pip_native(&packages, ARCH, folder)
     })
     .context("cannot install libtorch (to use your own, set LIBTORCH=/path or LIBTORCH_USE_PYTORCH=1)")
+}
+
+/// Installs libtorch for ARM into `folder`, whatever this machine is.
+pub(crate) fn libtorch_for_arm(workspace: &Workspace, folder: &Path) -> Result<()> {
+    let packages = requirements(workspace, "libtorch")?;
+    provide(folder, &packages, |draft| pip_native(&packages, "aarch64", draft))
+}
+
+/// Returns a program that installs packages of conda-forge, if the machine has one.
+pub(crate) fn installer() -> Option<&'static str> {
+    let runs = |program: &&str| Command::new(program).arg("--version").output().is_ok();
+    INSTALLERS.into_iter().find(runs)
 }
 
 /// `.cargo/config.toml` sets LIBTORCH for everything that cargo runs.
@@ -130,18 +144,14 @@ fn python_version_and_path() -> Result<String> {
 
 fn write_launcher(path: &Path, python: &str) -> Result<()> {
     let variables = r#"PYTHONPATH="$(cd "$(dirname "$0")" && pwd)" PYTHONNOUSERSITE=1"#;
-    fs::write(
-        path,
-        format!("#!/bin/sh\n{variables} exec {} \"$@\"\n", quoted(python)),
-    )?;
-    Ok(fs::set_permissions(path, Permissions::from_mode(0o755))?)
+    workspace::write_script(path, &format!("{variables} exec {}", quoted(python)))
 }
 
 /// Provides cargo-nextest and cargo-deny, and returns their folder.
 pub(crate) fn gate_tools(workspace: &Workspace) -> Result<PathBuf> {
     let tools = workspace.target.join("tools");
     let packages = requirements(workspace, "gate")?;
-    provide(&tools, &packages, |folder| pip_native(&packages, folder))?;
+    provide(&tools, &packages, |folder| pip_native(&packages, ARCH, folder))?;
     Ok(tools.join("bin"))
 }
 
@@ -184,15 +194,15 @@ fn requirements(workspace: &Workspace, name: &str) -> Result<String> {
 }
 
 /// Installs packages for their programs and libraries alone, so the version of Python does not matter.
-fn pip_native(packages: &str, folder: &Path) -> Result<()> {
+fn pip_native(packages: &str, architecture: &str, folder: &Path) -> Result<()> {
     ensure!(
-        cfg!(all(target_os = "linux", target_arch = "x86_64")),
-        "the packages are for x86-64 Linux only"
+        cfg!(target_os = "linux") && matches!(architecture, "x86_64" | "aarch64"),
+        "the packages are only for Linux on x86-64 or 64-bit ARM"
     );
 
     let platforms: String = PLATFORMS
         .split(' ')
-        .map(|age| format!("--platform manylinux{age}_x86_64 "))
+        .map(|age| format!("--platform manylinux{age}_{architecture} "))
         .collect();
     pip(
         &format!("--no-deps --python-version 3.11 {platforms}{packages}"),

@@ -1,6 +1,8 @@
 //! The folders of this workspace, and commands that run in it.
 
 use std::ffi::OsStr;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, mpsc};
@@ -83,6 +85,12 @@ pub(crate) fn run_all(commands: Vec<Command>, n_at_once: usize) -> Result<()> {
     let errors = Vec::from_iter(errors.try_iter());
     ensure!(errors.is_empty(), "{}", errors.join("; "));
     Ok(())
+}
+
+/// Writes a shell script that runs `line` with the script's own arguments.
+pub(crate) fn write_script(path: &Path, line: &str) -> Result<()> {
+    fs::write(path, format!("#!/bin/sh\n{line} \"$@\"\n"))?;
+    Ok(fs::set_permissions(path, Permissions::from_mode(0o755))?)
 }
 
 pub(crate) fn n_cores() -> usize {
