@@ -72,3 +72,14 @@ fn variables_that_change_arithmetic_do_not_reach_the_trainers() {
     odd.wait_for_text("ignoring ");
     assert_eq!(digest(odd), plain);
 }
+
+#[test]
+fn a_step_beyond_the_range_of_float16_names_float32() {
+    let data = photographs();
+    let fixture = CommandFixture::new();
+    let run = fixture.start(&format!(
+        "m2t train -d cpu:1 --listen 127.0.0.1:0 -f tiny.toml --data {} --set steps=12 --set lr256=1000000 --set dtype=float16",
+        data.display()
+    ));
+    run.wait_for_text("a run with --set dtype=float32 may not have this fault");
+}

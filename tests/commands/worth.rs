@@ -85,6 +85,13 @@ fn a_run_at_a_crippling_size_is_worse_than_its_weights_in_plan_ending_report_and
     let card = std::fs::read_to_string(fixture.path("result.md")).unwrap();
     assert!(card.contains(worse), "{card}");
 
+    let line = "m2t train set --init start.safetensors --set loss=infonce_student --set steps=1 --output contrast --listen 127.0.0.1:0";
+    let said = fixture.run(line, 0);
+    assert!(
+        said.contains("outlook   the contrastive loss can make pretrained weights"),
+        "{said}"
+    );
+
     // The chosen size is that of the weights, and a run that continues from an import has the same baseline.
     let recipe = fixture.run("m2t recipe set --init start.safetensors", 0);
     assert!(recipe.contains("\npixels = 32 "), "{recipe}");

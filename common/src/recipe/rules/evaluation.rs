@@ -20,7 +20,7 @@ const FOR_MEASURES: f64 = 0.012;
 const LEAST_MEASURED: u64 = 128;
 const LIGHT_KEYS: [&str; 2] = ["run.light_training_images", "run.light_held_out_images"];
 const FOLDS_REASON: &str = "so that every labelled image counts";
-const REASON: &str = "so that evaluations take about an eighth of the time";
+const REASON: &str = "so that evaluations take about a seventh of the time";
 
 /// The work of a run, against which the cost of judging it is set.
 struct Work {
