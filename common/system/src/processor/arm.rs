@@ -58,7 +58,8 @@ fn named<'a>(table: &[(&str, &'a str)], number: &'a str) -> &'a str {
 /// Returns a field's value for each core.
 fn values<'a>(cpuinfo: &'a str, field: &'a str) -> impl Iterator<Item = &'a str> {
     let fields = cpuinfo.lines().filter_map(|line| line.split_once(':'));
-    fields.filter_map(move |(key, value)| (key.trim() == field).then(|| value.trim()))
+    let own = fields.filter(move |(key, _)| key.trim() == field);
+    own.map(|(_, value)| value.trim())
 }
 
 #[cfg(test)]
