@@ -1,7 +1,8 @@
 //! A coordinator and its daemons in a temporary folder, with a small data set.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -262,6 +263,9 @@ impl Cluster {
         if let Some(page) = &self.page {
             let address = page.trim_start_matches("http://").trim_end_matches('/');
             command.args(["--http", address]);
+            if self.network.is_none() {
+                wait_until_no_client_has(address);
+            }
         }
         if let Some(network) = &self.network {
             command = network.coordinator().wrap(&command);
@@ -469,4 +473,12 @@ pub fn pretend_data(folder: &Path, n_samples: usize) {
         std::fs::write(class.join(format!("{i:04}.jpg")), format!("image {i}"))
             .expect("the temporary folder can be written");
     }
+}
+
+/// While a coordinator is away, the kernel may give the port of its page to an outgoing connection of another test.
+fn wait_until_no_client_has(address: &str) {
+    super::wait_for("the port of the page", || {
+        let is_taken = TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
+        (!is_taken || TcpStream::connect(address).is_ok()).then_some(())
+    });
 }
