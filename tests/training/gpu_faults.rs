@@ -132,7 +132,7 @@ fn a_gpu_without_kernels_is_refused_with_the_build_to_install() {
         worker.expect_exit(2);
         let said = worker.output();
         assert!(
-            said.contains("no kernels for GPU 0") && said.contains("V100") == cfg!(target_arch = "x86_64"),
+            said.contains("no kernels for GPU 0") && said.contains("cu126") == cfg!(target_arch = "x86_64"),
             "{said}"
         );
     }

@@ -144,6 +144,7 @@ fn the_instruction_set_is_the_processors_best() {
         ("AVX512", &["avx2", "avx512f"], "ok"),
         ("DEFAULT", &[], "warn"),
         ("DEFAULT", &["avx2"], "warn"),
+        ("SVE256", &[], "ok"),
     ] {
         let mut programs = programs();
         programs.cpu_flags = flags.iter().map(|&flag| flag.to_owned()).collect();
