@@ -1,7 +1,7 @@
 //! `cargo xtask arm`: builds the programs for ARM Linux on x86-64, and tests them under qemu.
 //!
-//! The emulator runs one program, and the kernel cannot start a program for ARM. So the programs find scripts in each
-//! other's places, and the tests here are those that do not start their own program again.
+//! An emulated program cannot start another ARM binary. So a wrapper script takes the place of each of the four
+//! programs, and this command leaves out the tests that start their own binary again.
 
 use std::fs;
 use std::path::{Path, PathBuf};

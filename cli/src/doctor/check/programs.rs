@@ -102,7 +102,7 @@ fn instruction_set(used: &str, flags: &[String]) -> Finding {
     Finding::ok("instruction-set", found).or_warn(mend)
 }
 
-/// libtorch's default is NEON. It takes SVE only for some widths of vectors, which the flags do not show.
+/// Gives no advice: libtorch uses SVE only at some vector lengths, and the flags do not show the length.
 fn instruction_set_of_arm(used: &str, processor: &str) -> Finding {
     let used = if used == "DEFAULT" { "NEON" } else { used };
     let found = format!(
