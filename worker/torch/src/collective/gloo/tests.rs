@@ -10,34 +10,27 @@ use super::*;
 const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const PATIENCE: Duration = Duration::from_secs(20);
 
+/// No `body` begins before all are connected: a device that leaves at once would break the others' connecting.
 fn group_of_three<T: Send>(body: impl Fn(Gloo) -> T + Sync) -> Vec<T> {
     let first = RendezvousStore::open(HERE, PATIENCE).unwrap();
     let address = first.address();
+    let mut meetings = vec![first];
+    meetings.extend((1..3).map(|_| RendezvousStore::join(address, PATIENCE).unwrap()));
+
+    let timeouts = GlooTimeouts {
+        connecting: PATIENCE,
+        operation: PATIENCE,
+    };
+    let groups = in_threads(meetings.into_iter().enumerate(), |(i, store)| {
+        Gloo::connect(store, HERE, (i, 3), timeouts).unwrap()
+    });
+    in_threads(groups, body)
+}
+
+fn in_threads<I: Send, T: Send>(inputs: impl IntoIterator<Item = I>, work: impl Fn(I) -> T + Sync) -> Vec<T> {
     thread::scope(|scope| {
-        let body = &body;
-        let mut meetings = vec![first];
-        meetings.extend((1..3).map(|_| RendezvousStore::join(address, PATIENCE).unwrap()));
-        let devices: Vec<_> = meetings
-            .into_iter()
-            .enumerate()
-            .map(|(i, store)| {
-                scope.spawn(move || {
-                    body(
-                        Gloo::connect(
-                            store,
-                            HERE,
-                            (i, 3),
-                            GlooTimeouts {
-                                connecting: PATIENCE,
-                                operation: PATIENCE,
-                            },
-                        )
-                        .unwrap(),
-                    )
-                })
-            })
-            .collect();
-        devices.into_iter().map(|device| device.join().unwrap()).collect()
+        let threads = Vec::from_iter(inputs.into_iter().map(|input| scope.spawn(|| work(input))));
+        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
     })
 }
 
