@@ -206,8 +206,7 @@ fn resume_or_begin(
     disk.metrics = last_step;
     disk.initial_weights = init::weights_of(&output.folder);
     disk.evaluations = output.evaluations.all(|line| serde_json::from_str(line).ok())?;
-    disk.initial_measures = MetricsLine::initial_measures(&output.folder)?;
-    disk.newest_measures = MetricsLine::newest_measures(&output.folder)?;
+    disk.measures = MetricsLine::measure_history(&output.folder, &settings.recipe)?;
 
     // The files of a finished run stay as they were sealed.
     if core.finished().is_none() {

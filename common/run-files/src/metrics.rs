@@ -6,6 +6,8 @@ use std::path::Path;
 
 use m2t_common::protocol::report::LoaderStage;
 use m2t_common::quality::measures::Measures;
+use m2t_common::quality::verdict::MeasureHistory;
+use m2t_common::{Recipe, Step};
 use serde::{Deserialize, Serialize};
 
 use super::jsonl::JsonlReader;
@@ -113,7 +115,7 @@ impl MetricsLine {
     }
 
     /// Returns the measures of step 0, which the first line of a run has.
-    pub fn initial_measures(folder: &Path) -> io::Result<Measures> {
+    fn initial_measures(folder: &Path) -> io::Result<Measures> {
         let Some(mut lines) = JsonlReader::<Self>::open(&folder.join(METRICS))? else {
             return Ok(Measures::new());
         };
@@ -123,13 +125,16 @@ impl MetricsLine {
             .unwrap_or_default())
     }
 
-    /// Returns the newest value of each measure.
-    pub fn newest_measures(folder: &Path) -> io::Result<Measures> {
+    /// Returns what a verdict needs of all measures in the file.
+    pub fn measure_history(folder: &Path, recipe: &Recipe) -> io::Result<MeasureHistory> {
         let Some(file) = crate::if_found(File::open(folder.join(METRICS)))? else {
-            return Ok(Measures::new());
+            return Ok(MeasureHistory::default());
         };
 
-        let mut newest = Measures::new();
+        let mut history = MeasureHistory {
+            initial: Self::initial_measures(folder)?,
+            ..MeasureHistory::default()
+        };
         for line in BufReader::new(file).split(b'\n') {
             let line = line?;
             // Few lines have any, and parsing all of a long run would delay its start.
@@ -137,10 +142,10 @@ impl MetricsLine {
                 && line.contains("\"measures\"")
                 && let Ok(line) = Self::parse(line)
             {
-                newest.extend(line.measures);
+                history.add(Step(line.step), line.measures, recipe);
             }
         }
-        Ok(newest)
+        Ok(history)
     }
 
     /// Duration of the regroup before this step, in seconds.
@@ -176,5 +181,42 @@ impl StepOrder {
         }
         self.last = step;
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use m2t_common::quality::measures::{EFFECTIVE_RANK, FEATURE_SPREAD};
+    use m2t_common::recipe::resolve::{RecipeSource, resolve};
+
+    use super::*;
+
+    #[test]
+    fn the_history_of_measures_keeps_a_collapse_that_has_passed() {
+        let measures =
+            |spread| Measures::from([(FEATURE_SPREAD.into(), spread), (EFFECTIVE_RANK.into(), 400.0)]);
+        let mut lines = [1, 2, 3, 4].map(|step| MetricsLine {
+            step,
+            ..MetricsLine::default()
+        });
+        lines[0].initial_measures = measures(0.5);
+        lines[1].measures = measures(0.01);
+        lines[2].measures = measures(0.6);
+
+        let folder = tempfile::tempdir().unwrap();
+        let text = lines.map(|line| serde_json::to_string(&line).unwrap() + "\n");
+        std::fs::write(folder.path().join(METRICS), text.concat()).unwrap();
+
+        let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &[], None).unwrap();
+        let expected = MeasureHistory {
+            initial: measures(0.5),
+            newest: measures(0.6),
+            newest_step: Step(3),
+            first_collapse: Some(Step(2)),
+        };
+        assert_eq!(
+            MetricsLine::measure_history(folder.path(), &recipe).unwrap(),
+            expected
+        );
     }
 }

@@ -82,7 +82,7 @@ impl From<Stage> for Circumstances {
 }
 
 /// What a verdict needs of the measures of a run.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct MeasureHistory {
     /// Those of step 0, which runs of earlier releases lack.
     pub initial: Measures,

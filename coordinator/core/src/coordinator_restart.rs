@@ -33,9 +33,7 @@ impl Core {
     pub(crate) fn reconcile_with_disk(&mut self, disk: DiskState) {
         self.samples.written = disk.samples;
         self.evaluations.lines = disk.evaluations;
-        self.evaluations.measures.initial = disk.initial_measures;
-        self.evaluations.measures.newest = disk.newest_measures;
-        self.evaluations.measures.newest_step = disk.metrics;
+        self.evaluations.measures = disk.measures;
 
         let fresh = self.journal.recipe.is_none();
         let differs = |then: &Recipe| !self.settings.recipe.differences(then).is_empty();

@@ -6,7 +6,7 @@ use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::quality::evaluation::EvaluationLine;
-use m2t_common::quality::measures::Measures;
+use m2t_common::quality::verdict::MeasureHistory;
 use m2t_common::records::ledger::InitialWeights;
 
 /// A stream from a daemon. The shell never reuses a number.
@@ -95,10 +95,7 @@ pub struct DiskState {
     pub samples: Step,
     /// Results, oldest first.
     pub evaluations: Vec<EvaluationLine>,
-    /// Those of step 0.
-    pub initial_measures: Measures,
-    /// Those of the last step that has any.
-    pub newest_measures: Measures,
+    pub measures: MeasureHistory,
     /// The weights with which the run began, as far as its files name any.
     pub initial_weights: Option<InitialWeights>,
 }

@@ -19,8 +19,7 @@ fn a_reload_knows_what_was_journalled_and_the_next_generation_is_higher() {
     before.step();
     let disk = DiskState {
         evaluations: vec![],
-        initial_measures: Default::default(),
-        newest_measures: Default::default(),
+        measures: Default::default(),
         initial_weights: None,
         found: vec![found(1)],
         damaged: vec![],
@@ -98,8 +97,7 @@ fn a_damaged_newest_checkpoint_gives_way_to_the_one_before() {
     before.checkpoint();
     let disk = DiskState {
         evaluations: vec![],
-        initial_measures: Default::default(),
-        newest_measures: Default::default(),
+        measures: Default::default(),
         initial_weights: None,
         found: vec![found(1)],
         damaged: vec![(CheckpointName::new(Step(2)), "cut".into())],
@@ -122,8 +120,7 @@ fn the_registry_follows_the_disk() {
     before.checkpoint();
     let disk = DiskState {
         evaluations: vec![],
-        initial_measures: Default::default(),
-        newest_measures: Default::default(),
+        measures: Default::default(),
         initial_weights: None,
         found: vec![found(2), found(3), found(4)],
         damaged: vec![],
@@ -150,8 +147,7 @@ fn the_registry_follows_the_disk() {
 fn a_lost_journal_is_replaced_by_the_checkpoints_and_their_data_set_binds() {
     let disk = DiskState {
         evaluations: vec![],
-        initial_measures: Default::default(),
-        newest_measures: Default::default(),
+        measures: Default::default(),
         initial_weights: None,
         found: vec![found(3)],
         damaged: vec![],
@@ -276,8 +272,7 @@ fn a_finished_run_stays_finished() {
 fn a_run_whose_last_checkpoint_is_of_the_last_step_is_finished() {
     let disk = DiskState {
         evaluations: vec![],
-        initial_measures: Default::default(),
-        newest_measures: Default::default(),
+        measures: Default::default(),
         initial_weights: None,
         found: vec![found(12)],
         damaged: vec![],

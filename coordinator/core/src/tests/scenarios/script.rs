@@ -186,8 +186,7 @@ impl Script {
         let found = checkpoints.map(|report| found(report.step.0)).collect();
         let disk = DiskState {
             evaluations: vec![],
-            initial_measures: Default::default(),
-            newest_measures: Default::default(),
+            measures: Default::default(),
             initial_weights: None,
             found,
             damaged: vec![],
