@@ -117,7 +117,8 @@ fn decode_frame(
 
     if frame.is_rare(markers.n_scans) {
         markers.image_alone(bytes, adobe_transform(colors), alone);
-        return decode_rare(alone, frame, colors, pixels);
+        decode_rare(alone, frame, colors, pixels)?;
+        return (pixels.len() == size).then_some(()).ok_or(DecodeError::Truncated);
     }
 
     // zune-jpeg does not recognise plain RGB by the Adobe marker. Without a marker, it passes three components
@@ -180,10 +181,9 @@ fn adobe_transform(colors: Colors) -> Option<u8> {
 }
 
 fn decode_rare(image: &[u8], frame: &Frame, colors: Colors, rgb: &mut Vec<u8>) -> Result<(), DecodeError> {
-    let size = 3 * frame.width as usize * frame.height as usize;
     let mut decoder = jpeg_decoder::Decoder::new(image);
-    // The decoder's buffer has up to four components per pixel; `size` counts three.
-    decoder.set_max_decoding_buffer_size(size / 3 * 4);
+    // The decoder's buffer has up to four components per pixel.
+    decoder.set_max_decoding_buffer_size(4 * frame.width as usize * frame.height as usize);
 
     // The decoder's own conversion depends on the processor, and believes the components' names more than the markers.
     // So it passes three components through, unless it would refuse them.
@@ -200,5 +200,5 @@ fn decode_rare(image: &[u8], frame: &Frame, colors: Colors, rgb: &mut Vec<u8>) -
             rgb.extend(pixels.as_chunks().0.iter().flat_map(|&ink| rgb_of_inks(ink)));
         }
     }
-    (rgb.len() == size).then_some(()).ok_or(DecodeError::Truncated)
+    Ok(())
 }

@@ -89,17 +89,30 @@ fn a_rare_file_is_rgb_if_its_adobe_marker_says_so() {
         .encode(&colour.repeat(64), 8, 8, ColorType::Ycbcr)
         .unwrap();
 
-    // Without the marker of JFIF, and with the components' usual names in the frame and in each scan.
+    // Without the marker of JFIF.
     file[6] = b'X';
-    let after = |file: &[u8], code: u8| {
-        Vec::from_iter((2..file.len()).filter(|&at| file[at - 2..at] == [0xFF, code]))
-    };
-    let frame = after(&file, 0xC0)[0];
-    let names = after(&file, 0xDA).into_iter().map(|scan| scan + 3);
-    for at in names.chain([8, 11, 14].map(|offset| frame + offset)) {
-        file[at] += 1;
-    }
-    assert_eq!(file[frame + 8], 1);
-
+    name_components(&mut file, [1, 2, 3]);
     assert_eq!(decode(&file).unwrap().pixels[..3], colour);
+}
+
+#[test]
+fn a_rare_file_of_jfif_is_ycbcr_whatever_its_components_are_named() {
+    for mut file in files(Scans::OneForEachComponent, ColorType::Rgb, 3) {
+        let expected = decode(&file).unwrap().pixels;
+        name_components(&mut file, *b"RGB");
+        assert!(decode(&file).unwrap().pixels == expected);
+    }
+}
+
+/// Names the components in the frame and in each scan, of a file with a scan for each.
+fn name_components(file: &mut [u8], names: [u8; 3]) {
+    let after = |code: u8| Vec::from_iter((2..file.len()).filter(|&at| file[at - 2..at] == [0xFF, code]));
+    let frame = after(0xC0)[0];
+    let scans = after(0xDA);
+    assert_eq!(scans.len(), 3);
+
+    for (i, name) in names.into_iter().enumerate() {
+        file[frame + 8 + 3 * i] = name;
+        file[scans[i] + 3] = name;
+    }
 }
