@@ -11,7 +11,7 @@ fn scripts() -> Vec<PathBuf> {
     let folders = std::fs::read_dir(deploy("")).unwrap().flatten();
     for folder in folders
         .map(|folder| folder.path())
-        .chain([deploy("../tests/trials")])
+        .chain([deploy("../tests/trials"), deploy("../tests/trials/arm")])
     {
         let Ok(files) = std::fs::read_dir(folder) else {
             continue;

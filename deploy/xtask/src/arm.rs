@@ -10,6 +10,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 
+use crate::gate::FEATURES;
 use crate::set_up::{self, INSTALLERS};
 use crate::workspace::{self, Workspace, quoted};
 use crate::{RELEASE, WrongUsage, target_variable};
@@ -115,7 +116,7 @@ impl<'a> Cross<'a> {
 
     /// Fails if a filter selects no test, as after a change of names.
     fn test(&self, program: &str, filters: &str) -> Result<()> {
-        let cargo = || self.cargo(&format!("test -pm2t-features {program}"));
+        let cargo = || self.cargo(&format!("test {FEATURES} {program}"));
         workspace::run(cargo().arg("--no-run"))?;
 
         let listed = String::from_utf8(cargo().args(["--", "--list"]).output()?.stdout)?;
@@ -141,7 +142,8 @@ impl<'a> Cross<'a> {
         cargo
             .env(target_variable("aarch64", "LINKER"), tool("cc"))
             .env(target_variable("aarch64", "RUNNER"), tool("run"))
-            .env(target_variable("aarch64", "RUSTFLAGS"), sysroot)
+            // Unlike RUSTFLAGS, it may hold spaces, and overrides the flags that a user has set for x86-64.
+            .env("CARGO_ENCODED_RUSTFLAGS", sysroot)
             .env("CC_aarch64_unknown_linux_gnu", tool("cc"))
             .env("CXX_aarch64_unknown_linux_gnu", tool("c++"))
             .env("AR_aarch64_unknown_linux_gnu", tool("ar"))

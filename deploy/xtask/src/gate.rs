@@ -24,6 +24,7 @@ use crate::set_up::{self, Libtorch, Python};
 use crate::workspace::{self, Workspace};
 use budget::Budget;
 use one_crate::Crate;
+pub(crate) use selection::FEATURES;
 use stages::Stages;
 use test_counts::TestCounts;
 

@@ -13,7 +13,7 @@ use crate::lint::Sources;
 use crate::workspace::Workspace;
 
 /// Beside `-p CRATE`, it selects the features of the whole workspace. `tests/features/main.rs` explains why.
-pub(super) const FEATURES: &str = "-pm2t-features";
+pub(crate) const FEATURES: &str = "-pm2t-features";
 /// Crates without I/O, whose tests take seconds.
 pub(super) const PURE_CRATES: [&str; 4] = ["-pm2t-common", "-pm2t-proto", "-pm2t-coordinator-core", FEATURES];
 /// All tests but those that start coordinators, daemons, trainers, groups of processes or a store.
