@@ -137,17 +137,24 @@ fn every_passing_fault_that_changes_a_result_is_caught_before_the_commit() {
     assert!(courses.iter().all(|course| *course == calm));
 }
 
+/// Each checkpoint begins a new wait, because hundreds of steps may follow the last fault.
 fn readmit_until_the_end(cluster: &Cluster, machine: &str) {
-    for n_seen in 0.. {
-        let has_ended = wait_for("a fault, or the end", || {
+    let kinds = ["device_faulty", "checkpoint_complete", "run_finished"];
+    let mut seen = [0; 3];
+    loop {
+        let now = wait_for("a fault, a checkpoint, or the end", || {
             std::thread::sleep(Duration::from_millis(20));
-            let has_ended = !cluster.events("run_finished").is_empty();
-            (has_ended || cluster.events("device_faulty").len() > n_seen).then_some(has_ended)
+            Some(kinds.map(|kind| cluster.events(kind).len())).filter(|now| *now != seen)
         });
-        if has_ended {
+
+        let [n_faults, _, n_ends] = now;
+        if n_ends > 0 {
             return;
         }
-        cluster.order(&["readmit", machine]).unwrap();
+        if n_faults > seen[0] {
+            cluster.order(&["readmit", machine]).unwrap();
+        }
+        seen = now;
     }
 }
 
