@@ -38,7 +38,7 @@ impl FaultyProcessor {
 
     /// Has no fault, but its convolutions add in another order. No label of the machine shows that.
     pub fn rounding_differently(scratch: &Path) -> Self {
-        // oneDNN has no instruction set below NEON. To the trial step, a bit that is always stuck is other rounding, too.
+        // oneDNN has no instruction set below NEON. The trial step cannot tell a stuck bit from other rounding.
         if cfg!(target_arch = "aarch64") {
             return Self::lasting(scratch, Path::new("/"));
         }

@@ -125,7 +125,7 @@ impl MetricsLine {
             .unwrap_or_default())
     }
 
-    /// Returns what a verdict needs of all measures in the file.
+    /// Replays the measures of all steps, so that a restarted coordinator also knows of a past collapse.
     pub fn measure_history(folder: &Path, recipe: &Recipe) -> io::Result<MeasureHistory> {
         let Some(file) = crate::if_found(File::open(folder.join(METRICS)))? else {
             return Ok(MeasureHistory::default());

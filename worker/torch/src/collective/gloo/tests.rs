@@ -10,7 +10,7 @@ use super::*;
 const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// No `body` begins before all are connected: a device that leaves at once would break the others' connecting.
+/// Connects all devices before any runs `body`. A device that left earlier would make the others fail to connect.
 fn group_of_three<T: Send>(body: impl Fn(Gloo) -> T + Sync) -> Vec<T> {
     let first = RendezvousStore::open(HERE, PATIENCE).unwrap();
     let address = first.address();

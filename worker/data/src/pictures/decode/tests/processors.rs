@@ -89,7 +89,7 @@ fn a_rare_file_is_rgb_if_its_adobe_marker_says_so() {
         .encode(&colour.repeat(64), 8, 8, ColorType::Ycbcr)
         .unwrap();
 
-    // Without the marker of JFIF.
+    // Spoils the JFIF marker, which would overrule the Adobe marker.
     file[6] = b'X';
     name_components(&mut file, [1, 2, 3]);
     assert_eq!(decode(&file).unwrap().pixels[..3], colour);
@@ -104,7 +104,7 @@ fn a_rare_file_of_jfif_is_ycbcr_whatever_its_components_are_named() {
     }
 }
 
-/// Names the components in the frame and in each scan, of a file with a scan for each.
+/// Sets the component IDs in the frame header and the scan headers. The file must have one scan per component.
 fn name_components(file: &mut [u8], names: [u8; 3]) {
     let after = |code: u8| Vec::from_iter((2..file.len()).filter(|&at| file[at - 2..at] == [0xFF, code]));
     let frame = after(0xC0)[0];
