@@ -3,3 +3,4 @@
 pub mod coordinator_file;
 pub mod journal;
 pub mod ledger;
+pub mod undone;

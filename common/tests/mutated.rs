@@ -131,6 +131,7 @@ fn to_trainer() -> Vec<ToTrainer> {
             versions: Vec::new(),
             start_from,
             address: "10.0.0.1".parse().unwrap(),
+            origin: None,
         }))
     };
     vec![
@@ -183,6 +184,7 @@ fn wholes() -> Vec<Whole> {
             blake3: "00".into(),
         }],
         chain: None,
+        origin: None,
     };
     let experiment = "base = \"32x_v100_100e\"\nsteps = 40\nmilestones = [3, 4]\n[augment]\nhue = 0.1\n[run]\nread_timeout = \"1s\"\n";
     let status = include_str!("../../docs/status.json");

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
 use m2t_common::protocol::report::{CheckpointCost, CheckpointReport};
-use m2t_common::{Recipe, Step};
+use m2t_common::{Generation, Recipe, Step};
 use m2t_coordinator_core::{CoreSettings, DiskState, FoundCheckpoint, Input, ResumeError, check_extension};
 use m2t_run_files::checkpoints::{CheckpointDamage, CheckpointFolder, VerifyDepth};
 use m2t_run_files::probe;
@@ -63,6 +63,18 @@ impl Checkpoints {
     pub(crate) fn set_aside(&self, name: &CheckpointName) {
         if let Err(error) = self.folder.set_aside(name) {
             tracing::warn!("could not rename the damaged checkpoint {name}: {error}; rename it by hand");
+        }
+    }
+
+    /// Sets aside the checkpoint that `generation` wrote, unless a later one has replaced it.
+    pub(crate) fn set_aside_late(&self, name: &CheckpointName, generation: Generation) {
+        let origin = self
+            .folder
+            .manifest(name)
+            .ok()
+            .and_then(|manifest| manifest.origin);
+        if origin.is_none_or(|origin| origin.generation <= generation) {
+            self.set_aside(name);
         }
     }
 
@@ -146,6 +158,7 @@ pub(crate) fn found(name: CheckpointName, manifest: Manifest) -> FoundCheckpoint
             cost: CheckpointCost::default(),
         },
         n_samples: manifest.n_samples,
+        origin: manifest.origin,
     }
 }
 

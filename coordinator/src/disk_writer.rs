@@ -12,10 +12,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use m2t_common::protocol::machine::RunOutcome;
+use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::records::coordinator_file::CoordinatorFile;
 use m2t_common::records::ledger::RunLedger;
 use m2t_common::{Backoff, Step};
-use m2t_coordinator_core::{Backlog, Effect, Input, JournalRecord};
+use m2t_coordinator_core::{Backlog, Effect, Input, JournalRecord, RequestId};
 
 use crate::checkpoints::Checkpoints;
 use crate::driver_handle::{DriverCommand, DriverHandle};
@@ -33,6 +34,8 @@ pub(crate) enum DiskTask {
     /// An effect that changes journal, output folder or checkpoints. [`Effect::Exit`] is the last task.
     Effect(Effect),
     Ledger(Box<RunLedger>),
+    /// Pass this command on to the core, with what `undone/` holds after all earlier tasks.
+    ResumeFrom(RequestId, Step),
 }
 
 pub(crate) struct DiskWriter {
@@ -129,6 +132,12 @@ impl DiskWriter {
             match task {
                 DiskTask::Effect(effect) => self.accept(effect),
                 DiskTask::Ledger(ledger) => self.output.ledger = Some(*ledger),
+                DiskTask::ResumeFrom(request, step) => {
+                    let command = OperatorCommand::ResumeFrom(step);
+                    self.driver
+                        .report(Input::UndoneFound(self.output.restorable_steps(step)));
+                    self.driver.report(Input::Command { request, command });
+                }
             }
         }
 
@@ -180,6 +189,7 @@ impl DiskWriter {
                 tracing::warn!("could not delete checkpoint {name}: {error}; delete it by hand");
             }),
             Effect::SetAsideCheckpoint(name) => self.checkpoints.set_aside(&name),
+            Effect::SetAsideLate { name, generation } => self.checkpoints.set_aside_late(&name, generation),
             Effect::UndoAfter { after } => {
                 self.unchained = self.unchained.map(|step| step.min(after));
                 if let Err(error) = self.output.keep_undone(after) {

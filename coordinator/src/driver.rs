@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use m2t_common::protocol::machine::{RunOutcome, ToMachine};
-use m2t_common::protocol::operator_command::CommandReply;
+use m2t_common::protocol::operator_command::{CommandReply, OperatorCommand};
 use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::protocol::status::{PhaseName, Status};
 use m2t_common::records::ledger::InitialWeights;
@@ -205,7 +205,10 @@ impl Driver {
                 let request = RequestId(self.next_ticket);
                 self.next_ticket += 1;
                 self.answers.insert(request, answer);
-                self.handle_input(Input::Command { request, command });
+                match command {
+                    OperatorCommand::ResumeFrom(step) => self.write(DiskTask::ResumeFrom(request, step)),
+                    command => self.handle_input(Input::Command { request, command }),
+                }
             }
             DriverCommand::Status(answer) => {
                 self.handle_input(Input::Tick);

@@ -197,7 +197,6 @@ fn resume_or_begin(
         .scan(&settings.recipe)
         .with_context(|| format!("could not look for checkpoints in {}", output.folder.display()))?
         .map_err(UsageError::of)?;
-    result::reject_foreign(&mut disk, &journalled);
     if is_begun_anew {
         journal.append(&[JournalRecord::Ended])?;
         output.forget_evaluations()?;

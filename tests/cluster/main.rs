@@ -17,6 +17,7 @@ mod orders;
 mod pace;
 mod refusals;
 mod replicas;
+mod rollbacks;
 mod runs;
 mod samples;
 mod scale;

@@ -7,7 +7,7 @@ use std::path::Path;
 use rustix::process::Signal;
 use testbed::{Cluster, ClusterSettings, Process, S3, Sharing, StoreFault};
 
-use crate::{assert_finished, wait_held_at};
+use crate::{assert_finished, rollbacks, wait_held_at};
 
 fn mirrored(s3: &S3) -> Cluster {
     let mut cluster = Cluster::new(ClusterSettings::fake());
@@ -198,4 +198,20 @@ fn a_stored_mirror_of_format_1_continues() {
             .output()
             .contains("formed generation 2 from step 13")
     );
+}
+
+#[test]
+fn a_copy_of_the_mirror_takes_the_checkpoints_that_were_restored_since() {
+    let Some(s3) = S3::start() else { return };
+    let mut cluster = mirrored(&s3);
+    let copy = format!("restore {} --output copy", s3.url("run"));
+    rollbacks::go_back(&mut cluster);
+    rollbacks::stop(&mut cluster);
+    coordinator(&cluster, &s3, &copy).expect_exit(0);
+
+    cluster.start_coordinator();
+    rollbacks::restore(&mut cluster, "26");
+    rollbacks::stop(&mut cluster);
+    coordinator(&cluster, &s3, &copy).expect_exit(0);
+    assert!(m2t_run_files::checkpoints::find(&cluster.path("copy")).ends_with("step-000000026"));
 }

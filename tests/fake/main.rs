@@ -140,6 +140,7 @@ fn start(
             versions: Vec::new(),
             start_from: start_from.clone(),
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            origin: None,
         })));
     }
     if members.len() > 1 {
@@ -265,6 +266,7 @@ fn one_that_waits_for_its_group_leaves_it_and_has_no_state_to_keep() {
         versions: Vec::new(),
         start_from: peer(0, 3),
         address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+        origin: None,
     })));
     trainers[1].tell(&ToTrainer::Quiesce { generation });
     trainers[1].expect(5, &DeviceEvent::Standby);
@@ -291,6 +293,7 @@ fn start_alone_without_state(trainer: &mut Trainer, folder: &Path) {
         versions: Vec::new(),
         start_from: peer(0, 3),
         address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+        origin: None,
     })));
     let DeviceEvent::Failed { reason } = trainer.hear().event else {
         panic!("a trainer without a state must fail");

@@ -13,6 +13,7 @@ mod courier;
 mod kept_steps;
 mod leftovers;
 mod lines;
+mod local_copy;
 mod next_run;
 mod output;
 pub mod preflight;
@@ -23,6 +24,7 @@ mod trainers;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -38,6 +40,7 @@ use tokio::sync::mpsc;
 use courier::Transfers;
 use kept_steps::KeptSteps;
 use leftovers::SocketFolder;
+use local_copy::LocalCopy;
 use spool::Spool;
 use trainers::Trainers;
 
@@ -53,6 +56,8 @@ pub struct DaemonSettings {
     /// GPU of each device that is not a CPU share.
     pub gpus: BTreeMap<DeviceIndex, GpuName>,
     pub trainer: PathBuf,
+    /// Value of `--data`.
+    pub data: Option<PathBuf>,
     /// Value of `--spool`.
     pub spool: Option<PathBuf>,
     /// Whether a service manager or scheduler runs this daemon. Those may repeat SIGTERM, and end with SIGKILL.
@@ -151,6 +156,9 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<DaemonEnding> {
         trainers,
         transfers,
         spool,
+        copy: settings
+            .data
+            .map(|path| Arc::new(LocalCopy::new(path, settings.tenure))),
     };
 
     let mut supervisor = Supervisor::new(settings.identity);
@@ -199,6 +207,7 @@ struct DaemonShell {
     trainers: Trainers,
     transfers: Transfers,
     spool: Spool,
+    copy: Option<Arc<LocalCopy>>,
 }
 
 impl DaemonShell {
@@ -259,10 +268,11 @@ impl DaemonShell {
             Effect::Preflight(folders) => {
                 let events = self.events.clone();
                 let spool = self.spool.clone();
+                let copy = self.copy.clone();
                 tokio::task::spawn_blocking(move || {
                     let result = spool
                         .for_run(&folders)
-                        .and_then(|spool| preflight::run_preflight(&folders, spool));
+                        .and_then(|spool| preflight::run_preflight(&folders, spool, copy.as_deref()));
                     let result = result.map_err(|error| error_chain(&*error));
                     events.send(Input::PreflightDone(folders, result));
                 });

@@ -58,7 +58,8 @@ struct Cli {
     /// Name of this machine in the run [default: its host name]
     #[arg(long, value_name = "NAME")]
     name: Option<MachineName>,
-    /// Data folder on this machine, if it differs from the coordinator's --data. May be given several times
+    /// Data folder on this machine, if it differs from the coordinator's --data. May be given several times.
+    /// It stands for one data set: a later run on another one reads the coordinator's path
     #[arg(long, value_name = "DIR")]
     data: Vec<PathBuf>,
     /// Keep checkpoints below this local folder until the coordinator has them, even if its output folder is visible
@@ -117,7 +118,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
 
     let data = m2t_data::data_paths::join_any(&options.data)
         .map(|data| m2t_data::data_paths::absolute(&data))
-        .transpose();
+        .transpose()?;
     let identity = MachineIdentity {
         machine: options.name.map_or_else(host_name, Ok)?,
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -130,7 +131,6 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
             .unwrap_or_default(),
         devices: present.facts,
         network,
-        data: data?,
     };
 
     let machine = &identity.machine;
@@ -147,6 +147,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         identity,
         gpus: present.gpus,
         trainer,
+        data,
         spool: options.spool,
         is_service: options.service,
         tenure: if options.stay {

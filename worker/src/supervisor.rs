@@ -40,7 +40,7 @@ use m2t_common::protocol::machine::{
     Assignment, FromMachine, Hello, ObjectVersions, RunOutcome, ToMachine, Welcome, Work,
 };
 use m2t_common::recipe::timeouts::RunTimeouts;
-use m2t_common::{DeviceIndex, Generation, Timestamp};
+use m2t_common::{DeviceIndex, Generation, Step, Timestamp};
 
 pub use contract::{
     Direction, Effect, ExitKind, ExitReason, Input, Level, MachineIdentity, PreflightResult, RunFolders,
@@ -65,6 +65,10 @@ pub struct Supervisor {
     link: CoordinatorLink,
     /// `None` before the first welcome.
     admission: Option<Admission>,
+    /// What the last successful check of this run's folders found. No trainer starts without it.
+    checked: Option<PreflightResult>,
+    /// The last verified step of this machine's trainers.
+    verified: Step,
     timeouts: RunTimeouts,
     lifecycle: Lifecycle,
     /// Whether a signal came before any other reason to exit.
@@ -127,6 +131,8 @@ impl Supervisor {
             address: (Ipv4Addr::LOCALHOST, 0).into(),
             link: CoordinatorLink::Down,
             admission: None,
+            checked: None,
+            verified: Step(0),
             timeouts: RunTimeouts::default(),
             lifecycle: Lifecycle::Running,
             was_signalled: false,
@@ -192,6 +198,7 @@ impl Supervisor {
             address: address.ip(),
             probe_port: address.port(),
             trainers: self.slots.iter().filter_map(lived_in).collect(),
+            run: self.admission.as_ref().map(|known| known.folders.run_id()),
         }));
     }
 
@@ -226,7 +233,7 @@ impl Supervisor {
         self.timeouts = RunTimeouts::of(welcome.heartbeat_timeout);
         let folders = RunFolders {
             recipe: Box::new(welcome.recipe),
-            data: self.identity.data.clone().unwrap_or(welcome.data),
+            data: welcome.data,
             output: welcome.output,
             probe: welcome.probe,
             bound: welcome.bound,
@@ -238,7 +245,7 @@ impl Supervisor {
                 let text = format!("joined the run {experiment:?}; checking its data and output folders");
                 self.out.log(Level::Info, text);
             }
-            Some(known) if !is_same_run(&known.folders, &folders) => self.forget_run(),
+            Some(known) if known.folders.run_id() != folders.run_id() => self.forget_run(),
             Some(_) => {}
         }
         self.check_folders(folders);
@@ -287,9 +294,15 @@ impl Supervisor {
         }
         self.problem = result.as_ref().err().cloned();
         self.recheck = result.is_err().then(|| self.out.now.after(RECHECK_INTERVAL));
+        let was_checked = self.checked.is_some();
+        self.checked = result.clone().ok().or(self.checked.take());
+
         let found = Some(result);
         self.admission = Some(Admission { folders, found });
         self.answer_welcome();
+        if !was_checked && self.work != Work::Idle {
+            self.reconcile();
+        }
     }
 
     /// Checks the folders again if the last check failed.
@@ -315,6 +328,10 @@ impl Supervisor {
         let versions = self.versions();
         if !versions.is_empty() {
             self.out.send(FromMachine::Listed { versions });
+        }
+        if let Ok(PreflightResult { copy: Some(copy), .. }) = &found {
+            let path = copy.display().to_string();
+            self.out.send(FromMachine::LocalData { path });
         }
         self.out.send(match found {
             Ok(PreflightResult { info, difference, .. }) => match difference {
@@ -421,12 +438,6 @@ impl Output {
     fn log(&mut self, level: Level, text: impl Into<String>) {
         self.push(Effect::Log(level, text.into()));
     }
-}
-
-/// Whether two welcomes belong to one run, that is, to the same mathematics and the same output folder. A folder
-/// that was restored from a mirror is another one, and its generations may be older.
-fn is_same_run(one: &RunFolders, other: &RunFolders) -> bool {
-    one.output == other.output && one.probe == other.probe && one.recipe.digest() == other.recipe.digest()
 }
 
 #[cfg(test)]

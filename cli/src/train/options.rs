@@ -110,6 +110,10 @@ pub struct SharedTrainOptions {
     /// Address of machine 0, for other machines that do not share its output folder
     #[arg(long, value_name = "HOST:PORT", help_heading = MACHINES)]
     pub(super) coordinator: Option<CoordinatorAddress>,
+    /// Use the certificate and tokens in DIR/security, as m2t-coordinator --credentials does, and listen on all interfaces,
+    /// so that workers with --stay join the run
+    #[arg(long, value_name = "DIR", conflicts_with = "insecure", help_heading = MACHINES)]
+    pub(super) credentials: Option<PathBuf>,
     /// Name of this machine in the run [default: its host name]
     #[arg(long, help_heading = MACHINES)]
     pub(super) name: Option<MachineName>,

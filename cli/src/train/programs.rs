@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::recipe::{Facts, facts};
@@ -47,7 +47,8 @@ impl Leader {
         let options = invocation.options;
         let position = invocation.position;
         let listen = options.shared.listen;
-        let is_open = listen.map_or(position.of > 1, |listen| listen.ip().is_unspecified());
+        let has_others = position.of > 1 || options.shared.credentials.is_some();
+        let is_open = listen.map_or(has_others, |listen| listen.ip().is_unspecified());
         let mut run = options.shared.run.clone();
         run.start_devices
             .get_or_insert(position.n_devices(devices).min(recipe.training.world));
@@ -55,7 +56,7 @@ impl Leader {
         let insecure = options.shared.access.insecure;
         let access = |file| AccessArgs {
             insecure,
-            token_file: (!insecure).then(|| invocation.output.join(SECURITY).join(file)),
+            token_file: (!insecure).then(|| tokens(invocation).join(file)),
             ..AccessArgs::default()
         };
 
@@ -65,6 +66,9 @@ impl Leader {
         coordinator.option("--experiment", [&invocation.experiment]);
         coordinator.path("--data", options.data());
         coordinator.path("--output", &invocation.output);
+        if let Some(folder) = &options.shared.credentials {
+            coordinator.path("--credentials", folder);
+        }
         coordinator.option("--init", &options.init);
         coordinator.option("--distill", &options.distill);
         coordinator.option("--listen", listen);
@@ -119,7 +123,7 @@ impl Follower {
                 Path::new(if has_slash { "" } else { "." }).join(output),
             );
             if access == AccessArgs::default() {
-                access.token_file = Some(output.join(SECURITY).join("worker.token"));
+                access.token_file = Some(tokens(invocation).join("worker.token"));
             }
 
             let is_named = options.output.is_some() || options.shared.experiment_name.is_some();
@@ -140,6 +144,14 @@ impl Follower {
             daemon.path("--data", data);
         }
         Ok(Self { daemon, extension })
+    }
+}
+
+/// Returns the folder in which the coordinator keeps its tokens.
+fn tokens(invocation: &Invocation<'_>) -> PathBuf {
+    match &invocation.options.shared.credentials {
+        Some(folder) => folder.join("security"),
+        None => invocation.output.join(SECURITY),
     }
 }
 

@@ -18,7 +18,7 @@ use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, Manifest, ST
 
 use crate::if_found;
 pub use draft::Draft;
-pub(crate) use newest::counts_upto;
+pub(crate) use newest::not_counting;
 pub use newest::{find, is_checkpoint, run_of};
 pub use pieces::{PIECE_BYTES, Pieces};
 pub(crate) use verify::checksum;

@@ -154,9 +154,10 @@ pub fn best_folder(run: &Path) -> Result<PathBuf, NoBest> {
 pub fn best_checkpoint(folder: &Path) -> io::Result<Option<(CheckpointName, EvaluationLine)>> {
     let evaluations = crate::evaluations(folder, &mut Warnings::default())?;
     let checkpoints = CheckpointFolder::of(folder);
-    let last = crate::checkpoints::counts_upto(folder);
+    let not_counting = crate::checkpoints::not_counting(&checkpoints);
     let is_there = |step| {
-        last.is_none_or(|last| step <= last) && checkpoints.manifest(&CheckpointName::new(step)).is_ok()
+        let name = CheckpointName::new(step);
+        !not_counting.contains(&name) && checkpoints.manifest(&name).is_ok()
     };
     let best = verdict::best(&evaluations, is_there);
     Ok(best.map(|line| (CheckpointName::new(line.step), line.clone())))

@@ -93,7 +93,9 @@ pub fn begun_recipe(folder: &Path) -> Option<Recipe> {
     let mut warnings = Warnings::default();
     let recipe = crate::recipe(folder, &mut warnings)?.recipe?;
     let has_metrics = folder.join(METRICS).metadata().is_ok_and(|file| file.len() > 0);
-    let has_steps = crate::account(folder, &mut warnings).is_some_and(|run| run.ledger.end() > Step(0));
+    // Steps that were undone count too, because they can be restored.
+    let has_steps = crate::account(folder, &mut warnings)
+        .is_some_and(|run| run.ledger.end() > Step(0) || run.undone.is_some() || run.counts_upto.is_some());
     (has_metrics || has_steps).then_some(recipe)
 }
 

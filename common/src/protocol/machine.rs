@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -51,6 +51,8 @@ pub enum FromMachine {
     },
     /// The machine reads objects in buckets. Sent before [`FromMachine::Ready`].
     Listed { versions: Vec<ObjectVersions> },
+    /// The machine reads this copy instead of [`Welcome::data`]. Sent before [`FromMachine::Ready`].
+    LocalData { path: String },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,6 +76,15 @@ pub struct Hello {
     /// Newest generation of each trainer that has belonged to one and still runs or has finished its work. It
     /// tells a restarted coordinator whether the generation in its journal still trains.
     pub trainers: BTreeMap<DeviceIndex, Generation>,
+    /// The [`run_id`] of the run that these trainers belong to; `None` before the daemon's first welcome.
+    pub run: Option<String>,
+}
+
+/// Identifies a run by its output folder and its mathematics. Generations are comparable only within one run. A folder that
+/// was restored from a mirror has another probe, because its generations may be older.
+pub fn run_id(output: &Path, probe: &str, recipe: &Recipe) -> String {
+    let parts = format!("{probe} {} {}", recipe.digest(), output.display());
+    blake3::hash(parts.as_bytes()).to_hex().to_string()
 }
 
 impl Hello {
@@ -190,7 +201,7 @@ pub enum ToMachine {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Welcome {
     pub recipe: Recipe,
-    /// Data folder on every machine. A daemon's own `--data` takes precedence.
+    /// Data folder on every machine. A daemon may read its own copy instead.
     pub data: PathBuf,
     /// Output folder. A machine that does not see it keeps checkpoints in a spool, and sends them to the coordinator.
     pub output: PathBuf,

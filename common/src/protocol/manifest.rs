@@ -3,7 +3,7 @@
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::Step;
+use crate::ids::{Generation, Step};
 use crate::recipe::{Recipe, RecipeDigest};
 
 /// Version of the format that this program writes and reads.
@@ -29,6 +29,19 @@ pub struct Manifest {
     /// Head of the hash chain over the metrics up to `step`. The coordinator adds it once they are on disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain: Option<String>,
+    /// Absent for imported weights, without a coordinator, and before release 0.13.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+}
+
+/// What computed a checkpoint. Its step and digest do not show that, because a run may compute a step several times.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// Content of `.probe` in the run's output folder.
+    pub run: String,
+    pub generation: Generation,
+    /// Fingerprint of the data set.
+    pub data: String,
 }
 
 impl Manifest {

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{DeviceId, Generation, Step};
 use crate::protocol::machine::{DatasetInfo, ObjectVersions, StateSource, StopRequest};
+use crate::protocol::manifest::Origin;
 use crate::protocol::placement::Placement;
 use crate::protocol::report::{DeviceEvent, Rendezvous};
 use crate::recipe::Recipe;
@@ -121,6 +122,9 @@ pub struct GenerationConfig {
     /// The versions of objects that the daemon listed, and the coordinator accepted. The trainer refuses others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub versions: Vec<ObjectVersions>,
+    /// For the manifests of this generation's checkpoints.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
     pub start_from: StateSource,
     /// The trainer refuses a checkpoint with another state, which somebody may have put there.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -206,8 +206,7 @@ impl JournalState {
                 self.roster.apply(&RosterChange::Released);
                 // The report of the last checkpoint may have been lost.
                 self.past
-                    .known
-                    .insert((CheckpointName::new(*step), state_digest.clone()));
+                    .accept((CheckpointName::new(*step), state_digest.clone()));
             }
             JournalRecord::Chained { step, head } => {
                 self.heads.entry(*step).or_insert_with(|| head.clone());
@@ -263,9 +262,8 @@ impl JournalState {
             self.last_agreed = report.step;
         }
 
-        let state = (report.name.clone(), report.state_digest.clone());
-        self.past.suspect.remove(&state);
-        self.past.known.insert(state);
+        self.past
+            .accept((report.name.clone(), report.state_digest.clone()));
         self.checkpoints.insert(report.name.clone(), report.clone());
     }
 

@@ -23,6 +23,7 @@ use crate::protocol::placement::Placement;
 use crate::protocol::report::ReplacedFile;
 use crate::protocol::verification::MismatchReport;
 use crate::recipe::sampler::DistributedSampler;
+use crate::records::undone::UndoneStates;
 pub use samples::{SAMPLES_FILE, SampleAuditReport, SampleCheck, SampleLine};
 
 /// Steps that one generation committed. They took the state from step `from` to step `upto`.
@@ -120,6 +121,9 @@ pub struct RunLedger {
     /// If present, checkpoints of later steps are in doubt or were undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counts_upto: Option<Step>,
+    /// Present once steps were undone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undone: Option<UndoneStates>,
 }
 
 /// Weights that a run was given, by `--init` or by `m2t import`.

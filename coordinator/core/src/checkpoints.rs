@@ -29,6 +29,8 @@ pub(crate) struct Checkpoints {
     /// Size of the data set that the checkpoints on disk were made with. It binds the run even
     /// without a journal.
     pub(crate) n_samples_on_disk: Option<u64>,
+    /// Steps of the undone checkpoints that the shell has found; `None` if it has not looked since the last rollback.
+    pub(crate) undone_on_disk: Option<Vec<Step>>,
 }
 
 /// Registers checkpoints. Borrows what that may change, and nothing else.
@@ -38,6 +40,7 @@ pub(crate) struct CheckpointHandler<'a> {
     journal: &'a mut Journal,
     out: &'a mut Output,
     evaluations: &'a [EvaluationLine],
+    probe: &'a str,
     n_kept: usize,
     verify_every: u64,
     last_step: Option<Step>,
@@ -47,9 +50,6 @@ impl CheckpointHandler<'_> {
     /// Updates the registry from the disk, where trainers may have written checkpoints while
     /// no coordinator ran.
     pub(crate) fn reconcile(&mut self, found: Vec<FoundCheckpoint>, damaged: Vec<(CheckpointName, String)>) {
-        // Imported weights that name no data set have 0.
-        self.checkpoints.n_samples_on_disk = found.last().map(|found| found.n_samples).filter(|&n| n > 0);
-
         for (name, problem) in damaged {
             self.set_aside(name, problem);
         }
@@ -61,22 +61,64 @@ impl CheckpointHandler<'_> {
             self.out.notify(Notice::Missing { name });
         }
 
-        for FoundCheckpoint { report, .. } in found {
-            if self.journal.checkpoints.contains_key(&report.name) {
-                continue;
-            }
-            if self.journal.rollbacks.may_have_undone(report.step) {
-                self.set_suspect_aside(report.name);
-            } else {
-                self.journal.persist(JournalRecord::Checkpoint(report), self.out);
-            }
+        let verified = found.last().map_or(Step(0), |found| found.report.step);
+        for found in found {
+            self.adopt(found);
         }
 
         // The previous coordinator may have been killed after it journalled a checkpoint and
         // before its steps.
         let start = self.journal.start_step();
         self.journal.count_steps_up_to(start, self.out);
-        self.keep_newest(start);
+        if start == verified {
+            self.keep_newest(start);
+        }
+    }
+
+    /// Registers a checkpoint that was found on disk, unless it is no state of this run.
+    fn adopt(&mut self, found: FoundCheckpoint) {
+        let name = found.report.name.clone();
+        let is_known = self.journal.checkpoints.contains_key(&name);
+        let generation = found.origin.as_ref().map(|origin| origin.generation);
+        if !is_known && self.journal.rollbacks.has_undone(generation, name.step()) {
+            self.out.push(Effect::SetAsideCheckpoint(name.clone()));
+            return self.out.notify(Notice::UndoneCheckpoint { name });
+        }
+        if let Some(problem) = self.foreign(&found) {
+            return self.set_aside(name, problem);
+        }
+
+        // Imported weights that name no data set have 0.
+        self.checkpoints.n_samples_on_disk = Some(found.n_samples).filter(|&n| n > 0);
+        if !is_known {
+            self.journal
+                .persist(JournalRecord::Checkpoint(found.report), self.out);
+        }
+    }
+
+    /// Returns why a checkpoint is not this run's. Its digest decides only where its origin does not.
+    fn foreign(&self, found: &FoundCheckpoint) -> Option<String> {
+        let CheckpointReport {
+            name, state_digest, ..
+        } = &found.report;
+        if let Some(origin) = &found.origin
+            && !self.journal.checkpoints.contains_key(name)
+        {
+            if self
+                .journal
+                .data
+                .as_ref()
+                .is_some_and(|data| data.fingerprint != origin.data)
+            {
+                return Some("it was trained on another data set".to_owned());
+            }
+            if origin.run == self.probe && origin.generation > self.journal.last_differed {
+                return None;
+            }
+        }
+
+        let is_rejected = self.journal.rejects_state(&(name.clone(), state_digest.clone()));
+        is_rejected.then(|| format!("its state {state_digest} is not the one that the journal accepts"))
     }
 
     /// Requests verification of a reported checkpoint that is newer than all verified ones. The report of an
@@ -237,6 +279,7 @@ impl Core {
             journal: &mut self.journal,
             out: &mut self.out,
             evaluations: &self.evaluations.lines,
+            probe: &self.settings.probe,
             n_kept: self.settings.recipe.run.keep_checkpoints.max(1) as usize,
         }
     }
@@ -270,7 +313,18 @@ impl Core {
             // set that one aside.
             let is_verifying = self.checkpoints.verifying.contains(&report.name);
             if !is_verifying && !self.journal.checkpoints.contains_key(&report.name) {
-                self.checkpoint_handler().set_suspect_aside(report.name);
+                let name = report.name;
+                let agreed = self.journal.last_agreed;
+                self.out.push(Effect::SetAsideLate {
+                    name: name.clone(),
+                    generation,
+                });
+                self.notify(
+                    match self.journal.rollbacks.has_undone(Some(generation), report.step) {
+                        true => Notice::UndoneCheckpoint { name },
+                        false => Notice::Suspect { name, agreed },
+                    },
+                );
             }
         } else if report.step <= self.progress.committed && self.phase.outcome().is_none() {
             self.checkpoint_handler().verify(report);

@@ -3,13 +3,13 @@
 //! A pause is journalled, and not only a phase, because it must outlast whatever happens next. A paused run
 //! stays paused when its coordinator restarts. A run that is regrouping pauses as soon as its state is saved.
 
-use m2t_common::Timestamp;
 use m2t_common::protocol::machine::RunOutcome;
 use m2t_common::protocol::operator_command::{
     CommandAccepted, CommandRefused, CommandReply, OperatorCommand,
 };
 use m2t_common::protocol::status::PhaseName;
 use m2t_common::records::journal::RosterChange;
+use m2t_common::{MachineName, Timestamp};
 
 use crate::input::RequestId;
 use crate::phase::{GroupPhase, Phase};
@@ -57,7 +57,7 @@ impl Core {
             OperatorCommand::Stop => self.request_stop(RunOutcome::Stopped),
             OperatorCommand::Drain(machine) => self.leaving(&machine),
             OperatorCommand::Readmit(machine) => self.readmit(&machine),
-            OperatorCommand::Dismiss(_) => {}
+            OperatorCommand::Dismiss(machine) => self.stop_awaiting(&machine),
             OperatorCommand::Begin => self.stop_waiting(),
         }
     }
@@ -126,6 +126,14 @@ impl Core {
         let n_devices = u32::try_from(self.n_available()).unwrap_or(u32::MAX);
         self.settings.start_devices = self.settings.start_devices.min(n_devices);
         self.settings.min_devices = self.settings.min_devices.min(n_devices);
+        self.phase.end_replace_wait();
+    }
+
+    fn stop_awaiting(&mut self, machine: &MachineName) {
+        self.regroup.lost.remove(machine);
+        if self.journal.roster.lost.is_empty() {
+            self.phase.end_replace_wait();
+        }
     }
 
     fn pause(&mut self) {

@@ -124,7 +124,8 @@ impl Core {
     /// still begin with another one.
     pub(crate) fn bound(&self) -> Option<&DatasetInfo> {
         let may_change = matches!(self.phase.name(), PhaseName::Gathering | PhaseName::Regrouping)
-            && self.progress.committed == Step(0);
+            && self.progress.committed == Step(0)
+            && !self.journal.rollbacks.has_any();
         self.journal.data.as_ref().filter(|_| !may_change)
     }
 

@@ -31,10 +31,9 @@ impl Core {
                 GroupPhase::Recovering { until }
                 | GroupPhase::Forming { until }
                 | GroupPhase::Draining { until, .. } => Some(*until),
-                GroupPhase::Regrouping(Survivors { since, until, .. }) => {
-                    let ready = since.after(self.settings.replace_wait);
-                    [*until, ready].into_iter().filter(is_ahead).min()
-                }
+                GroupPhase::Regrouping(Survivors {
+                    replace_until, until, ..
+                }) => [*until, *replace_until].into_iter().filter(is_ahead).min(),
                 GroupPhase::Training { progressed, .. } => {
                     let stalled = progressed.after(self.step_deadline());
                     let others = [

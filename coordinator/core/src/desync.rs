@@ -116,7 +116,8 @@ impl Core {
     pub(crate) fn is_suspect(&self, writer: &DeviceId, generation: Generation, step: Step) -> bool {
         let undecided = self.journal.no_majority.is_some() && matches!(self.phase, Phase::Paused);
         let may_differ = undecided || self.journal.desynced.contains(writer);
-        (may_differ && step > self.journal.last_agreed) || self.journal.rollbacks.has_undone(generation, step)
+        (may_differ && step > self.journal.last_agreed)
+            || self.journal.rollbacks.has_undone(Some(generation), step)
     }
 }
 

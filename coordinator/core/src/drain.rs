@@ -147,7 +147,8 @@ impl Core {
             return false;
         };
         let has_room = group.members.len() < self.settings.n_wanted();
-        has_room && self.progress.committed > group.start() && self.available_devices().next().is_some()
+        let is_new = |device| !self.regroup.unequal_gpus.has_left_out(&device);
+        has_room && self.progress.committed > group.start() && self.available_devices().any(is_new)
     }
 
     /// Ends a drain once every device has stopped and the checkpoint is verified.

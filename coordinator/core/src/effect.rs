@@ -52,6 +52,11 @@ pub enum Effect {
     DeleteCheckpoint(CheckpointName),
     /// Rename the folder of an unusable checkpoint, so that it is out of the way but can still be inspected.
     SetAsideCheckpoint(CheckpointName),
+    /// The same for a checkpoint that `generation` finished after its end, unless a later generation has replaced it.
+    SetAsideLate {
+        name: CheckpointName,
+        generation: Generation,
+    },
     /// Move every checkpoint after this step out of the run, including those that nobody has reported, and keep a copy of
     /// the steps' metrics with them.
     UndoAfter {

@@ -194,6 +194,7 @@ impl Core {
     pub(crate) fn form_generation(&mut self, devices: &[DeviceId], start_from: StateSource) {
         self.bind_dataset();
 
+        let devices = &self.usable_together(devices);
         let world = self.settings.recipe.training.world;
         // Devices with a state come first, and take part even if others are used to their ranks.
         let n_placed = match start_from {

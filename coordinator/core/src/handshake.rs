@@ -46,17 +46,27 @@ impl Core {
             FromMachine::Listed { versions } => {
                 self.members.update(&name, |machine| machine.versions = versions);
             }
+            FromMachine::LocalData { path } => self.notify(Notice::LocalData {
+                machine: name,
+                path,
+                of_run: self.settings.data.display().to_string(),
+            }),
             FromMachine::Probed { number, unreachable } => self.links_probed(&name, number, unreachable),
         }
     }
 
-    fn hello(&mut self, stream: StreamId, hello: Hello) {
+    fn hello(&mut self, stream: StreamId, mut hello: Hello) {
         if let Some(outcome) = self.outcome() {
             return self.out.send_final(stream, ToMachine::Dismiss(outcome));
         }
         let name = hello.machine.clone();
         if let Err(refusal) = self.admit(stream, &hello) {
             return self.turn_away(name, Some(stream), refusal);
+        }
+
+        // The daemon ends the trainers of another run when it is welcomed.
+        if hello.run.as_ref().is_some_and(|run| *run != self.run_id) {
+            hello.trainers.clear();
         }
 
         let trainers = hello.trainers.clone();

@@ -2,7 +2,7 @@
 
 use m2t_common::Step;
 use m2t_common::protocol::machine::FromMachine;
-use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::manifest::{CheckpointName, Origin};
 use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::quality::evaluation::EvaluationLine;
@@ -50,6 +50,9 @@ pub enum Input {
     WeightsImported(Result<CheckpointReport, String>),
     /// Answers [`Effect::Restore`](crate::Effect::Restore) with all evaluations that the run now has, or with the obstacle.
     Restored(Result<Vec<EvaluationLine>, String>),
+    /// The steps whose undone checkpoints are still on disk. Precedes each [`OperatorCommand::ResumeFrom`], because users
+    /// may delete them.
+    UndoneFound(Vec<Step>),
     /// A signal asked the coordinator to stop.
     Stop,
     /// The same for a coordinator that runs as a service: the machines wait for its successor.
@@ -106,4 +109,5 @@ pub struct FoundCheckpoint {
     pub report: CheckpointReport,
     /// Size of the data set it was made with.
     pub n_samples: u64,
+    pub origin: Option<Origin>,
 }

@@ -99,13 +99,14 @@ mod survivors;
 mod tally;
 #[cfg(test)]
 mod tests;
+mod unequal_gpus;
 mod verification;
 mod versions;
 mod writers;
 
 use std::time::Duration;
 
-use m2t_common::protocol::machine::{RunOutcome, ToMachine};
+use m2t_common::protocol::machine::{RunOutcome, ToMachine, run_id};
 use m2t_common::protocol::status::PhaseName;
 use m2t_common::records::ledger::RunLedger;
 use m2t_common::{Step, Timestamp};
@@ -142,6 +143,7 @@ use stop_requests::RequestedStop;
 #[derive(Debug)]
 pub struct Core {
     settings: CoreSettings,
+    run_id: String,
     journal: Journal,
     phase: Phase,
     members: Members,
@@ -175,6 +177,7 @@ impl Core {
         resume::check(&journal, &settings.recipe)?;
 
         let mut core = Self {
+            run_id: run_id(&settings.output, &settings.probe, &settings.recipe),
             journal,
             phase: Phase::gathering(Timestamp(0)),
             members: Members::default(),
@@ -220,6 +223,7 @@ impl Core {
             versions: self.journal.versions.values().cloned().collect(),
             mismatches: self.mismatches(usize::MAX),
             counts_upto: self.journal.counts_upto(),
+            undone: self.journal.undone_states(),
         }
     }
 
@@ -252,6 +256,7 @@ impl Core {
             Input::CheckpointBroken { name, problem } => self.checkpoint_handler().broken(name, problem),
             Input::WeightsImported(imported) => self.weights_imported(imported),
             Input::Restored(result) => self.restored(result),
+            Input::UndoneFound(steps) => self.checkpoints.undone_on_disk = Some(steps),
             Input::Stop => self.request_stop(RunOutcome::Stopped),
             Input::Interrupt => self.request_stop(RunOutcome::Interrupted),
             Input::Command { request, command } => self.handle_command(request, command),

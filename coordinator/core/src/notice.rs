@@ -138,6 +138,18 @@ pub enum Notice {
     SlowNetwork { machine: MachineName, warning: String },
     #[error("a new run would be faster on GPUs with {options}")]
     CouldBeFaster { options: String },
+    #[error("machine {machine} reads {path} instead of {of_run}")]
+    LocalData {
+        machine: MachineName,
+        path: String,
+        of_run: String,
+    },
+    #[error(
+        "machines with unequal numbers of GPUs could not train together; trying equal numbers, with the other GPUs on standby"
+    )]
+    UnequalGpus,
+    #[error("checkpoint {name} was not used, because its steps were undone")]
+    UndoneCheckpoint { name: CheckpointName },
     #[error("machine {machine} reconnected")]
     Reconnected { machine: MachineName },
     #[error("machine {machine} is ready to train")]

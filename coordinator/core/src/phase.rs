@@ -61,8 +61,8 @@ pub(crate) enum GroupPhase {
 #[derive(Debug)]
 pub(crate) struct Survivors {
     pub(crate) steps: SurvivorSteps,
-    /// When the generation ended.
-    pub(crate) since: Timestamp,
+    /// When the wait for replacements ends.
+    pub(crate) replace_until: Timestamp,
     /// How long a trainer may take to quiesce.
     pub(crate) within: Duration,
     /// When the regroup continues without devices that have not answered.
@@ -218,6 +218,12 @@ impl Phase {
     pub(crate) fn drop_survivors(&mut self, is_gone: impl Fn(&DeviceId) -> bool) {
         if let Self::Generation(_, GroupPhase::Regrouping(survivors)) = self {
             survivors.steps.retain(|device, _| !is_gone(device));
+        }
+    }
+
+    pub(crate) fn end_replace_wait(&mut self) {
+        if let Self::Generation(_, GroupPhase::Regrouping(survivors)) = self {
+            survivors.replace_until = Timestamp(0);
         }
     }
 

@@ -29,6 +29,7 @@ use crate::machine::{Connection, Machine};
 use crate::phase::{GroupPhase, Phase, Survivors};
 use crate::regroup_timing::RegroupTimer;
 use crate::survivors::SurvivorSteps;
+use crate::unequal_gpus::UnequalGpus;
 use crate::{Core, DrainReason, EndCause, JournalRecord, Notice};
 
 /// Pauses before another generation is tried.
@@ -50,6 +51,7 @@ pub(crate) struct Regroup {
     /// Members of the last generation that were lost, each with the time until which its state is worth waiting for.
     pub(crate) lost: BTreeMap<MachineName, Timestamp>,
     pub(crate) connect_failures: ConnectFailures,
+    pub(crate) unequal_gpus: UnequalGpus,
 }
 
 impl Core {
@@ -80,6 +82,8 @@ impl Core {
         );
         // The machines of a group that trains probe each other before its deadline.
         let is_probed = self.phase.name() == PhaseName::Training && self.probe_deadline().is_none();
+
+        let is_mismatch = matches!(cause, EndCause::Mismatch { .. });
 
         let generation = group.generation;
         let survivors = (!is_on_disk).then(|| self.survivors(group, &cause));
@@ -112,6 +116,9 @@ impl Core {
             };
             self.regroup.n_fruitless += 1;
             self.regroup.not_before = self.out.now.after(pause);
+        }
+        if is_fruitless && !is_mismatch {
+            self.suspect_unequal_gpus();
         }
         if hangs && !is_probed {
             self.probe_links(ProbeReason::Hang);
@@ -157,10 +164,19 @@ impl Core {
             !has_failed(device, cause) && !self.journal.distrusts(device) && may_answer(device)
         });
 
+        // A group that grows has lost nothing that could be replaced.
+        let is_growing =
+            self.phase.drains_for(DrainReason::Grow) && matches!(cause, EndCause::Drained { .. });
+        let replace_wait = if is_growing {
+            Duration::ZERO
+        } else {
+            self.settings.replace_wait
+        };
+
         let within = self.quiesce_timeout();
         Survivors {
             steps: SurvivorSteps::new(steps),
-            since: self.out.now,
+            replace_until: self.out.now.after(replace_wait),
             within,
             until: self.out.now.after(within + self.settings.heartbeat_timeout()),
             unannounced: matches!(cause, EndCause::CollectiveFailed { .. }).then(|| cause.clone()),
@@ -188,6 +204,8 @@ impl Core {
         self.notify(Notice::Ended { generation, cause });
         if is_unexplained {
             self.probe_links(ProbeReason::Hang);
+        } else {
+            self.regroup.unequal_gpus = UnequalGpus::default();
         }
         true
     }
@@ -273,7 +291,7 @@ impl Core {
         }
 
         let best = survivors.steps.newest();
-        let since = survivors.since;
+        let replace_until = survivors.replace_until;
         self.announce_end(None);
         let mut verifying = self.checkpoints.verifying.iter();
         if verifying.any(|name| Some(name.step()) > best) || self.may_return_with_newer(best) {
@@ -321,7 +339,8 @@ impl Core {
         // If there are more devices than ranks, those with a state come first, because the
         // source must take part.
         devices.sort_by_cached_key(|device| (*device != source, Reverse(self.survivor_step(device))));
-        let replaced = now >= since.after(self.settings.replace_wait);
+        // A group that only saves the state needs no replacements.
+        let replaced = now >= replace_until || self.regroup.stopping || self.journal.halts_training();
         let enough =
             devices.len() >= self.settings.n_wanted() || (devices.len() >= self.n_needed() && replaced);
         if enough && !self.must_wait() {

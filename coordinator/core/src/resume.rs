@@ -116,8 +116,9 @@ pub fn extend(records: &[JournalRecord], recipe: &Recipe) -> Result<Option<Journ
 
 /// Refuses another recipe, unless nothing of the run would be lost.
 pub(crate) fn check(journal: &JournalState, recipe: &Recipe) -> Result<(), ResumeError> {
-    // The run has a state beyond its first one, on disk or perhaps in the memory of a device.
-    let is_on_disk = !journal.checkpoints.is_empty() || journal.finished.is_some();
+    // The run has a state beyond its first one, on disk, among undone steps, or perhaps in the memory of a device.
+    let is_on_disk =
+        !journal.checkpoints.is_empty() || journal.finished.is_some() || journal.rollbacks.has_any();
     let has_state = is_on_disk || !journal.is_ended() || journal.ledger.end() > Step(0);
     match &journal.recipe {
         Some(then) if has_state => ResumeError::check(recipe, then),

@@ -93,9 +93,6 @@ impl Core {
     fn go_back(&mut self, to: Step) {
         let committed = self.reached();
         let saved = self.journal.start_step();
-        // Machines that are out of reach may still be training.
-        let last = self.progress.last_step();
-        let reached = last.filter(|_| !self.journal.is_ended()).unwrap_or(committed);
 
         for name in self.journal.checkpoints.keys().filter(|name| name.step() > to) {
             self.checkpoints.loading.excuse(name);
@@ -103,7 +100,8 @@ impl Core {
         self.samples.close(committed, &self.progress, &mut self.out);
         // The files go first, so that the record proves that they are gone.
         self.out.push(Effect::UndoAfter { after: to });
-        self.persist(JournalRecord::WentBack { to, reached });
+        self.persist(JournalRecord::WentBack { to, reached: None });
+        self.checkpoints.undone_on_disk = None;
         self.rewind(to);
 
         self.rollback = RollbackStage::Idle;
@@ -125,15 +123,16 @@ impl Core {
 
     /// Returns whether the shell was asked to restore the undone steps up to `step`.
     fn begin_restoring(&mut self, step: Step) -> bool {
+        let restorable = self.undone_steps();
         let undone = self.journal.rollbacks.undone.as_ref();
-        let Some(undone) = undone.filter(|_| self.undone_steps().contains(&step)) else {
+        let Some(undone) = undone.filter(|_| restorable.contains(&step)) else {
             self.ask_operator(format!("the checkpoint of step {step} is missing or damaged"));
             return false;
         };
 
         let after = undone.after;
         let mut checkpoints = undone.checkpoints.clone();
-        checkpoints.retain(|report| report.step <= step);
+        checkpoints.retain(|report| report.step <= step && restorable.contains(&report.step));
 
         // No lost machine may bring its generation back meanwhile.
         self.persist(JournalRecord::Ended);
@@ -206,7 +205,11 @@ impl Core {
     fn undone_steps(&self) -> Vec<Step> {
         let undone = self.journal.rollbacks.undone.iter();
         let checkpoints = undone.flat_map(|undone| &undone.checkpoints);
-        checkpoints.map(|report| report.step).collect()
+        let on_disk = self.checkpoints.undone_on_disk.as_ref();
+        let steps = checkpoints.map(|report| report.step);
+        steps
+            .filter(|step| on_disk.is_none_or(|kept| kept.contains(step)))
+            .collect()
     }
 
     /// Tells the operator of a paused run how it can continue.

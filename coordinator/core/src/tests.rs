@@ -13,6 +13,7 @@ mod membership;
 mod orders;
 mod pace;
 mod placements;
+mod replacements;
 mod replicas;
 mod resume;
 mod roster;
@@ -82,6 +83,7 @@ fn found(step: u64) -> FoundCheckpoint {
     FoundCheckpoint {
         report: checkpoint(step),
         n_samples: 24,
+        origin: None,
     }
 }
 
@@ -292,5 +294,6 @@ fn hello(machine: &str, instance: u64, n_devices: u32) -> Hello {
         address: "10.0.0.1".parse().unwrap(),
         probe_port: 7,
         trainers: BTreeMap::new(),
+        run: None,
     }
 }

@@ -48,6 +48,7 @@ impl Fixture {
                 blake3: blake3::hash(state.as_bytes()).to_hex().to_string(),
             }],
             chain: None,
+            origin: None,
         };
         change(&mut manifest);
         fs::create_dir_all(self.folder(step)).unwrap();

@@ -1,10 +1,9 @@
-//! Compares the checkpoints of a run that is opened with its journal, so that it neither ends with nor continues from
-//! a state that it did not compute.
+//! Compares the last checkpoint of a finished run with its journal, so that its result is a state that it computed.
 
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::records::journal::JournalState;
 use m2t_common::{Recipe, UsageError, refuse};
-use m2t_coordinator_core::{DiskState, JournalRecord, ResumeError, extend};
+use m2t_coordinator_core::{JournalRecord, ResumeError, extend};
 use m2t_run_files::checkpoints::VerifyDepth;
 
 use crate::Args;
@@ -64,17 +63,4 @@ pub(super) fn reopening(
     }
 
     Ok(JournalRecord::reopening(step).into())
-}
-
-/// Counts a checkpoint as damaged if the journal rejects its state.
-pub(super) fn reject_foreign(disk: &mut DiskState, journalled: &JournalState) {
-    for found in std::mem::take(&mut disk.found) {
-        let state = (found.report.name.clone(), found.report.state_digest.clone());
-        if journalled.rejects_state(&state) {
-            let problem = format!("its state {} is not the one that the journal accepts", state.1);
-            disk.damaged.push((state.0, problem));
-        } else {
-            disk.found.push(found);
-        }
-    }
 }

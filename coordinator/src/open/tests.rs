@@ -111,6 +111,7 @@ fn write_checkpoint(output: &Path, step: Step) {
             blake3: blake3::hash(&[]).to_hex().to_string(),
         }],
         chain: None,
+        origin: None,
     };
     let draft = CheckpointFolder::of(output).draft("test").unwrap();
     std::fs::write(draft.path().join(STATE_FILE), []).unwrap();

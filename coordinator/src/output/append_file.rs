@@ -239,17 +239,18 @@ impl AppendFile {
         })
     }
 
-    /// Appends the lines up to a step from such a copy.
-    pub(super) fn append_upto(&mut self, upto: Step, folder: &Path) -> Result<(), DiskError> {
+    /// Appends the lines after one step, and up to another, from such a copy.
+    pub(super) fn append_between(&mut self, after: Step, upto: Step, folder: &Path) -> Result<(), DiskError> {
         let path = self.path_in(folder);
         let copy = File::open(&path).map_err(failed("read", &path))?;
 
         for line in io::BufReader::new(copy).lines() {
             let line = line.map_err(failed("read", &path))?;
-            if (self.step_of)(&line) > Some(upto) {
-                break;
+            match (self.step_of)(&line) {
+                Some(step) if step > upto => break,
+                Some(step) if step <= after => continue,
+                _ => self.add(&(line + "\n")),
             }
-            self.add(&(line + "\n"));
             if self.unwritten.len() > MAX_UNWRITTEN_BYTES / 2 {
                 self.write()?;
             }

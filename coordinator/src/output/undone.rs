@@ -42,6 +42,28 @@ impl OutputFolder {
         Ok(())
     }
 
+    /// Returns the steps that `undone/` still has. Only the checkpoint of the `wanted` one is read in full.
+    pub(crate) fn restorable_steps(&mut self, wanted: Step) -> Vec<Step> {
+        let folder = self.folder.join(UNDONE);
+        if self.files_of_steps().any(|file| !file.path_in(&folder).exists()) {
+            return Vec::new();
+        }
+
+        let undone = CheckpointFolder::of(&folder);
+        let mut steps = Vec::new();
+        for name in undone.names().unwrap_or_default() {
+            let depth = if name.step() == wanted {
+                VerifyDepth::Bytes
+            } else {
+                VerifyDepth::Sizes
+            };
+            if undone.whole(&name, depth).is_ok() {
+                steps.push(name.step());
+            }
+        }
+        steps
+    }
+
     /// Puts undone checkpoints and the lines up to the last of them in the place of the steps after `after`. Returns all
     /// evaluations. `undone/` stays as it is, so that this can be repeated after a crash.
     pub(crate) fn restore_undone(
@@ -61,13 +83,14 @@ impl OutputFolder {
         let lines = BufReader::new(File::open(folder.join(METRICS))?).lines();
         let steps = lines.map_while(|line| metrics::step_of(&line.ok()?));
         let is_whole = steps
+            .skip_while(|step| *step <= after)
             .take_while(|step| *step <= upto)
             .eq((after.0 + 1..=upto.0).map(Step));
         ensure!(is_whole, "{} lacks some of them", folder.join(METRICS).display());
 
         self.truncate_after(after);
         for file in self.files_of_steps() {
-            file.append_upto(upto, &folder)?;
+            file.append_between(after, upto, &folder)?;
         }
         if let Some(samples) = &mut self.samples {
             samples.last = upto;

@@ -95,7 +95,11 @@ fn a_checkpoint_of_before_this_start_is_as_old_as_its_manifest() {
         is_fallback: false,
         cost: CheckpointCost::default(),
     };
-    let found = m2t_coordinator_core::FoundCheckpoint { report, n_samples: 9 };
+    let found = m2t_coordinator_core::FoundCheckpoint {
+        report,
+        n_samples: 9,
+        origin: None,
+    };
     let disk = DiskState {
         found: vec![found],
         ..DiskState::default()

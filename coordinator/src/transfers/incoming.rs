@@ -45,7 +45,7 @@ impl Transfers {
             .await?
             .into_head()
             .map_err(|error| invalid(&error))?;
-        let manifest = accepted(manifest, &self.recipe)?;
+        let manifest = accepted(manifest, &self.recipe, &self.probe)?;
 
         let step = manifest.step;
         let is_wanted = || {
@@ -153,10 +153,12 @@ impl Incoming {
 }
 
 /// Returns the manifest to store: of the machine's, only what describes the state.
-fn accepted(sent: Manifest, recipe: &Recipe) -> Result<Manifest, Status> {
+fn accepted(sent: Manifest, recipe: &Recipe, probe: &str) -> Result<Manifest, Status> {
     let most = recipe.most_state_bytes();
     let problem = if sent.recipe_digest != recipe.digest() {
         "it was made with another recipe".to_owned()
+    } else if sent.origin.as_ref().is_some_and(|origin| origin.run != probe) {
+        "it belongs to another run".to_owned()
     } else if sent.files.len() > 1 {
         "it has other files than the state".to_owned()
     } else if sent.n_bytes() > most {

@@ -118,6 +118,7 @@ impl Run {
                     address: "127.0.0.1".parse().unwrap(),
                     probe_port: 7,
                     trainers: [].into(),
+                    run: None,
                 }),
             );
             self.say(

@@ -123,6 +123,7 @@ impl Daemon {
             address: "127.0.0.1".parse().unwrap(),
             probe_port: 7,
             trainers: BTreeMap::new(),
+            run: None,
         });
         Self::attach_with(running, hello.into()).await
     }
@@ -229,6 +230,7 @@ pub(crate) fn write_checkpoint(welcome: &Welcome, step: u64) -> CheckpointReport
             blake3: blake3::hash(state.as_bytes()).to_hex().to_string(),
         }],
         chain: None,
+        origin: None,
     };
     fs::write(folder.join(MANIFEST_FILE), serde_json::to_vec(&manifest).unwrap()).unwrap();
     CheckpointReport {

@@ -28,6 +28,7 @@ fn manifest(pair: &Pair, step: u64) -> Manifest {
             blake3: hash,
         }],
         chain: None,
+        origin: None,
     }
 }
 

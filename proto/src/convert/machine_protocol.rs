@@ -23,6 +23,7 @@ one_of!(FromMachine = from_machine::Message {
     Leaving {} = Leaving: Leaving,
     Spooling { fetched } = Spooling: Spooling,
     Listed { versions } = Listed: Listed,
+    LocalData { path } = LocalData: LocalData,
 });
 
 message!(
@@ -36,7 +37,8 @@ message!(
         network,
         address,
         probe_port,
-        trainers
+        trainers,
+        run
     }
 );
 

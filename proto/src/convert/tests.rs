@@ -244,6 +244,7 @@ fn every_message_of_a_daemon_survives_the_wire() {
             address: "fe80::1".parse().unwrap(),
             probe_port: 7117,
             trainers: [(DeviceIndex(7), Generation(3))].into(),
+            run: None,
         }),
         FromMachine::Ready(DatasetInfo {
             n_samples: 1_281_167,
@@ -261,6 +262,9 @@ fn every_message_of_a_daemon_survives_the_wire() {
         },
         FromMachine::Heartbeat,
         FromMachine::Leaving,
+        FromMachine::LocalData {
+            path: "/scratch".into(),
+        },
         FromMachine::Listed {
             versions: vec![m2t_common::protocol::machine::ObjectVersions {
                 address: "s3://lab/train".into(),

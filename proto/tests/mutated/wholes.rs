@@ -55,6 +55,7 @@ pub(crate) fn from_machine(machine: &str) -> Vec<FromMachine> {
             address: "127.0.0.1".parse().unwrap(),
             probe_port: 7117,
             trainers: [(DeviceIndex(7), Generation(1))].into(),
+            run: None,
         }),
         FromMachine::Ready(facts.clone()),
         FromMachine::DatasetMismatch {

@@ -59,6 +59,7 @@ pub(crate) fn write(
             blake3: blake3::hash(&bytes).to_hex().to_string(),
         }],
         chain: None,
+        origin: config.origin.clone(),
     };
     draft.commit(&manifest)?;
     Ok(report)

@@ -50,7 +50,6 @@ impl SimulatedMachine {
             libtorch: "simulated".to_owned(),
             devices: (0..n_devices).map(device).collect(),
             network: None,
-            data: None,
         });
         let (events, inbox) = unbounded_channel();
         (
@@ -135,6 +134,7 @@ impl SimulatedMachine {
                     difference: None,
                     versions: Vec::new(),
                     spool: None,
+                    copy: None,
                 };
                 self.events.send(Input::PreflightDone(folders, Ok(found)));
             }

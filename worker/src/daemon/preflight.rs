@@ -16,6 +16,7 @@ use m2t_data::decode::DecodeRules;
 use m2t_data::index::IndexOrigin;
 use m2t_data::{Cache, Index, Note, Opener, SharedListings, Versions, held_out, listing, survey};
 
+use super::local_copy::LocalCopy;
 use crate::supervisor::{PreflightResult, RunFolders, SpoolFolders};
 
 /// How long the start waits for the survey of the images. A slow disk only makes its messages come later.
@@ -24,19 +25,30 @@ const SURVEY_PATIENCE: Duration = Duration::from_secs(1);
 /// What the last check has listed in buckets. Trainers use it, and do not list them again.
 static LISTINGS: Mutex<Option<SharedListings>> = Mutex::new(None);
 
+struct OpenedData {
+    path: PathBuf,
+    index: Index,
+    held_out: Option<Index>,
+}
+
 /// Returns what the data folder contains. `spool` is `None` if this machine shares the output folder.
 pub(super) fn run_preflight(
     folders: &RunFolders,
     spool: Option<SpoolFolders>,
+    copy: Option<&LocalCopy>,
 ) -> anyhow::Result<PreflightResult> {
     *LISTINGS.lock().unwrap_or_else(PoisonError::into_inner) = Some(SharedListings::begin());
     let cache = Cache::usual();
-    let opened = open(folders, &cache);
+    let opened = open(folders, copy, &cache);
     // Those of `m2t train` serve one check. Any later one, also after a restart, must see what the store has then.
     cache.discard_inherited_listings();
-    let (index, held_out) = opened?;
+    let OpenedData {
+        path,
+        index,
+        held_out,
+    } = opened?;
 
-    report_index(&index, &folders.data);
+    report_index(&index, &path);
     if let Some(held_out) = &held_out {
         report_index(held_out, held_out.root());
     }
@@ -69,6 +81,7 @@ pub(super) fn run_preflight(
     }
 
     Ok(PreflightResult {
+        copy: Some(path).filter(|path| *path != folders.data),
         info,
         difference,
         versions: versions.digests().to_vec(),
@@ -77,15 +90,24 @@ pub(super) fn run_preflight(
 }
 
 /// Returns the training images and the held-out ones.
-fn open(folders: &RunFolders, cache: &Cache) -> anyhow::Result<(Index, Option<Index>)> {
+fn open(folders: &RunFolders, copy: Option<&LocalCopy>, cache: &Cache) -> anyhow::Result<OpenedData> {
     // A new run uses what is in the folder now. The cached index may not notice files that were overwritten.
     let opener = match folders.bound {
         None => Opener::new(cache).anew(),
         Some(_) => Opener::new(cache),
     };
-    let index = opener.open_for_run(&folders.data, &folders.recipe, folders.bound.as_ref())?;
+    let read = |path: &Path| Ok(opener.open_for_run(path, &folders.recipe, folders.bound.as_ref())?);
+    let (path, index) = match copy {
+        Some(copy) => copy.choose(folders, cache.folder(), read)?,
+        None => (folders.data.clone(), read(&folders.data)?),
+    };
+
     let held_out = held_out::of_run(&folders.recipe, &index, cache)?;
-    Ok((index, held_out))
+    Ok(OpenedData {
+        path,
+        index,
+        held_out,
+    })
 }
 
 /// Logs what people should know about the data folder.
@@ -170,7 +192,7 @@ mod tests {
     use super::*;
 
     fn check(folders: &RunFolders) -> anyhow::Result<PreflightResult> {
-        run_preflight(folders, None)
+        run_preflight(folders, None, None)
     }
 
     fn place(folder: &Path) -> RunFolders {

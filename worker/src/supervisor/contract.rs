@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use m2t_common::protocol::gpu::GpuNetwork;
 use m2t_common::protocol::machine::{
-    DatasetInfo, DeviceInfo, FromMachine, ObjectVersions, Peer, Probe, RunOutcome, ToMachine,
+    DatasetInfo, DeviceInfo, FromMachine, ObjectVersions, Peer, Probe, RunOutcome, ToMachine, run_id,
 };
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::trainer::{FromTrainer, ToTrainer};
@@ -25,8 +25,6 @@ pub struct MachineIdentity {
     pub libtorch: String,
     pub devices: Vec<DeviceInfo>,
     pub network: Option<GpuNetwork>,
-    /// Data folder on this machine, if it differs from the coordinator's.
-    pub data: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,8 +46,16 @@ pub struct RunFolders {
     pub bound: Option<DatasetInfo>,
 }
 
+impl RunFolders {
+    pub fn run_id(&self) -> String {
+        run_id(&self.output, &self.probe, &self.recipe)
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreflightResult {
+    /// The machine's own copy of the data, if it reads that instead of the coordinator's path.
+    pub copy: Option<PathBuf>,
     pub info: DatasetInfo,
     /// How this machine's data differ from the run's, as a clause.
     pub difference: Option<String>,

@@ -5,8 +5,8 @@
 //!     (replaces an older one)   ▲                        │
 //!                               └────── interrupted ─────┘
 //! ```
-//! The coordinator hears of a checkpoint only once it has the files. A spool holds two checkpoints at most, beside the
-//! one that is being written and the one that was fetched.
+//! The coordinator hears of a checkpoint only once it has the files. The last verified one is never replaced by an
+//! unverified one. A spool holds three checkpoints at most, beside the one that is being written and the one that was fetched.
 
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use m2t_common::protocol::report::{CheckpointReport, DeviceEvent};
 use m2t_common::protocol::trainer::{FromTrainer, ToTrainer};
 use m2t_common::{DeviceIndex, Generation, Timestamp};
 
+use super::event_log::take_surplus;
 use super::{CoordinatorLink, Direction, Effect, Level, Supervisor, TransferEvent};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -23,7 +24,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(super) struct Deliveries {
     /// With the number of its transfer.
     travelling: Option<(u64, Parcel)>,
-    waiting: Option<Parcel>,
+    /// Oldest first.
+    waiting: Vec<Parcel>,
     /// The end of the pause after an interruption.
     pub(super) retry_at: Option<Timestamp>,
 }
@@ -54,9 +56,8 @@ impl Supervisor {
         let travelling = self.deliveries.travelling.as_ref();
         let is_overtaken = travelling.is_some_and(|(_, older)| older.report.name != parcel.report.name);
 
-        if let Some(older) = self.deliveries.waiting.replace(parcel) {
-            self.discard(&older);
-        }
+        self.deliveries.waiting.push(parcel);
+        self.discard_surplus();
 
         // Otherwise the older one travels on, or a slow link would never deliver any. A stop must be quick, because
         // the machine may be about to be taken away.
@@ -73,25 +74,30 @@ impl Supervisor {
         }
 
         let is_free = deliveries.travelling.is_none() && deliveries.retry_at.is_none();
-        if is_free
-            && self.link == CoordinatorLink::Admitted
-            && let Some(parcel) = deliveries.waiting.take()
-        {
+        if is_free && self.link == CoordinatorLink::Admitted && !deliveries.waiting.is_empty() {
+            let parcel = deliveries.waiting.remove(0);
             let name = parcel.report.name.clone();
             let number = self.start_transfer(Direction::Deliver, Some(name), parcel.generation);
             self.deliveries.travelling = number.map(|number| (number, parcel));
         }
     }
 
-    /// Ends the transfer. Its checkpoint waits again, unless a newer one does.
+    /// Ends the transfer. Its checkpoint waits again, unless a newer one replaces it.
     pub(super) fn recall_delivery(&mut self) {
         let Some((_, parcel)) = self.deliveries.travelling.take() else {
             return;
         };
         self.out.push(Effect::CancelTransfer(Direction::Deliver));
-        match self.deliveries.waiting {
-            Some(_) => self.discard(&parcel),
-            None => self.deliveries.waiting = Some(parcel),
+        self.deliveries.waiting.insert(0, parcel);
+        self.discard_surplus();
+    }
+
+    fn discard_surplus(&mut self) {
+        let verified = self.verified;
+        for parcel in take_surplus(&mut self.deliveries.waiting, |parcel| {
+            parcel.report.step <= verified
+        }) {
+            self.discard(&parcel);
         }
     }
 
@@ -104,7 +110,7 @@ impl Supervisor {
         match event {
             // A group that ends waits for this, or for the checkpoint behind it.
             TransferEvent::Progress => {
-                let newest = self.deliveries.waiting.clone().unwrap_or(parcel);
+                let newest = self.deliveries.waiting.last().cloned().unwrap_or(parcel);
                 self.report_for(&newest, DeviceEvent::Progress);
             }
             TransferEvent::Interrupted { reason } => {

@@ -23,8 +23,8 @@ pub(crate) struct EventLog {
     recorded: Step,
     /// The newest step on the daemon's disk; `None` without any.
     on_disk: Option<Step>,
-    /// The newest checkpoint, if the coordinator does not know it.
-    unreported: Option<CheckpointName>,
+    /// Checkpoints that the coordinator does not know, oldest first.
+    unreported: Vec<CheckpointName>,
 }
 
 impl EventLog {
@@ -86,18 +86,22 @@ impl EventLog {
         self.on_disk.is_some()
     }
 
-    /// Records a checkpoint that the coordinator does not learn of now. Returns the one before, which would only
-    /// fill the disk, if the coordinator does not know that either.
-    pub(crate) fn replace_unreported(&mut self, newest: &CheckpointName) -> Option<CheckpointName> {
-        let before = self.unreported.replace(newest.clone())?;
-        self.events
-            .retain(|event| !matches!(event, DeviceEvent::Checkpointed(report) if report.name == before));
-        Some(before)
+    /// Records a checkpoint that the coordinator does not learn of now. Returns earlier ones that it does not know either,
+    /// and that would only fill the disk.
+    pub(crate) fn add_unreported(&mut self, newest: &CheckpointName, verified: Step) -> Vec<CheckpointName> {
+        self.unreported.retain(|name| name != newest);
+        self.unreported.push(newest.clone());
+
+        let surplus = take_surplus(&mut self.unreported, |name| name.step() <= verified);
+        self.events.retain(
+            |event| !matches!(event, DeviceEvent::Checkpointed(report) if surplus.contains(&report.name)),
+        );
+        surplus
     }
 
     /// Records that the coordinator learns of all checkpoints.
     pub(crate) fn reported(&mut self) {
-        self.unreported = None;
+        self.unreported.clear();
     }
 
     /// Whether the device did the last step of the run.
@@ -121,6 +125,17 @@ impl EventLog {
         let (before, after) = self.events.iter().partition(is_start);
         [before, after]
     }
+}
+
+/// Removes and returns all `checkpoints` but the last, and the last verified one, to which the run goes back after a fault.
+pub(super) fn take_surplus<T>(checkpoints: &mut Vec<T>, is_verified: impl Fn(&T) -> bool) -> Vec<T> {
+    let fallback = checkpoints.iter().rposition(is_verified);
+    let mut surplus = std::mem::take(checkpoints);
+    checkpoints.extend(surplus.pop());
+    if let Some(position) = fallback.filter(|position| *position < surplus.len()) {
+        checkpoints.insert(0, surplus.remove(position));
+    }
+    surplus
 }
 
 fn step_of(event: &DeviceEvent) -> Option<Step> {
@@ -171,12 +186,22 @@ mod tests {
     }
 
     #[test]
-    fn one_checkpoint_that_nobody_knows_of_is_enough() {
+    fn of_unreported_checkpoints_the_newest_and_the_last_verified_stay() {
         let mut log = EventLog::new(Generation(1));
-        let [first, second, third] = [1, 2, 3].map(|step| CheckpointName::new(Step(step)));
-        assert_eq!(log.replace_unreported(&first), None);
-        assert_eq!(log.replace_unreported(&second), Some(first));
+        let name = |step| CheckpointName::new(Step(step));
+        for (step, verified, deleted) in [
+            (1, 0, vec![]),
+            (2, 0, vec![1]),
+            (3, 3, vec![2]),
+            (4, 3, vec![]),
+            (5, 3, vec![4]),
+            (6, 6, vec![3, 5]),
+        ] {
+            let deleted = Vec::from_iter(deleted.into_iter().map(name));
+            assert_eq!(log.add_unreported(&name(step), Step(verified)), deleted);
+        }
+
         log.reported();
-        assert_eq!(log.replace_unreported(&third), None);
+        assert_eq!(log.add_unreported(&name(7), Step(7)), []);
     }
 }

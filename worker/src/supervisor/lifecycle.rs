@@ -1,7 +1,7 @@
 //! The daemon's lifecycle: heartbeats, leaving the run, exiting.
 
 use m2t_common::protocol::machine::{FromMachine, RunOutcome, Work};
-use m2t_common::{Generation, Timestamp};
+use m2t_common::{Generation, Step, Timestamp};
 
 use super::device_slot::DeviceSlot;
 use super::{
@@ -102,6 +102,8 @@ impl Supervisor {
         self.generation = Generation(0);
         self.work = Work::Idle;
         self.pause_transfers();
+        self.checked = None;
+        self.verified = Step(0);
         self.storage = Storage::Unknown;
         self.deliveries = Deliveries::default();
         self.fetches = Fetches::default();

@@ -46,7 +46,6 @@ impl Bench {
             version: "1".to_owned(),
             instance: 7,
             devices: devices.to_vec(),
-            data: None,
         });
         Self {
             supervisor,
@@ -170,6 +169,7 @@ fn found() -> PreflightResult {
         difference: None,
         versions: Vec::new(),
         spool: None,
+        copy: None,
     }
 }
 
@@ -355,6 +355,7 @@ fn a_run_bound_to_other_data_has_them_compared_and_is_told_the_difference() {
         info: facts(),
         difference: Some(difference.clone()),
         spool: None,
+        copy: None,
     };
     let answer = bench.give(Input::PreflightDone(compare, Ok(result)));
     let facts = facts();
@@ -385,22 +386,40 @@ fn what_the_survey_finds_amiss_is_said() {
 }
 
 #[test]
-fn its_own_data_folder_wins() {
+fn trainers_wait_for_the_check_and_read_the_copy_that_it_chose() {
     let mut bench = Bench::new();
-    bench.supervisor.identity.data = Some(PathBuf::from("/mine"));
     bench.connect();
-    let survey = bench.say(ToMachine::Welcome(Box::new(welcome("/out"))));
-    let mine = RunFolders {
-        data: PathBuf::from("/mine"),
-        ..place("/out")
-    };
-    assert_eq!(survey, [Effect::Preflight(mine.clone())]);
-    bench.give(Input::PreflightDone(mine, Ok(found())));
-    let effects = bench.say(train(1));
-    let Effect::Spawn(_, ToTrainer::Start(start)) = &effects[0] else {
+    bench.say(ToMachine::Welcome(Box::new(welcome("/out"))));
+    assert_eq!(bench.say(train(1)), []);
+
+    let copy = Some(PathBuf::from("/mine"));
+    let effects = bench.give(Input::PreflightDone(
+        place("/out"),
+        Ok(PreflightResult { copy, ..found() }),
+    ));
+    assert_eq!(
+        effects[0],
+        Effect::Send(FromMachine::LocalData { path: "/mine".into() })
+    );
+    let Effect::Spawn(_, ToTrainer::Start(start)) = &effects[2] else {
         panic!("{effects:?}");
     };
     assert_eq!(start.data.as_os_str(), "/mine");
+
+    let origin = start.origin.clone().unwrap();
+    assert_eq!(
+        (&*origin.run, origin.generation, &*origin.data),
+        ("p", Generation(1), "f")
+    );
+}
+
+#[test]
+fn hello_names_the_run_of_its_trainers() {
+    let Effect::Send(FromMachine::Hello(hello)) = &Bench::training().reconnect()[0] else {
+        panic!("a daemon begins with hello");
+    };
+    assert_eq!(hello.run, Some(place("/out").run_id()));
+    assert_ne!(hello.run, Some(place("/other").run_id()));
 }
 
 #[test]

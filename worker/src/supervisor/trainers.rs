@@ -1,6 +1,7 @@
 //! How the supervisor handles trainers: it reconciles their device slots and forwards their events.
 
 use m2t_common::protocol::machine::{DeviceInfo, FromMachine, Work};
+use m2t_common::protocol::manifest::Origin;
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::protocol::trainer::{FromTrainer, GenerationConfig, OutputKind, Prepare};
 use m2t_common::{DeviceId, DeviceIndex};
@@ -44,11 +45,12 @@ impl Supervisor {
             return None;
         }
 
+        let checked = self.checked.as_ref()?;
         let spool = self.spool().cloned();
         let versions = self.versions();
         let slot = self.slots.get_mut(&index)?;
         let mut recipe = (*folders.recipe).clone();
-        let data = folders.data.clone();
+        let data = checked.copy.as_ref().unwrap_or(&folders.data).clone();
         let (output, output_kind) = match spool {
             None => (folders.output.clone(), OutputKind::Shared),
             Some(spool) => {
@@ -79,6 +81,11 @@ impl Supervisor {
                     output_kind,
                     probe: (output_kind == OutputKind::Shared).then(|| folders.probe.clone()),
                     versions,
+                    origin: Some(Origin {
+                        run: folders.probe.clone(),
+                        generation: self.generation,
+                        data: checked.info.fingerprint.clone(),
+                    }),
                     start_from: group.start_from.clone(),
                     start_digest: group.start_digest.clone(),
                     is_start_evaluated: group.is_start_evaluated,
@@ -168,6 +175,7 @@ impl Supervisor {
         let generation = said.generation;
         match &said.event {
             DeviceEvent::Progress => self.postpone_leave(),
+            DeviceEvent::Stepped(report) if report.check.is_some() => self.verified = report.step,
             DeviceEvent::Failed { reason } | DeviceEvent::Refused { reason } => {
                 self.out
                     .log(Level::Reported, format!("generation {generation}: {reason}"));
@@ -189,14 +197,15 @@ impl Supervisor {
             && self.storage == Storage::Shared
             && let Some(admission) = &self.admission
             && let Some(slot) = self.slots.get_mut(&device)
-            && let Some(before) = slot.log.replace_unreported(&newest.name)
         {
             // Checkpoints that the coordinator does not know would fill the disk while it is away.
-            self.out.push(Effect::DeleteUnreported {
-                output: admission.folders.output.clone(),
-                probe: admission.folders.probe.clone(),
-                name: before,
-            });
+            for name in slot.log.add_unreported(&newest.name, self.verified) {
+                self.out.push(Effect::DeleteUnreported {
+                    output: admission.folders.output.clone(),
+                    probe: admission.folders.probe.clone(),
+                    name,
+                });
+            }
         }
     }
 

@@ -314,6 +314,7 @@ impl TrainingLoop<'_> {
             metadata: CheckpointMetadata {
                 recipe: config.recipe.clone(),
                 n_samples: config.n_samples,
+                origin: config.origin.clone(),
             },
             policy,
         };

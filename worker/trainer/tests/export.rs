@@ -74,6 +74,7 @@ fn prepare(folder: &Path, settings: &str) -> PathBuf {
     let metadata = CheckpointMetadata {
         recipe: recipe.clone(),
         n_samples: N_SAMPLES,
+        origin: None,
     };
     let snapshot = state.snapshot(WORLD, &SingleDevice::default()).unwrap();
     std::fs::create_dir(folder).unwrap();

@@ -85,6 +85,7 @@ impl Devices {
             versions: Vec::new(),
             start_from: StateSource::Initial,
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            origin: None,
         };
         let start_of = |device: &DeviceId| GenerationConfig {
             device: device.clone(),

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use m2t_common::protocol::manifest::{CheckpointName, FORMAT, Manifest, STATE_FILE};
+use m2t_common::protocol::manifest::{CheckpointName, FORMAT, Manifest, Origin, STATE_FILE};
 use m2t_common::protocol::report::{CheckpointCost, CheckpointReport};
 use m2t_common::recipe::Recipe;
 use m2t_run_files::checkpoints::CheckpointFolder;
@@ -33,6 +33,7 @@ pub enum CheckpointError {
 pub struct CheckpointMetadata {
     pub recipe: Recipe,
     pub n_samples: u64,
+    pub origin: Option<Origin>,
 }
 
 /// Writes the tensors durably below `folder`, the run's `checkpoints/`. Calls `worked` after each tensor. The caller
@@ -82,6 +83,7 @@ fn write_folder(
         state_digest: written.state_digest.clone(),
         files: vec![written.entry.clone()],
         chain: None,
+        origin: metadata.origin.clone(),
     };
     draft.commit(&manifest)?;
     Ok(written)

@@ -245,7 +245,11 @@ pub fn import(import: &Import, states: States) -> Result<Imported, ImportError> 
     mapping.copy(&source, &mut snapshot).map_err(misfit)?;
     snapshot.step = step;
 
-    let metadata = CheckpointMetadata { recipe, n_samples };
+    let metadata = CheckpointMetadata {
+        recipe,
+        n_samples,
+        origin: None,
+    };
     let folder = to.join(CHECKPOINTS);
     let checkpoint = folder.join(CheckpointName::new(snapshot.step).as_str());
     let mut summary = summary(&source, &mapping, &metadata, &checkpoint, step);

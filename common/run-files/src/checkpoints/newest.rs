@@ -2,8 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use m2t_common::Step;
-use m2t_common::protocol::manifest::MANIFEST_FILE;
+use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE};
 
 use super::{CHECKPOINTS, CheckpointFolder, VerifyDepth};
 
@@ -27,21 +26,32 @@ pub fn run_of(checkpoint: &Path) -> Option<&Path> {
     siblings.parent().filter(|_| siblings.ends_with(CHECKPOINTS))
 }
 
-/// Returns the last step whose checkpoint counts, if the run has later steps that are in doubt or were undone.
-pub(crate) fn counts_upto(run: &Path) -> Option<Step> {
-    crate::account(run, &mut crate::Warnings::default())?.counts_upto
+/// Returns the checkpoints whose steps are in doubt or were undone.
+pub(crate) fn not_counting(checkpoints: &CheckpointFolder) -> Vec<CheckpointName> {
+    let run = checkpoints.folder().parent();
+    let Some(ledger) = run.and_then(|run| crate::account(run, &mut crate::Warnings::default())) else {
+        return Vec::new();
+    };
+
+    let mut names = checkpoints.names().unwrap_or_default();
+    names.retain(|name| match &ledger.undone {
+        _ if ledger.counts_upto.is_some_and(|last| name.step() > last) => true,
+        Some(undone) => checkpoints
+            .manifest(name)
+            .is_ok_and(|manifest| undone.contains(&manifest)),
+        None => false,
+    });
+    names
 }
 
 fn newest(checkpoints: &CheckpointFolder) -> Option<PathBuf> {
     let mut names = checkpoints.names().ok()?;
-    if let Some(last) = checkpoints.folder().parent().and_then(counts_upto) {
-        for name in names.extract_if(.., |name| name.step() > last) {
-            let path = checkpoints.path(&name);
-            tracing::warn!(
-                "{} is passed over, because a faulty device may have computed it; give its path to use it anyway",
-                path.display()
-            );
-        }
+    for name in not_counting(checkpoints) {
+        tracing::warn!(
+            "{} is passed over, because its steps are in doubt or were undone; give its path to use it anyway",
+            checkpoints.path(&name).display()
+        );
+        names.retain(|other| *other != name);
     }
 
     let mut skipped = Vec::new();

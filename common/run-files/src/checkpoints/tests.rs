@@ -31,6 +31,7 @@ fn write(checkpoints: &CheckpointFolder, step: u64) -> Manifest {
             blake3: blake3::hash(&state(step)).to_hex().to_string(),
         }],
         chain: None,
+        origin: None,
     };
     draft.commit(&manifest).unwrap();
     manifest

@@ -243,6 +243,6 @@ impl JournalState {
 
         // That release kept nothing from which the steps could be restored.
         self.checkpoints.retain(|name, _| name.step() <= stored.good);
-        self.go_back(self.start_step(), stored.reached);
+        self.go_back(self.start_step(), Some(stored.reached));
     }
 }

@@ -17,6 +17,13 @@ pub(super) struct PastStates {
     pub(super) suspect: BTreeSet<State>,
 }
 
+impl PastStates {
+    pub(super) fn accept(&mut self, state: State) {
+        self.suspect.remove(&state);
+        self.known.insert(state);
+    }
+}
+
 impl JournalState {
     /// Returns the earliest step to which the run went back since `generation` began.
     pub fn earliest_start_after(&self, generation: Generation) -> Option<Step> {

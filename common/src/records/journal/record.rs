@@ -97,8 +97,10 @@ pub enum JournalRecord {
     /// The steps after `to` are undone, and no earlier one is in doubt any more.
     WentBack {
         to: Step,
-        /// The last step that any device can have committed.
-        reached: Step,
+        /// The last step that any device can have committed. Only release 0.12.0 wrote it, whose checkpoints do not name
+        /// their generation.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        reached: Option<Step>,
     },
     /// These undone checkpoints count again, and so do the steps up to the last of them.
     Restored {

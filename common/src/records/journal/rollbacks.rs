@@ -6,6 +6,7 @@ use super::JournalState;
 use crate::protocol::report::{CheckpointReport, ReplacedFile};
 use crate::protocol::verification::MismatchReport;
 use crate::records::ledger::Ledger;
+use crate::records::undone::{Rollback, UndoneStates};
 use crate::{Generation, Step};
 
 #[derive(Debug, Default)]
@@ -15,14 +16,6 @@ pub struct Rollbacks {
     /// What the last rollback undid, while it fits onto the steps before it.
     pub undone: Option<Undone>,
     all: Vec<Rollback>,
-}
-
-#[derive(Debug)]
-struct Rollback {
-    /// The newest one at its time.
-    generation: Generation,
-    to: Step,
-    reached: Step,
 }
 
 /// The journal's part of undone steps. The output folder has their checkpoints and metrics.
@@ -40,16 +33,15 @@ pub struct Undone {
 }
 
 impl Rollbacks {
-    /// Whether the state of `step` that `generation` computed was undone.
-    pub fn has_undone(&self, generation: Generation, step: Step) -> bool {
-        self.earliest_since(generation).is_some_and(|to| step > to)
+    pub fn has_any(&self) -> bool {
+        !self.all.is_empty()
     }
 
-    /// Whether a state of `step` from an unknown generation may be one that was undone.
-    pub fn may_have_undone(&self, step: Step) -> bool {
+    /// Whether the state of `step` that `generation` computed was undone.
+    pub fn has_undone(&self, generation: Option<Generation>, step: Step) -> bool {
         self.all
             .iter()
-            .any(|rollback| rollback.to < step && step <= rollback.reached)
+            .any(|rollback| rollback.has_undone(generation, step))
     }
 
     /// Returns the earliest step to which the run went back during or after `generation`.
@@ -68,16 +60,27 @@ impl JournalState {
         self.checks.doubted_after.is_some() || self.rollbacks.asked.is_some()
     }
 
-    /// Returns the last step whose checkpoint may be used, if the output folder can have later ones that may not: they are
-    /// in doubt, or a lost machine has finished them after they were undone.
+    /// Returns the last step whose checkpoint may be used, if all later ones are in doubt or were undone.
     pub fn counts_upto(&self) -> Option<Step> {
-        let newest = self.start_step();
-        let is_behind = self.finished.is_none() && self.rollbacks.may_have_undone(newest.next());
-        self.checks.doubted_after.or(is_behind.then_some(newest))
+        let is_rolled_back = self.rollbacks.earliest_since(self.generation).is_some();
+        self.checks
+            .doubted_after
+            .or(is_rolled_back.then(|| self.start_step()))
+    }
+
+    pub fn undone_states(&self) -> Option<UndoneStates> {
+        let counted = self
+            .checkpoints
+            .values()
+            .map(|report| report.state_digest.clone());
+        self.rollbacks.has_any().then(|| UndoneStates {
+            rollbacks: self.rollbacks.all.clone(),
+            except: counted.collect(),
+        })
     }
 
     /// Undoes the steps after `to`, and accepts all others.
-    pub(super) fn go_back(&mut self, to: Step, reached: Step) {
+    pub(super) fn go_back(&mut self, to: Step, reached: Option<Step>) {
         let mut rulings = Vec::new();
         for (position, ruling) in self.checks.rulings.iter_mut().enumerate() {
             if ruling.report.is_open || ruling.report.counts > to {
@@ -93,29 +96,33 @@ impl JournalState {
     }
 
     /// Lets the undone steps count again, up to the last of these checkpoints, in place of those that repeat them.
+    /// Later ones can still be restored.
     pub(super) fn restore(&mut self, checkpoints: &[CheckpointReport]) {
-        let Some((undone, last)) = self.rollbacks.undone.take().zip(checkpoints.last()) else {
+        let Some((mut undone, last)) = self.rollbacks.undone.take().zip(checkpoints.last()) else {
             return;
         };
-        self.cut_after(undone.after, self.ledger.end());
+        self.cut_after(undone.after, None);
 
-        self.ledger = undone.ledger;
-        self.heads.extend(undone.heads);
-        self.skipped = undone.skipped;
+        self.ledger.clone_from(&undone.ledger);
+        self.heads.extend(undone.heads.clone());
+        self.skipped.clone_from(&undone.skipped);
         self.forget_steps_after(last.step);
         self.damaged
-            .extend(undone.damaged.into_iter().map(|file| (file.sample, file)));
+            .extend(undone.damaged.drain(..).map(|file| (file.sample, file)));
         for report in checkpoints {
             self.add_checkpoint(report);
         }
-
-        for position in undone.rulings {
-            close(&mut self.checks.rulings[position].report, last.step);
+        for position in &undone.rulings {
+            close(&mut self.checks.rulings[*position].report, last.step);
         }
+
+        undone.after = last.step;
+        undone.checkpoints.retain(|report| report.step > last.step);
+        self.rollbacks.undone = (!undone.checkpoints.is_empty()).then_some(undone);
     }
 
     /// Removes the steps after `to` and all their states, and returns them.
-    fn cut_after(&mut self, to: Step, reached: Step) -> Undone {
+    fn cut_after(&mut self, to: Step, reached: Option<Step>) -> Undone {
         let checkpoints = self.checkpoints.extract_if(.., |name, _| name.step() > to);
         // A faulty device may have failed to decode them. If they are damaged, they are found again.
         let damaged = self.damaged_after.extract_if(.., |_, after| *after >= to);

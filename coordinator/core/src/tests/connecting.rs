@@ -132,3 +132,28 @@ fn tcp_beside_rdma_is_a_warning() {
     assert_eq!(story.notices(), ["machine_attached", "network_slow"]);
     assert_eq!(story.core.status().machines[0].network, network);
 }
+
+#[test]
+fn unequal_machines_that_cannot_connect_try_equal_numbers_of_gpus() {
+    let mut story = forming();
+    for _ in 0..3 {
+        fail_to_connect(&mut story, &[(2, 1)]);
+        await_next_generation(&mut story);
+    }
+    assert_eq!(n_placed(&story), 3);
+
+    // If equal numbers fail too, they were not the cause.
+    for expected in [2, 3, 2] {
+        fail_to_connect(&mut story, &ALL);
+        await_next_generation(&mut story);
+        assert_eq!(n_placed(&story), expected);
+    }
+
+    story.meet();
+    story.step();
+    assert_eq!(
+        story.core.phase(),
+        PhaseName::Training,
+        "the spare GPU causes no regroup"
+    );
+}

@@ -19,7 +19,9 @@ pub(super) fn show(effect: &Effect) -> Option<String> {
         Effect::VerifyCheckpoint(report) => format!("verify {}", report.step),
         Effect::ImportWeights(weights) => format!("import {}", weights.source),
         Effect::DeleteCheckpoint(name) => format!("delete {}", name.step()),
-        Effect::SetAsideCheckpoint(name) => format!("set aside {}", name.step()),
+        Effect::SetAsideCheckpoint(name) | Effect::SetAsideLate { name, .. } => {
+            format!("set aside {}", name.step())
+        }
         Effect::UndoAfter { after } => format!("undo after {after}"),
         Effect::Restore { after, .. } => format!("restore after {after}"),
         Effect::Reply { .. } => "answer".into(),

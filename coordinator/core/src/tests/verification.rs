@@ -1,6 +1,7 @@
 //! Devices report checks that passed, and steps whose two results differ.
 
 use m2t_common::Rank;
+use m2t_common::protocol::manifest::Origin;
 use m2t_common::protocol::operator_command::{CommandReply, OperatorCommand};
 use m2t_common::protocol::report::ReplacedFile;
 use m2t_common::protocol::verification::{InputCause, InputDifference, Mismatch, PassedCheck};
@@ -82,7 +83,7 @@ fn confirm(story: &mut Story, step: u64) {
     story.input(Input::CheckpointVerified(checkpoint(step)));
 }
 
-fn order(story: &mut Story, command: OperatorCommand) -> String {
+pub(super) fn order(story: &mut Story, command: OperatorCommand) -> String {
     story.input(Input::Command {
         request: crate::RequestId(1),
         command,
@@ -99,6 +100,18 @@ fn order(story: &mut Story, command: OperatorCommand) -> String {
         _ => None,
     });
     answer.unwrap()
+}
+
+fn written_by(generation: u64, step: u64) -> FoundCheckpoint {
+    let origin = Some(Origin {
+        run: "probe".into(),
+        generation: Generation(generation),
+        data: "f".into(),
+    });
+    FoundCheckpoint {
+        origin,
+        ..found(step)
+    }
 }
 
 fn ruling(story: &Story) -> String {
@@ -156,7 +169,7 @@ fn what_was_found_in_undone_steps_counts_no_more() {
     story.news(1, 0, DeviceEvent::Checkpointed(checkpoint(6)));
     assert_eq!(story.effects(), ["set aside 6"]);
     let disk = DiskState {
-        found: vec![found(2), found(6)],
+        found: vec![found(2), written_by(2, 6)],
         ..DiskState::default()
     };
     assert_eq!(kept(&Story::resumed(1, story.journal, disk)), [2]);
@@ -179,9 +192,55 @@ fn undone_steps_count_again_once_the_shell_has_restored_them() {
     assert_eq!(kept(&story), [2, 4, 5, 6]);
     assert_eq!(
         (ledger.replaced.len(), ledger.ledger.end(), ledger.counts_upto),
-        (1, Step(6), None)
+        (1, Step(6), Some(Step(6)))
     );
     assert_eq!(ruling(&story), "an operator accepted the steps up to 6");
+}
+
+#[test]
+fn a_checkpoint_that_repeats_an_undone_step_counts() {
+    let mut story = caught_at_7();
+    confirm(&mut story, 2);
+    story.warm(1, 2);
+    story.warm(2, 2);
+    story.wait(3_000, &[1, 2]);
+    assert_eq!(story.core.status().generation, Generation(3));
+    assert_eq!(story.core.run_ledger().counts_upto, None);
+
+    let disk = DiskState {
+        found: vec![found(2), written_by(3, 5), written_by(2, 6)],
+        ..DiskState::default()
+    };
+    assert_eq!(kept(&Story::resumed(1, story.journal, disk)), [2, 5]);
+}
+
+#[test]
+fn a_rollback_of_release_0_12_still_excludes_checkpoints_without_an_origin() {
+    let mut journal = checked_at_2().journal;
+    journal.push(serde_json::from_str(r#"{"record": "went_back", "to": 2, "reached": 7}"#).unwrap());
+
+    let disk = DiskState {
+        found: vec![found(2), found(7), found(8)],
+        ..DiskState::default()
+    };
+    assert_eq!(kept(&Story::resumed(1, journal, disk)), [2, 8]);
+}
+
+#[test]
+fn a_run_that_went_back_to_its_start_keeps_its_recipe_and_data() {
+    let mut journal = checked_at_2().journal;
+    journal.push(JournalRecord::WentBack {
+        to: Step(0),
+        reached: None,
+    });
+
+    let mut other = settings(1);
+    other.recipe.training.seed += 1;
+    assert!(Core::new(other, journal.clone()).is_err());
+    assert_eq!(
+        Story::resumed(1, journal, DiskState::default()).core.bound(),
+        Some(&facts())
+    );
 }
 
 #[test]

@@ -50,7 +50,21 @@ pub(crate) enum Action {
     /// Crashes the coordinator after this many more effects, and starts it again.
     CrashCoordinator(usize),
     StopCoordinator,
+    /// Stops the run in one of three ways, and waits for its end with healthy disks.
+    StopAndWait(u8),
+    /// Kills the coordinator, and lets the trainers take this many actions before it starts again.
+    CoordinatorAway(u64),
+    /// Kills the coordinator, and starts that of the other run at its address.
+    SwitchRun,
+    /// Copies the newest checkpoint of the other run into the output folder.
+    StrayCheckpoint,
+    DeleteUndone,
+    /// Pauses, resumes or stops the run, or readmits or drains a machine.
     Order(u8),
+    Begin,
+    Dismiss(u8),
+    /// Takes a machine away until it is attached by an action, or all is repaired.
+    PowerOff(u8),
     /// Changes how the disk takes the coordinator's records.
     Disk(Disk),
     /// Lets a slow disk take everything that waits.
@@ -99,6 +113,24 @@ const FAULTS: [(u64, Make); 8] = [
     (2, |index, _| Action::BreakStream(index)),
     (2, |_, draw| Action::CrashCoordinator(draw.below(6) as usize)),
 ];
+
+/// What operators do to a cluster. A new command belongs here.
+const OPERATIONS: [(u64, Make); 10] = [
+    (8, |_, draw| Action::ResumeFrom(draw.below(8) * 3)),
+    (3, |index, _| Action::Order(index)),
+    (2, |_, _| Action::Begin),
+    (2, |index, _| Action::Dismiss(index)),
+    (2, |index, _| Action::PowerOff(index)),
+    (2, |index, _| Action::StopAndWait(index)),
+    (2, |_, draw| Action::CoordinatorAway(draw.below(20))),
+    (3, |_, _| Action::SwitchRun),
+    (1, |_, _| Action::StrayCheckpoint),
+    (1, |_, _| Action::DeleteUndone),
+];
+
+pub(crate) fn operation(draw: &mut RandomStream) -> Action {
+    pick(&OPERATIONS, draw)
+}
 
 pub(crate) fn any_disk(draw: &mut RandomStream) -> Disk {
     [Disk::AtOnce, Disk::Slowly, Disk::Not][draw.below(3) as usize]

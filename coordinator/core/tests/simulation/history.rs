@@ -38,6 +38,8 @@ pub(crate) enum Kind {
     Faulty,
     /// Chaos, in which a whole machine begins to compute wrongly, and an operator undoes and restores steps.
     Disputed,
+    /// Two runs that share their workers, with every command of an operator between rounds of work and some chaos.
+    Operated,
 }
 
 #[derive(Clone, Debug)]
@@ -77,6 +79,7 @@ impl History {
                 }
                 (setting, actions)
             }
+            Kind::Operated => operated(seed, spooling, draw),
             Kind::Gentle => {
                 let setting = Setting {
                     n_machines: 3,
@@ -117,7 +120,7 @@ impl History {
         for &action in &self.actions {
             world.act(action);
         }
-        world.heal_and_finish();
+        world.finish_all_runs();
         let seen = world.end()?;
         // A gentle history always leaves a survivor, so no committed step may be repeated.
         if self.kind == Kind::Gentle && seen.done != self.setting.total {
@@ -171,6 +174,31 @@ impl History {
     }
 }
 
+fn operated(seed: u64, spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
+    let setting = Setting {
+        n_machines: 2 + draw.below(2) as usize,
+        spooling,
+        has_weights: seed % 3 == 1,
+        min_devices: 1 + draw.below(3) as u32,
+        replace_wait: Duration::from_secs([0, 600][draw.below(2) as usize]),
+        restarts: 3,
+        verify_every: [6, 100][seed as usize % 2],
+        total: 24,
+    };
+
+    let mut actions = Vec::new();
+    for _ in 0..draw.below(40) {
+        actions.extend((0..draw.below(9)).map(|_| Action::Round));
+        actions.extend((0..draw.below(5)).map(|_| action::chaos(draw)));
+        actions.push(action::operation(draw));
+    }
+    if draw.below(4) == 0 {
+        let at = draw.below(actions.len() as u64 + 1) as usize;
+        actions.insert(at, Action::GoWrong(draw.below(256) as u8));
+    }
+    (setting, actions)
+}
+
 fn add_disputes(actions: &mut Vec<Action>, draw: &mut RandomStream) {
     let at = draw.below(actions.len() as u64 + 1) as usize;
     actions.insert(at, Action::MachineGoesWrong(draw.below(256) as u8));
@@ -192,6 +220,7 @@ impl fmt::Display for History {
             Kind::Gentle => "gentle",
             Kind::Faulty => "faulty",
             Kind::Disputed => "disputed",
+            Kind::Operated => "operated",
         };
         write!(f, "{kind}:{}", self.seed)
     }
@@ -208,11 +237,13 @@ impl std::str::FromStr for History {
                 "gentle" => Kind::Gentle,
                 "faulty" => Kind::Faulty,
                 "disputed" => Kind::Disputed,
+                "operated" => Kind::Operated,
                 _ => return None,
             };
             Some(Self::new(kind, seed.parse().ok()?))
         };
-        parse()
-            .ok_or_else(|| format!("M2T_SEED is chaos, gentle, faulty or disputed with :NUMBER, not {text}"))
+        parse().ok_or_else(|| {
+            format!("M2T_SEED is chaos, gentle, faulty, disputed or operated with :NUMBER, not {text}")
+        })
     }
 }

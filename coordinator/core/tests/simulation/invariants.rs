@@ -22,10 +22,12 @@
 //! | `no_step_lost` | no step is discarded that a device still keeps |
 //! | `one_cycle` | unasked, a mismatch undoes at most one cycle, and no accepted step |
 //! | `orders` | a command gets one reply, once its record is durable |
+//! | `own_state` | no trainer or checkpoint of another run, or of other data, passes for this run's |
 //! | `paused` | a paused run trains only to save a state in memory |
 //! | `quarantine` | a device that has computed wrongly joins no generation until it is readmitted |
 //! | `ranks` | a placement hosts each rank once |
 //! | `reload` | a core rebuilt from the journal knows what the running one knows |
+//! | `result_kept` | a whole checkpoint is set aside only after a rollback of its generation, or a fault |
 //! | `run_needed` | no run fails while enough healthy devices are connected |
 //! | `set_aside` | a machine that was set aside joins no generation, except to save the only state |
 //! | `sound_unblamed` | only a device that has computed wrongly is blamed for that |
@@ -34,7 +36,8 @@
 //! | `versions` | all steps are computed from the same versions of the objects |
 //! | `whole_kept` | a checkpoint is deleted only when a newer one is found whole |
 //!
-//! `world` also checks `progress` (a repaired run finishes, even if one machine cannot write) and `silence` (replies come to an end).
+//! `world` also checks `progress` (a repaired run finishes, even if one machine cannot write), `silence` (replies come to an
+//! end) and `stop_ends` (a stop ends within a bound, in every phase).
 
 mod assignments;
 mod checkpoint_kept;
@@ -55,10 +58,12 @@ mod newest_state;
 mod no_step_lost;
 mod one_cycle;
 mod orders;
+mod own_state;
 mod paused;
 mod quarantine;
 mod ranks;
 mod reload;
+mod result_kept;
 mod run_needed;
 mod set_aside;
 mod sound_unblamed;
@@ -73,7 +78,7 @@ use crate::observed::{Event, Observed};
 /// Checks an event before it is added to what was observed.
 type Check = fn(&Observed, &Event<'_>) -> Result<(), String>;
 
-pub(crate) const ALL: [(&str, Check); 31] = [
+pub(crate) const ALL: [(&str, Check); 33] = [
     ("assignments", assignments::check),
     ("checkpoint_kept", checkpoint_kept::check),
     ("checkpoint_verified", checkpoint_verified::check),
@@ -94,10 +99,12 @@ pub(crate) const ALL: [(&str, Check); 31] = [
     ("no_step_lost", no_step_lost::check),
     ("one_cycle", one_cycle::check),
     ("orders", orders::check),
+    ("own_state", own_state::check),
     ("paused", paused::check),
     ("quarantine", quarantine::check),
     ("ranks", ranks::check),
     ("reload", reload::check),
+    ("result_kept", result_kept::check),
     ("run_needed", run_needed::check),
     ("set_aside", set_aside::check),
     ("sound_unblamed", sound_unblamed::check),

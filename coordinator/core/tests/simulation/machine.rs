@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use m2t_common::protocol::machine::{
     Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, ObjectVersions, Peer, Probe,
-    ToMachine, Work,
+    ToMachine, Work, run_id,
 };
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName};
@@ -29,6 +29,9 @@ pub(crate) struct Machine {
 #[derive(Debug)]
 pub(crate) struct Daemon {
     instance: u64,
+    /// The name of the run whose coordinator last spoke to it, and the id in its welcome.
+    run: Option<&'static str>,
+    run_id: Option<String>,
     /// Whether the coordinator has answered on the current stream. Until then, events are kept and not sent.
     admitted: bool,
     seen: Generation,
@@ -101,7 +104,19 @@ impl Machine {
             address: "10.0.0.1".parse().unwrap(),
             probe_port: 7,
             trainers: daemon.slots.iter().filter_map(living).collect(),
+            run: daemon.run_id.clone(),
         })
+    }
+
+    pub(crate) fn run(&self) -> Option<&'static str> {
+        self.daemon.as_ref()?.run
+    }
+
+    pub(crate) fn forget_run(&mut self, cluster: &mut Cluster) {
+        if let Some(daemon) = &mut self.daemon {
+            daemon.end_all(cluster);
+            *daemon = Daemon::new(daemon.instance, &self.name, self.has_spool.then(Spool::default));
+        }
     }
 
     pub(crate) fn kill(&mut self, cluster: &mut Cluster) -> Option<StreamId> {
@@ -116,12 +131,16 @@ impl Machine {
         let Some(daemon) = &mut self.daemon else {
             return Vec::new();
         };
+        daemon.run = Some(cluster.storage.run);
         match message {
-            ToMachine::Welcome(_) => {
+            ToMachine::Welcome(welcome) => {
+                daemon
+                    .run_id
+                    .get_or_insert_with(|| run_id(&welcome.output, &welcome.probe, &welcome.recipe));
                 daemon.admitted = true;
                 let info = DatasetInfo {
                     n_samples: 24,
-                    fingerprint: "f".into(),
+                    fingerprint: cluster.storage.run.into(),
                 };
                 let fetched = daemon.spool.iter().map(|spool| spool.fetched);
                 let mut answer = Vec::from_iter(fetched.map(|fetched| FromMachine::Spooling { fetched }));
@@ -251,6 +270,8 @@ impl Daemon {
         };
         Self {
             instance,
+            run: None,
+            run_id: None,
             admitted: false,
             seen: Generation(0),
             work: Work::Idle,
@@ -373,6 +394,7 @@ impl DeviceSlot {
             // A trainer in an older group leaves that one first.
             let event = process.hold(cluster);
             process.start(generation, group.clone());
+            cluster.starts.push((self.device.clone(), generation));
             said.extend(event.into_iter().map(|event| self.say(event)));
             (self.started, self.of, self.log) = (generation, generation, Vec::new());
         } else if let Some(process) = &mut self.process {

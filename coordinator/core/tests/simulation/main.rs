@@ -43,6 +43,8 @@ const CHAOTIC: u64 = 10_000;
 const GENTLE: u64 = 1_000;
 /// Number of histories with devices that compute wrongly.
 const FAULTY: u64 = 2_500;
+/// Number of histories with two runs and an operator.
+const OPERATED: u64 = 2_000;
 /// Chaotic histories are split into parallel tests, each with every fourth seed.
 const PARTS: u64 = 4;
 
@@ -136,6 +138,16 @@ fn wrong_devices_that_agree_outvote_no_machine_and_rollbacks_can_be_taken_back()
     let seen = live_through(Kind::Disputed, seeds);
     assert!(seen.undecided > n / 20, "{seen:?}");
     assert!(seen.restored > n / 50, "{seen:?}");
+}
+
+#[test]
+fn two_runs_share_their_workers_and_survive_every_command() {
+    let seeds = seeds(OPERATED);
+    let n = seeds.len() as u64;
+    let seen = live_through(Kind::Operated, seeds);
+    assert!(seen.went_back > n / 4, "{seen:?}");
+    assert!(seen.restored > n / 50, "{seen:?}");
+    assert!(seen.went_on > n / 10, "{seen:?}");
 }
 
 #[test]

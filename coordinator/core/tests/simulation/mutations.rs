@@ -1,6 +1,7 @@
 //! Deliberate bugs, which show that each invariant catches one. They change the effects, deadlines and status
 //! that the core returns; the core itself has no test code.
 
+mod operations;
 mod storage;
 mod verification;
 
@@ -14,6 +15,7 @@ use m2t_coordinator_core::{Effect, Input, JournalRecord, Notice, RunFailure};
 use crate::history::{History, Kind};
 use crate::observed::{Observed, is_order};
 use crate::variants::Variants;
+use operations::OperationBug;
 use storage::StorageBug;
 use verification::VerificationBug;
 
@@ -65,12 +67,26 @@ pub(crate) enum Mutation {
     ClosesTooEarly,
     /// Never sends the rendezvous.
     KeepsTheMeetingPoint,
+    Operation(OperationBug),
     Storage(StorageBug),
     Verification(VerificationBug),
 }
 
 /// Every mutation, and the invariant that must catch it.
-const CAUGHT_BY: [(Mutation, &str); 37] = [
+const CAUGHT_BY: [(Mutation, &str); 41] = [
+    (
+        Mutation::Operation(OperationBug::MisdatesCheckpoints),
+        "result_kept",
+    ),
+    (
+        Mutation::Operation(OperationBug::AdoptsAnyCheckpoint),
+        "own_state",
+    ),
+    (Mutation::Operation(OperationBug::TakesAnyTrainer), "own_state"),
+    (
+        Mutation::Operation(OperationBug::IgnoresInterruptions),
+        "stop_ends",
+    ),
     (Mutation::SendsAnOldGeneration, "assignments"),
     (Mutation::DeletesTooEarly, "checkpoint_kept"),
     (Mutation::BelievesUnverified, "checkpoint_verified"),
@@ -166,7 +182,7 @@ impl Mutation {
             Self::LeavesUnanswered => effects.retain(|effect| !matches!(effect, Effect::Reply { .. })),
             Self::Storage(bug) => bug.tamper(seen, effects),
             Self::Verification(bug) => bug.tamper(seen, effects),
-            Self::ShowsTooFew | Self::HidesAnOutage | Self::TellsDeadlinesLate => {}
+            Self::ShowsTooFew | Self::HidesAnOutage | Self::TellsDeadlinesLate | Self::Operation(_) => {}
         }
     }
 
@@ -178,8 +194,10 @@ impl Mutation {
     /// Returns an input as the core gets it.
     pub(crate) fn distort(self, input: &Input) -> Input {
         let mut heard = input.clone();
-        if let Self::Verification(bug) = self {
-            bug.distort(&mut heard);
+        match self {
+            Self::Verification(bug) => bug.distort(&mut heard),
+            Self::Operation(bug) => bug.distort(&mut heard),
+            _ => {}
         }
         heard
     }
@@ -402,6 +420,7 @@ fn each_bug_is_caught_by_its_invariant_and_by_no_other() {
         let kind = match mutation {
             Mutation::Verification(VerificationBug::LetsOneMachineOutvoteAnother) => Kind::Disputed,
             Mutation::Verification(_) => Kind::Faulty,
+            Mutation::Operation(_) => Kind::Operated,
             _ => Kind::Chaos,
         };
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use m2t_common::protocol::machine::{Assignment, FromMachine, ToMachine, Work};
 use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::protocol::status::Status;
 use m2t_common::recipe::sampler::DistributedSampler;
@@ -28,6 +29,10 @@ pub(crate) enum Event<'a> {
     },
     /// A device begins to compute wrongly.
     WentWrong(&'a DeviceId),
+    /// A trainer begins a generation from its first state.
+    Joined(&'a DeviceId, Generation),
+    /// A whole checkpoint, which this generation of the run wrote, is set aside.
+    Discarded(Step, Generation),
     /// The journal took a record.
     Durable(&'a JournalRecord),
     /// An input, before the core handles it.
@@ -88,6 +93,8 @@ pub(crate) struct Observed {
     pub(crate) counted: Step,
     /// Last step in the metrics.
     pub(crate) metrics: Step,
+    /// The newest generation when steps were last undone or restored.
+    pub(crate) rolled_back: Generation,
     pub(crate) paused: bool,
     pub(crate) set_aside: BTreeSet<MachineName>,
     /// Open streams, and the machine at the other end.
@@ -104,11 +111,13 @@ pub(crate) struct Observed {
     joined: BTreeMap<DeviceId, Generation>,
     /// Devices whose trainers failed since the last committed step.
     failed: BTreeSet<DeviceId>,
-    /// Commands without a reply, each with the number of its record among those of commands; 0 without one.
+    /// Commands without a reply, each with the number of its record; 0 without one.
     pub(crate) asked: BTreeMap<RequestId, u64>,
-    pub(crate) n_durable_orders: u64,
+    pub(crate) n_durable_records: u64,
     pub(crate) is_disk_failing: bool,
-    n_orders: u64,
+    n_records: u64,
+    /// Whether the input is a dismissal. Other causes write its record too, and no reply waits for that.
+    is_dismissing: bool,
     /// Whether no device keeps the state of the newest generation, according to the journal.
     ended: bool,
 }
@@ -126,6 +135,7 @@ impl Observed {
             suspects: Suspects::default(),
             counted: Step(0),
             metrics: Step(0),
+            rolled_back: Generation(0),
             paused: false,
             set_aside: BTreeSet::new(),
             streams: BTreeMap::new(),
@@ -136,9 +146,10 @@ impl Observed {
             joined: BTreeMap::new(),
             failed: BTreeSet::new(),
             asked: BTreeMap::new(),
-            n_durable_orders: 0,
+            n_durable_records: 0,
             is_disk_failing: false,
-            n_orders: 0,
+            n_records: 0,
+            is_dismissing: false,
             ended: true,
         }
     }
@@ -192,19 +203,27 @@ impl Observed {
                 if let JournalRecord::Generation { generation, .. } = record {
                     self.durable = *generation;
                 }
-                self.n_durable_orders += u64::from(is_order(record));
+                self.n_durable_records += 1;
             }
             Event::WentWrong(device) => drop(self.suspects.ever_wrong.insert((*device).clone())),
             Event::Input(input) => self.fold_input(input),
             Event::Effect(effect) => self.fold_effect(effect),
-            Event::Handled(_) | Event::Settled(_) | Event::Over(_) => {}
+            Event::Handled(_)
+            | Event::Settled(_)
+            | Event::Over(_)
+            | Event::Joined(..)
+            | Event::Discarded(..) => {}
         }
     }
 
     fn fold_input(&mut self, input: &Input) {
+        self.is_dismissing = false;
         match input {
             Input::StreamEnded { stream } => self.gone(*stream),
-            Input::Command { request, .. } => drop(self.asked.insert(*request, 0)),
+            Input::Command { request, command } => {
+                self.asked.insert(*request, 0);
+                self.is_dismissing = matches!(command, OperatorCommand::Dismiss(_));
+            }
             Input::Backlog(backlog) => self.is_disk_failing = backlog.is_some(),
             Input::Message { stream, message } => match message {
                 FromMachine::Hello(hello) => {
@@ -277,11 +296,11 @@ impl Observed {
     fn fold_effect(&mut self, effect: &Effect) {
         match effect {
             Effect::Persist(record) => {
-                if is_order(record) {
-                    self.n_orders += 1;
+                self.n_records += 1;
+                if std::mem::take(&mut self.is_dismissing) || is_order(record) {
                     // A start readmits machines without a command.
                     if let Some(mut command) = self.asked.last_entry() {
-                        command.insert(self.n_orders);
+                        command.insert(self.n_records);
                     }
                 }
                 self.fold_record(record);
@@ -341,6 +360,7 @@ impl Observed {
 
     fn continue_from(&mut self, step: Step) {
         self.counted = step;
+        self.rolled_back = self.newest_generation();
         self.suspects.settle(step, &self.placements);
         self.fold_record(&JournalRecord::Ended);
     }
@@ -409,6 +429,7 @@ impl Observed {
                     .retain(|name| name.step() <= self.suspects.undone_after);
                 self.checkpoints
                     .extend(checkpoints.iter().map(|report| report.name.clone()));
+                self.suspects.undone_after = self.on_disk();
                 self.continue_from(self.on_disk());
             }
             JournalRecord::Acquitted { device } => drop(self.suspects.quarantined.remove(device)),

@@ -6,7 +6,7 @@ use m2t_common::protocol::status::Status;
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::records::ledger::RunLedger;
-use m2t_common::{DeviceId, Step, Timestamp};
+use m2t_common::{DeviceId, Generation, Step, Timestamp};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, Effect, EndCause, Input, JournalRecord, Notice};
 
 use crate::history::Setting;
@@ -64,7 +64,7 @@ pub(crate) struct Shell {
 }
 
 impl Shell {
-    pub(crate) fn new(setting: &Setting, mutation: Option<Mutation>) -> Self {
+    pub(crate) fn new(run: &str, setting: &Setting, mutation: Option<Mutation>) -> Self {
         let (total, restarts, every) = (setting.total, setting.restarts, setting.verify_every);
         let toml = format!(
             "world = 4\nbatch = 8\nsteps = {total}\nwarmup_epochs = 1\n[run]\nkeep_checkpoints = 2\nrestarts = {restarts}\nverify_every = {every}"
@@ -77,7 +77,7 @@ impl Shell {
             replace_wait: setting.replace_wait,
             data: "/data".into(),
             output: "/output".into(),
-            probe: "probe".into(),
+            probe: run.into(),
             version: "1".into(),
         };
         let core = Core::new(settings.clone(), Vec::new()).unwrap();
@@ -214,6 +214,16 @@ impl Shell {
         }
     }
 
+    pub(crate) fn note_starts(&mut self, cluster: &mut Cluster) {
+        for (device, generation) in cluster.starts.drain(..) {
+            self.look(&Event::Joined(&device, generation));
+        }
+    }
+
+    pub(crate) fn has_durable_generation(&self) -> bool {
+        self.observed.durable > Generation(0)
+    }
+
     pub(crate) fn is_down(&self) -> bool {
         self.ended.is_some() || self.crashed || self.is_broken()
     }
@@ -291,14 +301,22 @@ impl Shell {
             Effect::WriteMetrics(_) => self.seen.steps += 1,
             Effect::VerifyCheckpoint(report) => self.verifying.push(report),
             Effect::ImportWeights(_) => self.is_importing = true,
-            Effect::DeleteCheckpoint(name) | Effect::SetAsideCheckpoint(name) => {
+            Effect::SetAsideLate { name, generation }
+                if cluster.storage.writer_of(name.step().0) > Some(generation) => {}
+            Effect::SetAsideCheckpoint(name) | Effect::SetAsideLate { name, .. } => {
+                if let Some(writer) = cluster.storage.writer_of(name.step().0) {
+                    self.look(&Event::Discarded(name.step(), writer));
+                }
+                cluster.storage.disk.remove(&name.step().0);
+            }
+            Effect::DeleteCheckpoint(name) => {
                 cluster.storage.disk.remove(&name.step().0);
             }
             Effect::Restore { after, checkpoints } => {
                 self.seen.restored += 1;
                 self.restoring = Some((after, checkpoints));
             }
-            Effect::UndoAfter { after } => cluster.storage.disk.retain(|step| *step <= after.0),
+            Effect::UndoAfter { after } => cluster.storage.undo_after(after),
             Effect::Notify { notice, .. } => self.notice(&notice),
             Effect::TruncateAfter { .. }
             | Effect::WriteSamples(_)

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use m2t_common::protocol::machine::ObjectVersions;
-use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::manifest::{CheckpointName, Origin};
 use m2t_common::protocol::report::{CheckpointCost, CheckpointReport, DeviceEvent};
 use m2t_common::records::ledger::InitialWeights;
 use m2t_common::{Generation, MachineName, Step};
@@ -15,13 +15,21 @@ use crate::shell::N_SAMPLES;
 /// Why a trainer fails whose checkpoint is damaged or gone in the output folder.
 pub(crate) const UNLOADABLE: &str = "its checkpoint cannot be loaded";
 
+/// The digest of a state that the other run computed.
+pub(crate) const STRAY: &str = "stray";
+
 #[derive(Debug, Default)]
 pub(crate) struct Storage {
+    /// Serves as the run's probe, and as the fingerprint of its data.
+    pub(crate) run: &'static str,
     /// Steps of the checkpoints in the output folder, and of the damaged ones among them.
     pub(crate) disk: BTreeSet<u64>,
     damaged: BTreeSet<u64>,
     /// What was last written for each step.
     pub(crate) stored: BTreeMap<u64, CheckpointReport>,
+    pub(crate) origins: BTreeMap<u64, Option<Origin>>,
+    /// The checkpoints in `undone/`.
+    pub(crate) undone: BTreeMap<u64, Option<Origin>>,
     /// Machines without the shared disk.
     pub(crate) spooling: BTreeSet<MachineName>,
     /// Machines that cannot write checkpoints.
@@ -58,14 +66,68 @@ impl Storage {
             ..checkpoint(step)
         };
         if !self.spooling.contains(machine) {
-            self.store(&report);
+            self.store(&report, Some(generation));
             self.delivered.insert((generation, step));
         }
         Some(DeviceEvent::Checkpointed(report))
     }
 
-    pub(crate) fn store(&mut self, report: &CheckpointReport) {
+    pub(crate) fn store(&mut self, report: &CheckpointReport, generation: Option<Generation>) {
+        let origin = generation.map(|generation| Origin {
+            run: self.run.to_owned(),
+            generation,
+            data: self.run.to_owned(),
+        });
+        self.put(report, origin);
+    }
+
+    pub(crate) fn copy_newest_of(&mut self, other: &Self) {
+        if let Some(step) = other.disk.last()
+            && other.writer_of(*step).is_some()
+            && Some(step) > self.disk.last()
+        {
+            let report = CheckpointReport {
+                state_digest: STRAY.to_owned(),
+                ..checkpoint(*step)
+            };
+            self.put(&report, other.origins[step].clone());
+        }
+    }
+
+    pub(crate) fn undo_after(&mut self, after: Step) {
+        let later = self.disk.split_off(&(after.0 + 1));
+        if !later.is_empty() {
+            self.undone = later
+                .iter()
+                .map(|step| (*step, self.origins[step].clone()))
+                .collect();
+        }
+    }
+
+    pub(crate) fn restore(&mut self, after: Step, checkpoints: &[CheckpointReport]) -> Result<(), String> {
+        if checkpoints
+            .iter()
+            .any(|report| !self.undone.contains_key(&report.step.0))
+        {
+            return Err("they were deleted".to_owned());
+        }
+
+        self.disk.retain(|step| *step <= after.0);
+        for report in checkpoints {
+            self.put(report, self.undone[&report.step.0].clone());
+        }
+        Ok(())
+    }
+
+    /// Returns the generation of this run that wrote the checkpoint of `step`, if that is whole.
+    pub(crate) fn writer_of(&self, step: u64) -> Option<Generation> {
+        let origin = self.origins.get(&step)?.as_ref()?;
+        (self.is_whole(step) && origin.run == self.run).then_some(origin.generation)
+    }
+
+    fn put(&mut self, report: &CheckpointReport, origin: Option<Origin>) {
         let step = report.step.0;
+        self.origins.insert(step, origin);
         self.stored.insert(step, report.clone());
         self.disk.insert(step);
         self.damaged.remove(&step);
@@ -123,13 +185,14 @@ impl Storage {
     /// damage only down to the newest whole checkpoint.
     pub(crate) fn open(&mut self, weights: Option<InitialWeights>) -> DiskState {
         if weights.is_some() && !self.disk.iter().any(|step| self.is_whole(*step)) {
-            self.store(&checkpoint(0));
+            self.store(&checkpoint(0), None);
         }
         let newest = self.disk.iter().rfind(|step| self.is_whole(**step));
         let (older, damaged): (Vec<u64>, Vec<u64>) = self.disk.iter().partition(|step| Some(*step) <= newest);
         let found = |step| FoundCheckpoint {
             report: self.stored[&step].clone(),
             n_samples: N_SAMPLES,
+            origin: self.origins[&step].clone(),
         };
         let damage = |step| (checkpoint(step).name, "a bit differs".to_owned());
         DiskState {

@@ -8,7 +8,8 @@ use m2t_common::protocol::report::{DeviceEvent, Rendezvous, StepReport};
 use m2t_common::{DeviceId, Generation, MachineName, Step};
 
 use crate::arithmetic::{Arithmetic, Outcome, Spoilers, digest, spoilers};
-use crate::machine::members;
+use crate::history::Setting;
+use crate::machine::{Machine, members};
 use crate::storage::Storage;
 
 /// The last step is checkpointed as well.
@@ -47,6 +48,8 @@ pub(crate) struct Cluster {
     pub(crate) now: u64,
     /// Steps that all devices of a generation have done. A step that was undone and done again counts twice.
     pub(crate) n_done: u64,
+    /// Trainers that have begun a generation since the invariants last looked.
+    pub(crate) starts: Vec<(DeviceId, Generation)>,
 }
 
 #[derive(Debug)]
@@ -79,6 +82,23 @@ enum Stage {
 }
 
 impl Cluster {
+    pub(crate) fn new(run: &'static str, setting: &Setting) -> Self {
+        let mut cluster = Self {
+            total: setting.total,
+            now: 1_000,
+            ..Self::default()
+        };
+        cluster.arithmetic.verify_every = setting.verify_every;
+        cluster.storage.run = run;
+
+        let machines = (0..setting.n_machines).map(|index| Machine::new(index, setting));
+        cluster.storage.spooling = machines
+            .filter(|machine| machine.has_spool)
+            .map(|machine| machine.name)
+            .collect();
+        cluster
+    }
+
     fn is_cut(&self, group: &GroupSpec) -> bool {
         let has = |machine: &MachineName| group.placement.of_machine(machine).next().is_some();
         self.cut.iter().any(|(from, to)| has(from) && has(to))

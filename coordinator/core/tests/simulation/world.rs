@@ -1,6 +1,10 @@
 //! The simulated world: coordinator, machines, network, disk and clock.
 
-use m2t_common::protocol::machine::{FromMachine, RunOutcome};
+mod operations;
+
+use std::collections::BTreeSet;
+
+use m2t_common::protocol::machine::{FromMachine, RunOutcome, ToMachine};
 use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::protocol::status::{MachineActivity, PhaseName};
@@ -24,6 +28,11 @@ pub(crate) struct World {
     machines: Vec<Machine>,
     network: Network,
     cluster: Cluster,
+    /// The run without a coordinator, once there are two. Machines train it until the other's coordinator welcomes them.
+    other: Option<(Shell, Cluster)>,
+    setting: Setting,
+    mutation: Option<Mutation>,
+    powered_off: BTreeSet<usize>,
     next_stream: u64,
     next_ticket: u64,
 }
@@ -31,22 +40,19 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(setting: &Setting, mutation: Option<Mutation>) -> Self {
         let mut world = Self {
-            shell: Shell::new(setting, mutation),
+            shell: Shell::new("first", setting, mutation),
             machines: (0..setting.n_machines)
                 .map(|i| Machine::new(i, setting))
                 .collect(),
             network: Network::default(),
-            cluster: Cluster {
-                total: setting.total,
-                now: 1_000,
-                ..Cluster::default()
-            },
+            cluster: Cluster::new("first", setting),
+            other: None,
+            setting: setting.clone(),
+            mutation,
+            powered_off: BTreeSet::new(),
             next_stream: 0,
             next_ticket: 0,
         };
-        world.cluster.arithmetic.verify_every = setting.verify_every;
-        let spooling = world.machines.iter().filter(|machine| machine.has_spool);
-        world.cluster.storage.spooling = spooling.map(|machine| machine.name.clone()).collect();
         world.start();
         world
     }
@@ -56,10 +62,14 @@ impl World {
             Err(self.shell.broken)
         } else {
             let done = self.cluster.n_done;
-            Ok(Seen {
+            let mut seen = Seen {
                 done,
                 ..self.shell.seen
-            })
+            };
+            if let Some((other, _)) = &self.other {
+                seen.add(other.seen);
+            }
+            Ok(seen)
         }
     }
 
@@ -67,6 +77,18 @@ impl World {
         if self.shell.is_broken() {
             return;
         }
+
+        self.carry_out(action);
+        if self
+            .shell
+            .ended
+            .is_some_and(|outcome| outcome != RunOutcome::Finished)
+        {
+            self.restart();
+        }
+    }
+
+    fn carry_out(&mut self, action: Action) {
         let n = self.machines.len();
         let pick = |index: u8| usize::from(index) % n;
         match action {
@@ -78,18 +100,23 @@ impl World {
             Action::Repeat(index) => self.network.repeat(index.into()),
             Action::Lose(index) => self.network.lose(index.into()),
             Action::Work(index) => {
-                let news = self.machines[pick(index)].work(usize::from(index) / n, &mut self.cluster);
+                let (machine, cluster) = self.with_its_run(pick(index));
+                let news = machine.work(usize::from(index) / n, cluster);
                 self.say(pick(index), news);
             }
             Action::Heartbeat(index) => self.say(pick(index), vec![FromMachine::Heartbeat]),
-            Action::Attach(index) => self.attach(pick(index)),
+            Action::Attach(index) => {
+                self.powered_off.remove(&pick(index));
+                self.attach(pick(index));
+            }
             Action::BreakStream(index) => {
                 if let Some(stream) = self.machines[pick(index)].stream {
                     self.network.break_stream(stream);
                 }
             }
             Action::KillTrainer(index) => {
-                let news = self.machines[pick(index)].kill_trainer(usize::from(index) / n, &mut self.cluster);
+                let (machine, cluster) = self.with_its_run(pick(index));
+                let news = machine.kill_trainer(usize::from(index) / n, cluster);
                 self.say(pick(index), news);
             }
             Action::KillDaemon(index) => self.kill_daemon(pick(index)),
@@ -124,7 +151,17 @@ impl World {
                         .break_device(&self.machines[pick(index)].device(device), &mut self.cluster);
                 }
             }
-            Action::ResumeFrom(step) => self.ask(OperatorCommand::ResumeFrom(Step(step))),
+            Action::ResumeFrom(step) => self.resume_from(Step(step)),
+            Action::Begin => self.ask(OperatorCommand::Begin),
+            Action::Dismiss(index) => {
+                self.ask(OperatorCommand::Dismiss(self.machines[pick(index)].name.clone()))
+            }
+            Action::PowerOff(index) => self.power_off(pick(index)),
+            Action::StopAndWait(way) => self.stop_and_wait(way),
+            Action::CoordinatorAway(n_actions) => self.train_without_coordinator(n_actions),
+            Action::SwitchRun => self.switch_run(),
+            Action::StrayCheckpoint => self.copy_stray_checkpoint(),
+            Action::DeleteUndone => self.cluster.storage.undone.clear(),
             Action::Round => self.round(),
             Action::Verify => self.verify(),
             Action::Transfer(index) => self.transfer(pick(index)),
@@ -138,17 +175,11 @@ impl World {
             Action::Disk(disk) => self.set_disk(disk),
             Action::Sync => self.sync(),
         }
-        if self
-            .shell
-            .ended
-            .is_some_and(|outcome| outcome != RunOutcome::Finished)
-        {
-            self.restart();
-        }
     }
 
     /// Repairs all faults but one full disk, and starts everything that is down. The run must then finish.
-    pub(crate) fn heal_and_finish(&mut self) {
+    fn heal_and_finish(&mut self) {
+        self.powered_off.clear();
         self.shell.fuse = None;
         self.cluster.without_data.clear();
         self.set_disk(Disk::AtOnce);
@@ -202,7 +233,8 @@ impl World {
     }
 
     fn kill_daemon(&mut self, machine: usize) {
-        if let Some(stream) = self.machines[machine].kill(&mut self.cluster) {
+        let (machine, cluster) = self.with_its_run(machine);
+        if let Some(stream) = machine.kill(cluster) {
             self.network.break_stream(stream);
         }
     }
@@ -229,7 +261,8 @@ impl World {
         for machine in 0..self.machines.len() {
             self.attach(machine);
             for device in 0..DEVICES {
-                let news = self.machines[machine].work(device, &mut self.cluster);
+                let (own, cluster) = self.with_its_run(machine);
+                let news = own.work(device, cluster);
                 idle &= news.is_empty();
                 self.say(machine, news);
             }
@@ -265,7 +298,9 @@ impl World {
 
     fn attach(&mut self, machine: usize) {
         let stream = StreamId(self.next_stream);
-        if let Some(hello) = self.machines[machine].attach(stream) {
+        if !self.powered_off.contains(&machine)
+            && let Some(hello) = self.machines[machine].attach(stream)
+        {
             self.next_stream += 1;
             self.network.send(Packet::Up(stream, FromMachine::Hello(hello)));
         }
@@ -291,7 +326,19 @@ impl World {
                 else {
                     return;
                 };
+                let run = self.cluster.storage.run;
+                let (own, cluster) = self.with_its_run(machine);
+                match &message {
+                    _ if cluster.storage.run == run => {}
+                    ToMachine::Welcome(_) | ToMachine::Refuse { .. } | ToMachine::Dismiss(_) => {
+                        own.forget_run(cluster)
+                    }
+                    // On a real stream, nothing overtakes the welcome.
+                    _ => return,
+                }
+
                 let answer = self.machines[machine].receive(message, &mut self.cluster);
+                self.shell.note_starts(&mut self.cluster);
                 self.say(machine, answer);
             }
             Packet::DownEnded(stream) => {
@@ -307,7 +354,7 @@ impl World {
     }
 
     fn transfer(&mut self, index: usize) {
-        if self.shell.is_down() {
+        if self.shell.is_down() || self.machines[index].run() != Some(self.cluster.storage.run) {
             return;
         }
         let (machine, seen) = (&mut self.machines[index], &mut self.shell.seen);
@@ -324,7 +371,7 @@ impl World {
             storage.delivered.insert((parcel.generation, step.0));
             if self.shell.core.wants_checkpoint(parcel.generation, step) {
                 seen.delivered += 1;
-                storage.store(&parcel.report);
+                storage.store(&parcel.report, Some(parcel.generation));
                 said.push(machine.report_delivery(&parcel, DeviceEvent::Checkpointed(parcel.report.clone())));
             } else {
                 seen.unwanted += 1;
@@ -337,14 +384,11 @@ impl World {
         if let Some(report) = self.shell.verifying.pop() {
             self.input(&self.cluster.storage.verify(report));
         } else if std::mem::take(&mut self.shell.is_importing) {
-            self.cluster.storage.store(&checkpoint(0));
+            self.cluster.storage.store(&checkpoint(0), None);
             self.input(&Input::WeightsImported(Ok(checkpoint(0))));
         } else if let Some((after, checkpoints)) = self.shell.restoring.take() {
-            self.cluster.storage.disk.retain(|step| *step <= after.0);
-            for report in &checkpoints {
-                self.cluster.storage.store(report);
-            }
-            self.input(&Input::Restored(Ok(Vec::new())));
+            let restored = self.cluster.storage.restore(after, &checkpoints);
+            self.input(&Input::Restored(restored.map(|()| Vec::new())));
         }
     }
 

@@ -112,6 +112,9 @@ fn put_checkpoints(
     changes: &mut Changes,
 ) -> anyhow::Result<BTreeSet<CheckpointName>> {
     let listed = &run.copy.snapshot.checkpoints;
+    let own_records = folder.restored_records().unwrap_or(&folder.records);
+    let is_mirror_newer = (run.records.as_ref()).is_some_and(|theirs| theirs.starts_with(own_records));
+
     let mut whole = BTreeSet::new();
     for name in listed.iter().rev() {
         let own = OpenCheckpoint::open(&CheckpointFolder::of(folder.output), name);
@@ -121,8 +124,8 @@ fn put_checkpoints(
                 .iter()
                 .filter(|file| run.journalled.knows(&file.manifest)),
         );
-        // The folder's journal may have found a faulty device since.
-        manifests.retain(|file| !folder.journalled.rejects(&file.manifest));
+        // A journal that is ahead of the mirror's may have found a faulty device since.
+        manifests.retain(|file| is_mirror_newer || !folder.journalled.rejects(&file.manifest));
 
         if changes.provide_checkpoint(&own, &manifests, run.copy)? == Provided::Lost {
             changes.is_incomplete = true;

@@ -76,6 +76,7 @@ impl State {
                 blake3: hash(self.digest.as_bytes()),
             }],
             chain: None,
+            origin: None,
         })
     }
 }
@@ -97,6 +98,7 @@ impl Machine {
             address: [127, 0, 0, 1].into(),
             probe_port: 7,
             trainers: Default::default(),
+            run: None,
         };
         Self {
             data,

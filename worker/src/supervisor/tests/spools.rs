@@ -1,6 +1,7 @@
 //! A machine that does not share the output folder.
 
 use m2t_common::protocol::report::{CheckpointCost, CheckpointReport};
+use m2t_common::protocol::verification::PassedCheck;
 
 use super::*;
 
@@ -180,4 +181,34 @@ fn an_interrupted_delivery_is_repeated_and_a_lost_one_is_told_to_its_trainer() {
     assert_eq!(bench.tick(), [transfer(Direction::Deliver, 3, 8, 1)]);
     let effects = bench.give(Input::Transfer(3, TransferEvent::Failed { reason: reason() }));
     assert_eq!(acts(&effects), ["tell 0#1 lost 8"]);
+}
+
+#[test]
+fn the_last_verified_checkpoint_waits_for_the_coordinator_and_travels_first() {
+    let mut bench = training();
+    bench.give(Input::Disconnected);
+    let check = Some(PassedCheck {
+        unchecked: [].into(),
+        is_last: false,
+    });
+    bench.said(
+        0,
+        1,
+        DeviceEvent::Stepped(StepReport {
+            step: Step(10),
+            check,
+            ..StepReport::default()
+        }),
+    );
+
+    let effects = [10, 20, 30].map(|step| bench.said(0, 1, checkpointed(step)));
+    assert_eq!(effects.concat(), [deleted(20)]);
+
+    assert!(
+        bench
+            .reconnect()
+            .contains(&transfer(Direction::Deliver, 2, 10, 1))
+    );
+    let effects = bench.give(Input::Transfer(2, TransferEvent::Arrived));
+    assert!(effects.contains(&transfer(Direction::Deliver, 3, 30, 1)));
 }

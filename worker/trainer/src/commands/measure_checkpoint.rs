@@ -58,6 +58,7 @@ pub fn measure(options: &CheckpointBenchOptions) -> anyhow::Result<CheckpointBen
     let metadata = CheckpointMetadata {
         recipe: recipe.clone(),
         n_samples: 1_281_167,
+        origin: None,
     };
 
     let from = vec![1u8; state.n_frozen_bytes(world)];

@@ -87,6 +87,7 @@ impl Run {
             versions: Vec::new(),
             start_from: from.clone(),
             address: HERE,
+            origin: None,
         }
     }
 }

@@ -9,13 +9,13 @@ pub(super) fn check(seen: &Observed, event: &Event<'_>) -> Result<(), String> {
     match event {
         Event::Effect(Effect::Reply { request, .. }) => match seen.asked.get(request) {
             None => Err(format!("{request:?} was not made, or got a reply before")),
-            Some(record) => holds(*record <= seen.n_durable_orders || seen.is_disk_failing, || {
+            Some(record) => holds(*record <= seen.n_durable_records || seen.is_disk_failing, || {
                 format!("the reply to {request:?} came before the command was durable")
             }),
         },
         Event::Settled(_) => {
             let mut asked = seen.asked.iter();
-            let late = asked.find(|(_, record)| **record <= seen.n_durable_orders);
+            let late = asked.find(|(_, record)| **record <= seen.n_durable_records);
             holds(late.is_none(), || format!("{late:?} got no reply"))
         }
         _ => Ok(()),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use m2t_common::protocol::machine::{FromMachine, StateSource};
 use m2t_common::protocol::manifest::CheckpointName;
-use m2t_common::{Generation, MachineName};
+use m2t_common::{DeviceId, Generation, MachineName};
 use m2t_coordinator_core::{Effect, Input, JournalRecord, StreamId};
 
 use super::Event;
@@ -23,6 +23,8 @@ pub(crate) struct Stored {
     /// Where each generation started, and from which versions its state was computed.
     pub(crate) starts: BTreeMap<Generation, StateSource>,
     pub(crate) read: BTreeMap<Generation, String>,
+    /// The generations that each device has begun.
+    pub(crate) joined: BTreeSet<(DeviceId, Generation)>,
 }
 
 impl Stored {
@@ -32,6 +34,7 @@ impl Stored {
                 self.verifying.clear();
                 self.journalled = journal.iter().rev().find_map(etags_of);
             }
+            Event::Joined(device, generation) => drop(self.joined.insert(((*device).clone(), *generation))),
             Event::Input(input) => self.fold_input(input, streams),
             Event::Effect(Effect::VerifyCheckpoint(report)) => {
                 self.verifying.insert(report.name.clone());

@@ -46,6 +46,7 @@ fn stage() -> (TempDir, State) {
     let metadata = CheckpointMetadata {
         recipe,
         n_samples: 69,
+        origin: None,
     };
     std::fs::create_dir(folder.path().join("run")).unwrap();
     checkpoint::write(

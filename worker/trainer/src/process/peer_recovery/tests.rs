@@ -187,6 +187,7 @@ fn start() -> GenerationConfig {
         versions: Vec::new(),
         start_from: StateSource::Initial,
         address: "127.0.0.1".parse().unwrap(),
+        origin: None,
     }
 }
 

@@ -42,6 +42,7 @@ fn metadata() -> CheckpointMetadata {
     CheckpointMetadata {
         recipe,
         n_samples: 5_000,
+        origin: None,
     }
 }
 

@@ -161,6 +161,7 @@ fn takes_the_teachers_encoder_of_a_runs_newest_checkpoint() {
         let metadata = CheckpointMetadata {
             recipe: recipe.clone(),
             n_samples: 100,
+            origin: None,
         };
         for step in [3, 5] {
             let state = state(&recipe, step);

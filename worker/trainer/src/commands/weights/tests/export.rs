@@ -47,6 +47,7 @@ fn run(recipe: &Recipe) -> (TempDir, State) {
     let metadata = CheckpointMetadata {
         recipe: recipe.clone(),
         n_samples: 100,
+        origin: None,
     };
     let snapshot = state.snapshot(WORLD, &SingleDevice::default()).unwrap();
     checkpoint::write(

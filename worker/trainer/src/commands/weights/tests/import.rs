@@ -52,6 +52,7 @@ fn run(recipe: &Recipe) -> (TempDir, Snapshot) {
     let metadata = CheckpointMetadata {
         recipe: recipe.clone(),
         n_samples: 100,
+        origin: None,
     };
     checkpoint::write(
         &output.path().join("checkpoints"),

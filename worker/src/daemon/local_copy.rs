@@ -1,0 +1,226 @@
+//! A worker's own `--data`, and which runs may read it instead of the coordinator's path.
+//!
+//! The copy stands for one data set: that of the first run which read it. A worker that stays records this in its cache under
+//! the copy's fingerprint, so the record outlives a restart, and other images in the same folder are a new copy.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::{fs, io};
+
+use m2t_common::error_chain;
+use m2t_common::protocol::machine::DatasetInfo;
+use m2t_data::{Index, data_paths};
+use serde::{Deserialize, Serialize};
+
+use super::Tenure;
+use crate::supervisor::RunFolders;
+
+/// The folder of the records, in the cache.
+const RECORDS: &str = "copies";
+
+pub(super) struct LocalCopy {
+    path: PathBuf,
+    tenure: Tenure,
+    /// Without `--stay`, a daemon meets a second run only if that takes the place of a coordinator that died.
+    first_run: OnceLock<RunFolders>,
+}
+
+/// The data set that a coordinator names.
+#[derive(Serialize, Deserialize)]
+struct Original {
+    path: PathBuf,
+    /// `None` if it is in a bucket, or not on this machine.
+    found: Option<DatasetInfo>,
+}
+
+impl LocalCopy {
+    pub(super) fn new(path: PathBuf, tenure: Tenure) -> Self {
+        let first_run = OnceLock::new();
+        Self {
+            path,
+            tenure,
+            first_run,
+        }
+    }
+
+    /// Returns the path and the index of the data that `run` is to train on.
+    pub(super) fn choose(
+        &self,
+        run: &RunFolders,
+        cache: Option<&Path>,
+        read: impl Fn(&Path) -> anyhow::Result<Index>,
+    ) -> anyhow::Result<(PathBuf, Index)> {
+        let first = self.first_run.get_or_init(|| run.clone());
+        let own = read(&self.path)?;
+        if self.path == run.data || (self.tenure == Tenure::OneRun && first.probe == run.probe) {
+            return Ok((self.path.clone(), own));
+        }
+
+        let info = own.facts();
+        let record = cache.map(|cache| cache.join(RECORDS).join(format!("{}.json", info.fingerprint)));
+        let copied = match self.tenure {
+            Tenure::OneRun => Some(Original {
+                path: first.data.clone(),
+                found: None,
+            }),
+            Tenure::RunAfterRun => record.as_deref().and_then(Original::read),
+        };
+
+        // The original may be on slow storage, so a run that has its fingerprint does not list it again.
+        let is_needed = copied.is_none() || run.bound.is_none();
+        let is_visible = is_needed && data_paths::split(&run.data).iter().all(|path| path.exists());
+        let original = if is_visible { read(&run.data).ok() } else { None };
+        let named = Original {
+            path: run.data.clone(),
+            found: original.as_ref().map(Index::facts),
+        };
+
+        let is_of_run = match (&run.bound, &copied) {
+            (Some(bound), _) => *bound == info,
+            (None, Some(copied)) => named.found.as_ref() == Some(&info) || copied.is(&named),
+            (None, None) => true,
+        };
+        if is_of_run {
+            if copied.is_none() {
+                self.record(&named, &info, record.as_deref());
+            }
+            return Ok((self.path.clone(), own));
+        }
+
+        let copy = self.path.display();
+        let data = run.data.display();
+        match original.map_or_else(|| read(&run.data), Ok) {
+            Ok(index) => {
+                tracing::warn!("--data {copy} is a copy of another data set, so this run reads {data}");
+                Ok((run.data.clone(), index))
+            }
+            // The coordinator refuses the machine, and reports how the copy differs.
+            Err(_) if run.bound.is_some() => Ok((self.path.clone(), own)),
+            Err(error) => {
+                let record = record.filter(|file| file.exists());
+                let reset =
+                    record.map(|file| format!(", or delete {} if the images are the same", file.display()));
+                anyhow::bail!(
+                    "--data {copy} is a copy of an earlier run's data set, and this run's cannot be read here ({}); start the worker with a copy of {data}{}",
+                    error_chain(&*error),
+                    reset.unwrap_or_default()
+                )
+            }
+        }
+    }
+
+    /// Records that this copy, with the images `own`, stands for `original` from now on.
+    fn record(&self, original: &Original, own: &DatasetInfo, file: Option<&Path>) {
+        let copy = self.path.display();
+        let data = original.path.display();
+        if original.found.as_ref().is_some_and(|found| found != own) {
+            tracing::warn!("the run trains on --data {copy}, whose images differ from those in {data}");
+        }
+        if file.is_none_or(|file| original.write(file).is_err()) {
+            tracing::warn!(
+                "cannot record that --data {copy} stands for {data}, so later runs will read it whatever data they name; set M2T_CACHE to a writable folder"
+            );
+        }
+    }
+}
+
+impl Original {
+    fn is(&self, other: &Self) -> bool {
+        match (&self.found, &other.found) {
+            (Some(one), Some(other)) => one == other,
+            // The images are there to compare, and are not those of the copy.
+            (None, Some(_)) => false,
+            (_, None) => self.path == other.path,
+        }
+    }
+
+    fn read(file: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(file).ok()?).ok()
+    }
+
+    fn write(&self, file: &Path) -> io::Result<()> {
+        let json = serde_json::to_vec(self)?;
+        fs::create_dir_all(m2t_system::folder_of(file))?;
+        m2t_system::replace_file(file, |file| file.write_all(&json))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use m2t_common::recipe::resolve::{RecipeSource, resolve};
+    use m2t_data::{Cache, Opener};
+
+    use super::*;
+
+    struct Machine(tempfile::TempDir);
+
+    impl Machine {
+        fn new() -> Self {
+            let machine = Self(tempfile::tempdir().unwrap());
+            for image in ["cats/cat.jpg", "moved/cat.jpg", "copy/cat.jpg", "cells/cell.jpg"] {
+                machine.add(image);
+            }
+            machine
+        }
+
+        fn add(&self, image: &str) {
+            let path = self.0.path().join(image);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "x").unwrap();
+        }
+
+        fn worker(&self, tenure: Tenure) -> LocalCopy {
+            LocalCopy::new(self.0.path().join("copy"), tenure)
+        }
+
+        /// Returns the folder that a new run on `data` reads, or the refusal.
+        fn reads(&self, worker: &LocalCopy, data: &str) -> String {
+            let run = RunFolders {
+                recipe: Box::new(resolve(RecipeSource::Preset("8x_v100_100e"), &[], None).unwrap()),
+                data: self.0.path().join(data),
+                output: "/out".into(),
+                probe: data.to_owned(),
+                bound: None,
+            };
+            let read = |path: &Path| {
+                Ok(Opener::new(&Cache::usual())
+                    .anew()
+                    .open_for_run(path, &run.recipe, None)?)
+            };
+            match worker.choose(&run, Some(self.0.path()), read) {
+                Ok((path, _)) => path.file_name().unwrap().display().to_string(),
+                Err(error) => error.to_string(),
+            }
+        }
+    }
+
+    #[test]
+    fn a_copy_serves_only_runs_on_its_data_set_even_after_a_restart() {
+        let machine = Machine::new();
+        let reads = |data| machine.reads(&machine.worker(Tenure::RunAfterRun), data);
+        assert_eq!(
+            ["cats", "cells", "moved", "cats"].map(reads),
+            ["copy", "cells", "copy", "copy"]
+        );
+        assert!(reads("unmounted").contains("a copy of an earlier run's data set"));
+
+        machine.add("cats/kitten.jpg");
+        assert_eq!(reads("cats"), "cats");
+
+        machine.add("copy/dog.jpg");
+        assert_eq!(
+            ["unmounted", "unmounted", "cats"].map(reads),
+            ["copy", "copy", "cats"]
+        );
+    }
+
+    #[test]
+    fn a_worker_for_one_run_reads_its_copy_until_another_run_takes_it_over() {
+        let machine = Machine::new();
+        let worker = machine.worker(Tenure::OneRun);
+        assert_eq!(machine.reads(&worker, "unmounted"), "copy");
+        assert_eq!(machine.reads(&worker, "cells"), "cells");
+        assert_eq!(machine.reads(&machine.worker(Tenure::OneRun), "cells"), "copy");
+    }
+}
